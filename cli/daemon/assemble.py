@@ -83,7 +83,8 @@ from .rpc_listener import serve_calls
 from .rpc_port import RPCPort
 
 if TYPE_CHECKING:
-    from lictor.registry.server.ca.authority import CAManager, Submit
+    from lictor.registry.server.ca.authority import CAManager
+    from lictor.registry.server.ca.store import Submit
 
     from .auto_encrypt import AutoEncrypt
 

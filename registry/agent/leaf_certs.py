@@ -265,6 +265,7 @@ class LeafCerts:
             raise Refused(
                 "CA is uninitialized and unable to sign certificates yet;"
                 " check that the servers have connect { enabled = true }"
+                " and, in a secondary datacenter, that they reach the primary"
             )
         identity = spiffe.ServiceIdentity(roots.trust_domain, self._datacenter, service)
         if "/" in service:  # Consul does not escape it, and then finds no identity

@@ -418,6 +418,8 @@ class BeginRestore(Command, frozen=True, tag="restore-begin"):
     id: str
     snapshot_with_history: bool = False
     """Older servers cannot load such a snapshot, so it is refused while there is one."""
+    snapshot_with_intermediate: bool = False
+    """Likewise: they would take the key of a secondary's intermediate for that of the root."""
 
 
 class StageRestore(Command, frozen=True, tag="restore-stage"):

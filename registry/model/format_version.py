@@ -104,6 +104,7 @@ ADDITIONS: Final[dict[int, Additions]] = {
         types=frozenset({"InstallIntermediate", "TrustRoots"})
         | {"InitializeIdentity", "StageChanges", "ApplyChanges", "StopReplication"},
         fields={
+            "BeginRestore": ("snapshot_with_intermediate",),
             "CASigner": ("intermediate", "is_copy"),
             "SetConfigEntry": ("unchanged_since",),
             "DeleteConfigEntry": ("unchanged_since",),

@@ -18,6 +18,7 @@ import structlog
 from msgspec.structs import replace
 
 from lictor.registry.errors import Refused, RegistryError
+from lictor.registry.state.ca import has_intermediate
 from lictor.registry.state.snapshots import Loader, StateCopy
 from lictor.registry.state.store import State
 from lictor.runtime.interfaces import Disk, Runtime
@@ -60,7 +61,7 @@ class Upload:
         self._converted = hashlib.sha256()
         self.losses: Sequence[Loss] = ()
         """What the conversion of a Consul snapshot could not keep."""
-        self.has_history = False
+        self.has_history = self.has_intermediate = False
         """Set by :meth:`check`, like ``losses``."""
 
     async def feed(self, chunk: bytes) -> None:
@@ -117,11 +118,13 @@ class Upload:
             if is_consul_state(first):
                 yield from self._translate(chain([first], chunks))
                 return
-            loader = Loader(State(), store_records=False)
+            state = State()
+            loader = Loader(state, store_records=False, always=(state.ca_signers.name,))
             for chunk in chain([first], chunks):
                 loader.feed(chunk)
                 yield True
-            state = loader.finish()
+            loader.finish()
+            self.has_intermediate = has_intermediate(state)
             self.has_history = bool(state.retention.max_bytes or state.audit.last)
         except ValueError as error:
             raise Damaged(_raft_error(str(error))) from error
@@ -134,7 +137,8 @@ class Upload:
             for start in range(0, len(chunk), CHUNK_BYTES):
                 reader.feed(chunk[start : start + CHUNK_BYTES])
                 yield True
-        copied = StateCopy(reader.finish())
+        state = reader.finish()
+        copied, self.has_intermediate = StateCopy(state), has_intermediate(state)
         theirs, self._file = self._file, self._disk.scratch(self._directory)
         if theirs is not None:
             theirs.close()

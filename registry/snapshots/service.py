@@ -176,7 +176,10 @@ class Snapshots:
 
     async def _replicate(self, upload: Upload, origin: Origin) -> None:
         id_ = uuid4(self._runtime.rng)
-        await self._propose(BeginRestore(id_, upload.has_history), origin)
+        begin = BeginRestore(
+            id_, upload.has_history, snapshot_with_intermediate=upload.has_intermediate
+        )
+        await self._propose(begin, origin)
         under_way: deque[asyncio.Task[object]] = deque()
         count = 0
         try:

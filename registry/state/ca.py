@@ -33,6 +33,12 @@ def has_own_ca(state: State) -> bool:
     return active is not None and not active[1].intermediate
 
 
+def has_intermediate(state: State) -> bool:
+    """Whether the datacenter signs under a root whose key is in another datacenter."""
+    signers = state.ca_signers.rows.values()
+    return any(signer.intermediate and not signer.rotated_out_at for signer in signers)
+
+
 @command(acl=management, audit=None)
 def take_serial(tx: Transaction, command: TakeSerial) -> tuple[str, int, int]:
     """Allocate the next serial number; return (cluster ID, serial, index).

@@ -320,13 +320,20 @@ class Loader(Generic[StoreT]):
     """Builds a state from a stream of frames."""
 
     def __init__(
-        self, state: StoreT, *, store_records: bool = True, incremental: bool = True
+        self,
+        state: StoreT,
+        *,
+        store_records: bool = True,
+        incremental: bool = True,
+        always: tuple[str, ...] = (),
     ) -> None:
         """Fill the empty ``state``; without ``store_records``, records are only validated.
 
         ``incremental`` bounds the time per chunk, as the event loop needs, at a higher total cost.
+        The records of the tables in ``always`` are stored in any case.
         """
         self.state = state
+        self._always = always
         self._store_records = store_records
         self._incremental = incremental
         self.head: Head | None = None
@@ -414,7 +421,7 @@ class Loader(Generic[StoreT]):
         state = self.state
         if isinstance(content, Rows):
             rows = self._decoders[self._named(content.table).name].decode(content.rows)
-            if self._store_records:
+            if self._store_records or content.table in self._always:
                 self._tables[content.table].extend(rows, at_once=self._incremental)
         elif isinstance(content, Tombstones):
             table = self._named(content.table)

@@ -142,3 +142,29 @@ def test_leaves_of_a_migrated_secondary_are_trusted_in_the_primary(ours, start_c
     new = identity(ours, "new")
     assert handshake(local, new)
     assert handshake(new, identity(primary, "remote"))
+
+
+def test_a_migrated_secondary_follows_its_migrated_primary(make_agent, start_consul):
+    def arguments(name, earlier):
+        joins = [f"-retry-join-wan=127.0.0.1:{it.ports.serf_wan}" for it in earlier.values()]
+        return [f"-datacenter={name}", '-hcl=primary_datacenter = "dc1"', *joins]
+
+    theirs, ours = {}, {}
+    for name in ("dc1", "dc2"):
+        theirs[name] = start_consul(*arguments(name, theirs))
+        ours[name] = make_agent(name, arguments=[MESH, *arguments(name, ours)])
+        ours[name].start()
+    old = identity(theirs["dc2"], "old")
+    for name, agent in ours.items():
+        assert restore(agent, theirs[name].request("GET", "/v1/snapshot").body).returncode == 0
+
+    def active(agent):
+        roots = agent.get("/v1/connect/ca/roots")["Roots"]
+        return next((root["ID"], root["SigningKeyID"]) for root in roots if root["Active"])
+
+    assert active(ours["dc2"]) == active(theirs["dc2"])
+    assert handshake(identity(ours["dc2"], "new"), identity(theirs["dc1"], "remote"))
+    config = {"Provider": "consul", "Config": {"PrivateKeyBits": 384}}
+    ours["dc1"].put("/v1/connect/ca/configuration", config)
+    wait_for("the new root", lambda: active(ours["dc2"])[0] == active(ours["dc1"])[0])
+    assert handshake(old, identity(ours["dc2"], "rotated"))

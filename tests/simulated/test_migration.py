@@ -172,7 +172,7 @@ async def test_a_secondary_goes_on_signing_with_its_intermediate(cluster):
     snapshot = ca_archive(root_record(primary, signed_by(primary, own, now)), keys=[own])
     losses, roots, chain = await migrated(cluster, snapshot)
     assert losses == ["CA root key"]
-    assert primary.id in [root["ID"] for root in roots["Roots"]]
+    assert [(root["ID"], root["Active"]) for root in roots["Roots"]] == [(primary.id, True)]
     assert leads_to(chain, primary)
 
 

@@ -97,6 +97,37 @@ class Story:
         assert {made["issuer_id"], made["key_id"]} <= self.inventory()
         self.verify("after replaced issuers were removed", self.root())
 
+    def secondary(self, login):
+        """A second datacenter under this one's root, with each provider under each."""
+        far = Story(self.directory / "far", 0)
+        far.agent.name = "far"
+        own = login | {"root_pki_path": "mesh-unused", "intermediate_pki_path": "mesh-far"}
+        far.agent.arguments = [
+            processes.MESH, "-datacenter=dc2", '-hcl=primary_datacenter = "dc1"',
+            f"-retry-join-wan=127.0.0.1:{self.agent.ports.serf_wan}",
+        ]  # fmt: skip
+        try:
+            far.agent.start()
+            far.verify("a built-in secondary under Vault", self.root())
+            response = far.configure("vault", own)
+            assert response.status == 200, response.text
+            far.verify("a secondary with Vault under Vault", self.root())
+            for provider, config in (("consul", {}), ("vault", login)):
+                old = self.root()
+                self.switch(f"the primary changes to {provider}", provider, config)
+                wait_for("the new root", lambda: far.root()["ID"] == self.root()["ID"])
+                far.verify(f"a secondary with Vault follows to {provider}", old, self.root())
+            assert "mesh-unused/" not in self.vault("sys/mounts")["data"]
+            far.agent.kill()
+            far.agent.arguments = [processes.MESH, "-datacenter=dc2"]
+            far.agent.restart()
+            far.verify("a promoted secondary", self.root())
+            assert far.configure("vault", own).status == 200
+            assert far.root()["ID"] != self.root()["ID"]
+            far.verify("a promoted secondary with its own root", far.root())
+        finally:
+            far.agent.kill()
+
     def play(self, vault):
         self.vault("sys/policies/acl/mesh", {"policy": POLICY})
         self.vault("sys/policies/acl/renewal", {"policy": RENEWAL})
@@ -141,6 +172,7 @@ class Story:
         for wrong in ({"ca_file": ""}, {"tls_server_name": "other.test"}):
             assert "certificate" in self.configure("vault", login | wrong).text
         self.switch("from the built-in CA to Vault", "vault", login)
+        self.secondary(login)
 
         vault.send_signal(signal.SIGSTOP)
         try:

@@ -3,8 +3,9 @@
 All durable data is in the replicated state. The log rejects what a deposed leader decided.
 
 Invariants
-    I1  A private key is in the state's signers and in this module's locals, nowhere else.
+    I1  A private key is in the state's signers and in this package's objects, nowhere else.
     I2  The active root's signer has a key, unless Vault holds it. No other signer has one.
+    I3  A secondary datacenter never creates a root. Its signer's key is that of an intermediate.
 """
 
 from __future__ import annotations
@@ -28,29 +29,30 @@ from lictor.registry.model.commands import (
     Origin,
     PruneRoot,
     SetAuthority,
-    TrustRoots,
 )
 from lictor.registry.model.operator import SignedIntermediate, SignIntermediate
 from lictor.registry.model.records import CAConfiguration, CARoot
 from lictor.registry.model.responses import IssuedLeaf
 from lictor.registry.server.federation.primary import Primary
 from lictor.registry.server.leader.routine import LeaderRoutine
+from lictor.registry.state.ca import has_own_ca
 from lictor.registry.state.store import ONLY
 from lictor.registry.state.table import Topic
 from lictor.runtime.backoff import Backoff
-from lictor.runtime.interfaces import Runtime, uuid4
+from lictor.runtime.interfaces import Runtime
 
-from .config import CONSUL, DEFAULTS, VAULT, ProviderConfig, read, spelled
-from .delegation import sign_intermediate
+from .config import CONSUL, DEFAULTS, VAULT, spelled
+from .delegation import requested_key, sign_intermediate
 from .metrics import AuthorityMetrics
+from .own import OwnCA
 from .rate_limit import SigningRateLimiter
 from .roots import cross_signed_of, expiry_of, instant, records_of, unused_roots
-from .secondary import TRUST_DELAY, SecondaryCA, refuse_root_settings
+from .secondary import SecondaryCA, refuse_root_settings
 from .store import NOT_READY, CAStore, Submit, Transport
-from .validation import check_credential_files, checked, root_identity, settings_of, state_for_tests
-from .vault import check_root, is_issued_by, renewal_time, time_left
-from .vault_client import HTTPTransport, VaultError
-from .vault_config import read_vault, unknown_keys
+from .validation import check_credential_files, checked, state_for_tests
+from .vault import is_issued_by, renewal_time, time_left
+from .vault_client import HTTPTransport
+from .vault_config import read_vault
 
 log = structlog.get_logger("connect")
 
@@ -66,11 +68,6 @@ ROOT_CHECK_INTERVAL: Final = 3600.0
 
 WARN_BELOW: Final = 28 * 24 * 3600
 """Remaining root lifetime, in seconds, below which a warning is logged daily."""
-
-NO_CROSS_SIGNING: Final = (
-    "The current CA Provider does not support cross-signing. You can try again with"
-    " ForceWithoutCrossSigningSet but this may cause disruption - see documentation for more."
-)
 
 
 class CAManager:
@@ -102,6 +99,7 @@ class CAManager:
         self._config = spelled(config or {})
         self._metrics = metrics
         self._store = CAStore(machine, runtime, submit, transport)
+        self._own = OwnCA(self._store)
         self._turns = SigningRateLimiter(runtime.clock)
         self._warned_at = 0.0
         self._signers_index = 0
@@ -127,14 +125,23 @@ class CAManager:
     def lead(self) -> None:
         """Start the routine that initializes the CA and prunes its roots."""
         self._attempted.clear()
+        self._own.is_root_needed = False
+        self._metrics.intermediate_lifetime = self._intermediate_lifetime
         self._routine.begin(self._run)
         if self.secondary is not None:
             self._following.begin(self.secondary.run)
 
     def step_down(self) -> Coroutine[Any, Any, None]:
         """Stop; see :meth:`LeaderRoutine.end`."""
-        self._metrics.root_lifetime = None
+        self._metrics.root_lifetime = self._metrics.intermediate_lifetime = None
         return _all_of(self._routine.end(), self._following.end())
+
+    def _intermediate_lifetime(self) -> float | None:
+        """Seconds until the intermediate that signs leaves expires; ``None`` if a root signs."""
+        active = self._store.active()
+        if active is None or not (active[1].provider or active[1].intermediate):
+            return None
+        return time_left(*(active[0].intermediate_certs or ())[-1:], now=self._clock.wall())
 
     def _follower(self) -> SecondaryCA | None:
         """The secondary's CA, unless the datacenter is its own authority."""
@@ -242,7 +249,14 @@ class CAManager:
     async def sign_intermediate(self, order: SignIntermediate, accessor: str) -> SignedIntermediate:
         """Sign the intermediate of a secondary datacenter; raises as :meth:`sign`."""
         await self._await_initialization()
-        return await sign_intermediate(self._store, order, accessor)
+        if has_own_ca(self._store.state):
+            return await sign_intermediate(self._store, order, accessor)
+        if self.secondary is not None:
+            raise Refused(f"{self._datacenter} is a secondary datacenter itself")
+        requested_key(self._store, order)
+        self._own.is_root_needed = True
+        self._recheck.set()
+        raise Refused(f"{self._datacenter} was promoted, and is creating a root of its own")
 
     # -- changing ---------------------------------------------------------------------------------
 
@@ -264,7 +278,7 @@ class CAManager:
             if follower := self._follower():
                 await follower.configure(desired, current, origin)
             else:
-                await self._configure_own(desired, current, origin)
+                await self._own.configure(desired, current, origin)
             self._recheck.set()
 
     async def _validated(
@@ -289,122 +303,6 @@ class CAManager:
                 await self._store.vault_for(desired).client.check_token()
         return desired
 
-    async def _configure_own(
-        self, desired: CAConfiguration, current: CAConfiguration, origin: Origin
-    ) -> None:
-        """Apply ``desired`` in a datacenter that is its own authority."""
-        given, expected = read(desired.config), current.modify_index
-        rekeys = root_identity(given) != root_identity(read(current.config))
-        if desired.provider == VAULT:  # also if unchanged: Vault may have a new root
-            command = await self._vault_change(desired, expected, rekeys=rekeys)
-        elif rekeys or desired.provider != current.provider:
-            command = await self._rotation(desired, given, expected)
-        elif desired.config != current.config:
-            command = SetAuthority(desired, expected)
-        else:
-            return
-        before = self._store.active()
-        if not await self._submit(command, origin):
-            raise Refused("CA configuration was changed meanwhile; try again")
-        if command.root is not None and (before is None or before[0].id != command.root.id):
-            log.info("root rotated", root=command.root.id, provider=desired.provider)
-
-    async def _rotation(
-        self, desired: CAConfiguration, given: ProviderConfig, expected: int
-    ) -> SetAuthority:
-        """The command that installs a new root of our own, cross-signed by the old one."""
-        cluster_id = self._machine.state.ca_trust.rows[ONLY].cluster_id
-        root = await self._new_root(cluster_id, given)
-        active = self._store.active()
-        if (
-            active is not None
-            and active[0].id == root.id
-            and not (active[1].provider or active[1].intermediate)
-        ):
-            return SetAuthority(desired, expected)
-        cross_signed = await self._cross_signed(root, desired, cluster_id)
-        return SetAuthority(
-            desired, expected, *records_of(root, cluster_id, cross_signed=cross_signed)
-        )
-
-    async def _vault_change(
-        self, desired: CAConfiguration, expected: int, *, rekeys: bool = False
-    ) -> SetAuthority:
-        """Set up Vault for ``desired``; return the command that makes its root the active one."""
-        if ignored := unknown_keys(desired.config):
-            log.warning("settings have no effect with vault", keys=",".join(ignored))
-        cluster_id = self._machine.state.ca_trust.rows[ONLY].cluster_id
-        vault = self._store.vault_for(desired)
-        root = rules.Root(await vault.ensure_root(cluster_id, self._store.label()), "")
-        now = self._store.now()
-        check_root(root.certificate, now=now)
-        # first, because a new intermediate replaces the one that may be signing now
-        cross_signed = await self._cross_signed(root, desired, cluster_id)
-        await vault.prepare_intermediate()
-        intermediate = await vault.intermediate()
-        if rekeys or now >= renewal_time(intermediate, root.certificate, now=now):
-            intermediate = await vault.new_intermediate(
-                cluster_id,
-                self._store.label(),
-                root=root.certificate,
-                current=intermediate,
-                now=now,
-            )
-        records = records_of(root, cluster_id, cross_signed=cross_signed, intermediate=intermediate)
-        return SetAuthority(desired, expected, *records)
-
-    async def _cross_signed(
-        self, new: rules.Root, desired: CAConfiguration, cluster_id: str
-    ) -> tuple[str, ...]:
-        """``new`` signed by the active root, if there is one and that can or must be done."""
-        active = self._store.active()
-        if active is None:
-            return ()
-        old, signer = active
-        if old.id == new.id:
-            return cross_signed_of(old, signer)
-        if signer.intermediate:  # it cannot sign a CA, so the proxies learn of the root first
-            await self._submit(TrustRoots(records_of(new, cluster_id)[:1]), SERVER)
-            await self._clock.sleep(TRUST_DELAY)
-            return ()
-        try:
-            if (vault := self._store.active_vault()) is not None:
-                signed = await vault.cross_sign(new.certificate)
-                if not is_issued_by(signed, old.root_cert):
-                    raise VaultError("Vault no longer signs with the active root")
-                return (signed,)
-            _, serial, _ = await self._store.serial(cluster_id)
-            own = rules.Root(old.root_cert, signer.private_key)
-            return (
-                rules.cross_sign(
-                    own,
-                    new.certificate,
-                    cluster_id=cluster_id,
-                    serial=serial,
-                    now=self._store.now(),
-                ),
-            )
-        except (certificates.Unusable, VaultError) as error:
-            if not desired.force_without_cross_signing:
-                cause = f" {error}" if isinstance(error, VaultError) else ""
-                raise Refused(NO_CROSS_SIGNING + cause) from error
-            log.warning("root not cross-signed", error=str(error))
-            return ()
-
-    async def _new_root(self, cluster_id: str, given: ProviderConfig) -> rules.Root:
-        """Generate a root, off the event loop: an RSA key takes long."""
-        _, serial, _ = await self._store.serial(cluster_id)
-        settings, label, now = settings_of(given), self._store.label(), self._store.now()
-        try:
-            return await self._runtime.disk.run_aside(
-                lambda: rules.new_root(
-                    settings, cluster_id=cluster_id, label=label, serial=serial, now=now
-                )
-            )
-        except certificates.Unusable as error:
-            message = f"error generating CA root certificate: error generating CA: {error}"
-            raise Refused(message) from error
-
     # -- routine ----------------------------------------------------------------------------------
 
     async def _run(self) -> None:
@@ -418,12 +316,14 @@ class CAManager:
             try:
                 if self.secondary is None:
                     try:
-                        await self._initialize()
+                        await self._own.initialize(self._initial())
                     finally:
                         self._attempted.set()
-                await self._backdate_root()
+                await self._own.backdate_root()
                 await self._check_roots()
                 due = await self._check_vault()
+                if self.secondary is None:  # last: if it fails, the intermediate goes on signing
+                    due = min(due, await self._own.replace_intermediate() + self._clock.now())
             except RegistryError as error:
                 log.warning("connect ca not ready", error=str(error))
                 await self._clock.sleep(RETRY)
@@ -447,51 +347,12 @@ class CAManager:
             modify_index=0,
         )
 
-    async def _initialize(self) -> None:
-        """Initialize the CA if there is none."""
-        if self._machine.state.ca_config.rows.get(ONLY) is not None:
-            return
-        desired = self._initial()
-        config = dict(desired.config or {})
-        desired_id = str(config.pop("ClusterID", "")).lower() or uuid4(self._runtime.rng)
-        desired = msgspec.structs.replace(desired, config=config)
-        given = checked(desired.provider, config)
-        cluster_id, _, _ = await self._store.serial(desired_id)
-        if desired.provider == VAULT:
-            command = await self._vault_change(desired, 0)
-        else:
-            root = await self._new_root(cluster_id, given)
-            command = SetAuthority(desired, 0, *records_of(root, cluster_id))
-        if await self._submit(command, SERVER) and command.root is not None:
-            log.info("ca root created", root=command.root.id, provider=desired.provider)
-
-    async def _backdate_root(self) -> None:
-        """Replace a generated root that is not valid yet: the clock was ahead when it was made."""
-        async with self._store.changing:
-            active, now = self._store.active(), self._store.now()
-            if active is None or not rules.is_postdated(active[0].root_cert, now=now):
-                return
-            old, signer = active
-            if signer.provider or signer.intermediate or self._store.settings().root_certificate:
-                log.warning("ca root is not valid yet", root=old.id, not_before=old.not_before)
-                return
-            state = self._machine.state
-            current = state.ca_config.rows[ONLY]
-            cluster_id, serial, _ = await self._store.serial(old.external_trust_domain)
-            own = rules.Root(old.root_cert, signer.private_key)
-            root = rules.backdated(own, cluster_id=cluster_id, serial=serial, now=now)
-            chain = cross_signed_of(old, signer)
-            chain = tuple(each for each in chain if not rules.is_postdated(each, now=now))
-            records = records_of(root, cluster_id, cross_signed=chain)
-            if await self._submit(SetAuthority(current, current.modify_index, *records), SERVER):
-                log.warning("ca root was not valid yet; reissued it", old=old.id, root=root.id)
-
     async def _check_vault(self) -> float:
         """Renew Vault's token and intermediate when they are due; return the next such instant."""
         async with self._store.changing:
             vault = self._store.active_vault()
             if vault is None:
-                return inf
+                return await self._keep_initial_token()
             current = self._machine.state.ca_config.rows[ONLY]
             root, signer = self._store.require_active()
             token_due = await vault.keep_token_valid(now=self._clock.now())
@@ -526,6 +387,13 @@ class CAManager:
             due = renewal_time(intermediate, root.root_cert, now=now)
             left = min(due, await vault.remove_replaced(cluster_id, now=now)) - self._clock.wall()
             return min(token_due, self._clock.now() + min(left, ROOT_CHECK_INTERVAL))
+
+    async def _keep_initial_token(self) -> float:
+        """Renew the Vault token of a new secondary, which may wait long for the primary."""
+        if self.secondary is None or self._store.config is not None or self._provider != VAULT:
+            return inf
+        vault = self._store.vault_for(self.secondary.configuration())
+        return await vault.keep_token_valid(now=self._clock.now())
 
     async def _check_roots(self) -> None:
         """Prune roots whose leaves have all expired; warn if the active root expires soon."""

@@ -13,10 +13,14 @@ from .store import CAStore
 
 log = structlog.get_logger("connect")
 
-NO_ROOT_KEY = (
-    "this datacenter signs with an intermediate and does not have the root's key; if it was"
-    " promoted, rotate to a root of its own"
-)
+
+def requested_key(store: CAStore, order: SignIntermediate) -> certificates.PublicKey:
+    """The key in a secondary's CSR; raises ``Refused`` if that is invalid, or there is no CA."""
+    cluster_id = store.require_active()[0].external_trust_domain
+    try:
+        return intermediates.requested_key(order.request, cluster_id=cluster_id)
+    except rules.NotSigned as error:
+        raise Refused(str(error)) from error
 
 
 async def sign_intermediate(
@@ -30,11 +34,11 @@ async def sign_intermediate(
     async with store.changing:
         root, signer = store.require_active()
         if signer.intermediate:
-            raise Refused(NO_ROOT_KEY)
+            raise Refused("this datacenter does not have the root's key")
+        key = requested_key(store, order)
         cluster_id, label, now = root.external_trust_domain, store.label(), store.now()
         ttl = store.settings().intermediate_ttl
         try:
-            key = intermediates.requested_key(order.request, cluster_id=cluster_id)
             ttl = min(ttl, order.ttl) if order.ttl > 0 else ttl
             validity = intermediates.validity_under(root.root_cert, now=now, ttl=ttl)
             if (vault := store.active_vault()) is not None:

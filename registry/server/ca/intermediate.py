@@ -67,7 +67,7 @@ class IntermediateSteps:
     async def trust(self, roots: Iterable[CARoot]) -> bool:
         """Trust the primary's ``roots`` too, without signing under them; whether any is new."""
         known = self._store.state.ca_roots.rows
-        new = tuple(_copy(root) for root in roots if root.id not in known)
+        new = tuple(as_copy(root) for root in roots if root.id not in known)
         if new:
             await self._store.submit(TrustRoots(new), SERVER)
         return bool(new)
@@ -125,7 +125,7 @@ class IntermediateSteps:
             replaces=before[0].id if before else "",
             root=root,
             signer=signer,
-            trusted=tuple(_copy(each) for each in trusted if each.id != root.id),
+            trusted=tuple(as_copy(each) for each in trusted if each.id != root.id),
         )
         self._unsigned = {}
         if not await store.submit(command, origin):
@@ -158,7 +158,7 @@ class IntermediateSteps:
             )
 
 
-def _copy(root: CARoot) -> CARoot:
+def as_copy(root: CARoot) -> CARoot:
     """The primary's ``root`` as one that is only trusted here."""
     return replace(root, active=False, intermediate_certs=bridges_of(root) or None)
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector, CollectorRegistry
@@ -17,6 +17,8 @@ class AuthorityMetrics(Collector):
         self.refused = 0
         self.root_lifetime: float | None = None
         """Seconds until the active root expires; ``None`` on a follower."""
+        self.intermediate_lifetime: Callable[[], float | None] | None = None
+        """Gives the seconds that the intermediate has left, if one signs. Unset on a follower."""
         registry.register(self)
 
     @override
@@ -35,4 +37,10 @@ class AuthorityMetrics(Collector):
                 "lictor_connect_root_lifetime_seconds",
                 "Seconds until the active root expires, as of the leader's last check.",
                 value=self.root_lifetime,
+            )
+        if self.intermediate_lifetime and (left := self.intermediate_lifetime()) is not None:
+            yield GaugeMetricFamily(
+                "lictor_connect_intermediate_lifetime_seconds",
+                "Seconds until the intermediate of a secondary datacenter or of Vault expires.",
+                value=left,
             )

@@ -7,7 +7,6 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 import structlog
-from msgspec.structs import replace
 
 from lictor.registry.errors import InvalidRequest, Refused, RegistryError, Unavailable
 from lictor.registry.model.commands import SERVER, Origin, PruneRoot, SetAuthority
@@ -22,11 +21,11 @@ from lictor.registry.state.store import ONLY
 from lictor.runtime.backoff import Backoff
 
 from .config import VAULT, plain, read
-from .intermediate import Intermediate, IntermediateSteps
+from .intermediate import Intermediate, IntermediateSteps, as_copy
 from .roots import bridges_of, unused_roots
 from .store import CAStore
-from .validation import checked, root_identity, root_settings
-from .vault import is_issued_by, renewal_time
+from .validation import checked, root_identity, root_settings, without_root_settings
+from .vault import is_issued_by, renewal_time, time_left
 
 log = structlog.get_logger("connect")
 
@@ -38,9 +37,6 @@ WAIT: Final = 20.0
 """Seconds for which a read of the primary's roots blocks."""
 PATIENCE: Final = 10.0
 """Seconds after that until the primary counts as unreachable."""
-
-TRUST_DELAY: Final = 5.0
-"""Seconds for proxies to learn of a root that is not cross-signed, before leaves need it."""
 
 OWN_CA: Final = "this datacenter has a CA of its own; see `lictor operator federation join`"
 
@@ -81,11 +77,9 @@ class SecondaryCA:
 
     def configuration(self) -> CAConfiguration:
         """The stored configuration, or else that of the files, without the settings of a root."""
-        desired = self.store.config or self._initial
-        ignored = root_settings(desired.config)
-        config = {key: it for key, it in (desired.config or {}).items() if key not in ignored}
-        checked(desired.provider, config)
-        return replace(desired, config=config)
+        desired = without_root_settings(self.store.config or self._initial)
+        checked(desired.provider, desired.config)
+        return desired
 
     async def run(self) -> None:
         """Follow the primary until cancelled."""
@@ -139,7 +133,7 @@ class SecondaryCA:
             wait = min(wait, max(due - now, RETRY))
         primary = self.steps.primary_servers()
         reading = asyncio.ensure_future(primary.read(ReadCARoots(), index=index, wait=wait))
-        reading.add_done_callback(lambda it: it.cancelled() or self.recheck.set())
+        reading.add_done_callback(self._on_answer)
         try:
             until = self._clock.now() + PATIENCE + (wait if index else 0)
             if not await self._clock.wait(self.recheck, until=until):
@@ -150,6 +144,11 @@ class SecondaryCA:
             return reading.result()
         finally:
             reading.cancel()
+
+    def _on_answer(self, reading: asyncio.Future[Answer]) -> None:
+        if not reading.cancelled():
+            reading.exception()  # mark it retrieved, in case nobody waits any more
+            self.recheck.set()
 
     def _obstacle(self, roots: CARoots) -> str:
         """Why ``roots`` must not be followed; empty if they may."""
@@ -171,21 +170,14 @@ class SecondaryCA:
     async def _follow(self, roots: CARoots) -> None:
         store, theirs, listed = self.store, _active(roots), roots.roots or ()
         if (active := store.active()) is not None:
-            is_new = theirs.id not in store.state.ca_roots.rows
             # first, because the primary's leaves need them even if no intermediate is signed
             await self.steps.trust(listed)
-            if is_new and not any(
-                is_issued_by(it, active[0].root_cert) for it in bridges_of(theirs)
-            ):
-                await self._clock.sleep(TRUST_DELAY)
-        desired = self.configuration()
-        found = await self._usable(desired, theirs)
-        if found is None:
-            found = await self.steps.obtain(desired, theirs.external_trust_domain)
-        if active is None or (active[0].id, active[1].intermediate) != (
-            found.root.id,
-            found.certificate,
-        ):
+        desired, now = self.configuration(), self._clock.wall()
+        found = await self._held(desired, theirs)
+        if found is None or now >= renewal_time(found.certificate, theirs.root_cert, now=now):
+            found = await self._obtain(desired, theirs)
+        signing = (active[0].id, active[1].intermediate) if active else None
+        if signing != (found.root.id, found.certificate):
             await self.steps.install(desired, found, trusted=listed)
         state = store.state
         unused = unused_roots(state, now=self._clock.wall(), leaf_ttl=store.settings().leaf_ttl)
@@ -194,19 +186,32 @@ class SecondaryCA:
             await store.submit(PruneRoot(root), SERVER)
             log.info("ca root pruned", root=root)
 
-    async def _usable(self, desired: CAConfiguration, root: CARoot) -> Intermediate | None:
-        """The intermediate that the provider has, if it is under ``root`` and not due."""
-        certificate, key = "", ""
+    async def _held(self, desired: CAConfiguration, root: CARoot) -> Intermediate | None:
+        """The intermediate that the provider of ``desired`` has, if ``root`` signed it."""
+        certificate, key, active = "", "", self.store.active()
         if desired.provider == VAULT:
             vault = self.store.vault_for(desired)
             certificate = await vault.intermediate()
-            if certificate and self.store.active() is None:
+            if is_issued_by(certificate, certificate):
+                path = vault.config.intermediate.path
+                raise Refused(f"Vault: the intermediate engine {path} holds a root")
+            if certificate and active is None:
                 await vault.prepare_intermediate()
-        elif (active := self.store.active()) is not None and active[1].private_key:
+        elif active is not None and active[1].private_key:
             certificate, key = active[1].intermediate, active[1].private_key
-        now = self._clock.wall()
-        is_due = now >= renewal_time(certificate, root.root_cert, now=now)
-        return None if is_due else Intermediate(root, certificate, key)
+        is_under = is_issued_by(certificate, root.root_cert)
+        return Intermediate(root, certificate, key) if is_under else None
+
+    async def _obtain(self, desired: CAConfiguration, root: CARoot) -> Intermediate:
+        """A new intermediate, once the proxies here can verify the leaves that it will sign."""
+        found = await self.steps.obtain(desired, root.external_trust_domain)
+        active, now = self.store.active(), self._clock.wall()
+        if active is not None and not any(
+            is_issued_by(bridge, active[0].root_cert) and time_left(bridge, now=now) > 0
+            for bridge in bridges_of(found.root)
+        ):
+            await self.store.introduce(as_copy(found.root))
+        return found
 
     async def configure(
         self, desired: CAConfiguration, current: CAConfiguration, origin: Origin
@@ -218,14 +223,11 @@ class SecondaryCA:
         store = self.store
         root, signer = store.require_active()
         rekeys = root_identity(read(desired.config)) != root_identity(read(current.config))
-        found = None
-        if desired.provider == VAULT:
-            await store.vault_for(desired).prepare_intermediate()
-            found = await self._usable(desired, root)
-        elif signer.private_key:
-            found = Intermediate(root, signer.intermediate, signer.private_key)
+        found = await self._held(desired, root)
         if found is None or rekeys:
-            found = await self.steps.obtain(desired, root.external_trust_domain)
+            found = await self._obtain(desired, root)
+        elif desired.provider == VAULT:
+            await store.vault_for(desired).prepare_intermediate()
         if found.certificate != signer.intermediate:
             await self.steps.install(desired, found, origin=origin)
         elif not await store.submit(SetAuthority(desired, current.modify_index), origin):

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from lictor.registry.errors import Refused
 from lictor.registry.fsm.fsm import FSM
-from lictor.registry.model.commands import SERVER, AnyCommand, Origin, TakeSerial
+from lictor.registry.model.commands import SERVER, AnyCommand, Origin, TakeSerial, TrustRoots
 from lictor.registry.model.records import CAConfiguration, CARoot, CASigner
 from lictor.registry.state.ca import active_signer
 from lictor.registry.state.store import ONLY, State
@@ -21,6 +21,9 @@ from .vault_config import VaultConfig, read_vault
 
 LABEL_DIGITS: Final = "0123456789abcdefghijklmnopqrstuvwxyz"
 NOT_READY: Final = "CA is uninitialized and unable to sign certificates yet: provider is nil"
+
+TRUST_DELAY: Final = 5.0
+"""Seconds for proxies to learn of a root that is not cross-signed, before leaves need it."""
 
 Submit = Callable[[AnyCommand, Origin], Awaitable[object]]
 Transport = Callable[[VaultConfig, Runtime], Send]
@@ -79,6 +82,15 @@ class CAStore:
             found = VaultCA(config, read(desired.config), client)
             self._vaults = [*self._vaults[-1:], (desired.config, found)]
         return found
+
+    async def introduce(self, root: CARoot) -> None:
+        """Trust ``root``, and wait until proxies can be expected to know it."""
+        if root.id not in self.state.ca_roots.rows:
+            await self.submit(TrustRoots((root,)), SERVER)
+        signer = self.state.ca_signers.rows.get(root.id)
+        if signer is not None and signer.is_copy:
+            age = max(self.runtime.clock.wall() - signer.rotated_out_at / 1e9, 0.0)
+            await self.runtime.clock.sleep(max(TRUST_DELAY - age, 0.0))
 
     async def serial(self, cluster_id: str) -> tuple[str, int, int]:
         """Allocate a serial number; see :class:`TakeSerial`."""

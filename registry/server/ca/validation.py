@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from msgspec.structs import replace
+
 from lictor.connect.ca import authority as rules
 from lictor.registry.errors import Refused
 from lictor.registry.model.records import CAConfiguration
@@ -83,6 +85,13 @@ def root_settings(config: Mapping[str, Any] | None) -> list[str]:
     """The keys of ``config`` that set the root or the trust domain, which a secondary cannot."""
     names = ("privatekey", "rootcert", "clusterid")
     return sorted(key for key, value in (config or {}).items() if value and plain(key) in names)
+
+
+def without_root_settings(desired: CAConfiguration) -> CAConfiguration:
+    """``desired`` without its :func:`root_settings`."""
+    ignored = root_settings(desired.config)
+    config = {key: it for key, it in (desired.config or {}).items() if key not in ignored}
+    return replace(desired, config=config)
 
 
 def state_for_tests(desired: CAConfiguration) -> dict[str, str] | None:

@@ -2,7 +2,7 @@
 
 The trust domain and the roots are always kept. If the snapshot has the key that signs, Lictor goes
 on signing with it. Otherwise no root is active, and the leader initializes the CA from its own
-configuration, which starts the time after which it prunes Consul's roots.
+configuration or from the primary, which starts the time after which it prunes Consul's roots.
 """
 
 from __future__ import annotations
@@ -17,7 +17,6 @@ from msgspec.structs import replace
 
 from lictor.connect.ca import certificates
 from lictor.connect.ca.certificates import Unusable
-from lictor.registry.compat.url import quoted
 from lictor.registry.model.records import CAConfiguration, CARoot, CASigner, CATrust
 from lictor.registry.snapshots.losses import Loss
 from lictor.registry.state.store import State
@@ -81,13 +80,14 @@ class CAImporter:
             )
             self._losses.append(Loss("CA provider", provider, reason))
 
-    def _store(self, root: CARoot, stored: Fields, key: str = "") -> None:
+    def _store(self, root: CARoot, stored: Fields, key: str = "", intermediate: str = "") -> None:
         signer = CASigner(
             root=root.id,
             private_key=key,
             rotated_out_at=0 if stored.get("Active") else stored["RotatedOutAt"],
             create_index=root.create_index,
             modify_index=root.modify_index,
+            intermediate=intermediate,
         )
         self._state.ca_roots.put(root, index=root.modify_index)
         self._state.ca_signers.put(signer, index=root.modify_index)
@@ -98,19 +98,25 @@ class CAImporter:
         if found is None:
             return False
         certificate, key = found
-        root = replace(_root_of(certificate, active, cluster_id), active=True)
+        root, intermediate = (
+            replace(_root_of(active["RootCert"], active, cluster_id), active=True),
+            "",
+        )
         if certificate != active["RootCert"]:
-            # Lictor signs with the active root, so the intermediate takes that place. Sent with
-            # each leaf, it leads to Consul's root, which stays trusted.
-            chain = (_with_newline(certificate), *_cross_signed(active["RootCert"], active))
-            root = replace(root, name="Consul CA Intermediate Cert", intermediate_certs=chain)
+            intermediate = _with_newline(certificate)
+            signing = certificates.subject_key_id(certificates.read_certificate(intermediate))
+            root = replace(
+                root,
+                signing_key_id=certificates.colon_hex(signing),
+                intermediate_certs=(*(root.intermediate_certs or ()), intermediate),
+            )
             reason = (
-                "left out: the snapshot has only the key of an intermediate, as in a secondary"
-                f" datacenter. That is the active root {quoted(root.id)}, and is not renewed:"
-                f" rotate the root before {root.not_after}"
+                "left out: the snapshot is of a secondary datacenter, and has only the key of an"
+                " intermediate. That goes on signing, and the primary renews it. Without a"
+                " primary, the datacenter rotates to a root of its own before it expires"
             )
             self._losses.append(Loss("CA root key", active["ID"], reason))
-        self._store(root, active, key)
+        self._store(root, active, key, intermediate)
         config = {"Config": None, "State": None, "ForceWithoutCrossSigning": False, **self._config}
         self._state.ca_config.extend([msgspec.convert(config, CAConfiguration)])
         return True
