@@ -60,6 +60,11 @@ class NoChain(ValueError, ConnectError):
     """The config entries are inconsistent; the message is Consul's."""
 
 
+def is_valid_sni(name: str) -> bool:
+    """Whether a TLS handshake can carry ``name``."""
+    return len(name.encode(errors="replace")) <= 255 and "\0" not in name
+
+
 def service_sni(
     service: str, *, subset: str, datacenter: str, trust_domain: str, namespace: str = NAMESPACE
 ) -> str:

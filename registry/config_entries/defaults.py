@@ -7,6 +7,7 @@ from typing import Final
 
 import msgspec
 
+from lictor.connect.discovery.compiler import is_valid_sni
 from lictor.connect.discovery.config_entries import (
     GLOBAL,
     AccessLogs,
@@ -79,6 +80,8 @@ def _service_problems(entry: ServiceDefaults) -> Iterator[str]:
     ):
         if value < 0:
             yield f"{name} must be greater than or equal to 0"
+    if not is_valid_sni(entry.external_sni):
+        yield "ExternalSNI is not a host name"
     if entry.balance_inbound_connections not in BALANCES:
         yield f"invalid value for balance_inbound_connections: {entry.balance_inbound_connections}"
     if entry.destination is not None:

@@ -25,8 +25,6 @@ SEED = int(os.environ.get("SEED") or 1)
 ROUNDS = int(os.environ.get("ROUNDS") or (100 if SOAK else 1))
 SERVICES = [f"s{at}" for at in range(6 if SOAK else 3)]
 GATEWAYS = ("api", "ingress", "terminating", "mesh")
-RESHAPING = {"service-defaults", "service-resolver", "service-splitter"}
-"""Kinds that replace clusters. Without a pause after them, Envoy can wait 15 s for endpoints."""
 ATTEMPTS = 30
 QUIET = 0.2
 """Seconds without a new resource after which the proxies count as up to date."""
@@ -142,8 +140,6 @@ def test_envoy_accepts_every_generated_entry_that_a_write_accepts(mesh):
                 if answer.status == 200:
                     written.append(entry)
                     break
-            if kind in RESHAPING and name == SERVICES[-1]:
-                rejections(mesh)
         for problem in rejections(mesh):
             path = mesh.directory / f"round-{round_}.json"
             path.write_text(json.dumps(written))

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from lictor.connect.discovery.chain import Node
+from lictor.connect.discovery.compiler import is_valid_sni
 from lictor.connect.discovery.hosts import is_ip
 from lictor.connect.discovery.traffic_entries import LoadBalancer
 from lictor.connect.proxycfg.snapshot import Address, Cluster, Ejection, Endpoint, Upstream
@@ -275,8 +276,11 @@ def _upstream_clusters(
             config = _overridden(upstream, config)
         except BadSetting as error:
             yield Unsupported(f"upstream {upstream_id(upstream)}: {error}")
+        sni = cluster.sni if is_valid_sni(cluster.sni) else ""  # else Envoy rejects the update
+        if sni != cluster.sni:
+            yield Unsupported(f"upstream {upstream_id(upstream)}: its name does not fit in an SNI")
         config["transport_socket"] = tls.upstream_socket(
-            context, sni=cluster.sni, identities=found.identities, protocol=upstream.protocol
+            context, sni=sni, identities=found.identities, protocol=upstream.protocol
         )
         yield Definition(CLUSTER, config)
     yield from failover_clusters(upstream)

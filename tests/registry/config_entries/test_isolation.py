@@ -130,3 +130,8 @@ def test_a_log_format_that_envoy_rejects_is_refused(given):
 def test_a_destination_that_fits_in_no_sni_is_refused():
     with pytest.raises(Refused, match="TLS"):
         write("service-resolver", "a", Redirect={"Service": "é" * 100})
+
+
+def test_an_external_sni_that_no_handshake_can_carry_is_refused():
+    with pytest.raises(Refused, match="ExternalSNI"):
+        write("service-defaults", "a", ExternalSNI="a" * 256)
