@@ -7,7 +7,8 @@ Pure. An *edge* is the traffic from one service to another. The proxies at both 
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
+from hashlib import sha256
 from typing import Final, Literal, TypeAlias
 
 import msgspec
@@ -80,6 +81,8 @@ class ProxyReport(Record, frozen=True, kw_only=True):
     edges: tuple[EdgeCount, ...] = ()
     certificate_postdated_to: int = 0
     """Set by the agent: when the leaf begins, if it is not valid yet."""
+    trust: str = ""
+    """The :func:`trust_digest` of the configuration in use; empty if the proxy cannot tell."""
 
 
 class ProxyStatus(Record, frozen=True, kw_only=True):
@@ -119,14 +122,19 @@ class Edge(Record, frozen=True, kw_only=True):
     """As in :class:`EdgeCount`, so that edges can be summed."""
 
 
+def trust_digest(roots_pem: Iterable[str], trust_domains: Iterable[str]) -> str:
+    """Identifies a set of trusted roots and accepted trust domains."""
+    return sha256("\n".join(sorted({*roots_pem, *trust_domains})).encode()).hexdigest()[:16]
+
+
 def report_error(report: ProxyReport) -> str:
     """Why ``report`` is invalid; empty if it is valid."""
     names = [report.proxy_id, report.service]
     names += (name for edge in report.edges for name in (edge.source, edge.destination))
     if not all(0 < len(name) <= MAX_NAME for name in names):
         return f"a proxy ID or service name must have 1 to {MAX_NAME} characters"
-    if max(len(report.node), len(report.version)) > MAX_NAME:
-        return f"Node and Version must have at most {MAX_NAME} characters"
+    if max(len(report.node), len(report.version), len(report.trust)) > MAX_NAME:
+        return f"Node, Version and Trust must have at most {MAX_NAME} characters"
     if len(report.edges) > MAX_EDGES:
         return f"{len(report.edges)} edges in one report, the limit is {MAX_EDGES}"
     if not 0 < report.seconds < MAX_COUNT or not 0 <= report.certificate_expiry < MAX_COUNT:

@@ -42,6 +42,7 @@ from lictor.registry.model.questions import Question
 from lictor.registry.queries.answer import Answer
 from lictor.registry.server.acl.enforcer import ACLEnforcer
 from lictor.registry.server.acl.token_lifecycle import TokenLifecycle
+from lictor.registry.server.ca.join_survey import Survey
 from lictor.registry.server.datacenters import RemoteDatacenters
 from lictor.registry.server.federation.forwarding import WriteForwarder
 from lictor.registry.server.federation.primary import Primary
@@ -295,7 +296,10 @@ def _assemble_server(
     primary = _primary(config, datacenters, tokens)
     authority = lifecycle = replicator = to_primary = None
     if config.connect.enabled:
-        authority = _authority(config, runtime, machine, submit, port.metrics, primary=primary)
+        survey = Survey(config.datacenter, gossip, datacenters, lambda: leader.trust_of_proxies())
+        authority = _authority(
+            config, runtime, machine, submit, port.metrics, primary=primary, survey=survey
+        )
     if config.acl.enabled:
         lifecycle = TokenLifecycle(
             machine,
@@ -378,6 +382,7 @@ def _authority(
     metrics: CollectorRegistry,
     *,
     primary: Primary | None,
+    survey: Survey,
 ) -> CAManager:
     """The Connect CA, which runs while this server leads."""
     from lictor.registry.server.ca.authority import CAManager  # loads OpenSSL; Connect only
@@ -391,6 +396,7 @@ def _authority(
         provider=config.connect.ca_provider,
         config=config.connect.ca_config,
         metrics=AuthorityMetrics(metrics),
+        survey=survey,
         primary=primary,
     )
 

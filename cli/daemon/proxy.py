@@ -26,7 +26,7 @@ from lictor.connect.proxy.parent.supervisor import Supervisor
 from lictor.connect.proxycfg.agent_api import Agent, AgentFailure, AgentRefusal
 from lictor.connect.proxycfg.snapshot import HTTP, Bounds, Snapshot
 from lictor.connect.proxycfg.watcher import ConfigWatcher
-from lictor.connect.telemetry import ProxyReport
+from lictor.connect.telemetry import ProxyReport, trust_digest
 from lictor.registry.acl.auth.provider_keys import load_key_set
 from lictor.runtime.interfaces import Clock, Runtime
 from lictor.runtime.system import system_runtime
@@ -158,6 +158,7 @@ def _status(feed: ConfigWatcher) -> ProxyReport | None:
         version=__version__,
         unsupported=status.unsupported,
         rejected=status.rejected,
+        trust=trust_digest(feed.snapshot.roots_pem, feed.snapshot.trust_domains),
     )
 
 

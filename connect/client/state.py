@@ -145,7 +145,9 @@ class MeshState:
         """
         domain, wall = self.snapshot.trust_domain, self.runtime.clock.wall()
         try:
-            return identity_of(stream, trust_domain=domain, wall=wall)
+            return identity_of(
+                stream, trust_domain=domain, others=self.snapshot.other_trust_domains, wall=wall
+            )
         except BadPeer as error:
             raise Unwelcome(str(error)) from error
 

@@ -97,6 +97,8 @@ class CARoots(Record, frozen=True, kw_only=True):
 
     trust_domain: str
     roots: tuple[CARoot, ...] | None = None
+    other_trust_domains: tuple[str, ...] = ()
+    first_trust_domain: str = ""
 
 
 class LeafCert(Record, frozen=True, kw_only=True):

@@ -54,13 +54,15 @@ def assemble(
     if mutual_tls == PERMISSIVE and not mesh.allow_enabling_permissive_mutual_tls:
         mutual_tls = "strict"
     checks, limits = responses.exposed_checks, service.rate_limits.instance_level
-    caller = Caller(roots.trust_domain, datacenter, spec.locality, spec.settings.mesh_gateway.mode)
+    caller = Caller.of(roots, datacenter, spec.locality, spec.settings.mesh_gateway.mode)
     return Snapshot(
         version=version,
         proxy_id=spec.proxy_id,
         service=spec.service,
         datacenter=datacenter,
         trust_domain=roots.trust_domain,
+        other_trust_domains=roots.other_trust_domains,
+        first_trust_domain=roots.first_trust_domain,
         # without cross-signed intermediates: peers present those in their chains
         roots_pem=tuple(root.root_cert for root in roots.roots or ()),
         leaf=leaf_of(leaf),

@@ -174,6 +174,8 @@ class Cluster(Part, frozen=True):
     """``local`` or ``remote`` if traffic should leave the datacenter through a mesh gateway."""
     bypasses_gateway: bool = False
     """Whether it does not, because none is registered."""
+    label: str = ""
+    """Once the trust domain has changed: ``sni`` in the first one. Envoy knows it by that name."""
 
 
 class Ejection(Part, frozen=True):
@@ -303,3 +305,12 @@ class Snapshot(Part, frozen=True):
     """The limit on the head of an HTTP request, on every listener; 0 is the default."""
     native_rate_limits: InstanceRateLimits = InstanceRateLimits()
     """The service's limits if there is no ``public`` listener, which otherwise has them."""
+    other_trust_domains: tuple[str, ...] = ()
+    """While the trust domain changes: the others whose services are accepted."""
+    first_trust_domain: str = ""
+    """The datacenter's original one, if that is not ``trust_domain``."""
+
+    @property
+    def trust_domains(self) -> tuple[str, ...]:
+        """All whose services are accepted, in an order that a switch between them leaves alone."""
+        return tuple(sorted({self.trust_domain, *self.other_trust_domains}))

@@ -12,6 +12,7 @@ from lictor.connect.ca.spiffe import ServiceIdentity
 from lictor.connect.discovery.chain import Chain, Node, Target
 
 from . import external, mesh_gateways
+from .agent_responses import CARoots
 from .endpoints import Conversion, DirectConversion, virtual_addresses
 from .reachability import blocked_targets
 from .settings import block, number, seconds, text
@@ -26,6 +27,7 @@ from .snapshot import (
     Upstream,
 )
 from .spec import QUERY, UpstreamSpec
+from .trust_domains import renamed
 from .watches import (
     AgentResponses,
     addresses_question,
@@ -41,10 +43,34 @@ class Caller:
     datacenter: str
     locality: Locality
     mesh_gateway: str
+    trust_domains: tuple[str, ...]
+    """All that are accepted, sorted."""
+    first_trust_domain: str
+
+    @classmethod
+    def of(cls, roots: CARoots, datacenter: str, locality: Locality, mesh_gateway: str) -> Caller:
+        """The proxy in the trust domains of ``roots``."""
+        own = roots.trust_domain
+        accepted, first = sorted({own, *roots.other_trust_domains}), roots.first_trust_domain or own
+        return cls(own, datacenter, locality, mesh_gateway, tuple(accepted), first)
 
 
 def upstream_of(spec: UpstreamSpec, responses: AgentResponses, caller: Caller) -> Upstream:
     """The upstream that ``spec`` defines, with the chain and the endpoints in ``responses``."""
+    upstream = _upstream(spec, responses, caller)
+    if caller.trust_domains == (caller.first_trust_domain,):
+        return upstream
+    # another name for a cluster would change the listener, and Envoy would drain its connections
+    clusters = {
+        name: msgspec.structs.replace(
+            each, label=renamed(each.sni, caller.trust_domains, caller.first_trust_domain)
+        )
+        for name, each in upstream.clusters.items()
+    }
+    return msgspec.structs.replace(upstream, clusters=clusters)
+
+
+def _upstream(spec: UpstreamSpec, responses: AgentResponses, caller: Caller) -> Upstream:
     limits = block(spec.config, "limits")
     shared = Upstream(
         name=spec.name,

@@ -20,6 +20,7 @@ class CompiledPart:
     resources: list[tuple[str, Resource]]
     unsupported: list[str]
     expires: int = 0
+    trust: str = ""
     assignment: Assignment | None = None
     """For endpoints: their last valid encoding, from which the next is derived."""
 
@@ -36,6 +37,8 @@ class Compiler:
         """The settings that could not be followed."""
         self.certificate_expiry = 0
         """When the first certificate expires; 0 if there is none."""
+        self.trust = ""
+        """The digest of the roots and trust domains; empty if the client gets no roots."""
         self.staged: dict[str, CompiledPart] = {}
         """The parts that change in steps, by key."""
         self._parts: dict[str, CompiledPart] = {}
@@ -59,6 +62,7 @@ class Compiler:
         self.staged = {key: each for key, each in compiled.items() if each.part.transition}
         ends = (each.expires for each in compiled.values() if each.expires)
         self.certificate_expiry = min(ends, default=0)
+        self.trust = max((each.trust for each in compiled.values()), default="")
         self.unsupported = tuple(
             dict.fromkeys(text for each in compiled.values() for text in each.unsupported)
         )
@@ -73,6 +77,7 @@ class Compiler:
             elif resource := self._resource(built, compiled):
                 compiled.resources.append((built.type_url, resource))
                 compiled.expires = built.expires or compiled.expires
+                compiled.trust = built.trust or compiled.trust
         return compiled
 
     def _resource(self, definition: Definition, compiled: CompiledPart) -> Resource | None:

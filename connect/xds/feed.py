@@ -91,6 +91,7 @@ class Feed:
         """The parts of ``resources`` that change in steps."""
         self._unsupported: tuple[str, ...] = ()
         self.certificate_expiry = 0
+        self.trust = ""
         self.edges = EdgeCounters()
         """The traffic since the last report."""
         self.callers = DeniedCallers()
@@ -188,7 +189,7 @@ class Feed:
             for text in compiler.unsupported:
                 if text not in self._unsupported:
                     log.warning("setting not applied", proxy=self.client.node_id, reason=text)
-            self.certificate_expiry = compiler.certificate_expiry
+            self.certificate_expiry, self.trust = compiler.certificate_expiry, compiler.trust
             self.resources, self._unsupported = compiler.resources, compiler.unsupported
             self.staged = compiler.staged
             self._notify()

@@ -17,6 +17,7 @@ from lictor.connect.proxycfg import agent_responses as api
 from lictor.connect.proxycfg.agent_api import Question
 from lictor.connect.proxycfg.snapshot import Address, Locality, Upstream
 from lictor.connect.proxycfg.spec import UpstreamSpec
+from lictor.connect.proxycfg.trust_domains import in_each
 from lictor.connect.proxycfg.upstreams import Caller, upstream_of
 from lictor.connect.proxycfg.watch_set import COALESCE, WatchSet
 from lictor.connect.proxycfg.watcher import ROOTS
@@ -117,17 +118,17 @@ class ProxylessSource:
         known = [name for name in self._services if chain_question(name) in responses.chains]
         if roots is None or not known:
             return
-        caller = Caller(roots.trust_domain, self._agent.facts.datacenter, Locality(), "")
+        caller = Caller.of(roots, self._agent.facts.datacenter, Locality(), "")
         specs = (UpstreamSpec(name, Address(host="", port=0)) for name in known)
         upstreams = [upstream_of(each, responses, caller) for each in specs]
-        secure = bool(self._client.identity)
-        self._publish(part for each in upstreams for part in parts(each, secure=secure))
+        domains = caller.trust_domains if self._client.identity else ()
+        self._publish(part for each in upstreams for part in parts(each, trust_domains=domains))
 
 
-def parts(upstream: Upstream, *, secure: bool) -> Iterator[Part]:
-    """The parts for the target ``xds:///`` and the name of ``upstream``."""
+def parts(upstream: Upstream, *, trust_domains: tuple[str, ...]) -> Iterator[Part]:
+    """The parts for ``xds:///`` and the name of ``upstream``; plaintext without trust domains."""
     upstream = replace(upstream, protocol="grpc")
-    yield Part(upstream.name, _service, (upstream.without_endpoints(), secure))
+    yield Part(upstream.name, _service, (upstream.without_endpoints(), trust_domains))
     for target, cluster in upstream.clusters.items():
         name = clusters.cluster_name(upstream, target)
         by_address = with_ip(cluster.endpoints)
@@ -140,7 +141,7 @@ def _host_names(cluster: str) -> Built:
     yield Unsupported(f"{cluster}: instances with a host name for an address are left out")
 
 
-def _service(upstream: Upstream, secure: bool) -> Built:  # noqa: FBT001 - a part's argument
+def _service(upstream: Upstream, trust_domains: tuple[str, ...]) -> Built:
     name = upstream.name
     manager = typed(
         CONNECTION_MANAGER,
@@ -167,18 +168,20 @@ def _service(upstream: Upstream, secure: bool) -> Built:  # noqa: FBT001 - a par
             config |= balancing
         elif balancing["lb_policy"] != "ROUND_ROBIN":
             yield Unsupported(f"{name}: gRPC clients use round_robin or ring_hash")
-        if secure:
-            config["transport_socket"] = _mutual_tls(cluster.identity, cluster.sni)
+        if trust_domains:
+            identities = in_each([cluster.identity], trust_domains)
+            config["transport_socket"] = _mutual_tls(identities, cluster.sni)
         yield Definition(CLUSTER, config)
     for each in clusters.failover_clusters(upstream):
         yield Definition(CLUSTER, each.config | {"lb_policy": "ROUND_ROBIN"})
 
 
-def _mutual_tls(identity: str, sni: str) -> JSON:
+def _mutual_tls(identities: list[str], sni: str) -> JSON:
     provider = {"instance_name": CERTIFICATE_PROVIDER}
     validation = {
         "ca_certificate_provider_instance": provider,
-        "match_subject_alt_names": [{"exact": identity}],  # gRPC does not read the typed ones
+        # gRPC does not read the typed ones
+        "match_subject_alt_names": [{"exact": each} for each in identities],
     }
     return extension(
         "envoy.transport_sockets.tls",

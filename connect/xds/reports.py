@@ -20,11 +20,13 @@ from lictor.registry.model.operator import ReportProxy
 
 from .feed import Feed
 from .local_agent import LocalAgent
-from .status import shortened
+from .status import PENDING, shortened
 
 log = structlog.get_logger("xds")
 
 FIRST_REPORT: Final = 1.0
+UNCONFIRMED: Final = "unconfirmed"
+"""The ``trust`` of an Envoy that has not acknowledged its first configuration."""
 
 
 async def report_proxy(
@@ -37,11 +39,14 @@ async def report_proxy(
     clock, ended = agent.runtime.clock, asyncio.Event()
     feed.task.add_done_callback(lambda _: ended.set())
     since, pause, stopped, last = clock.now(), FIRST_REPORT, False, None
+    trust = UNCONFIRMED
     while not stopped:
         stopped, pause = await clock.wait(ended, until=clock.now() + pause), REPORT_INTERVAL
         last = status() or last
         if last is None or feed.resources is None or not feed.service:
             continue
+        if all(each.state != PENDING for name, each in last.types.items() if name != "EDS"):
+            trust = feed.trust
         rejected = [
             f"{service} {each.name}: {each.error}"
             for service, state in last.types.items()
@@ -57,6 +62,7 @@ async def report_proxy(
             rejected=_shortened(rejected),
             certificate_expiry=feed.certificate_expiry,
             certificate_postdated_to=agent.leaf_postdated_to(feed.service),
+            trust=feed.trust and trust,
             stopped=stopped,
             seconds=max(clock.now() - since, 0.001),
             edges=feed.edges.drain(),

@@ -38,7 +38,7 @@ def parts(snapshot: Snapshot, client: Client) -> Iterator[Part]:
     yield Part("extras", extras, (added.clusters, [*notes, *added.unsupported]))
     yield Part("log switch", access_logs.switch, (snapshot.access_logs.enabled,))
     yield Part("leaf", tls.leaf_secret, (snapshot.leaf,))
-    yield Part("roots", tls.roots_secret, (snapshot.roots_pem,))
+    yield Part("roots", tls.roots_secret, (snapshot.roots_pem, snapshot.trust_domains))
     public = snapshot.public
     if public is not None:
         yield from inbound.parts(context, snapshot, public, added.inbound)
@@ -68,7 +68,7 @@ def context_of(snapshot: Snapshot, client: Client, notes: list[str]) -> Context:
         client = replace(client, reports_traffic=False)
     context = Context(
         client=client,
-        trust_domain=snapshot.trust_domain,
+        trust_domains=snapshot.trust_domains,
         mesh=snapshot.mesh,
         max_request_headers_kb=min(snapshot.max_request_headers_kb, MAX_HEADERS_KB),
     )

@@ -6,7 +6,8 @@ renews; both start with the first leaf.
 Invariants
     I1  At most one signing request per service is in flight.
     I2  A leaf is renewed at a random moment between 60 and 90% of its lifetime, up to 30 s after
-        its root was rotated out, and at once when the wall clock is outside its validity period.
+        its root or trust domain was replaced, and at once when the wall clock is outside its
+        validity period.
     I3  While the CA returns leaves that are not valid here, cached ones are signed again one at a
         time, seconds apart: an agent with a wrong clock cannot use up the CA's rate limit.
 """
@@ -25,7 +26,7 @@ from lictor.registry.backend.interface import LeafSigner
 from lictor.registry.errors import Refused, RegistryError
 from lictor.registry.limits.shares import Owner, Shares
 from lictor.registry.model.questions import ReadCARoots
-from lictor.registry.model.responses import CARoots
+from lictor.registry.model.responses import CARoots, IssuedLeaf
 from lictor.runtime.interfaces import Runtime
 from lictor.runtime.tasks import cancel_and_wait
 
@@ -97,6 +98,10 @@ class LeafCerts:
         self._wake_at = inf
         """When the renewal task next looks at every entry."""
         self._tasks: list[asyncio.Task[None]] = []
+        self._roots: CARoots | None = None
+        self._roots_index = 0
+        self._keys: dict[str, str] = {}
+        """By root ID: a reissued root has a new ID and the same key."""
 
     async def close(self) -> None:
         """Stop renewing."""
@@ -217,8 +222,7 @@ class LeafCerts:
                     service=entry.service,
                     valid_after=held.value.valid_after,
                 )
-            key, request = await self._request(entry.service, entry.names)
-            issued = await self._servers.sign_leaf(request, token=entry.token)
+            key, issued = await self._sign(entry)
             leaf = Leaf(
                 serial_number=issued.serial_number,
                 cert_pem=issued.cert_pem,
@@ -243,6 +247,8 @@ class LeafCerts:
                     valid_before=issued.valid_before,
                 )
             entry.failures = 0
+            if self._roots is not None and issued.modify_index < self._roots_index:
+                self._renew_if_outdated(entry, self._roots)  # they changed while it was on its way
             self._publish(entry)
             if was_paused or now + self._until_change(entry) < self._wake_at:
                 self._rescheduled.set()
@@ -255,12 +261,25 @@ class LeafCerts:
             changed, entry.changed = entry.changed, asyncio.Event()
             changed.set()
 
-    async def _request(self, service: str, names: tuple[str, ...]) -> tuple[str, str]:
+    async def _sign(self, entry: _Entry) -> tuple[str, IssuedLeaf]:
+        """A new private key, and a leaf for it."""
+        roots: CARoots = (await self._servers.read(ReadCARoots())).value
+        key, request = self._request(entry.service, entry.names, roots)
+        try:
+            return key, await self._servers.sign_leaf(request, token=entry.token)
+        except Refused:
+            if not roots.other_trust_domains:
+                raise
+        # the trust domain is changing, and may have done so since the roots were read
+        roots = (await self._servers.read(ReadCARoots(), mode="consistent")).value
+        key, request = self._request(entry.service, entry.names, roots)
+        return key, await self._servers.sign_leaf(request, token=entry.token)
+
+    def _request(self, service: str, names: tuple[str, ...], roots: CARoots) -> tuple[str, str]:
         """A new private key and CSR for ``service``, both PEM."""
         from lictor.connect.ca import certificates, spiffe  # saves 7 MB without a mesh
         from lictor.connect.ca.authority import leaf_name
 
-        roots: CARoots = (await self._servers.read(ReadCARoots())).value
         if not roots.active_root_id:
             raise Refused(
                 "CA is uninitialized and unable to sign certificates yet;"
@@ -334,7 +353,6 @@ class LeafCerts:
 
     async def _follow_roots(self) -> None:
         index = 0
-        keys: dict[str, str] = {}  # by root ID: a reissued root has a new ID and the same key
         while True:
             try:
                 answer = await self._servers.read(ReadCARoots(), index=index, wait=MAX_WAIT)
@@ -343,14 +361,21 @@ class LeafCerts:
                 index = 0  # the servers may come back with lower indexes
                 await self._clock.sleep(ROOT_JITTER * self._rng.random() + 1.0)
                 continue
-            index = answer.index
-            active = answer.value.active_root_id
-            current = {root.id: root.signing_key_id for root in answer.value.roots or ()}
-            keys |= current
+            roots: CARoots = answer.value
+            index = self._roots_index = answer.index
+            self._roots = roots
+            self._keys |= {root.id: root.signing_key_id for root in roots.roots or ()}
             for entry in self._entries.values():
-                held = entry.renewal.current
-                if held is not None and active and held.root != active:
-                    soon = self._clock.now() + ROOT_JITTER * self._rng.random()
-                    is_rejected = keys.get(held.root) not in current.values()
-                    entry.renewal.renew_by(soon, is_rejected=is_rejected)
-                    self._rescheduled.set()
+                self._renew_if_outdated(entry, roots)
+
+    def _renew_if_outdated(self, entry: _Entry, roots: CARoots) -> None:
+        """Renew a leaf soon that is of another root or trust domain than the active one."""
+        held = entry.renewal.current
+        if held is None or not roots.active_root_id:
+            return
+        is_in_domain = held.value.service_uri.startswith(f"spiffe://{roots.trust_domain}/")
+        if held.root != roots.active_root_id or not is_in_domain:
+            soon = self._clock.now() + ROOT_JITTER * self._rng.random()
+            trusted = {root.signing_key_id for root in roots.roots or ()}
+            entry.renewal.renew_by(soon, is_rejected=self._keys.get(held.root) not in trusted)
+            self._rescheduled.set()

@@ -307,6 +307,10 @@ class Cluster:
         """The known datacenters, nearest first."""
         return self.federation.areas() if self.federation else [Area(self._config.datacenter)]
 
+    def lan_members(self) -> list[PoolMember]:
+        """See :class:`~lictor.registry.server.gossip.Gossip`."""
+        return self._pool.members()
+
     def wan_servers(self, datacenter: str) -> list[ServerInfo]:
         """The live servers of ``datacenter`` in the WAN pool."""
         return self.federation.servers(datacenter) if self.federation else []

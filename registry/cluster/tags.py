@@ -16,6 +16,7 @@ def agent_tags(config: AgentConfig, *, node_id: str, raft_id: int | None = None)
         "build": f"{config.version}:",
         "dc": config.datacenter,
         "id": node_id,
+        FORMAT: str(FORMAT_VERSION),
         "role": "node",
         "segment": "",
         "vsn": "2",
@@ -30,7 +31,6 @@ def agent_tags(config: AgentConfig, *, node_id: str, raft_id: int | None = None)
         "ft_fs": "1",
         "port": str(config.listeners.rpc.port),
         RAFT_ID: str(raft_id),
-        FORMAT: str(FORMAT_VERSION),
         "raft_vsn": "3",
         "role": "consul",
     }

@@ -26,6 +26,7 @@ from .prepared_query import PreparedQuery
 from .records import (
     AutopilotSettings,
     CAConfiguration,
+    CADomains,
     CARoot,
     CASigner,
     HealthCheck,
@@ -373,6 +374,12 @@ class InstallIntermediate(Command, frozen=True, tag="ca-intermediate"):
     signer: CASigner
     trusted: tuple[CARoot, ...] = ()
     """As in :class:`TrustRoots`."""
+
+
+class SetTrustDomains(Command, frozen=True, tag="ca-domains"):
+    """Record the phase of a change of the trust domain."""
+
+    domains: CADomains
 
 
 class PruneRoot(Command, frozen=True, tag="ca-forget"):

@@ -101,7 +101,7 @@ ADDITIONS: Final[dict[int, Additions]] = {
     7: Additions(rpc_version=9),
     8: Additions(
         rpc_version=10,
-        types=frozenset({"InstallIntermediate", "TrustRoots"})
+        types=frozenset({"InstallIntermediate", "SetTrustDomains", "TrustRoots"})
         | {"InitializeIdentity", "StageChanges", "ApplyChanges", "StopReplication"},
         fields={
             "BeginRestore": ("snapshot_with_intermediate",),

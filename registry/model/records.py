@@ -445,6 +445,21 @@ class CATrust(Record, frozen=True, kw_only=True):
     modify_index: int
 
 
+class CADomains(Record, frozen=True, kw_only=True):
+    """The trust domains of a datacenter that joined its primary, as cluster IDs; a singleton."""
+
+    first: str
+    """The one that it had before its first join."""
+    accepted: tuple[str, ...] = ()
+    """Those whose leaves are accepted, besides that of the active root."""
+    joining: str = ""
+    """The primary's, until leaves are signed in it."""
+    written_at: int = 0
+    """Nanoseconds since the Unix epoch; set by the command."""
+    create_index: int = 0
+    modify_index: int = 0
+
+
 UUID_TEXT: Final = re.compile(r"[0-9a-fA-F]{8}(?:-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}")
 """The only UUID format that Consul accepts."""
 

@@ -45,6 +45,10 @@ class CARoots(Record, frozen=True, kw_only=True):
     """Empty until the CA is initialized."""
     trust_domain: str
     roots: tuple[CARoot, ...]
+    other_trust_domains: tuple[str, ...] = ()
+    """While the trust domain changes: the others whose services are accepted."""
+    first_trust_domain: str = ""
+    """If it has changed: the original one, which stays in the names of Envoy's clusters."""
 
 
 class IssuedLeaf(Record, frozen=True, kw_only=True):

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Protocol, TypeAlias
 
+from lictor.registry.membership.events import Member
 from lictor.registry.model.operator import AnyOperatorRequest
 from lictor.registry.model.server_tags import ServerInfo
 from lictor.registry.rpc.protocol import Area
@@ -22,6 +23,9 @@ class Gossip(Protocol):
 
     def areas(self) -> list[Area]:
         """The known datacenters, nearest first."""
+
+    def lan_members(self) -> Sequence[Member]:
+        """The agents of this datacenter, also those that have failed or left."""
 
     def wan_servers(self, datacenter: str) -> Sequence[ServerInfo]:
         """The live servers of ``datacenter`` in the WAN pool."""

@@ -8,6 +8,7 @@ from lictor.registry.model.commands import (
     InstallIntermediate,
     PruneRoot,
     SetAuthority,
+    SetTrustDomains,
     TakeSerial,
     TrustRoots,
 )
@@ -37,6 +38,11 @@ def has_intermediate(state: State) -> bool:
     """Whether the datacenter signs under a root whose key is in another datacenter."""
     signers = state.ca_signers.rows.values()
     return any(signer.intermediate and not signer.rotated_out_at for signer in signers)
+
+
+def is_joining(state: State) -> bool:
+    """Whether the datacenter prepares to take the trust domain of its primary."""
+    return any(domains.joining for domains in state.ca_domains.rows.values())
 
 
 @command(acl=management, audit=None)
@@ -114,6 +120,12 @@ def install_intermediate(tx: Transaction, command: InstallIntermediate) -> bool:
     )
     tx.put(tx.state.ca_trust, trust)
     return True
+
+
+@command(acl=management)
+def set_trust_domains(tx: Transaction, command: SetTrustDomains) -> None:
+    """Write the record, with the time."""
+    tx.put(tx.state.ca_domains, msgspec.structs.replace(command.domains, written_at=tx.time))
 
 
 @command(acl=management)

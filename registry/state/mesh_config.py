@@ -159,7 +159,7 @@ def exported(view: View, peer: str) -> list[str]:
 def trust_domain(view: View) -> str:
     """The mesh's trust domain; empty until the CA is initialized."""
     roots = view.all(view.state.ca_roots)
-    return next((f"{root.external_trust_domain}.consul" for root in roots), "")
+    return next((f"{root.external_trust_domain}.consul" for root in roots if root.active), "")
 
 
 def chain_of(

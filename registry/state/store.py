@@ -33,6 +33,7 @@ from lictor.registry.model.prepared_query import PreparedQuery
 from lictor.registry.model.records import (
     AutopilotSettings,
     CAConfiguration,
+    CADomains,
     CARoot,
     CASigner,
     CATrust,
@@ -273,6 +274,9 @@ class State:
             key_of=attrgetter("stream", "number"),
             bulk=lambda parts: units_of(sum(len(part.content) for part in parts)),
             since=8,
+        )
+        self.ca_domains: Table[CADomains] = Table(
+            "ca-domains", record=CADomains, key_of=lambda _: ONLY, since=8
         )
         self.lock_delays: dict[str, int] = {}
         """The end of each key's lock delay, in log time (nanoseconds)."""

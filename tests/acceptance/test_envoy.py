@@ -416,8 +416,8 @@ def serials(mesh):
 
 def rotate_root(mesh):
     def roots():
-        pattern = "sds.roots.update_success"
-        return min(each.stat(pattern) for each in (mesh.envoys["web"], mesh.envoys["api"]))
+        secrets = {"web": "roots", "api": "lictor.members.api"}
+        return min(mesh.envoys[at].stat(f"sds.{it}.update_success") for at, it in secrets.items())
 
     before, config = roots(), mesh.agent.get("/v1/connect/ca/configuration")
     bits = 256 if config["Config"].get("PrivateKeyBits") == 384 else 384

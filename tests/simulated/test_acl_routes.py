@@ -15,7 +15,8 @@ from support.simulated_cluster import simulated
 from lictor.registry.acl.authorizer import Grant, compile_rights
 from lictor.registry.http.api.table import GROUPS
 from lictor.registry.model import questions as q
-from lictor.registry.model.commands import InitializeIdentity
+from lictor.registry.model.commands import InitializeIdentity, SetTrustDomains
+from lictor.registry.model.records import CADomains
 from lictor.registry.queries.acl_filter import public
 from lictor.registry.queries.declarations import QUERIES
 
@@ -187,6 +188,7 @@ async def test_without_a_token_no_route_shows_or_changes_anything_or_says_what_e
     raft = cluster.agents["s0"].server.raft
     state = cluster.agents["s0"].server.machine.state
     await cluster.apply(InitializeIdentity(NAME))
+    await cluster.apply(SetTrustDomains(CADomains(first="former")))  # it is public, with the roots
     of_secondaries = (state.cursors, state.staged_parts)  # no query reads them
     empty = [each.name for each in state.tables if not each.rows and each not in of_secondaries]
     assert not empty, "create a record in create_objects(), or a read of it cannot show anything"

@@ -129,7 +129,10 @@ class Dialer:
             if not stream.handshake():
                 return
             identity = identity_of(
-                stream.tls, trust_domain=snapshot.trust_domain, wall=self._io.wall()
+                stream.tls,
+                trust_domain=snapshot.trust_domain,
+                others=snapshot.other_trust_domains,
+                wall=self._io.wall(),
             )
             expect(identity, self._endpoint)
         except OSError as error:

@@ -7,7 +7,7 @@ new ones do a full handshake, because a new context does not accept old tickets.
 from __future__ import annotations
 
 import ssl
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import Any, Final
@@ -101,13 +101,15 @@ def _context(side: int, path: str, trusted: str) -> ssl.SSLContext:
     return context
 
 
-def identity_of(tls: ssl.SSLObject, *, trust_domain: str, wall: float) -> ServiceIdentity:
+def identity_of(
+    tls: ssl.SSLObject, *, trust_domain: str, wall: float, others: Container[str] = ()
+) -> ServiceIdentity:
     """The service identity in the peer's certificate, whose chain is already verified.
 
     The validity period is checked again, since a resumed session was verified in the past.
 
     Raises:
-        BadPeer: it does not name exactly one service of this trust domain.
+        BadPeer: it does not name exactly one service of ``trust_domain`` or ``others``.
     """
     certificate: dict[str, Any] | None = tls.getpeercert()
     if not certificate:
@@ -120,13 +122,13 @@ def identity_of(tls: ssl.SSLObject, *, trust_domain: str, wall: float) -> Servic
     identity = _service(uris[0])
     if identity is None:
         raise BadPeer("no identity", f"{uris[0]} is not a service")
-    if identity.trust_domain.lower() != trust_domain.lower():
+    if (domain := identity.trust_domain.lower()) != trust_domain.lower() and domain not in others:
         raise BadPeer("trust domain", f"{uris[0]} is from another trust domain")
     return identity
 
 
 def expect(identity: ServiceIdentity, endpoint: Endpoint) -> None:
-    """Check that ``identity`` is the one expected of ``endpoint``.
+    """Check that ``identity`` is that of ``endpoint``; :func:`identity_of` checks the domain.
 
     Raises:
         BadPeer: it is not.
@@ -136,9 +138,8 @@ def expect(identity: ServiceIdentity, endpoint: Endpoint) -> None:
         raise BadPeer("other service", f"{identity.uri} and not {endpoint.identity}")
 
 
-def _identity_key(identity: ServiceIdentity) -> tuple[str, str, str, str]:
-    domain = identity.trust_domain.lower()
-    return (domain, identity.namespace, identity.datacenter, identity.service)
+def _identity_key(identity: ServiceIdentity) -> tuple[str, str, str]:
+    return (identity.namespace, identity.datacenter, identity.service)
 
 
 @lru_cache(maxsize=4096)

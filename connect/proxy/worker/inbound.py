@@ -158,6 +158,7 @@ class Inbound:
             self._identity = identity_of(
                 self._stream.tls,
                 trust_domain=state.snapshot.trust_domain,
+                others=state.snapshot.other_trust_domains,
                 wall=self._io.wall(),
             )
         except BadPeer as error:

@@ -85,7 +85,7 @@ class Gateway:
         yield Part("log switch", access_logs.switch, (self.snapshot.access_logs.enabled,))
         yield Part("leaf", tls.leaf_secret, (self.snapshot.leaf,))
         yield Part("tickets", tls.tickets_secret, (self.snapshot.leaf,))
-        yield Part("roots", tls.roots_secret, (self.snapshot.roots_pem,))
+        yield Part("roots", tls.roots_secret, (self.snapshot.roots_pem, self.context.trust_domains))
         for upstream in self.snapshot.upstreams:
             yield from clusters.upstream_parts(self.context, upstream)
         notes = [*self.notes, *self.extensions.unsupported]

@@ -52,8 +52,9 @@ def parts(inputs: Inputs) -> list[Part] | None:
             for each in inputs.instances(mesh_gateways.instances_question(name, datacenter)) or ()
         ]
         endpoints = Conversion(domain, datacenter).of(mesh_gateways.addressed(instances, wan=True))
-        remote.append(f"{datacenter}.internal.{domain}")
-        found += plain_cluster(gateway, remote[-1], endpoints, {})
+        for accepted in gateway.context.trust_domains:
+            remote.append(f"{datacenter}.internal.{accepted}")
+            found += plain_cluster(gateway, remote[-1], endpoints, {})
     arguments = (
         gateway.context,
         gateway.snapshot.datacenter,
@@ -72,10 +73,11 @@ def _local(
     for name, subset in subsets.items():
         question = connect_question(service, datacenter, subset)
         if inputs.instances(question):
-            sni = service_sni(service, subset=name, datacenter=datacenter, trust_domain=domain)
             endpoints = Conversion(domain, datacenter).watched(inputs, question)
-            # Envoy turns the SNI into lower case before it looks for the cluster
-            yield from plain_cluster(gateway, sni.lower(), endpoints, {})
+            for each in gateway.context.trust_domains:
+                sni = service_sni(service, subset=name, datacenter=datacenter, trust_domain=each)
+                # Envoy turns the SNI into lower case before it looks for the cluster
+                yield from plain_cluster(gateway, sni.lower(), endpoints, {})
 
 
 def _listeners(
@@ -89,7 +91,7 @@ def _listeners(
         for name in remote
     ]
     # only the mesh's names: the bootstrap's clusters, such as the admin API, have names too
-    local = f"{datacenter}.internal.{context.trust_domain}"
-    filters = [*added.network, BY_SNI, tcp_proxy(context, "mesh_gateway_local", local)]
-    chains.append(for_names([f"*.{local}"], {"filters": filters}))
+    for local in (f"{datacenter}.internal.{domain}" for domain in context.trust_domains):
+        filters = [*added.network, BY_SNI, tcp_proxy(context, "mesh_gateway_local", local)]
+        chains.append(for_names([f"*.{local}"], {"filters": filters}))
     yield from listeners(context, "mesh", binds, [] if added.http_only else chains, added)

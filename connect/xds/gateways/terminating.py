@@ -24,6 +24,7 @@ from lictor.connect.proxycfg.agent_api import Question
 from lictor.connect.proxycfg.endpoints import Conversion
 from lictor.connect.proxycfg.snapshot import Address, Ejection, Endpoint, Policy, Public, Snapshot
 from lictor.connect.proxycfg.spec import ProxySpec
+from lictor.connect.proxycfg.trust_domains import renamed
 from lictor.connect.proxycfg.watches import defaults_question, subset_query
 from lictor.connect.xds.resource import JSON, LISTENER, Built, Definition, Part
 from lictor.connect.xds.resources import clusters, extensions, tls
@@ -66,6 +67,8 @@ class _Served:
     """The filters of the service's own extensions."""
     names: tuple[str, ...]
     """The SNI of each of its targets, which also names the cluster and the routes."""
+    domain: str
+    """The trust domain in ``names``: the datacenter's first."""
 
 
 def parts(inputs: Inputs) -> list[Part] | None:
@@ -100,7 +103,7 @@ def parts(inputs: Inputs) -> list[Part] | None:
         destination = Destination(name, snapshot.public.protocol, leaf=f"leaf.{name}")
         added = _service_filters(gateway, snapshot, defaults.envoy_extensions or ())
         policy = replace(snapshot.policy, index=0, closed=snapshot.policy.closed or added.closed)
-        served.append(_Served(destination, policy, added, tuple(targets)))
+        served.append(_Served(destination, policy, added, tuple(targets), _first_domain(snapshot)))
         gateway.notes.extend(_notes(snapshot, snapshot.public, link))
         found += authorization_parts(gateway.context, destination, policy, snapshot.roots_pem)
         found.append(Part(f"leaf {name}", tls.leaf_secret, (snapshot.leaf, destination.leaf)))
@@ -129,12 +132,16 @@ def _service_filters(
     return built.inbound
 
 
+def _first_domain(snapshot: Snapshot) -> str:
+    return snapshot.first_trust_domain or snapshot.trust_domain
+
+
 def _targets(
     inputs: Inputs, snapshot: Snapshot, resolver: ServiceResolver | None, outside: list[Address]
 ) -> dict[str, tuple[Endpoint, ...]]:
     """The endpoints by SNI: of the whole service, its subsets and its external addresses."""
     service = snapshot.service
-    where = {"datacenter": snapshot.datacenter, "trust_domain": snapshot.trust_domain}
+    where = {"datacenter": snapshot.datacenter, "trust_domain": _first_domain(snapshot)}
     unregistered = {each: Endpoint(host=each.host, port=each.port, identity="") for each in outside}
     targets = {}
     for name, subset in {"": Subset(), **(resolver.subsets if resolver else {})}.items():
@@ -210,14 +217,14 @@ def _listeners(
 def _listeners_for(
     context: Context, served: list[_Served], binds: list[Address], added: Filters
 ) -> Iterator[Definition]:
-    chains, refusals = [], []
+    chains, refusals = list[JSON](), []
     for each in served:
         if each.destination.protocol not in HTTP_PROTOCOLS:
             if added.http_only:
                 continue
             # the denied never reach the TCP proxy's log
             logs = agent_logs(context.client, "inbound", "tcp", each.destination.service)
-            refusals += [log | {"filter": _sni_filter(each.names)} for log in logs]
+            refusals += [log | {"filter": _sni_filter(each)} for log in logs]
         both = Filters(
             http=added.http + each.added.http, network=added.network + each.added.network
         )
@@ -225,16 +232,24 @@ def _listeners_for(
             chain = mesh_filter_chain(
                 context, each.destination, each.policy, name=name, cluster=name, added=both
             )
-            chains.append(for_names([name], chain))
+            # a chain each: one whose names change is drained
+            snis = (renamed(name, [each.domain], domain) for domain in context.trust_domains)
+            chains += (for_names([sni], chain) for sni in snis)
     for listener in listeners(context, "terminating", binds, chains, added):
         listener.config["access_log"] = [*listener.config["access_log"], *refusals]
         yield listener
 
 
-def _sni_filter(names: tuple[str, ...]) -> JSON:
-    """An access log filter for the connections with one of these SNI."""
-    quoted = ", ".join(json.dumps(each, ensure_ascii=False) for each in names)
-    expression = f"connection.requested_server_name in [{quoted}]"
+def _sni_filter(served: _Served) -> JSON:
+    """An access log filter for the connections to a service.
+
+    It names no trust domain, since a change of the listener's log drains all its connections.
+    """
+    starts = (name.removesuffix(served.domain) for name in served.names)
+    expression = " || ".join(
+        f"connection.requested_server_name.startsWith({json.dumps(each, ensure_ascii=False)})"
+        for each in starts
+    )
     message = "access_loggers.filters.cel.v3.ExpressionFilter"
     name = "envoy.access_loggers.extension_filters.cel"
     return {"extension_filter": extension(name, message, expression=expression)}

@@ -88,14 +88,16 @@ def _connection_filter(given: _Authorization) -> Built:
 
 
 def _allowed_peers(given: _Authorization, roots_pem: tuple[str, ...]) -> Built:
-    peers = rbac.allowed_peers(given.decisions(), given.context.trust_domain)
+    peers = rbac.allowed_peers(given.decisions(), given.context.trust_domains)
     yield tls.peers_secret(given.destination.resource("peers"), roots_pem, peers)
+    members = [{"prefix": f"spiffe://{domain}/"} for domain in given.context.trust_domains]
+    yield tls.peers_secret(given.destination.resource("members"), roots_pem, members)
 
 
 def _http_filters(given: _Authorization) -> Built:
     decisions, name = given.decisions(), given.destination.resource("rbac")
     yield from _filters_before_rbac(given, decisions)
-    deciding = rbac.http_filter(name, decisions, given.context.trust_domain)
+    deciding = rbac.http_filter(name, decisions, given.context.trust_domains)
     yield Definition(EXTENSION, deciding, fallback=rbac.deny_requests(name))
 
 
@@ -177,13 +179,15 @@ def mesh_filter_chain(
 
 def _socket(context: Context, destination: Destination, protocol: str) -> JSON:
     """A denied HTTP client gets a 403; a denied TCP client fails the handshake."""
-    peers = "" if protocol in HTTP_PROTOCOLS else destination.resource("peers")
+    peers = destination.resource("members" if protocol in HTTP_PROTOCOLS else "peers")
     return tls.downstream_socket(context, protocol=protocol, peers=peers, leaf=destination.leaf)
 
 
 def _network_rbac(context: Context, destination: Destination, policy: Policy) -> JSON:
     """If it is in the listener itself, a change drains all connections."""
-    return rbac.network_filter(rbac.Decisions.of(policy, destination.service), context.trust_domain)
+    return rbac.network_filter(
+        rbac.Decisions.of(policy, destination.service), context.trust_domains
+    )
 
 
 def _http_authorization(destination: Destination) -> list[JSON]:

@@ -62,7 +62,7 @@ def cluster_name(upstream: Upstream, target: str) -> str:
     A target of another service gets a prefix, since that service may be an upstream too, with
     other settings.
     """
-    sni = upstream.clusters[target].sni
+    sni = upstream.clusters[target].label or upstream.clusters[target].sni
     found = upstream.chain.targets[target] if upstream.chain else None
     if found and not found.external and found.service == upstream_id(upstream):
         return sni

@@ -14,7 +14,8 @@ class Context:
     """It holds nothing that changes often: every part that gets it is rebuilt when it changes."""
 
     client: Client
-    trust_domain: str
+    trust_domains: tuple[str, ...]
+    """Those whose services are accepted: one, except while the datacenter changes it."""
     mesh: MeshSettings = field(default_factory=MeshSettings)
     access_logs: AccessLogs = field(default_factory=AccessLogs)
     max_request_headers_kb: int = 0

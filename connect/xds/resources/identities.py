@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 import string
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 from urllib.parse import quote
 
@@ -28,12 +28,12 @@ def segment(service: str) -> str:
     return quote(service, safe=SAFE)
 
 
-def services(trust_domain: str, names: Iterable[str]) -> list[JSON]:
+def services(trust_domains: Sequence[str], names: Iterable[str]) -> list[JSON]:
     """Matchers of which one matches exactly the services ``names``, in any datacenter."""
-    return _matchers(trust_domain, [re.escape(segment(name)) for name in sorted(names)], "")
+    return _matchers(trust_domains, [re.escape(segment(name)) for name in sorted(names)], "")
 
 
-def all_except(trust_domain: str, names: Iterable[str]) -> list[JSON]:
+def all_except(trust_domains: Sequence[str], names: Iterable[str]) -> list[JSON]:
     """Matchers of which one matches exactly the services that are not in ``names``.
 
     RE2 has no negation. Another name either ends at a prefix of these, or leaves one.
@@ -49,15 +49,17 @@ def all_except(trust_domain: str, names: Iterable[str]) -> list[JSON]:
     shorter = [re.escape(prefix) for prefix in sorted(followers.keys() - excluded - {""})]
     leaving = [re.escape(prefix) + _other_than(followers[prefix]) for prefix in sorted(followers)]
     return [
-        *_matchers(trust_domain, shorter, ""),
-        *_matchers(trust_domain, leaving, _other_than(set()) + "*"),
+        *_matchers(trust_domains, shorter, ""),
+        *_matchers(trust_domains, leaving, _other_than(set()) + "*"),
     ]
 
 
-def _matchers(trust_domain: str, alternatives: list[str], rest: str) -> list[JSON]:
-    start = f"spiffe://{re.escape(trust_domain)}/ns/{DEFAULT_NAMESPACE}/dc/[^/]+/svc/"
+def _matchers(trust_domains: Sequence[str], alternatives: list[str], rest: str) -> list[JSON]:
+    path = f"/ns/{DEFAULT_NAMESPACE}/dc/[^/]+/svc/"
+    starts = [f"spiffe://{re.escape(domain)}{path}" for domain in trust_domains]
     return [
         regex(f"{start}(?:{'|'.join(alternatives[at : at + _PER_MATCHER])}){rest}")
+        for start in starts
         for at in range(0, len(alternatives), _PER_MATCHER)
     ]
 

@@ -6,7 +6,7 @@ allowed, so whatever is not foreseen here is denied.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -80,37 +80,37 @@ def allows_connections(rule: Rule) -> bool:
     return _allows_all(rule)
 
 
-def allowed_peers(decisions: Decisions, trust_domain: str) -> list[JSON]:
+def allowed_peers(decisions: Decisions, trust_domains: Sequence[str]) -> list[JSON]:
     """String matchers for the SPIFFE IDs that intentions allow without HTTP permissions."""
     named = decisions.named
     if _allows_all(decisions.others):
         denied = (source for source, rule in named.items() if not _allows_all(rule))
-        return identities.all_except(trust_domain, denied)
+        return identities.all_except(trust_domains, denied)
     allowed = (source for source, rule in named.items() if _allows_all(rule))
-    return identities.services(trust_domain, allowed)
+    return identities.services(trust_domains, allowed)
 
 
-def network_filter(decisions: Decisions, trust_domain: str) -> JSON:
+def network_filter(decisions: Decisions, trust_domains: Sequence[str]) -> JSON:
     """The RBAC filter of a TCP listener."""
     return extension(
         "envoy.filters.network.rbac",
         NETWORK_MESSAGE,
         stat_prefix="connect_authz",
-        rules=_rules(_layer4(decisions, trust_domain)),
+        rules=_rules(_layer4(decisions, trust_domains)),
     )
 
 
-def http_filter(name: str, decisions: Decisions, trust_domain: str) -> JSON:
+def http_filter(name: str, decisions: Decisions, trust_domains: Sequence[str]) -> JSON:
     """The RBAC filter of an HTTP listener."""
-    policies = _layer4(decisions, trust_domain)
+    policies = _layer4(decisions, trust_domains)
     for source, rule in (*decisions.named.items(), (WILDCARD, decisions.others)):
         allowed = list(_allowed(rule, decisions))
         if _allows_all(rule) or not allowed:
             continue
         if source == WILDCARD:
-            peers = identities.all_except(trust_domain, decisions.named)
+            peers = identities.all_except(trust_domains, decisions.named)
         else:
-            peers = identities.services(trust_domain, [source])
+            peers = identities.services(trust_domains, [source])
         policies[f"intentions-layer7-{identities.segment(source)}"] = _policy(peers, allowed)
     return extension(name, "filters.http.rbac.v3.RBAC", rules=_rules(policies))
 
@@ -124,8 +124,8 @@ def _rules(policies: dict[str, JSON]) -> JSON:
     return {"action": "ALLOW", "policies": policies}
 
 
-def _layer4(decisions: Decisions, trust_domain: str) -> dict[str, JSON]:
-    peers = allowed_peers(decisions, trust_domain)
+def _layer4(decisions: Decisions, trust_domains: Sequence[str]) -> dict[str, JSON]:
+    peers = allowed_peers(decisions, trust_domains)
     return {"intentions-layer4": _policy(peers, [ANY])} if peers else {}
 
 

@@ -11,6 +11,8 @@ from typing import Final
 from lictor.connect.discovery.config_entries import DirectionalTLS
 from lictor.connect.discovery.hosts import canonical_host, is_ip
 from lictor.connect.proxycfg.snapshot import Leaf
+from lictor.connect.proxycfg.trust_domains import in_each
+from lictor.connect.telemetry import trust_digest
 from lictor.connect.xds.resource import JSON, SECRET, Built, Definition
 from lictor.registry.rpc.tls import SUITES
 
@@ -32,9 +34,10 @@ def leaf_secret(leaf: Leaf, name: str = LEAF) -> Built:
     yield Definition(SECRET, {"name": name, "tls_certificate": certificate}, expires=expires)
 
 
-def roots_secret(roots_pem: tuple[str, ...]) -> Built:
+def roots_secret(roots_pem: tuple[str, ...], trust_domains: tuple[str, ...]) -> Built:
     """The secret with the trusted roots."""
-    yield Definition(SECRET, {"name": ROOTS, "validation_context": _trusting(roots_pem)})
+    secret = {"name": ROOTS, "validation_context": _trusting(roots_pem)}
+    yield Definition(SECRET, secret, trust=trust_digest(roots_pem, trust_domains))
 
 
 def peers_secret(name: str, roots_pem: tuple[str, ...], peers: list[JSON]) -> Definition:
@@ -75,7 +78,7 @@ def upstream_socket(
 ) -> JSON:
     """The transport socket to an upstream that must present one of ``identities``."""
     common = _common(context.mesh.tls.outgoing, leaf) | _verified(
-        [{"exact": each} for each in identities]
+        [{"exact": each} for each in in_each(identities, context.trust_domains)]
     )
     common["alpn_protocols"] = ["h2"] if protocol in HTTP2 else None
     return extension(
@@ -83,18 +86,13 @@ def upstream_socket(
     )
 
 
-def downstream_socket(
-    context: Context, *, protocol: str, peers: str = "", leaf: str = LEAF
-) -> JSON:
+def downstream_socket(context: Context, *, protocol: str, peers: str, leaf: str = LEAF) -> JSON:
     """The transport socket of a mesh listener.
 
-    ``peers`` names a :func:`peers_secret`; without it, any identity of the mesh may connect.
+    ``peers`` names a :func:`peers_secret`, which can change without a drain of the listener.
     """
     common = _common(context.mesh.tls.incoming, leaf)
-    if peers:
-        common["validation_context_sds_secret_config"] = sds(peers)
-    else:
-        common |= _verified([{"prefix": f"spiffe://{context.trust_domain}/"}])
+    common["validation_context_sds_secret_config"] = sds(peers)
     if protocol in HTTP_PROTOCOLS:
         common["alpn_protocols"] = ["h2", "http/1.1"] if protocol in HTTP2 else ["http/1.1"]
     return extension(

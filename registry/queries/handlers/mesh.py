@@ -20,6 +20,7 @@ from lictor.registry.model import questions as q
 from lictor.registry.model.records import (
     AnyConfigEntry,
     CAConfiguration,
+    CADomains,
     ServiceIntentions,
     destination_key,
 )
@@ -219,10 +220,14 @@ def read_ca_roots(view: View, _: q.ReadCARoots) -> CARoots:
     """The CA roots and the trust domain."""
     roots = ordered(view.all(view.state.ca_roots), key=lambda root: root.id)
     active = next((root for root in roots if root.active), None)
+    current = active.external_trust_domain if active else ""
+    domains = next(iter(view.all(view.state.ca_domains)), None) or CADomains(first=current)
     return CARoots(
         active_root_id=active.id if active else "",
-        trust_domain=f"{active.external_trust_domain}.consul" if active else "",
+        trust_domain=f"{current}.consul" if active else "",
         roots=tuple(roots),
+        other_trust_domains=tuple(f"{each}.consul" for each in domains.accepted if each != current),
+        first_trust_domain=f"{domains.first}.consul" if domains.first != current else "",
     )
 
 

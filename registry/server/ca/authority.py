@@ -43,6 +43,8 @@ from lictor.runtime.interfaces import Runtime
 
 from .config import CONSUL, DEFAULTS, VAULT, spelled
 from .delegation import requested_key, sign_intermediate
+from .join import CAJoin
+from .join_survey import Survey
 from .metrics import AuthorityMetrics
 from .own import OwnCA
 from .rate_limit import SigningRateLimiter
@@ -85,6 +87,7 @@ class CAManager:
         metrics: AuthorityMetrics,
         transport: Transport = HTTPTransport,
         primary: Primary | None = None,
+        survey: Survey | None = None,
     ) -> None:
         """``submit`` replicates a command; ``config`` initializes the CA of a new cluster.
 
@@ -120,6 +123,9 @@ class CAManager:
             )
         self.health = self.secondary.health if self.secondary else None
         """The status of the stream ``ca``; ``None`` in the primary."""
+        self.join = CAJoin(self._store, self.secondary, survey) if survey else None
+        """The change to the primary's trust domain; ``None`` without a ``survey``."""
+        self._joining = LeaderRoutine("ca-join")
         machine.listen(self._follow)
 
     def lead(self) -> None:
@@ -130,11 +136,13 @@ class CAManager:
         self._routine.begin(self._run)
         if self.secondary is not None:
             self._following.begin(self.secondary.run)
+        if self.join is not None:
+            self._joining.begin(self.join.run)
 
     def step_down(self) -> Coroutine[Any, Any, None]:
         """Stop; see :meth:`LeaderRoutine.end`."""
         self._metrics.root_lifetime = self._metrics.intermediate_lifetime = None
-        return _all_of(self._routine.end(), self._following.end())
+        return _all_of(self._routine.end(), self._following.end(), self._joining.end())
 
     def _intermediate_lifetime(self) -> float | None:
         """Seconds until the intermediate that signs leaves expires; ``None`` if a root signs."""
@@ -152,6 +160,8 @@ class CAManager:
         return Refused(f"{NOT_READY}; {follower.waiting_for}" if follower else NOT_READY)
 
     def _follow(self, topics: set[Topic]) -> None:
+        if self.join is not None and not topics:
+            self.join.recheck.set()
         signers = self._machine.state.ca_signers
         if self.secondary is not None and (not topics or signers.index != self._signers_index):
             self._signers_index = signers.index

@@ -16,7 +16,7 @@ from lictor.registry.model.responses import CARoots
 from lictor.registry.queries.answer import Answer
 from lictor.registry.server.federation.health import StreamHealth
 from lictor.registry.server.federation.primary import Primary
-from lictor.registry.state.ca import has_own_ca
+from lictor.registry.state.ca import has_own_ca, is_joining
 from lictor.registry.state.store import ONLY
 from lictor.runtime.backoff import Backoff
 
@@ -88,8 +88,9 @@ class SecondaryCA:
             log.warning("ca settings have no effect in a secondary", keys=",".join(ignored))
         backoff, index = Backoff(RETRY, MAX_RETRY), 0
         while True:
-            if not self.is_following:
-                self.health.failed(OWN_CA, "not-federated")
+            if (joins := is_joining(self.store.state)) or not self.is_following:
+                if not joins:  # otherwise the join reports
+                    self.health.failed(OWN_CA, "not-federated")
                 self.recheck.clear()
                 await self.recheck.wait()
                 index = 0
@@ -111,7 +112,7 @@ class SecondaryCA:
             return 0
         roots: CARoots = answer.value
         async with self.store.changing:
-            if not self.is_following:
+            if is_joining(self.store.state) or not self.is_following:
                 return 0
             if obstacle := self._obstacle(roots):
                 is_new = not self.store.state.ca_roots.rows

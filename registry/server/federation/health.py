@@ -32,6 +32,12 @@ class StreamHealth:
         self.state, self._index = "replicating", index
         self._last_success, self._current_at = int(self._clock.wall()), self._clock.now()
 
+    def waiting(self, message: str) -> None:
+        """The stream will start once what ``message`` names has happened."""
+        if (self.state, self._message) != ("starting", message):
+            log.info("replication waits", stream=self.name, reason=message)
+        self.state, self._message = "starting", message
+
     def failed(self, message: str, state: StreamState = "failing") -> None:
         """The records here may be out of date, for the reason ``message``."""
         if (state, message) != (self.state, self._message):

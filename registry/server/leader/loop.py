@@ -111,6 +111,7 @@ class LeaderLoop:
         self._coordinates = CoordinateBatcher(runtime.clock, submit, coordinates)
         self._flows = FlowBatcher(machine, runtime.clock, submit, flows)
         self._proxies = ProxyReports(runtime.clock, replica.evaluator.workers)
+        self.trust_of_proxies = self._proxies.trust
         self._history = HistoryRoutine(
             machine, runtime.clock, submit, history, acls_enabled=tokens is not None
         )

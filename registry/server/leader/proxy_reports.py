@@ -57,7 +57,8 @@ class ProxyReports:
 
     def _clear(self) -> None:
         self._window = TrafficWindow()
-        self._proxies: dict[ProxyKey, tuple[ProxyStatus, float]] = {}
+        self._proxies: dict[ProxyKey, tuple[ProxyStatus, float, str]] = {}
+        """Each with its expiry and its ``trust``."""
         self._shares: Shares[ProxyKey] = Shares(MAX_PROXIES)
         self._edges: tuple[Edge, ...] = ()
         self._edges_index = self._proxies_index = self._next_index()
@@ -90,6 +91,11 @@ class ProxyReports:
                 found = (self._proxies[key][0] for key in sorted(self._proxies)) if is_new else ()
                 return Proxies(self._proxies_index, tuple(found))
 
+    def trust(self) -> list[tuple[ProxyStatus, str]]:
+        """The running proxies, each with the ``trust`` of its last report."""
+        self._expire()
+        return [(status, trust) for status, _, trust in self._proxies.values()]
+
     def _next_index(self) -> int:
         """Milliseconds of wall time, so that it keeps growing when the leader changes."""
         self._index = max(self._index + 1, int(self._clock.wall() * 1000))
@@ -104,7 +110,7 @@ class ProxyReports:
             self._admit(key, Owner(accessor, report.service))
         self._window.add(report.edges, accessor=accessor, seconds=report.seconds, now=now)
         status = _status(report)
-        self._proxies[key] = (status, now + PROXY_TTL)
+        self._proxies[key] = (status, now + PROXY_TTL, report.trust)
         if report.stopped:
             self._remove(key)
         elif known is None or known[0] != status:
@@ -128,7 +134,7 @@ class ProxyReports:
             return
         self._next_expiry = now + SLOT
         self._window.expire(now=now)
-        for key in [key for key, (_, until) in self._proxies.items() if until <= now]:
+        for key in [key for key, (_, until, _) in self._proxies.items() if until <= now]:
             self._remove(key)
 
     async def _traffic(self, request: ReadTraffic) -> Traffic:

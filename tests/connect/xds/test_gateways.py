@@ -10,7 +10,7 @@ from lictor.connect.xds.resources.context import Context
 from lictor.connect.xds.resources.extensions import Filters
 from lictor.registry.config_entries.validation import read_entry
 
-CONTEXT = Context(client=Client(node_id="front"), trust_domain="a.consul")
+CONTEXT = Context(client=Client(node_id="front"), trust_domains=("a.consul",))
 BINDS = [Address(host="127.0.0.1", port=80)]
 
 

@@ -18,7 +18,7 @@ from lictor.connect.xds.resources.context import Context
 from lictor.connect.xds.status import TESTED_ENVOY_VERSIONS
 from lictor.connect.xds.stream import Request, Stream
 
-CONTEXT = Context(client=Client(node_id="api"), trust_domain="a.consul")
+CONTEXT = Context(client=Client(node_id="api"), trust_domains=("a.consul",))
 NAME = "db:127.0.0.1:9191"
 
 

@@ -19,7 +19,7 @@ from lictor.connect.xds.resources.context import Context
 from lictor.connect.xds.rollout import Rollout
 from lictor.connect.xds.stream import Request, Stream
 
-CONTEXT = Context(client=Client(node_id="api"), trust_domain="a.consul")
+CONTEXT = Context(client=Client(node_id="api"), trust_domains=("a.consul",))
 API = Destination("api", "http")
 FILTERS = tuple(API.resource(each) for each in ("normalization", "jwt", "rbac"))
 CHECKS_PATHS = b'["paths"] = true'

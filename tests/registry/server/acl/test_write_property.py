@@ -313,7 +313,7 @@ GENERATORS = {
 MANAGEMENT_ONLY = {
     # the leader's own routines
     c.UpdateCoordinates, c.RecordFlows, c.SetRetention, c.RecordAudit, c.TakeSerial,
-    c.SetAuthority, c.PruneRoot, c.TrustRoots, c.InstallIntermediate,
+    c.SetAuthority, c.PruneRoot, c.TrustRoots, c.SetTrustDomains, c.InstallIntermediate,
     c.EnableEntryVirtualIPs,
     # replication
     c.InitializeIdentity, c.StageChanges, c.ApplyChanges, c.StopReplication,
