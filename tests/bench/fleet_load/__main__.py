@@ -12,7 +12,16 @@ from acceptance import processes
 from acceptance.processes import ProcessFailed
 
 from bench import report, tools
-from bench.fleet_load import fanout, first_reads, flood, read_replica, share, watched, writes
+from bench.fleet_load import (
+    fanout,
+    first_reads,
+    flood,
+    read_replica,
+    replication,
+    share,
+    watched,
+    writes,
+)
 from bench.fleet_load.sides import OURS, PEER, Plan
 
 GROUPS = {
@@ -25,6 +34,7 @@ GROUPS = {
     "writes": writes.measure,
     "share": share.measure,
     "read-replica": read_replica.measure,
+    "replication": replication.measure,
 }
 
 COLUMNS = (0, 1, 4, 7, 8, 9)
