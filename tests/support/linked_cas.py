@@ -90,8 +90,8 @@ class Datacenter:
 
     async def is_trusted_by(self, *roots):
         """Whether a new leaf has a path of valid certificates to each of ``roots``."""
-        now = datetime.fromtimestamp(self.runtime.clock.wall(), UTC)
         chain = await self.chain()
+        now = datetime.fromtimestamp(self.runtime.clock.wall(), UTC)
         assert all(certificates.is_signed_by(*pair) for pair in pairwise(chain))
         assert all(it.not_valid_before_utc <= now < it.not_valid_after_utc for it in chain)
         anchors = [certificates.read_certificate(root.root_cert) for root in roots]

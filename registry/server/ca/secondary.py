@@ -222,6 +222,7 @@ class SecondaryCA:
         The caller holds ``store.changing``.
         """
         store = self.store
+        store.forget_requests()
         root, signer = store.require_active()
         rekeys = root_identity(read(desired.config)) != root_identity(read(current.config))
         found = await self._held(desired, root)

@@ -83,6 +83,11 @@ class CAStore:
             self._vaults = [*self._vaults[-1:], (desired.config, found)]
         return found
 
+    def forget_requests(self) -> None:
+        """Drop the CSRs that Vault made: under another configuration their keys may be removed."""
+        for _, vault in self._vaults:
+            vault.forget_request()
+
     async def introduce(self, root: CARoot) -> None:
         """Trust ``root``, and wait until proxies can be expected to know it."""
         if root.id not in self.state.ca_roots.rows:

@@ -122,6 +122,10 @@ class VaultCA:
             self._pending = cluster_id, made
         return str(self._pending[1].get("csr"))
 
+    def forget_request(self) -> None:
+        """Have the next :meth:`intermediate_request` generate a new key."""
+        self._pending = None
+
     async def use_intermediate(self, signed: str) -> None:
         """Sign from now on with ``signed``, the certificate for :meth:`intermediate_request`."""
         mount = self.config.intermediate

@@ -281,3 +281,15 @@ async def test_a_promoted_secondary_keeps_the_root_that_its_vault_has(pair):
     await two.configure()
     assert (has_own_ca(two.server.state), len(two.roots)) == (True, 1)
     assert await two.is_trusted_by(one.root)
+
+
+@run_by(play, ("consul", "vault"))
+async def test_the_key_of_a_failed_change_is_not_used_after_vault_has_replaced_it(pair):
+    one, two = pair.one, pair.two
+    two.is_cut_off = True
+    with pytest.raises(Refused, match="did not sign"):
+        await two.configure(private_key_bits=384)
+    two.is_cut_off = False
+    await asyncio.sleep(210)  # the renewal generates another key
+    await two.configure(private_key_bits=384)
+    assert await two.is_trusted_by(one.root)
