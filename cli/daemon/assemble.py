@@ -291,6 +291,7 @@ def _assemble_server(
         runtime=runtime,
         freshen=lambda: replica.confirm("consistent"),
         propose=replica.write,
+        format_version=lambda: replica.format_version,
         directory=directory,
     )
     primary = _primary(config, datacenters, tokens)

@@ -61,6 +61,7 @@ class Upload:
         self._converted = hashlib.sha256()
         self.losses: Sequence[Loss] = ()
         """What the conversion of a Consul snapshot could not keep."""
+        self.format_version = 1
         self.has_history = self.has_intermediate = False
         """Set by :meth:`check`, like ``losses``."""
 
@@ -125,6 +126,7 @@ class Upload:
                 yield True
             loader.finish()
             self.has_intermediate = has_intermediate(state)
+            self.format_version = loader.format_version
             self.has_history = bool(state.retention.max_bytes or state.audit.last)
         except ValueError as error:
             raise Damaged(_raft_error(str(error))) from error

@@ -16,7 +16,7 @@ import structlog
 
 from lictor.raft.errors import NotLeader
 from lictor.raft.node.node import Node
-from lictor.registry.errors import NotFound, Overloaded, RegistryError
+from lictor.registry.errors import NotFound, Overloaded, Refused, RegistryError
 from lictor.registry.fsm.fsm import FSM
 from lictor.registry.model.commands import (
     AbandonRestore,
@@ -26,6 +26,7 @@ from lictor.registry.model.commands import (
     Origin,
     StageRestore,
 )
+from lictor.registry.model.format_version import FORMAT_VERSION
 from lictor.registry.rpc.protocol import (
     AbortTransfer,
     FinishRestore,
@@ -69,10 +70,12 @@ class Snapshots:
         freshen: Callable[[], Awaitable[None]],
         propose: Callable[[AnyCommand, Origin], Awaitable[object]],
         directory: Path | None,
+        format_version: Callable[[], int] = lambda: FORMAT_VERSION,
     ) -> None:
         """``freshen`` waits until the state has every write acknowledged so far.
 
         ``propose`` replicates a command, on the leader only; ``directory`` holds scratch files.
+        ``format_version`` gives that of the oldest server.
         """
         self._node = node
         self._machine = machine
@@ -80,6 +83,7 @@ class Snapshots:
         self._freshen = freshen
         self._propose = propose
         self._directory = directory
+        self._format_version = format_version
         self._is_restoring = False
         self._open: dict[int, tuple[Export | Upload, float]] = {}
         self._next = 0
@@ -175,6 +179,8 @@ class Snapshots:
         return counted(report.losses)
 
     async def _replicate(self, upload: Upload, origin: Origin) -> None:
+        if upload.format_version > self._format_version():
+            raise Refused("this snapshot cannot be restored until every server is upgraded")
         id_ = uuid4(self._runtime.rng)
         begin = BeginRestore(
             id_, upload.has_history, snapshot_with_intermediate=upload.has_intermediate

@@ -338,6 +338,8 @@ class Loader(Generic[StoreT]):
         self._incremental = incremental
         self.head: Head | None = None
         self.complete = False
+        self.format_version = 1
+        """The oldest version that has every table so far."""
         self._tables: dict[str, Table[Any]] = {table.name: table for table in state.tables}
         self._decoders = {
             table.name: msgspec.msgpack.Decoder(list[table.record])  # type: ignore[name-defined]
@@ -432,6 +434,7 @@ class Loader(Generic[StoreT]):
         elif isinstance(content, TableHead):
             table = self._named(content.table)
             table.index, table.floor = content.index, content.floor
+            self.format_version = max(self.format_version, table.since)
         elif isinstance(content, Head):
             if content.format != FORMAT:
                 raise ValueError(f"unsupported snapshot format {content.format}")

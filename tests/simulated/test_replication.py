@@ -292,3 +292,17 @@ async def test_turning_token_replication_off_deletes_the_copies(cluster):
     await restart_far(cluster, **{"acl.enable_token_replication": False})
     await eventually(lambda: accessor not in cluster.agents["far"].server.machine.state.tokens.rows)
     assert (await cluster.get("far", "/v1/acl/replication"))["ReplicationType"] == "policies"
+
+
+@simulated(1, form=form_both, **PLAIN)
+async def test_a_snapshot_of_a_federation_is_not_restored_beside_an_older_server(
+    cluster, monkeypatch
+):
+    backup = await cluster.snapshot("s0")
+    with monkeypatch.context() as patch:
+        patch.setattr(tags, "FORMAT_VERSION", 7)
+        await cluster.add_datacenter("old", "dc3", primary_datacenter="dc3")
+    assert await cluster.status("old", "PUT", "/v1/snapshot", backup) == 500
+    await cluster.restart("old")
+    await eventually(lambda: cluster.writes("old"))
+    assert await cluster.status("old", "PUT", "/v1/snapshot", backup) == 200
