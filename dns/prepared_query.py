@@ -12,6 +12,7 @@ from lictor.registry.queries.prepared.execute import (
     Execution,
     NameDatacenters,
     QueryDatacenter,
+    QueryWithStoredToken,
     execute,
 )
 
@@ -44,6 +45,9 @@ def executed(
             value = context.datacenters()
         elif isinstance(step, QueryDatacenter):
             value = _elsewhere(step, context, reply)
+        elif isinstance(step, QueryWithStoredToken):
+            reply.uncacheable = True
+            value = _through_servers(step, ask)
         else:
             if isinstance(step, FindAddress):
                 reply.uncacheable = True  # the result is specific to this client
@@ -51,6 +55,16 @@ def executed(
             if answer is None:
                 return None
             value = answer.value
+
+
+def _through_servers(
+    step: QueryWithStoredToken, ask: Callable[[Question], Answer | None]
+) -> object:
+    try:
+        answer = ask(step.question)
+    except RegistryError:
+        return None
+    return None if answer is None else answer.value
 
 
 def _elsewhere(step: QueryDatacenter, context: Context, reply: Reply) -> object:

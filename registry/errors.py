@@ -56,6 +56,10 @@ class Overloaded(RegistryError):
     """The cluster is rejecting requests for now; the caller should back off and retry."""
 
 
+class ReadElsewhere(Overloaded):
+    """Another datacenter has the answer, so it cannot be watched; ``read`` fetches it."""
+
+
 class Unavailable(RegistryError):
     """The outcome is unknown: the write may or may not have been applied."""
 

@@ -41,6 +41,7 @@ from lictor.registry.model.commands import SERVER, AnyCommand, Origin
 from lictor.registry.model.questions import Question
 from lictor.registry.queries.answer import Answer
 from lictor.registry.server.acl.enforcer import ACLEnforcer
+from lictor.registry.server.acl.primary_tokens import PrimaryTokens
 from lictor.registry.server.acl.token_lifecycle import TokenLifecycle
 from lictor.registry.server.ca.join_survey import Survey
 from lictor.registry.server.datacenters import RemoteDatacenters
@@ -314,6 +315,12 @@ def _assemble_server(
             is_primary=not replicates_tokens(config),
             primary_datacenter=config.primary_datacenter,
         )
+    remote_tokens = None
+    if primary is not None and config.acl.enabled:
+        ttl, down_policy = config.acl.token_ttl, config.acl.down_policy
+        remote_tokens = PrimaryTokens(
+            machine, runtime.clock, primary, ttl=ttl, down_policy=down_policy
+        )
     if primary is not None:
         replicator = Replicator(
             replica,
@@ -356,7 +363,7 @@ def _assemble_server(
         snapshots=snapshots,
         datacenters=datacenters,
         gossip=gossip,
-        acl=None if settings is None else ACLEnforcer(settings, replica),
+        acl=None if settings is None else ACLEnforcer(settings, replica, remote_tokens),
         self_check=port.self_check,
         to_primary=to_primary,
     )

@@ -14,7 +14,7 @@ from lictor.registry.acl.authorizer import MANAGEMENT, Authorizer, Grant, compil
 from lictor.registry.acl.permissions import DENIED
 from lictor.registry.errors import NoLeader, NoToken, PermissionDenied, RegistryError
 from lictor.registry.model.questions import ReadRights
-from lictor.registry.queries.token_resolver import NOT_FOUND
+from lictor.registry.queries.token_lookup import NOT_FOUND
 from lictor.runtime.interfaces import Clock
 from lictor.runtime.lru import LRUMap
 

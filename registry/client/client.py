@@ -18,7 +18,14 @@ from typing_extensions import override
 from lictor.registry.backend.interface import Backend
 from lictor.registry.backend.token_scoped import TokenScopedBackend
 from lictor.registry.backend.writes import WriteAPI
-from lictor.registry.errors import NoLeader, Overloaded, PermissionDenied, Refused, RegistryError
+from lictor.registry.errors import (
+    NoLeader,
+    Overloaded,
+    PermissionDenied,
+    Refused,
+    RegistryError,
+    Unavailable,
+)
 from lictor.registry.limits.rate_limits import RateLimiter
 from lictor.registry.model import questions as q
 from lictor.registry.model.acl_settings import ACLSettings
@@ -43,14 +50,17 @@ from lictor.registry.rpc.protocol import (
     ForwardedCall,
     Outcome,
     Reading,
+    Relayed,
+    RelayTransfer,
     Returned,
     ServerStatus,
+    SnapshotCall,
     Status,
     Write,
     plain_call,
 )
 from lictor.registry.snapshots.losses import LeftOut
-from lictor.registry.snapshots.remote import open_remote, restore_remote
+from lictor.registry.snapshots.remote import call_at, open_remote, restore_remote
 from lictor.registry.snapshots.save import ArchiveReader
 from lictor.registry.state.store import State
 from lictor.runtime.interfaces import Runtime
@@ -61,6 +71,7 @@ from .recent_reads import RecentReads
 from .server_connection import NO_SERVERS, ServerConnection, retrieve_exception
 from .server_list import ServerList
 from .subscriptions import Subscriptions
+from .transfer_relay import TransferRelay
 
 LOCAL_ONLY: Final = "this request cannot be forwarded to another datacenter"
 
@@ -275,6 +286,14 @@ class RemoteServers(WriteAPI):
                 question, mode=mode, index=index if left > 0 else 0, wait=max(left, 0.0)
             )
 
+    async def read_once(
+        self, question: q.Question, *, mode: q.Mode = "default", index: int = 0, wait: float = 0.0
+    ) -> Answer:
+        """:meth:`read` without a subscription, however often it is repeated."""
+        if not can_ask(question):
+            return await self._read_nothing(question, index=index, wait=wait)
+        return await self._read_once(question, mode=mode, index=index, wait=wait)
+
     async def _read_nothing(self, question: q.Question, *, index: int, wait: float) -> Answer:
         """The answer to a question that no record can match."""
 
@@ -422,6 +441,21 @@ class RemoteServers(WriteAPI):
             self._callers, self._failover.call, pieces, origin, secret=secret
         )
 
+    async def relay_transfer(self, relayed: RelayTransfer) -> Relayed:
+        """Execute a snapshot call for a client agent of the datacenter that this server is in."""
+        call, address = relayed.call, relayed.address
+        if not isinstance(plain_call(call), SnapshotCall):
+            raise Refused(LOCAL_ONLY)
+        if isinstance(call, AuthenticatedCall):
+            call = AuthenticatedCall(self.forwarded_token(call.secret), call.call)
+        if not address:
+            address, result = await self._failover.call(call)
+        elif address in rpc_addresses(self._servers):
+            result = await call_at(self._callers, address, call)
+        else:
+            raise Unavailable("the server that has the snapshot transfer is gone")
+        return Relayed(address, bytes(result.value))
+
     async def _call(self, call: Call) -> Returned:
         return (await self._failover.call(call))[1]
 
@@ -476,15 +510,17 @@ class RelayedServers(RemoteServers):
     async def open_snapshot(
         self, *, stale: bool = False, secret: str | None = None
     ) -> ArchiveReader:
-        """Always raise ``Refused``: a snapshot is streamed from one server and is not relayed."""
-        raise Refused(LOCAL_ONLY)
+        """Save a snapshot of that datacenter."""
+        relay = TransferRelay(self._local.send_call, self._datacenter)
+        return await open_remote(relay, relay.open, stale=stale, secret=secret)
 
     @override
     async def restore_snapshot(
         self, pieces: AsyncIterator[bytes], origin: Origin, *, secret: str | None = None
     ) -> LeftOut:
-        """See :meth:`open_snapshot`."""
-        raise Refused(LOCAL_ONLY)
+        """Restore a snapshot in that datacenter."""
+        relay = TransferRelay(self._local.send_call, self._datacenter)
+        return await restore_remote(relay, relay.open, pieces, origin, secret=secret)
 
     @override
     def for_datacenter(self, datacenter: str) -> RemoteServers | None:

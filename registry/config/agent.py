@@ -105,8 +105,7 @@ class AgentConfig(Section, frozen=True):
     primary_datacenter: Annotated[
         str,
         Key(
-            "The only datacenter that bootstraps ACLs. Others get its tokens only with "
-            "`acl.enable_token_replication`; each has its own intentions and CA.",
+            "The authority for ACLs, intentions, config entries and the mesh's root certificate.",
             default="datacenter",
         ),
     ] = ""

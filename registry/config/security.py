@@ -9,7 +9,7 @@ from typing_extensions import override
 
 from .keys import ENTERPRISE, INTERNAL, OBSOLETE, Duration, Key, Section, Size, ignored, refused
 
-_NO_ACL_CACHE: Final = ignored("A change to a token, role or policy applies at once.")
+_NO_ACL_CACHE: Final = ignored("A change to a role or policy applies at once.")
 _NO_AUTO_CONFIG: Final = refused("`auto_config` is not built; use `auto_encrypt` and files.")
 _OF_AUTO_CONFIG: Final = ignored("`auto_config` is not built.")
 _NOT_A_CLIENT: Final = ignored("It applies to `internal_rpc` only.", unless=(False,))
@@ -18,13 +18,17 @@ _NOT_A_CLIENT: Final = ignored("It applies to `internal_rpc` only.", unless=(Fal
 class ACLTokens(Section, frozen=True):
     """The agent's own ACL tokens."""
 
-    initial_management: Annotated[str, Key("Secret of the first management token.")] = ""
+    initial_management: Annotated[
+        str, Key("Secret of the first management token; only in the primary datacenter.")
+    ] = ""
     default: Annotated[str, Key("For requests without a token.", reload=True)] = ""
     agent: Annotated[str, Key("For the agent's own requests.", reload=True)] = ""
     agent_recovery: Annotated[
         str, Key("For this agent's API, even without servers.", reload=True)
     ] = ""
-    replication: Annotated[str, Key("For ACL replication.", reload=True)] = ""
+    replication: Annotated[
+        str, Key("For all replication from the primary; needs `acl:write`.", reload=True)
+    ] = ""
     dns: Annotated[str, Key("For DNS; without it `default`.", reload=True)] = ""
     config_file_service_registration: Annotated[
         str, Key("For services and checks in files.", reload=True)
@@ -43,14 +47,17 @@ class ACLConfig(Section, frozen=True):
     enabled: Annotated[bool, Key("Enforce ACLs.")] = False
     default_policy: Annotated[str, Key("`allow` or `deny` if no rule matches.")] = "allow"
     down_policy: Annotated[
-        str, Key("Without servers: `allow`, `deny`, `extend-cache` or `async-cache`.")
+        str,
+        Key("Without servers, or the primary: `allow`, `deny`, `extend-cache` or `async-cache`."),
     ] = "extend-cache"
     policy_ttl: Annotated[Duration, _NO_ACL_CACHE] = 30.0
     role_ttl: Annotated[Duration, _NO_ACL_CACHE] = 0.0
-    token_ttl: Annotated[Duration, _NO_ACL_CACHE] = 30.0
+    token_ttl: Annotated[
+        Duration, Key("How long a secondary datacenter caches a token of the primary.")
+    ] = 30.0
     enable_key_list_policy: Annotated[bool, Key("Listing keys requires `list`.")] = False
     enable_token_replication: Annotated[
-        bool, Key("Replicate tokens, policies and roles from the primary.")
+        bool, Key("Store the primary's global tokens here, instead of resolving them there.")
     ] = False
     enable_token_persistence: Annotated[bool, Key("Persist tokens set by API.")] = False
     disabled_ttl: Annotated[Duration, OBSOLETE] = 0.0

@@ -8,6 +8,7 @@ from functools import partial
 from lictor.raft.machine import LongCommand
 from lictor.registry.limits.budget import offloaded, ordered, popped
 from lictor.registry.queries.answer_cache import AnswerCache
+from lictor.registry.state.remote_tokens import RemoteTokens
 from lictor.registry.state.store import State
 from lictor.registry.state.table import Topic
 from lictor.registry.state.weights import LOOP_RECORDS
@@ -22,6 +23,11 @@ class FSM:
         self.state = State()
         self.answers = AnswerCache(self.state)
         self._listeners: list[Callable[[set[Topic]], None]] = []
+        self._remote_tokens: RemoteTokens | None = None
+
+    def use_remote_tokens(self, tokens: RemoteTokens) -> None:
+        """Have queries find ``tokens`` in this state, and in each that replaces it."""
+        self.state.remote_tokens = self._remote_tokens = tokens
 
     def listen(self, listener: Callable[[set[Topic]], None]) -> None:
         """Call ``listener`` with the topics of every batch applied from now on.
@@ -99,6 +105,7 @@ class FSM:
         return swap
 
     def _replaced(self) -> None:
+        self.state.remote_tokens = self._remote_tokens
         self.answers.reset(self.state)
         for listener in self._listeners:
             listener(set())

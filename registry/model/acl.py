@@ -20,6 +20,9 @@ ANONYMOUS_ID: Final = "00000000-0000-0000-0000-000000000002"
 ANONYMOUS_SECRET: Final = "anonymous"  # noqa: S105 - not a secret
 """The secret ID of the anonymous token."""
 
+UNKNOWN_TOKEN: Final = "unknown"  # noqa: S105 - not a secret
+"""Stands in for the accessor ID of a secret that could not be resolved."""
+
 MANAGEMENT_ID: Final = "00000000-0000-0000-0000-000000000001"
 """The ID of the global-management policy."""
 
@@ -143,6 +146,18 @@ class ACLRole(Record, frozen=True, kw_only=True):
     templated_policies: tuple[TemplatedPolicy, ...] = ()
     create_index: int
     modify_index: int
+
+
+class ResolvedToken(msgspec.Struct, frozen=True):
+    """What the primary datacenter tells a secondary about a secret."""
+
+    token: ACLToken | None = None
+    """Without its secret; ``None`` unless it is a global token that has not expired."""
+    identity: str = ""
+    """That of the primary."""
+    roles: tuple[ACLRole, ...] = ()
+    policies: tuple[ACLPolicy, ...] = ()
+    """The linked records that the secondary has not replicated in this version."""
 
 
 class AuthMethod(Record, frozen=True, kw_only=True):

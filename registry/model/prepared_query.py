@@ -94,6 +94,8 @@ class QueryMatch(Record, frozen=True, kw_only=True):
 
     The source node itself sorts before all others.
     """
+    has_token: bool = False
+    """Whether the query has a stored token, which is left out of ``query``."""
 
 
 def is_named(query: PreparedQuery) -> bool:

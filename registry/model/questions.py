@@ -209,6 +209,17 @@ class ExecuteQuery(Question, frozen=True, tag="ExecuteQuery"):
     """Also return the distances from this node, if it is known."""
 
 
+class FailOverQuery(Question, frozen=True, tag="FailOverQuery"):
+    """What a prepared query finds in one of its failover datacenters, with its stored token.
+
+    Value: a list of ``CheckServiceNode``.
+    """
+
+    name: str
+    datacenter: str
+    connect: bool = False
+
+
 class FindInstances(Question, frozen=True, kw_only=True, tag="FindInstances"):
     """The local part of a prepared query that fails over from another datacenter.
 
@@ -389,6 +400,19 @@ class ReadOwnToken(Question, frozen=True, tag="ReadOwnToken"):
     @override
     def __repr__(self) -> str:
         return "ReadOwnToken(...)"
+
+
+class ResolveToken(Question, frozen=True, tag="ResolveToken"):
+    """A global token by its secret, for a secondary datacenter. Value: ``ResolvedToken``."""
+
+    secret: str
+    identity: str = ""
+    index: int = 0
+    """The secondary's cursor for policies and roles."""
+
+    @override
+    def __repr__(self) -> str:
+        return "ResolveToken(...)"
 
 
 class ListTokens(Question, frozen=True, tag="ListTokens"):

@@ -62,7 +62,7 @@ class Answer:
         self.index = index
         """The highest index read."""
         self.version = index
-        """Increases with every change of the value, whether from its data or from the caller's
+        """Changes with every change of the value, whether from its data or from the caller's
         ACLs.
         """
         self.topics = topics

@@ -60,7 +60,7 @@ def evaluate(state: State, question: Question, owner: AnswerCache) -> Answer:
 def _stamp(answer: Answer, view: View) -> None:
     answer.filtered = view.filtered
     answer.evaluated_at = view.state.index - view.state.offset
-    answer.version = max(view.index, view.acl_index)
+    answer.version = max(view.index, view.acl_index) + view.acl_checksum
 
 
 def _coarse(topics: set[Topic]) -> set[Topic]:
@@ -247,6 +247,10 @@ class AnswerCache:
         for answer in self._by_topic.touched_by_keys(table, keys):
             self._forget(answer)
 
+    def has_watchers(self, topic: Topic) -> bool:
+        """Whether somebody waits for a change of an answer that depends on ``topic``."""
+        return any(each.watchers for each in self._by_topic.dependents.get(topic, ()))
+
     def reset(self, state: State) -> None:
         """Switch to another ``state``, invalidating every answer."""
         self.state = state
@@ -284,8 +288,7 @@ class AnswerCache:
     def _is_watched(self, entry: Answer | Materialized) -> bool:
         if isinstance(entry, Answer):
             return entry.watchers > 0
-        answers = self._by_topic.dependents.get(entry.topic, ())
-        return entry.is_spared(is_watched=any(each.watchers for each in answers))
+        return entry.is_spared(is_watched=self.has_watchers(entry.topic))
 
     def _evict(self, entry: Answer | Materialized) -> None:
         if isinstance(entry, Answer):

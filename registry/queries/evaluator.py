@@ -13,13 +13,13 @@ Invariants
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
 from itertools import count
 from math import inf
 from typing import Final
 
-from lictor.registry.errors import RegistryError
+from lictor.registry.errors import Overloaded, ReadElsewhere, RegistryError
 from lictor.registry.limits.budget import LOOP_BUDGET, OverBudget
 from lictor.registry.limits.callers import Callers
 from lictor.registry.limits.workers import Workers
@@ -32,7 +32,7 @@ from .answer import Answer
 from .answer_cache import AnswerCache, evaluate
 from .evaluate import authorize
 from .materializer import plan_of
-from .token_resolver import accessor_of
+from .token_lookup import Unresolved, accessor_of
 
 WAKE_UNITS: Final = 32
 """Units that answering one woken blocking query is counted as."""
@@ -43,6 +43,9 @@ together, none would be answered until nearly all are."""
 
 MAX_SLOW_QUESTIONS: Final = 256
 """How many slow questions are remembered, so that they are not tried on the loop again."""
+
+MAX_RESOLUTIONS: Final = 5
+"""Times that one read waits for the primary datacenter: a token may get stale while it queues."""
 
 
 class _Evaluation:
@@ -67,6 +70,8 @@ class Evaluator:
         """Those of the whole server."""
         self._running: dict[Question, _Evaluation] = {}
         self._long: LRUMap[Question, None] = LRUMap(MAX_SLOW_QUESTIONS)
+        self.resolve: Callable[[str], Awaitable[None]] | None = None
+        """In a secondary datacenter: has the primary resolve a secret."""
 
     def find(self, question: Question, *, watched: bool = True) -> Answer | None:
         """The answer, if it is cached or can be evaluated now; else use :meth:`read`.
@@ -76,6 +81,12 @@ class Evaluator:
         Raises:
             RegistryError: the question is refused.
         """
+        try:
+            return self._find(question, watched=watched)
+        except (Unresolved, ReadElsewhere):
+            return None
+
+    def _find(self, question: Question, *, watched: bool) -> Answer | None:
         answer = self._answers.cached(question)
         if answer is not None or (self._long and question in self._long):
             return answer
@@ -91,8 +102,17 @@ class Evaluator:
         Raises:
             RegistryError: the question is refused.
         """
+        for _ in range(MAX_RESOLUTIONS):
+            try:
+                return await self._read(question, watched=watched)
+            except Unresolved as missing:
+                assert self.resolve is not None
+                await self.resolve(missing.secret)
+        raise Overloaded("the token's TTL is shorter than the query takes")
+
+    async def _read(self, question: Question, *, watched: bool) -> Answer:
         request_index = self._answers.state.index
-        while (answer := self.find(question, watched=watched)) is None:
+        while (answer := self._find(question, watched=watched)) is None:
             if question not in self._long:
                 turn = partial(self._in_turn, question, count(1), watched=watched)
                 answer = await self.workers.in_turn(turn)

@@ -6,7 +6,6 @@ does not raise their index, which is that of the data alone.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from functools import lru_cache
 from typing import Any, Final
 
@@ -24,25 +23,24 @@ from lictor.registry.acl.legacy_rules import translated
 from lictor.registry.errors import NoToken, RegistryError
 from lictor.registry.model.acl import (
     ANONYMOUS_ID,
+    UNKNOWN_TOKEN,
     ACLPolicy,
     ACLRole,
     ACLToken,
-    Link,
-    secret_digest,
 )
 from lictor.registry.model.acl_settings import ACLSettings
+from lictor.registry.state.remote_tokens import OUTAGE, RemoteToken
 from lictor.registry.state.store import State
 from lictor.registry.state.table import Table, Topic
 from lictor.registry.state.view import View
+
+from .token_lookup import NOT_FOUND, Found, PrimaryDown, find_token
 
 MAX_RESOLUTIONS: Final = 8192
 """Tokens whose resolution is cached."""
 
 OWN_RULES: Final = "rules of the token"
 """The policy name reported for the embedded rules of a legacy token."""
-
-NOT_FOUND: Final = "ACL not found"
-"""Source: Consul."""
 
 
 class Granted(msgspec.Struct, frozen=True):
@@ -71,7 +69,11 @@ EVERYTHING: Final = Granted("", (Grant("global-management", MANAGEMENT_RULES),),
 class _Resolution(msgspec.Struct, frozen=True):
     """A resolved token. It holds in any state that still has the records it was made from."""
 
-    token: ACLToken
+    accessor: str
+    token: ACLToken | None
+    remote: RemoteToken | None
+    """In place of ``token``, if that is only in the primary datacenter."""
+    cursors_index: int
     roles: tuple[tuple[str, ACLRole | None], ...]
     policies: tuple[tuple[str, ACLPolicy | None], ...]
     """The linked records by ID; ``None`` for a dangling link."""
@@ -85,15 +87,21 @@ class _Resolution(msgspec.Struct, frozen=True):
     def holds(self, state: State, settings: ACLSettings) -> bool:
         """Whether resolving the token in ``state`` would give the same. Records are immutable."""
         token = self.token
-        if state.tokens.rows.get(token.accessor_id) is not token:
+        if state.tokens.rows.get(self.accessor) is not token:
             return False
+        if (remote := self.remote) is not None:
+            cache = state.remote_tokens
+            is_cached = cache is not None and cache.known.get(remote.digest) is remote
+            if not (is_cached and remote.is_fresh and state.cursors.index == self.cursors_index):
+                return False
+            remote.was_used = True
         for key, policy in self.policies:
             if state.policies.rows.get(key) is not policy:
                 return False
         for key, role in self.roles:
             if state.roles.rows.get(key) is not role:
                 return False
-        return not 0 < token.expires_at <= state.time and settings == self.settings
+        return not (token and 0 < token.expires_at <= state.time) and settings == self.settings
 
 
 _resolutions: Final[dict[str, _Resolution]] = {}
@@ -105,17 +113,27 @@ def resolve(view: View, secret: str, settings: ACLSettings) -> Granted:
 
     Raises:
         NoToken: the token does not exist.
+        Unresolved: the primary datacenter must be asked first.
+        PermissionDenied: it cannot be asked, and the down policy denies.
     """
     known = _resolutions.get(secret)
     if known is None or not known.holds(view.state, settings):
         _resolutions.pop(secret, None)
         own = View(view.state)
-        token = _token(own, secret)
-        granted = _granted(own, token, settings)
-        if token is None:
+        try:
+            found = find_token(own, secret) if secret else _anonymous(own)
+            granted = granted_to(own, found, settings)
+        except PrimaryDown as down:
+            if not down.allows:
+                raise
+            found, granted = None, Granted(down.accessor or UNKNOWN_TOKEN, (), "allow")
+            own.acl_checksum += 1
+        if found is None or OUTAGE in own.topics:
             view.depend_on_acl(own)
             return granted
-        known = _remember(secret, own, token, granted, settings)
+        known = _remember(secret, own, found, granted, settings)
+    if known.remote is not None:
+        view.acl_checksum += known.remote.checksum
     view.topics |= known.topics
     if known.index > view.acl_index:
         view.acl_index = known.index
@@ -136,24 +154,20 @@ def shared_authorizer(state: State, secret: str, settings: ACLSettings) -> Autho
     return authorizer if granted.accessor and granted.accessor != ANONYMOUS_ID else None
 
 
-def accessor_of(state: State, secret: str) -> str:
-    """The accessor ID of the token with this secret; empty if there is none."""
-    return next(
-        (token.accessor_id for token in state.tokens.by("secret", secret_digest(secret))), ""
-    )
-
-
 def _remember(
-    secret: str, own: View, token: ACLToken, granted: Granted, settings: ACLSettings
+    secret: str, own: View, found: Found, granted: Granted, settings: ACLSettings
 ) -> _Resolution:
-    """Cache the resolution of ``token``, for which ``own`` has read the records."""
+    """Cache the resolution of a token, for which ``own`` has read the records."""
 
     def read_from(table: Table[Any]) -> tuple[tuple[str, Any], ...]:
         keys = (str(topic[2]) for topic in own.topics if topic[0] == table.name)
         return tuple((key, table.rows.get(key)) for key in keys)
 
     resolution = _Resolution(
-        token,
+        granted.accessor,
+        own.state.tokens.rows.get(granted.accessor),
+        found.remote,
+        own.state.cursors.index,
         read_from(own.state.roles),
         read_from(own.state.policies),
         settings,
@@ -178,48 +192,35 @@ def resolve_accessor(view: View, accessor: str, settings: ACLSettings) -> Grante
     token = own.get(own.state.tokens, accessor)
     if token is None:
         raise NoToken(NOT_FOUND)
-    granted = _granted(own, token, settings)
+    granted = granted_to(own, Found(token), settings)
     view.depend_on_acl(own)
     return granted
 
 
-def _granted(view: View, token: ACLToken | None, settings: ACLSettings) -> Granted:
-    if token is None:
-        return Granted("", (), settings.default)
-    grants = _grants(view, token, settings.datacenter)
-    return Granted(token.accessor_id, grants, settings.default)
-
-
-def _token(view: View, secret: str) -> ACLToken | None:
-    """The token of ``secret``; ``None`` if the anonymous token is not created yet."""
-    tokens = view.state.tokens
-    if not secret:
-        return view.get(tokens, ANONYMOUS_ID)
-    found = next(iter(view.by(tokens, "secret", secret_digest(secret))), None)
-    if found is None or 0 < found.expires_at <= view.state.time:
-        raise NoToken(NOT_FOUND)
-    return found
-
-
-def _grants(view: View, token: ACLToken, datacenter: str) -> tuple[Grant, ...]:
+def granted_to(view: View, found: Found | None, settings: ACLSettings) -> Granted:
     """The grants of a token and its roles; dangling links are skipped."""
-    found = (view.get(view.state.roles, link.id) for link in token.roles)
-    holders: list[ACLToken | ACLRole] = [token, *(role for role in found if role is not None)]
-    linked = granted(
-        [policy for holder in holders for policy in _policies(view, holder.policies)],
+    if found is None:
+        return Granted("", (), settings.default)
+    token = found.token
+    roles = (found.role(view, link.id) for link in token.roles)
+    holders: list[ACLToken | ACLRole] = [token, *(role for role in roles if role is not None)]
+    policies = (found.policy(view, link.id) for holder in holders for link in holder.policies)
+    grants = granted(
+        [policy for policy in policies if policy is not None],
         [identity for holder in holders for identity in holder.service_identities],
         [identity for holder in holders for identity in holder.node_identities],
         [policy for holder in holders for policy in holder.templated_policies],
-        datacenter=datacenter,
+        datacenter=settings.datacenter,
     )
-    return (*linked, Grant(OWN_RULES, _own_rules(token.rules))) if token.rules else linked
+    if token.rules:
+        grants = (*grants, Grant(OWN_RULES, _own_rules(token.rules)))
+    return Granted(token.accessor_id, grants, settings.default)
+
+
+def _anonymous(view: View) -> Found | None:
+    """``None`` if the anonymous token is not created yet."""
+    token = view.get(view.state.tokens, ANONYMOUS_ID)
+    return None if token is None else Found(token)
 
 
 _own_rules: Final = lru_cache(maxsize=256)(translated)
-
-
-def _policies(view: View, links: tuple[Link, ...]) -> Iterator[ACLPolicy]:
-    for link in links:
-        policy = view.get(view.state.policies, link.id)
-        if policy is not None:
-            yield policy

@@ -8,7 +8,7 @@ from typing import Final
 from lictor.registry.errors import Overloaded
 from lictor.registry.limits.rate_limits import Operation, RateLimiter
 from lictor.registry.model.operator import BootstrapToken, LogIn, LogOut
-from lictor.registry.model.questions import Question, ReadRights, WithToken
+from lictor.registry.model.questions import Question, ReadRights, ResolveToken, WithToken
 
 from .callee import Begin
 from .codec import failed
@@ -47,7 +47,7 @@ def operation_of_question(question: Question) -> Operation | None:
     ``acl.down_policy``.
     """
     inner = question.question if isinstance(question, WithToken) else question
-    return None if isinstance(inner, ReadRights) else "read"
+    return None if isinstance(inner, ReadRights | ResolveToken) else "read"
 
 
 def operation_of(call: Call) -> Operation | None:

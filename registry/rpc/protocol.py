@@ -390,6 +390,22 @@ class Forward(msgspec.Struct, frozen=True, array_like=True, tag=19):
     call: ForwardedCall
 
 
+class RelayTransfer(msgspec.Struct, frozen=True, array_like=True, tag=26):
+    """Relay a snapshot call to another datacenter; the result is :class:`Relayed`."""
+
+    datacenter: str
+    address: str
+    """The server there that has the transfer; empty to open one."""
+    call: SnapshotCall | AuthenticatedCall
+
+
+class Relayed(msgspec.Struct, frozen=True, array_like=True):
+    """The encoded result of a relayed call, and the server that executed it."""
+
+    address: str
+    value: bytes
+
+
 def plain_call(call: Call) -> Call:
     """``call`` without its forwarding and token wrappers."""
     while type(call) is AuthenticatedCall or type(call) is Forward:
@@ -418,6 +434,7 @@ Call: TypeAlias = (
     | Areas
     | FireEvent
     | Forward
+    | RelayTransfer
     | SignLeaf
     | ConfigureAuthority
     | SnapshotCall

@@ -42,6 +42,7 @@ from .protocol import (
     Forward,
     Operate,
     Read,
+    RelayTransfer,
     Report,
     SignLeaf,
     Subscribe,
@@ -75,7 +76,7 @@ ADDED: Final[dict[int, tuple[type, ...]]] = {
         ReadTraffic,
     ),
     7: (ReadCallers, Subscribe),
-    10: (SignIntermediate, ReadFederation),
+    10: (SignIntermediate, ReadFederation, RelayTransfer),
 }
 """The calls, operator requests and commands that each protocol version added."""
 

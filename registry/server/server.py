@@ -29,8 +29,16 @@ from lictor.registry.acl.authorizer import Authorizer
 from lictor.registry.backend.interface import Backend
 from lictor.registry.backend.token_scoped import TokenScopedBackend
 from lictor.registry.backend.writes import WriteAPI
+from lictor.registry.client.client import RemoteServers
 from lictor.registry.compat.encoding import pack
-from lictor.registry.errors import NoLeader, Overloaded, Refused, RegistryError, Unavailable
+from lictor.registry.errors import (
+    NoLeader,
+    Overloaded,
+    ReadElsewhere,
+    Refused,
+    RegistryError,
+    Unavailable,
+)
 from lictor.registry.limits.workers import CHEAP_RECORDS
 from lictor.registry.model.acl_settings import ACLSettings
 from lictor.registry.model.commands import AnyCommand, Origin
@@ -50,6 +58,7 @@ from lictor.registry.model.operator import (
     SignIntermediate,
     TokenRequest,
 )
+from lictor.registry.model.questions import FailOverQuery
 from lictor.registry.model.responses import Settled
 from lictor.registry.queries import Mode, Question, WithToken
 from lictor.registry.queries.answer import Answer
@@ -85,6 +94,7 @@ from lictor.registry.rpc.protocol import (
     Read,
     Reading,
     Redirect,
+    RelayTransfer,
     Renew,
     Report,
     Returned,
@@ -103,6 +113,7 @@ from lictor.registry.snapshots.save import ArchiveReader
 from lictor.registry.snapshots.service import Snapshots
 
 from .acl.enforcer import ACLEnforcer, Authorized
+from .acl.global_reads import GlobalTokenReads
 from .acl.permissions import visible_results
 from .datacenters import RemoteDatacenters
 from .federation.forwarding import COMMANDS as REPLICATED_WRITES
@@ -110,6 +121,7 @@ from .federation.forwarding import WriteForwarder, authority_of
 from .forwarding import Forwarder
 from .gossip import GossipSource
 from .leader.loop import LeaderLoop
+from .query_failover import fail_over
 from .replica import Replica
 from .top import costliest, costliest_at
 
@@ -173,6 +185,8 @@ class Server(WriteAPI):
         """Stop, and close all collaborators. Every acknowledged write is on disk."""
         await self.leader.close()
         await self.snapshots.close()
+        if self._acl is not None and self._acl.remote is not None:
+            await self._acl.remote.close()
         await self._pool.close()
         await self._datacenters.close()
         await self._replica.close()
@@ -202,7 +216,10 @@ class Server(WriteAPI):
             if secret is not None or self._acl is None:  # else this server's own
                 self.leader.require_leadership()
                 if await self._to_primary.must_forward(call):
-                    return await self._to_primary.forward(call, secret)
+                    result = await self._to_primary.forward(call, secret)
+                    if self._acl is not None and self._acl.remote is not None:
+                        self._acl.remote.note_written(call)
+                    return result
         if type(call) is Write and self.raft.is_leader:
             records = self._replica.records_of(call.command)
             if records > CHEAP_RECORDS:  # before it is authorized, which must be current
@@ -305,6 +322,22 @@ class Server(WriteAPI):
     async def read(
         self, question: Question, *, mode: Mode = "default", index: int = 0, wait: float = 0.0
     ) -> Answer:
+        """Read in this datacenter, or in the one that has the answer."""
+        try:
+            return await self._read_here(question, mode, index, wait)
+        except ReadElsewhere:
+            assert isinstance(question, WithToken)
+        if isinstance(question.question, FailOverQuery):
+            known = [area.datacenter for area in self.known_areas()]
+            return await fail_over(
+                question, mode, replica=self._replica, datacenters=self._datacenters, known=known
+            )
+        assert self._acl is not None
+        assert self._acl.remote is not None
+        reads = GlobalTokenReads(self._replica, self._acl.remote)
+        return await reads.read(question, mode, index, wait)
+
+    async def _read_here(self, question: Question, mode: Mode, index: int, wait: float) -> Answer:
         """Read locally, or from the leader while this server's disk is full or it is far behind."""
         if mode != "stale" and self.raft.lacks_space and not self.raft.is_leader:
             return await self._read_at_leader(question, mode, index, wait)
@@ -447,6 +480,8 @@ class Server(WriteAPI):
                 return returned(self.known_areas())
             if isinstance(call, Forward):
                 return await self._relay(call)
+            if isinstance(call, RelayTransfer):
+                return returned(await self._remote(call.datacenter).relay_transfer(call))
             if isinstance(call, Status | Watch | Unwatch):  # the connection serves watches itself
                 return returned(self._status(call))
             result = await self._execute_here(call)
@@ -477,13 +512,16 @@ class Server(WriteAPI):
         """Forward a call to another datacenter, or to a leader that the caller cannot reach."""
         if call.datacenter == self._datacenter:
             return (await self._forward(self._authenticated(call.call)))[1]
-        remote = self.for_datacenter(call.datacenter)
-        if remote is None:
-            raise Refused("No path to datacenter")
-        inner = call.call
+        remote, inner = self._remote(call.datacenter), call.call
         if self._acl is not None and isinstance(inner, Read | AuthenticatedCall):
             inner = replace(inner, secret=self._datacenters.outbound_token(inner.secret))
         return await remote.send_call(inner)
+
+    def _remote(self, datacenter: str) -> RemoteServers:
+        remote = self.for_datacenter(datacenter)
+        if remote is None:
+            raise Refused("No path to datacenter")
+        return remote
 
     # -- status -----------------------------------------------------------------------------------
 

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
-from typing import Any
+from typing import Any, Protocol
 
 from lictor.registry.errors import RegistryError, Unavailable
 from lictor.registry.model.commands import Origin
 from lictor.registry.rpc.codec import KINDS, result_of
-from lictor.registry.rpc.pool import ConnectionPool
 from lictor.registry.rpc.protocol import (
     AbortTransfer,
     AuthenticatedCall,
@@ -18,6 +17,7 @@ from lictor.registry.rpc.protocol import (
     FinishRestore,
     OpenRestore,
     OpenSnapshot,
+    Outcome,
     ReadChunk,
     Returned,
     SnapshotCall,
@@ -32,11 +32,18 @@ CallAnyServer = Callable[[Call], Awaitable[tuple[str, Returned]]]
 """Sends a call to a suitable server; returns its address and the result."""
 
 
+class Connections(Protocol):
+    """A way to call a server by its address."""
+
+    async def call(self, address: str, call: Call) -> Outcome:
+        """As ``ConnectionPool.call``."""
+
+
 class RemoteArchiveReader:
     """An archive streamed from a server. See :class:`~.save.ArchiveReader`."""
 
     def __init__(
-        self, callers: ConnectionPool, address: str, opened: TransferHandle, secret: str | None
+        self, callers: Connections, address: str, opened: TransferHandle, secret: str | None
     ) -> None:
         self.index = opened.index
         self.known_leader = opened.known_leader
@@ -58,7 +65,7 @@ class RemoteArchiveReader:
 class _Server:
     """Calls to one fixed server, since a transfer exists only where it was opened."""
 
-    def __init__(self, callers: ConnectionPool, address: str, secret: str | None) -> None:
+    def __init__(self, callers: Connections, address: str, secret: str | None) -> None:
         self._callers = callers
         self._address = address
         self._secret = secret
@@ -69,16 +76,22 @@ class _Server:
         Raises:
             RegistryError: it failed, or the server is gone.
         """
-        try:
-            outcome = await self._callers.call(self._address, _with_token(call, self._secret))
-        except OSError as error:
-            raise Unavailable(f"rpc error making call: {error}") from error
-        if isinstance(outcome, Returned):
-            return result_of(outcome, kind)
-        if isinstance(outcome, Failed):
-            # no RPC prefix: Consul does not mark a forwarded snapshot error either
-            raise KINDS.get(outcome.kind, RegistryError)(outcome.message)
-        raise Unavailable("rpc error making call: leadership lost while committing log")
+        sent = _with_token(call, self._secret)
+        return result_of(await call_at(self._callers, self._address, sent), kind)
+
+
+async def call_at(callers: Connections, address: str, call: Call) -> Returned:
+    """Execute a call of a transfer that is open at ``address``; raises ``RegistryError``."""
+    try:
+        outcome = await callers.call(address, call)
+    except OSError as error:
+        raise Unavailable(f"rpc error making call: {error}") from error
+    if isinstance(outcome, Returned):
+        return outcome
+    if isinstance(outcome, Failed):
+        # no RPC prefix: Consul does not mark a forwarded snapshot error either
+        raise KINDS.get(outcome.kind, RegistryError)(outcome.message)
+    raise Unavailable("rpc error making call: leadership lost while committing log")
 
 
 def _with_token(call: SnapshotCall, secret: str | None) -> Call:
@@ -87,7 +100,7 @@ def _with_token(call: SnapshotCall, secret: str | None) -> Call:
 
 
 async def open_remote(
-    callers: ConnectionPool, somewhere: CallAnyServer, *, stale: bool, secret: str | None = None
+    callers: Connections, somewhere: CallAnyServer, *, stale: bool, secret: str | None = None
 ) -> RemoteArchiveReader:
     """Open a snapshot archive on a server, authorized by the token ``secret``."""
     address, returned = await somewhere(_with_token(OpenSnapshot(stale=stale), secret))
@@ -95,7 +108,7 @@ async def open_remote(
 
 
 async def restore_remote(
-    callers: ConnectionPool,
+    callers: Connections,
     somewhere: CallAnyServer,
     chunks: AsyncIterator[bytes],
     origin: Origin,

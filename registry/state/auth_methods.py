@@ -20,7 +20,7 @@ from lictor.registry.model.commands import (
 from .declarations import command
 from .permissions.check import management
 from .store import State, Transaction
-from .tokens import MIN_TOKEN_TTL, max_ttl
+from .tokens import MIN_TOKEN_TTL, is_replicated, max_ttl
 
 TYPES: Final = ("jwt", "kubernetes")
 BIND_TYPES: Final = ("service", "node", "role", "templated-policy")
@@ -91,7 +91,8 @@ def delete_method(tx: Transaction, command: DeleteAuthMethod) -> bool:
         for rule in list(state.binding_rules.by("method", key)):
             tx.delete(state.binding_rules, rule.id)
         for token in list(state.tokens.by("method", old.name)):
-            tx.delete(state.tokens, token.accessor_id)
+            if not is_replicated(state, token):  # of the primary's method of that name
+                tx.delete(state.tokens, token.accessor_id)
     return True
 
 

@@ -53,6 +53,7 @@ from lictor.registry.model.replication import Cursor, PrimaryIdentity, StagedPar
 from .applied import Change
 from .audit_log import AuditLog
 from .history import Gap, History
+from .remote_tokens import RemoteTokens
 from .snapshots import Loader, StateCopy, load
 from .table import Table, Topic, plain
 
@@ -283,6 +284,8 @@ class State:
         self.retention = Retention()
         self.history = History(table for table in self.tables if table.has_history)
         self.audit = AuditLog()
+        self.remote_tokens: RemoteTokens | None = None
+        """Only in a secondary datacenter. It is not replicated, so no command may read it."""
 
     @property
     def tables(self) -> tuple[Table[Any], ...]:

@@ -221,9 +221,20 @@ def _expiry_weight(state: State, _: ExpireTokens) -> int:
 
 @command(acl=management, weight=_expiry_weight)
 def expire(tx: Transaction, _: ExpireTokens) -> int:
-    """Delete the expired tokens and return their number."""
-    tokens = tx.state.tokens
-    due = [token for token in tokens.by("expiring", ONLY) if token.expires_at <= tx.time]
-    for token in due:
-        tx.delete(tokens, token.accessor_id)
-    return len(due)
+    """Delete the expired tokens and return their number.
+
+    A replicated one stays until the primary deletes it; only the answers that rest on it end.
+    """
+    tokens, count = tx.state.tokens, 0
+    for token in [token for token in tokens.by("expiring", ONLY) if token.expires_at <= tx.time]:
+        if is_replicated(tx.state, token):
+            tx.touch((tokens.name, "secret", secret_digest(token.secret_id)))
+        else:
+            tx.delete(tokens, token.accessor_id)
+            count += 1
+    return count
+
+
+def is_replicated(state: State, token: ACLToken) -> bool:
+    """Whether ``token`` is a copy of the primary datacenter's, which only replication changes."""
+    return not token.local and "tokens" in state.cursors.rows

@@ -22,7 +22,7 @@ R = TypeVar("R")
 class View:
     """Tracks what one evaluation reads from ``state``. All reads must go through it."""
 
-    __slots__ = ("acl_index", "filtered", "index", "state", "topics")
+    __slots__ = ("acl_checksum", "acl_index", "filtered", "index", "state", "topics")
 
     def __init__(self, state: State) -> None:
         self.state = state
@@ -30,6 +30,8 @@ class View:
         self.topics: set[Topic] = set()
         self.acl_index = 0
         """The highest index of the ACL records that were read; 0 if none."""
+        self.acl_checksum = 0
+        """Stands for the ACL records that were read from another datacenter, and have no index."""
         self.filtered = False
         """Whether ACLs removed something from the answer, and the caller may know that."""
 
@@ -37,6 +39,7 @@ class View:
         """Depend on the ACL records that ``other`` read, without raising the answer's index."""
         self.topics |= other.topics
         self.acl_index = max(self.acl_index, other.index)
+        self.acl_checksum += other.acl_checksum
 
     def get(self, table: Table[R], key: Hashable) -> R | None:
         """The record under a primary key."""

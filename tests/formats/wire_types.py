@@ -121,6 +121,7 @@ FORMATS: dict[str, Format] = {
     "result/subscribe/delta": result(rpc_protocol.Delta),
     "result/fence": result(rpc_protocol.FenceResult),
     "result/open-snapshot": result(rpc_protocol.TransferHandle),
+    "result/relay-transfer": result(rpc_protocol.Relayed),
     "result/finish-restore": result(LeftOut),
     "result/areas": result(list[rpc_protocol.Area]),
     "result/renew": result(Session | None),

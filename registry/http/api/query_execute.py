@@ -18,6 +18,7 @@ from lictor.registry.queries.prepared.execute import (
     Execution,
     NameDatacenters,
     QueryDatacenter,
+    QueryWithStoredToken,
     Step,
     execute,
 )
@@ -85,7 +86,13 @@ async def _take(request: Request, mode: Mode, step: Step) -> tuple[object, bool]
     server = request.server
     if isinstance(step, NameDatacenters):
         return [area.datacenter for area in await server.areas()], False
-    if isinstance(step, QueryDatacenter):
+    if isinstance(step, QueryWithStoredToken):
+        try:
+            answer = await server.read(step.question, mode=mode)
+        except RegistryError as error:
+            log.debug("prepared query fails over with the caller's token", error=str(error))
+            return None, False
+    elif isinstance(step, QueryDatacenter):
         there = server.for_datacenter(step.datacenter)
         if there is None:
             return UNREACHABLE, False

@@ -10,7 +10,9 @@ from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
+from lictor.registry.acl.authorizer import Authorizer
 from lictor.registry.acl.templated_policies import services_of
+from lictor.registry.errors import NoToken, ReadElsewhere
 from lictor.registry.limits.budget import metered, ordered, spend
 from lictor.registry.model import questions as q
 from lictor.registry.model.acl import (
@@ -20,30 +22,46 @@ from lictor.registry.model.acl import (
     AuthMethod,
     BindingRule,
     Link,
+    ResolvedToken,
     secret_digest,
 )
 from lictor.registry.queries.acl_filter import HIDDEN, Caller, public, requires
 from lictor.registry.queries.declarations import During, Matches, query
+from lictor.registry.queries.token_lookup import (
+    find_token,
+    has_expired,
+    lacks_global_tokens,
+    stored_token,
+)
 from lictor.registry.queries.token_resolver import EVERYTHING, Granted, resolve_accessor
+from lictor.registry.state.store import ONLY
 from lictor.registry.state.table import Table
 from lictor.registry.state.view import View
 
 HolderT = TypeVar("HolderT", ACLToken, ACLRole)
 
 
+def _require_tokens_here(caller: Caller) -> None:
+    if lacks_global_tokens(caller.view.state):
+        raise ReadElsewhere("global tokens are read in the primary datacenter")
+
+
 def _visible_token(caller: Caller, _: q.ReadToken, token: ACLToken | None) -> ACLToken | None:
+    if token is None:
+        _require_tokens_here(caller)
     caller.require("acl", "", "read")
-    return None if token is None else _without_secret(caller, token)
+    return None if token is None else visible_token(caller.authorizer, token)
 
 
-def _visible_tokens(caller: Caller, _: q.ListTokens, value: list[ACLToken]) -> list[ACLToken]:
+def _visible_tokens(view: View, caller: Caller, question: q.ListTokens, _: Matches) -> object:
+    _require_tokens_here(caller)
     caller.require("acl", "", "read")
-    return [_without_secret(caller, token) for token in metered(value)]
+    return [visible_token(caller.authorizer, each) for each in metered(list_tokens(view, question))]
 
 
-def _without_secret(caller: Caller, token: ACLToken) -> ACLToken:
-    """``token`` with its secret redacted, unless the caller has ``acl:write``."""
-    if caller.authorizer.allows("acl", "", "write"):
+def visible_token(reader: Authorizer, token: ACLToken) -> ACLToken:
+    """``token`` with its secret redacted, unless the reader has ``acl:write``."""
+    if reader.allows("acl", "", "write"):
         return token
     return replace(token, secret_id=HIDDEN)
 
@@ -55,11 +73,46 @@ def read_token(view: View, question: q.ReadToken) -> ACLToken | None:
     return None if found is None else _named(view, found)
 
 
-@query(acl=public, since_rpc=2)
+def _own_token(view: View, caller: Caller, question: q.ReadOwnToken, _: Matches) -> object:
+    """The secret is the proof. The token is read anew, although it may be cached."""
+    if question.secret and stored_token(caller.view.state, question.secret) is None:
+        _require_tokens_here(caller)
+    return read_own_token(view, question)
+
+
+@query(acl=During(_own_token), since_rpc=2)
 def read_own_token(view: View, question: q.ReadOwnToken) -> ACLToken | None:
     """See :class:`~.questions.ReadOwnToken`."""
-    found = token_of(view, question.secret)
-    return None if found is None else _named(view, found)
+    if (stored := token_of(view, question.secret)) is not None or not question.secret:
+        return None if stored is None or has_expired(view.state, stored) else _named(view, stored)
+    try:
+        token = find_token(view, question.secret).token
+    except NoToken:
+        return None
+    view.raise_index(token.modify_index)
+    return replace(token, secret_id=question.secret)
+
+
+@query(acl=public, since_rpc=10)
+def resolve_token(view: View, question: q.ResolveToken) -> ResolvedToken:
+    """See :class:`~.questions.ResolveToken`."""
+    state = view.state
+    own = view.get(state.primary_identity, ONLY)
+    identity = own.id if own else ""
+    token = token_of(view, question.secret)
+    if token is None or token.local or has_expired(state, token):
+        return ResolvedToken(identity=identity)
+    roles = [role for link in token.roles if (role := view.get(state.roles, link.id))]
+    holders: list[ACLToken | ACLRole] = [token, *roles]
+    ids = dict.fromkeys(link.id for holder in holders for link in holder.policies)
+    policies = [policy for id_ in ids if (policy := view.get(state.policies, id_))]
+    replicated = question.index if question.identity == identity else 0
+    return ResolvedToken(
+        replace(_named(view, token), secret_id=""),
+        identity,
+        tuple(role for role in roles if role.modify_index > replicated),
+        tuple(policy for policy in policies if policy.modify_index > replicated),
+    )
 
 
 def token_of(view: View, secret: str) -> ACLToken | None:
@@ -67,7 +120,7 @@ def token_of(view: View, secret: str) -> ACLToken | None:
     return next(iter(view.by(view.state.tokens, "secret", secret_digest(secret))), None)
 
 
-@query(acl=_visible_tokens, since_rpc=2)
+@query(acl=During(_visible_tokens), since_rpc=2)
 def list_tokens(view: View, question: q.ListTokens) -> list[ACLToken]:
     """See :class:`~.questions.ListTokens`."""
     tokens = view.state.tokens
@@ -142,6 +195,8 @@ def _permissions(_view: View, caller: Caller, question: q.ReadRights, _: Matches
     if not question.accessor:
         return caller.granted
     caller.require("acl", "", "read")
+    if question.accessor not in caller.view.state.tokens.rows:
+        _require_tokens_here(caller)
     return resolve_accessor(caller.view, question.accessor, caller.settings)
 
 

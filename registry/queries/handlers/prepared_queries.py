@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from msgspec.structs import replace
 
 from lictor.registry.acl.permissions import denial
+from lictor.registry.errors import ReadElsewhere
 from lictor.registry.filter import QUERY_FIELDS
 from lictor.registry.limits.budget import ordered
 from lictor.registry.model import questions as q
@@ -89,6 +90,7 @@ def _executed(caller: Caller, _: q.ExecuteQuery, match: QueryMatch | None) -> Qu
         distances=tuple(match.distances[position] for position in readable)
         if match.distances
         else (),
+        has_token=bool(token),
     )
 
 
@@ -126,6 +128,17 @@ def execute_query(view: View, question: q.ExecuteQuery) -> QueryMatch | None:
         names = (found.node.name for found in nodes)
         distances = tuple(-1.0 if name.lower() == own else distance(name) for name in names)
     return QueryMatch(query=query, nodes=nodes, distances=distances)
+
+
+def _failed_over(_caller: Caller, _: q.FailOverQuery, _value: object) -> object:
+    """The stored token authorizes it, as in :func:`_executed`."""
+    raise ReadElsewhere("a query fails over to another datacenter")
+
+
+@query(acl=_failed_over, since_rpc=10)
+def fail_over_query(_view: View, _: q.FailOverQuery) -> list[CheckServiceNode]:
+    """Nothing: without ACLs, agents ask the other datacenter themselves."""
+    return []
 
 
 @query(acl=rows_where(may_read_instance))

@@ -34,11 +34,17 @@ class QueryDatacenter(msgspec.Struct, frozen=True):
     question: q.FindInstances
 
 
+class QueryWithStoredToken(msgspec.Struct, frozen=True):
+    """Have the servers query another datacenter. Send their result, or ``None`` if they fail."""
+
+    question: q.FailOverQuery
+
+
 class NameDatacenters(msgspec.Struct, frozen=True):
     """List the known datacenters. Send their names, nearest first; the local one is optional."""
 
 
-Step: TypeAlias = q.Question | QueryDatacenter | NameDatacenters
+Step: TypeAlias = q.Question | QueryDatacenter | QueryWithStoredToken | NameDatacenters
 
 
 class Caller(msgspec.Struct, frozen=True, kw_only=True):
@@ -112,14 +118,17 @@ def execute(
         or criteria.failover.datacenters
         or criteria.failover.targets
     ):
-        question = _instances_question(criteria, connect=connect)
+        question = instances_question(criteria, connect=connect)
         known: list[str] = yield NameDatacenters()
-        for target in _targets(criteria.failover, known, caller.datacenter):
+        for target in failover_targets(criteria.failover, known, caller.datacenter):
             failovers += 1
             if target.peer:  # peering is not supported, so a peer is unreachable
                 continue
             datacenter = target.datacenter
-            nodes = yield QueryDatacenter(datacenter, question)
+            found = None
+            if match.has_token:
+                found = yield QueryWithStoredToken(q.FailOverQuery(name, datacenter, connect))
+            nodes = (yield QueryDatacenter(datacenter, question)) if found is None else found
             if nodes:
                 break
     return Execution(
@@ -134,7 +143,7 @@ def failover_datacenters(failover: QueryFailover, known: Sequence[str], own: str
     return list(dict.fromkeys([*others[: failover.nearest_n], *named]))
 
 
-def _targets(failover: QueryFailover, known: Sequence[str], own: str) -> list[QueryTarget]:
+def failover_targets(failover: QueryFailover, known: Sequence[str], own: str) -> list[QueryTarget]:
     """The failover targets, including peers, from either form of configuration."""
     if not failover.targets:
         return [QueryTarget(datacenter=each) for each in failover_datacenters(failover, known, own)]
@@ -154,7 +163,8 @@ def _near_node(near: str, caller: Caller) -> Generator[Step, Any, str]:
     return owner.node if owner is not None and not owner.service else ""
 
 
-def _instances_question(criteria: QueryService, *, connect: bool) -> q.FindInstances:
+def instances_question(criteria: QueryService, *, connect: bool) -> q.FindInstances:
+    """The question that a failover datacenter is asked."""
     return q.FindInstances(
         service=criteria.service,
         connect=connect or criteria.connect,

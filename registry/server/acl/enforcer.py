@@ -26,6 +26,8 @@ from lictor.registry.model.operator import (
 )
 from lictor.registry.model.questions import ReadRights, WithToken
 from lictor.registry.model.responses import Settled
+from lictor.registry.queries.evaluator import MAX_RESOLUTIONS
+from lictor.registry.queries.token_lookup import Unresolved
 from lictor.registry.queries.token_resolver import Granted
 from lictor.registry.rpc.protocol import (
     AbortTransfer,
@@ -39,6 +41,7 @@ from lictor.registry.rpc.protocol import (
     Write,
     WriteChunk,
 )
+from lictor.registry.server.leader.history import MAX_EVENTS
 from lictor.registry.server.replica import Replica
 from lictor.registry.state.declarations import COMMANDS
 from lictor.registry.state.permissions.check import PermissionCheck
@@ -47,6 +50,7 @@ from lictor.registry.state.store import State
 from lictor.registry.state.txn import denied_steps
 
 from .permissions import CALLS, authorized_command, proven_audit
+from .primary_tokens import PrimaryTokens
 
 
 def needs_leader(call: AuthenticatableCall) -> bool:
@@ -89,10 +93,15 @@ class Authorized(msgspec.Struct, frozen=True):
 
 
 class ACLEnforcer:
-    """Authorizes calls against the tokens in the local state."""
+    """Authorizes calls against the tokens in the local state, and those of the primary."""
 
-    def __init__(self, settings: ACLSettings, replica: Replica) -> None:
+    def __init__(
+        self, settings: ACLSettings, replica: Replica, remote: PrimaryTokens | None = None
+    ) -> None:
+        """``remote`` is given in a secondary datacenter."""
         self.settings = settings
+        self.remote = remote
+        replica.evaluator.resolve = None if remote is None else remote.resolve
         self._replica = replica
         self._node = replica.node
         self._in_flight = InFlight()
@@ -110,9 +119,20 @@ class ACLEnforcer:
             PermissionDenied: the token is unknown or does not allow it.
             NoLeader: the state cannot be confirmed as current.
         """
+        for _ in range(MAX_RESOLUTIONS - 1):
+            try:
+                return await self._authorize(secret, call)
+            except Unresolved:
+                assert self.remote is not None
+                await self.remote.resolve(secret)
+        return await self._authorize(secret, call)
+
+    async def _authorize(self, secret: str, call: AuthenticatableCall) -> Authorized:
         if needs_leader(call):
             if not self._node.is_leader:
                 raise NotLeader(self._node.leader_id)
+            if self.remote and isinstance(call, Operate) and isinstance(call.order, ReportAudit):
+                await self.remote.identify(each.secret for each in call.order.requests[:MAX_EVENTS])
             await self._replica.confirm()
             return self._decide(secret, call)
         try:
@@ -125,14 +145,17 @@ class ACLEnforcer:
         return self._decide(secret, call)
 
     def authorize_now(self, secret: str, write: Write) -> Authorized | None:
-        """:meth:`authorize` without waiting. ``None`` without a leader lease, or for a transaction.
+        """:meth:`authorize` without waiting. ``None`` if it must wait, and for a transaction.
 
         Raises:
             PermissionDenied: the token is unknown or does not allow it.
         """
         if isinstance(write.command, ApplyOperations) or not self._node.has_lease():
             return None
-        return self._decide(secret, write)
+        try:
+            return self._decide(secret, write)
+        except Unresolved:
+            return None
 
     def _decide(self, secret: str, call: AuthenticatableCall) -> Authorized:
         if isinstance(call, Operate) and isinstance(call.order, BootstrapToken):

@@ -19,7 +19,7 @@ from lictor.registry.acl.permissions import (
 )
 from lictor.registry.acl.txn import visible_records
 from lictor.registry.limits.budget import metered
-from lictor.registry.model.acl import ANONYMOUS_ID, secret_digest
+from lictor.registry.model.acl import ANONYMOUS_ID
 from lictor.registry.model.commands import (
     AnyCommand,
     RegisterEntity,
@@ -50,6 +50,7 @@ from lictor.registry.model.operator import (
     TransferLeader,
 )
 from lictor.registry.model.responses import Settled
+from lictor.registry.queries.token_lookup import accessor_of
 from lictor.registry.rpc.protocol import (
     AbortTransfer,
     ConfigureAuthority,
@@ -138,8 +139,7 @@ def proven_audit(state: State, request: ReportAudit) -> ReportAudit | None:
     """
 
     def is_proven(request: AuditedRequest) -> bool:
-        tokens = state.tokens.by("secret", secret_digest(request.secret))
-        return any(token.accessor_id != ANONYMOUS_ID for token in tokens)
+        return accessor_of(state, request.secret) not in {"", ANONYMOUS_ID}
 
     proven = tuple(filter(is_proven, request.requests))
     left_out = max(0, request.left_out) + len(request.requests) - len(proven)

@@ -31,11 +31,13 @@ from lictor.registry.model.commands import (
     SetToken,
 )
 from lictor.registry.model.operator import BootstrapToken, LogIn, LogOut, TokenRequest
-from lictor.registry.model.questions import ReadOwnToken, ReadToken
+from lictor.registry.model.questions import ReadToken
+from lictor.registry.queries.token_lookup import stored_token
 from lictor.registry.server.leader.routine import LeaderRoutine
+from lictor.registry.state.replication import follows
 from lictor.registry.state.store import ONLY
 from lictor.registry.state.table import Topic
-from lictor.registry.state.tokens import MAX_TOKEN_TTL
+from lictor.registry.state.tokens import MAX_TOKEN_TTL, is_replicated
 from lictor.runtime.interfaces import Runtime, uuid4
 
 if TYPE_CHECKING:
@@ -76,7 +78,7 @@ class TokenLifecycle:
     ) -> None:
         """``management``: the secret of the configured initial management token.
 
-        ``is_primary``: whether global tokens are created in this datacenter.
+        ``is_primary``: false if global tokens are replicated, whatever records this datacenter has.
         ``primary_datacenter``: the only one that may be bootstrapped; empty for this one.
         ``directory``: where an operator puts the bootstrap reset file.
         ``log_time``: the clock of expiration times, which stays ahead after the wall clock is set
@@ -97,6 +99,8 @@ class TokenLifecycle:
             self._first(management, "Master Token") if management else None
         )
         self._is_initialized = False
+        self._expired_until = 0
+        """The log time up to which expiry was applied to replicated tokens, which stay stored."""
         self._changed = asyncio.Event()
         self._routine = LeaderRoutine("tokens")
         machine.listen(self._follow)
@@ -129,20 +133,42 @@ class TokenLifecycle:
     async def _run_once(self) -> float:
         """Write the built-in records and expire tokens; return the seconds until the next round."""
         if not self._is_initialized:
-            await self._submit(self._initialize_command, SERVER)
+            self._expired_until = 0
+            await self._submit(self._initialization(), SERVER)
             if READ_ONLY.id not in self._machine.state.policies.rows:
                 # a copy, because every release applies that command in the same way
                 await self._submit(CopyPolicies(written=(READ_ONLY,)), SERVER)
             self._is_initialized = True
         if self._until_next_expiry() <= 0:
+            now = self._log_time()
             log.info("tokens expired", count=await self._submit(ExpireTokens(), SERVER))
+            self._expired_until = now
         return min(MAX_SLEEP, max(0.0, self._until_next_expiry()))
+
+    def _initialization(self) -> InitializeACL:
+        if self._initialize_command.management is None or not self._follows_primary:
+            return self._initialize_command
+        log.warning(
+            "acl.tokens.initial_management has no effect: tokens come from the primary datacenter",
+            primary_datacenter=self._primary_datacenter,
+        )
+        return InitializeACL(None)
+
+    @property
+    def _follows_primary(self) -> bool:
+        """Whether another datacenter is the authority for global tokens."""
+        is_secondary = self._primary_datacenter != self._datacenter
+        return not self._is_primary or (is_secondary and follows(self._machine.state, "acl"))
 
     def _until_next_expiry(self) -> float:
         """Seconds until the next token expires; infinite if none does."""
-        tokens = self._machine.state.tokens.by("expiring", ONLY)
-        end = min((token.expires_at for token in tokens), default=inf)
-        return (end - self._log_time()) / NANOSECONDS
+        state = self._machine.state
+        ends = (
+            token.expires_at
+            for token in state.tokens.by("expiring", ONLY)
+            if token.expires_at > self._expired_until or not is_replicated(state, token)
+        )
+        return (min(ends, default=inf) - self._log_time()) / NANOSECONDS
 
     # -- requests ----------------------------------------------------------------------------------
 
@@ -163,8 +189,8 @@ class TokenLifecycle:
         if self._primary_datacenter != self._datacenter:
             raise PermissionDenied(
                 "Permission denied: ACL bootstrap is only allowed in the primary datacenter "
-                f'"{self._primary_datacenter}". Set acl.enable_token_replication and '
-                f'acl.tokens.replication on the servers of "{self._datacenter}" to use its tokens'
+                f'"{self._primary_datacenter}". Its tokens are valid in "{self._datacenter}" after '
+                "`lictor operator federation join`"
             )
         token = self._first(secret, "Bootstrap Token (Global Management)")
         reset = self._allowed_reset()
@@ -220,7 +246,7 @@ class TokenLifecycle:
             service_identities=given.services,
             node_identities=given.nodes,
             templated_policies=given.templated,
-            local=method.token_locality != "global" or not self._is_primary,  # noqa: S105 - a place
+            local=method.token_locality != "global" or self._follows_primary,  # noqa: S105 - a place
             auth_method=method.name,
             create_index=0,
             modify_index=0,
@@ -230,7 +256,7 @@ class TokenLifecycle:
         return self._written(await self._submit(command, _as_holder(request.origin, token)))
 
     async def _log_out(self, request: LogOut) -> bool:
-        token = self._machine.answers.get(ReadOwnToken(request.secret)).value
+        token = stored_token(self._machine.state, request.secret)
         if token is None:
             raise NoToken("ACL not found")
         if not token.auth_method:

@@ -70,6 +70,7 @@ class ListReplicator:
         self._healths = healths
         self._copying = asyncio.Lock()
         self.is_copying = False
+        self.retry_now = asyncio.Event()
 
     async def run(self) -> None:
         """Return once both datacenters are upgraded, and the records here are the primary's."""
@@ -82,7 +83,9 @@ class ListReplicator:
             except Exception as error:  # noqa: BLE001 - replication must not stop unnoticed
                 for health in self._healths:
                     report(health, error)
-                await self._clock.sleep(LIST_WAIT if isinstance(error, NeedsJoin) else MAX_RETRY)
+                self.retry_now.clear()
+                delay = LIST_WAIT if isinstance(error, NeedsJoin) else MAX_RETRY
+                await self._clock.wait(self.retry_now, until=self._clock.now() + delay)
 
     async def _round(self) -> bool:
         await self._replica.confirm()

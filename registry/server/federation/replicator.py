@@ -145,6 +145,8 @@ class Replicator:
         if "acl" in streams and self._lists is not None and self._lists.is_copying:
             await self._lists.copy()
             return
+        if self._lists is not None:
+            self._lists.retry_now.set()
         for name in streams:
             if name in self.streams:
                 await self.streams[name].catch_up()

@@ -11,11 +11,12 @@ import structlog
 from lictor.registry.errors import RegistryError
 from lictor.registry.fsm.fsm import FSM
 from lictor.registry.limits.rate_limits import Limit, TokenBucket
-from lictor.registry.model.acl import ANONYMOUS_ID, secret_digest
+from lictor.registry.model.acl import ANONYMOUS_ID, UNKNOWN_TOKEN
 from lictor.registry.model.audit import MAX_TEXT, AuditEvent
 from lictor.registry.model.commands import AnyCommand, RecordAudit, SetRetention
 from lictor.registry.model.history import Retention
 from lictor.registry.model.operator import AuditedRequest
+from lictor.registry.queries.token_lookup import accessor_of
 from lictor.runtime.interfaces import Clock
 from lictor.runtime.lru import LRUMap
 
@@ -37,8 +38,6 @@ ALL_DENIALS: Final = Limit("denied writes of all senders", 10.0, 1000)
 MAX_SENDERS: Final = 16_384
 SUMMARY_INTERVAL: Final = 10.0
 """Seconds between two records of how many events were left out."""
-
-UNKNOWN_TOKEN: Final = "unknown"  # noqa: S105 - stands in for an accessor
 
 
 class HistoryRoutine:
@@ -118,10 +117,9 @@ class HistoryRoutine:
     def _accessor(self, secret: str) -> str:
         if not self._acls_enabled:
             return ""
-        tokens = self._machine.state.tokens.by("secret", secret_digest(secret))
-        return (
-            next((each.accessor_id for each in tokens), UNKNOWN_TOKEN) if secret else ANONYMOUS_ID
-        )
+        if not secret:
+            return ANONYMOUS_ID
+        return accessor_of(self._machine.state, secret) or UNKNOWN_TOKEN
 
     async def _run(self) -> None:
         while self._machine.state.retention != self._retention:

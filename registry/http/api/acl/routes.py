@@ -13,7 +13,7 @@ from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.limits.rate_limits import retry_overloaded
 from lictor.registry.model.commands import AnyCommand
-from lictor.registry.model.questions import Question
+from lictor.registry.model.questions import Question, ReadPolicy, ReadRole, ReadToken
 from lictor.registry.queries.answer import Answer
 
 T = TypeVar("T")
@@ -85,13 +85,21 @@ async def written(
 ) -> Reply[T]:
     """Propose ``command``, then read the record back with ``question`` and return it."""
     key = await request.server.write(command, request.origin)
-    read = partial(request.server.read, question(str(key)))
+    read = partial(_read_back, request, question(str(key)))
     try:
-        found = (
-            await retry_overloaded(read, request.context.runtime.clock, tries=READ_TRIES)
-        ).value
+        found = await retry_overloaded(read, request.context.runtime.clock, tries=READ_TRIES)
     except Overloaded as error:  # a 429 would imply that nothing was written
         raise Unavailable(f"{key} was written, and could not be read back: {error}") from error
     if found is None:  # deleted concurrently
         raise PermissionDenied(NOT_FOUND)
     return Reply.of(show(found))
+
+
+async def _read_back(request: Request, question: Question) -> Any:
+    """A record that was just written; from the primary datacenter if it is not replicated yet."""
+    found, config = (await request.server.read(question)).value, request.config
+    is_global = isinstance(question, ReadPolicy | ReadRole | ReadToken)
+    if found is None and is_global and config.primary_datacenter not in {"", config.datacenter}:
+        primary = request.server.for_datacenter(config.primary_datacenter)
+        return None if primary is None else (await primary.read(question)).value
+    return found
