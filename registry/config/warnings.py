@@ -10,6 +10,7 @@ from typing import Any, Final
 from .agent import AgentConfig
 from .exposure import open_port_reason
 from .ignored_settings import no_effect
+from .security import ACLConfig
 
 """Relative to the data directory."""
 
@@ -76,15 +77,44 @@ def _about_names(config: AgentConfig) -> Iterator[str]:
 
 
 def _about_secondary(config: AgentConfig) -> Iterator[str]:
-    acl, primary = config.acl, config.primary_datacenter
-    is_secondary = config.server and primary != config.datacenter
-    if is_secondary and acl.enabled and not acl.enable_token_replication:
+    if config.server and config.primary_datacenter != config.datacenter:
+        for problem in (*_wan_problems(config), *_acl_problems(config.acl)):
+            yield f'primary_datacenter is "{config.primary_datacenter}", but {problem}'
+
+
+def _wan_problems(config: AgentConfig) -> Iterator[str]:
+    if config.ports.serf_wan <= 0:
+        yield "ports.serf_wan is disabled: this server cannot reach that datacenter."
+    elif not (config.retry_join_wan or config.start_join_wan):
         yield (
-            f'primary_datacenter is "{primary}", but acl.enable_token_replication is off: the '
-            f'tokens and policies of "{primary}" are not valid in "{config.datacenter}", and ACL '
-            "bootstrap is refused here. Only tokens that this datacenter already has, and "
-            "acl.tokens.initial_management, work. Set acl.enable_token_replication and "
-            "acl.tokens.replication to replace them with those of the primary."
+            "retry_join_wan is empty: this server reaches that datacenter only if another server "
+            "or `lictor join -wan` connects the two."
+        )
+
+
+def _acl_problems(acl: ACLConfig) -> Iterator[str]:
+    if not acl.enabled:
+        if acl.tokens.replication or acl.enable_token_replication:
+            yield (
+                "acl.enabled is off: no token is checked here, and acl.tokens.replication is not "
+                "sent. A primary with ACLs refuses to replicate to this datacenter."
+            )
+        return
+    if not acl.tokens.replication:
+        yield (
+            "acl.tokens.replication is not set: nothing is replicated, and no mesh certificate is "
+            'signed here, until it is. It takes a token of that datacenter with acl = "write", '
+            "also from `lictor acl set-agent-token replication`."
+        )
+    if acl.tokens.initial_management:
+        yield (
+            "acl.tokens.initial_management is set: it has no effect in a datacenter that takes its "
+            "ACLs from the primary."
+        )
+    if acl.down_policy == "allow" and not acl.enable_token_replication:
+        yield (
+            'acl.enable_token_replication is off and acl.down_policy is "allow": while that '
+            "datacenter cannot be reached, any secret allows everything except managing ACLs."
         )
 
 

@@ -138,7 +138,7 @@ def test_a_secondary_warns_and_refuses_the_bootstrap(tmp_path):
     finally:
         server.kill()
     assert (response.status, '"dc1"' in response.text) == (403, True)
-    assert "enable_token_replication" in server.log()
+    assert "retry_join_wan" in server.log()
     file = tmp_path / "agent.hcl"
     file.write_text(
         f'server = true data_dir = "{tmp_path}" bind_addr = "127.0.0.1" '
@@ -146,4 +146,4 @@ def test_a_secondary_warns_and_refuses_the_bootstrap(tmp_path):
     )
     command = [*processes.lictor_command(), "validate", str(file)]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=True)
-    assert "enable_token_replication" in done.stdout + done.stderr
+    assert "retry_join_wan" in done.stdout + done.stderr

@@ -187,10 +187,11 @@ class TokenLifecycle:
 
     async def _bootstrap(self, secret: str, origin: Origin) -> ACLToken:
         if self._primary_datacenter != self._datacenter:
+            is_joined = self._follows_primary
             raise PermissionDenied(
                 "Permission denied: ACL bootstrap is only allowed in the primary datacenter "
-                f'"{self._primary_datacenter}". Its tokens are valid in "{self._datacenter}" after '
-                "`lictor operator federation join`"
+                f'"{self._primary_datacenter}". Its tokens are valid in "{self._datacenter}" once '
+                + ("it is reachable" if is_joined else "`lictor operator federation join` has run")
             )
         token = self._first(secret, "Bootstrap Token (Global Management)")
         reset = self._allowed_reset()

@@ -58,17 +58,27 @@ def test_an_unknown_rate_limit_mode_is_refused(tmp_path):
         warnings(tmp_path, 'limits { request_limits { mode = "enforced" } }')
 
 
+SECONDARY = 'primary_datacenter = "main" '
+WAN = 'retry_join_wan = ["10.1.0.1"] '
+TOKEN = 'acl { tokens { replication = "r" } } '
+
+
 @pytest.mark.parametrize(
-    ("fragment", "warns"),
+    ("fragments", "settings"),
     [
-        ('primary_datacenter = "main"', True),
-        ('acl_datacenter = "main"', True),
-        ('primary_datacenter = "main" acl { enable_token_replication = true }', False),
-        ('primary_datacenter = "main" acl { enabled = false }', False),
-        ('primary_datacenter = "main" server = false', False),
-        ('primary_datacenter = "main" datacenter = "Main"', False),
-        ("", False),
+        ([SECONDARY, WAN, TOKEN], []),
+        ([SECONDARY, WAN], ["acl.tokens.replication"]),
+        (['acl_datacenter = "main"'], ["retry_join_wan", "acl.tokens.replication"]),
+        ([SECONDARY, TOKEN, "ports { serf_wan = -1 }"], ["ports.serf_wan"]),
+        ([SECONDARY, WAN, TOKEN, 'acl_master_token = "m"'], ["acl.tokens.initial_management"]),
+        ([SECONDARY, WAN, TOKEN, "acl { enabled = false }"], ["acl.enabled"]),
+        ([SECONDARY, WAN, "acl { enabled = false }"], []),
+        ([SECONDARY, WAN, TOKEN, 'acl_down_policy = "allow"'], ["acl.enable_token_replication"]),
+        ([SECONDARY, "server = false"], []),
+        ([SECONDARY, 'datacenter = "Main"'], []),
+        ([], []),
     ],
 )
-def test_a_secondary_without_replication_warns(tmp_path, fragment, warns):
-    assert any('"main"' in each for each in warnings(tmp_path, KEY, fragment)) is warns
+def test_a_secondary_warns_of_settings_that_keep_it_from_federating(tmp_path, fragments, settings):
+    found = [each for each in warnings(tmp_path, KEY, *fragments) if '"main"' in each]
+    assert [each.split(", but ")[1].split()[0] for each in found] == settings
