@@ -1,12 +1,14 @@
-"""The Grafana dashboard and the alert rules use only metrics and labels that exist."""
+"""The Grafana dashboard and the alert rules use metrics that exist, and the alerts fire."""
 
 from __future__ import annotations
 
 import json
 import re
+import subprocess
 
 import pytest
 import yaml
+from acceptance import programs
 from docgen.metrics import declared
 from support.markdown import ROOT
 
@@ -45,3 +47,59 @@ def test_metrics_and_labels_exist(labels, expression, template):
     grouped = ",".join(re.findall(r"\b(?:by|on) \(([^)]*)\)", expression))
     shown = re.findall(r"\{\{ ?(?:\$labels\.)?(\w+)", template)
     assert {*re.findall(r"\w+", grouped), *shown} <= labels[selectors[0][0]]
+
+
+def state(instance, name):
+    labels = f'job="dc2", instance="{instance}", stream="mesh", state="{name}"'
+    return f"lictor_replication_state{{{labels}}}"
+
+
+def wan(instance):
+    labels = f'job="dc2", instance="{instance}", remote_datacenter="dc1", status="alive"'
+    return f"lictor_membership_wan_servers{{{labels}}}"
+
+
+FAILURES = 'lictor_replication_failures_total{job="dc2", stream="mesh"}'
+INTERMEDIATE = 'lictor_connect_intermediate_lifetime_seconds{job="dc2"}'
+
+HISTORIES = {
+    "healthy": (
+        None,
+        {state("a", "replicating"): "1x70", state("a", "failing"): "0x70", wan("a"): "3x70"}
+        | {FAILURES: "0x65 1x5", INTERMEDIATE: "16000000x70"},
+    ),
+    "a short failure": (None, {state("a", "failing"): "0x69 1"}),
+    "one server is cut off": (None, {wan("a"): "0x70", wan("b"): "3x70"}),
+    "failing under two leaders": (
+        "LictorReplicationFailing",
+        {state("a", "failing"): "0x67 1 stale", state("b", "starting"): "_x69 1 0"}
+        | {state("b", "failing"): "_x70 1"},
+    ),
+    "halted": ("LictorReplicationHalted", {state("a", "halted"): "0x69 1"}),
+    "not federated": ("LictorDatacenterNotFederated", {state("a", "not-federated"): "1x70"}),
+    "flapping": ("LictorReplicationFlapping", {FAILURES: "0+1x70"}),
+    "failed": ("LictorDatacenterFailed", {wan("a"): "3x65 0x5", wan("b"): "3x65 0x5"}),
+    "not renewed": ("LictorIntermediateExpiring", {INTERMEDIATE: "2000000-60x70"}),
+}
+"""The alert that fires after 70 minutes, and the series, with a sample each minute."""
+
+
+@pytest.mark.acceptance
+@pytest.mark.needs_promtool
+def test_each_fault_of_a_federation_fires_its_alert_and_no_other(tmp_path):
+    def case(name, alert, series):
+        firing = [{"labels": f'{{alertname="{alert}"}}', "value": 1}] if alert else []
+        query = 'count by (alertname) (ALERTS{alertstate="firing"})'
+        return {
+            "name": name,
+            "interval": "1m",
+            "input_series": [{"series": it, "values": values} for it, values in series.items()],
+            "promql_expr_test": [{"expr": query, "eval_time": "70m", "exp_samples": firing}],
+        }
+
+    cases = [case(name, *history) for name, history in HISTORIES.items()]
+    file = tmp_path / "alerts_test.yml"
+    file.write_text(yaml.safe_dump({"rule_files": [str(FOLDER / "alerts.yml")], "tests": cases}))
+    command = [programs.find("promtool"), "test", "rules", file]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr

@@ -30,6 +30,7 @@ from lictor.registry.membership.pool import Pool
 from lictor.registry.model.server_tags import ServerInfo
 from lictor.registry.server.server import Server
 from lictor.registry.telemetry.collector import Telemetry
+from lictor.registry.telemetry.federation_metrics import FederationMetrics
 from lictor.registry.telemetry.sinks import Sink, push_metrics
 from lictor.runtime.descriptors import Priority
 from lictor.runtime.interfaces import Listener, Runtime
@@ -187,6 +188,12 @@ class RunningAgent:
             metrics=self.port.metrics,
         )
         self.cluster = self.host.cluster = cluster
+        if server is not None:
+            FederationMetrics(
+                self.port.metrics,
+                streams=lambda: server.leader.streams,
+                remote_servers=cluster.federation.remote_servers if cluster.federation else list,
+            )
         with listener_errors("gossip", self.config.listeners.serf_lan):
             await cluster.start(give_up=give_up)
 

@@ -70,6 +70,13 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The mesh's root certificate in {{ $labels.job }} expires within 30 days"
+      - alert: LictorIntermediateExpiring
+        # It is renewed at half of its lifetime: lower this if IntermediateCertTTL is below 60 days.
+        expr: min by (job) (lictor_connect_intermediate_lifetime_seconds) < 30 * 86400
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "The intermediate certificate of {{ $labels.job }} expires within 30 days"
       - alert: LictorLeafNotRenewed
         expr: lictor_proxy_certificate_expiry_timestamp_seconds - time() < 300
         labels: {severity: critical}
@@ -89,3 +96,34 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "More than 5 % of the requests to {{ $labels.peer }} fail"
+  - name: lictor-datacenters
+    rules:
+      - alert: LictorDatacenterFailed
+        expr: max by (job, remote_datacenter) (lictor_membership_wan_servers{status="alive"}) == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }} sees no live server of {{ $labels.remote_datacenter }}"
+      - alert: LictorReplicationFailing
+        # A new leader is "starting" first, which must not restart the timer.
+        expr: max by (job, stream) (lictor_replication_state{state=~"failing|starting"}) == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "The stream {{ $labels.stream }} does not replicate to {{ $labels.job }}; run lictor doctor"
+      - alert: LictorReplicationHalted
+        expr: max by (job) (lictor_replication_state{state="halted"}) == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "The primary of {{ $labels.job }} has lost its data or was replaced; run lictor doctor"
+      - alert: LictorReplicationFlapping
+        expr: sum by (job, stream) (increase(lictor_replication_failures_total[15m])) > 5
+        labels: {severity: warning}
+        annotations:
+          summary: "The stream {{ $labels.stream }} to {{ $labels.job }} keeps failing and resuming; check the WAN"
+      - alert: LictorDatacenterNotFederated
+        expr: max by (job) (lictor_replication_state{state="not-federated"}) == 1
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} does not follow its primary; run lictor operator federation join"

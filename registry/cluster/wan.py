@@ -147,6 +147,15 @@ class WANPool:
 
         return [Area(name, tuple(coordinates[name])) for name in sorted(coordinates, key=distance)]
 
+    def remote_servers(self) -> list[tuple[str, bool]]:
+        """The datacenter of each server elsewhere that has not left, and whether it is alive."""
+        return [
+            (datacenter, member.status in PRESENT)
+            for member in self.pool.members()
+            if member.status in KNOWN
+            and (datacenter := member.tags.get("dc", "")) not in {"", self._config.datacenter}
+        ]
+
     def servers(self, datacenter: str) -> list[ServerInfo]:
         """The live servers of ``datacenter``."""
         found = [

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Final, Literal, TypeAlias
 
-from . import cluster, gateways, mesh
+from . import cluster, federation, gateways, mesh, remote_upstreams
 from .facts import CheckResult, Facts, Finding, Skipped
 
 Check: TypeAlias = Callable[[Facts], Iterable[Finding]]
@@ -37,6 +37,7 @@ CHECKS: Final[dict[str, dict[str, Check]]] = {
         "agent-certificate-expiring": cluster.agent_certificates,
         "ca-not-initialized": mesh.uninitialized_ca,
         "ca-root-expiring": mesh.root_certificate,
+        "ca-intermediate-expiring": federation.intermediate_certificates,
         "proxy-certificate-expiring": mesh.proxy_certificates,
         "certificate-not-yet-valid": mesh.postdated_certificates,
     },
@@ -50,6 +51,18 @@ CHECKS: Final[dict[str, dict[str, Check]]] = {
         "gateway-denied": gateways.denied_backends,
         "proxy-unsupported-setting": mesh.unsupported_settings,
         "proxy-rejected-config": mesh.rejected_configuration,
+    },
+    "datacenters": {
+        "datacenter-unreachable": federation.unreachable_datacenters,
+        "primary-mismatch": federation.different_primaries,
+        "trust-domain-mismatch": federation.different_trust_domains,
+        "datacenter-not-federated": federation.unfederated_secondaries,
+        "replication-halted": federation.halted_streams,
+        "replication-failing": federation.failing_streams,
+        "replication-lagging": federation.lagging_streams,
+        "upstream-datacenter-unknown": remote_upstreams.unknown_datacenters,
+        "upstream-datacenter-untrusted": remote_upstreams.untrusted_datacenters,
+        "mesh-gateway-missing": remote_upstreams.missing_gateways,
     },
 }
 """By group and code."""
@@ -66,12 +79,16 @@ def run_checks(facts: Facts) -> list[CheckResult]:
 
 def _run(group: str, code: str, check: Check, facts: Facts) -> CheckResult:
     status: Literal["ok", "warning", "error", "skipped"]
-    findings, reason = [], ""
+    findings: list[Finding] = []
+    status, reason = "ok", ""
     try:
-        findings = sorted(check(facts), key=lambda finding: finding.severity != "error")
-        status = findings[0].severity if findings else "ok"
+        for finding in check(facts):
+            findings.append(finding)  # noqa: PERF402 - those before a Skipped count
     except Skipped as skipped:
         status, reason = "skipped", str(skipped)
+    if findings:
+        findings.sort(key=lambda finding: finding.severity != "error")
+        status = findings[0].severity
     return CheckResult(
         code=code,
         group=group,

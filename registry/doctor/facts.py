@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Literal, TypeAlias, TypeVar
 
 from lictor.connect.intentions.match import Rule
 from lictor.connect.records import Record
 from lictor.connect.telemetry import ProxyStatus
+from lictor.registry.model.federation import StreamReport
 from lictor.registry.model.operator import SelfCheck, ServerReport
 from lictor.registry.model.records import AnyConfigEntry, CheckServiceNode
 from lictor.registry.model.responses import CARoots
@@ -26,7 +27,7 @@ class Unknown:
 
 
 class Skipped(Exception):
-    """A check cannot be made; the message says why."""
+    """A check cannot be made, or not be completed; the message says why."""
 
 
 def known(fact: T | Unknown) -> T:
@@ -34,6 +35,38 @@ def known(fact: T | Unknown) -> T:
     if isinstance(fact, Unknown):
         raise Skipped(fact.reason)
     return fact
+
+
+def each_known(facts: Iterable[T | Unknown]) -> Iterator[T]:
+    """The known ones of ``facts``. Raises Skipped after the last, if any is unknown."""
+    reasons: dict[str, None] = {}
+    for fact in facts:
+        if isinstance(fact, Unknown):
+            reasons[fact.reason] = None
+        else:
+            yield fact
+    if reasons:
+        raise Skipped("; ".join(reasons))
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Datacenter:
+    """A datacenter of the WAN pool, or a primary that is missing from it."""
+
+    name: str
+    status: Literal["alive", "unreachable", "failed", "missing"]
+    """``unreachable``: gossip has a server alive, but no leader answers."""
+    error: str = ""
+    """Why it did not answer."""
+    primary: str | Unknown
+    streams: Sequence[StreamReport] | Unknown
+    stopped_acls: StreamReport | None = None
+    """What is public of a stream of ACLs that has stopped, if ``streams`` are unknown."""
+    is_older: bool = False
+    """Whether it runs a release that replicates no more than ACLs."""
+    roots: CARoots | Unknown
+    has_gateway: bool | Unknown
+    """Whether it has a healthy mesh gateway."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,6 +87,9 @@ class Facts:
     """Seconds since the Unix epoch."""
     node: str
     """The agent that was asked."""
+    datacenter: str
+    datacenters: Mapping[str, Datacenter] | Unknown
+    """By name, including this one."""
     no_leader: str
     """The error of a read that needs the leader; empty if there is one."""
     agent: SelfCheck | Unknown
@@ -66,6 +102,7 @@ class Facts:
     default_allow: bool
     readable_intentions: frozenset[str]
     """The upstreams and gateways' services whose intentions the token can read."""
+    reads_all_services: bool
     routed: frozenset[str] | Unknown
     """Services that config entries lead elsewhere, in lower case; they need no instances."""
     proxies: Sequence[ProxyStatus] | Unknown
@@ -94,7 +131,7 @@ class CheckResult(Record, frozen=True, kw_only=True):
     omitted: int = 0
     """Further findings, which are not listed."""
     reason: str = ""
-    """Why it was skipped."""
+    """Why it was skipped, or what it could not see besides its findings."""
 
 
 def warning(subject: str, cause: str, fix: str) -> Finding:

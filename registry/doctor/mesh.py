@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from datetime import UTC, datetime
 from typing import Final
 
@@ -13,6 +13,7 @@ from lictor.registry.model.records import CRITICAL, CheckServiceNode
 
 from .cluster import certificate_file_starts, expiring
 from .facts import Facts, Finding, Skipped, Unknown, error, known, warning
+from .federation import sharing_intentions
 
 LEAF_WARNING: Final = 300.0
 """Seconds. The shortest leaf lasts an hour and is renewed with at least six minutes left."""
@@ -43,22 +44,25 @@ def unhealthy_services(facts: Facts) -> Iterator[Finding]:
         )
 
 
-def upstreams(instances: Iterable[CheckServiceNode]) -> list[tuple[str, str]]:
-    """Source and destination of the upstreams that sidecars declare within the datacenter."""
+def upstreams(
+    instances: Iterable[CheckServiceNode], others: Collection[str] = ()
+) -> list[tuple[str, str]]:
+    """Source and destination of the upstreams within the datacenter, and those to ``others``."""
     return sorted(
         {
             (instance.service.proxy.destination_service_name, upstream.destination_name)
             for instance in metered(instances)
             for upstream in instance.service.proxy.upstreams
             if upstream.destination_type in {"", "service"}
-            and upstream.datacenter in {"", instance.node.datacenter}
+            and upstream.datacenter in {"", instance.node.datacenter, *others}
         }
     )
 
 
 def denied_upstreams(facts: Facts) -> Iterator[Finding]:
     """Intentions allow every declared upstream."""
-    for source, destination, reason in denied_calls(facts, upstreams(known(facts.instances))):
+    calls = upstreams(known(facts.instances), sharing_intentions(facts))
+    for source, destination, reason in denied_calls(facts, calls):
         yield error(
             f"{source} => {destination}",
             f"the upstream is denied: {reason}",

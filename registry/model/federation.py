@@ -12,7 +12,7 @@ StreamState: TypeAlias = Literal["starting", "replicating", "failing", "not-fede
 """
 
 
-class StreamStatus(Record, frozen=True, kw_only=True):
+class StreamReport(Record, frozen=True, kw_only=True):
     """The replication of one group of records."""
 
     name: str
@@ -34,5 +34,5 @@ class FederationStatus(Record, frozen=True, kw_only=True):
 
     datacenter: str
     primary_datacenter: str
-    streams: tuple[StreamStatus, ...]
+    streams: tuple[StreamReport, ...]
     """Empty in the primary."""

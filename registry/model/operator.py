@@ -16,7 +16,7 @@ from lictor.connect.telemetry import Edge, ProxyReport, ProxyStatus
 
 from .acl import ACLToken
 from .commands import Origin
-from .federation import FederationStatus
+from .federation import FederationStatus, StreamState
 from .records import CARoot, Record
 
 
@@ -322,6 +322,8 @@ class Replication(Record, frozen=True, kw_only=True):
     primary_datacenter: str = ""
     """Set in a secondary, also without ACLs."""
     without_tokens: bool = False
+    state: StreamState = "starting"
+    """That of the ACL stream that ``last_error`` is from."""
 
 
 class SignedIntermediate(Record, frozen=True, kw_only=True):

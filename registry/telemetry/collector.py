@@ -26,6 +26,20 @@ CONSUL_NAMES: Final = {
 }
 """Consul's names for our unlabelled gauges. Source: observed on Consul 1.8."""
 
+CONSUL_STREAMS: Final = {
+    (ours, stream): tuple(f"leader.replication.{kind}.{theirs}" for kind in kinds)
+    for ours, theirs in (
+        ("lictor_replication_healthy", "status"),
+        ("lictor_replication_index", "index"),
+    )
+    for stream, kinds in (
+        ("acl", ("acl-policies", "acl-roles")),
+        ("tokens", ("acl-tokens",)),
+        ("mesh", ("config-entries",)),
+    )
+}
+"""Consul's names for our gauges, by their ``stream`` label. Source: Consul's documentation."""
+
 CONSUL_COUNTERS: Final = {
     ("lictor_dns_fast_lane_hits_total", ""): "dns.domain_query",
     ("lictor_dns_replies_total", ""): "dns.domain_query",
@@ -119,6 +133,12 @@ def _counted(metric: Metric) -> Iterator[Cumulative]:
             buckets = {}
 
 
+def _consul_names(gauge: str, labels: Mapping[str, str]) -> tuple[str, ...]:
+    if labels:
+        return CONSUL_STREAMS.get((gauge, labels.get("stream", "")), ())
+    return (CONSUL_NAMES[gauge],) if gauge in CONSUL_NAMES else ()
+
+
 class Telemetry:
     """The metrics of one process. ``process`` supplies Consul's ``runtime`` gauges."""
 
@@ -141,10 +161,10 @@ class Telemetry:
         """Name and value of the Consul-compatible gauges that pass the filter."""
         names = self.names
         found = (
-            (names.gauge(CONSUL_NAMES[sample.name]), sample.value)
+            (names.gauge(name), sample.value)
             for metric in self._registry.collect()
             for sample in metric.samples
-            if sample.name in CONSUL_NAMES and not sample.labels
+            for name in _consul_names(sample.name, sample.labels)
         )
         process = ((names.gauge(f"runtime.{name}"), fact) for name, fact in self._process().items())
         for each in (found, process):

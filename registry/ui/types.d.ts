@@ -362,6 +362,24 @@ interface Member {
   Tags: Record<string, string>;
 }
 
+interface StreamReport {
+  Name: string;
+  State: string;
+  Index: number;
+  LagSeconds: number;
+  LastSuccess: number;
+  LastErrorMessage: string;
+}
+
+interface DatacenterStatus {
+  Datacenter: string;
+  Status: string;
+  PrimaryDatacenter: string;
+  TrustDomain: string;
+  Streams: StreamReport[] | null;
+  Error: string;
+}
+
 interface DoctorCheck {
   Code: string;
   Group: string;

@@ -3,6 +3,7 @@
 #
 #   Consul 1.8.7 (MPL-2.0)               from Debian 11 or Ubuntu 22.04; CONSUL_ORACLE names another binary
 #   DNS resolvers, dig, HAProxy, Serf    from this system's release
+#   promtool                             likewise
 #   Terraform, Docker Compose            from conda-forge, if micromamba is installed
 #
 # Packages come from the mirror that apt already uses, through a private apt state, and are unpacked in
@@ -29,7 +30,7 @@ private_apt() {
 # Unpack the programs, and the libraries that they need.
 fetch_packages() {
   local -A packages=([haproxy]=haproxy [dnsmasq]=dnsmasq-base [unbound]=unbound [named]=bind9
-    [dig]=bind9-dnsutils [serf]=serf)
+    [dig]=bind9-dnsutils [serf]=serf [promtool]=prometheus)
   local name absent=()
   for name in "${!packages[@]}"; do has "$name" || absent+=("${packages[$name]}"); done
   ((${#absent[@]})) || return 0

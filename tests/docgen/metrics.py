@@ -13,7 +13,12 @@ from prometheus_client import CollectorRegistry
 from support.markdown import ROOT
 
 from lictor.connect.proxy import stats
-from lictor.registry.telemetry.collector import CONSUL_COUNTERS, CONSUL_NAMES, CONSUL_TIMERS
+from lictor.registry.telemetry.collector import (
+    CONSUL_COUNTERS,
+    CONSUL_NAMES,
+    CONSUL_STREAMS,
+    CONSUL_TIMERS,
+)
 from lictor.runtime.rejections import Rejections
 
 HEAD = """\
@@ -53,6 +58,7 @@ COMPONENTS = {
     "proxy": "Sidecars",
     "raft": "Raft",
     "registry": "Queries and caches",
+    "replication": "Replication between datacenters",
     "rpc": "RPC",
     "xds": "xDS",
 }
@@ -140,7 +146,11 @@ def page():
         name + (f'{{change="{change}"}}' if change else ""): alias
         for (name, change), alias in CONSUL_COUNTERS.items()
     }
-    aliases = sorted((CONSUL_NAMES | counters | CONSUL_TIMERS).items())
+    streams = {
+        f'{name}{{stream="{stream}"}}': "`, `".join(names)
+        for (name, stream), names in CONSUL_STREAMS.items()
+    }
+    aliases = sorted((CONSUL_NAMES | counters | streams | CONSUL_TIMERS).items())
     return "\n".join(
         [*lines, CONSUL, *(f"| `{name}` | `{alias}` |" for name, alias in aliases), ""]
     )

@@ -253,7 +253,7 @@ async def test_an_agent_of_another_cluster_is_reported_for_a_while(cluster, worl
 
 
 def test_every_finding_code_has_a_test_fault():
-    source = Path(__file__).read_text()
+    source = "".join(path.read_text() for path in Path(__file__).parent.glob("test_doctor*.py"))
     assert [code for group in CHECKS.values() for code in group if f'"{code}"' not in source] == []
 
 

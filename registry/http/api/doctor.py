@@ -8,18 +8,20 @@ from functools import partial
 from typing import Any, Final, TypedDict, TypeVar
 
 from lictor.connect.intentions.match import WILDCARD
-from lictor.registry.acl.authorizer import Authorizer
+from lictor.registry.acl.authorizer import Authorizer, compile_rights
 from lictor.registry.doctor.checks import run_checks
 from lictor.registry.doctor.facts import CheckResult, Facts, Member, Unknown
 from lictor.registry.doctor.gateways import backends
 from lictor.registry.doctor.mesh import upstreams
 from lictor.registry.errors import PermissionDenied, RegistryError
+from lictor.registry.http.routing.options import check_datacenter
 from lictor.registry.http.routing.outcomes import Reply
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.model import questions as q
 from lictor.registry.model.operator import ListProxies, ReadServers
 
+from .datacenter_survey import reads_catalog, survey
 from .intentions.responses import intentions
 
 T = TypeVar("T")
@@ -39,10 +41,15 @@ class Diagnosis(TypedDict):
     Checks: list[CheckResult]
 
 
-@route("GET", "/v1/lictor/doctor", acl="public", local_acl=True, since="lictor")
+@route("GET", "/v1/lictor/doctor", acl="public", local_acl=True, since="lictor", forward="reads")
 async def diagnose(request: Request) -> Reply[Diagnosis]:
-    """Check the servers, certificates, services and proxies, as far as the token can read them."""
-    authorizer, server, config = request.authorizer, request.server, request.config
+    """Check servers, certificates, services, proxies and federation, as far as the token may."""
+    server, config = request.server, request.config
+    check_datacenter(request.query, config.datacenter)
+    try:
+        authorizer = request.authorizer
+    except PermissionDenied as denial:
+        return Reply.of({"Checks": await _without_token(request, denial)})
 
     async def read(question: q.Question) -> Any:
         return (await server.read(question)).value
@@ -55,13 +62,17 @@ async def diagnose(request: Request) -> Reply[Diagnosis]:
         _or_unknown(read(q.ListIntentions())),
         _or_unknown(read(q.ListConfigEntries(""))),
         _or_unknown(server.operate(ListProxies())),
+        _or_unknown(survey(request, authorizer)),
     )
-    leader, servers, instances, roots, rules, entries, proxies = found
+    leader, servers, instances, roots, rules, entries, proxies, datacenters = found
     elsewhere = Unknown("it is about the datacenter of the agent that is asked")
     facts = partial(
         Facts,
         now=request.context.runtime.clock.wall(),
         node=config.node_name,
+        datacenter=config.datacenter,
+        datacenters=datacenters,
+        reads_all_services=reads_catalog(authorizer),
         no_leader=leader,
         agent=elsewhere if request.context.is_remote else _self_check(request, authorizer),
         members=elsewhere if request.context.is_remote else _members(request, authorizer),
@@ -79,7 +90,9 @@ async def diagnose(request: Request) -> Reply[Diagnosis]:
     )
 
     def check() -> list[CheckResult]:
-        called = {name for _, name in upstreams(() if type(instances) is Unknown else instances)}
+        others = () if type(datacenters) is Unknown else datacenters
+        declared = upstreams(() if type(instances) is Unknown else instances, others)
+        called = {name for _, name in declared}
         called |= {name for _, name in backends(() if type(entries) is Unknown else entries)}
         return run_checks(
             facts(
@@ -92,6 +105,36 @@ async def diagnose(request: Request) -> Reply[Diagnosis]:
         )
 
     return Reply.of({"Checks": await request.offload(check)})
+
+
+async def _without_token(request: Request, denial: PermissionDenied) -> list[CheckResult]:
+    """The public findings, if broken ACL replication may be why the token is not accepted."""
+    own = request.config.datacenter
+    datacenters = await _or_unknown(survey(request, compile_rights((), "deny")))
+    if isinstance(datacenters, Unknown) or datacenters[own].stopped_acls is None:
+        raise denial
+    hidden = Unknown(f"the token is not accepted here: {denial}")
+    facts = Facts(
+        now=request.context.runtime.clock.wall(),
+        node=request.config.node_name,
+        datacenter=own,
+        datacenters=datacenters,
+        no_leader="",
+        agent=hidden,
+        servers=hidden,
+        members=hidden,
+        instances=hidden,
+        roots=hidden,
+        intentions=hidden,
+        entries=hidden,
+        default_allow=False,
+        readable_intentions=frozenset(),
+        reads_all_services=False,
+        routed=hidden,
+        proxies=hidden,
+        postdated_leaves={},
+    )
+    return await request.offload(run_checks, facts)
 
 
 async def _or_unknown(fact: Awaitable[T]) -> T | Unknown:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import structlog
 
-from lictor.registry.model.federation import StreamState, StreamStatus
+from lictor.registry.model.federation import StreamReport, StreamState
 from lictor.runtime.interfaces import Clock
 
 log = structlog.get_logger("replication")
@@ -16,6 +16,8 @@ class StreamHealth:
     def __init__(self, name: str, clock: Clock) -> None:
         self.name = name
         self._clock = clock
+        self.failures = 0
+        """How often it began to fail, also under earlier leaderships."""
         self.reset()
 
     def reset(self) -> None:
@@ -47,13 +49,14 @@ class StreamHealth:
                 log.error("replication halted", stream=self.name, reason=message)
             else:
                 log.warning("replication failed", stream=self.name, error=message)
+        self.failures += state == "failing" and self.state != "failing"
         self.state, self._message, self._last_error = state, message, int(self._clock.wall())
 
     @property
-    def status(self) -> StreamStatus:
+    def status(self) -> StreamReport:
         """The status now."""
         is_current = self.state == "replicating"
-        return StreamStatus(
+        return StreamReport(
             name=self.name,
             state=self.state,
             index=self._index,

@@ -19,8 +19,14 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
-async def within(clock: Clock, seconds: float, call: Coroutine[object, None, T]) -> T:
-    """The result of a ``call`` to the primary.
+async def within(
+    clock: Clock,
+    seconds: float,
+    call: Coroutine[object, None, T],
+    *,
+    peer: str = "the primary datacenter",
+) -> T:
+    """The result of a ``call`` to ``peer``.
 
     Raises:
         Unavailable: it took more than ``seconds``, and was cancelled.
@@ -30,7 +36,7 @@ async def within(clock: Clock, seconds: float, call: Coroutine[object, None, T])
     task.add_done_callback(lambda _: done.set())
     try:
         if not await clock.wait(done, until=clock.now() + seconds):
-            raise Unavailable("the primary datacenter did not answer in time")
+            raise Unavailable(f"{peer} did not answer in time")
         return task.result()
     finally:
         await cancel_and_wait(task)

@@ -11,7 +11,7 @@ import structlog
 
 from lictor.registry.errors import RegistryError
 from lictor.registry.model.commands import SERVER, Origin, StopReplication
-from lictor.registry.model.federation import StreamStatus
+from lictor.registry.model.federation import StreamReport
 from lictor.registry.model.operator import Replication
 from lictor.registry.model.replication import Batch, Changes, Stream
 from lictor.registry.server.leader.routine import LeaderRoutine
@@ -180,7 +180,7 @@ class Replicator:
     # -- status ------------------------------------------------------------------------------------
 
     @property
-    def statuses(self) -> list[StreamStatus]:
+    def statuses(self) -> list[StreamReport]:
         """The status of each stream; meaningful on the leader."""
         return [follower.health.status for follower in self.streams.values()]
 
@@ -194,7 +194,7 @@ class Replicator:
         indexes = dict.fromkeys(("policies", "roles"), found["acl"].index)
         if "tokens" in found:
             indexes["tokens"] = found["tokens"].index
-        failed = max(found.values(), key=lambda status: status.last_error)
+        failed = max(found.values(), key=lambda it: (it.state != "replicating", it.last_error))
         is_stopped = found["acl"].state in {"not-federated", "halted"}
         return Replication(
             source=name,
@@ -205,4 +205,5 @@ class Replicator:
             last_error_message=failed.last_error_message,
             primary_datacenter=name,
             without_tokens="tokens" not in found,
+            state=failed.state,
         )

@@ -46,6 +46,7 @@ if TYPE_CHECKING:
     from lictor.registry.server.acl.token_lifecycle import TokenLifecycle
     from lictor.registry.server.ca.authority import CAManager
     from lictor.registry.server.federation.forwarding import WriteForwarder
+    from lictor.registry.server.federation.health import StreamHealth
     from lictor.registry.server.federation.replicator import Replicator
 
 log = structlog.get_logger("server")
@@ -246,14 +247,21 @@ class LeaderLoop:
         """This datacenter's place in the federation; raises ``NotLeader`` on a follower."""
         self.require_leadership()
         own, replicator = self._member.datacenter, self.replicator
-        streams = [] if replicator is None else replicator.statuses
-        if self._authority is not None and self._authority.health is not None:
-            streams.append(self._authority.health.status)
         return FederationStatus(
             datacenter=own,
             primary_datacenter=own if replicator is None else replicator.primary.datacenter,
-            streams=tuple(streams),
+            streams=tuple(stream.status for stream in self.streams),
         )
+
+    @property
+    def streams(self) -> list[StreamHealth]:
+        """What this server replicates from the primary datacenter; nothing on a follower."""
+        if self.replicator is None or not self._node.is_leader:
+            return []
+        found = [follower.health for follower in self.replicator.streams.values()]
+        if self._authority is not None and self._authority.health is not None:
+            found.append(self._authority.health)
+        return found
 
     def require_leadership(self) -> None:
         """Raise ``NotLeader`` on a follower."""

@@ -9,6 +9,7 @@ import { login } from "./views/acl/login.js";
 import { aclRecord } from "./views/acl/record.js";
 import { certificates } from "./views/certificates.js";
 import { configEntry, configList, createConfigEntry } from "./views/config.js";
+import { datacenters } from "./views/datacenters.js";
 import { doctor } from "./views/doctor.js";
 import { audit } from "./views/history/audit.js";
 import { configHistory } from "./views/history/config.js";
@@ -49,6 +50,7 @@ const ROUTES = [
   ["certificates", certificates],
   ["servers", servers],
   ["overview/*", servers],
+  ["datacenters", datacenters],
   ["doctor", doctor],
   ["acls/:/:", aclRecord],
   ["acls/*", aclList],

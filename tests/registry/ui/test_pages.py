@@ -117,6 +117,7 @@ PAGES = {
     "certificates": ("certificates", "active root", "in 10 years"),
     "acls-off": ("acls", "ACLs are disabled"),
     "proxies": ("proxies", "web-1-sidecar-proxy", "Built-in", "accepted"),
+    "datacenters": ("datacenters", "primary", "1 of 1", ".consul"),
     "doctor": ("doctor", "Passed", "shop", "Fix:"),
     "topology": ("topology", "edges3 · ", "p95"),
 }

@@ -27,6 +27,7 @@ const MENU = {
   ],
   Cluster: [
     ["servers", "Servers", "r"],
+    ["datacenters", "Datacenters", "f"],
     ["doctor", "Doctor", "d"],
     ["acls", "Access control", "a"],
     ["audit", "Audit log", "l"],

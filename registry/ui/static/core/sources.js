@@ -100,6 +100,9 @@ export const roots = { path: "connect/ca/roots", needs: "no permission" };
 /** @type {Source<{Checks: DoctorCheck[]}>} */
 export const doctor = { path: "lictor/doctor", poll: 30, needs: "operator:read" };
 
+/** @type {Source<{Datacenters: DatacenterStatus[]}>} */
+export const federation = { path: "lictor/datacenters", poll: 5, needs: "operator:read" };
+
 /** @type {Source<AutopilotState>} */
 export const autopilot = { path: "operator/autopilot/state", poll: 3, needs: "operator:read" };
 

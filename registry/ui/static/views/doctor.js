@@ -39,7 +39,9 @@ function item({ Code, Title, Status, Findings, Reason, Omitted = 0 }) {
 /** @type {View} */
 export function doctor(signal) {
   return [
-    heading("Doctor", { summary: "Checks of the servers, the catalog and the mesh, repeated every 30 seconds." }),
+    heading("Doctor", {
+      summary: "Checks of the servers, the catalog, the mesh and the other datacenters, repeated every 30 seconds.",
+    }),
     live(signal, [sources.doctor], ({ Checks: checks }) => {
       const having = (/** @type {string} */ status) => checks.filter((check) => check.Status === status).length;
       const failed = ["error", "warning"].flatMap((status) => checks.filter((check) => check.Status === status));

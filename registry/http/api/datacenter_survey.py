@@ -1,0 +1,130 @@
+"""Asks every datacenter about its place in the federation, with the caller's token."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Coroutine
+from dataclasses import replace
+from typing import Any, Final, Literal, TypeVar
+
+from lictor.registry.acl.authorizer import Authorizer
+from lictor.registry.backend.interface import Backend
+from lictor.registry.doctor.facts import Datacenter, Unknown
+from lictor.registry.errors import RegistryError, Unavailable
+from lictor.registry.http.routing.request import Request
+from lictor.registry.model import questions as q
+from lictor.registry.model.federation import FederationStatus, StreamReport
+from lictor.registry.model.operator import ReadFederation, ReadReplication, Replication
+from lictor.registry.model.records import CRITICAL
+from lictor.registry.server.federation.primary import within
+
+T = TypeVar("T")
+
+TIMEOUT: Final = 5.0
+"""Seconds that a datacenter has to answer."""
+
+NO_PATH: Final = "No path to datacenter"
+OLDER_RELEASE: Final = "older release"
+
+
+def reads_catalog(authorizer: Authorizer) -> bool:
+    """Whether no instance is hidden from a token."""
+    return authorizer.allows_all("service", "", "read") and authorizer.allows_all(
+        "node", "", "read"
+    )
+
+
+async def survey(request: Request, authorizer: Authorizer) -> dict[str, Datacenter]:
+    """The datacenters by name. Raises ``RegistryError`` if no server lists them."""
+    own = request.config.datacenter
+    names = sorted({own, *(area.datacenter for area in await request.server.areas())})
+    found = await asyncio.gather(*(_visit(request, name, authorizer) for name in names))
+    datacenters = dict(zip(names, found, strict=True))
+    primary = datacenters[own].primary
+    if isinstance(primary, str) and primary not in datacenters:
+        datacenters[primary] = _silent(primary, "missing", "it is not in the WAN pool")
+    return datacenters
+
+
+async def _visit(request: Request, name: str, authorizer: Authorizer) -> Datacenter:
+    is_own = name == request.config.datacenter
+    there = request.server if is_own else request.server.for_datacenter(name)
+    if there is None:
+        return _silent(name, "failed", NO_PATH)
+    anybody = there.with_token("")  # it may not know the caller's token
+    answers: list[Any] = await asyncio.gather(
+        _in_time(request, anybody.read(q.ReadCARoots())),
+        _in_time(request, anybody.operate(ReadReplication())),
+        _in_time(request, there.operate(ReadFederation())),
+        _in_time(request, _has_gateway(there)),
+    )
+    roots, acls, status, has_gateway = answers
+    if isinstance(acls, RegistryError):
+        return _silent(name, "failed" if NO_PATH in str(acls) else "unreachable", str(acls))
+    if has_gateway is None or (has_gateway is False and not reads_catalog(authorizer)):
+        has_gateway = Unavailable("the token cannot read all services and nodes")
+
+    def fact(answer: Any) -> Any:
+        return Unknown(f"{name}: {answer}") if isinstance(answer, RegistryError) else answer
+
+    found = Datacenter(
+        name=name,
+        status="alive",
+        primary=fact(status),
+        streams=fact(status),
+        roots=fact(roots) if isinstance(roots, RegistryError) else roots.value,
+        has_gateway=fact(has_gateway),
+    )
+    if isinstance(status, FederationStatus):
+        return replace(found, primary=status.primary_datacenter, streams=status.streams)
+    return _from_public_status(found, acls, is_older=OLDER_RELEASE in str(status))
+
+
+def _from_public_status(found: Datacenter, acls: Replication, *, is_older: bool) -> Datacenter:
+    """``found``, with what the status of ACL replication tells in place of the full status."""
+    stream = StreamReport(
+        name="acl",
+        state="failing" if is_older and acls.last_error > acls.last_success else acls.state,
+        index=0,
+        lag_seconds=0.0,
+        last_success=acls.last_success,
+        last_error=acls.last_error,
+        last_error_message=acls.last_error_message,
+    )
+    return replace(
+        found,
+        primary=acls.primary_datacenter or acls.source or found.primary,
+        stopped_acls=None if stream.state in {"starting", "replicating"} else stream,
+        is_older=is_older,
+    )
+
+
+async def _has_gateway(there: Backend) -> bool | None:
+    """Whether a mesh gateway is healthy; ``None`` if only a hidden one can be."""
+    answer = await there.read(q.KindInstances("mesh-gateway"))
+    if any(all(check.status != CRITICAL for check in each.checks) for each in answer.value):
+        return True
+    return None if answer.filtered else False
+
+
+def _silent(
+    name: str, status: Literal["unreachable", "failed", "missing"], error: str
+) -> Datacenter:
+    unknown = Unknown(f"{name} does not answer")
+    return Datacenter(
+        name=name,
+        status=status,
+        error=error,
+        primary=unknown,
+        streams=unknown,
+        roots=unknown,
+        has_gateway=unknown,
+    )
+
+
+async def _in_time(request: Request, call: Coroutine[Any, Any, T]) -> T | RegistryError:
+    """The result of ``call``, or its error."""
+    try:
+        return await within(request.context.runtime.clock, TIMEOUT, call, peer="it")
+    except RegistryError as error:
+        return error
