@@ -7,6 +7,7 @@
 # The web UI is at http://127.0.0.1:8500/ui/.
 # The agents share a gossip key, generated on the first start. It encrypts gossip and authenticates peers on the server port.
 # `lictor demo` runs the same cluster without containers (cli/demo/topology.py); `make compose-test` tests this file.
+# `docker compose --profile dc2 up` adds a second datacenter, to whose api web fails over (docs/datacenters.md).
 x-lictor: &lictor
   image: lictor
   pull_policy: never
@@ -176,6 +177,48 @@ services:
       web-1:
         condition: service_healthy
 
+  dc2-server: # a secondary datacenter of one server, which is also the agent of its service
+    <<: *agent
+    profiles: [dc2]
+    command: [agent, -server, "-bootstrap-expect=1", "-hcl=connect { enabled = true }",
+              "-datacenter=dc2", '-hcl=primary_datacenter = "dc1"',
+              "-node=dc2-server", "-data-dir=/data", "-client=0.0.0.0", "-config-file=/keys/gossip.hcl",
+              "-retry-join-wan=server-1", "-retry-join-wan=server-2", "-retry-join-wan=server-3",
+              "-retry-interval-wan=2s"]
+    volumes:
+      - dc2-server:/data
+      - gossip-key:/keys:ro
+  dc2-api:
+    <<: *example
+    profiles: [dc2]
+    command: [example, "-http-addr=dc2-server:8500", "-name=api", "-id=dc2-api",
+              "-port=8080", "-sidecar-port=21000", "-upstream=db:9191"]
+    depends_on: [dc2-server]
+  dc2-api-sidecar:
+    <<: *lictor
+    profiles: [dc2]
+    command: [connect, proxy, "-http-addr=dc2-server:8500", "-sidecar-for=dc2-api"]
+    network_mode: "service:dc2-api"
+    depends_on:
+      dc2-api:
+        condition: service_healthy
+  dc2-failover: # writes two resolvers in the primary, which replicates them: api fails over to dc2, and db is only in dc1
+    <<: *lictor
+    profiles: [dc2]
+    restart: on-failure
+    entrypoint:
+      - sh
+      - -ec
+      - |
+        write() { echo "$$1" | lictor config write -http-addr=client-1:8500 -; }
+        write '{"Kind": "service-resolver", "Name": "api", "Failover": {"*": {"Datacenters": ["dc2"]}}}'
+        write '{"Kind": "service-resolver", "Name": "db", "Redirect": {"Datacenter": "dc1"}}'
+    depends_on:
+      web-1:
+        condition: service_healthy
+      dc2-api:
+        condition: service_healthy
+
 volumes:
   gossip-key:
   server-1:
@@ -183,3 +226,4 @@ volumes:
   server-3:
   client-1:
   client-2:
+  dc2-server:

@@ -355,7 +355,8 @@ def test_containers_run_commands_with_flags_they_have():
 @pytest.mark.acceptance
 @pytest.mark.needs_compose
 def test_the_compose_file_is_valid():
-    subprocess.run([*programs.compose(), "config", "--quiet"], cwd=ROOT, check=True, timeout=60)
+    command = [*programs.compose(), "--profile", "dc2", "config", "--quiet"]
+    subprocess.run(command, cwd=ROOT, check=True, timeout=60)
 
 
 def test_every_test_that_the_security_page_names_exists():

@@ -1,5 +1,5 @@
 """docker-compose.yml in real containers: ``make compose-test``, or ``python -m containers``.
 
-It builds the image, brings the cluster up, kills its containers and moves all of them to other
-addresses. What it started is gone when it ends, whichever way it ends.
+It builds the image, brings the cluster up, kills its containers, moves all of them to other
+addresses, and fails over to the profile dc2. What it started is gone when it ends, whichever way.
 """

@@ -14,6 +14,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
+from acceptance import programs
 from support.polling import attempts
 
 from containers.shell import CommandFailed, Steps, run, works
@@ -40,10 +41,7 @@ def runs() -> bool:
 
 def compose_command() -> list[str]:
     """How compose is called here; empty where it is not installed."""
-    for words in (["docker", "compose"], ["docker-compose"]):
-        if works(*words, "version", seconds=ASK_SECONDS):
-            return words
-    return []
+    return programs.compose() or []
 
 
 def missing() -> list[str]:

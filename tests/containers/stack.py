@@ -16,6 +16,8 @@ PROJECT = "lictor-compose-test"
 CLIENTS = tuple(one.name for one in MEMBERS if not one.server)
 AGENTS = (*SERVERS, *CLIENTS)
 
+DC2 = ("--profile", "dc2")
+
 FIRST_NET, OTHER_NET = "10.213.1", "10.213.2"
 FIRST_HOST = 11
 
@@ -60,15 +62,23 @@ class Stack:
         pairs = [f"--build-arg={name}={value}" for name, value in arguments.items()]
         self._call("build", *pairs, seconds=BUILD_SECONDS)
 
-    def up(self) -> None:
-        """Start what does not run; the image is there."""
-        self._call("up", "--detach", "--no-build", seconds=UP_SECONDS)
+    def up(self, *, dc2: bool = False) -> None:
+        """Start what does not run, also of the profile if ``dc2``; the image is there."""
+        self._call(*(DC2 if dc2 else ()), "up", "--detach", "--no-build", seconds=UP_SECONDS)
         # an agent's container may be another one than last time
         self._containers = {}
 
     def down(self, *, volumes: bool) -> None:
         """Stop and remove containers and network, and the data if ``volumes``."""
-        self._call("down", *(["--volumes"] if volumes else []), seconds=UP_SECONDS)
+        self._call(*DC2, "down", *(["--volumes"] if volumes else []), seconds=UP_SECONDS)
+
+    def stop(self, *services: str) -> None:
+        """Stop them gracefully."""
+        self._call("stop", *services, seconds=UP_SECONDS)
+
+    def services(self) -> set[str]:
+        """Those that have a container."""
+        return set(words_of(self._call(*DC2, "ps", "--all", "--services", seconds=ASK_SECONDS)))
 
     def kill(self, *agents: str) -> None:
         """SIGKILL, as a crash would."""
@@ -106,14 +116,14 @@ class Stack:
 
     def log(self, agent: str, *, lines: int = 15) -> str:
         """The last lines that an agent wrote."""
-        return self._call("logs", "--no-color", f"--tail={lines}", agent, seconds=ASK_SECONDS)
+        return self._call(*DC2, "logs", "--no-color", f"--tail={lines}", agent, seconds=ASK_SECONDS)
 
     def _inspect(self, agent: str) -> Any:
         return json.loads(run("docker", "inspect", self._container(agent), seconds=ASK_SECONDS))[0]
 
     def _container(self, agent: str) -> str:
         if agent not in self._containers:
-            output = self._call("ps", "--all", "--quiet", agent, seconds=ASK_SECONDS)
+            output = self._call(*DC2, "ps", "--all", "--quiet", agent, seconds=ASK_SECONDS)
             (self._containers[agent],) = words_of(output)
         return self._containers[agent]
 

@@ -23,6 +23,8 @@ KEYS = 50
 
 INSTANCES = {(one.identity, one.member) for one in APPS}
 
+DC2_SERVER, DC2_API = "dc2-server", "dc2-api"
+
 HTTP, DNS, WEB = 8500, 8600, 8080
 """What docker-compose.yml publishes on loopback."""
 
@@ -43,7 +45,7 @@ def play(build_arguments: Mapping[str, str], steps: Steps) -> None:
         try:
             Story(stack, steps).play()
         except BaseException:
-            for agent in SERVERS:
+            for agent in (*SERVERS, DC2_SERVER):
                 print(stack.log(agent))
             raise
         finally:
@@ -67,6 +69,8 @@ class Story:
         self.lose_the_leader()
         self.lose_all()
         self.move()
+        self.add_a_datacenter()
+        self.fail_over()
 
     def begin(self) -> None:
         """Bring it up."""
@@ -126,6 +130,32 @@ class Story:
             expect(all(before[one] != after[one] for one in AGENTS), "every address changed")
             self.look()
             self.write(1)
+        self.check()
+
+    def add_a_datacenter(self) -> None:
+        """Start the profile dc2 beside the running cluster; it federates by itself."""
+        expect(DC2_SERVER not in self.stack.services(), "dc2 starts only with its profile")
+        with self.steps("up, with the profile dc2"):
+            self.stack.up(dc2=True)
+        with self.steps("dc2 replicates, and the doctor finds nothing between the datacenters"):
+            self.until("federation", lambda: not federation_faults(), source=federation_faults)
+
+    def fail_over(self) -> None:
+        """Stop every api of dc1, and start them again."""
+        local = [one.identity for one in APPS if one.name == "api"]
+
+        def answers_from(instances: list[str]) -> bool:
+            text = greeting()
+            return "hello from db-1" in text and any(f"from {it}" in text for it in instances)
+
+        with self.steps("web prefers the api of dc1"):
+            self.until("dc1", lambda: all(answers_from(local) for _ in range(10)), source=greeting)
+        with self.steps("those stopped: web reaches the api of dc2, and that db in dc1"):
+            self.stack.stop(*local)
+            self.until("an answer of dc2", lambda: answers_from([DC2_API]), source=greeting)
+        with self.steps("up: web returns to dc1"):
+            self.stack.up(dc2=True)
+            self.until("dc1", lambda: all(answers_from(local) for _ in range(10)), source=greeting)
         self.check()
 
     def bring_back(self) -> None:
@@ -244,6 +274,19 @@ def passing() -> set[tuple[str, str]]:
         for entry in json.loads(fetch(f"http://127.0.0.1:{HTTP}/v1/health/service/{name}?passing")):
             found.add((entry["Service"]["ID"], entry["Node"]["Node"]))
     return found
+
+
+def federation_faults() -> list[object]:
+    """The doctor's checks of datacenters that do not pass; a fault also if dc2 is unknown."""
+    agent = f"http://127.0.0.1:{HTTP}/v1"
+    if "dc2" not in json.loads(fetch(f"{agent}/catalog/datacenters")):
+        return ["dc2 has not joined"]
+    return [
+        check
+        for datacenter in ("dc1", "dc2")
+        for check in json.loads(fetch(f"{agent}/lictor/doctor?dc={datacenter}"))["Checks"]
+        if check["Group"] == "datacenters" and check["Status"] != "ok"
+    ]
 
 
 def greeting() -> str:

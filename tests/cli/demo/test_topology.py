@@ -44,7 +44,9 @@ def compose():
 
 @pytest.fixture(scope="module")
 def services(compose):
-    return {name: each for name, each in compose["services"].items() if name != "gossip-key"}
+    """Those that a plain ``docker compose up`` keeps running."""
+    plain = {name: each for name, each in compose["services"].items() if "profiles" not in each}
+    return {name: each for name, each in plain.items() if name != "gossip-key"}
 
 
 def translated(*words: str) -> list[str]:
@@ -184,3 +186,12 @@ def test_one_service_builds_the_image_and_none_pulls_it(compose, services):
     assert {(each["image"], each["pull_policy"]) for each in services.values()} == {
         (compose["services"]["gossip-key"]["image"], "never")
     }
+
+
+def test_the_profile_dc2_adds_a_secondary_that_nothing_else_depends_on(compose, services):
+    added = {name: each for name, each in compose["services"].items() if "profiles" in each}
+    assert all(each["profiles"] == ["dc2"] and "ports" not in each for each in added.values())
+    assert not any(added.keys() & set(each.get("depends_on", ())) for each in services.values())
+    server = added["dc2-server"]
+    assert {GOSSIP_KEY, *(f"-retry-join-wan={name}" for name in SERVERS)} <= set(server["command"])
+    assert server["volumes"] == ["dc2-server:/data", "gossip-key:/keys:ro"]
