@@ -31,6 +31,7 @@ REPLICATION_SETUP: Final = (
     "as acl.tokens.replication, or with `lictor acl set-agent-token replication`."
 )
 REMEDIES: Final = (
+    (("vault",), "Check Vault, and the CA's credentials and policy for it (docs/vault.md)."),
     (("no replication token", "acl not found"), REPLICATION_SETUP),
     (
         ("permission denied",),
@@ -38,6 +39,7 @@ REMEDIES: Final = (
     ),
     (("primary_datacenter",), "Set the same primary_datacenter on all servers."),
     (("this datacenter is upgraded",), "Upgrade the servers of {secondary}."),
+    (("cannot be used until",), "Upgrade the servers that it names."),
     (("older release", "upgrade"), "Upgrade the servers of {primary}."),
     (("acl support disabled",), "Give acl.enabled the same value in {primary} and {secondary}."),
     (("has no ca",), "Set connect.enabled on the servers of {primary}, and run the doctor there."),
@@ -122,20 +124,23 @@ def distrust(ours: CARoots, theirs: CARoots) -> str:
 
 def share_trust(facts: Facts, other: str) -> str:
     """The remedy for :func:`distrust`."""
-    return (
-        f"Give {facts.datacenter} and {other} the same primary_datacenter and connect.enabled. "
-        f"Then run {JOIN} in a secondary that has another CA."
-    )
+    there, join = known(facts.datacenters)[other], f"{JOIN} in the secondary that has another CA."
+    if not known(there.roots).active_root_id:
+        return f"Set connect.enabled on the servers of {other}, and run the doctor there."
+    if there.primary == _own(facts).primary:
+        return f"Run {join}"
+    return f"Give {facts.datacenter} and {other} the same primary_datacenter. Then run {join}"
 
 
 def unfederated_secondaries(facts: Facts) -> Iterator[Finding]:
     """Every secondary takes its ACLs, intentions, config entries and CA from the primary."""
     for each in _secondaries(facts):
-        if each.is_older and isinstance(each.primary, str):
+        # servers that are older themselves relay no newer request
+        if each.is_older and (isinstance(each.primary, str) or not _own(facts).is_older):
             yield warning(
                 each.name,
-                f"it runs an older release, so the intentions of {each.primary} do not apply there",
-                f"Upgrade its servers, and then run {JOIN} there.",
+                "it runs an older release, which replicates no intentions, config entries or CA",
+                f"Upgrade its servers. If it is a secondary, then run {JOIN} there.",
             )
     for each, streams in _streams(facts, "not-federated"):
         yield warning(

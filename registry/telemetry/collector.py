@@ -23,8 +23,10 @@ CONSUL_NAMES: Final = {
     "lictor_autopilot_failure_tolerance": "autopilot.failure_tolerance",
     "lictor_registry_watches": "rpc.queries_blocking",
     "lictor_registry_cache_entries": "cache.entries_count",
+    "lictor_connect_root_lifetime_seconds": "mesh.active-root-ca.expiry",
+    "lictor_connect_intermediate_lifetime_seconds": "mesh.active-signing-ca.expiry",
 }
-"""Consul's names for our unlabelled gauges. Source: observed on Consul 1.8."""
+"""Consul's names for our unlabelled gauges. Source: observed on 1.8; ``mesh.*`` are newer."""
 
 CONSUL_STREAMS: Final = {
     (ours, stream): tuple(f"leader.replication.{kind}.{theirs}" for kind in kinds)
@@ -38,7 +40,7 @@ CONSUL_STREAMS: Final = {
         ("mesh", ("config-entries",)),
     )
 }
-"""Consul's names for our gauges, by their ``stream`` label. Source: Consul's documentation."""
+"""Consul's names for our gauges, by their ``stream`` label. Consul 1.8 has none of them."""
 
 CONSUL_COUNTERS: Final = {
     ("lictor_dns_fast_lane_hits_total", ""): "dns.domain_query",

@@ -10,6 +10,7 @@ from support.simulated_acl import MANAGED, ROOT
 from support.simulated_cluster import simulated
 
 from lictor.registry.doctor.checks import CHECKS
+from lictor.registry.errors import Refused
 
 pytestmark = pytest.mark.slow
 
@@ -249,3 +250,30 @@ async def test_an_intermediate_that_is_not_renewed_and_a_slow_first_copy(cluster
     stream.succeeded = stream.failed = lambda *_: None
     assert (await checks(cluster))["replication-lagging"]["Status"] == "skipped"
     await finds(cluster, "replication-lagging")
+
+
+@simulated(1, **MESH)
+async def test_the_remedy_follows_the_error_and_an_older_secondary_is_reported(cluster):
+    await cluster.add_datacenter(**SECONDARY)
+    await finds(cluster)
+    leader = cluster.servers["far"].leader
+    stream = leader.streams[-1]
+    stream.succeeded = lambda _: None
+    for message, fix in {
+        'the servers of "dc1" must be upgraded first': "servers of dc1",
+        "InstallIntermediate cannot be used until far-2 is upgraded": "that it names",
+        "Vault: 403 permission denied": "Vault",
+        "the primary datacenter did not answer in time": "retry_join_wan",
+        "something new": "logs",
+    }.items():
+        stream.failed(message)
+        (found,) = await finds(cluster, "replication-failing")
+        assert message in found["Cause"]
+        assert fix in found["Fix"]
+
+    def refuse():
+        raise Refused("rpc error making call: the server is of an older release")
+
+    leader.federation_status = refuse
+    assert (await finds(cluster, "datacenter-not-federated"))[0]["Subject"] == "dc2"
+    assert (await checks(cluster))["replication-failing"]["Status"] == "skipped"
