@@ -236,5 +236,6 @@ def expire(tx: Transaction, _: ExpireTokens) -> int:
 
 
 def is_replicated(state: State, token: ACLToken) -> bool:
-    """Whether ``token`` is a copy of the primary datacenter's, which only replication changes."""
-    return not token.local and "tokens" in state.cursors.rows
+    """Whether replication wrote ``token``. A promoted secondary also has a cursor."""
+    cursor = state.cursors.rows.get("tokens")
+    return not token.local and cursor is not None and token.modify_index <= cursor.modify_index

@@ -343,6 +343,21 @@ async def test_a_token_works_before_it_is_replicated(cluster, world):
     assert await reads(cluster, UNKNOWN) == {403}  # the replicated tokens are complete
 
 
+@simulated(1, form=partial(form, **{"acl.enable_token_replication": True}))
+async def test_a_promoted_secondary_deletes_global_tokens_itself(cluster, world):
+    copied = await make(cluster, "far", "token", ExpirationTTL="1m")
+    cluster.crash("s0", "c", "far")
+    promoted = {"datacenter": "dc2", "primary_datacenter": "dc2", "retry_join": None}
+    await cluster.start("far", bootstrap_expect=1, **promoted)
+    tokens = state_of(cluster).tokens
+    own = await log_in(cluster, "far", login_bodies(world.host("far").runtime.clock.wall()))
+    assert not own["Local"]
+    await cluster.call("far", "DELETE", "/v1/acl/auth-method/m", token=ROOT)
+    assert (own["AccessorID"] in tokens.rows, copied["AccessorID"] in tokens.rows) == (False, True)
+    await asyncio.sleep(61)
+    assert copied["AccessorID"] not in tokens.rows
+
+
 @simulated(1, form=form)
 async def test_a_primary_that_comes_back_empty_revokes_no_cached_token(cluster):
     secret = await cluster.create_token(READS)

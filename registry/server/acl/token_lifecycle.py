@@ -24,6 +24,7 @@ from lictor.registry.model.commands import (
     AnyCommand,
     BootstrapACL,
     CopyPolicies,
+    CopyTokens,
     DeleteToken,
     ExpireTokens,
     InitializeACL,
@@ -32,7 +33,7 @@ from lictor.registry.model.commands import (
 )
 from lictor.registry.model.operator import BootstrapToken, LogIn, LogOut, TokenRequest
 from lictor.registry.model.questions import ReadToken
-from lictor.registry.queries.token_lookup import stored_token
+from lictor.registry.queries.token_lookup import has_expired, stored_token
 from lictor.registry.server.leader.routine import LeaderRoutine
 from lictor.registry.state.replication import follows
 from lictor.registry.state.store import ONLY
@@ -52,6 +53,9 @@ RETRY: Final = 1.0
 
 MAX_SLEEP: Final = 60.0
 """Most seconds between two checks of the wall clock, which may be stepped."""
+
+MAX_DELETIONS: Final = 1024
+"""Tokens per command."""
 
 
 def _as_holder(origin: Origin, token: ACLToken) -> Origin:
@@ -142,8 +146,18 @@ class TokenLifecycle:
         if self._until_next_expiry() <= 0:
             now = self._log_time()
             log.info("tokens expired", count=await self._submit(ExpireTokens(), SERVER))
+            if self._primary_datacenter == self._datacenter:
+                await self._delete_expired_copies()
             self._expired_until = now
         return min(MAX_SLEEP, max(0.0, self._until_next_expiry()))
+
+    async def _delete_expired_copies(self) -> None:
+        """In a promoted secondary, no primary deletes the tokens that were once replicated."""
+        state = self._machine.state
+        tokens = state.tokens.by("expiring", ONLY)
+        gone = [token.accessor_id for token in tokens if has_expired(state, token)]
+        for at in range(0, len(gone), MAX_DELETIONS):
+            await self._submit(CopyTokens(gone=tuple(gone[at : at + MAX_DELETIONS])), SERVER)
 
     def _initialization(self) -> InitializeACL:
         if self._initialize_command.management is None or not self._follows_primary:
