@@ -20,7 +20,7 @@ from lictor.registry.model.operator import ReportProxy
 
 from .feed import Feed
 from .local_agent import LocalAgent
-from .status import PENDING, shortened
+from .status import PENDING, REJECTED, shortened
 
 log = structlog.get_logger("xds")
 
@@ -45,7 +45,7 @@ async def report_proxy(
         last = status() or last
         if last is None or feed.resources is None or not feed.service:
             continue
-        if all(each.state != PENDING for name, each in last.types.items() if name != "EDS"):
+        if _is_applied(last):
             trust = feed.trust
         rejected = [
             f"{service} {each.name}: {each.error}"
@@ -72,6 +72,12 @@ async def report_proxy(
             await agent.backend(feed.client.token).operate(ReportProxy(report))
         except RegistryError as error:
             log.debug("proxy not reported", proxy=last.proxy_id, error=str(error))
+
+
+def _is_applied(status: StreamStatus) -> bool:
+    """Whether the client verifies its peers as the latest resources say."""
+    states = {name: each.state for name, each in status.types.items() if name != "EDS"}
+    return PENDING not in states.values() and states.get("CDS") != REJECTED
 
 
 def _shortened(problems: list[str]) -> tuple[str, ...]:

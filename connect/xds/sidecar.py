@@ -69,6 +69,7 @@ def context_of(snapshot: Snapshot, client: Client, notes: list[str]) -> Context:
     context = Context(
         client=client,
         trust_domains=snapshot.trust_domains,
+        first_trust_domain=snapshot.first_trust_domain,
         mesh=snapshot.mesh,
         max_request_headers_kb=min(snapshot.max_request_headers_kb, MAX_HEADERS_KB),
     )

@@ -26,7 +26,7 @@ from lictor.registry.backend.interface import LeafSigner
 from lictor.registry.errors import Refused, RegistryError
 from lictor.registry.limits.shares import Owner, Shares
 from lictor.registry.model.questions import ReadCARoots
-from lictor.registry.model.responses import CARoots, IssuedLeaf
+from lictor.registry.model.responses import RENEWAL_SPREAD, CARoots, IssuedLeaf
 from lictor.runtime.interfaces import Runtime
 from lictor.runtime.tasks import cancel_and_wait
 
@@ -35,8 +35,8 @@ from .responses import Leaf
 
 log = structlog.get_logger("connect")
 
-ROOT_JITTER: Final = 30.0
-"""Seconds over which agents spread renewals after a root rotation; also the retry step."""
+ROOT_JITTER: Final = RENEWAL_SPREAD
+"""It is also the retry step, in seconds."""
 
 MAX_RETRY: Final = 10
 """Maximum retry backoff, in steps."""

@@ -453,7 +453,7 @@ class CADomains(Record, frozen=True, kw_only=True):
     accepted: tuple[str, ...] = ()
     """Those whose leaves are accepted, besides that of the active root."""
     joining: str = ""
-    """The primary's, until leaves are signed in it."""
+    """The primary's, until the leaves are replaced."""
     written_at: int = 0
     """Nanoseconds since the Unix epoch; set by the command."""
     create_index: int = 0

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
@@ -36,6 +36,10 @@ class KeySearch(Record, frozen=True, kw_only=True):
     matches: tuple[KeyMatch, ...]
     next: str
     """The key at which the search continues; empty at the end."""
+
+
+RENEWAL_SPREAD: Final = 30.0
+"""Seconds within which agents renew their leaves after a change of the root or trust domain."""
 
 
 class CARoots(Record, frozen=True, kw_only=True):

@@ -41,7 +41,7 @@ def has_intermediate(state: State) -> bool:
 
 
 def is_joining(state: State) -> bool:
-    """Whether the datacenter prepares to take the trust domain of its primary."""
+    """Whether the datacenter is taking the trust domain of its primary."""
     return any(domains.joining for domains in state.ca_domains.rows.values())
 
 

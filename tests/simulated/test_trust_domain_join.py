@@ -104,13 +104,9 @@ async def mutual_trust(*agents):
 
 
 async def until_federated(primary, far, name="b0"):
-    """Wait until the primary accepts the agent's leaf, and the other way round."""
-
-    async def is_accepted():
-        return accepts(await primary.get("s0", ROOTS), await far.get(name, f"{LEAF}web"))
-
+    """Wait for the end of the join, when each side must accept the other's leaves."""
     await until_state(far, "replicating")
-    await eventually(is_accepted, interval=1)
+    assert accepts(await primary.get("s0", ROOTS), await far.get(name, f"{LEAF}web"))
     assert accepts(await far.get(name, ROOTS), await primary.get("s0", f"{LEAF}api"))
 
 
@@ -185,7 +181,24 @@ async def test_a_join_waits_for_every_proxy(primary):
     assert (await far.get("b0", ROOTS))["TrustDomain"] == old["TrustDomain"]
     assert "web-proxy" in await message(far)
     await report(far)
-    await until_state(far, "replicating", within=3)
+    await asyncio.sleep(2)
+    assert (await far.get("b0", ROOTS))["TrustDomain"] != old["TrustDomain"]
+
+
+@simulated(1, **PRIMARY)
+async def test_a_join_waits_for_a_failed_node_whose_proxies_may_still_run(primary):
+    far = await secondary_of(primary)
+    await far.start_client("away", retry_join_wan=None)
+    native = {"Name": "web", "Connect": {"Native": True}}
+    await far.call("away", "PUT", "/v1/agent/service/register", native)
+    await eventually(lambda: far.get("b0", "/v1/catalog/service/web"))
+    far.crash("away")
+    await eventually(lambda: far.get("b0", "/v1/health/state/critical"))
+    await join(far)
+    await asyncio.sleep(15)
+    assert "away" in await message(far)
+    await far.restart("away")
+    await until_federated(primary, far, "away")
 
 
 @simulated(1, **PRIMARY)

@@ -42,7 +42,7 @@ class Datacenter:
         self.is_cut_off = False
         self.exchanged = []
         """Each request to the primary, and each result."""
-        self.ca = None
+        self.ca = self.survey = None
 
     async def lead(self):
         """Start a new leader, which knows only the state."""
@@ -52,7 +52,7 @@ class Datacenter:
         self.ca = CAManager(
             self.server.machine, self.runtime, self.server.write, datacenter=self.name,
             provider=self.provider, config=self.config, metrics=AuthorityMetrics(self.metrics),
-            transport=lambda *_: self.vault,
+            transport=lambda *_: self.vault, survey=self.survey,
             primary=self.primary and Primary(self.primary.name, lambda: Link(self), None),
         )  # fmt: skip
         self.ca.lead()

@@ -52,8 +52,8 @@ def parts(inputs: Inputs) -> list[Part] | None:
             for each in inputs.instances(mesh_gateways.instances_question(name, datacenter)) or ()
         ]
         endpoints = Conversion(domain, datacenter).of(mesh_gateways.addressed(instances, wan=True))
-        for accepted in gateway.context.trust_domains:
-            remote.append(f"{datacenter}.internal.{accepted}")
+        for suffix in gateway.context.connection_domains:
+            remote.append(f"{datacenter}.internal.{suffix}")
             found += plain_cluster(gateway, remote[-1], endpoints, {})
     arguments = (
         gateway.context,
@@ -91,7 +91,7 @@ def _listeners(
         for name in remote
     ]
     # only the mesh's names: the bootstrap's clusters, such as the admin API, have names too
-    for local in (f"{datacenter}.internal.{domain}" for domain in context.trust_domains):
+    for local in (f"{datacenter}.internal.{domain}" for domain in context.connection_domains):
         filters = [*added.network, BY_SNI, tcp_proxy(context, "mesh_gateway_local", local)]
         chains.append(for_names([f"*.{local}"], {"filters": filters}))
     yield from listeners(context, "mesh", binds, [] if added.http_only else chains, added)

@@ -233,7 +233,7 @@ def _listeners_for(
                 context, each.destination, each.policy, name=name, cluster=name, added=both
             )
             # a chain each: one whose names change is drained
-            snis = (renamed(name, [each.domain], domain) for domain in context.trust_domains)
+            snis = (renamed(name, [each.domain], domain) for domain in context.connection_domains)
             chains += (for_names([sni], chain) for sni in snis)
     for listener in listeners(context, "terminating", binds, chains, added):
         listener.config["access_log"] = [*listener.config["access_log"], *refusals]

@@ -18,6 +18,7 @@ from .access_logs import agent_logs, http_logs, tcp_logs
 from .base import HTTP_PROTOCOLS, BadSetting
 from .context import Context
 from .extensions import Filters
+from .identities import ANY_DOMAIN
 from .listeners import (
     CONNECTION_MANAGER,
     MAX_FORWARDED_HEADERS,
@@ -97,7 +98,11 @@ def _allowed_peers(given: _Authorization, roots_pem: tuple[str, ...]) -> Built:
 def _http_filters(given: _Authorization) -> Built:
     decisions, name = given.decisions(), given.destination.resource("rbac")
     yield from _filters_before_rbac(given, decisions)
-    deciding = rbac.http_filter(name, decisions, given.context.trust_domains)
+    # a connection that began in a former trust domain may outlast it, and still carry requests
+    domains = (
+        ANY_DOMAIN if len(given.context.connection_domains) > 1 else given.context.trust_domains
+    )
+    deciding = rbac.http_filter(name, decisions, domains)
     yield Definition(EXTENSION, deciding, fallback=rbac.deny_requests(name))
 
 

@@ -16,8 +16,18 @@ class Context:
     client: Client
     trust_domains: tuple[str, ...]
     """Those whose services are accepted: one, except while the datacenter changes it."""
+    first_trust_domain: str = ""
+    """The datacenter's original one, if it has another now."""
     mesh: MeshSettings = field(default_factory=MeshSettings)
     access_logs: AccessLogs = field(default_factory=AccessLogs)
     max_request_headers_kb: int = 0
     tracing: JSON | None = None
     """From ``envoy_listener_tracing_json``."""
+
+    @property
+    def connection_domains(self) -> list[str]:
+        """The trust domains in which an open connection may have begun.
+
+        A gateway has a filter chain for the SNI in each: removing one would end its connections.
+        """
+        return sorted({*self.trust_domains, self.first_trust_domain} - {""})

@@ -16,6 +16,9 @@ from lictor.connect.xds.resource import JSON
 
 from .base import regex
 
+ANY_DOMAIN: Final = ("*",)
+"""In place of the trust domains, where the TLS handshake has checked that part."""
+
 _PLAIN: Final = frozenset(string.ascii_letters + string.digits + SAFE)
 _ESCAPES: Final = frozenset(f"%{code:02X}" for code in range(256) if chr(code) not in _PLAIN)
 _TOKEN: Final = re.compile("%..|.")
@@ -56,7 +59,8 @@ def all_except(trust_domains: Sequence[str], names: Iterable[str]) -> list[JSON]
 
 def _matchers(trust_domains: Sequence[str], alternatives: list[str], rest: str) -> list[JSON]:
     path = f"/ns/{DEFAULT_NAMESPACE}/dc/[^/]+/svc/"
-    starts = [f"spiffe://{re.escape(domain)}{path}" for domain in trust_domains]
+    hosts = ["[^/]+"] if trust_domains is ANY_DOMAIN else map(re.escape, trust_domains)
+    starts = [f"spiffe://{host}{path}" for host in hosts]
     return [
         regex(f"{start}(?:{'|'.join(alternatives[at : at + _PER_MATCHER])}){rest}")
         for start in starts

@@ -22,7 +22,7 @@ from lictor.connect.telemetry import REPORT_INTERVAL, trust_digest
 from lictor.registry.errors import Refused, RegistryError
 from lictor.registry.model.commands import SERVER, Origin, SetTrustDomains
 from lictor.registry.model.records import CADomains, CARoot
-from lictor.registry.model.responses import CARoots
+from lictor.registry.model.responses import RENEWAL_SPREAD, CARoots
 from lictor.registry.state.ca import has_own_ca
 from lictor.registry.state.store import ONLY
 
@@ -36,13 +36,16 @@ log = structlog.get_logger("connect")
 
 POLL: Final = 1.0
 RETRY: Final = 5.0
-"""Seconds between two looks at the first phase, and after a failure."""
+"""Seconds between two looks at a change that is under way, and after a failure."""
 
 TRUST_PERIOD: Final = 2 * REPORT_INTERVAL
 """Minimum seconds of the first phase under one leader.
 
 Every proxy reports meanwhile, and native services and gRPC clients, which do not confirm, catch up.
 """
+
+RENEWAL_PERIOD: Final = RENEWAL_SPREAD + 5.0
+"""Seconds of the second phase. The primary accepts only the new leaves."""
 
 ABSENCE: Final = 120.0
 """Seconds for which the first phase waits for a failed node that has mesh services."""
@@ -78,6 +81,8 @@ class CAJoin:
         self._survey = survey
         self._announced = ("", 0.0)
         """The digest of what the proxies are to trust, and since when this leader has asked."""
+        self._renewed_at: float | None = None
+        """When the second phase ends."""
         self._others_lag_at = -inf
         """When another datacenter of our trust domain was last seen without the new one."""
 
@@ -118,7 +123,7 @@ class CAJoin:
 
     async def run(self) -> None:
         """Take the change through its phases, until cancelled."""
-        self._announced = ("", 0.0)
+        self._announced, self._renewed_at = ("", 0.0), None
         with self._clock.notify_jumps(self.recheck):
             while True:
                 self.recheck.clear()
@@ -138,7 +143,8 @@ class CAJoin:
     async def _differences(self, theirs: CARoots) -> CADifferences:
         ours = trust_domain(self._cluster_id()) if self._store.active() else ""
         if self._is_settled(theirs):
-            return CADifferences(ours, theirs.trust_domain)
+            rest = ("the agents finish replacing their leaves",) if self._joining() else ()
+            return CADifferences(ours, theirs.trust_domain, rest)
         if not theirs.active_root_id:
             return CADifferences(ours, "", obstacles=(NO_CA,))
         store, new, obstacles = self._store, theirs.trust_domain, []
@@ -186,25 +192,37 @@ class CAJoin:
             raise Refused(NO_CA)
         if theirs.trust_domain != trust_domain(self._joining()):
             await self._end("the primary's trust domain has changed")
-        elif self._is_settled(theirs):  # an earlier leader has switched
-            await self._end()
-        elif awaited := await self._prepare(theirs):
+        elif awaited := await self._advance(theirs):
             self._secondary.health.waiting(f"joining: {awaited}")
             return POLL
         else:
-            await self._switch(theirs)
             await self._end()
         return 0.0
 
-    async def _prepare(self, theirs: CARoots) -> str:
-        """Announce the primary's roots; return what is awaited until its leaves work everywhere."""
-        store, survey = self._store, self._survey
-        async with store.changing:
+    async def _advance(self, theirs: CARoots) -> str:
+        """Go on with the first two phases; return what they wait for."""
+        async with self._store.changing:
             await self._require_secondary().steps.trust(theirs.roots)
+        if not self._is_settled(theirs):
+            ours = self._store.require_active()[0]
+            if (ours.id, trust_domain(self._cluster_id())) == (
+                theirs.active_root_id,
+                theirs.trust_domain,
+            ):
+                await self._switch(theirs)  # both were set up with the same root and cluster ID
+                return ""
+            if awaited := await self._prepare(theirs):
+                return awaited
+            await self._switch(theirs)
+        now = self._clock.now()
+        self._renewed_at = self._renewed_at or now + RENEWAL_PERIOD
+        return "the agents replace their leaves" if now < self._renewed_at else ""
+
+    async def _prepare(self, theirs: CARoots) -> str:
+        """What is awaited until leaves of the primary's work everywhere; empty if nothing."""
+        store, survey = self._store, self._survey
         ours, domains = trust_domain(self._cluster_id()), self._domains()
         is_renamed = ours != theirs.trust_domain
-        if not is_renamed and _active(theirs).id == store.require_active()[0].id:
-            return ""  # the datacenters were set up with the same root and cluster ID
         roots = (root.root_cert for root in store.state.ca_roots.rows.values())
         digest = trust_digest(roots, map(trust_domain, domains.accepted if domains else ()))
         if digest != self._announced[0]:
@@ -235,7 +253,8 @@ class CAJoin:
             await secondary.steps.install(desired, found, trusted=theirs.roots)
 
     async def _end(self, failure: str = "") -> None:
-        """Leave the first phase. From now on, the time of the other trust domains runs out."""
+        """Begin the third phase, in which the time of the other trust domains runs out."""
+        self._renewed_at = None
         async with self._store.changing:
             if (domains := self._domains()) is not None:
                 await self._write(replace(domains, joining=""), SERVER)

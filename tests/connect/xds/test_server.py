@@ -13,12 +13,13 @@ from support.polling import eventually
 from support.xds_client import DeltaClient
 
 from lictor.cli.daemon import grpc_ports, grpc_relay
+from lictor.connect.telemetry import trust_digest
 from lictor.connect.xds.resource import CLUSTER, ENDPOINTS, LISTENER, SECRET
 from lictor.testing import running_agent
 
 pytestmark = pytest.mark.acceptance
 
-from lictor.connect.xds import feed, server, session, shares  # noqa: E402
+from lictor.connect.xds import feed, reports, server, session, shares  # noqa: E402
 
 ROOT = "00000000-0000-0000-0000-000000000001"
 PROXY = "web-sidecar-proxy"
@@ -111,6 +112,21 @@ async def test_a_service_identity_gets_its_certificate_and_only_changed_endpoint
     response = await client.accept()
     assert response.type_url == ENDPOINTS
     assert [each.name.partition(".")[0] for each in response.resources] == ["db"]
+
+
+async def test_a_report_confirms_the_roots_only_once_they_are_acknowledged(agent, monkeypatch):
+    sent, request = [], reports.ReportProxy
+    monkeypatch.setattr(reports, "ReportProxy", lambda it: sent.append(it.trust) or request(it))
+    for name in ("FIRST_REPORT", "REPORT_INTERVAL"):
+        monkeypatch.setattr(reports, name, 0.02)
+    roots, client = await agent.ask("GET", "/v1/connect/ca/roots"), agent.client()
+    digest = trust_digest([roots["Roots"][0]["RootCert"]], [roots["TrustDomain"]])
+    await client.send(SECRET, resource_names_subscribe=["roots"])
+    nonce = (await client.receive()).nonce
+    await eventually(lambda: len(sent) > 1, interval=0.02)
+    assert not {"", digest} & set(sent)
+    await client.send(SECRET, response_nonce=nonce)
+    await eventually(lambda: sent[-1] == digest, interval=0.02)
 
 
 async def test_a_stream_is_refused_with_its_reason(agent):
