@@ -5,12 +5,12 @@ import socket
 from contextlib import ExitStack, closing
 
 import pytest
+from support.envoy import Envoy, xds_arguments
 from support.polling import wait_for
 
 from acceptance import processes
-from acceptance.conformance.data_planes import BUILT_IN, ENVOY
 from acceptance.processes import MESH, free_port
-from acceptance.sidecars import ALWAYS_PASSING, Application
+from acceptance.sidecars import ALWAYS_PASSING, Application, Sidecar
 from lictor.connect.client import join
 
 pytestmark = [pytest.mark.acceptance, pytest.mark.slow, pytest.mark.soak]
@@ -23,7 +23,7 @@ def start_both(stack, directory, plane):
     for name in OTHER:
         words = [MESH, f"-datacenter={name}", '-hcl=primary_datacenter = "dc1"']
         words += [f"-retry-join-wan=127.0.0.1:{it.ports.serf_wan}" for it in agents.values()]
-        arguments = [*words, *plane.agent_arguments()]
+        arguments = [*words, *(xds_arguments() if plane is Envoy else ())]
         agents[name] = processes.lictor(directory / name, name=name, arguments=arguments)
         stack.callback(agents[name].kill)
         agents[name].start()
@@ -39,7 +39,7 @@ def start_service(stack, agent, plane):
     sidecar = {"Port": free_port(), "Checks": ALWAYS_PASSING, "Proxy": proxy}
     service = {"Name": "app", "Port": application.port, "Connect": {"SidecarService": sidecar}}
     agent.put("/v1/agent/service/register", service)
-    stack.callback(plane.start(agent, "app", agent.directory).stop)
+    stack.callback(plane(agent, ["-sidecar-for=app"], agent.directory).launch().stop)
     return port
 
 
@@ -63,7 +63,9 @@ def leaf_of(agent):
 
 
 @pytest.mark.parametrize(
-    "plane", [BUILT_IN, pytest.param(ENVOY, marks=pytest.mark.needs_envoy)], ids=lambda it: it.name
+    "plane",
+    [Sidecar, pytest.param(Envoy, marks=pytest.mark.needs_envoy)],
+    ids=["built-in", "envoy"],
 )
 def test_connections_cross_in_both_directions_throughout_a_rotation(tmp_path, plane):
     with ExitStack() as stack:

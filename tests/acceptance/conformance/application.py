@@ -7,6 +7,7 @@ It records every request and echoes it as JSON. Request headers choose other beh
     X-Test-Reply    a response header, as ``name: value``
     X-Test-Sleep    seconds before the response
     X-Test-Drip     seconds between the five chunks of the response, which ends with a trailer
+    X-Test-Stream   the response has a line with the time every 50 ms, until the test forgets the ID
 """
 
 from __future__ import annotations
@@ -59,6 +60,9 @@ class _Handler(BaseHTTPRequestHandler):
         if drip := self.headers.get("X-Test-Drip"):
             self._drip(float(drip))
             return
+        if "X-Test-Stream" in self.headers:
+            self._stream(self.headers["X-Test-Id"])
+            return
         content = json.dumps(asdict(seen)).encode()
         self.send_header("Content-Length", str(len(content)))
         self.end_headers()
@@ -84,6 +88,17 @@ class _Handler(BaseHTTPRequestHandler):
             self.wfile.write(b"1\r\nx\r\n")
             time.sleep(seconds)
         self.wfile.write(b"0\r\nx-checksum: 5\r\n\r\n")
+
+    def _stream(self, name):
+        self.send_header("Transfer-Encoding", "chunked")
+        self.end_headers()
+        for _ in range(3600):
+            if name not in self.server.requests:
+                break
+            line = b"%f\n" % time.monotonic()
+            self.wfile.write(b"%x\r\n%s\r\n" % (len(line), line))
+            time.sleep(0.05)
+        self.wfile.write(b"4\r\nend\n\r\n0\r\n\r\n")
 
     def log_message(self, *_):
         pass

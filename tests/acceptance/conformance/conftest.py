@@ -1,35 +1,51 @@
-"""Runs every row once for each column.
-
-Of the two columns that mix data planes, the gate runs only the rows about what passes between two
-proxies; ``make soak`` runs the rest.
-"""
+"""Builds one reference site, and runs the rows on it column by column, as ``coverage`` says."""
 
 import pytest
 
-from .data_planes import COLUMNS
-from .mesh import started
+pytest.register_assert_rewrite(
+    *(f"{__package__}.{name}_rows" for name in ("listener", "routine", "traffic"))
+)
 
-BETWEEN_PROXIES = {
-    "test_the_target_arrives_as_it_was_written",
-    "test_path_permissions_match_the_normalized_path",
-    "test_trace_headers_pass_through",
-    "test_trailers_pass_in_both_directions",
-    "test_a_request_timeout_covers_the_whole_response",
-    "test_instances_get_their_registered_weights",
-    "test_the_callers_identity_is_forwarded_unless_sanitized",
-    "test_every_behaviour_changes_under_load_without_a_failed_request",
-}
+from . import coverage  # noqa: E402 - after the registration
+from .columns import COLUMNS  # noqa: E402
+from .mesh import reference_site  # noqa: E402
+
+
+def cell(item):
+    """The column of a test and the names of its row; ``None`` if it is not of this table."""
+    if "conformance_site" not in getattr(item, "fixturenames", ()):
+        return None
+    column, row = item.callspec.params["column"], item.originalname.removeprefix("test_")
+    return column, {row, f"{row}[{item.callspec.id.removeprefix(f'{column}-')}]"}
 
 
 def pytest_itemcollected(item):
-    caller, callee = item.callspec.params["column"]
-    if caller is not callee and item.originalname not in BETWEEN_PROXIES:
-        item.add_marker(pytest.mark.soak)
+    if found := cell(item):
+        item.add_marker(pytest.mark.needs_envoy)  # the site has Envoys
+        if defect := coverage.reason(coverage.DEFECTS, *found):
+            item.add_marker(pytest.mark.xfail(reason=defect))
+        is_routine = item.function.__module__.endswith("routine_rows")
+        if defect or not coverage.is_in_gate(*found, is_routine=is_routine):
+            item.add_marker(pytest.mark.soak)
 
 
-@pytest.fixture(scope="package", params=COLUMNS, ids=lambda pair: f"{pair[0].name}>{pair[1].name}")
-def column(request, tmp_path_factory):
-    with started(*request.param, tmp_path_factory.mktemp("conformance")) as mesh:
+def pytest_collection_modifyitems(items):
+    def is_exempt(item):
+        return (found := cell(item)) and coverage.reason(coverage.EXEMPT, *found)
+
+    items[:] = [item for item in items if not is_exempt(item)]
+
+
+@pytest.fixture(scope="module")
+def conformance_site(tmp_path_factory):
+    """A site of its own, because rows restart agents and change the whole mesh."""
+    with reference_site(tmp_path_factory.mktemp("conformance")) as site:
+        yield site
+
+
+@pytest.fixture(scope="module", params=COLUMNS)
+def column(request, conformance_site):
+    with COLUMNS[request.param](conformance_site).started() as mesh:
         yield mesh
 
 

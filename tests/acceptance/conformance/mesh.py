@@ -1,8 +1,9 @@
-"""The mesh of one column of the conformance table: one agent and three long-lived sidecars.
+"""The mesh of one column of the conformance table: long-lived proxies on the reference site.
 
-``web`` (region eu, zone a) calls the HTTP service ``api`` at ``Mesh.port``, and the same instances
-over plain TCP at ``Mesh.tcp_port``. ``api`` has the instances and subsets ``v1`` (zone a, weight 1)
-and ``v2`` (zone b, weight 3).
+``web`` (agent ``c0``, region eu, zone a) calls the HTTP service ``api`` at ``Mesh.port``, the same
+instances over plain TCP at ``Mesh.tcp_port``, and the ``tcp`` service ``db`` at ``Mesh.db_port``.
+``api`` (agent ``c1``) has the instances and subsets ``v1`` (zone a, weight 1) and ``v2`` (zone b,
+weight 3). Each service registers and runs its proxy with its own service identity.
 """
 
 from __future__ import annotations
@@ -16,22 +17,82 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass
-from pathlib import Path
+from functools import partial
 
 from support.polling import wait_for
+from support.site.processes import ProcessSite
+from support.soak import SOAK
 
-from acceptance import processes
-from acceptance.agent_pair import has_root, running
-from acceptance.processes import MESH, Agent, free_port
+from acceptance.processes import free_port
 from acceptance.sidecars import ALWAYS_PASSING
 
 from .application import Instance, Seen
-from .data_planes import DataPlane, Proxy
 
+BUILT_IN, ENVOY = "built-in", "envoy"
 IN_A_ROW = 12
 """New connections that are likely to meet every worker."""
 SUBSETS = {name: {"Filter": f"Service.Meta.version == {name}"} for name in ("v1", "v2")}
 NO_EJECTION = {"passive_health_check": {"enforcing_consecutive_5xx": 0, "max_failures": 10_000}}
+ALLOW_WEB = {"Sources": [{"Name": "web", "Action": "allow"}]}
+BASELINE = {
+    ("service-defaults", "api"): {"Protocol": "http"},
+    ("service-resolver", "api"): {"Subsets": SUBSETS},
+    ("service-intentions", "api"): ALLOW_WEB,
+    ("service-intentions", "db"): ALLOW_WEB,
+}
+"""The entries with which each row begins."""
+STAYS = {"leave_on_terminate": False, "gossip_lan.suspicion_mult": 60}
+"""An agent that restarts does not leave, and is not declared failed if the machine is busy."""
+TEAM = "table"
+INSTALLER = "installer"
+"""Also has ``mesh:write``, which a registration with a path needs."""
+TEAM_RULES = """
+service_prefix "" {
+  policy = "write"
+  intentions = "write"
+}
+service_prefix "shop-" { policy = "read" }
+service_prefix "bank-" { policy = "read" }
+node_prefix "" { policy = "read" }
+"""
+"""A third team owns the services of the table."""
+
+
+@contextmanager
+def reference_site(directory) -> Iterator[ProcessSite]:
+    """The reference site, with a locality and the table's team."""
+    site = ProcessSite(directory)
+    site.overrides["c0"] = {"locality.region": "eu", "locality.zone": "a"}
+    for name in site.names:
+        site.overrides[name] |= STAYS
+    with site:
+        site.load.is_paused = not SOAK  # other tests need the CPU
+        policy = {"Name": TEAM, "Rules": TEAM_RULES}
+        site.run(site.api(site.servers[0], "management").put("/v1/acl/policy", policy))
+        site.run(site.grant(TEAM, Policies=[{"Name": TEAM}]))
+        site.run(site.grant(INSTALLER, Policies=[{"Name": TEAM}, {"Name": "operator"}]))
+        yield site
+
+
+class Client:
+    """An agent's HTTP API, called with one token."""
+
+    def __init__(self, agent, token) -> None:
+        self._agent, self._headers = agent, {"X-Consul-Token": token}
+
+    def request(self, method, path, body=None):
+        return self._agent.request(method, path, body, self._headers)
+
+    def succeed(self, method, path, body=None):
+        answer = self.request(method, path, body and json.dumps(body))
+        assert answer.status == 200, (path, answer.status, answer.text)
+        return answer
+
+    def get(self, path):
+        return self.succeed("GET", path).json()
+
+    def put(self, path, body=None):
+        return self.succeed("PUT", path, body)
 
 
 @dataclass
@@ -52,23 +113,150 @@ class Answer:
 
 
 class Mesh:
-    def __init__(self, agent: Agent, caller: DataPlane, callee: DataPlane) -> None:
-        self.agent = agent
+    """Sidecars on both sides. ``gateways`` has the other columns."""
+
+    callee_agent = "c1"
+    has_routers = True
+    upstream_fields: dict = {}  # noqa: RUF012
+
+    def __init__(self, site: ProcessSite, caller: str, callee: str) -> None:
+        self.site = site
         self.caller, self.callee = caller, callee
-        self.port, self.tcp_port = free_port(), free_port()
-        self.proxies: dict[str, Proxy] = {}
+        self.agent = Client(site.agents[self.callee_agent], site.tokens[TEAM])
+        """The agent of ``api``, as the team."""
+        self.operator = Client(site.agents[self.callee_agent], site.tokens["operator"])
+        self.port, self.tcp_port, self.db_port = free_port(), free_port(), free_port()
+        self.proxies: dict = {}
         """By instance: ``web``, ``v1``, ``v2``."""
         self.registrations: dict[str, dict] = {}
         self.requests: dict[str, list[Seen]] = {}
+        self.stack = ExitStack()
+        """Takes the column off the site."""
         self._numbers = itertools.count(1)
         self._written: set[tuple[str, str]] = set()
+        self._has_db = False
+
+    # -- set-up ------------------------------------------------------------------------------------
+
+    @contextmanager
+    def started(self) -> Iterator[Mesh]:
+        with self.stack:
+            for (kind, name), fields in BASELINE.items():
+                self.keep(kind, name, **fields)
+            self.keep("service-defaults", "api-tcp", Protocol="http")
+            self.keep("service-resolver", "api-tcp", Redirect={"Service": "api"})
+            self.stack.callback(self.delete, "service-router", "api")
+            for name, zone, weight in (("v1", "a", 1), ("v2", "b", 3)):
+                self.registrations[name] = self.new_instance("api", name, zone, weight)
+            self.add_callees()
+            self.add_caller()
+            for proxy in self.proxies.values():
+                proxy.start(seconds=60)
+            self.until_each_instance_answers()
+            yield self
+
+    def new_instance(self, name: str, instance: str, zone: str = "", weight: int = 1) -> dict:
+        """Start an application, and return its registration."""
+        port = self.stack.enter_context(closing(Instance(instance, self.requests))).server_port
+        weights = {"Passing": weight, "Warning": 1}
+        return _service(name, instance, port, zone, Meta={"version": instance}, Weights=weights)
+
+    def add_callees(self) -> None:
+        for instance in SUBSETS:
+            self.proxies[instance] = self.add_callee(self.registrations[instance])
+
+    def add_callee(self, body: dict, stack: ExitStack | None = None):
+        """Register an instance and launch its sidecar, until ``stack`` or the column ends."""
+        return self._add_service(self.callee_agent, body, stack or self.stack)
+
+    def add_caller(self) -> None:
+        upstreams = [
+            {"DestinationName": "api", "LocalBindPort": self.port, "Config": NO_EJECTION},
+            {"DestinationName": "api-tcp", "LocalBindPort": self.tcp_port,
+             "Config": {"protocol": "tcp"}},
+            {"DestinationName": "db", "LocalBindPort": self.db_port},
+        ]  # fmt: skip
+        upstreams = [each | self.upstream_fields for each in upstreams]
+        # without a locality of its own, it has its node's
+        self.registrations["web"] = _service("web", "web", free_port(), "", upstreams)
+        self.proxies["web"] = self._add_service("c0", self.registrations["web"], self.stack)
+
+    def start_db(self) -> None:
+        """Start ``db``, which few rows need; it stays for the rest of the column."""
+        if not self._has_db:
+            self._has_db = True
+            self.add_callee(self.new_instance("db", "db"))
+        self.until("db answers", lambda: self.ask(port=self.db_port).status == 200)
+
+    def _add_service(self, agent: str, body: dict, stack: ExitStack):
+        instance, token = body.get("ID", body["Name"]), self.token_of(body["Name"])
+        stack.enter_context(self.registered(agent, self._registrar(body), body))
+        plane = self.plane_of(instance)
+        return self.launch(agent, token, plane, f"-sidecar-for={instance}", stack=stack)
+
+    def _registrar(self, body: dict) -> str:
+        """The token that registers ``body``: the service's own, unless it names a socket."""
+        if "SocketPath" not in json.dumps(body):
+            return self.token_of(body["Name"])
+        return self.site.tokens[INSTALLER]
+
+    def plane_of(self, instance: str) -> str:
+        return self.caller if instance == "web" else self.callee
+
+    def token_of(self, *services: str) -> str:
+        """A token with the identities of ``services``, which the callees' agent knows."""
+        identities = [{"ServiceName": name} for name in services]
+        token = self.site.run(self.site.grant("+".join(services), ServiceIdentities=identities))
+        client = Client(self.site.agents[self.callee_agent], token)
+        wait_for("the token", lambda: client.request("GET", "/v1/acl/token/self").status == 200)
+        return token
+
+    @contextmanager
+    def registered(self, agent: str, token: str, body: dict) -> Iterator[None]:
+        client, instance = Client(self.site.agents[agent], token), body.get("ID", body["Name"])
+        client.put("/v1/agent/service/register", body)
+        for check in client.get("/v1/agent/checks").values():
+            if check["Name"] == "up" and check["ServiceID"] in {
+                instance,
+                f"{instance}-sidecar-proxy",
+            }:
+                # only a status that was reported survives a restart
+                client.put(f"/v1/agent/check/pass/{check['CheckID']}")
+        try:
+            yield
+        finally:
+            client.put(f"/v1/agent/service/deregister/{instance}")
+
+    def launch(self, agent: str, token: str, plane: str, *flags: str, stack=None):
+        """A proxy, which need not be ready yet."""
+        if plane == BUILT_IN:
+            flags += ("-workers=2",)  # so that rows show what must hold across them
+        site = self.site
+        proxy = site.new_proxy(agent, token, site.directory, *flags, is_envoy=plane == ENVOY)
+        (stack or self.stack).callback(proxy.kill if plane == ENVOY else proxy.stop)
+        return proxy.launch()
 
     # -- configuration -----------------------------------------------------------------------------
+
+    def _owner(self, kind: str) -> Client:
+        """Writes at the callees' agent: a secondary answers once both datacenters have a write."""
+        return self.agent if kind.startswith("service-") else self.operator
+
+    def put(self, kind: str, name: str, **fields) -> None:
+        self._owner(kind).put("/v1/config", {"Kind": kind, "Name": name, **fields})
+
+    def delete(self, kind: str, name: str) -> None:
+        self._owner(kind).succeed("DELETE", f"/v1/config/{kind}/{name}")
+
+    def keep(self, kind: str, name: str, **fields) -> None:
+        """Write an entry for the whole column."""
+        self.put(kind, name, **fields)
+        self.stack.callback(self.delete, kind, name)
 
     def write(self, kind: str, name: str = "api", **fields) -> None:
         """Write an entry for this row. Follow it with :meth:`route` or :meth:`until`."""
         self._written.add((kind, name))
-        self.agent.put("/v1/config", {"Kind": kind, "Name": name, **fields})
+        self.put(kind, name, **fields)
 
     def resolve(self, **fields) -> None:
         """Set the resolver of ``api``, which keeps its subsets, and wait until it applies."""
@@ -86,32 +274,73 @@ class Mesh:
             "Destination": {"ResponseHeaders": {"Set": {"x-applied": number}}},
         }
         last = [{"Destination": destination}] if destination else []
-        entry = {"Kind": "service-router", "Name": "api", "Routes": [marker, *routes, *last]}
-        self.agent.put("/v1/config", entry)
+        self.write_routes([marker, *routes, *last])
         self.until("the routes apply", lambda: self.ask("/applied").headers["x-applied"] == number)
+
+    def write_routes(self, routes: list[dict]) -> None:
+        self.put("service-router", "api", Routes=routes)
 
     def register(self, instance: str, **proxy) -> None:
         """Register ``instance`` again, with these further fields in its ``Proxy``."""
         body = json.loads(json.dumps(self.registrations[instance]))
         body["Connect"]["SidecarService"]["Proxy"] |= proxy
-        self.agent.put("/v1/agent/service/register", body)
+        agent = self.site.agents["c0" if instance == "web" else self.callee_agent]
+        Client(agent, self._registrar(body)).put("/v1/agent/service/register", body)
 
     @contextmanager
     def service(self, name: str, **fields) -> Iterator[None]:
-        """A further service during the block, whose sidecar has no address of its own."""
+        """A further service during the block, whose sidecar has no address of its own.
+
+        Everybody may call it, unless the row has written its intentions.
+        """
+        if ("service-intentions", name) not in self._written:
+            self.write("service-intentions", name, Sources=[{"Name": "*", "Action": "allow"}])
         sidecar = {"Port": free_port(), "Checks": ALWAYS_PASSING}
-        body = {"Name": name, "Connect": {"SidecarService": sidecar}, **fields}
-        self.agent.put("/v1/agent/service/register", body)
         with ExitStack() as stack:
-            stack.callback(self.agent.put, f"/v1/agent/service/deregister/{name}")
-            stack.callback(self.callee.start(self.agent, name, self.agent.directory).stop)
+            body = {"Name": name, "Connect": {"SidecarService": sidecar}, **fields}
+            proxy = self.add_callee(body, stack)
+            if self.callee == BUILT_IN:
+                proxy.start()
             yield
+
+    @contextmanager
+    def deployed(self, instance: str):
+        """A further instance of ``api``, rolled out and back as an operator would.
+
+        It gets traffic once its proxy is ready. Yields the function that takes it out of rotation.
+        """
+        body = self.new_instance("api", instance, "a", 4)
+        body["Check"] = {"CheckID": instance, "Name": "ready", "TTL": "24h"}
+        with ExitStack() as stack:
+            sidecar = body["Connect"]["SidecarService"]
+            sidecar["Checks"] = [{"Name": "alias", "AliasService": instance}]
+            if proxy := self.add_callee(body, stack):
+                proxy.start(seconds=60)
+            self.agent.put(f"/v1/agent/check/pass/{instance}")
+            yield partial(self.agent.put, f"/v1/agent/check/fail/{instance}")
 
     @contextmanager
     def upstream(self, **fields) -> Iterator[None]:
         """A further upstream of ``web`` during the block."""
         usual = self.registrations["web"]["Connect"]["SidecarService"]["Proxy"]["Upstreams"]
-        self.register("web", Upstreams=[*usual, fields])
+        self.register("web", Upstreams=[*usual, fields | self.upstream_fields])
+        try:
+            yield
+        finally:
+            self.register("web")
+
+    @contextmanager
+    def with_ejection(self) -> Iterator[None]:
+        """A built-in caller ejects failing instances during the block, as it does by default.
+
+        Without that, an instance with more than a fifth of the requests exhausts its retry budget.
+        """
+        if self.caller != BUILT_IN:
+            yield
+            return
+        api, *others = self.registrations["web"]["Connect"]["SidecarService"]["Proxy"]["Upstreams"]
+        brief = {"passive_health_check": {"base_ejection_time": "200ms"}}
+        self.register("web", Upstreams=[api | {"Config": brief}, *others])
         try:
             yield
         finally:
@@ -121,17 +350,28 @@ class Mesh:
         """Wait until ``holds`` is true for every worker."""
         wait_for(what, lambda: all(holds() for _ in range(IN_A_ROW)))
 
+    def until_each_instance_answers(self) -> None:
+        for subset in SUBSETS:
+            self.route(ServiceSubset=subset)
+            self.until(f"{subset} answers", lambda: self.ask().status == 200)
+        self.route()
+
+    def until_the_proxies_follow(self) -> None:
+        """Wait until new entries reach the proxies of both sides, as after an agent's restart."""
+        path = f"/denied/{next(self._numbers)}"
+        deny = {"Action": "deny", "HTTP": {"PathExact": path}}
+        allow = {"Action": "allow", "HTTP": {"PathPrefix": "/"}}
+        self.write("service-intentions", Sources=[{"Name": "web", "Permissions": [deny, allow]}])
+        self.until("the intention applies", lambda: self.ask(path).status == 403)
+        self.route()
+
     def reset(self) -> None:
         """Undo a row's entries. A row that registers an instance again undoes that itself."""
-        baseline = {
-            ("service-defaults", "api"): {"Protocol": "http"},
-            ("service-resolver", "api"): {"Subsets": SUBSETS},
-        }
         written, self._written = self._written, set()
-        for kind, name in sorted(written - baseline.keys(), reverse=True):
-            assert self.agent.request("DELETE", f"/v1/config/{kind}/{name}").status == 200
-        for (kind, name), fields in baseline.items():
-            self.agent.put("/v1/config", {"Kind": kind, "Name": name, **fields})
+        for kind, name in sorted(written & BASELINE.keys()):
+            self.put(kind, name, **BASELINE[kind, name])
+        for kind, name in sorted(written - BASELINE.keys(), reverse=True):
+            self.delete(kind, name)
         self.route()
         self.until("requests pass", lambda: self.ask().status == 200)
 
@@ -194,50 +434,3 @@ def _service(name: str, instance: str, port: int, zone: str, upstreams=(), **fie
         "Connect": {"SidecarService": {**sidecar, "Proxy": proxy}},
         **fields,
     }
-
-
-def _register(mesh: Mesh, stack: ExitStack) -> None:
-    for kind, name, fields in (
-        ("service-defaults", "api", {"Protocol": "http"}),
-        ("service-defaults", "api-tcp", {"Protocol": "http"}),
-        ("service-resolver", "api-tcp", {"Redirect": {"Service": "api"}}),
-    ):
-        mesh.agent.put("/v1/config", {"Kind": kind, "Name": name, **fields})
-    for name, zone, weight in (("v1", "a", 1), ("v2", "b", 3)):
-        port = stack.enter_context(closing(Instance(name, mesh.requests))).server_port
-        weights = {"Passing": weight, "Warning": 1}
-        mesh.registrations[name] = _service(
-            "api", name, port, zone, Meta={"version": name}, Weights=weights
-        )
-    upstreams = [
-        {"DestinationName": "api", "LocalBindPort": mesh.port, "Config": NO_EJECTION},
-        {"DestinationName": "api-tcp", "LocalBindPort": mesh.tcp_port,
-         "Config": {"protocol": "tcp"}},
-    ]  # fmt: skip
-    # without a locality of its own, it has its node's
-    mesh.registrations["web"] = _service("web", "web", free_port(), "", upstreams)
-    for instance in mesh.registrations:
-        mesh.register(instance)
-
-
-@contextmanager
-def started(caller: DataPlane, callee: DataPlane, directory: Path) -> Iterator[Mesh]:
-    """The mesh of one column."""
-    arguments = [MESH, '-hcl=locality { region = "eu" zone = "a" }']
-    for plane in {caller, callee}:
-        arguments += plane.agent_arguments()
-    with ExitStack() as stack:
-        agent = stack.enter_context(
-            contextmanager(running)(processes.lictor, directory, *arguments, ready=has_root)
-        )
-        mesh = Mesh(agent, caller, callee)
-        _register(mesh, stack)
-        for instance, plane in (("v1", callee), ("v2", callee), ("web", caller)):
-            mesh.proxies[instance] = plane.start(agent, instance, directory)
-            stack.callback(mesh.proxies[instance].stop)
-        mesh.reset()
-        for subset in SUBSETS:
-            mesh.route(ServiceSubset=subset)
-            mesh.until(f"{subset} answers", lambda: mesh.ask().status == 200)
-        mesh.route()
-        yield mesh

@@ -156,6 +156,14 @@ class Site(ABC):
         except TimeoutError:
             raise AssertionError(f"{condition!r}: not within {within} s") from errors[0]
 
+    async def grant(self, holder, **grants):
+        """The secret of a further holder's token, which is created on first use."""
+        if holder not in self.tokens:
+            api = self.api(self.servers[0], "management")
+            token = await api.put("/v1/acl/token", {"Description": holder, **grants})
+            self.tokens[holder] = token["SecretID"]
+        return self.tokens[holder]
+
     async def rotate_root(self):
         """Give the mesh's CA a new root."""
         body = {"Provider": "consul", "Config": {"PrivateKey": certificates.make_key()}}
@@ -185,8 +193,10 @@ class Site(ABC):
     def write_certificates(self, name, directory):
         """Write an agent's PEM files; return the settings for verified TLS with them."""
         directory.mkdir(parents=True, exist_ok=True)
-        role = "server" if name in self.servers else "client"
-        issued = self.authority.issue_cert(f"{role}.dc1.consul", "localhost", "127.0.0.1")
+        settings = self.settings(name)
+        role = "server" if settings.get("server") else "client"
+        domain = f"{role}.{settings.get('datacenter', 'dc1')}.consul"
+        issued = self.authority.issue_cert(domain, "localhost", "127.0.0.1")
         pems = {
             "ca": self.authority.cert_pem,
             "cert": issued.cert_chain_pems[0],

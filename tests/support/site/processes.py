@@ -175,19 +175,25 @@ class ProcessSite(Site):
             await asyncio.to_thread(proxy.start)
 
     def _start_proxy(self, service, name, *flags, is_envoy):
-        flags = [*flags, f"-http-addr={self.https_url(name)}", f"-ca-file={self.ca_file}"]
         directory = self.directory / service
         directory.mkdir()
-        agent, token = self.agents[name], self.tokens[service]
-        if is_envoy:
-            grpc = f"https://{LOOPBACK}:{self.port(f'{name} grpc')}"
-            flags += [f"-grpc-addr={grpc}", f"-grpc-ca-file={self.ca_file}"]
-            proxy = Envoy(agent, flags, directory, token=token)
-            self._cleanup.callback(proxy.kill)
-        else:
-            proxy = Sidecar(agent, flags, directory, token=token)
-            self._cleanup.callback(proxy.stop)
+        proxy = self.new_proxy(name, self.tokens[service], directory, *flags, is_envoy=is_envoy)
+        self._cleanup.callback(proxy.kill if is_envoy else proxy.stop)
         self.proxies[service] = proxy.launch()
+
+    def new_proxy(self, name, token, directory, *flags, is_envoy):
+        """A proxy that reaches the agent ``name`` over TLS; the caller starts and ends it."""
+        flags = [*flags, f"-http-addr={self.https_url(name)}", f"-ca-file={self.ca_file}"]
+        if not is_envoy:
+            return Sidecar(self.agents[name], flags, directory, token=token)
+        grpc = f"https://{LOOPBACK}:{self.port(f'{name} grpc')}"
+        flags += [f"-grpc-addr={grpc}", f"-grpc-ca-file={self.ca_file}"]
+        return Envoy(self.agents[name], flags, directory, token=token)
+
+    def add_agent(self, agent):
+        """Let the site start and end a further agent, whose settings are in ``overrides``."""
+        self.agents[agent.name] = agent
+        self._cleanup.callback(agent.kill)
 
     async def through_gateway(self, team, path="/"):
         """The response to a GET for the team's host name."""

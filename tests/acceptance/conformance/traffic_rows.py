@@ -1,7 +1,4 @@
-"""The conformance table. Each test is a row; ``data_planes.COLUMNS`` has the columns.
-
-All rows are in one module, so that a parallel run starts each column once.
-"""
+"""Conformance rows for traffic: routes, retries, load balancing and the callee's settings."""
 
 import re
 import time
@@ -12,9 +9,7 @@ from support.polling import wait_for, wait_for_more
 from acceptance.processes import free_port
 from acceptance.sidecars import dial, read_all
 
-from .data_planes import BUILT_IN
-
-pytestmark = pytest.mark.slow
+from .mesh import BUILT_IN, SUBSETS
 
 
 def match(destination, **http):
@@ -34,7 +29,8 @@ def permit(mesh, *permissions):
 
 
 def test_the_target_arrives_as_it_was_written(mesh):
-    for target in ("/things/urn%3Aacme%3A17", "/a%2fb;c?x=%41&y=+", "/a//b"):
+    # a gateway refuses %2f and ; where routes still differ, as in the first segment here
+    for target in ("/things/urn%3Aacme%3A17", "/things/a%2fb;c?x=%41&y=+", "/a//b"):
         assert mesh.ask(target).seen.target == target
 
 
@@ -150,7 +146,7 @@ def test_a_splitter_divides_by_weight(mesh):
 
 def test_an_empty_subset_fails_over(mesh):
     subsets = {"none": {"Filter": "Service.Meta.version == v0"}}
-    subsets |= {"v1": {"Filter": "Service.Meta.version == v1"}}
+    subsets |= SUBSETS
     failover = {"none": {"ServiceSubset": "v1"}}
     mesh.write("service-resolver", Subsets=subsets, DefaultSubset="none", Failover=failover)
     mesh.route()
@@ -377,12 +373,15 @@ def test_a_required_authorizer_is_never_bypassed(mesh):
 def test_every_behaviour_changes_under_load_without_a_failed_request(mesh):
     limits = {"InstanceLevel": {"RequestsPerSecond": 100_000}}
     header = {"Field": "header", "FieldValue": "x-test-id"}
+    only_in_routers = [
+        lambda: mesh.route(ServiceSubset="v1", Mirror={"ServiceSubset": "v2"}),
+        lambda: mesh.route(Fault={"Delay": {"Duration": "1ms"}}),
+    ]
     changes = [
         lambda: mesh.route(match({"PrefixRewrite": "/new/"}, PathPrefix="/v1/")),
         lambda: mesh.route(ServiceSubset="v2", RequestHeaders={"Set": {"x-a": "1"}}),
         lambda: mesh.route(RequestTimeout="20s", IdleTimeout="20s", RetryOn=["5xx"]),
-        lambda: mesh.route(ServiceSubset="v1", Mirror={"ServiceSubset": "v2"}),
-        lambda: mesh.route(Fault={"Delay": {"Duration": "1ms"}}),
+        *(only_in_routers if mesh.has_routers else []),
         lambda: hash_by(mesh, "ring_hash", header),
         lambda: mesh.resolve(DefaultSubset="v2"),
         lambda: mesh.resolve(PrioritizeByLocality={"Mode": "failover"}),

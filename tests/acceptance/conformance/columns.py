@@ -1,0 +1,17 @@
+"""The columns of the conformance table: what carries a request from ``web`` to ``api``."""
+
+from functools import partial
+
+from .gateways import ApiGateway, IngressGateway, MeshGateways, TerminatingGateway
+from .mesh import BUILT_IN, ENVOY, Mesh
+
+COLUMNS = {
+    "built-in>built-in": partial(Mesh, caller=BUILT_IN, callee=BUILT_IN),
+    "envoy>envoy": partial(Mesh, caller=ENVOY, callee=ENVOY),
+    "built-in>envoy": partial(Mesh, caller=BUILT_IN, callee=ENVOY),
+    "envoy>built-in": partial(Mesh, caller=ENVOY, callee=BUILT_IN),
+    "api-gateway": ApiGateway,
+    "ingress-gateway": IngressGateway,
+    "terminating-gateway": TerminatingGateway,
+    "mesh-gateway": MeshGateways,  # last, because it adds a datacenter to the site
+}

@@ -1,0 +1,143 @@
+"""Which cells of the table do not exist, and which of the others ``make test`` runs.
+
+A row is named without ``test_``, and one of its cases as ``row[case]``. A new row runs in every
+column unless it is exempt here.
+"""
+
+API, INGRESS = "api-gateway", "ingress-gateway"
+TERMINATING, MESH = "terminating-gateway", "mesh-gateway"
+GATEWAYS = {API, INGRESS, TERMINATING, MESH}
+WITH_ENVOY_CALLEE = {"envoy>envoy", "built-in>envoy", *GATEWAYS}
+
+BALANCING = {
+    "a_hash_keeps_a_key_on_one_instance",
+    "a_hash_of_the_source_address",
+    "a_generated_cookie_keeps_a_client_on_its_instance",
+    "the_nearest_locality_is_preferred_while_it_is_healthy",
+}
+WITH_FURTHER_SIDECARS = {
+    "unix_sockets_on_both_sides",
+    "a_sidecar_without_an_address_of_its_own_is_reached_over_ipv6",
+    "max_inbound_connections_holds_across_workers",
+}
+COUNTED = {
+    "traffic_and_denials_are_reported",
+    "traffic_counts_are_within_one_percent_of_what_was_sent",
+}
+
+EXEMPT = [
+    (
+        "the row adds an upstream to the caller, and a gateway's registration has none",
+        {API, INGRESS},
+        WITH_FURTHER_SIDECARS,
+    ),
+    (
+        "the row has a caller and callees of its own, with no gateway between them",
+        GATEWAYS,
+        COUNTED,
+    ),
+    (
+        "the row is about the listeners of the callee's sidecar, and it has none",
+        {TERMINATING},
+        {
+            *WITH_FURTHER_SIDECARS,
+            "an_exposed_path_is_served_in_plaintext_and_nothing_else",
+            "the_agent_runs_an_exposed_check_through_the_proxy",
+            "a_permissive_service_accepts_plaintext_until_it_is_strict_again",
+            "the_mesh_entry_sets_tls_versions_and_cipher_suites",
+        },
+    ),
+    (
+        "a linked service's RateLimits do not apply (docs/gateways.md)",
+        {TERMINATING},
+        {"a_rate_limit_holds_for_the_whole_instance"},
+    ),
+    (
+        "the row calls an HTTP service over TCP, and a listener must have its service's protocol",
+        {INGRESS},
+        {
+            "instances_get_their_registered_weights[tcp]",
+            "a_rate_limit_holds_for_the_whole_instance",
+            "the_header_limit_can_be_raised_and_lowered",
+            "the_mesh_entry_sets_tls_versions_and_cipher_suites",
+            "a_hash_of_the_source_address",
+        },
+    ),
+    (
+        "an http-route has no mirrors and no faults",
+        {API},
+        {"a_mirror_gets_a_copy_whose_response_is_discarded", "faults_are_injected"},
+    ),
+    (
+        "the row has a CaseInsensitive match, which an http-route lacks",
+        {API},
+        {"a_prefix_is_rewritten_for_every_kind_of_match"},
+    ),
+    (
+        "the gateway cannot read requests, and chooses the instance for a whole connection",
+        {MESH},
+        {*BALANCING, "instances_get_their_registered_weights", "a_deploy_costs_nothing"},
+    ),
+    (
+        "a change of AccessLogs drains an Envoy, and the write warns (docs/envoy.md)",
+        {*WITH_ENVOY_CALLEE, "envoy>built-in"},
+        {"an_unrelated_setting_costs_nothing[access-logs]"},
+    ),
+]
+"""A reason, the columns for which it holds, and the rows that are not collected for those."""
+
+DEFECTS = [
+    (
+        "a gateway at the edge ignores PrioritizeByLocality",
+        {API, INGRESS},
+        {"the_nearest_locality_is_preferred_while_it_is_healthy"},
+    ),
+    (
+        "a gateway's TCP listener has no hash policy for SourceIP",
+        {API},
+        {"a_hash_of_the_source_address"},
+    ),
+    (
+        "a terminating gateway keeps no hash key on one instance, and ignores locality",
+        {TERMINATING},
+        BALANCING,
+    ),
+    (
+        "a terminating gateway does not let a linked service raise MaxRequestHeadersKB",
+        {TERMINATING},
+        {"the_header_limit_can_be_raised_and_lowered"},
+    ),
+]
+"""Cells that should pass and do not. ``make soak`` runs them as expected failures."""
+
+BETWEEN_PROXIES = {
+    "the_target_arrives_as_it_was_written",
+    "path_permissions_match_the_normalized_path",
+    "trace_headers_pass_through",
+    "trailers_pass_in_both_directions",
+    "instances_get_their_registered_weights",
+    "the_callers_identity_is_forwarded_unless_sanitized",
+}
+UNDER_LOAD = {"every_behaviour_changes_under_load_without_a_failed_request"}
+GATE = {
+    "built-in>built-in": {"a_deny_ends_the_denied_streams_and_no_others[http]"},
+    "envoy>envoy": set(),
+    "built-in>envoy": BETWEEN_PROXIES | UNDER_LOAD,
+    "envoy>built-in": BETWEEN_PROXIES | UNDER_LOAD,
+    API: BETWEEN_PROXIES | {"routes_match_on_every_attribute"},
+    INGRESS: set(),
+    TERMINATING: BETWEEN_PROXIES,
+    MESH: set(),
+}
+"""The rows that ``make test`` runs in each column; ``make soak`` runs all."""
+WHOLE_IN_GATE = {"built-in>built-in", "envoy>envoy"}
+"""In these it also runs every row that is not of ``routine_rows``."""
+
+
+def reason(table, column, names):
+    """The reason that ``table`` has for the row with these ``names``; empty if it has none."""
+    return next((why for why, columns, rows in table if column in columns and names & rows), "")
+
+
+def is_in_gate(column, names, *, is_routine):
+    return bool(names & GATE[column]) or (column in WHOLE_IN_GATE and not is_routine)

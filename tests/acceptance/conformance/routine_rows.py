@@ -1,0 +1,145 @@
+"""Conformance rows for routine work, which costs no request and no open stream.
+
+The tests' Envoys have a drain time of 1 s, so a change that closes a connection does it quickly.
+"""
+
+import signal
+from contextlib import ExitStack, contextmanager
+
+import pytest
+from support.polling import wait_for, wait_for_more
+
+from .mesh import ALLOW_WEB
+from .streams import Stream
+
+PAST_THE_DRAIN = 2.5
+"""Seconds for which a stream must go on after a change."""
+
+
+@contextmanager
+def streams(mesh, *ports):
+    """Open streams: two to each instance of ``api``, and one to each of ``ports``."""
+    mesh.until_the_proxies_follow()  # undoing an earlier row's setting may drain an Envoy
+    mesh.reset()
+    with ExitStack() as stack:
+        opened = [stack.enter_context(Stream(mesh, port)) for port in ports]
+        for subset in ("v1", "v2"):
+            mesh.route(ServiceSubset=subset)
+            opened += [stack.enter_context(Stream(mesh, mesh.port)) for _ in range(2)]
+        mesh.route()
+        yield opened
+
+
+def assert_complete(opened, *, after=0.0):
+    """Each stream still carries data ``after`` seconds from now, and then ends in order."""
+    flowing = [each.flows(after=after if each is opened[0] else 0.0) for each in opened]
+    assert flowing == [True] * len(opened), opened
+    assert [each.finish() for each in opened] == flowing, opened
+
+
+def start_again(proxy):
+    proxy.stop()
+    proxy.start(seconds=60)
+
+
+def test_sigterm_to_one_of_several_proxies_costs_nothing(mesh):
+    proxy = mesh.proxies["v1"]
+    with mesh.with_ejection(), streams(mesh) as opened, mesh.load() as answers:
+        try:
+            proxy.process.send_signal(signal.SIGTERM)
+            assert_complete(opened, after=1.5)
+            assert proxy.process.wait(timeout=30) == 0
+            wait_for_more("requests without it", answers, 30)
+        finally:
+            start_again(proxy)
+        wait_for_more("requests with it", answers, 30)
+    mesh.until_each_instance_answers()
+
+
+def test_sigterm_to_the_callers_proxy_lets_open_streams_finish(mesh):
+    mesh.start_db()
+    proxy = mesh.proxies["web"]
+    try:
+        with streams(mesh, mesh.db_port) as opened:
+            proxy.process.send_signal(signal.SIGTERM)
+            assert_complete(opened, after=1.5)
+        assert proxy.process.wait(timeout=30) == 0
+    finally:
+        start_again(proxy)
+    mesh.until_each_instance_answers()
+
+
+@pytest.mark.parametrize("side", ["caller", "callee"])
+def test_a_restart_of_an_agent_costs_nothing(mesh, side):
+    mesh.start_db()
+    name = "c0" if side == "caller" else mesh.callee_agent
+    with streams(mesh, mesh.db_port) as opened, mesh.load() as answers:
+        mesh.site.agents[name].stop()
+        try:
+            wait_for_more("requests without the agent", answers, 100)
+        finally:
+            mesh.site.run(mesh.site.start(name))
+        mesh.until_the_proxies_follow()
+        assert_complete(opened, after=PAST_THE_DRAIN)
+
+
+def test_a_deploy_costs_nothing(mesh):
+    def answered_by(instance):
+        return wait_for(f"{instance} answers", lambda: mesh.ask().seen.instance == instance)
+
+    with streams(mesh) as opened, mesh.load(), ExitStack() as stack:
+        with mesh.deployed("v3") as withdraw:
+            answered_by("v3")
+            for _ in range(100):
+                if (last := stack.enter_context(Stream(mesh, mesh.port))).instance == "v3":
+                    break
+                last.finish()
+            assert last.instance == "v3"
+            withdraw()
+            mesh.until("v3 gets no requests", lambda: mesh.ask().seen.instance != "v3")
+            assert_complete([last], after=1.5)
+        assert_complete(opened)
+
+
+OTHER = {"Name": "other", "Action": "allow"}
+PERMISSIONS = {"Name": "other", "Permissions": [{"Action": "allow", "HTTP": {"PathPrefix": "/a"}}]}
+UNRELATED = {
+    "http-intention": ("service-intentions", "api", [*ALLOW_WEB["Sources"], PERMISSIONS]),
+    "tcp-intention": ("service-intentions", "db", [*ALLOW_WEB["Sources"], OTHER]),
+}
+
+
+@pytest.mark.parametrize("change", UNRELATED)
+def test_an_intention_for_another_caller_costs_nothing(mesh, change):
+    mesh.start_db()
+    kind, name, sources = UNRELATED[change]
+    with streams(mesh, mesh.db_port) as opened, mesh.load():
+        mesh.write(kind, name, Sources=sources)
+        assert_complete(opened, after=PAST_THE_DRAIN)
+
+
+@pytest.mark.parametrize("change", ["access-logs", "timeouts", "another-service"])
+def test_an_unrelated_setting_costs_nothing(mesh, change, tmp_path):
+    mesh.start_db()
+    with streams(mesh, mesh.db_port) as opened, mesh.load():
+        if change == "access-logs":
+            logs = {"Enabled": True, "Type": "file", "Path": str(tmp_path / "access.log")}
+            mesh.write("proxy-defaults", "global", AccessLogs=logs)
+        elif change == "timeouts":
+            mesh.resolve(ConnectTimeout="7s")
+            mesh.write("service-defaults", Protocol="http", LocalConnectTimeoutMs=7000)
+        else:
+            mesh.write("service-defaults", "other", Protocol="grpc")
+            mesh.write("service-intentions", "other", **ALLOW_WEB)
+        assert_complete(opened, after=PAST_THE_DRAIN)
+
+
+@pytest.mark.parametrize(("denied", "allowed"), [("api", "db"), ("db", "api")], ids=["http", "tcp"])
+def test_a_deny_ends_the_denied_streams_and_no_others(mesh, denied, allowed):
+    mesh.start_db()
+    with streams(mesh, mesh.db_port) as (to_db, *to_api):
+        opened = {"api": to_api, "db": [to_db]}
+        mesh.write("service-intentions", denied, Sources=[{"Name": "web", "Action": "deny"}])
+        wait_for("their end", lambda: not any(each.flows() for each in opened[denied]))
+        assert not any(each.finish() for each in opened[denied])
+        assert_complete(opened[allowed], after=1.0)

@@ -1,0 +1,23 @@
+"""The conformance table: each test of a ``*_rows`` module is a row, and ``columns`` has the rest.
+
+They are collected from this one module, so that a parallel run builds the site once.
+"""
+
+import pytest
+
+from . import coverage
+from .columns import COLUMNS
+from .listener_rows import *  # noqa: F403
+from .routine_rows import *  # noqa: F403
+from .traffic_rows import *  # noqa: F403
+
+pytestmark = pytest.mark.slow
+
+
+def test_the_coverage_names_only_rows_and_columns_that_exist():
+    named = [*coverage.GATE.items()]
+    for _, columns, rows in coverage.EXEMPT + coverage.DEFECTS:
+        named += [(column, rows) for column in columns]
+    for column, rows in named:
+        assert column in COLUMNS
+        assert [row for row in rows if f"test_{row.partition('[')[0]}" not in globals()] == []
