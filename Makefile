@@ -61,6 +61,7 @@ soak: $(STAMP)  ## Run long randomized tests: fault injection, fuzzing and crash
 	PYTHONPATH=tests $(BIN)/python -m soak --seed $(SEED) --seconds $(SECONDS)
 	PYTHONPATH=tests $(BIN)/python -m soak --seed $(SEED) --incidents $(COUNT)
 	PYTHONPATH=tests $(BIN)/python -m soak.upgrade
+	PYTHONPATH=tests $(BIN)/python -m soak.upgrade_datacenters
 	PYTHONPATH=tests $(BIN)/python -m soak.lowest
 	PYTHONPATH=tests $(BIN)/python -m soak.vault_ca
 	PYTHONPATH=tests $(BIN)/python -m soak.ecosystem

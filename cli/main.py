@@ -49,7 +49,7 @@ COMMANDS: Final[dict[str, tuple[str, str]]] = {
     "maint": ("maint", "Control node or service maintenance mode"),
     "members": ("members", "List the members of the cluster"),
     "monitor": ("monitor", "Stream the agent's log"),
-    "operator": ("operator", "Manage Raft peers and autopilot, and show usage"),
+    "operator": ("operator", "Manage Raft peers, autopilot and federation"),
     "peering": ("not_built", "Not available: cluster peering is not built"),
     "plan": ("plan", "Show how the cluster differs from a folder"),
     "reload": ("membership", "Reload the agent's configuration"),

@@ -1,4 +1,4 @@
-"""``lictor operator``: Raft peers, autopilot, usage and the costliest callers."""
+"""``lictor operator``: Raft peers, autopilot, federation, usage and the costliest callers."""
 
 from __future__ import annotations
 
@@ -18,6 +18,7 @@ from lictor.registry.model.operator import AgentCallers
 from lictor.registry.model.responses import Usage
 
 from .base import Group
+from .operator_federation import federation
 
 operator = Group(
     "operator",
@@ -30,6 +31,8 @@ operator = Group(
     $ lictor operator top
     """,
 )
+
+operator.add_command(federation)
 
 raft = Group(
     "raft",

@@ -61,7 +61,7 @@ def save(agent: Client, args: tuple[str, ...]) -> None:
 
     $ lictor snapshot save backup.snap
     """
-    index = _save(agent, _only(args))
+    index = save_verified(agent, _only(args))
     echo(f"Saved and verified snapshot to index {index}")
 
 
@@ -103,14 +103,14 @@ def snapshot_agent(
     if not directory.is_dir():
         raise Failure(f"-local-path is not a directory: {local_path}")
     schedule = Schedule(directory=directory, interval=interval, retain=retain, prefix=prefix)
-    backups = SnapshotRunner(schedule, lambda path: _save(agent, str(path)))
+    backups = SnapshotRunner(schedule, lambda path: save_verified(agent, str(path)))
     if interval <= 0:
         backups.save_one()
     else:
         backups.run(agent, lock_key, max_failures=max_failures)
 
 
-def _save(agent: Client, path: str) -> int:
+def save_verified(agent: Client, path: str) -> int:
     """Save to ``path``, verify what was saved, and return its index."""
     try:
         with saving(Path(path), label="unverified") as file:

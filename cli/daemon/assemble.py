@@ -38,6 +38,7 @@ from lictor.registry.datadir.checksums import ChecksummedDisk
 from lictor.registry.fsm.fsm import FSM
 from lictor.registry.http.server.server import HTTPServer
 from lictor.registry.model.commands import SERVER, AnyCommand, Origin
+from lictor.registry.model.join import Site
 from lictor.registry.model.questions import Question
 from lictor.registry.queries.answer import Answer
 from lictor.registry.server.acl.enforcer import ACLEnforcer
@@ -46,6 +47,7 @@ from lictor.registry.server.acl.token_lifecycle import TokenLifecycle
 from lictor.registry.server.ca.join_survey import Survey
 from lictor.registry.server.datacenters import RemoteDatacenters
 from lictor.registry.server.federation.forwarding import WriteForwarder
+from lictor.registry.server.federation.join import Joiner
 from lictor.registry.server.federation.primary import Primary
 from lictor.registry.server.federation.replicator import Replicator
 from lictor.registry.server.forwarding import Forwarder
@@ -366,9 +368,28 @@ def _assemble_server(
         acl=None if settings is None else ACLEnforcer(settings, replica, remote_tokens),
         self_check=port.self_check,
         to_primary=to_primary,
+        joiner=Joiner(
+            replica,
+            runtime,
+            _site(config),
+            replicator=replicator,
+            authority=authority,
+            datacenters=lambda: {
+                area.datacenter: datacenters.get(area.datacenter) for area in server.known_areas()
+            },
+        ),
     )
     port.open_raft(transport)
     return server
+
+
+def _site(config: AgentConfig) -> Site:
+    return Site(
+        name=config.datacenter,
+        primary=config.primary_datacenter or config.datacenter,
+        has_acls=config.acl.enabled,
+        default_allow=config.default_allow,
+    )
 
 
 def _primary(

@@ -19,7 +19,7 @@ from lictor.connect.discovery.config_entries import AnyEntry
 from lictor.connect.intentions.flows import Flow
 from lictor.connect.intentions.match import DEFAULT_NS
 
-from .acl import ACLPolicy, ACLRole, ACLToken, AuthMethod, BindingRule
+from .acl import ACLPolicy, ACLRole, ACLToken, AuthMethod, BindingRule, Link
 from .audit import AuditEvent
 from .history import Retention
 from .prepared_query import PreparedQuery
@@ -37,7 +37,7 @@ from .records import (
     Session,
     SourceIntention,
 )
-from .replication import Cursor, StagedPart, Stream
+from .replication import Changes, Cursor, StagedPart, Stream
 
 
 class Origin(msgspec.Struct, frozen=True, array_like=True):
@@ -601,6 +601,27 @@ class StopReplication(Command, frozen=True, tag="replicate-stop"):
 
     stream: Stream
     delete_records: bool = False
+
+
+class ImportRecords(Command, frozen=True, tag="join-import"):
+    """Write records of a datacenter that joins this primary. Result: the index."""
+
+    base: int
+    """The index at which the result was validated; refused if the records have changed since."""
+    changes: Changes
+
+
+class PrepareACLs(Command, frozen=True, tag="join-prepare-acls"):
+    """Prepare a secondary's own ACLs for following the primary's. Result: the index."""
+
+    base: int
+    """As in :class:`ImportRecords`."""
+    datacenter: str
+    policies: dict[str, Link] = {}
+    roles: dict[str, Link] = {}
+    """By ID, the ID and name that each gets. Links and binding rules follow."""
+    local_tokens: tuple[str, ...] = ()
+    """The accessors of the global tokens that become local."""
 
 
 if TYPE_CHECKING:

@@ -102,7 +102,8 @@ ADDITIONS: Final[dict[int, Additions]] = {
     8: Additions(
         rpc_version=10,
         types=frozenset({"InstallIntermediate", "SetTrustDomains", "TrustRoots"})
-        | {"InitializeIdentity", "StageChanges", "ApplyChanges", "StopReplication"},
+        | {"InitializeIdentity", "StageChanges", "ApplyChanges", "StopReplication"}
+        | {"ImportRecords", "PrepareACLs"},
         fields={
             "BeginRestore": ("snapshot_with_intermediate",),
             "CASigner": ("intermediate", "is_copy"),

@@ -17,6 +17,7 @@ from lictor.connect.telemetry import Edge, ProxyReport, ProxyStatus
 from .acl import ACLToken
 from .commands import Origin
 from .federation import FederationStatus, StreamState
+from .join import JoinChoices, JoinPlan, Site
 from .records import CARoot, Record
 
 
@@ -124,6 +125,35 @@ class ReadFederation(OperatorRequest, frozen=True, tag="ReadFederation"):
     """Read the status of replication from the primary. Result: ``FederationStatus``."""
 
 
+class DescribeSite(OperatorRequest, frozen=True, tag="DescribeSite"):
+    """Describe this datacenter to one that joins. Result: ``Site``."""
+
+
+class PlanJoin(OperatorRequest, frozen=True, tag="PlanJoin"):
+    """Compare this secondary datacenter with the primary. Result: ``JoinPlan``."""
+
+    primary_token: str
+    choices: JoinChoices
+
+    @override
+    def __repr__(self) -> str:
+        return "PlanJoin(...)"
+
+
+class JoinPrimary(OperatorRequest, frozen=True, tag="JoinPrimary"):
+    """Carry out the plan that has ``digest``. Result: that ``JoinPlan``."""
+
+    primary_token: str
+    choices: JoinChoices
+    digest: str
+    accepts_changes: bool
+    origin: Origin
+
+    @override
+    def __repr__(self) -> str:
+        return f"JoinPrimary(digest={self.digest!r})"
+
+
 class ReadServers(OperatorRequest, frozen=True, tag="ReadServers"):
     """Read every server's health and self-check. Result: a list of :class:`ServerReport`."""
 
@@ -190,6 +220,7 @@ class ReportAudit(OperatorRequest, frozen=True, tag="ReportAudit"):
 
 
 TokenRequest: TypeAlias = BootstrapToken | LogIn | LogOut
+JoinRequest: TypeAlias = DescribeSite | PlanJoin | JoinPrimary
 MeshRequest: TypeAlias = ReportProxy | ListProxies | ReadTraffic
 
 AnyOperatorRequest: TypeAlias = (
@@ -208,6 +239,7 @@ AnyOperatorRequest: TypeAlias = (
     | ReportAudit
     | TokenRequest
     | MeshRequest
+    | JoinRequest
 )
 
 
@@ -430,6 +462,9 @@ RESULTS: Final[dict[type[OperatorRequest], Any]] = {
     ChangeKeyrings: Keyrings,
     ReadReplication: Replication,
     ReadFederation: FederationStatus,
+    DescribeSite: Site,
+    PlanJoin: JoinPlan,
+    JoinPrimary: JoinPlan,
     BootstrapToken: ACLToken,
     LogIn: ACLToken,
     LogOut: bool,

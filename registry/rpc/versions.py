@@ -23,8 +23,11 @@ from lictor.registry.model.format_version import (
 )
 from lictor.registry.model.operator import (
     ChangeKeyrings,
+    DescribeSite,
+    JoinPrimary,
     ListKeyrings,
     ListProxies,
+    PlanJoin,
     ReadCallers,
     ReadFederation,
     ReadReplication,
@@ -76,7 +79,7 @@ ADDED: Final[dict[int, tuple[type, ...]]] = {
         ReadTraffic,
     ),
     7: (ReadCallers, Subscribe),
-    10: (SignIntermediate, ReadFederation, RelayTransfer),
+    10: (SignIntermediate, ReadFederation, RelayTransfer, DescribeSite, PlanJoin, JoinPrimary),
 }
 """The calls, operator requests and commands that each protocol version added."""
 

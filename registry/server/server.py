@@ -46,6 +46,7 @@ from lictor.registry.model.format_version import IDENTITY_SINCE
 from lictor.registry.model.operator import (
     AgentCallers,
     AnyOperatorRequest,
+    JoinRequest,
     ListPeers,
     MeshRequest,
     Peer,
@@ -118,6 +119,7 @@ from .acl.permissions import visible_results
 from .datacenters import RemoteDatacenters
 from .federation.forwarding import COMMANDS as REPLICATED_WRITES
 from .federation.forwarding import WriteForwarder, authority_of
+from .federation.join import Joiner
 from .forwarding import Forwarder
 from .gossip import GossipSource
 from .leader.loop import LeaderLoop
@@ -146,6 +148,7 @@ class Server(WriteAPI):
         gossip: GossipSource,
         acl: ACLEnforcer | None,
         to_primary: WriteForwarder | None,
+        joiner: Joiner,
         self_check: Callable[[], SelfCheck],
     ) -> None:
         """``acl`` is ``None`` without ACLs, ``to_primary`` in the primary datacenter."""
@@ -159,6 +162,7 @@ class Server(WriteAPI):
         self._gossip = gossip
         self._acl = acl
         self._to_primary = to_primary
+        self._joiner = joiner
         self.self_check = self_check
         self.raft = replica.node
         self.machine = replica.machine
@@ -266,6 +270,9 @@ class Server(WriteAPI):
     ) -> object:
         if isinstance(order, ReadFederation):
             return self.leader.federation_status()
+        if isinstance(order, JoinRequest):
+            self.leader.require_leadership()
+            return await self._joiner.execute(order, accessor or "")
         if isinstance(order, SignIntermediate):
             return await self.leader.require_ca().sign_intermediate(order, accessor or "")
         if isinstance(order, TokenRequest | ReadReplication | MeshRequest | ReportAudit):

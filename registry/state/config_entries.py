@@ -92,7 +92,7 @@ def set_entry(tx: Transaction, command: SetConfigEntry) -> bool:
         return False
     if isinstance(entry, ServiceDefaults) and isinstance(old, ServiceDefaults):
         entry = _with_same_protocol(entry, old)
-    _check_name(tx, key[0], entry.name)
+    check_name(tx, key[0], entry.name)
     jwt_providers.check_references(tx, entry)
     tx.put(tx.state.config_entries, entry)
     _check(tx, key, entry)
@@ -180,7 +180,7 @@ def _cas_matches(
     return write.cas is None or (old.modify_index if old else 0) == write.cas
 
 
-def _check_name(tx: Transaction, kind: str, name: str) -> None:
+def check_name(tx: Transaction, kind: str, name: str) -> None:
     """Refuse a gateway with the name of one of another kind: services are linked by name."""
     for other in GATEWAYS if kind in GATEWAYS else ():
         if other != kind and (other, name.lower()) in tx.state.config_entries.rows:

@@ -114,9 +114,15 @@ def has_records(state: State, stream: Stream) -> bool:
 
 
 def has_own_records(state: State) -> bool:
-    """Whether this datacenter has a CA, ACLs or mesh configuration that came from no primary."""
-    return has_own_ca(state) or any(
-        stream not in state.cursors.rows and has_records(state, stream) for stream in TABLES
+    """Whether this datacenter has a CA, ACLs or mesh configuration that came from no primary.
+
+    A former trust domain counts: the join decides when entries may route to other datacenters.
+    """
+    has_former_domain = any(domains.accepted for domains in state.ca_domains.rows.values())
+    return (
+        has_own_ca(state)
+        or has_former_domain
+        or any(stream not in state.cursors.rows and has_records(state, stream) for stream in TABLES)
     )
 
 
@@ -159,13 +165,14 @@ def apply_changes(tx: Transaction, command: ApplyChanges) -> bool:
     staged = [part.content for part in parts if part and part.attempt == command.attempt]
     if len(staged) < command.parts:
         raise Refused("a part of the replicated changes is missing")
-    _write(tx, stream, _decoder.decode(b"".join([*staged, command.content])))
+    write_changes(tx, stream, _decoder.decode(b"".join([*staged, command.content])))
     tx.put(state.cursors, command.cursor, anew=True)
     _discard_parts(tx, stream)
     return True
 
 
-def _write(tx: Transaction, stream: Stream, changes: Changes) -> None:
+def write_changes(tx: Transaction, stream: Stream, changes: Changes) -> None:
+    """Write and delete the records of ``changes`` that are in the tables of ``stream``."""
     entries = tx.state.config_entries
     replaced = []
     for name in TABLES[stream]:

@@ -22,6 +22,7 @@ SETTINGS = {
     "acl.enabled": True, "acl.tokens.agent": ROOT, "connect.enabled": True, "encrypt": KEY,
     "telemetry.prometheus_retention_time": "1m",
 }  # fmt: skip
+SECONDARY = {"primary_datacenter": "dc1", "acl.tokens.replication": ROOT}
 ENDS = "?source=web&destination=db"
 EDGE = {"Source": "web", "Destination": "db", "Protocol": "http"}
 DENY = {"Kind": "service-intentions", "Name": "db", "Sources": [{"Name": "web", "Action": "deny"}]}
@@ -193,6 +194,11 @@ async def test_every_operation_responds_as_the_document_says(cluster, world):
         for route in plain:
             if route not in checker.succeeded | NOT_SIMULATED:
                 await send(route, "".join(NAMES[name] for name in re.findall(r"{(\w+)}", route)))
+        await cluster.add_datacenter(**SECONDARY)
+        await asyncio.sleep(10)
+        plan = await send("POST /v1/lictor/federation/plan", "?dc=dc2", {})
+        await send("PUT /v1/lictor/federation/join", "?dc=dc2", {"Digest": plan["Digest"]})
+        await cluster.call("far", "PUT", "/v1/agent/leave", token=ROOT)
         for request in REQUESTS:
             await send(*request)
             await asyncio.sleep(0.5)

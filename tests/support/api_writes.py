@@ -74,6 +74,7 @@ REQUESTS = [
     ("DELETE /v1/acl/binding-rule/{id}", "$ID", None),
     ("DELETE /v1/acl/auth-method/{name}", "m", None),
     ("PUT /v1/acl/bootstrap", "", None),
+    ("PUT /v1/lictor/federation/join", "", {"Digest": "d", "PrimaryToken": "hunter2"}),
     ("PUT /v1/snapshot", "", "$snapshot"),
     ("POST /v1/operator/raft/transfer-leader", "", None),
     ("PUT /v1/operator/raft/transfer-leader", "", None),

@@ -23,7 +23,7 @@ from lictor.connect.intentions.match import DEFAULT_NS, WILDCARD, Verdict, decid
 from lictor.connect.intentions.permissions import Permission
 from lictor.registry.limits.budget import metered, ordered, spend
 from lictor.registry.model.questions import ReadTopology, ServiceHealth
-from lictor.registry.model.records import NodeService, destination_key
+from lictor.registry.model.records import NodeService, ServiceIntentions, destination_key
 from lictor.registry.model.responses import Neighbour, Topology
 from lictor.registry.queries.acl_filter import Caller
 from lictor.registry.queries.declarations import query
@@ -46,6 +46,17 @@ class _Rule(NamedTuple):
     action: str
     permissions: tuple[Permission, ...] | None
     jwt: JWTRequirement | None
+
+
+def rules_by_source(entry: ServiceIntentions | None) -> dict[str, list[_Rule]]:
+    """The intentions of one destination's record, by source."""
+    rules: dict[str, list[_Rule]] = {}
+    if entry is None:
+        return rules
+    for it in metered(entry.sources):
+        rule = _Rule(it.name, it.ns, entry.name, entry.ns, it.action, it.permissions, entry.jwt)
+        rules.setdefault(it.name, []).append(rule)
+    return rules
 
 
 def _readable(caller: Caller, question: ReadTopology, value: Topology) -> Topology:
@@ -162,15 +173,8 @@ class _Calls:
 
     def _read_rules(self, destination: str, namespace: str) -> dict[str, list[_Rule]]:
         """The intentions of exactly this destination, by source."""
-        entry = self._view.get(self._view.state.intentions, destination_key(destination, namespace))
-        rules: dict[str, list[_Rule]] = {}
-        jwt = entry.jwt if entry else None
-        for each in metered(entry.sources if entry else ()):
-            rule = _Rule(
-                each.name, each.ns, destination, namespace, each.action, each.permissions, jwt
-            )
-            rules.setdefault(each.name, []).append(rule)
-        return rules
+        key = destination_key(destination, namespace)
+        return rules_by_source(self._view.get(self._view.state.intentions, key))
 
     def _verdict(self, caller: str, called: str) -> Verdict:
         source = self.spelled[caller]

@@ -28,12 +28,15 @@ from lictor.registry.model.operator import (
     AuditedRequest,
     BootstrapToken,
     ChangeKeyrings,
+    DescribeSite,
+    JoinPrimary,
     ListKeyrings,
     ListPeers,
     ListProxies,
     LogIn,
     LogOut,
     OperatorRequest,
+    PlanJoin,
     Proxies,
     ReadCallers,
     ReadFederation,
@@ -110,6 +113,12 @@ def _sign_intermediate(acl: PermissionCheck, request: SignIntermediate) -> None:
         acl.require("operator", "")
 
 
+def _join(acl: PermissionCheck, request: object) -> None:
+    """A join reads and writes all ACLs, intentions and config entries, and changes the CA."""
+    management(acl, request)
+    acl.require("operator", "")
+
+
 def _report(acl: PermissionCheck, call: Report) -> None:
     """Require write on either end of each flow: proxies report inbound and outbound traffic."""
     require_any(acl.authorizer, "write", "service")
@@ -183,6 +192,9 @@ OPERATOR_REQUESTS: Final[dict[type[OperatorRequest], Requirement]] = {
     ReadServers: requires("operator", access="read"),
     ReadCallers: requires("operator", access="read"),
     ReadFederation: requires("operator", access="read"),
+    DescribeSite: _join,
+    PlanJoin: _join,
+    JoinPrimary: _join,
     ReportProxy: _report_proxy,
     ListProxies: _filtered,
     ReadTraffic: _filtered,

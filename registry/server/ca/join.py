@@ -86,9 +86,9 @@ class CAJoin:
         self._others_lag_at = -inf
         """When another datacenter of our trust domain was last seen without the new one."""
 
-    async def differences(self) -> CADifferences:
+    async def differences(self, theirs: CARoots | None = None) -> CADifferences:
         """What :meth:`join` would change. Raises ``RegistryError`` if the primary cannot tell."""
-        return await self._differences(await self._primary_roots())
+        return await self._differences(theirs or await self._primary_roots())
 
     async def join(self, origin: Origin) -> None:
         """Begin the change, unless there is nothing to change or it is under way.

@@ -57,6 +57,15 @@ class Primary:
         self._token = replication_token
         self._misconfigured = ""
 
+    def with_token(self, secret: str) -> Primary:
+        """The same link, with ``secret`` in place of the replication token."""
+        return Primary(self.datacenter, self._servers, self._token and (lambda: secret))
+
+    @property
+    def token(self) -> str:
+        """The secret of the replication token; empty if there is none."""
+        return self._token() if self._token else ""
+
     @property
     def lacks_token(self) -> bool:
         """Whether ACLs are enabled and no replication token is set."""
@@ -105,4 +114,4 @@ class Primary:
         """
         if self.lacks_token:
             raise Refused("there is no replication token")
-        return self.servers().with_token(self._token() if self._token else "")
+        return self.servers().with_token(self.token)

@@ -317,6 +317,7 @@ MANAGEMENT_ONLY = {
     c.EnableEntryVirtualIPs,
     # replication
     c.InitializeIdentity, c.StageChanges, c.ApplyChanges, c.StopReplication,
+    c.ImportRecords, c.PrepareACLs,
     # restores
     c.BeginRestore, c.StageRestore, c.CompleteRestore, c.AbandonRestore,
     # ACLs
