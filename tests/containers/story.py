@@ -70,6 +70,7 @@ class Story:
         self.lose_all()
         self.move()
         self.add_a_datacenter()
+        self.start_both_anew()
         self.fail_over()
 
     def begin(self) -> None:
@@ -135,6 +136,20 @@ class Story:
     def add_a_datacenter(self) -> None:
         """Start the profile dc2 beside the running cluster; it federates by itself."""
         expect(DC2_SERVER not in self.stack.services(), "dc2 starts only with its profile")
+        self.federate()
+        self.check()
+
+    def start_both_anew(self) -> None:
+        """Start both datacenters at once, without data."""
+        with self.steps("down, with the volumes"):
+            self.stack.down(volumes=True)
+        self.written = {}
+        self.federate()
+        self.write(1)
+        self.check()
+
+    def federate(self) -> None:
+        """Bring it up with the profile dc2, and wait until that replicates."""
         with self.steps("up, with the profile dc2"):
             self.stack.up(dc2=True)
         with self.steps("dc2 replicates, and the doctor finds nothing between the datacenters"):
