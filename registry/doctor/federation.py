@@ -146,7 +146,7 @@ def unfederated_secondaries(facts: Facts) -> Iterator[Finding]:
         yield warning(
             each.name,
             f"it does not take {_contents(streams)} from {each.primary}: {_causes(streams)}",
-            f"Run {JOIN} there, which shows the differences first.",
+            f"Run {JOIN} there, first with -dry-run to see the differences.",
         )
 
 
@@ -157,7 +157,7 @@ def halted_streams(facts: Facts) -> Iterator[Finding]:
             each.name,
             f"it keeps {_contents(streams)} as they were: {_causes(streams)}",
             f"If {each.primary} has lost its data, restore its snapshot. Otherwise run {JOIN} in "
-            f"{each.name}, which replaces its records by those of {each.primary}.",
+            f"{each.name}, first with -dry-run to see the differences.",
         )
 
 
