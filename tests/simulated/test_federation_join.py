@@ -7,12 +7,12 @@ from contextlib import asynccontextmanager, suppress
 import pytest
 from support.polling import eventually
 from support.simulated_acl import MANAGED, ROOT
-from support.simulated_cluster import simulated
+from support.simulated_cluster import SimulatedCluster, simulated
 from support.soak import sample
 
 from lictor.registry.cluster import tags
 from lictor.registry.errors import Unavailable
-from lictor.registry.model.acl import AuthMethod, BindingRule
+from lictor.registry.model.acl import ACLToken, AuthMethod, BindingRule
 from lictor.registry.model.commands import (
     ApplyChanges,
     CopyTokens,
@@ -481,6 +481,95 @@ async def test_a_snapshot_from_before_the_join_brings_the_former_datacenter_back
     await cluster.call("far", "PUT", "/v1/snapshot", backup, token=FAR_ROOT)
     await until_state(cluster, "not-federated")
     assert await own() == before
+
+
+@simulated(1, **PLAIN)
+async def test_what_a_promoted_secondary_wrote_is_merged_when_it_returns(cluster):
+    body = {"SourceName": "web", "DestinationName": "db", "Action": "deny"}
+    created = await cluster.call("s0", "POST", "/v1/connect/intentions", body)
+    await cluster.add_datacenter()
+    await until_state(cluster, "replicating")
+    await as_secondary(cluster, primary_datacenter="dc2")
+    await put(cluster, "far", f"connect/intentions/{created['ID']}", **body | {"SourceName": "api"})
+    await as_secondary(cluster)
+    await until_state(cluster, "halted", "mesh")
+    await join(cluster)
+    found = await get(cluster, "s0", "/v1/connect/intentions")
+    assert {it["SourceName"]: it["ID"] for it in found} == {"web": created["ID"], "api": ""}
+
+
+@pytest.mark.soak
+@simulated(1, **SECURED)
+async def test_a_new_primary_is_refilled_with_the_policies_of_local_tokens(cluster, monkeypatch):
+    """Without token replication, the new primary's token is all that the operator has."""
+    monkeypatch.setitem(TOKENS, "far", ROOT)
+    await policy(cluster, "s0", "p", "a")
+    await cluster.add_datacenter()
+    await until_state(cluster, "replicating")
+    local = await token(cluster, "far", "p", Local=True)
+    cluster.wipe("s0")
+    await cluster.start("s0", retry_join_wan=["far"])
+    await until_state(cluster, "halted")
+    await policy(cluster, "s0", "p", "b")
+    await token(cluster, "s0", "global-management", SecretID=FAR_ROOT)
+    assert actions(await join(cluster)) == {"policy/p": "rename"}
+    assert await readable(cluster, "far", local) == "a"
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("seed", range(12))
+@simulated(1, **SECURED)
+async def test_a_join_survives_the_crash_of_the_leader(cluster, world, seed):
+    far = SimulatedCluster(world, prefix="b")
+    await far.form(3, **SECURED | OWN | {"datacenter": "dc2", "retry_join_wan": ["s0"]})
+    await far.start_client(retry_join_wan=None)
+    await eventually(lambda: far.writes("c", token=FAR_ROOT))
+    await policy(cluster, "s0", "p", "a")
+    await policy(cluster, "c", "p", "b")
+    secret = await token(cluster, "c", "p")
+    await entry(cluster, "c", "service-resolver", "db", Redirect={"Datacenter": "dc2"})
+    await register(cluster, "s0", "db")
+    far.settings |= {"primary_datacenter": "dc1", "acl.enable_token_replication": seed % 2 == 0}
+    for name in far.names:
+        await far.restart(name)
+        await asyncio.sleep(20)
+    body = {"PrimaryToken": ROOT, "Digest": (await plan(cluster, "c", **CONSENT))["Digest"]}
+    joining = asyncio.create_task(cluster.status("c", "PUT", JOIN, body | CONSENT, token=FAR_ROOT))
+    await asyncio.sleep(0.004 * 2.2**seed)
+    await far.restart(await far.leader())
+    await joining
+    await asyncio.sleep(10)
+    assert await readable(cluster, "c", secret) == "b"
+    status, text = await attempt(cluster, "c", **CONSENT)
+    assert status == 200, text
+    assert (await plan(cluster, "c"))["Streams"] == []
+    assert await readable(cluster, "c", secret) == "b"
+    assert await mesh_of(cluster, "c") == await mesh_of(cluster, "s0") != []
+    await far.close()
+
+
+@pytest.mark.soak
+@simulated(1, form=apart, **SECURED)
+async def test_more_records_than_a_log_entry_holds_are_joined(cluster):
+    server = cluster.agents["far"].server
+    for first in range(0, 12_000, 2000):
+        tokens = [numbered_token(number) for number in range(first, first + 2000)]
+        await server.write(CopyTokens(written=tuple(tokens)))
+    for number in range(1000):
+        await entry(cluster, "far", "service-defaults", f"s{number}", Meta={"k": "v" * 500})
+        await register(cluster, "s0", f"s{number}")
+    await intend(cluster, "far", "*", "*", "allow")
+    await as_secondary(cluster)
+    done = await join(cluster, **CONSENT)
+    assert done["EffectCount"] == 1000 * 999 + 1000
+    assert len(done["Effects"]) == 1000
+    tokens = cluster.agents["far"].server.machine.state.tokens.rows.values()
+    assert sum(it.local for it in tokens) == 12_001
+
+
+def numbered_token(number):
+    ids = {"accessor_id": f"accessor-{number}", "secret_id": f"secret-{number}"}
+    return ACLToken(**ids, description="", local=False, create_index=0, modify_index=0)
 
 
 @pytest.mark.parametrize("older", ["s0", "far"])

@@ -1,8 +1,9 @@
 """Two datacenters of a release are upgraded one agent at a time, and then joined under traffic.
 
-Each begins with its own ACLs, CA, intentions and config entries. After every upgraded agent both
-must still have exactly those. During the join no request may fail: through the sidecars, to the API
-with a token of the secondary, or with a token that both datacenters have. Then traffic must cross.
+Each begins with its own CA, intentions and config entries, and the secondary with its own ACLs or
+with replicated ones. After every upgraded agent both must still have exactly those. During the join
+no request may fail: through the sidecars, to the API with a token of the secondary, or with a token
+that both datacenters have. Then traffic must cross.
 
     PYTHONPATH=tests python -m soak.upgrade_datacenters
 """
@@ -31,8 +32,13 @@ from lictor.registry.model.acl import ANONYMOUS_ID
 from soak.upgrade import MAX_WRITES, RELEASES, SECONDS, SETTINGS, call, install, send
 
 OTHER = {"dc1": "dc2", "dc2": "dc1"}
+ACLS = ("own", "replicated")
 SHARED = str(uuid.uuid4())
 """The secret of a token that was created in both datacenters."""
+POLICIES = {
+    "shared": 'key_prefix "shared" { policy = "read" }',
+    "discovery": 'service_prefix "" { policy = "read" } node_prefix "" { policy = "read" }',
+}
 OWN_RECORDS = ("/v1/config/", "/v1/connect/intentions", "/v1/acl/policies", "/v1/acl/tokens")
 
 
@@ -47,14 +53,22 @@ class Datacenter(ProcessCluster):
         release: list[str],
         primary: Datacenter | None,
     ) -> None:
-        self.name, self.management = name, str(uuid.uuid4())
+        """With a ``primary`` that has ``replicates_tokens``, it has no ACLs of its own."""
+        self.replicates_tokens = False
+        self._has_copies = primary is not None and primary.replicates_tokens
+        self.name = name
+        self.management = primary.management if self._has_copies else str(uuid.uuid4())
         self.upstreams = {each: free_port() for each in OTHER}
         tokens = dict.fromkeys(("initial_management", "agent"), self.management)
+        acl = {"tokens": tokens, "enable_token_persistence": True}
+        if self._has_copies:
+            tokens["replication"] = tokens.pop("initial_management")
+            acl["enable_token_replication"] = True
         settings = SETTINGS | {
             "datacenter": name,
             "primary_datacenter": "dc1",
             "retry_interval_wan": "200ms",
-            "acl": SETTINGS["acl"] | {"tokens": tokens, "enable_token_persistence": True},
+            "acl": SETTINGS["acl"] | acl,
         }
         directory.mkdir()
         path = directory / "settings.json"
@@ -87,16 +101,16 @@ class Datacenter(ProcessCluster):
     def fill(self, port: int) -> None:
         """Write records that only this datacenter has, and some whose names the other has too."""
         put, name = partial(self.call, "PUT"), self.name
-        rules = {
-            "app": f'key_prefix "{name}/" {{ policy = "write" }}',
-            "shared": 'key_prefix "shared" { policy = "read" }',
-            "discovery": 'service_prefix "" { policy = "read" } node_prefix "" { policy = "read" }',
-        }
-        for policy, text in rules.items():
-            put("/v1/acl/policy", {"Name": policy, "Rules": text})
-        put(f"/v1/acl/token/{ANONYMOUS_ID}", {"Policies": [{"Name": "discovery"}]})
-        self.app = put("/v1/acl/token", {"Policies": [{"Name": "app"}]})["SecretID"]
-        put("/v1/acl/token", {"SecretID": SHARED, "Policies": [{"Name": "shared"}]})
+        app = "app-copied" if self._has_copies else "app"
+        put(
+            "/v1/acl/policy", {"Name": app, "Rules": f'key_prefix "{name}/" {{ policy = "write" }}'}
+        )
+        self.app = put("/v1/acl/token", {"Policies": [{"Name": app}]})["SecretID"]
+        if not self._has_copies:
+            for policy, rules in POLICIES.items():
+                put("/v1/acl/policy", {"Name": policy, "Rules": rules})
+            put(f"/v1/acl/token/{ANONYMOUS_ID}", {"Policies": [{"Name": "discovery"}]})
+            put("/v1/acl/token", {"SecretID": SHARED, "Policies": [{"Name": "shared"}]})
         put("/v1/kv/shared", name)
         put("/v1/config", {"Kind": "service-defaults", "Name": f"only-{name}", "Protocol": "http"})
         put("/v1/config", {"Kind": "service-defaults", "Name": "both", "Meta": {"of": name}})
@@ -254,15 +268,16 @@ def join(primary: Datacenter, secondary: Datacenter) -> None:
             assert "Traceback" not in agent.log_path.read_text(), agent.name
 
 
-def run(directory: Path, release: list[str], first: str, servers: int) -> None:
-    print(f"{first} is upgraded first")
+def run(directory: Path, release: list[str], first: str, servers: int, acls: str) -> None:
+    print(f"{first} is upgraded first; the secondary's ACLs are {acls}")
     with ExitStack() as stack:
         port = stack.enter_context(application()).port
         datacenters: list[Datacenter] = []
         for name in OTHER:
             primary = datacenters[0] if datacenters else None
-            each = Datacenter(directory / f"{first}-{name}", name, servers, release, primary)
+            each = Datacenter(directory / f"{first}-{acls}-{name}", name, servers, release, primary)
             datacenters.append(stack.enter_context(each))
+            each.replicates_tokens = acls == "replicated"
             each.launch()
             each.wait_until_healthy()
             each.fill(port)
@@ -276,12 +291,14 @@ def main() -> None:
     parser.add_argument("--installed", help="the lictor script of a release, in place of that")
     parser.add_argument("--first", choices=OTHER, help="the only datacenter to upgrade first")
     parser.add_argument("--servers", type=int, default=3, help="of each datacenter")
+    parser.add_argument("--acls", choices=ACLS, help="the only kind of ACLs of the secondary")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="lictor-upgrade-") as scratch:
         directory = Path(scratch)
         release = [options.installed] if options.installed else install(options.commit, directory)
         for first in [options.first] if options.first else OTHER:
-            run(directory, release, first, options.servers)
+            for acls in [options.acls] if options.acls else ACLS:
+                run(directory, release, first, options.servers, acls)
 
 
 if __name__ == "__main__":

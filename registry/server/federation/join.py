@@ -18,7 +18,13 @@ from msgspec.structs import replace
 
 from lictor.registry.errors import InvalidRequest, PermissionDenied, Refused, RegistryError
 from lictor.registry.limits.budget import metered
-from lictor.registry.model.commands import CopyTokens, ImportRecords, InitializeIdentity, Origin
+from lictor.registry.model.commands import (
+    CopyTokens,
+    ImportRecords,
+    InitializeIdentity,
+    Origin,
+    StopReplication,
+)
 from lictor.registry.model.join import Site
 from lictor.registry.model.operator import DescribeSite, JoinPrimary, JoinRequest, PlanJoin
 from lictor.registry.model.questions import ReadCARoots
@@ -268,6 +274,8 @@ class Joiner:
         if replicates_tokens:
             await self._adopt(found, "tokens", base, origin)
             return
+        if "tokens" in self._replica.machine.state.cursors.rows:
+            await write(StopReplication("tokens"), origin)
         # the primary has them now, and a copy here would outlive its revocation there
         tokens = rows(self._replica.machine.state, "tokens")
         gone = [token.accessor_id for _, _, token in tokens if token.modify_index <= base]

@@ -92,9 +92,9 @@ def _merge_named(merge: Merge, name: str, records: list[Any]) -> dict[str, Link]
             matched.add(final.id)
             if (final.id, final.name) != (ours.id, ours.name):
                 moves[ours.id] = Link(id=final.id, name=final.name)
-    renamed = {it.name.lower() for it in records if it.id not in table.rows}
+    listed = {it.name.lower() for it in records}
     for theirs in sorted(table.rows.values(), key=lambda it: it.name):
-        if theirs.id not in matched and theirs.name.lower() not in renamed:
+        if theirs.id not in matched and theirs.name.lower() not in listed:
             merge.only("primary", f"{KINDS[name]}/{theirs.name}", "receive")
     return moves
 

@@ -41,8 +41,9 @@ def merge_mesh(merge: Merge) -> None:
     for key in metered(sorted({*ours, *theirs}, key=str)):
         _merge_entry(merge, ours.get(key), theirs.get(key))
     here, there = merge.ours.intentions.rows, merge.theirs.intentions.rows
+    ids = {source.legacy_id for it in there.values() for source in metered(it.sources)}
     for key in metered(sorted({*here, *there}, key=str)):
-        _merge_destination(merge, here.get(key), there.get(key))
+        _merge_destination(merge, here.get(key), there.get(key), ids)
     if problems := dict.fromkeys(_problems(merge.merged)):
         known = {*_problems(merge.theirs)}
         merge.problems += [problem for problem in problems if problem not in known]
@@ -77,13 +78,17 @@ def _receive(merge: Merge, id_: str, detail: str = "") -> None:
 
 
 def _merge_destination(
-    merge: Merge, ours: ServiceIntentions | None, theirs: ServiceIntentions | None
+    merge: Merge, ours: ServiceIntentions | None, theirs: ServiceIntentions | None, ids: set[str]
 ) -> None:
+    """``ids``: those of the primary's intentions. A copy does not get one that is in use."""
     base = theirs or ours
     assert base is not None
     if ours and theirs:
         base = _merge_settings(merge, ours, theirs)
     here, there = _sources(ours), _sources(theirs)
+    for key, source in here.items():
+        if source.legacy_id in ids and source.legacy_id != getattr(there.get(key), "legacy_id", ""):
+            here[key] = replace(source, legacy_id="")
     found = (_merge_source(merge, base, here.get(key), there.get(key)) for key in {**there, **here})
     sources = sorted(filter(None, found), key=lambda source: -source.precedence)
     result = replace(base, sources=tuple(sources))
