@@ -9,14 +9,14 @@ from typing import Final
 
 import msgspec
 
-from lictor.cli.api.client import Client, decode
+from lictor.cli.api.client import Client, Response, decode
 from lictor.cli.api.settings import Http
 from lictor.cli.console.columns import columns
-from lictor.cli.console.errors import Failure, error_prefix, open_error
+from lictor.cli.console.errors import Failure, Refused, error_prefix, open_error
 from lictor.cli.console.flags import TEXT, UINT, flag
 from lictor.cli.console.formats import format_flag, to_json, wants_json
 from lictor.cli.console.terminal import echo, echo_block, echo_data
-from lictor.registry.model.audit import AuditRecord, BrokenChain, ExportEnd
+from lictor.registry.model.audit import OUTCOMES, AuditMatch, BrokenChain, ExportEnd
 from lictor.registry.model.audit import verify as verify_chain
 
 from .base import Group, limit_arguments
@@ -46,20 +46,29 @@ class Sealed(msgspec.Struct, frozen=True, rename="pascal"):
     hash: str
 
 
-@audit.command("list", http=Http.SERVER, summary="List audit records")
+@audit.command("list", http=Http.SERVER, summary="List or search audit records")
+@flag("-object", TEXT, "Only records that name this object, or a part of it.", default="")
+@flag("-accessor", TEXT, "The start of an accessor, or a part of a description.", default="")
+@flag("-operation", TEXT, "Only operations that contain this text.", default="")
+@flag("-outcome", TEXT, f"Only this outcome: {', '.join(OUTCOMES)}.", default="")
+@flag("-since", TEXT, "Only records at or after this RFC 3339 time.", default="")
+@flag("-until", TEXT, "Only records at or before this RFC 3339 time.", default="")
 @flag("-after", TEXT, "Begin after this record number; by default, show the newest.", default="")
+@flag("-before", TEXT, "End before this record number.", default="")
 @flag("-limit", UINT, f"The number of records, at most {PAGE}.", default=50)
 @format_flag
-def list_(agent: Client, args: tuple[str, ...], after: str, limit: int, format: str) -> None:
-    """Lists audit records, oldest first.
+def list_(agent: Client, args: tuple[str, ...], limit: int, format: str, **search: str) -> None:
+    """Lists audit records, oldest first. The filters search the whole log.
 
     $ lictor audit list -limit=200
+    $ lictor audit list -object=kv/app/pool -since=2026-03-01T09:00:00Z
     """
     as_json = wants_json(format)
     limit_arguments(args, 0)
+    query = {name.rstrip("_"): text for name, text in search.items() if text}
     with error_prefix("Error reading the audit log"):
-        response = agent.get(AUDIT, {"after": after or None, "limit": str(limit)})
-        records = response.decode(list[AuditRecord])
+        response = _search(agent, query | {"limit": str(limit)})
+        records = response.decode(list[AuditMatch])
     if as_json:
         echo_data(to_json(response.value()))
         return
@@ -67,7 +76,7 @@ def list_(agent: Client, args: tuple[str, ...], after: str, limit: int, format: 
         (
             str(r.seq),
             r.time,
-            r.accessor or "-",
+            f"{r.accessor} ({r.token_description})" if r.token_description else r.accessor or "-",
             r.address or "-",
             r.operation,
             r.outcome,
@@ -78,6 +87,20 @@ def list_(agent: Client, args: tuple[str, ...], after: str, limit: int, format: 
     echo_block(
         columns([("Seq", "Time", "Accessor", "Address", "Operation", "Outcome", "Objects"), *rows])
     )
+
+
+def _search(agent: Client, query: dict[str, str]) -> Response:
+    """An agent or server of an older release cannot search, but it can list."""
+    try:
+        return agent.get(f"{AUDIT}/search", query)
+    except Refused as refused:
+        if refused.status not in {404, 500}:
+            raise
+        if query.keys() <= {"after", "limit"}:
+            return agent.get(AUDIT, query)
+        if refused.status == 404:
+            raise Failure("Error: the agent is of an older release, and cannot search") from refused
+        raise
 
 
 @audit.command("export", http=Http.SERVER, summary="Print the audit log as JSON lines")

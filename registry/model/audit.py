@@ -19,6 +19,8 @@ MAX_OBJECTS: Final = 128
 MAX_TEXT: Final = 512
 """Characters of an object's name."""
 
+OUTCOMES: Final = ("changed", "unchanged", "refused", "denied")
+
 _HASH_START: Final = b',"Hash":"'
 _HASH_LENGTH: Final = len(_HASH_START) + 64 + len(b'"}')
 _END_START: Final = b'{"End":'
@@ -35,8 +37,16 @@ class AuditRecord(msgspec.Struct, frozen=True, rename="pascal", gc=False):
     operation: str
     objects: list[str]
     outcome: str
-    """``changed``, ``unchanged``, ``refused`` or ``denied``."""
+    """One of :data:`OUTCOMES`."""
     prev: str
+
+
+class AuditMatch(AuditRecord, frozen=True):
+    """A record that a search found."""
+
+    hash: str
+    token_description: str = ""
+    """Today's; empty if the token is deleted, or stored only in another datacenter."""
 
 
 class AuditEvent(msgspec.Struct, frozen=True):
@@ -75,6 +85,17 @@ class BrokenChain(Exception):
 
 _encode: Final = msgspec.json.Encoder().encode
 _decode: Final = msgspec.json.Decoder(AuditRecord).decode
+
+
+def mentions(objects: Iterable[str], text: str) -> bool:
+    """Whether the lower-case ``text`` is part of a name, or lies below one that ends in ``*``."""
+    for name in map(str.lower, objects):
+        if text in name:
+            return True
+        prefix, star, _ = name.rpartition("*")
+        if star and (text.startswith(prefix) or f"kv/{text}".startswith(prefix)):
+            return True
+    return False
 
 
 def sealed(record: AuditRecord) -> tuple[bytes, str]:

@@ -527,6 +527,26 @@ class ReadAudit(Question, frozen=True, tag="ReadAudit"):
     limit: int
 
 
+class SearchAudit(Question, frozen=True, tag="SearchAudit"):
+    """The newest audit records that match, or the first after ``after``.
+
+    Value: a list of ``AuditMatch``, oldest first. A field with its default matches every record.
+    """
+
+    limit: int
+    object: str = ""
+    accessor: str = ""
+    """Also matches the token's description."""
+    operation: str = ""
+    outcome: str = ""
+    since: int = 0
+    until: int = 0
+    """Nanoseconds since the Unix epoch; both are included."""
+    after: int | None = None
+    before: int | None = None
+    """Numbers of records; both are excluded."""
+
+
 class ReadReplicated(Question, frozen=True, tag="ReadReplicated"):
     """The changes of a stream after a secondary's cursor; all its records if they are not known.
 

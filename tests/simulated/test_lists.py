@@ -42,7 +42,7 @@ OF_ONE = {
 UNPAGED = {
     "/v1/lictor/audit", "/v1/lictor/history/kv/{key}", "/v1/lictor/history/config/{entry}",
     "/v1/lictor/history/health/{service}", "/v1/lictor/rollback/kv/{key}", "/v1/lictor/proxies",
-    "/v1/lictor/xds",
+    "/v1/lictor/xds", "/v1/lictor/audit/search",
 }  # fmt: skip
 """Bounded lists of history and of status, which take neither ``?filter`` nor a cursor."""
 

@@ -1,4 +1,4 @@
-"""``/v1/lictor/history``, ``/rollback`` and ``/audit``."""
+"""``/v1/lictor/history`` and ``/rollback``."""
 
 from __future__ import annotations
 
@@ -6,14 +6,12 @@ from typing import Final
 
 from lictor.registry.config_entries.kinds import KINDS
 from lictor.registry.http.routing.errors import bad_request
-from lictor.registry.http.routing.outcomes import JSON, Ask, Propose, Reply
+from lictor.registry.http.routing.outcomes import Propose
 from lictor.registry.http.routing.past import moment
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.model import questions as q
-from lictor.registry.model.audit import AuditPage, AuditRecord
 from lictor.registry.model.commands import PurgeHistory, RollBackKeys
-from lictor.registry.queries.answer import Answer
 from lictor.registry.queries.handlers.history import KV, MAX_LIMIT
 
 DEFAULT_LIMIT: Final = 100
@@ -34,7 +32,7 @@ def read_status(request: Request) -> q.ReadHistoryStatus:
 @route("GET", "/v1/lictor/history/kv/{key}", acl="key:read", blocking=True, query=("limit",))
 def list_key_revisions(request: Request) -> q.ListRevisions:
     """List a key's revisions, newest first."""
-    return q.ListRevisions(KV, request.required(MISSING_KEY), _limit(request))
+    return q.ListRevisions(KV, request.required(MISSING_KEY), limit_of(request))
 
 
 @route("DELETE", "/v1/lictor/history/kv/{key}", acl="key:write", query=("recurse",))
@@ -51,7 +49,7 @@ def list_entry_revisions(request: Request) -> q.ListRevisions:
     kind, _, name = request.rest.partition("/")
     if not name or kind not in KINDS:
         raise bad_request("Must provide the kind and the name of a config entry")
-    return q.ListRevisions(kind, name, _limit(request))
+    return q.ListRevisions(kind, name, limit_of(request))
 
 
 @route(
@@ -60,7 +58,7 @@ def list_entry_revisions(request: Request) -> q.ListRevisions:
 )  # fmt: skip
 def read_timeline(request: Request) -> q.ReadTimeline:
     """List the status changes of a service's checks and those of its nodes, newest first."""
-    return q.ReadTimeline(request.required("Missing service name"), _limit(request))
+    return q.ReadTimeline(request.required("Missing service name"), limit_of(request))
 
 
 @route(
@@ -81,37 +79,13 @@ def roll_back(request: Request) -> RollBackKeys:
     return RollBackKeys(*_keys(request), to=to, expected=cas)
 
 
-class HashedAuditRecord(AuditRecord, frozen=True):
-    """An audit record as a line of the log has it."""
-
-    hash: str
-
-
-@route(
-    "GET", "/v1/lictor/audit", acl="acl:read,operator:read", blocking=True, query=("after", "limit")
-)
-def read_audit(request: Request) -> Ask[list[HashedAuditRecord]]:
-    """Read the newest audit records, or those after the number ``?after``, oldest first."""
-    after = None
-    if "after" in request.query:
-        after, time = moment(request.query.get("after"), "after")
-        if time:
-            raise bad_request("Invalid after: it must be the Seq of a record")
-
-    def present(answer: Answer) -> Reply[list[HashedAuditRecord]]:
-        page: AuditPage = answer.value
-        # the charset turns off pretty-printing: the hashes cover these very bytes
-        return Reply(200, b"[%b]" % b",\n".join(page.lines), f"{JSON}; charset=utf-8")
-
-    return Ask(q.ReadAudit(after, _limit(request)), present)
-
-
 def _keys(request: Request) -> tuple[str, bool]:
     recurse = "recurse" in request.query
     return request.rest if recurse else request.required(MISSING_KEY), recurse
 
 
-def _limit(request: Request) -> int:
+def limit_of(request: Request) -> int:
+    """The number of rows that ``?limit`` asks for."""
     text = request.query.get("limit") or str(DEFAULT_LIMIT)
     if not (text.isascii() and text.isdigit() and len(text) < 9 and 0 < int(text) <= MAX_LIMIT):
         raise bad_request(f"Invalid limit: it must be between 1 and {MAX_LIMIT}")

@@ -1,4 +1,4 @@
-"""Reads of the history: the revisions of a key or entry, a health timeline, and the audit log."""
+"""Reads of the history: the revisions of a key or entry, and a health timeline."""
 
 from __future__ import annotations
 
@@ -13,7 +13,6 @@ from lictor.registry.compat.encoding import units_of
 from lictor.registry.config_entries.kinds import require_entry_read
 from lictor.registry.limits.budget import metered, spend
 from lictor.registry.model import questions as q
-from lictor.registry.model.audit import AuditPage
 from lictor.registry.model.history import (
     HistoryStatus,
     Revision,
@@ -196,25 +195,6 @@ def plan_rollback(view: View, question: q.PlanRollback) -> RollbackPlan:
     changes = tuple(key_changes(view, question.key, recurse=question.recurse, to=to))
     resolve(view.state, to)  # a long evaluation may have been overtaken by eviction
     return RollbackPlan(to=to, changes=changes)
-
-
-def _require_auditor(caller: Caller, _: q.ReadAudit, value: object) -> object:
-    """The records name keys, services and accessors of all kinds."""
-    caller.require("acl", "", "read")
-    caller.require("operator", "", "read")
-    return value
-
-
-@query(acl=_require_auditor, since_rpc=5)
-def read_audit(view: View, question: q.ReadAudit) -> AuditPage:
-    """See :class:`~.questions.ReadAudit`."""
-    log, limit = view.state.audit, _bounded(question.limit)
-    after = max(0, log.last - limit) if question.after is None else question.after
-    lines = [each for each in log.read(after, limit) if each.index <= view.state.index]
-    view.topics.add(audit_log.TOPIC)
-    view.raise_index(max((each.index for each in log.read(log.last - 1)), default=1))
-    spend(sum(1 + units_of(len(each.line)) for each in lines))
-    return AuditPage(log.last, [each.line for each in lines])
 
 
 def _bounded(limit: int) -> int:

@@ -1,0 +1,95 @@
+"""Reads of the audit log: its lines as they were sealed, and a search."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+import msgspec
+
+from lictor.registry.compat.encoding import units_of
+from lictor.registry.limits.budget import metered, spend
+from lictor.registry.model import questions as q
+from lictor.registry.model.audit import AuditMatch, AuditPage, mentions
+from lictor.registry.queries.acl_filter import Caller
+from lictor.registry.queries.declarations import query
+from lictor.registry.state import audit_log
+from lictor.registry.state.audit_log import AuditLine
+from lictor.registry.state.view import View
+
+MAX_LIMIT: Final = 1000
+
+_decode: Final = msgspec.json.Decoder(AuditMatch).decode
+
+
+def _require_auditor(caller: Caller, _: q.Question, value: object) -> object:
+    """The records name objects of all kinds. ``acl:read`` also shows the tokens' descriptions."""
+    caller.require("acl", "", "read")
+    caller.require("operator", "", "read")
+    return value
+
+
+@query(acl=_require_auditor, since_rpc=5)
+def read_audit(view: View, question: q.ReadAudit) -> AuditPage:
+    """See :class:`~.questions.ReadAudit`."""
+    log, limit = view.state.audit, _bounded(question.limit)
+    after = max(0, log.last - limit) if question.after is None else question.after
+    lines = [each for each in log.read(after, limit) if each.index <= view.state.index]
+    _watch(view)
+    spend(sum(1 + units_of(len(each.line)) for each in lines))
+    return AuditPage(log.last, [each.line for each in lines])
+
+
+@query(acl=_require_auditor, since_rpc=10)
+def search_audit(view: View, question: q.SearchAudit) -> list[AuditMatch]:
+    """See :class:`~.questions.SearchAudit`."""
+    _watch(view)
+    lines = view.state.audit.read(question.after or 0)
+    if question.after is None:
+        lines.reverse()
+    found, limit = [], _bounded(question.limit)
+    for match in _matches(view, question, lines):
+        found.append(match)
+        if len(found) == limit:
+            break
+    return found[::-1] if question.after is None else found
+
+
+def _matches(view: View, question: q.SearchAudit, lines: list[AuditLine]) -> Iterator[AuditMatch]:
+    name, token = question.object.lower(), question.accessor.lower()
+    descriptions = {"": ""}
+    for each in metered(lines):
+        if not _is_in_range(each, question) or each.index > view.state.index:
+            continue
+        spend(1 + units_of(len(each.line)))
+        record = _decode(each.line)
+        if question.outcome not in {"", record.outcome}:
+            continue
+        if question.operation.lower() not in record.operation.lower():
+            continue
+        if name and not mentions(record.objects, name):
+            continue
+        if (description := descriptions.get(record.accessor)) is None:
+            known = view.get(view.state.tokens, record.accessor)
+            description = descriptions[record.accessor] = known.description if known else ""
+        if record.accessor.lower().startswith(token) or token in description.lower():
+            yield msgspec.structs.replace(record, token_description=description)
+
+
+def _is_in_range(line: AuditLine, question: q.SearchAudit) -> bool:
+    shown = -(-line.time // 1000) * 1000  # as in the record, so that its own time finds it
+    return (
+        question.since <= shown
+        and (not question.until or shown <= question.until)
+        and (question.before is None or line.seq < question.before)
+    )
+
+
+def _watch(view: View) -> None:
+    log = view.state.audit
+    view.topics.add(audit_log.TOPIC)
+    view.raise_index(max((each.index for each in log.read(log.last - 1)), default=1))
+
+
+def _bounded(limit: int) -> int:
+    return max(1, min(limit, MAX_LIMIT))
