@@ -3,14 +3,17 @@
 import asyncio
 import json
 from contextlib import asynccontextmanager, suppress
+from random import Random
 
 import pytest
+from support.generated_entries import Entries
 from support.polling import eventually
 from support.simulated_acl import MANAGED, ROOT
 from support.simulated_cluster import SimulatedCluster, simulated
 from support.soak import sample
 
 from lictor.registry.cluster import tags
+from lictor.registry.config_entries.kinds import KINDS
 from lictor.registry.errors import Unavailable
 from lictor.registry.model.acl import ACLToken, AuthMethod, BindingRule
 from lictor.registry.model.commands import (
@@ -272,6 +275,31 @@ async def test_a_redirect_to_the_primary_waits_for_leaves_that_it_accepts(cluste
         await join(cluster, **CONSENT)
 
 
+@pytest.mark.soak
+@pytest.mark.parametrize("seed", range(10))
+@simulated(1, form=apart, **PLAIN)
+async def test_what_is_replaced_can_be_written_again_for_every_kind(cluster, tmp_path, seed):
+    services = ["a", "b"]
+    entries = Entries(Random(seed), services, list(range(9001, 9010)), tmp_path)
+    for name in ("s0", "far"):
+        await register(cluster, name, *services, "api")
+        for kind, service, make in entries.slots():
+            for _ in range(10 if name == "far" or kind == "inline-certificate" else 0):
+                body = make() | {"Kind": kind, "Name": service}
+                if await cluster.status(name, "PUT", "/v1/config", body) == 200:
+                    break
+    await as_secondary(cluster)
+    before, found = await mesh_of(cluster, "far"), await plan(cluster)
+    assert len({it["Kind"] for it in before}) > 10
+    assert "PRIVATE KEY" not in json.dumps(found["Differences"])
+    done = await join(cluster, **CONSENT, KeepPrimary=list(actions(found)))
+    lost = [it for records in done["ReplacedLocal"].values() for it in records]
+    for record in sorted(lost, key=lambda it: KINDS[it["Kind"]].write_order):
+        await put(cluster, "far", "config", **record)
+    after = await mesh_of(cluster, "s0")
+    assert [it for it in before if it not in after] == []
+
+
 async def with_own_acls(cluster):
     """Give each side ACLs; return the secondary's secrets, with the keys that each may read."""
     for name, key in (("s0", "a"), ("far", "b")):
@@ -386,7 +414,7 @@ async def test_it_needs_a_management_token_of_each_side_and_a_replication_token(
 
 
 @pytest.mark.parametrize(
-    ("steps", "replicates"), sample([(n, on) for on in (True, False) for n in range(1, 12)], 3)
+    ("steps", "replicates"), sample([(n, on) for on in (True, False) for n in range(1, 12)], 11, 6)
 )
 @simulated(1, form=apart, **SECURED)
 async def test_an_interrupted_join_is_finished_by_the_next(cluster, monkeypatch, steps, replicates):
@@ -466,6 +494,7 @@ async def test_a_primary_that_came_back_empty_is_refilled(cluster, monkeypatch):
         assert await allows(cluster, name, "web", "db")
 
 
+@pytest.mark.soak
 @simulated(1, form=apart, **SECURED)
 async def test_a_snapshot_from_before_the_join_brings_the_former_datacenter_back(cluster):
     await entry(cluster, "s0", "service-defaults", "web", Protocol="http")
@@ -483,6 +512,7 @@ async def test_a_snapshot_from_before_the_join_brings_the_former_datacenter_back
     assert await own() == before
 
 
+@pytest.mark.soak
 @simulated(1, **PLAIN)
 async def test_what_a_promoted_secondary_wrote_is_merged_when_it_returns(cluster):
     body = {"SourceName": "web", "DestinationName": "db", "Action": "deny"}
@@ -572,7 +602,7 @@ def numbered_token(number):
     return ACLToken(**ids, description="", local=False, create_index=0, modify_index=0)
 
 
-@pytest.mark.parametrize("older", ["s0", "far"])
+@pytest.mark.parametrize("older", sample(["s0", "far"], 2))
 @simulated(1, form=apart, **PLAIN)
 async def test_an_older_server_on_either_side_refuses_the_join(cluster, monkeypatch, older):
     await as_secondary(cluster)

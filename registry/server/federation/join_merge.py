@@ -8,6 +8,7 @@ from typing import Any, Final, Literal
 
 import msgspec
 
+from lictor.connect.discovery.gateway_entries import InlineCertificate
 from lictor.registry.model.join import Action, Difference, JoinChoices
 from lictor.registry.state.replicated_changes import Row
 from lictor.registry.state.store import State, Transaction
@@ -89,6 +90,7 @@ class Merge:
 
 def _shown(record: Any) -> str:
     document = {k: v for k, v in msgspec.to_builtins(record).items() if k not in NOT_SHOWN}
-    if key := document.get("PrivateKey"):
-        document["PrivateKey"] = f"(hidden, SHA-256 {sha256(key.encode()).hexdigest()[:12]})"
+    if isinstance(record, InlineCertificate):
+        for name in ("Certificate", "PrivateKey"):  # one file often holds both
+            document[name] = f"(SHA-256 {sha256(document[name].encode()).hexdigest()[:12]})"
     return msgspec.json.format(msgspec.json.encode(document, order="deterministic")).decode()
