@@ -167,7 +167,7 @@ def join(
         echo(*(f"Before a join: {text}" for text in obstacles), "Nothing was changed.", err=as_json)
         return
     if obstacles:
-        raise Failure("\n".join(f"Error: {text}" for text in obstacles))
+        raise Failure(*(f"Error: {text}" for text in obstacles))
     if not (yes or digest):
         _ask(plan)
     folder = Path(backup or f"join-{plan.digest}")
