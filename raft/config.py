@@ -92,6 +92,11 @@ class RaftConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
     """Entries retained before a snapshot, for followers that lag a little."""
     trailing_bytes: int = 16 * MIB
     """Maximum size of those entries."""
+    erase_delay: float = 30.0
+    """The wait before erased data is removed from the disk, with all entries up to it.
+
+    Followers get those entries meanwhile, and many erasures cost one snapshot.
+    """
     min_free_bytes: int = 64 * MIB
     """Proposals are refused when less disk space is free."""
 

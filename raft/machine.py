@@ -43,3 +43,14 @@ class IncrementalStateMachine(Protocol):
         Or apply nothing, and return how to apply the first. Used instead of ``apply``; the
         remaining entries are passed again.
         """
+
+
+@runtime_checkable
+class ErasingStateMachine(Protocol):
+    """An optional method of a :class:`StateMachine` whose commands can erase data for good."""
+
+    def erased_at(self) -> int:
+        """The index of the last entry that did; 0 if none. Snapshots must preserve it.
+
+        The member then removes the log up to it, and the snapshots before it, from its disk.
+        """

@@ -21,6 +21,8 @@ from .base import command, limit_arguments
 HISTORY: Final = "/v1/lictor/history"
 ROLLBACK: Final = "/v1/lictor/rollback/kv"
 CHANGED: Final = "Error! It has changed meanwhile; nothing was rolled back"
+DISKS_CLEARED: Final = "Older values are still cleared from the servers' disks"
+HIDDEN: Final = "<hidden>"
 MOMENT: Final = "an index or an RFC 3339 time"
 MAX_SHOWN: Final = 60
 """Characters of a value in a table."""
@@ -148,10 +150,10 @@ def key_rollback(
 @command("purge", usage="[options] KEY", http=Http.SERVER, summary="Erase a key's past values")
 @_recurse_flag
 def key_purge(agent: Client, args: tuple[str, ...], recurse: bool) -> None:
-    """Erases every past value of a key from the history, on all servers.
+    """Erases every past value of a key, and within a minute from the servers' disks.
 
     The current value stays, so overwrite or delete a leaked secret first. Saved
-    snapshots keep it, and so do the servers' disks until their logs are compacted.
+    snapshots keep it.
 
     $ lictor kv delete app/password && lictor kv purge app/password
     """
@@ -160,7 +162,8 @@ def key_purge(agent: Client, args: tuple[str, ...], recurse: bool) -> None:
         count = agent.delete(f"{HISTORY}/kv/{key}", _recursing(recurse=recurse)).decode(int)
     if not count:
         raise Failure(
-            f"Error! The history has no past value of {key}; a current value is not purged"
+            f"Error! The history has no past value of {key}; a current value is not purged. "
+            f"{DISKS_CLEARED}"
         )
     echo(f"Success! Past values purged: {count}")
 
@@ -221,6 +224,8 @@ def entry_rollback(
     past, current = _read_entry(agent, path, _required(to, "-to")), _read_entry(agent, path)
     lines = diff_lines(_content(current), _content(past))
     echo_diff(lines)
+    if past and HIDDEN in (past.get("PrivateKey"), _local_jwks(past)):
+        raise Failure("Error! That revision has a private key, which needs acl:write to restore")
     index = current.get("ModifyIndex", 0) if current else 0
     if dry_run or not lines:
         echo(_not_written(int(bool(lines)), str(index)))
@@ -235,6 +240,27 @@ def entry_rollback(
         if not done.decode(bool):
             raise Failure(CHANGED)
     echo(f"Config entry rolled back: {kind}/{name}")
+
+
+@command("purge", http=Http.SERVER, summary="Erase an entry's past revisions")
+@_entry_flags
+def entry_purge(agent: Client, args: tuple[str, ...], kind: str, name: str) -> None:
+    """Erases every past revision of an entry, and within a minute from the servers' disks.
+
+    The current entry stays, so replace or delete a leaked key first. Saved snapshots
+    keep it. Each datacenter has its own history: run this in every one.
+
+    $ lictor config purge -kind=inline-certificate -name=shop
+    """
+    path = _entry(args, kind, name)
+    with error_prefix("Error purging"):
+        count = agent.delete(f"{HISTORY}/{path}").decode(int)
+    if not count:
+        raise Failure(
+            f"Error! The history has no past revision of {kind}/{name}; a current entry is not "
+            f"purged. {DISKS_CLEARED}"
+        )
+    echo(f"Success! Past revisions purged in this datacenter: {count}")
 
 
 @command(
@@ -263,7 +289,7 @@ def timeline(agent: Client, args: tuple[str, ...], limit: int, format: str) -> N
 
 
 KV_COMMANDS: Final = (key_history, key_diff, key_rollback, key_purge)
-CONFIG_COMMANDS: Final = (entry_history, entry_diff, entry_rollback)
+CONFIG_COMMANDS: Final = (entry_history, entry_diff, entry_rollback, entry_purge)
 
 
 def _required(value: str, name: str) -> str:
@@ -356,6 +382,10 @@ def _read_entry(agent: Client, path: str, at: str = "") -> dict[str, Any] | None
             if refused.status == 404:
                 return None
             raise
+
+
+def _local_jwks(entry: dict[str, Any]) -> object:
+    return ((entry.get("JSONWebKeySet") or {}).get("Local") or {}).get("JWKS")
 
 
 def _content(entry: dict[str, Any] | None) -> bytes | None:

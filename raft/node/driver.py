@@ -43,6 +43,7 @@ from lictor.runtime.tasks import TaskSet, cancel_and_wait
 from .applier import Applier
 from .catchup_throttle import CatchupThrottle
 from .disk_space import DiskSpace
+from .eraser import Eraser
 from .freshness import Freshness
 from .futures import ApplyWaiters, Proposals, Reads
 from .leadership import LeadershipState
@@ -124,6 +125,9 @@ class Driver:
             self.throttle,
             latest=core.latest_snapshot,
             disk_bytes=disk_bytes,
+        )
+        self._eraser = Eraser(
+            config, clock, storage, thread, machine, self.snapshots, wake=self.wakeup.set
         )
         self.applier = Applier(
             config,
@@ -236,7 +240,7 @@ class Driver:
                 if not self.writer.in_flight:
                     self._take_proposals()
                     await self._work()
-                    if self.snapshots.is_damaged or self.snapshots.retry_delay:
+                    if self.snapshots.is_wanted or self.snapshots.retry_delay:
                         self._maybe_snapshot()
                 elif self._applies_meanwhile():
                     await self._apply_meanwhile()
@@ -370,6 +374,8 @@ class Driver:
             self._transfer_away()
         if self.space.is_due(now):
             self._spawn(self._check_disk(now))
+            if self._eraser.is_due(self.applier.index):
+                self._spawn(self._eraser.run(self.core, self.applier.index))
         if self.core.lost is not None and now >= self._recovery_warning:
             self._recovery_warning = now + RECOVERY_WARNING_INTERVAL
             log.warning("not voting until a leader has repaired the raft log")

@@ -57,6 +57,12 @@ def _stagger(core: Core, threshold: int) -> int:
     return threshold // 2 * rank // max(1, len(members))
 
 
+def is_sending_snapshot(core: Core) -> bool:
+    """Whether a follower is fetching this leader's snapshot."""
+    followers = core.leadership.progress.values() if core.leadership is not None else ()
+    return any(progress.state is ProgressState.SNAPSHOT for progress in followers)
+
+
 def _has_lagging_follower(core: Core, *, lag: int) -> bool:
     """Whether a follower is fetching this leader's snapshot, or lags by more than ``lag`` entries.
 
@@ -65,8 +71,7 @@ def _has_lagging_follower(core: Core, *, lag: int) -> bool:
     """
     leadership, applied = core.leadership, core.log.applied
     return leadership is not None and (
-        any(progress.state is ProgressState.SNAPSHOT for progress in leadership.progress.values())
-        or leadership.needed(applied) < applied - lag
+        is_sending_snapshot(core) or leadership.needed(applied) < applied - lag
     )
 
 
@@ -103,6 +108,8 @@ class Snapshotter:
         """The snapshot that each follower began to fetch last."""
         self.is_damaged = False
         """Whether the current snapshot's file is damaged, so that another must be taken."""
+        self.wanted_index = 0
+        """A snapshot is due until the current one has reached this index."""
         self._backoff = Backoff(FIRST_RETRY, MAX_RETRY)
         self.retry_delay = 0.0
         """The current backoff in seconds; 0 unless the last snapshot failed."""
@@ -113,6 +120,11 @@ class Snapshotter:
     def index(self) -> int:
         """The index of the current snapshot; 0 without one."""
         return self.latest.index if self.latest is not None else 0
+
+    @property
+    def is_wanted(self) -> bool:
+        """Whether a snapshot is to be taken even if nothing more is applied."""
+        return self.is_damaged or self.wanted_index > self.index
 
     def is_due(self, core: Core, applied: int) -> bool:
         """Whether a snapshot is due at ``applied``."""
@@ -125,7 +137,7 @@ class Snapshotter:
             return self.is_damaged
         config = self._config
         log_bytes = core.log.size_bytes
-        if log_bytes > self._snapshot_bytes:
+        if log_bytes > self._snapshot_bytes or self.is_wanted:
             return True
         if entries < config.snapshot_threshold:
             return False

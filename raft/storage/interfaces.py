@@ -154,6 +154,24 @@ class ConflictStorage(Protocol):
         """
 
 
+@runtime_checkable
+class ErasableStorage(Protocol):
+    """Optional methods of a :class:`Storage`, for data that must leave no trace."""
+
+    @property
+    def erased_index(self) -> int:
+        """The index of the last :meth:`erase` that completed; 0 if none. It never blocks."""
+
+    def erase(self, through: int) -> None:
+        """Remove every byte of the entries up to ``through``, and of the snapshots before it.
+
+        The current snapshot is at or after that index.
+
+        Raises:
+            DiskFull, OutOfResources: it may be repeated.
+        """
+
+
 def with_note(recovered: Recovered, note: CommitNote) -> Recovered:
     """``recovered`` with the commit index of ``note``, if its log has that entry."""
     if recovered.lost is not None:

@@ -39,13 +39,14 @@ class DiskImage:
         self.note = CommitNote()
         self.log: dict[int, Entry] = {}
         self.last = 0
+        self.erased_index = 0
         self.snapshots: dict[int, tuple[SnapshotHeader, tuple[bytes, ...]]] = {}
 
     def copy(self) -> DiskImage:
         """An independent copy."""
         copied = DiskImage()
         copied.summary, copied.hard, copied.last = self.summary, self.hard, self.last
-        copied.note = self.note
+        copied.note, copied.erased_index = self.note, self.erased_index
         copied.log = dict(self.log)
         copied.snapshots = dict(self.snapshots)
         return copied
@@ -301,6 +302,21 @@ class MemoryStorage:
 
         self._transact(write)
         self._staged.pop(name, None)
+
+    @property
+    def erased_index(self) -> int:
+        """See :class:`~.interfaces.ErasableStorage`."""
+        return self._live.erased_index
+
+    def erase(self, through: int) -> None:
+        """See :class:`~.interfaces.ErasableStorage`."""
+
+        def write(state: DiskImage) -> None:
+            state.snapshots = {at: each for at, each in state.snapshots.items() if at >= through}
+            state.compact(through)
+            state.erased_index = through
+
+        self._transact(write)
 
     def read_snapshot(self, header: SnapshotHeader) -> Iterator[bytes]:
         """The records of a snapshot."""

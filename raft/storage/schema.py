@@ -29,6 +29,8 @@ HAS_WATERMARK: Final = "watermark"
 """The key in ``meta`` of a database that has watermark files beside it."""
 BOOTSTRAP_CRC: Final = "bootstrap_crc"
 """The key in ``meta`` for the CRC-32 of the empty first snapshot, which has no file to check."""
+ERASED: Final = "erased"
+"""The key in ``meta`` for the index up to which no trace of the log is left."""
 
 _TABLES: Final = (
     "CREATE TABLE meta(key TEXT PRIMARY KEY, value BLOB) WITHOUT ROWID",
@@ -110,6 +112,12 @@ def upgrade(db: sqlite3.Connection) -> None:
 def meta(db: sqlite3.Connection) -> dict[object, object]:
     """The table ``meta``."""
     return dict(db.execute("SELECT key, value FROM meta").fetchall())
+
+
+def erased_index(db: sqlite3.Connection) -> int:
+    """The value of :data:`ERASED`; 0 without one."""
+    index = meta(db).get(ERASED)
+    return index if isinstance(index, int) else 0
 
 
 def insert_entries(db: sqlite3.Connection, entries: Sequence[Entry]) -> None:

@@ -30,7 +30,13 @@ from typing import TypeVar
 import structlog
 
 from lictor.raft.core.watermark import Summary, Watermark, summary_of
-from lictor.raft.errors import CorruptStorage, DataDirectoryInUse, DiskFull, StorageError
+from lictor.raft.errors import (
+    CorruptStorage,
+    DataDirectoryInUse,
+    DiskFull,
+    OutOfResources,
+    StorageError,
+)
 from lictor.raft.membership import Configuration
 from lictor.raft.messages import Entry, HardState, SnapshotHeader
 from lictor.runtime.directories import sync_directory, sync_file
@@ -58,6 +64,9 @@ WAL_LIMIT_BYTES = 8 * 1024 * 1024
 """A larger write-ahead log is checkpointed between two writes, not only when idle."""
 PREALLOCATE_FACTOR = 64
 """The write-ahead log is preallocated only if this multiple of its size is free."""
+
+DAMAGED = "damaged-"
+"""Begins the name of a directory with files that could not be used."""
 
 RECOVERY_ADVICE = (
     "No other server can repair it, and nothing was changed. To restore a backup, move {directory} "
@@ -101,6 +110,8 @@ class SqliteStorage:
         self._failed = False
         self._summary = Summary(Watermark(0))
         self._unchecked_bytes = 0
+        self.erased_index = 0
+        """See :class:`ErasableStorage`."""
 
     def open(self, *, new_node_id: int, accept_loss: bool = False) -> Recovered:
         """Open, verify and clean up. See :meth:`Storage.open` for damage.
@@ -153,10 +164,11 @@ class SqliteStorage:
         schema.forget_snapshots_after(db, recovered.snapshot)
         db.execute("COMMIT")
         self._files.remove_all_but(schema.snapshots(db))
+        self.erased_index = schema.erased_index(db)
 
     def _quarantine(self, usable: SnapshotHeader | None) -> Path:
         """Move the database, and every snapshot file but ``usable``, into a new directory."""
-        target = self._new_directory("damaged-")
+        target = self._new_directory(DAMAGED)
         retained = self._files.path(usable) if usable is not None else None
         database = [self._directory / WAL, self._directory / DATABASE]
         for path in [*database, *self._files.paths()]:
@@ -300,6 +312,34 @@ class SqliteStorage:
 
         self._write(self._summary.installed(header, hard), _transaction(write))
         self._remove_old_snapshots([header])
+
+    def erase(self, through: int) -> None:
+        """See :class:`ErasableStorage`. Files that were set aside are the operator's to delete."""
+
+        def delete(db: sqlite3.Connection) -> list[SnapshotHeader]:
+            db.execute("DELETE FROM snapshot WHERE idx < ?", (through,))
+            db.execute("DELETE FROM log WHERE idx <= ?", (through,))
+            retained = schema.snapshots(db)
+            assert retained, "no snapshot stands in for the entries"
+            return retained
+
+        def rewrite(db: sqlite3.Connection) -> None:
+            # deleted rows stay in free pages, in the unused parts of others, and in the WAL
+            db.execute("VACUUM")
+            db.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
+            db.execute("INSERT OR REPLACE INTO meta VALUES(?,?)", (schema.ERASED, through))
+            self._preallocate_wal()
+
+        retained = self._guarded(_transaction(delete))
+        try:
+            self._files.remove_older(retained)
+            aside = [*self._directory.glob(f"{DAMAGED}*"), *self._directory.glob(f"{DIVERGED}*")]
+        except OSError as error:
+            raise OutOfResources(f"old snapshots not removed: {error}") from error
+        self._guarded(rewrite)
+        self.erased_index = through
+        for path in sorted(aside):
+            log.warning("purged data may remain in a directory that was set aside", path=str(path))
 
     def read_snapshot(self, header: SnapshotHeader) -> Iterator[bytes]:
         """The records of a snapshot, which need not be split as they were written."""

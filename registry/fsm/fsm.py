@@ -87,6 +87,16 @@ class FSM:
             for listener in self._listeners:
                 listener(touched)
 
+    def erased_at(self) -> int:
+        """See :class:`~lictor.raft.machine.ErasingStateMachine`: the last purge.
+
+        A restore counts too, because it replaces the history that knows of earlier purges. One that
+        is staged would be in the snapshot, with all its data, so its end is awaited.
+        """
+        state = self.state
+        last = max(state.history.extent.purged_at, state.restored_at)
+        return last - state.offset if last and state.staged is None else 0
+
     def snapshot(self) -> Callable[[Callable[[bytes], None]], None]:
         """Copy the state; the encoder returned may run in another thread."""
         return self.state.snapshot().write_to

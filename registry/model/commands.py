@@ -413,6 +413,13 @@ class PurgeHistory(Command, frozen=True, tag="kv-purge"):
     recurse: bool
 
 
+class PurgeEntry(Command, frozen=True, tag="entry-purge"):
+    """Erase the past revisions of a config entry in this datacenter. Result: their number."""
+
+    kind: str
+    name: str
+
+
 class RecordAudit(Command, frozen=True, tag="audit"):
     """Add requests that have no command of their own to the audit log."""
 

@@ -103,6 +103,7 @@ ADDITIONS: Final[dict[int, Additions]] = {
         rpc_version=10,
         types=frozenset({"InstallIntermediate", "SetTrustDomains", "TrustRoots"})
         | {"InitializeIdentity", "StageChanges", "ApplyChanges", "StopReplication"}
+        | {"PurgeEntry"}
         | {"ImportRecords", "PrepareACLs"},
         fields={
             "BeginRestore": ("snapshot_with_intermediate",),

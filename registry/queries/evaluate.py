@@ -17,6 +17,7 @@ from lictor.registry.model import questions as q
 from lictor.registry.model.history import Retention
 from lictor.registry.model.responses import NodeServiceList, NodeWithServices
 from lictor.registry.state.past import state_at
+from lictor.registry.state.purge import refuse_purged_entry
 from lictor.registry.state.rollback import resolve as resolve_past
 from lictor.registry.state.store import State
 from lictor.registry.state.view import View
@@ -26,6 +27,7 @@ from .acl_filter import Caller
 from .declarations import QUERIES, During
 from .handlers.coordinates import distance_from
 from .handlers.history import watch_history
+from .past_secrets import hide_secrets
 
 import_submodules(f"{__package__}.handlers")
 
@@ -91,10 +93,13 @@ def _at(view: View, question: q.At) -> object:
     index = resolve_past(view.state, question.index, question.time)
     live, view.state = view.state, state_at(view.state, index)
     try:
+        hide_secrets(view, live, question.question)
         value = ask(view, question.question)
     finally:
         view.state = live
     resolve_past(live, index)  # a long evaluation may have been overtaken by eviction
+    if isinstance(plain := q.plain_question(question), q.ReadConfigEntry):
+        refuse_purged_entry(live, plain.kind, plain.name, index)
     watch_history(view)
     view.index = index
     return value

@@ -127,7 +127,9 @@ class Upload:
             loader.finish()
             self.has_intermediate = has_intermediate(state)
             self.format_version = loader.format_version
-            self.has_history = bool(state.retention.max_bytes or state.audit.last)
+            self.has_history = bool(
+                state.retention.max_bytes or state.audit.last or state.history.extent.purged_at
+            )
         except ValueError as error:
             raise Damaged(_raft_error(str(error))) from error
 

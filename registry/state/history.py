@@ -237,12 +237,13 @@ class History:
         self._former = {}
 
     def purge(self, table: str, keys: Iterable[Hashable], *, index: int) -> int:
-        """Erase the past records of ``keys``, in a table without indexes; return their number."""
+        """Erase the past records of ``keys``; return their number."""
         count = 0
         for key in keys:
             for version in self.versions[table].get(key, ()):
                 if version.old is not None:
                     count += version.index > self.extent.floor
+                    self._drop_former(version)
                     version.purged, version.old = True, None
         self.extent.purged_at = index
         return count

@@ -260,7 +260,8 @@ class StateCopy:
                 yield Changes(name, some_entries)
             for some in _batches(rows):
                 yield from _row_frames(name, some)
-        if self._history.retention.max_bytes or self._history.audit_last:
+        head = self._history
+        if head.retention.max_bytes or head.audit_last or head.extent.purged_at:
             yield self._history
             for commits in _batches(self._commits, sizes_of=lambda some: [c.cost for c in some]):
                 yield Commits(msgspec.Raw(_encoder.encode(commits)))

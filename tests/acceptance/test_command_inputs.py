@@ -107,6 +107,7 @@ COMMANDS = f"""
     config diff -kind=service-defaults -name=web
     config rollback -dry-run -kind=service-defaults -name=web -to=20
     config delete -kind=service-defaults -name=web
+    config purge -kind=service-defaults -name=web
     connect ca get-config
     connect ca set-config -config-file=entry.json
     connect expose -ingress-gateway=in -service=web -port=80

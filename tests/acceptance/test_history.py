@@ -69,6 +69,8 @@ def test_a_config_entry_is_rolled_back_to_a_revision_and_to_before_it_existed(ag
     assert agent.get("/v1/config/service-intentions/db")["Sources"][0]["Action"] == "allow"
     assert lictor("config rollback", *entry, f"-to={first - 1}")[0] == 0
     assert agent.get("/v1/config/service-intentions") == []
+    assert [lictor("config purge", *entry)[0] for _ in range(2)] == [0, 1]
+    assert "was purged" in lictor("config rollback", *entry, f"-to={first}")[1]
 
 
 def test_watch_prints_only_what_changed_and_the_timeline_has_it(agent, lictor):

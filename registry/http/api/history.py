@@ -10,8 +10,9 @@ from lictor.registry.http.routing.outcomes import Propose
 from lictor.registry.http.routing.past import moment
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
+from lictor.registry.limits import input_limits
 from lictor.registry.model import questions as q
-from lictor.registry.model.commands import PurgeHistory, RollBackKeys
+from lictor.registry.model.commands import PurgeEntry, PurgeHistory, RollBackKeys
 from lictor.registry.queries.handlers.history import KV, MAX_LIMIT
 
 DEFAULT_LIMIT: Final = 100
@@ -46,10 +47,15 @@ def purge_key(request: Request) -> Propose[int]:
 )
 def list_entry_revisions(request: Request) -> q.ListRevisions:
     """List the revisions of the config entry ``kind/name``, newest first."""
-    kind, _, name = request.rest.partition("/")
-    if not name or kind not in KINDS:
-        raise bad_request("Must provide the kind and the name of a config entry")
-    return q.ListRevisions(kind, name, limit_of(request))
+    return q.ListRevisions(*_entry(request), limit_of(request))
+
+
+@route("DELETE", "/v1/lictor/history/config/{entry}", acl="service:write")
+def purge_entry(request: Request) -> Propose[int]:
+    """Erase the past revisions of the entry ``kind/name`` in this datacenter; return how many."""
+    kind, name = _entry(request)
+    input_limits.NAME.check(len(name), "Name")
+    return Propose(PurgeEntry(kind, name))
 
 
 @route(
@@ -77,6 +83,13 @@ def roll_back(request: Request) -> RollBackKeys:
     if time or cas_time:
         raise bad_request("?to and ?cas must be indexes: To and X-Consul-Index of the GET request")
     return RollBackKeys(*_keys(request), to=to, expected=cas)
+
+
+def _entry(request: Request) -> tuple[str, str]:
+    kind, _, name = request.rest.partition("/")
+    if not name or kind not in KINDS:
+        raise bad_request("Must provide the kind and the name of a config entry")
+    return kind, name
 
 
 def _keys(request: Request) -> tuple[str, bool]:

@@ -8,6 +8,8 @@ from itertools import islice
 from operator import attrgetter
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from lictor.connect.discovery.config_entries import INTENTIONS
 from lictor.registry.compat.encoding import units_of
 from lictor.registry.config_entries.kinds import require_entry_read
@@ -23,6 +25,7 @@ from lictor.registry.model.history import (
 from lictor.registry.model.records import KVEntry
 from lictor.registry.queries.acl_filter import Caller, public
 from lictor.registry.queries.declarations import query
+from lictor.registry.queries.past_secrets import shown_entry
 from lictor.registry.state import audit_log, history
 from lictor.registry.state.history import Version
 from lictor.registry.state.mesh_config import as_read
@@ -59,12 +62,13 @@ def read_status(view: View, _: q.ReadHistoryStatus) -> HistoryStatus:
     )
 
 
-def _require_object(caller: Caller, question: q.ListRevisions, value: object) -> object:
+def _require_object(caller: Caller, question: q.ListRevisions, value: list[Revision]) -> object:
     if question.kind == KV:
         caller.require("key", question.name, "read")
-    else:
-        require_entry_read(caller.authorizer, question.kind, question.name)
-    return value
+        return value
+    require_entry_read(caller.authorizer, question.kind, question.name)
+    state = caller.view.state
+    return [replace(each, entry=shown_entry(caller, state, each.entry)) for each in value]
 
 
 @query(acl=_require_object, since_rpc=5)

@@ -277,6 +277,7 @@ GENERATORS = {
         g.choice(KEYS + PREFIXES), g.random() < 0.5, to=g.randrange(1, 30), expected=999
     ),
     c.PurgeHistory: lambda g: c.PurgeHistory(g.choice(KEYS + PREFIXES), g.random() < 0.5),
+    c.PurgeEntry: lambda g: c.PurgeEntry("service-defaults", g.choice(SERVICES)),
     c.CreateSession: a_session,
     c.DestroySession: lambda g: c.DestroySession(g.choice(UUIDS)),
     c.SetIntention: lambda g: c.SetIntention(g.choice(SERVICES), a_source(g)),
@@ -342,6 +343,10 @@ def records(state):
         key: sum(each.purged for each in versions) or None
         for key, versions in state.history.versions["kv"].items()
     }
+    found["purged entries"] = {
+        key: sum(each.purged for each in versions) or None
+        for key, versions in state.history.versions["config-entries"].items()
+    }
     return found
 
 
@@ -388,6 +393,8 @@ class Change:
                 return self.writes("node", state["nodes"][key[0]].name)
             case "kv" | "purged":
                 return self.writes("key", key)
+            case "purged entries":
+                return any(self.writes("service", one) for one in SERVICES if one.lower() == key[1])
             case "sessions":
                 is_new = state is self.after  # else its node may have been respelled since
                 name = state["nodes"][record.node.lower()].name if is_new else record.node

@@ -1,0 +1,53 @@
+"""The purge of config entries; that of keys is in ``rollback.py``.
+
+Each server then clears its disk by itself (``FSM.erased_at``, ``raft/node/eraser.py``).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable
+from typing import Any
+
+from lictor.connect.discovery.config_entries import INTENTIONS
+from lictor.registry.errors import Gone
+from lictor.registry.model.commands import DeleteConfigEntry, PurgeEntry
+
+from . import history
+from .declarations import Audit, command
+from .permissions.entries import require_entry_write
+from .store import State, Transaction
+from .table import Table
+
+
+def entry_place(state: State, kind: str, name: str) -> tuple[Table[Any], Hashable]:
+    """The table of a config entry, and its key there."""
+    if kind == INTENTIONS:
+        return state.intentions, name.lower()
+    return state.config_entries, (kind, name.lower())
+
+
+def _audited_entry(write: PurgeEntry) -> str:
+    table = "intentions" if write.kind == INTENTIONS else f"config-entries/{write.kind}"
+    return f"{table}/{write.name.lower()}"
+
+
+@command(
+    acl=lambda acl, write: require_entry_write(acl, DeleteConfigEntry(write.kind, write.name)),
+    audit=Audit(summary=_audited_entry, without_records=True),
+)
+def purge_entry(tx: Transaction, command: PurgeEntry) -> int:
+    """Erase the past revisions of a config entry; return their number."""
+    table, key = entry_place(tx.state, command.kind, command.name)
+    tx.touch(history.TOPIC)
+    return tx.state.history.purge(table.name, [key], index=tx.index)
+
+
+def refuse_purged_entry(state: State, kind: str, name: str, index: int) -> None:
+    """Raise Gone if the entry was purged as it was at ``index``.
+
+    If it seemed not to have existed, a rollback to that index would delete it.
+    """
+    table, key = entry_place(state, kind, name)
+    version = state.history.after(table.name, key, index)
+    if version is not None and version.purged:
+        raise Gone("That revision of the config entry was purged", version.index)
