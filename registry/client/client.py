@@ -91,8 +91,8 @@ class RemoteServers(WriteAPI):
     ``servers`` lists the live servers, ``agents`` counts all cluster members, and ``node`` is this
     agent's name. ``hold``: seconds that a request waits for a server that can serve it; with
     ``insists``, even while none is reachable. ``shown`` maps a token to the one that is sent.
-    ``limiter`` is charged for each call and read, even a cached one. Questions of the types
-    ``uncached`` always go to a server.
+    ``limiter`` is charged for each call and read, even a cached one.
+    ``may_be_rebuilt``: whether another cluster, which uses the same indexes, may take their place.
     ``judged``: whether ACLs are enabled; the keyword is part of the released interface.
     """
 
@@ -109,9 +109,8 @@ class RemoteServers(WriteAPI):
         forwarded_token: Callable[[str], str] = lambda secret: secret,
         limiter: RateLimiter | None = None,
         node: str = "",
-        uncached: tuple[type[q.Question], ...] = (),
+        may_be_rebuilt: bool = False,
     ) -> None:
-        self._uncached = uncached
         self._synced = (q.NodeServices(node), q.NodeChecks(node))
         """Anti-entropy's reads. A subscription would resend them whole after each of its writes."""
         self._limiter = limiter or RateLimiter(runtime.clock)
@@ -133,6 +132,7 @@ class RemoteServers(WriteAPI):
             agents=agents,
             insists=insists,
         )
+        self.uplink.copies.trusts_versions = not may_be_rebuilt
         self._failover = ServerFailover(
             runtime.clock, callers, rotation, servers, self.uplink, self._limiter, hold=hold
         )
@@ -270,8 +270,7 @@ class RemoteServers(WriteAPI):
             self._limiter.admit(operation_of_question(question))
         if question not in self.copies and not can_ask(question):
             return await self._read_nothing(question, index=index, wait=wait)
-        is_uncached = self._uncached and isinstance(q.plain_question(question), self._uncached)
-        if is_uncached or q.length_of(question) > MAX_CACHED_LENGTH or _reads_history(question):
+        if q.length_of(question) > MAX_CACHED_LENGTH or _reads_history(question):
             return await self._read_once(question, mode=mode, index=index, wait=wait)
         if not index and not self._is_hot(question):
             self._recent.add(question)

@@ -144,6 +144,8 @@ class Subscriptions:
         """Number of updates received."""
         self.begun = 0
         """Number of watches started."""
+        self.trusts_versions = True
+        """Whether an answer with the same version on another connection is the same answer."""
         self._clock = clock
         self._lost = lost
         self._on_update = on_update
@@ -231,6 +233,8 @@ class Subscriptions:
             return
         self._unwatch(before)
         for copy in tuple(self._copies.values()):
+            if not self.trusts_versions:
+                copy.known = NO_VERSION
             self._watch(copy)
 
     def detach(self) -> None:

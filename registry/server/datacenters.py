@@ -7,7 +7,6 @@ from collections.abc import Callable, Sequence
 from lictor.registry.client.client import RemoteServers
 from lictor.registry.fsm.fsm import FSM
 from lictor.registry.model.acl import secret_digest
-from lictor.registry.model.questions import ReadCARoots
 from lictor.registry.model.server_tags import ServerInfo
 from lictor.registry.rpc.pool import ConnectionPool
 from lictor.runtime.interfaces import Runtime
@@ -50,8 +49,7 @@ class RemoteDatacenters:
                 insists=False,  # there may be other datacenters to fail over to
                 judged=self._acls_enabled,
                 forwarded_token=self.outbound_token,
-                # a subscription misses the roots of a rebuilt cluster, if their index is the same
-                uncached=(ReadCARoots,),
+                may_be_rebuilt=True,
             )
         return self._clients[datacenter]
 

@@ -306,3 +306,29 @@ async def test_a_snapshot_of_a_federation_is_not_restored_beside_an_older_server
     await cluster.restart("old")
     await eventually(lambda: cluster.writes("old"))
     assert await cluster.status("old", "PUT", "/v1/snapshot", backup) == 200
+
+
+@simulated(1, form=form_both, **PLAIN)
+async def test_a_cached_read_of_a_rebuilt_datacenter_has_its_new_data(cluster):
+    async def read():
+        return (await cluster.request("far", "GET", "/v1/kv/k?dc=dc1&raw"))[1]
+
+    async def has(value):
+        return await read() == value
+
+    for number in range(50):
+        await cluster.put("s0", "k", b"%d" % number)
+    for _ in range(5):
+        assert await read() == b"49"
+    index = (await cluster.get("s0", "/v1/kv/k"))[0]["ModifyIndex"]
+    cluster.wipe("s0")
+    cluster.world.cut("far", "s0")
+    server = (await cluster.start("s0", retry_join_wan=["far"])).server
+    await eventually(lambda: cluster.writes("s0", "other"))
+    await asyncio.sleep(1)
+    for _ in range(index - 1 - server.applied_index):
+        await cluster.put("s0", "other")
+    await cluster.put("s0", "k", b"new")
+    assert (await cluster.get("s0", "/v1/kv/k"))[0]["ModifyIndex"] == index
+    cluster.world.heal()
+    await eventually(lambda: has(b"new"), within=20.0)
