@@ -294,7 +294,7 @@ def _assemble_server(
         runtime=runtime,
         freshen=lambda: replica.confirm("consistent"),
         propose=replica.write,
-        format_version=lambda: replica.format_version,
+        older_servers=replica.older_servers,
         directory=directory,
     )
     primary = _primary(config, datacenters, tokens)

@@ -48,7 +48,7 @@ class Replica:
 
         ``older_servers`` gives the format version of each Raft member that may be older, by name.
         """
-        self._older_servers = older_servers
+        self.older_servers = older_servers
         self.node = node
         self.machine = machine
         self._clock = runtime.clock
@@ -94,7 +94,7 @@ class Replica:
         return self._propose(command, origin)
 
     def _propose(self, command: AnyCommand, origin: Origin) -> asyncio.Future[object] | None:
-        if self.node.is_leader and (older := self._older_servers()):
+        if self.node.is_leader and (older := self.older_servers()):
             try:
                 command = for_version(command, min(older.values()))
             except NeedsUpgrade as new:
@@ -215,7 +215,7 @@ class Replica:
     @property
     def format_version(self) -> int:
         """The format version of the oldest server of this cluster."""
-        return min(self._older_servers().values(), default=FORMAT_VERSION)
+        return min(self.older_servers().values(), default=FORMAT_VERSION)
 
     @property
     def leader_address(self) -> str:

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import errno
 from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from pathlib import Path
 from typing import Final
 
@@ -26,7 +26,6 @@ from lictor.registry.model.commands import (
     Origin,
     StageRestore,
 )
-from lictor.registry.model.format_version import FORMAT_VERSION
 from lictor.registry.rpc.protocol import (
     AbortTransfer,
     FinishRestore,
@@ -70,12 +69,12 @@ class Snapshots:
         freshen: Callable[[], Awaitable[None]],
         propose: Callable[[AnyCommand, Origin], Awaitable[object]],
         directory: Path | None,
-        format_version: Callable[[], int] = lambda: FORMAT_VERSION,
+        older_servers: Callable[[], Mapping[str, int]] = dict,
     ) -> None:
         """``freshen`` waits until the state has every write acknowledged so far.
 
         ``propose`` replicates a command, on the leader only; ``directory`` holds scratch files.
-        ``format_version`` gives that of the oldest server.
+        ``older_servers`` gives their format versions by name.
         """
         self._node = node
         self._machine = machine
@@ -83,7 +82,7 @@ class Snapshots:
         self._freshen = freshen
         self._propose = propose
         self._directory = directory
-        self._format_version = format_version
+        self._older_servers = older_servers
         self._is_restoring = False
         self._open: dict[int, tuple[Export | Upload, float]] = {}
         self._next = 0
@@ -179,8 +178,10 @@ class Snapshots:
         return counted(report.losses)
 
     async def _replicate(self, upload: Upload, origin: Origin) -> None:
-        if upload.format_version > self._format_version():
-            raise Refused("this snapshot cannot be restored until every server is upgraded")
+        older = [name for name, has in self._older_servers().items() if has < upload.format_version]
+        if older:
+            names = ", ".join(sorted(older))
+            raise Refused(f"this snapshot cannot be restored until {names} is upgraded")
         id_ = uuid4(self._runtime.rng)
         begin = BeginRestore(
             id_, upload.has_history, snapshot_with_intermediate=upload.has_intermediate
