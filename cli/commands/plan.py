@@ -2,163 +2,205 @@
 
 from __future__ import annotations
 
+import codecs
 from collections import Counter
 from collections.abc import Callable, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
 import msgspec
 
-from lictor.cli.api.changes import Change, changes_between, orphans
+from lictor.cli.api.apply.changes import Change
+from lictor.cli.api.apply.difference import Difference
+from lictor.cli.api.apply.folder import Folder
+from lictor.cli.api.apply.layout import Layout
+from lictor.cli.api.apply.live_state import in_datacenter
+from lictor.cli.api.apply.masking import masked
+from lictor.cli.api.apply.ownership import Mode
+from lictor.cli.api.apply.writer import Stale, Writer
 from lictor.cli.api.client import Client
-from lictor.cli.api.folder import KV, read_folder
-from lictor.cli.api.live_state import INVENTORY_PREFIX, Inventory, Stale, read_items, write_changes
 from lictor.cli.api.settings import Http
 from lictor.cli.console.diff import diff_lines, echo_diff
 from lictor.cli.console.errors import Failure, error_prefix, open_error
 from lictor.cli.console.flags import BOOL, TEXT, flag
-from lictor.cli.console.formats import format_flag, read_file, to_json, wants_json
+from lictor.cli.console.formats import format_flag, read_text, to_json, wants_json
 from lictor.cli.console.terminal import echo, echo_data, echo_styled
 from lictor.connect.discovery.config_entries import INTENTIONS
+from lictor.registry.limits.input_limits import DRAFT_ENTRIES
+from lictor.registry.model.apply import KV
 
 from .base import command
 from .intention_plan import PLAN, Plan
 
 EXIT_DRIFT: Final = 2
-UNKNOWN_INDEX: Final = 2**53
-"""Stands in for a create index before the write; no index has more digits."""
+MARKS: Final = (codecs.BOM_UTF8, codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
 
 
-class SavedPlan(msgspec.Struct, frozen=True, rename="pascal"):
+class SavedPlan(msgspec.Struct, frozen=True, rename="pascal", omit_defaults=True):
     """The file of ``plan -out``."""
 
     name: str
     prune: bool
     changes: dict[str, str]
     """The fingerprint of each change."""
-
-
-class Difference:
-    """How a cluster differs from a folder."""
-
-    def __init__(self, agent: Client, args: tuple[str, ...], name: str, *, prune: bool) -> None:
-        if len(args) != 1:
-            raise Failure("Error: command requires exactly one argument: the folder")
-        folder = Path(args[0])
-        desired, skipped = read_folder(folder)
-        for path in skipped:
-            echo(f"Warning: skipping {path}: it is not in kv/, and not .hcl or .json", err=True)
-        if reserved := [id_ for id_ in desired if id_.startswith(f"{KV}/{INVENTORY_PREFIX}")]:
-            raise Failure(f"Error: {reserved[0]} is reserved for the inventory of apply")
-        self.name = name or folder.resolve().name
-        self.inventory = Inventory(agent, self.name)
-        if not desired and not self.inventory.owned:
-            raise Failure(f"Error: {folder} has no keys in kv/ and no config entries")
-        self.live = read_items(agent, {*desired, *self.inventory.owned})
-        unwanted = orphans(desired, self.live, self.inventory.owned)
-        self.changes = changes_between(desired, self.live) + (unwanted if prune else [])
-        self.not_pruned = [] if prune else [change.id for change in unwanted]
-        self.saved = SavedPlan(self.name, prune, {c.id: c.fingerprint for c in self.changes})
+    prune_all: bool = False
+    take_over: bool = False
+    flags: Layout | None = None
+    """``None`` in the plan of an earlier release."""
 
 
 def _common_flags(function: Callable[..., Any]) -> Callable[..., Any]:
-    prune = flag("-prune", BOOL, "Delete what an earlier apply created and DIR no longer has.")
-    name = flag("-name", TEXT, "The name of the inventory; that of DIR by default.", default="")
-    return prune(name(function))
+    for name, kind, text in (
+        ("-prune", BOOL, "Delete what an earlier apply created and DIR no longer has."),
+        ("-prune-all", BOOL, "As -prune, even if that deletes everything in the inventory."),
+        ("-take-over", BOOL, "Take what DIR has out of the inventories of other folders."),
+        ("-name", TEXT, "The name of the inventory; that of DIR by default."),
+        ("-prefix", TEXT, "Put every key below this prefix."),
+        ("-keys-only", BOOL, "Every file in DIR is a key, not only those in DIR/kv."),
+        ("-expand", BOOL, "Make a key of each value in JSON, YAML and properties files."),
+        ("-strip-extensions", BOOL, "Leave the extensions of files out of the keys."),
+        ("-trim", BOOL, "Remove white space around the content of each file that is one key."),
+    ):
+        function = flag(name, kind, text, default=... if kind is BOOL else "")(function)
+    return function
+
+
+def _options(flags: dict[str, Any]) -> tuple[Mode, Layout]:
+    given = {name: value for name, value in flags.items() if value not in (..., "", None)}
+    prune, prune_all, take_over = (given.pop(name, False) for name in Mode._fields)
+    return Mode(prune or prune_all, prune_all, take_over), Layout(**given)
 
 
 @command("plan", usage="[options] DIR", http=Http.SERVER)
 @_common_flags
 @flag("-out", TEXT, "Save the plan in this file, for apply -plan.", default="")
+@flag("-hide-values", BOOL, "Name the changes without their diffs.")
 @format_flag
 def plan(
-    agent: Client, args: tuple[str, ...], prune: bool, name: str, out: str, format: str
+    agent: Client, args: tuple[str, ...], out: str, hide_values: bool, format: str, **flags: Any
 ) -> int:
     """Prints how the cluster differs from DIR, and which recorded traffic that would break.
 
     Each file below DIR/kv is a key. Every other .hcl or .json file holds config
-    entries, intentions among them. Nothing is written to the cluster.
+    entries, intentions among them. DIR/.lictorignore excludes files, and
+    DIR/.lictor.hcl can hold the name and the flags about keys. The servers
+    check every change, but nothing is written to the cluster.
 
-    Exits 0 if there is no difference, 2 if there is, and 1 on an error.
+    Exits 0 if there is no difference, 2 if there is, and 1 on an error, also
+    one that apply would meet.
 
     $ lictor plan -prune -out=plan.json production
     """
     as_json = wants_json(format)
-    found = Difference(agent, args, name, prune=prune)
-    traffic = _traffic(agent, found.changes)
+    mode, layout = _options(flags)
+    found, saved = _compare(agent, args, mode, layout, plan_file=out)
+    found.require_valid(with_permissions=not found.is_read_only)
+    if found.is_read_only and found.changes:
+        _warn("this token may write nothing of the plan, so apply needs another")
+    traffic = _traffic(in_datacenter(agent, ""), found.changes)
     if out:
         try:
-            Path(out).write_bytes(msgspec.json.encode(found.saved))
+            Path(out).write_bytes(msgspec.json.encode(saved))
         except OSError as error:
             raise Failure(f"Error saving the plan: {open_error(error, out)}") from error
+    diffs = {change.id: [] if hide_values else _diff(change) for change in found.changes}
     if as_json:
-        changes = [{"ID": c.id, "Action": c.action, "Diff": _diff(c)} for c in found.changes]
-        echo_data(to_json({"Changes": changes, "NotPruned": found.not_pruned, "Traffic": traffic}))
+        result = {
+            "Changes": [
+                {"ID": c.id, "Action": c.action, "Diff": diffs[c.id]} for c in found.changes
+            ],
+            "NotPruned": found.decision.not_pruned,
+            "LeftToOthers": found.decision.left,
+            "Inventory": found.stored.name,
+            "Traffic": traffic,
+        }
+        echo_data(to_json(result))
     else:
-        _print(found, traffic and msgspec.convert(traffic, Plan))
+        _print(found, diffs, traffic and msgspec.convert(traffic, Plan))
     return EXIT_DRIFT if found.changes else 0
 
 
 @command("apply", usage="[options] DIR", http=Http.SERVER)
 @_common_flags
-@flag("-plan", TEXT, "Apply this saved plan, with its -prune and -name.", default="")
-def apply(agent: Client, args: tuple[str, ...], prune: bool, name: str, plan: str) -> None:
+@flag("-plan", TEXT, "Apply this saved plan, with the flags that it was made with.", default="")
+def apply(agent: Client, args: tuple[str, ...], plan: str, **flags: Any) -> None:
     """Writes the keys and config entries of DIR that differ from the cluster's.
 
-    With -plan it writes nothing if DIR or the cluster has changed since the plan
-    was saved. Every write uses check-and-set.
+    It writes nothing if a change would fail, or with -plan if DIR or the cluster
+    has changed since the plan was saved. After an interruption, run it again.
 
     $ lictor apply -plan=plan.json production
     """
-    saved = _saved_plan(plan, name, prune=prune) if plan else None
-    found = Difference(
-        agent, args, saved.name if saved else name, prune=saved.prune if saved else prune
-    )
-    if saved is not None and saved != found.saved:
-        raise Stale(min(saved.changes.items() ^ found.saved.changes.items())[0])
-    if found.changes:
-        _apply(agent, found)
+    mode, layout = _options(flags)
+    saved = _saved_plan(plan, mode, layout) if plan else None
+    if saved is not None:
+        mode = Mode(saved.prune, saved.prune_all, saved.take_over)
+        layout = saved.flags or Layout(name=saved.name)
+    name = saved.name if saved else ""
+    found, now = _compare(agent, args, mode, layout, plan_file=plan, name=name)
+    if saved is not None and saved.changes != now.changes:
+        raise Stale(min(saved.changes.items() ^ now.changes.items())[0])
+    if found.is_read_only and not found.changes:
+        _warn("this token may not record the folder's items in its inventory")
+    elif found.must_save:
+        found.require_valid(with_permissions=True)
+        Writer(agent, found, echo).write()
+    _print_left(found)
     echo(f"Applied {len(found.changes)} changes." if found.changes else "No changes.")
 
 
-def _saved_plan(path: str, name: str, *, prune: bool) -> SavedPlan:
+def _compare(
+    agent: Client,
+    args: tuple[str, ...],
+    mode: Mode,
+    flags: Layout,
+    *,
+    plan_file: str,
+    name: str = "",
+) -> tuple[Difference, SavedPlan]:
+    if len(args) != 1:
+        raise Failure("Error: command requires exactly one argument: the folder")
+    folder = Folder(Path(args[0]), flags, [plan_file] if plan_file else [], _warn)
+    name = folder.layout.name or name or folder.path.resolve().name
+    found = Difference(agent, folder, name, mode, _warn)
+    for change in found.changes:
+        if change.new and change.new.kind == KV and (cause := _windows_mark(change.new.content)):
+            _warn(f"{change.id} has {cause}, which will be part of its value")
+    changes = {change.id: change.fingerprint for change in found.changes}
+    return found, SavedPlan(name, mode.prune, changes, mode.prune_all, mode.take_over, flags)
+
+
+def _windows_mark(value: bytes) -> str:
+    if value.startswith(MARKS):
+        return "a byte order mark" + " and is UTF-16" * (not value.startswith(codecs.BOM_UTF8))
+    return "Windows line ends (CRLF)" if b"\r\n" in value and b"\0" not in value else ""
+
+
+def _warn(text: str) -> None:
+    echo(f"Warning: {text}", err=True)
+
+
+def _saved_plan(path: str, mode: Mode, flags: Layout) -> SavedPlan:
+    text = read_text(f"@{path}", failing="Error reading the plan")
     try:
-        saved = msgspec.json.decode(
-            read_file(path, failing="Error reading the plan"), type=SavedPlan
-        )
+        saved = msgspec.json.decode(text, type=SavedPlan)
     except (ValueError, RecursionError) as error:
         raise Failure(f"Error: {path} is not a plan: {error}") from error
-    if (prune and not saved.prune) or name not in {"", saved.name}:
-        raise Failure("Error: -prune and -name differ from those of the saved plan")
+    planned = Layout(name=saved.name).overridden_by(saved.flags or Layout())
+    is_wider = any(given > getattr(saved, name) for name, given in mode._asdict().items())
+    if is_wider or planned.overridden_by(flags) != planned:
+        raise Failure("Error: -prune, -name or another flag differs from that of the saved plan")
     return saved
-
-
-def _apply(agent: Client, found: Difference) -> None:
-    """Write the changes, and record what they created, even if one fails."""
-    inventory, live = found.inventory, found.live
-    owned = {i: at for i, at in inventory.owned.items() if i in live and live[i].create_index == at}
-    # first, so that nothing is made if it cannot be recorded, or if another apply is running
-    inventory.save(owned | {c.id: UNKNOWN_INDEX for c in found.changes if c.old is None})
-    created: set[str] = set()
-
-    def done(change: Change) -> None:
-        echo(f"{change.action.capitalize()}d {change.id}")
-        if change.old is None:
-            created.add(change.id)
-        elif change.new is None:
-            del owned[change.id]
-
-    try:
-        write_changes(agent, found.changes, done)
-    finally:
-        made = read_items(agent, created)
-        inventory.save(owned | {id_: item.create_index for id_, item in made.items()})
 
 
 def _traffic(agent: Client, changes: Sequence[Change]) -> Any:
     """The response of ``intention plan``; ``None`` if no intentions change."""
     changed = [change for change in changes if change.item.kind == INTENTIONS]
     if not changed:
+        return None
+    if len(changed) > DRAFT_ENTRIES.maximum:
+        _warn(f"traffic is not evaluated for more than {DRAFT_ENTRIES.maximum} destinations")
         return None
     draft = [change.new.document for change in changed if change.new]
     deleted = [change.item.name for change in changed if change.new is None]
@@ -168,22 +210,32 @@ def _traffic(agent: Client, changes: Sequence[Change]) -> Any:
         return response.value()
 
 
-def _print(found: Difference, traffic: Plan | None) -> None:
+def _print(found: Difference, diffs: dict[str, list[str]], traffic: Plan | None) -> None:
     for change in found.changes:
         echo_styled(f"{change.action} {change.id}", bold=True)
-        echo_diff(_diff(change))
+        echo_diff(diffs[change.id])
         echo("")
     if traffic is not None:
         for flow in traffic.changes:
             echo(*flow.lines, "")
         echo(traffic.summary)
-    for id_ in found.not_pruned:
+    for id_ in found.decision.not_pruned:
         echo(f"Not in the folder; -prune would delete it: {id_}")
+    _print_left(found)
+    for other in found.released:
+        echo(f'Takes items over from the inventory "{other.name}"')
     echo(f"Plan: {_summary(found.changes)}." if found.changes else "No changes.")
 
 
+def _print_left(found: Difference) -> None:
+    for id_ in found.decision.left:
+        echo(f"Not pruned, because {found.claims[id_][0]} manages it: {id_}")
+
+
 def _diff(change: Change) -> list[str]:
-    return diff_lines(*(item.content if item else None for item in (change.old, change.new)))
+    old, new = (item.content if item else None for item in (change.old, change.new))
+    key = change.item.name if change.item.kind == KV else ""
+    return diff_lines(old, new, mask=partial(masked, key))
 
 
 def _summary(changes: Sequence[Change]) -> str:

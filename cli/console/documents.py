@@ -72,10 +72,14 @@ def parse_json(text: str) -> Any:
     except RecursionError:
         raise ValueError(TOO_DEEP) from None
     except json.JSONDecodeError as error:
-        if not text[error.pos :].strip():
-            raise ValueError("unexpected end of JSON input") from error
-        where = f"{error.lineno}:{error.colno}"
-        raise ValueError(f"{error.msg} at {where}{json_hint(text, error.pos)}") from error
+        raise json_syntax_error(text, error) from error
+
+
+def json_syntax_error(text: str, error: json.JSONDecodeError) -> ValueError:
+    """``error`` with its position in ``text``, and a hint if the cause is hard to see."""
+    if not text[error.pos :].strip():
+        return ValueError("unexpected end of JSON input")
+    return ValueError(f"{error.msg} at {error.lineno}:{error.colno}{json_hint(text, error.pos)}")
 
 
 def parse_hcl(text: str) -> dict[str, Any]:

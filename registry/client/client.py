@@ -79,9 +79,11 @@ MAX_CACHED_LENGTH: Final = 4096
 """Length in characters above which a question gets no subscription."""
 
 
-def _reads_history(question: q.Question) -> bool:
+def _is_read_once(question: q.Question) -> bool:
     """Whether a subscription to ``question`` would only be woken by eviction, or never reused."""
     inner = question.question if isinstance(question, q.WithToken) else question
+    if isinstance(inner, q.FindClaims | q.TryWrites):
+        return True
     return isinstance(inner, q.At | q.ReadChanges | q.PlanRollback | q.ReadReplicated)
 
 
@@ -270,7 +272,7 @@ class RemoteServers(WriteAPI):
             self._limiter.admit(operation_of_question(question))
         if question not in self.copies and not can_ask(question):
             return await self._read_nothing(question, index=index, wait=wait)
-        if q.length_of(question) > MAX_CACHED_LENGTH or _reads_history(question):
+        if q.length_of(question) > MAX_CACHED_LENGTH or _is_read_once(question):
             return await self._read_once(question, mode=mode, index=index, wait=wait)
         if not index and not self._is_hot(question):
             self._recent.add(question)

@@ -17,6 +17,7 @@ from lictor.connect.discovery.config_entries import (
     MeshSettings,
 )
 from lictor.registry.compat.mapstructure import decode
+from lictor.registry.errors import Refused
 
 from .kind import ANY_TOKEN, MESH_READ, SERVICE_READ, Kind, ReadRule
 from .problems import below, refuse, refuse_first
@@ -111,6 +112,21 @@ def check_exported(entry: ExportedServices) -> ExportedServices:
 _MESH_OR_SERVICE_READ: Final = ReadRule(
     lambda acl, name: MESH_READ.allows(acl, name) or SERVICE_READ.allows(acl, name), "mesh"
 )
+
+
+def check_permissive(new: object, old: object, mesh: object) -> None:
+    """Refuse an entry that switches permissive mode on, unless the ``mesh`` entry allows it.
+
+    ``old`` and ``mesh`` may be ``None``. Proxies check it too.
+    """
+    was, will = (getattr(each, "mutual_tls_mode", "") == "permissive" for each in (old, new))
+    is_allowed = isinstance(mesh, Mesh) and mesh.allow_enabling_permissive_mutual_tls
+    if will and not (was or is_allowed):
+        raise Refused(
+            "cannot set MutualTLSMode=permissive because AllowEnablingPermissiveMutualTLS=false"
+            " in the mesh config entry"
+        )
+
 
 KINDS: Final = (
     Kind(Mesh, check_mesh, read=ANY_TOKEN, write="mesh", write_order=10),

@@ -349,6 +349,27 @@ class ReadOperations(Question, frozen=True, tag="ReadOperations"):
     operations: tuple[Reading, ...]
 
 
+class FindClaims(Question, frozen=True, tag="FindClaims"):
+    """Which inventories of ``lictor apply``, but ``own``, list the items. Value: ``ItemClaims``."""
+
+    ids: tuple[str, ...]
+    own: str = ""
+
+
+class TryWrites(Question, frozen=True, tag="TryWrites"):
+    """A dry run of writes. Value: ``DryRun``."""
+
+    entries: str
+    """A JSON list of ``EntryWrite`` commands, which are not hashable themselves."""
+    keys: tuple[str, ...] = ()
+    """Keys to write, of which only the permission is checked."""
+
+    # an entry can have a private key
+    @override
+    def __repr__(self) -> str:
+        return "TryWrites()"
+
+
 class FindAddress(Question, frozen=True, tag="FindAddress"):
     """Reverse lookup of an IP address. Value: :class:`AddressOwner` or ``None``."""
 

@@ -87,7 +87,8 @@ def test_prune_deletes_only_what_apply_made(agent, folder, lictor):
 
     code, text = lictor("plan")
     assert (code, text.count("-prune would delete")) == (0, 1)
-    assert lictor("apply", "-prune")[0] == 0
+    assert (lictor("apply", "-prune")[0], value(agent, folder, "made")) == (1, b"new")
+    assert lictor("apply", "-prune-all")[0] == 0
     found = [value(agent, folder, name) for name in ("adopted", "made", "made-again")]
     assert found == [b"new", None, b"theirs"]
 

@@ -269,6 +269,8 @@ JSON_FIELDS = {
     "POST /v1/discovery-chain/{service}": "OverrideProtocol",
     "POST /v1/internal/acl/authorize": "[Segment",
     "PUT /v1/internal/service-virtual-ip": "ServiceName",
+    "POST /v1/lictor/apply/claims": "Inventory",
+    "POST /v1/lictor/apply/dry-run": "Delete",
     "POST /v1/lictor/intentions/plan": "Kind",
     "POST /v1/operator/keyring": "Key",
     "POST /v1/query": "Session",
@@ -635,6 +637,7 @@ def intention_sources(trial: Trial, size: int) -> None:
     ask(trial, "PUT /v1/lictor/flows", flows)
     draft = {"Kind": "service-intentions", "Name": name, "Sources": sources}
     ask(trial, "POST /v1/lictor/intentions/plan", draft)
+    ask(trial, "POST /v1/lictor/apply/dry-run", {"Entries": [draft]})
     delete_entries(trial, f"service-intentions/{name}")
 
 

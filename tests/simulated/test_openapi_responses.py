@@ -76,6 +76,8 @@ READS = [
     ("GET /v1/connect/intentions/match", "?by=destination&name=db&name=no", None),
     ("GET /v1/lictor/intentions/explain", "?source=web&destination=api&header=a:b", None),
     ("POST /v1/lictor/intentions/plan", "", DENY),
+    ("POST /v1/lictor/apply/claims", "", {"Items": ["kv/a"]}),
+    ("POST /v1/lictor/apply/dry-run", "", {"Entries": [DENY], "Keys": [{"Key": " a"}]}),
     ("GET /v1/lictor/dns/explain", "?name=db.service.consul", None),
     ("GET /v1/lictor/acl/explain", "?resource=key&access=read", None),
     ("GET /v1/lictor/kv/search", "?text=a", None),

@@ -25,6 +25,7 @@ from lictor.registry.compat.json_syntax import InvalidJson
 from lictor.registry.compat.mapstructure import decode
 from lictor.registry.compat.url import BadNumber, parse_uint, quoted
 from lictor.registry.config_entries.kinds import KINDS
+from lictor.registry.config_entries.mesh import check_permissive
 from lictor.registry.config_entries.problems import NAMELESS
 from lictor.registry.config_entries.validation import (
     kind_of,
@@ -79,18 +80,12 @@ async def write_entry(request: Request) -> Reply[bool]:
 
 
 async def _check_permissive(request: Request, entry: AnyEntry) -> None:
-    """Refuse to switch permissive mode on unless the mesh entry allows it. Proxies check it too."""
     if getattr(entry, "mutual_tls_mode", "") != "permissive":
         return
     mesh = (await request.server.read(ReadConfigEntry("mesh", "mesh"))).value
-    if mesh is not None and mesh.allow_enabling_permissive_mutual_tls:
-        return
-    old = (await request.server.read(ReadConfigEntry(KIND_OF[type(entry)], entry.name))).value
-    if old is None or old.mutual_tls_mode != "permissive":
-        raise Refused(
-            "cannot set MutualTLSMode=permissive because AllowEnablingPermissiveMutualTLS=false"
-            " in the mesh config entry"
-        )
+    if mesh is None or not mesh.allow_enabling_permissive_mutual_tls:
+        old = (await request.server.read(ReadConfigEntry(KIND_OF[type(entry)], entry.name))).value
+        check_permissive(entry, old, mesh)
 
 
 def _write_command(request: Request) -> AnyCommand:

@@ -11,6 +11,7 @@ from lictor.connect.discovery.config_entries import INTENTIONS, KIND_OF
 from lictor.registry.errors import Refused
 from lictor.registry.model import commands as c
 from lictor.registry.model.acl import secret_digest
+from lictor.registry.model.apply import EntryWrite
 from lictor.registry.model.operator import RESULTS, BootstrapToken, LogOut
 from lictor.registry.model.replication import REPLICATION_SINCE, Cursor
 from lictor.registry.rpc.protocol import AuthenticatableCall, AuthenticatedCall, Operate, Write
@@ -25,8 +26,6 @@ log = structlog.get_logger("replication")
 
 Authority: TypeAlias = Literal["acl", "mesh"]
 """The stream that decides where a write goes. Global tokens go where the policies do."""
-
-EntryWrite: TypeAlias = c.SetConfigEntry | c.DeleteConfigEntry | c.SetServiceIntentions
 
 COMMANDS: Final[dict[type[c.Command], Authority]] = {
     **dict.fromkeys((c.SetPolicy, c.DeletePolicy, c.SetRole, c.DeleteRole), "acl"),

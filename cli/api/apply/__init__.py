@@ -1,0 +1,1 @@
+"""The parts of ``lictor plan`` and ``lictor apply``."""

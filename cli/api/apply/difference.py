@@ -1,0 +1,136 @@
+"""Compares a folder with a cluster, and checks that the difference can be written."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import replace
+
+from lictor.cli.api.client import Client
+from lictor.cli.console.errors import Failure
+from lictor.registry.model.apply import WriteProblem
+
+from .changes import Change, changes_between
+from .folder import Folder
+from .live_state import inventory_item, read_inventories, read_items
+from .origin import Origin, origin_of
+from .ownership import (
+    GIVE_A_NAME,
+    Claim,
+    Inventory,
+    Mode,
+    check_named,
+    decide,
+    find_inventory,
+    namesakes,
+)
+from .servers import Servers
+
+
+class Difference:
+    """How a cluster differs from a folder. ``name`` is the folder's, unless it has an explicit one.
+
+    Raises:
+        Failure: the cluster cannot be read, or the changes need a flag that was not given.
+    """
+
+    def __init__(
+        self, agent: Client, folder: Folder, name: str, mode: Mode, warn: Callable[[str], None]
+    ) -> None:
+        desired, explicit = folder.items, folder.layout.name
+        origin = origin_of(folder.path, folder.layout.key_prefix)
+        self._warn = warn
+        inventories = read_inventories(agent, [explicit] if explicit else namesakes(name))
+        self._live = live = read_items(agent, desired)
+        changed = {change.id for change in changes_between(desired, live)}
+        if explicit:
+            check_named(stored := inventories[0], desired, origin, mode)
+        else:
+            stored = find_inventory(inventories, desired, desired.keys() - changed, origin, mode)
+        if not desired and not stored.items:
+            raise Failure(
+                f"Error: {folder.path} has no keys in kv/ and no config entries",
+                "To delete everything in an inventory, give its -name and -prune-all.",
+            )
+        if not explicit and stored.name != name and not stored.items:
+            warn(f'the inventory "{name}" is another folder\'s, so this one gets "{stored.name}"')
+        self.stored = stored
+        dropped = stored.items.keys() - desired.keys()
+        live |= read_items(agent, dropped)
+        self.servers = Servers(agent, warn)
+        settled = () if mode.take_over else stored.items.keys() - changed
+        asked = dropped | (desired.keys() - settled)
+        self.claims, hidden = self.find_claims(asked, deleted=dropped if mode.prune else ())
+        self.decision = decide(desired, live, stored, self.claims, hidden, mode)
+        if not explicit and stored.items and stored.origin != origin:
+            if any(change.new is None for change in self.decision.changes):
+                warn(f'"{stored.name}" is taken for this folder\'s inventory by name and content')
+            if stored.origin == Origin() and self.decision.not_pruned:
+                origin = stored.origin  # an earlier release may have put two folders into it
+        self.inventory = replace(stored, items=self.decision.items, origin=origin)
+        """What is saved before the changes are written."""
+        shared = {id_: self.claims[id_] for id_ in sorted(self.claims.keys() & desired.keys())}
+        self.released = _released(agent, shared) if mode.take_over else []
+        """The other inventories, without what this folder takes over."""
+        self._report(shared, hidden & dropped)
+        self.changes = self.decision.changes
+        self.must_save = bool(self.changes or self.released) or stored.items != self.decision.items
+        self.must_save |= mode.take_over and stored.origin != origin
+        self._check()
+
+    def find_claims(
+        self, ids: Collection[str], *, deleted: Collection[str]
+    ) -> tuple[dict[str, list[Claim]], set[str]]:
+        """The claims of other inventories on ``ids``, and the IDs that the token may not read."""
+        existing = self._live.keys() & deleted
+        return self.servers.claims(ids, self._live, self.stored.name, deleted=existing)
+
+    def _report(self, shared: dict[str, list[Claim]], hidden: Collection[str]) -> None:
+        released = {each.name for each in self.released}
+        by_claim: dict[str, list[str]] = {}
+        for id_, claims in shared.items():
+            for claim in claims:
+                if claim.datacenter or claim.inventory not in released:
+                    by_claim.setdefault(str(claim), []).append(id_)
+        for other, ids in by_claim.items():
+            more = f" and {len(ids) - 1} more" * (len(ids) > 1)
+            self._warn(f"{other} also manages {ids[0]}{more}")
+        for id_ in sorted(hidden):
+            self._warn(f"{id_} is in the inventory, but this token may not read it")
+
+    def _check(self) -> None:
+        """Run the dry run, and put the changes in its order."""
+        saved = (self.inventory, *self.released) if self.must_save else ()
+        records = [Change(item.id, None, item) for item in map(inventory_item, saved)]
+        found = self.servers.dry_run([*self.changes, *records])
+        self.steps = found.steps
+        position = {step.id: at for at, step in enumerate(found.steps)}
+        self.changes.sort(key=lambda change: (position.get(change.id, len(position)), change.id))
+        locked = [
+            WriteProblem(id=change.id, error="a session holds its lock")
+            for change in self.changes
+            if change.old and change.old.is_locked
+        ]
+        self._problems = [*found.problems, *locked]
+        denied = {problem.id for problem in found.problems if problem.denied}
+        self.is_read_only = bool(denied) and all(c.id in denied for c in (*self.changes, *records))
+        """Whether the token may write nothing of the plan, as is usual for one that only plans."""
+
+    def require_valid(self, *, with_permissions: bool) -> None:
+        """Raise Failure, with every cause, if a write would fail."""
+        problems = [each for each in self._problems if with_permissions or not each.denied]
+        if not problems:
+            return
+        lines = [f"{each.id}: {each.error}" for each in problems]
+        own = inventory_item(self.stored).id
+        if any(each.id == own for each in problems):
+            lines.append(f"{own} is the folder's inventory. To use another, give {GIVE_A_NAME}.")
+        raise Failure("Error: the folder cannot be applied, and nothing was written", *lines)
+
+
+def _released(agent: Client, shared: dict[str, list[Claim]]) -> Sequence[Inventory]:
+    claims = (claim for each in shared.values() for claim in each)
+    names = sorted({claim.inventory for claim in claims if not claim.datacenter} - {""})
+    return [
+        replace(each, items={id_: at for id_, at in each.items.items() if id_ not in shared})
+        for each in read_inventories(agent, names)
+    ]

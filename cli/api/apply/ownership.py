@@ -1,0 +1,230 @@
+"""Decides which inventory is a folder's, and what the folder may write and prune. Pure.
+
+Invariants
+    I1  An item is pruned only if an apply created it, and no other inventory lists it.
+    I2  An item that another inventory lists is not changed when a folder first has it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, field
+from enum import IntEnum
+from typing import Final, NamedTuple
+from zlib import crc32
+
+from typing_extensions import override
+
+from lictor.cli.console.errors import Failure
+from lictor.registry.model.apply import ADOPTED, PENDING
+
+from .changes import Change, Item, changes_between
+from .layout import SETTINGS_FILE
+from .origin import Origin
+
+MAX_NAMESAKES: Final = 64
+GIVE_A_NAME: Final = f'-name=NAME, or name = "NAME" in its {SETTINGS_FILE}'
+
+
+@dataclass(frozen=True, slots=True)
+class Inventory:
+    """The items that one folder manages; see :mod:`lictor.registry.model.apply`."""
+
+    name: str
+    items: Mapping[str, int] = field(default_factory=dict)
+    origin: Origin = field(default_factory=Origin)
+    modify_index: int = 0
+
+
+class Claim(NamedTuple):
+    """Another inventory lists an item."""
+
+    inventory: str
+    """Empty if the token may not read it."""
+    created: bool
+    datacenter: str = ""
+    """Empty for that of the folder."""
+
+    @override
+    def __str__(self) -> str:
+        name = f'"{self.inventory}"' if self.inventory else "another folder"
+        return f"{name} in {self.datacenter}" if self.datacenter else name
+
+
+Claims = Mapping[str, Sequence[Claim]]
+"""By item."""
+
+
+class Mode(NamedTuple):
+    """What the flags allow."""
+
+    prune: bool = False
+    prune_all: bool = False
+    take_over: bool = False
+
+
+class _Match(IntEnum):
+    OTHER = 0
+    UNSURE = 1
+    BY_CONTENT = 2
+    BY_ORIGIN = 3
+
+
+def namesakes(name: str) -> list[str]:
+    """The names of the inventories of folders that are called ``name``."""
+    return [name, *(f"{name}@{number}" for number in range(2, MAX_NAMESAKES + 1))]
+
+
+def find_inventory(
+    inventories: Sequence[Inventory],
+    ids: Collection[str],
+    unchanged: Collection[str],
+    origin: Origin,
+    mode: Mode,
+) -> Inventory:
+    """The inventory of a folder without an explicit name, among those of its :func:`namesakes`.
+
+    ``ids`` are the folder's items, and ``unchanged`` those that are the same in the cluster.
+
+    Raises:
+        Failure: it cannot be told whether an inventory is this folder's.
+    """
+    matches = [(_match(each, ids, unchanged, origin, mode), each) for each in inventories]
+    match, best = max(matches, key=lambda pair: (pair[0], len(pair[1].items.keys() & ids)))
+    if match == _Match.UNSURE:
+        raise Failure(
+            f'Error: cannot tell whether the inventory "{best.name}" is this folder\'s:'
+            f" it also has {min(best.items.keys() - ids)}",
+            f"Give the folder a name: {GIVE_A_NAME}.",
+            f'Use "{best.name}" if that inventory is this folder\'s, and a new name otherwise.',
+        )
+    if match != _Match.OTHER:
+        return best
+    for inventory in inventories:
+        if not inventory.items:
+            return inventory
+    raise Failure(f"Error: too many folders have this name. Give it another: {GIVE_A_NAME}.")
+
+
+def _match(
+    inventory: Inventory,
+    ids: Collection[str],
+    unchanged: Collection[str],
+    origin: Origin,
+    mode: Mode,
+) -> _Match:
+    listed = inventory.items.keys()
+    kept, dropped = listed & ids, listed - ids
+    if not listed or origin.excludes(inventory.origin):
+        return _Match.OTHER
+    # without a remote, a path can be reused for another folder
+    if origin == inventory.origin and (kept or origin.has_remote or mode.prune or not ids):
+        return _Match.BY_ORIGIN
+    is_older = inventory.origin == Origin()  # an earlier release recorded none
+    if not kept:
+        return _Match.BY_CONTENT if is_older and (mode.prune_all or not ids) else _Match.OTHER
+    is_mostly_kept = len(dropped) < max(len(kept), 2)
+    if is_older:
+        return _Match.BY_CONTENT if is_mostly_kept or not mode.prune else _Match.UNSURE
+    is_subset = len(kept) == len(ids) and not kept.isdisjoint(unchanged)
+    return _Match.BY_CONTENT if not dropped or (is_subset and is_mostly_kept) else _Match.UNSURE
+
+
+def check_named(inventory: Inventory, ids: Collection[str], origin: Origin, mode: Mode) -> None:
+    """Refuse an inventory that was named explicitly, but is evidently another folder's."""
+    dropped = inventory.items.keys() - ids
+    if not dropped or origin == inventory.origin or mode.take_over:
+        return
+    is_disjoint = len(dropped) == len(inventory.items) and ids and not mode.prune_all
+    is_known = inventory.origin != Origin()
+    if origin.excludes(inventory.origin) or (is_disjoint and is_known):
+        raise Failure(
+            f'Error: the inventory "{inventory.name}" is from another folder, which has'
+            f" {min(dropped)}",
+            "Choose another name. If this is that folder in a new place, add -take-over once.",
+        )
+
+
+def pending(item: Item) -> int:
+    """The record of an item that is about to be created.
+
+    It has one byte of a checksum: enough to tell most other writers' values, too little to guess.
+    """
+    return PENDING + 1 + (crc32(item.content) & 0xFF)
+
+
+@dataclass(slots=True)
+class Decision:
+    """What an apply does."""
+
+    changes: list[Change]
+    items: dict[str, int]
+    """The inventory, before the changes are written."""
+    not_pruned: list[str] = field(default_factory=list)
+    """What ``-prune`` would delete."""
+    left: list[str] = field(default_factory=list)
+    """What the folder no longer has, but another does."""
+
+
+def decide(
+    desired: Mapping[str, Item],
+    live: Mapping[str, Item],
+    inventory: Inventory,
+    claims: Claims,
+    hidden: Collection[str],
+    mode: Mode,
+) -> Decision:
+    """The changes, and the next inventory. ``hidden`` items are those the token may not read.
+
+    Raises:
+        Failure: the changes need a flag that was not given.
+    """
+    found = Decision(changes_between(desired, live), {})
+    if not mode.take_over:
+        _refuse_conflicts([c.id for c in found.changes if c.id not in inventory.items], claims)
+    created = {
+        id_
+        for id_, recorded in inventory.items.items()
+        if id_ in live and _was_created(recorded, live[id_], desired.get(id_))
+    }
+    for id_, item in desired.items():
+        if id_ not in live:
+            found.items[id_] = pending(item)
+        elif id_ in created or any(claim.created for claim in claims.get(id_, ())):
+            found.items[id_] = live[id_].create_index
+        else:
+            found.items[id_] = ADOPTED
+    found.items |= {id_: at for id_, at in inventory.items.items() if id_ in hidden}
+    orphans = sorted(created - desired.keys())
+    for id_ in orphans:
+        if claims.get(id_) and mode.prune:
+            found.left.append(id_)  # I1
+            continue
+        found.items[id_] = live[id_].create_index
+        if mode.prune:
+            found.changes.append(Change(id_, live[id_], None))
+        elif not claims.get(id_):
+            found.not_pruned.append(id_)
+    deletes = any(change.new is None for change in found.changes)
+    if deletes and not mode.prune_all and inventory.items.keys().isdisjoint(desired):
+        raise Failure(
+            f'Error: the folder has nothing of the inventory "{inventory.name}", so -prune would'
+            f" delete all of it, such as {orphans[0]}",
+            f"If that is meant, give -prune-all. If this is another folder, give {GIVE_A_NAME}.",
+        )
+    return found
+
+
+def _was_created(recorded: int, live: Item, desired: Item | None) -> bool:
+    if recorded == PENDING:  # an earlier release was interrupted
+        return desired is not None and desired.content == live.content
+    return recorded != ADOPTED and recorded in {live.create_index, pending(live)}
+
+
+def _refuse_conflicts(ids: Sequence[str], claims: Claims) -> None:
+    if conflicts := [f"{id_} is managed by {claims[id_][0]}" for id_ in ids if claims.get(id_)]:
+        raise Failure(  # I2
+            "Error: this folder would overwrite what another manages",
+            *conflicts,
+            "Remove it here. If it has moved here, or the folder was renamed, add -take-over once.",
+        )

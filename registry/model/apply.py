@@ -1,0 +1,88 @@
+"""The records of ``lictor apply``: its inventories, and the results of its dry runs.
+
+An inventory is a key below :data:`INVENTORY_PREFIX`. Its value maps the ID of each item that a
+folder manages, ``kind/name`` or ``kv/key``, to the create index at which apply created it, to
+:data:`ADOPTED`, or to :data:`PENDING` or more. Every release reads and writes this format.
+"""
+
+from __future__ import annotations
+
+from typing import Final, TypeAlias
+
+import msgspec
+
+from .commands import DeleteConfigEntry, SetConfigEntry, SetServiceIntentions
+from .records import AnyConfigEntry, Record, ServiceIntentions
+
+KV: Final = "kv"
+"""The kind of a key."""
+INVENTORY_PREFIX: Final = "lictor/apply/"
+ADOPTED: Final = 0
+"""The item existed before a folder had it, so it is never pruned."""
+PENDING: Final = 2**53
+"""The item was about to be created. No index has more digits."""
+
+EntryWrite: TypeAlias = SetConfigEntry | DeleteConfigEntry | SetServiceIntentions
+
+
+def entry_write(entry: AnyConfigEntry) -> EntryWrite:
+    """The command that writes ``entry``."""
+    if isinstance(entry, ServiceIntentions):
+        return SetServiceIntentions(entry)
+    return SetConfigEntry(entry)
+
+
+def decode_inventory(value: bytes | None) -> dict[str, int]:
+    """The items of an inventory. Raises ValueError if ``value`` is not one."""
+    return msgspec.json.decode(value or b"{}", type=dict[str, int])
+
+
+def is_claimed(recorded: int, create_index: int) -> bool:
+    """Whether an inventory's record is about the item that exists, and not about a former one."""
+    return recorded in {ADOPTED, create_index} or recorded >= PENDING
+
+
+class ItemClaim(Record, frozen=True, kw_only=True):
+    """An inventory lists an item."""
+
+    id: str
+    inventory: str
+    """Its name; empty if the token may not read it."""
+    created: bool
+    """Whether an apply created the item, so that it may be pruned."""
+
+
+class ItemClaims(Record, frozen=True, kw_only=True):
+    """What the inventories of one datacenter say about some items."""
+
+    claims: tuple[ItemClaim, ...] = ()
+    hidden: tuple[str, ...] = ()
+    """The items that the token may not read, whether or not they exist."""
+    federation: str = ""
+    """Equal in datacenters that share their config entries."""
+    is_secondary: bool = False
+    """Whether config entries are written in the primary datacenter."""
+
+
+class WriteStep(Record, frozen=True, kw_only=True):
+    """One write of a config entry."""
+
+    id: str
+    interim: ServiceIntentions | None = None
+    """Write this in place of the desired entry, which a later step writes."""
+
+
+class WriteProblem(Record, frozen=True, kw_only=True):
+    """Why the write of an item would fail."""
+
+    id: str
+    error: str
+    denied: bool = False
+    """Whether the token may read the item, but not write it."""
+
+
+class DryRun(Record, frozen=True, kw_only=True):
+    """The order in which to write config entries, and the writes that would fail."""
+
+    steps: tuple[WriteStep, ...] = ()
+    problems: tuple[WriteProblem, ...] = ()
