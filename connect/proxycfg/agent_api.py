@@ -25,6 +25,7 @@ GRACE: Final = 10.0
 MAX_RESPONSE: Final = 64 << 20
 """Bytes."""
 NOT_FOUND: Final = 404
+NO_PATH: Final = "No path to datacenter"
 POLL_INTERVAL: Final = 1.0
 """Seconds between requests that cannot block."""
 MIN_BACKOFF: Final = 0.25
@@ -48,6 +49,10 @@ class AgentRefusal(AgentFailure):
         self.status = status
         self.index = index
         """As in :class:`Reply`."""
+
+
+class DatacenterUnreachable(AgentRefusal):
+    """The servers know no live server of the datacenter that a watch names."""
 
 
 class Reply(msgspec.Struct, frozen=True):
@@ -138,6 +143,8 @@ async def _ask(agent: Agent, question: Question, since: str) -> Reply:
         missing = refusal.status == NOT_FOUND or "invalid config entry kind" in str(refusal)
         if question.optional and missing:
             return Reply(b"{}", refusal.index)
+        if NO_PATH in str(refusal):
+            raise DatacenterUnreachable(refusal.status, NO_PATH) from refusal
         raise
 
 

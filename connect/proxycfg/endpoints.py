@@ -10,6 +10,7 @@ from typing_extensions import override
 
 from lictor.connect.ca.spiffe import ServiceIdentity
 from lictor.connect.discovery.hosts import HOST_NAME
+from lictor.connect.records import AddressDefinition
 
 from . import agent_responses as api
 from . import mesh_gateways
@@ -33,6 +34,8 @@ class Conversion(msgspec.Struct, frozen=True):
     """The name to ask a gateway for."""
     near: Locality = Locality()
     """The caller's locality, if nearer endpoints have priority."""
+    wan: bool = False
+    """Whether they are dialed from another datacenter."""
 
     def __call__(self, instance: api.ServiceEntry) -> Endpoint | None:
         """The endpoint of ``instance``."""
@@ -46,9 +49,10 @@ class Conversion(msgspec.Struct, frozen=True):
         where = self.datacenter if is_gateway else node.datacenter or self.datacenter
         name = self.service or proxied or service.service
         locality = locality_of(service.locality or node.locality)
+        host, port = _wan_address(instance) if self.wan else (service.address, service.port)
         return Endpoint(
-            host=service.address or node.address,
-            port=service.port,
+            host=host or node.address,
+            port=port,
             identity=ServiceIdentity(self.trust_domain, where, name).uri,
             node=node.node,
             service_id=service.id,
@@ -88,6 +92,14 @@ def virtual_addresses(instance: api.ServiceEntry) -> tuple[str, ...]:
     """The virtual IPs among the tagged addresses of ``instance``."""
     tagged = (instance.service.tagged_addresses or {}).items()
     return tuple(each.address for tag, each in tagged if tag in VIRTUAL_TAGS and each.address)
+
+
+def _wan_address(instance: api.ServiceEntry) -> tuple[str, int]:
+    """Its host and port for other datacenters; without a host if the node's address is that."""
+    service = instance.service
+    tagged = (service.tagged_addresses or {}).get("wan") or AddressDefinition()
+    of_node = (instance.node.tagged_addresses or {}).get("wan", "")
+    return tagged.address or service.address or of_node, tagged.port or service.port
 
 
 def _sort_key(endpoint: Endpoint) -> tuple[object, ...]:

@@ -5,10 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from msgspec.structs import replace
-
-from lictor.connect.records import AddressDefinition
-
 from . import agent_responses as api
 from .agent_api import Question
 
@@ -26,15 +22,8 @@ def instances_question(name: str, datacenter: str) -> Question:
     return Question(f"/v1/health/service/{name}", (("dc", datacenter),))
 
 
-def addressed(instances: Iterable[api.ServiceEntry], *, wan: bool) -> Iterator[api.ServiceEntry]:
-    """The gateways among ``instances``; with ``wan``, at their addresses for other datacenters."""
+def among(instances: Iterable[api.ServiceEntry]) -> Iterator[api.ServiceEntry]:
+    """The mesh gateways among ``instances``."""
     for each in instances:
-        service = each.service
-        if service.kind != KIND:
-            continue
-        if wan:
-            tagged = (service.tagged_addresses or {}).get("wan") or AddressDefinition()
-            of_node = (each.node.tagged_addresses or {}).get("wan", "")
-            address = tagged.address or service.address or of_node
-            service = replace(service, address=address, port=tagged.port or service.port)
-        yield replace(each, service=service)
+        if each.service.kind == KIND:
+            yield each

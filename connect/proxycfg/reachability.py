@@ -1,7 +1,8 @@
-"""Finds the failover targets whose gateway is healthy but has nowhere to forward to. Pure.
+"""Finds the failover targets whose endpoints look healthy, but lead nowhere. Pure.
 
 A caller's endpoints are only the first hop. A target is *blocked* if the catalog knows that a later
-hop has no healthy instance; what has not been answered yet blocks nothing.
+hop has no healthy instance; what has not been answered yet blocks nothing. It is also blocked if
+gossip has lost its datacenter, since nobody is left there to report that its instances failed.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from lictor.connect.discovery.chain import Chain, Target
 
 from . import agent_responses as api
 from . import mesh_gateways
-from .agent_api import Question
+from .agent_api import DatacenterUnreachable, Question
 from .endpoints import Conversion
 from .snapshot import Cluster
 from .watches import TERMINATING, AgentResponses, Reader, defaults_question, subset_query
@@ -38,9 +39,10 @@ def blocked_targets(
         for name in serving:
             target, cluster = chain.targets[name], clusters[name]
             via_ours = cluster.mesh_gateway == "local" and not cluster.bypasses_gateway
-            if (via_ours and _lacks_peer(target, reader)) or _lacks_instances(
+            lacks_hop = (via_ours and _lacks_peer(target, reader)) or _lacks_instances(
                 target, questions[name], reader
-            ):
+            )
+            if lacks_hop or isinstance(reader.failing.get(questions[name]), DatacenterUnreachable):
                 blocked.add(name)
         if len(blocked) < len(serving):
             found |= blocked
@@ -75,4 +77,4 @@ def _lacks_peer(target: Target, reader: Reader) -> bool:
     if names is None or None in lists:
         return False
     instances = (each for found in lists for each in found or ())
-    return not _HEALTHY.of(mesh_gateways.addressed(instances, wan=True))
+    return not _HEALTHY.of(mesh_gateways.among(instances))

@@ -30,6 +30,10 @@ TCP: Final = "tcp"
 HTTP: Final = "http"
 HTTP2: Final = frozenset({"http2", "grpc"})
 """Protocols that are proxied as TCP; their L7 features need Envoy."""
+GATEWAY_CONNECTION_AGE: Final = 8.0
+"""Seconds. A mesh gateway chooses the instance for a whole connection, and cannot end one between
+two requests. So callers replace theirs, within the 10 s for which a gateway drains by default.
+"""
 MAX_BYTES: Final = 16 << 20
 """Size limit of an encoded snapshot; a longer frame is not read."""
 
@@ -177,6 +181,11 @@ class Cluster(Part, frozen=True):
     label: str = ""
     """Once the trust domain has changed: ``sni`` in the first one. Envoy knows it by that name."""
 
+    @property
+    def max_connection_age(self) -> float:
+        """Seconds after which an HTTP connection gets no further request; 0 is unlimited."""
+        return GATEWAY_CONNECTION_AGE if self.mesh_gateway and not self.bypasses_gateway else 0.0
+
 
 class Ejection(Part, frozen=True):
     """Outlier detection (passive health check) settings."""
@@ -232,11 +241,13 @@ class Upstream(Part, frozen=True):
 
     @property
     def endpoints(self) -> tuple[Endpoint, ...]:
-        """The endpoints of the first cluster in ``order`` that has any."""
-        for name in self.order:
-            if found := self.clusters[name].endpoints:
-                return found
-        return ()
+        """The endpoints of :attr:`serving`."""
+        return cluster.endpoints if (cluster := self.serving) else ()
+
+    @property
+    def serving(self) -> Cluster | None:
+        """The first cluster in ``order`` that has endpoints."""
+        return next((each for name in self.order if (each := self.clusters[name]).endpoints), None)
 
     def without_endpoints(self) -> Upstream:
         """Its settings, which a change of instances does not affect."""

@@ -116,13 +116,15 @@ def _with_addresses(
 def _query_upstream(
     shared: Upstream, spec: UpstreamSpec, responses: AgentResponses, caller: Caller
 ) -> Upstream:
-    found = responses.query_result(spec.name)
+    found = responses.query_result(spec)
     nodes = (found.nodes or ()) if found else ()
     datacenter = spec.datacenter or caller.datacenter
+    where = found.datacenter if found else ""
+    convert = Conversion(caller.trust_domain, where, wan=where not in {"", caller.datacenter})
     cluster = Cluster(
         name=spec.name,
         sni=f"{spec.name}.default.{datacenter}.query.{caller.trust_domain}",
-        endpoints=Conversion(caller.trust_domain, found.datacenter if found else "").of(nodes),
+        endpoints=convert.of(nodes),
         connect_timeout=number(spec.config, "connect_timeout_ms", 5000) / 1000,
     )
     return msgspec.structs.replace(
@@ -152,14 +154,15 @@ def _chain_upstream(
             target.service,
             target.sni,
             _near(target, caller),
+            wan=target.datacenter != caller.datacenter,
         )
         endpoints = convert.watched(responses.reader, question)
         mode = _mesh_gateway(spec, target, caller)
         via = caller.datacenter if mode == "local" else target.datacenter
         gateways = responses.mesh_gateways(via) if mode else None
         if gateways is not None and endpoints:  # without a healthy instance, it fails over
-            addressed = mesh_gateways.addressed(gateways, wan=mode == "remote")
-            endpoints = convert.of(addressed)
+            first_hop = msgspec.structs.replace(convert, wan=mode == "remote")
+            endpoints = first_hop.of(mesh_gateways.among(gateways))
         clusters[name] = Cluster(
             name=name,
             sni=target.sni,

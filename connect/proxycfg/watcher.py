@@ -35,6 +35,7 @@ from .agent_api import (
 )
 from .builder import assemble
 from .chain_updates import ChainUpdates
+from .distrust import distrusted
 from .key_sets import KeySets, LoadKeys
 from .snapshot import Bounds, Snapshot
 from .spec import QUERY, ProxySpec, spec_of
@@ -80,7 +81,7 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     unsupported: tuple[str, ...] = ()
     """A sentence for each setting that the data plane lacks."""
     rejected: tuple[str, ...] = ()
-    """A sentence for each invalid part of the configuration, which is not applied."""
+    """A sentence for each part of the configuration that is invalid, or cannot work."""
 
 
 class ConfigWatcher:
@@ -135,6 +136,7 @@ class ConfigWatcher:
         self._last: Snapshot | None = None
         self._unsupported: tuple[str, ...] = ()
         self._rejected: tuple[str, ...] = ()
+        self._distrusted: tuple[str, ...] = ()
 
     @property
     def snapshot(self) -> Snapshot | None:
@@ -156,7 +158,7 @@ class ConfigWatcher:
             stale=0.0 if self._stale_since is None else now - self._stale_since,
             closed=self._closed(now) or (self._last.policy.closed if self._last else ""),
             unsupported=self._unsupported,
-            rejected=self._rejected,
+            rejected=self._rejected + self._distrusted,
         )
 
     def want(self, spec: ProxySpec) -> None:
@@ -183,6 +185,7 @@ class ConfigWatcher:
                     closed=self._closed(now),
                     bounds=self._bounds,
                 )
+                self._check_trust(made)
                 watches.sweep()
                 if until is None:
                     self._refresh(made)
@@ -270,7 +273,7 @@ class ConfigWatcher:
         before, self._chains = self._chains, {}
         for upstream in known.upstreams:
             if upstream.kind == QUERY:
-                known.query_result(upstream.name)
+                known.query_result(upstream)
                 continue
             question = chain_question(upstream.name, upstream.datacenter)
             if response := watches.read(question, api.ChainResponse):
@@ -354,6 +357,14 @@ class ConfigWatcher:
         verdict = reply.decode(dict[str, Any])
         # a wildcard rule decided, so the default matters only if HTTP permissions fall through
         return bool(verdict["Authorized"]) and not str(verdict["Reason"]).startswith("Matched")
+
+    def _check_trust(self, made: Snapshot | None) -> None:
+        """Log each upstream in another trust domain; a failed handshake does not name the cause."""
+        if made is None:
+            return
+        before, self._distrusted = self._distrusted, tuple(distrusted(made, self._watches))
+        for what in (each for each in self._distrusted if each not in before):
+            log.warning("upstream is not trusted", proxy=made.proxy_id, problem=what)
 
     def _report(self, made: Snapshot | None, unsupported: tuple[str, ...]) -> None:
         """Update the lists for :class:`Status`, and log what is new in them."""

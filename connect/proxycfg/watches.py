@@ -15,7 +15,7 @@ from lictor.connect.intentions.jwt_config import JWTProvider
 
 from . import agent_responses as api
 from . import mesh_gateways
-from .agent_api import Question
+from .agent_api import AgentFailure, Question
 from .settings import merged
 from .snapshot import TRANSPARENT, Address
 from .spec import QUERY, ProxySpec, UpstreamSpec
@@ -31,6 +31,9 @@ TERMINATING: Final = "terminating-gateway"
 
 class Reader(Protocol):
     """The latest responses of the agent. Reading a resource keeps it watched."""
+
+    failing: dict[Question, AgentFailure]
+    """The watches that fail at present. Each keeps its last response."""
 
     def read(self, question: Question, shape: type[T]) -> T | None:
         """The latest response to ``question``; ``None`` while there is none."""
@@ -116,10 +119,11 @@ class AgentResponses:
         """The result of a health query; empty while there is none."""
         return self.reader.instances(question) or ()
 
-    def query_result(self, name: str) -> api.QueryResult | None:
+    def query_result(self, upstream: UpstreamSpec) -> api.QueryResult | None:
         """The result of a prepared query."""
-        query = (("connect", "true"), ("limit", QUERY_LIMIT))
-        question = Question(f"/v1/query/{name}/execute", query, every=QUERY_INTERVAL)
+        where = (("dc", upstream.datacenter),) if upstream.datacenter else ()
+        query = (("connect", "true"), ("limit", QUERY_LIMIT), *where)
+        question = Question(f"/v1/query/{upstream.name}/execute", query, every=QUERY_INTERVAL)
         return self.reader.read(question, api.QueryResult)
 
     def mesh_gateways(self, datacenter: str) -> list[api.ServiceEntry] | None:

@@ -76,6 +76,7 @@ class Upstreams:
             endpoints, pool = self.pools[name]
             endpoints.update(part)
             pool.connect_timeout = endpoints.timeout
+            pool.max_age = serving.max_connection_age if (serving := part.serving) else 0.0
             pool.refresh(renewed=renewed)
 
     def leaving(self) -> Iterator[Callable[[], None]]:

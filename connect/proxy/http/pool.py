@@ -140,6 +140,8 @@ class Pool:
     detector: OutlierDetector[Key]
     limits: CircuitBreaker
     connect_timeout: float = 5.0
+    max_age: float = 0.0
+    """Seconds after which a new connection gets no further request; 0 is unlimited."""
     ejected: Callable[[Ejected[Key]], None] = lambda _: None
     """Called to log and count an ejection."""
     generation: int = 0
@@ -277,7 +279,15 @@ class Pool:
         link = PooledConnection(choice.key, self.generation)
         link.channel = Channel(self.io, stream, _Idle(self, link))
         link.requests = 1
+        if self.max_age:
+            self.io.at(self.io.now + self.max_age, partial(self._retire, link))
         checkout.ready(link, choice)
+
+    def _retire(self, link: PooledConnection) -> None:
+        """Close ``link`` now if it is idle, and else when it is returned."""
+        link.generation = -1
+        if link in self._idle.get(link.key, ()):
+            self.drop(link)
 
     def _hand_over(self, checkout: Checkout, link: PooledConnection, choice: Choice[Key]) -> None:
         if not self._idle[link.key]:

@@ -47,10 +47,7 @@ class EndpointSelector:
     def update(self, upstream: Upstream) -> None:
         """Apply ``upstream``; endpoints that remain keep their state."""
         self.upstream = upstream
-        self._timeout = next(
-            (one.connect_timeout for name in upstream.order
-             if (one := upstream.clusters[name]).endpoints), 5.0
-        )  # fmt: skip
+        self._timeout = serving.connect_timeout if (serving := upstream.serving) else 5.0
         self._update_endpoints(upstream.endpoints, upstream.balance)
         settings = upstream.load_balancer
         least_request = settings.least_request_config if settings else None

@@ -51,7 +51,7 @@ def parts(inputs: Inputs) -> list[Part] | None:
             for name in inputs.read(mesh_gateways.names_question(datacenter), dict[str, Any]) or ()
             for each in inputs.instances(mesh_gateways.instances_question(name, datacenter)) or ()
         ]
-        endpoints = Conversion(domain, datacenter).of(mesh_gateways.addressed(instances, wan=True))
+        endpoints = Conversion(domain, datacenter, wan=True).of(mesh_gateways.among(instances))
         for suffix in gateway.context.connection_domains:
             remote.append(f"{datacenter}.internal.{suffix}")
             found += plain_cluster(gateway, remote[-1], endpoints, {})

@@ -264,7 +264,9 @@ def _upstream_clusters(
             config |= _dns() | {"eds_cluster_config": None}
             config["load_assignment"] = assignment(name, found.by_name)
         config |= load_balancing(upstream.balance, balancer_of(upstream, target))
-        config |= protocol_options(upstream.protocol)
+        age = cluster.max_connection_age
+        common = HTTP_OPTIONS | ({"max_connection_duration": duration(age)} if age else {})
+        config |= protocol_options(upstream.protocol, common_http_protocol_options=common)
         config["outlier_detection"] = outlier_detection(upstream.ejection)
         config["circuit_breakers"] = circuit_breakers(
             upstream.max_connections,

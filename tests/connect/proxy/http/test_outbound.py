@@ -10,7 +10,7 @@ from lictor.connect.discovery.chain import ChainRoute, ChainSplit, Node
 from lictor.connect.discovery.traffic_entries import HTTPMatch, QueryMatch, Route, RouteMatch
 from lictor.connect.proxy.http.pool import IDLE_TIMEOUT
 from lictor.connect.proxy.io.shared_memory import SharedMemory, size_of
-from lictor.connect.proxycfg.snapshot import Address
+from lictor.connect.proxycfg.snapshot import GATEWAY_CONNECTION_AGE, Address, Cluster
 
 
 def test_every_request_of_one_connection_finds_its_own_endpoint():
@@ -201,6 +201,26 @@ def test_idle_connections_time_out():
     assert calling.callers[ONE][0].end.other_ended
     assert calling.ask(app)[0] == FINE
     assert len(calling.callers[ONE]) == 2
+
+
+@pytest.mark.parametrize(("mode", "connections"), [("", 1), ("local", 2)])
+@pytest.mark.parametrize("is_busy", [False, True])
+def test_a_connection_through_a_mesh_gateway_is_replaced_between_requests(
+    mode, connections, is_busy
+):
+    cluster = Cluster(name="one", sni="", endpoints=(ONE,), mesh_gateway=mode)
+    calling = Calling(ONE, clusters={"one": cluster}, order=("one",))
+    app = calling.open()
+    calling.ask(app)
+    if is_busy:
+        assert calling.ask(app, answer=FINE[:-1])[0] == FINE[:-1]
+    calling.world.pass_time(GATEWAY_CONNECTION_AGE + 1)
+    if is_busy:
+        calling.callers[ONE][0].send(FINE[-1:])
+        calling.settle()
+        assert app.read() == FINE[-1:]
+    assert calling.ask(app)[0] == FINE
+    assert len(calling.callers[ONE]) == connections
 
 
 def test_new_certificates_use_new_connections():
