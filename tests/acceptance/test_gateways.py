@@ -71,18 +71,6 @@ def caller(agent, name, upstreams):
     agent.put("/v1/agent/service/register", body)
 
 
-def shared_authority(directory):
-    """The argument that gives two datacenters one trust domain and one root."""
-    root = trustme.CA()
-    config = {
-        "cluster_id": "11111111-2222-3333-4444-555555555555",
-        "private_key": root.private_key_pem.bytes().decode(),
-        "root_cert": root.cert_pem.bytes().decode(),
-    }
-    (directory / "ca.json").write_text(json.dumps({"connect": {"ca_config": config}}))
-    return f"-config-file={directory / 'ca.json'}"
-
-
 def configure_edge(agent, ports, directory):
     inline, on_disk = CA.issue_cert("shop.test"), CA.issue_cert("file.test")
     on_disk.private_key_and_cert_chain_pem.write_to_path(directory / "file.pem")
@@ -143,11 +131,11 @@ def mesh(tmp_path_factory):
     directory = tmp_path_factory.mktemp("gateways")
     ports = SimpleNamespace(**{name: free_port() for name in PORTS})
     with ExitStack() as stack:
-        shared = shared_authority(directory)
-        agent = xds_agent(directory / "dc1", shared)
+        primary = '-hcl=primary_datacenter = "dc1"'
+        agent = xds_agent(directory / "dc1", primary)
         stack.callback(agent.kill)
         joining = ("-datacenter=dc2", f"-retry-join-wan=127.0.0.1:{agent.ports.serf_wan}")
-        remote = xds_agent(directory / "dc2", shared, *joining, name="b")
+        remote = xds_agent(directory / "dc2", primary, *joining, name="b")
         stack.callback(remote.kill)
         banner = stack.enter_context(application(send_banner)).port
         for name in ("web", "billing"):
@@ -349,7 +337,7 @@ def test_mesh_gateways_carry_both_modes_and_intentions_still_apply(mesh):
     wait_for("both gateways", lambda: hops(mesh.far) == [1, 1], seconds=30)
     wait_for("only the remote gateway", lambda: hops(mesh.builtin_far) == [0, 1], seconds=30)
     assert mesh.envoys["mesh2"].stat(f"listener.*_{mesh.wan2}.downstream_cx_total") >= 2
-    intend(mesh.remote, "shop", "far", "deny")
+    intend(mesh.agent, "shop", "far", "deny")
     until_banner(mesh.far, None)
     assert outcome(mesh.builtin_far, b"") == BANNER
 

@@ -76,7 +76,7 @@ EXEMPT = [
     (
         "the gateway cannot read requests, and chooses the instance for a whole connection",
         {MESH},
-        {*BALANCING, "instances_get_their_registered_weights", "a_deploy_costs_nothing"},
+        {*BALANCING, "instances_get_their_registered_weights"},
     ),
     (
         "a change of AccessLogs drains an Envoy, and the write warns (docs/envoy.md)",

@@ -8,7 +8,7 @@ from acceptance.sidecars import ALWAYS_PASSING
 from .mesh import BUILT_IN, ENVOY, STAYS, SUBSETS, Mesh
 
 
-class _WithGateways(Mesh):
+class WithGateways(Mesh):
     def __init__(self, site):
         super().__init__(site, caller=ENVOY, callee=ENVOY)
 
@@ -16,15 +16,15 @@ class _WithGateways(Mesh):
         """Both data planes stand behind a gateway."""
         return BUILT_IN if instance == "v2" else ENVOY
 
-    def add_gateway(self, kind, name, instance, agent, token):
+    def add_gateway(self, kind, name, instance, agent, token, stack=None):
         body = {"Kind": f"{kind}-gateway", "Name": name, "ID": instance, "Port": free_port()}
         body |= {"Address": "127.0.0.1", "Checks": ALWAYS_PASSING}
-        self.stack.enter_context(self.registered(agent, token, body))
+        (stack or self.stack).enter_context(self.registered(agent, token, body))
         flags = (f"-gateway={kind}", f"-proxy-id={instance}", f"-service={name}")
-        return self.launch(agent, token, ENVOY, *flags)
+        return self.launch(agent, token, ENVOY, *flags, stack=stack)
 
 
-class IngressGateway(_WithGateways):
+class IngressGateway(WithGateways):
     """``web`` is an ingress gateway."""
 
     def add_caller(self):
@@ -41,7 +41,7 @@ class IngressGateway(_WithGateways):
         self.proxies["web"] = self.add_gateway("ingress", "web", "web", "c0", self.token_of("web"))
 
 
-class ApiGateway(_WithGateways):
+class ApiGateway(WithGateways):
     """``web`` is an API gateway. Routers do not apply to it, so routes become an ``http-route``."""
 
     has_routers = False
@@ -118,7 +118,7 @@ def _conditions(match):
     return conditions
 
 
-class TerminatingGateway(_WithGateways):
+class TerminatingGateway(WithGateways):
     """``api`` and ``db`` have no sidecars. The proxies ``v1`` and ``v2`` are gateways to both."""
 
     def add_callees(self):
@@ -136,7 +136,7 @@ class TerminatingGateway(_WithGateways):
         (stack or self.stack).enter_context(self.registered("c1", token, plain))
 
 
-class MeshGateways(_WithGateways):
+class MeshGateways(WithGateways):
     """``api`` and ``db`` are in dc2, behind a mesh gateway in each datacenter."""
 
     callee_agent = second_datacenter.CLIENT

@@ -167,7 +167,7 @@ class Mesh:
 
     def add_callee(self, body: dict, stack: ExitStack | None = None):
         """Register an instance and launch its sidecar, until ``stack`` or the column ends."""
-        return self._add_service(self.callee_agent, body, stack or self.stack)
+        return self.add_service(self.callee_agent, body, stack or self.stack)
 
     def add_caller(self) -> None:
         upstreams = [
@@ -179,7 +179,7 @@ class Mesh:
         upstreams = [each | self.upstream_fields for each in upstreams]
         # without a locality of its own, it has its node's
         self.registrations["web"] = _service("web", "web", free_port(), "", upstreams)
-        self.proxies["web"] = self._add_service("c0", self.registrations["web"], self.stack)
+        self.proxies["web"] = self.add_service("c0", self.registrations["web"], self.stack)
 
     def start_db(self) -> None:
         """Start ``db``, which few rows need; it stays for the rest of the column."""
@@ -188,7 +188,7 @@ class Mesh:
             self.add_callee(self.new_instance("db", "db"))
         self.until("db answers", lambda: self.ask(port=self.db_port).status == 200)
 
-    def _add_service(self, agent: str, body: dict, stack: ExitStack):
+    def add_service(self, agent: str, body: dict, stack: ExitStack):
         instance, token = body.get("ID", body["Name"]), self.token_of(body["Name"])
         stack.enter_context(self.registered(agent, self._registrar(body), body))
         plane = self.plane_of(instance)
@@ -316,6 +316,7 @@ class Mesh:
             sidecar["Checks"] = [{"Name": "alias", "AliasService": instance}]
             if proxy := self.add_callee(body, stack):
                 proxy.start(seconds=60)
+                stack.callback(proxy.stop)  # SIGTERM
             self.agent.put(f"/v1/agent/check/pass/{instance}")
             yield partial(self.agent.put, f"/v1/agent/check/fail/{instance}")
 

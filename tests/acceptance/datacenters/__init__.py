@@ -1,0 +1,1 @@
+"""Several datacenters as real processes."""
