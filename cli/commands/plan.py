@@ -5,7 +5,6 @@ from __future__ import annotations
 import codecs
 from collections import Counter
 from collections.abc import Callable, Sequence
-from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -16,7 +15,7 @@ from lictor.cli.api.apply.difference import Difference
 from lictor.cli.api.apply.folder import Folder
 from lictor.cli.api.apply.layout import Layout
 from lictor.cli.api.apply.live_state import in_datacenter
-from lictor.cli.api.apply.masking import masked
+from lictor.cli.api.apply.masking import mask_for
 from lictor.cli.api.apply.ownership import Mode
 from lictor.cli.api.apply.writer import Stale, Writer
 from lictor.cli.api.client import Client
@@ -234,8 +233,7 @@ def _print_left(found: Difference) -> None:
 
 def _diff(change: Change) -> list[str]:
     old, new = (item.content if item else None for item in (change.old, change.new))
-    key = change.item.name if change.item.kind == KV else ""
-    return diff_lines(old, new, mask=partial(masked, key))
+    return diff_lines(old, new, mask=mask_for(change))
 
 
 def _summary(changes: Sequence[Change]) -> str:

@@ -185,6 +185,10 @@ class Backend(LocalReader, Registry, Datacenters, Operator, LeafSigner, Coordina
         """Queue mesh flows for the leader's next batch; all are ``Refused`` if one is invalid."""
 
     @property
+    def format_version(self) -> int:
+        """The format version of the oldest server."""
+
+    @property
     def leader_address(self) -> str:
         """``host:port`` of the leader; empty while there is none."""
 

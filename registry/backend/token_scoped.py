@@ -124,6 +124,11 @@ class TokenScopedBackend(WriteAPI):
         return self._servers.known_leader
 
     @property
+    def format_version(self) -> int:
+        """The format version of the oldest server."""
+        return self._servers.format_version
+
+    @property
     def leader_address(self) -> str:
         """``host:port`` of the leader."""
         return self._servers.leader_address

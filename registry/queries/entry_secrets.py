@@ -44,15 +44,21 @@ def past_entry(entry: T, live: AnyConfigEntry | None, reader: Authorizer) -> T:
     """
     if reader.allows("acl", "", "write"):
         return entry
-    current: set[str] = set()
-
-    def note(text: str) -> str:
-        current.add(text)
-        return text
-
-    _mapped(live, note, is_secret=False, keys_only=False)
+    current = secrets_in(live)
     shown: T = _mapped(entry, _hider(current), is_secret=False, keys_only=_writes(reader, entry))
     return shown
+
+
+def secrets_in(entry: AnyConfigEntry | None) -> set[str]:
+    """The values in ``entry`` that are keys or other credentials."""
+    found: set[str] = set()
+
+    def note(text: str) -> str:
+        found.add(text)
+        return text
+
+    _mapped(entry, note, is_secret=False, keys_only=False)
+    return found
 
 
 def _hider(current: Container[str]) -> Callable[[str], str]:

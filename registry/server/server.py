@@ -607,6 +607,11 @@ class Server(WriteAPI):
         return self.raft.leader_id is not None
 
     @property
+    def format_version(self) -> int:
+        """The format version of the oldest server."""
+        return self._replica.format_version
+
+    @property
     def leader_address(self) -> str:
         """``host:port`` of the leader; empty while there is none."""
         return self._replica.leader_address

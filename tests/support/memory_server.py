@@ -20,6 +20,7 @@ from lictor.registry.http.routing.interfaces import HTTPConfig
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.http.server.server import HTTPServer
 from lictor.registry.model.commands import SERVER, AnyCommand, Origin, RegisterEntity
+from lictor.registry.model.format_version import FORMAT_VERSION
 from lictor.registry.model.operator import AnyOperatorRequest, ReportAudit
 from lictor.registry.model.questions import Mode, Question
 from lictor.registry.model.records import (
@@ -180,6 +181,8 @@ class MemoryServer(Log):
     @property
     def known_leader(self) -> bool:
         return self.leads
+
+    format_version = FORMAT_VERSION
 
     @property
     def leader_address(self) -> str:

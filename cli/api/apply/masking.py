@@ -3,8 +3,15 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Final
+
+from lictor.cli.console.formats import to_json
+from lictor.registry.config_entries.validation import kind_of, read_entry
+from lictor.registry.model.apply import KV
+
+from .changes import Change
 
 MASK: Final = "(hidden)"
 
@@ -19,15 +26,17 @@ SECRET_KEY: Final = re.compile(
     re.IGNORECASE,
 )
 ASSIGNMENT: Final = re.compile(
-    rf"""(?:{_WORDS}|"jwks")\\?["']?[ \t]*[:=>](?![ \t]*(?:true|false),?\s*$)[ \t]*"""
+    rf"""{_WORDS}\\?["']?[ \t]*[:=>](?![ \t]*(?:true|false),?\s*$)[ \t]*"""
     rf"|^\s*[\w.-]{{0,100}}(?:{_WORDS}|requirepass)[ \t]+(?=[^\s:=]\S*\s*$)",
     re.IGNORECASE,
 )
-HEADER: Final = re.compile(rf'"Name": "[^"]*{_WORDS}"', re.IGNORECASE)
-HEADER_VALUE: Final = re.compile(r'"(?:Value|Exact|Prefix|Suffix|Contains|Regex)": ')
 PEM_BEGIN: Final = re.compile(r"-----BEGIN [A-Z0-9 ]{0,40}PRIVATE KEY")
 PEM_END: Final = re.compile(r"-----END [A-Z0-9 ]{0,40}PRIVATE KEY")
-URL_PASSWORD: Final = re.compile(r"(://[^/:@\s]{0,256}:)[^\s]{1,1024}(?=@)")
+INLINE: Final = re.compile(
+    r"(://[^/:@\s]{0,256}:)\S{1,1024}(?=@)|(://)[^/:@\s]{1,1024}(?=@)|(\b[Bb]earer )\S+"
+)
+"""The password or the token in a URL, and a bearer token."""
+JSON_VALUE: Final = re.compile(r'"(?:[^"\\]|\\.)*+"')
 OPENS_BLOCK: Final = re.compile(r"(?:[|>][-+0-9]*|[\[{]|<<-?\w+|\"\"\"|''')?\s*")
 
 
@@ -40,7 +49,7 @@ def masked(name: str, lines: Sequence[str]) -> list[str]:
     block: int | None = None
     """The indentation of a secret's name, while its value goes on below."""
     closing = ""
-    for at, line in enumerate(lines):
+    for line in lines:
         indent = len(line) - len(line.lstrip())
         if block is not None and line.strip() and indent <= block and line[indent] != "-":
             block = None
@@ -55,14 +64,25 @@ def masked(name: str, lines: Sequence[str]) -> list[str]:
                 closing = rest.strip().lstrip("<-") if rest.startswith(("<<", '"', "'")) else ""
         elif begin:
             start = begin.start()
-        elif (value := HEADER_VALUE.search(line)) and _names_secret(lines[max(at - 3, 0) : at + 4]):
-            start = value.end()
         in_pem = bool(begin or in_pem) and not PEM_END.search(line)
         is_continued = start is not None and line.rstrip().endswith("\\")
         text = line if start is None else line[:start] + MASK
-        shown.append(URL_PASSWORD.sub(rf"\1{MASK}", text))
+        shown.append(INLINE.sub(rf"\1\2\3{MASK}", text))
     return shown
 
 
-def _names_secret(lines: Sequence[str]) -> bool:
-    return any(map(HEADER.search, lines))
+def mask_for(change: Change) -> Callable[[list[str]], list[str]]:
+    """The mask of both sides of ``change``. In an entry it also hides what the history does."""
+    if change.item.kind == KV:
+        return partial(masked, change.item.name)
+    from lictor.registry.queries.entry_secrets import secrets_in  # it loads every query
+
+    secrets: set[str] = set()
+    for item in (change.old, change.new):
+        if item is not None and item.document is not None:
+            secrets |= set(map(to_json, secrets_in(read_entry(*kind_of(item.document)))))
+
+    def hide(line: str) -> str:
+        return JSON_VALUE.sub(lambda found: MASK if found[0] in secrets else found[0], line)
+
+    return lambda lines: masked("", list(map(hide, lines)))

@@ -26,6 +26,7 @@ from lictor.registry.model.apply import (
     entry_write,
 )
 from lictor.registry.model.commands import DeleteConfigEntry
+from lictor.registry.model.format_version import NeedsUpgrade, for_version
 from lictor.registry.model.questions import FindClaims, TryWrites
 from lictor.registry.model.records import Record
 
@@ -94,7 +95,7 @@ async def find_claims(request: Request) -> Reply[ClaimsResponse]:
 async def try_writes(request: Request) -> Reply[DryRunResponse]:
     """Dry run: order writes of config entries and keys, and list those that would fail."""
     check_datacenter(request.query, request.config.datacenter)
-    question, problems = await request.offload(_question, request)
+    question, problems = await request.offload(_question, request, request.server.format_version)
     found: DryRun = (await request.server.read(question)).value
     return Reply.of(
         DryRunResponse(
@@ -105,7 +106,7 @@ async def try_writes(request: Request) -> Reply[DryRunResponse]:
     )
 
 
-def _question(request: Request) -> tuple[TryWrites, list[WriteProblem]]:
+def _question(request: Request, format_version: int) -> tuple[TryWrites, list[WriteProblem]]:
     """What to ask the servers, and the writes that this agent would refuse."""
     body = request.decode(DryRunBody)
     problems = list(_key_problems(request, body.keys))
@@ -113,7 +114,7 @@ def _question(request: Request) -> tuple[TryWrites, list[WriteProblem]]:
     for document in body.entries:
         kind, rest = kind_of(document)
         try:
-            writes.append(_write(kind, rest))
+            writes.append(_write(kind, rest, format_version))
         except (InvalidRequest, Refused, TooLarge) as error:
             id_ = f"{kind}/{rest.get('Name', rest.get('name', ''))}".lower()
             problems.append(WriteProblem(id=id_, error=str(error)))
@@ -121,11 +122,14 @@ def _question(request: Request) -> tuple[TryWrites, list[WriteProblem]]:
     return TryWrites(msgspec.json.encode(writes).decode(), keys), problems
 
 
-def _write(kind: str, document: dict[str, Any]) -> EntryWrite:
+def _write(kind: str, document: dict[str, Any], format_version: int) -> EntryWrite:
     entry = read_entry(kind, as_entry(document))
     if (size := len(pack(entry))) > MAX_ENTRY_BYTES:
         raise TooLarge(f"it has {size} bytes, and a write may have {MAX_ENTRY_BYTES}")
-    return entry_write(entry)
+    try:
+        return for_version(entry_write(entry), format_version)
+    except NeedsUpgrade as new:
+        raise Refused(f"{new} cannot be used until every server is upgraded") from new
 
 
 def _key_problems(request: Request, writes: tuple[KeyWriteBody, ...]) -> Iterator[WriteProblem]:

@@ -7,9 +7,10 @@ from functools import partial
 
 import pytest
 
+from lictor.cli.api.apply.changes import Change, entry_item
 from lictor.cli.api.apply.folder import Folder
 from lictor.cli.api.apply.layout import Layout
-from lictor.cli.api.apply.masking import masked
+from lictor.cli.api.apply.masking import mask_for, masked
 from lictor.cli.console.diff import diff_lines
 from lictor.cli.console.errors import Failure
 
@@ -190,7 +191,8 @@ def test_an_invisible_difference_shows(new, shown):
         ("tls", "-----BEGIN EC PRIVATE KEY-----\na\nb\nc\nd\nSECRET\n-----END EC PRIVATE KEY-----"),
         ("", '{\n  "PrivateKey": "-----BEGIN PRIVATE KEY-----\\nSECRET"\n}'),
         ("", '"Set": {\n  "Authorization": "Bearer SECRET"\n}'),
-        ("", '{\n  "Exact": "SECRET",\n  "Name": "X-Api-Key"\n}'),
+        ("app", "https://SECRET@example.com/a.git"),
+        ("app", "header = Bearer SECRET"),
         ("app", '{"db": {"clientSecret":"SECRET"}}'),
         ("app", "password: |\n  one\n  SECRET"),
         ("app", "tokens:\n- SECRET"),
@@ -211,3 +213,15 @@ def test_a_changed_secret_shows_as_a_change_but_not_as_itself(key, value):
 def test_what_is_no_secret_is_not_masked():
     lines = ["token_ttl: 5", "bypass = 1", '"AllowCredentials": true,', "url: http://a:80/b"]
     assert masked("app/token-ttl", ["password: x", *lines])[1:] == lines
+
+
+def test_an_entry_hides_the_credentials_that_the_history_does():
+    def router(secret):
+        header = {"Header": [{"Name": "X-Auth", "Exact": secret}], "PathPrefix": "/shown"}
+        routes = [{"Match": {"HTTP": header}}]
+        return entry_item({"Kind": "service-router", "Name": "api", "Routes": routes})
+
+    old, new = router('hunter1"<é'), router("hunter2")
+    mask = mask_for(Change(new.id, old, new))
+    text = str([diff_lines(each, new.content, mask=mask) for each in (None, old.content)])
+    assert ("hunter" in text, "/shown" in text) == (False, True)
