@@ -53,7 +53,7 @@ class StagedPart(Record, frozen=True, kw_only=True):
 
 
 class Changes(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Records to write, without their indexes, and to delete."""
+    """Records to write, without their indexes except for a route's age, and to delete."""
 
     policies: tuple[ACLPolicy, ...] = ()
     roles: tuple[ACLRole, ...] = ()

@@ -31,6 +31,7 @@ from .intentions import intention_claims
 from .mesh_config import INGRESS, TERMINATING, chain_of
 from .permissions.entries import require_entry_write
 from .permissions.in_flight import Claim, InFlight
+from .route_age import put_as_youngest
 from .store import State, Transaction
 from .view import View
 
@@ -94,7 +95,7 @@ def set_entry(tx: Transaction, command: SetConfigEntry) -> bool:
         entry = _with_same_protocol(entry, old)
     check_name(tx, key[0], entry.name)
     jwt_providers.check_references(tx, entry)
-    tx.put(tx.state.config_entries, entry)
+    put_as_youngest(tx, tx.state.config_entries, entry)
     _check(tx, key, entry)
     virtual_ips.follow_entry(tx, old, entry)
     return True

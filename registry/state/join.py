@@ -20,6 +20,7 @@ from .declarations import command
 from .permissions.check import management
 from .replicated_changes import weight_of
 from .replication import was_written_here, write_changes
+from .route_age import put_as_youngest
 from .store import State, Transaction
 from .table import Table
 
@@ -49,7 +50,7 @@ def import_records(tx: Transaction, command: ImportRecords) -> int:
         if any(it and it.local for it in (state.tokens.rows.get(token.accessor_id), *holders)):
             raise Refused(f"the primary has a local token with an ID of token {token.accessor_id}")
     for stream in streams:
-        write_changes(tx, stream, changes)
+        write_changes(tx, stream, changes, put_as_youngest)
     return tx.index
 
 

@@ -14,6 +14,7 @@ from lictor.registry.model.replication import Changes, Stream
 
 from .mesh_config import TERMINATING
 from .replication import BUILT_IN, TABLES, belongs, rows
+from .route_age import age_of
 from .store import State
 from .table import plain
 
@@ -23,6 +24,11 @@ Row: TypeAlias = tuple[str, Hashable, Any]
 _encode: Final = msgspec.msgpack.Encoder(order="deterministic").encode
 
 
+def _portable(record: Any) -> Any:
+    """``record`` without the indexes that differ between datacenters."""
+    return plain(record, age_of(record), 0)
+
+
 def changes_of(changed: Iterable[Row]) -> Changes:
     """The changes that write or delete these rows."""
     fields: dict[str, list[Any]] = {}
@@ -30,13 +36,13 @@ def changes_of(changed: Iterable[Row]) -> Changes:
         if record is None:
             fields.setdefault("deleted", []).append((name, key))
         else:
-            fields.setdefault(name, []).append(plain(record, 0, 0))
+            fields.setdefault(name, []).append(_portable(record))
     return Changes(**{name: tuple(items) for name, items in fields.items()})
 
 
 def checksum(all_rows: Iterable[Row]) -> int:
     """A checksum of the records, whatever their order and indexes."""
-    return sum(crc32(_encode(plain(record, 0, 0))) for _, _, record in metered(all_rows))
+    return sum(crc32(_encode(_portable(record))) for _, _, record in metered(all_rows))
 
 
 def checksum_after(state: State, stream: Stream, changes: Changes) -> int:
@@ -72,7 +78,7 @@ def difference(state: State, stream: Stream, changes: Changes, *, is_complete: b
         for record in metered(getattr(changes, name)):
             old = table.rows.get(key := table.key_of(record))
             wanted.add((name, key))
-            if old is None or plain(old, 0, 0) != record:
+            if old is None or _portable(old) != record:
                 missing.append((name, key, record))
     for name, key in changes.deleted:
         old = getattr(state, name).rows.get(key) if name in TABLES[stream] else None

@@ -10,7 +10,7 @@ Invariants
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterator
+from collections.abc import Callable, Hashable, Iterator
 from typing import Any, Final
 
 import msgspec
@@ -30,6 +30,7 @@ from . import virtual_ips
 from .ca import has_own_ca
 from .declarations import command
 from .permissions.check import management
+from .route_age import put_with_age
 from .store import ONLY, State, Transaction
 from .table import Table
 
@@ -171,7 +172,12 @@ def apply_changes(tx: Transaction, command: ApplyChanges) -> bool:
     return True
 
 
-def write_changes(tx: Transaction, stream: Stream, changes: Changes) -> None:
+def write_changes(
+    tx: Transaction,
+    stream: Stream,
+    changes: Changes,
+    put: Callable[[Transaction, Table[Any], Any], Any] = put_with_age,
+) -> None:
     """Write and delete the records of ``changes`` that are in the tables of ``stream``."""
     entries = tx.state.config_entries
     replaced = []
@@ -183,7 +189,7 @@ def write_changes(tx: Transaction, stream: Stream, changes: Changes) -> None:
                 replaced += [(old, None)] if table is entries else []
         for record in getattr(changes, name):
             old = table.rows.get(table.key_of(record))
-            if (new := tx.put(table, record)) is not old and table is entries:
+            if (new := put(tx, table, record)) is not old and table is entries:
                 replaced.append((old, new))
     for old, new in replaced:  # last, because an address depends on several entries
         virtual_ips.follow_entry(tx, old, new)

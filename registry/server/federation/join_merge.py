@@ -11,6 +11,7 @@ import msgspec
 from lictor.connect.discovery.gateway_entries import InlineCertificate
 from lictor.registry.model.join import Action, Difference, JoinChoices
 from lictor.registry.state.replicated_changes import Row
+from lictor.registry.state.route_age import put_with_age
 from lictor.registry.state.store import State, Transaction
 from lictor.registry.state.table import plain
 
@@ -19,7 +20,7 @@ NOT_SHOWN: Final = frozenset({"CreateIndex", "ModifyIndex", "SecretID"})
 
 def put(state: State, name: str, record: Any) -> None:
     """Write a record to the table ``name`` of a state that only a plan uses."""
-    Transaction(state).put(getattr(state, name), record)
+    put_with_age(Transaction(state), getattr(state, name), record)
 
 
 def is_same(ours: Any, theirs: Any) -> bool:

@@ -25,6 +25,7 @@ from lictor.registry.queries.token_resolver import resolve_accessor
 from lictor.registry.state.join import prepare_acls
 from lictor.registry.state.replicated_changes import Row, changes_of
 from lictor.registry.state.replication import TABLES
+from lictor.registry.state.route_age import age_of
 from lictor.registry.state.store import State, Transaction
 from lictor.registry.state.view import View
 
@@ -206,11 +207,11 @@ def _warnings(merge: Merge, facts: Facts) -> Iterator[str]:
         )
 
 
-def _write_order(row: Row) -> tuple[int, int]:
+def _write_order(row: Row) -> tuple[int, ...]:
     """Should it take several log entries, each connection still has its old verdict or its new."""
     name, _, record = row
     if name == "config_entries":
-        return NAMES.index(name), KINDS[KIND_OF[type(record)]].write_order
+        return NAMES.index(name), KINDS[KIND_OF[type(record)]].write_order, age_of(record)
     wildcards = (record.name, record.ns).count(WILDCARD) if name == "intentions" else 0
     return NAMES.index(name), wildcards
 
