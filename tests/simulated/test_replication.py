@@ -332,3 +332,66 @@ async def test_a_cached_read_of_a_rebuilt_datacenter_has_its_new_data(cluster):
     assert (await cluster.get("s0", "/v1/kv/k"))[0]["ModifyIndex"] == index
     cluster.world.heal()
     await eventually(lambda: has(b"new"), within=20.0)
+
+
+def tcp_route(name):
+    parents = [{"Kind": "api-gateway", "Name": "front"}]
+    return {"Kind": "tcp-route", "Name": name, "Parents": parents, "Services": [{"Name": "db"}]}
+
+
+async def routes_by_age(cluster, name):
+    found = await cluster.get(name, "/v1/config/tcp-route")
+    return [it["Name"] for it in sorted(found, key=lambda it: (it["CreateIndex"], it["Name"]))]
+
+
+@simulated(1, **PLAIN)
+async def test_routes_keep_their_order_of_age_through_replication_promotion_and_a_refill(cluster):
+    for number in range(100):
+        await cluster.put("s0", "k", b"%d" % number)
+    for name in "zmy":
+        await write(cluster, "s0", tcp_route(name))
+    await cluster.add_datacenter()
+    await until_state(cluster, "replicating", "mesh")
+    assert await routes_by_age(cluster, "far") == list("zmy")
+
+    cluster.crash("far")  # it sees neither step
+    await cluster.call("s0", "DELETE", "/v1/config/tcp-route/m")
+    await write(cluster, "s0", tcp_route("m"))
+    await restart_far(cluster)
+    await until_state(cluster, "replicating", "mesh")
+    assert await routes_by_age(cluster, "far") == list("zym")
+
+    await restart_far(cluster, primary_datacenter="dc2")
+    await write(cluster, "far", tcp_route("a"))
+    assert await routes_by_age(cluster, "far") == list("zyma")
+
+    cluster.wipe("s0")
+    await cluster.start("s0")
+    await restart_far(cluster)
+    await until_state(cluster, "halted", "mesh")
+    await eventually(lambda: cluster.writes("far", "k?dc=dc1"))
+    plan = await cluster.call("far", "POST", "/v1/lictor/federation/plan", {})
+    consent = {"Digest": plan["Digest"], "AcceptChanges": True}
+    await cluster.call("far", "PUT", "/v1/lictor/federation/join", consent)
+    await write(cluster, "far", tcp_route("b"))
+    for name in ("s0", "far"):
+        assert await routes_by_age(cluster, name) == list("zymab")
+
+
+@pytest.mark.parametrize(("asked", "datacenter"), [("s0", "dc2"), ("far", "dc1")])
+@simulated(1, form=form_both, **SECURED)
+async def test_check_and_set_takes_the_index_of_the_datacenter_that_it_names(
+    cluster, asked, datacenter
+):
+    for number in range(20):
+        await cluster.put("s0", "k", b"%d" % number, token=ROOT)
+    await write(cluster, "far", defaults())
+
+    async def query():
+        found = await cluster.get(asked, f"{WEB}?dc={datacenter}", token=ROOT)
+        return f"?dc={datacenter}&cas={found['ModifyIndex']}"
+
+    first = await query()
+    assert await write(cluster, asked, defaults(version="2"), first)
+    assert not await write(cluster, asked, defaults(version="3"), first)
+    assert await cluster.call(asked, "DELETE", WEB + await query(), token=ROOT)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Any, Final, TypedDict, cast
 
 from msgspec import Raw
@@ -35,7 +35,7 @@ from lictor.registry.errors import InvalidRequest, NotFound, Refused
 from lictor.registry.filter import ENTRY_FIELDS
 from lictor.registry.http.routing.errors import bad_request
 from lictor.registry.http.routing.options import check_datacenter, refuse_namespace
-from lictor.registry.http.routing.outcomes import JSON, Ask, Propose, Reply
+from lictor.registry.http.routing.outcomes import JSON, Ask, Reply
 from lictor.registry.http.routing.pagination import Listing
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
@@ -46,6 +46,7 @@ from lictor.registry.model.commands import (
     SetConfigEntry,
     SetServiceIntentions,
 )
+from lictor.registry.model.operator import ReadReplication, Replication
 from lictor.registry.model.questions import CompileChain, ListConfigEntries, ReadConfigEntry
 from lictor.registry.model.records import AnyConfigEntry, ServiceIntentions
 from lictor.registry.queries.answer import Answer
@@ -75,8 +76,23 @@ async def write_entry(request: Request) -> Reply[bool]:
     command = await request.offload(_write_command, request)
     if isinstance(command, SetConfigEntry):
         await _check_permissive(request, command.entry)
-    # ?dc is ignored: config entries are written in the primary datacenter
-    return Reply.of(cast(bool, await request.server.write(command, request.origin)))
+    return Reply.of(await _write(request, command))
+
+
+async def _write(request: Request, command: AnyCommand) -> bool:
+    """Entries are written in the primary. ``?dc`` only says where the index of ``?cas`` is from."""
+    own, server = request.config, request.server
+    name = request.query.get("dc") or request.query.get("datacenter")
+    if _cas(request) and name and name != own.datacenter:
+        there = server.for_datacenter(name)
+        primary = own.primary_datacenter or own.datacenter
+        if there is not None and name != primary:
+            with suppress(Refused):  # an unknown datacenter is ignored, as in Consul
+                found: Replication = await there.with_token("").operate(ReadReplication())
+                server = there if found.primary_datacenter == primary else server
+        elif there is not None:
+            server = there
+    return cast(bool, await server.write(command, request.origin))
 
 
 async def _check_permissive(request: Request, entry: AnyEntry) -> None:
@@ -154,7 +170,7 @@ def _printed(entry: AnyConfigEntry) -> object:
 
 
 @route("DELETE", "/v1/config/{entry}", acl="service:write", query=("cas", "dc"))
-def delete_entry(request: Request) -> Propose[bool | dict[str, object]]:
+async def delete_entry(request: Request) -> Reply[bool | dict[str, object]]:
     """Delete a config entry; with ``?cas``, only if its modify index matches."""
     kind, slash, name = request.rest.partition("/")
     if not slash:
@@ -165,9 +181,9 @@ def delete_entry(request: Request) -> Propose[bool | dict[str, object]]:
     cas = _cas(request)
     if kind == PROXY_DEFAULTS:
         name = GLOBAL  # it is stored under this name, whatever name was given
-    command = DeleteConfigEntry(kind, name, cas)
+    done = await _write(request, DeleteConfigEntry(kind, name, cas))
     # without ?cas Consul returns no result; with it, newer versions return a boolean
-    return Propose(command, lambda done: Reply.of({} if cas is None else cast(bool, done)))
+    return Reply.of({} if cas is None else done)
 
 
 # -- chains ---------------------------------------------------------------------------------------
