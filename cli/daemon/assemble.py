@@ -286,7 +286,7 @@ def _assemble_server(
         gossip=gossip,
         pool_for=port.callers,
         hold=hold,
-        acls_enabled=settings is not None,
+        acl=settings,
     )
     snapshots = Snapshots(
         node=raft,

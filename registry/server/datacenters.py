@@ -3,15 +3,26 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from math import inf
+from typing import Final
+
+import structlog
 
 from lictor.registry.client.client import RemoteServers
 from lictor.registry.fsm.fsm import FSM
 from lictor.registry.model.acl import secret_digest
+from lictor.registry.model.acl_settings import ACLSettings
 from lictor.registry.model.server_tags import ServerInfo
+from lictor.registry.queries.token_resolver import resolve
 from lictor.registry.rpc.pool import ConnectionPool
+from lictor.registry.state.view import View
 from lictor.runtime.interfaces import Runtime
 
 from .gossip import GossipSource
+
+log = structlog.get_logger("server")
+
+WARNING_INTERVAL: Final = 60.0
 
 
 class RemoteDatacenters:
@@ -25,7 +36,7 @@ class RemoteDatacenters:
         gossip: GossipSource,
         pool_for: Callable[[str], ConnectionPool],
         hold: float,
-        acls_enabled: bool,
+        acl: ACLSettings | None,
     ) -> None:
         """``hold``: seconds that a request waits for a leader to be elected."""
         self._machine = machine
@@ -33,7 +44,8 @@ class RemoteDatacenters:
         self._gossip = gossip
         self._pool_for = pool_for
         self._hold = hold
-        self._acls_enabled = acls_enabled
+        self._acl = acl
+        self._warned_at = -inf
         self._clients: dict[str, RemoteServers] = {}
 
     def get(self, datacenter: str) -> RemoteServers | None:
@@ -47,7 +59,7 @@ class RemoteDatacenters:
                 callers=self._pool_for(datacenter),
                 hold=self._hold,
                 insists=False,  # there may be other datacenters to fail over to
-                judged=self._acls_enabled,
+                judged=self._acl is not None,
                 forwarded_token=self.outbound_token,
                 may_be_rebuilt=True,
             )
@@ -63,7 +75,25 @@ class RemoteDatacenters:
         Source: observed of Consul 1.8.7.
         """
         found = self._machine.state.tokens.by("secret", secret_digest(secret))
-        return "" if any(token.local for token in found) else secret
+        local = next((token for token in found if token.local), None)
+        if local is None:
+            return secret
+        self._warn_if_blind(local.accessor_id)
+        return ""
+
+    def _warn_if_blind(self, accessor: str) -> None:
+        """Discovery in another datacenter would otherwise just find nothing."""
+        now = self._runtime.clock.now()
+        if self._acl is None or now < self._warned_at + WARNING_INTERVAL:
+            return
+        self._warned_at = now
+        anonymous = resolve(View(self._machine.state), "", self._acl).authorizer
+        if not anonymous.allows_any("service", "read"):
+            log.warning(
+                "a local token is anonymous in other datacenters, and finds no service there",
+                accessor=accessor,
+                remedy="use a global token, or let the anonymous token read services and nodes",
+            )
 
     async def close(self) -> None:
         """Close all connections."""

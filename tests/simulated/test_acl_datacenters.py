@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 
 import pytest
+from structlog.testing import capture_logs
 from support.polling import eventually
 from support.simulated_acl import DEFAULT_DENY, MANAGED, ROOT
 from support.simulated_cluster import simulated
@@ -191,3 +192,13 @@ async def test_a_secondary_keeps_the_tokens_that_it_bootstrapped_itself(cluster)
     await until_known(cluster, "s0")
     made = await make(cluster, "s0", "token", Policies=[{"Name": "global-management"}])
     assert await may_read(cluster, made["SecretID"], "s0")
+
+
+@simulated(1, form=form_both)
+async def test_a_local_token_that_can_find_nothing_elsewhere_is_named_in_the_log(cluster):
+    made = await make(cluster, "far", "token", Local=True, Policies=[{"Name": "global-management"}])
+    with capture_logs() as logs:
+        for _ in range(3):
+            await cluster.get("far", "/v1/health/connect/api?dc=dc1", token=made["SecretID"])
+    warnings = [each for each in logs if each["log_level"] == "warning"]
+    assert [each["accessor"] for each in warnings] == [made["AccessorID"]]
