@@ -87,7 +87,8 @@ async def test_the_log_is_compacted_and_the_history_has_wrapped(site):
         assert int(raft["last_snapshot_index"]) > 2 * layout.SERVER_SETTINGS["raft_trailing_logs"]
     api = site.api("c0", "shop")
     (first,) = await api.get(f"/v1/kv/{FIRST_KEY}")
-    past = await api.request("GET", f"/v1/kv/{FIRST_KEY}?at={first['ModifyIndex']}")
+    assert (await api.get("/v1/lictor/history"))["OldestIndex"] > first["ModifyIndex"]
+    past = await api.request("GET", f"/v1/kv/shop/?recurse&at={first['ModifyIndex']}")
     assert past.status == 410
 
 

@@ -31,6 +31,9 @@ def follow_changes(
             with agent.open("GET", STREAM, query, timeout=SILENCE_TIMEOUT) as response:
                 was_connected = True
                 for event in _events(iter(response.readline, b"")):
+                    if b"data" not in event:  # a heartbeat
+                        after = event[b"id"].decode(errors="replace")
+                        continue
                     data = decode(event[b"data"], dict[str, Any])
                     if event.get(b"event") == b"error":
                         raise Refused(data.get("Status", 0), data.get("Error", ""))
@@ -48,13 +51,13 @@ def _is_final(status: int) -> bool:
 
 
 def _events(lines: Iterator[bytes]) -> Iterator[dict[bytes, bytes]]:
-    """The fields of each complete server-sent event that has data."""
+    """The fields of each complete server-sent event that has data or an ID."""
     fields: dict[bytes, bytes] = {}
     for line in lines:
         if line != b"\n":
             name, _, value = line.rstrip(b"\n").partition(b": ")
             fields[name] = value
             continue
-        if b"data" in fields:
+        if b"data" in fields or b"id" in fields:
             yield fields
         fields = {}

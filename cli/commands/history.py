@@ -24,6 +24,7 @@ CHANGED: Final = "Error! It has changed meanwhile; nothing was rolled back"
 DISKS_CLEARED: Final = "Older values are still cleared from the servers' disks"
 HIDDEN: Final = "<hidden>"
 MOMENT: Final = "an index or an RFC 3339 time"
+MAX_PAGE: Final = 1000
 MAX_SHOWN: Final = 60
 """Characters of a value in a table."""
 
@@ -53,6 +54,15 @@ class KeyChange(msgspec.Struct, frozen=True, rename="pascal"):
     current: Key | None
     restored: Key | None
     purged: bool = False
+    locked: bool = False
+
+
+class KeyEvents(msgspec.Struct, frozen=True, rename="pascal"):
+    """A page of the changes below a prefix."""
+
+    changes: list[dict[str, int | str]]
+    next: str
+    complete_after: int
 
 
 class RollbackPlan(msgspec.Struct, frozen=True, rename="pascal"):
@@ -97,6 +107,28 @@ def key_history(agent: Client, args: tuple[str, ...], limit: int, format: str) -
     _print_revisions(_revisions(agent, f"kv/{_key(args)}", limit), as_json=as_json)
 
 
+@command(
+    "timeline", usage="[options] [PREFIX]", http=Http.SERVER, summary="List a folder's changes"
+)
+@_limit_flag
+def key_timeline(agent: Client, args: tuple[str, ...], limit: int, format: str) -> None:
+    """Lists who changed which key below a prefix, and when, without the values.
+
+    $ lictor kv timeline app/
+    """
+    _print_events(agent, "folder", args, limit, as_json=wants_json(format))
+
+
+@command("deleted", usage="[options] [PREFIX]", http=Http.SERVER, summary="List deleted keys")
+@_limit_flag
+def key_deleted(agent: Client, args: tuple[str, ...], limit: int, format: str) -> None:
+    """Lists the deleted keys below a prefix. "kv rollback -to=PreviousIndex" restores one.
+
+    $ lictor kv deleted app/
+    """
+    _print_events(agent, "deleted", args, limit, as_json=wants_json(format))
+
+
 @command("diff", usage="[options] KEY", http=Http.SERVER, summary="Compare a key with its past")
 @_from_flag
 @_recurse_flag
@@ -125,18 +157,24 @@ def key_rollback(
 ) -> None:
     """Gives a key, or all keys below a prefix, the values that they had at -to.
 
-    Keys that did not exist then are deleted. It is one atomic write, which is
+    Keys that did not exist then are deleted. Keys that belong to the holder of a
+    lock, now or then, are listed and left alone. It is one atomic write, which is
     refused if a key changes between the printed difference and the write.
 
     $ lictor kv rollback -to=1042 -recurse -dry-run app/
     """
     key = _key(args, recurse=recurse)
     response, plan = _plan(agent, key, _required(to, "-to"), recurse=recurse)
+    if not recurse and any(change.locked for change in plan.changes):
+        raise Failure(f"Error! {key} belongs to the holder of a lock, and is not rolled back")
     if not recurse and any(change.purged for change in plan.changes):
         raise Failure(f"Error! The value of {key} at index {plan.to} was purged")
     for change in plan.changes:
-        _print_change(change, change.current, change.restored)
-    count = sum(not change.purged for change in plan.changes)
+        if change.locked:
+            echo_styled(f"skip {change.key}: it belongs to the holder of a lock", bold=True)
+        else:
+            _print_change(change, change.current, change.restored)
+    count = sum(not (change.purged or change.locked) for change in plan.changes)
     if dry_run or not count:
         echo(_not_written(count, response.index))
         return
@@ -288,7 +326,7 @@ def timeline(agent: Client, args: tuple[str, ...], limit: int, format: str) -> N
     echo_block(columns([names, *rows]))
 
 
-KV_COMMANDS: Final = (key_history, key_diff, key_rollback, key_purge)
+KV_COMMANDS: Final = (key_history, key_timeline, key_deleted, key_diff, key_rollback, key_purge)
 CONFIG_COMMANDS: Final = (entry_history, entry_diff, entry_rollback, entry_purge)
 
 
@@ -352,6 +390,28 @@ def _print_revisions(response: Response, *, as_json: bool) -> None:
     echo_block(columns(rows))
 
 
+def _print_events(
+    agent: Client, route: str, args: tuple[str, ...], limit: int, *, as_json: bool
+) -> None:
+    path = f"{HISTORY}/{route}/{_key(args or ('',), recurse=True)}"
+    changes: list[dict[str, int | str]] = []
+    cursor = None
+    while True:
+        query = {"limit": str(min(limit - len(changes), MAX_PAGE)), "page": cursor}
+        with error_prefix("Error reading the history"):
+            page = agent.get(path, query).decode(KeyEvents)
+        changes += page.changes
+        if not (cursor := page.next) or len(changes) >= limit:
+            break
+    if as_json:
+        echo_data(to_json({"Changes": changes, "CompleteAfter": page.complete_after}))
+        return
+    names = ("Index", "Time", "Accessor", "Action", "Key", "PreviousIndex")
+    echo_block(columns([names, *([str(each[name] or "-") for name in names] for each in changes)]))
+    if not cursor or int(changes[-1]["Index"]) <= page.complete_after:
+        echo(f"Changes up to index {page.complete_after} may be missing.")
+
+
 def _short(text: str) -> str:
     return text if len(text) <= MAX_SHOWN else f"{text[: MAX_SHOWN - 3]}..."
 
@@ -364,7 +424,8 @@ def _plan(agent: Client, key: str, to: str, *, recurse: bool) -> tuple[Response,
 
 def _print_change(change: KeyChange, old: Key | None, new: Key | None) -> None:
     if change.purged:
-        echo_styled(f"skip {change.key}: its past value was purged", bold=True)
+        fate = "is not in the history" if change.locked else "was purged"
+        echo_styled(f"skip {change.key}: its past value {fate}", bold=True)
         return
     echo_styled(
         f"{'update' if old and new else 'create' if new else 'delete'} {change.key}", bold=True

@@ -187,7 +187,13 @@ def history_retention(config: AgentConfig) -> Retention:
     history = config.history
     if not history.enabled:
         return Retention()
-    return Retention(int(history.max_age * 1e9), history.max_bytes, history.audit_max_bytes)
+    return Retention(
+        int(history.max_age * 1e9),
+        history.max_bytes,
+        history.audit_max_bytes,
+        fair=True,
+        exclude=history.exclude,
+    )
 
 
 def rate_limits(config: AgentConfig) -> RateLimits:

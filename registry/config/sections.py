@@ -67,6 +67,7 @@ class HistoryConfig(Section, frozen=True):
     enabled: Annotated[bool, Key("Keep a history and an audit log.")] = True
     max_age: Annotated[Duration, Key("Drop what is older, from both.")] = 2_592_000.0
     max_bytes: Annotated[Size, Key("Bytes of memory for the history.")] = 32 << 20
+    exclude: Annotated[tuple[str, ...], Key("Prefixes of keys that get no history.")] = ()
     audit_max_bytes: Annotated[Size, Key("Bytes of memory for the audit log; 0: none.")] = 16 << 20
     audit_file: Annotated[str, Key("Also append audit records to this file, as JSON lines.")] = ""
 

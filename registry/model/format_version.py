@@ -111,6 +111,7 @@ ADDITIONS: Final[dict[int, Additions]] = {
             "SetConfigEntry": ("unchanged_since",),
             "DeleteConfigEntry": ("unchanged_since",),
             "SetServiceIntentions": ("unchanged_since",),
+            "Retention": ("fair", "exclude"),
         },
     ),
 }

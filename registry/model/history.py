@@ -4,10 +4,14 @@ from __future__ import annotations
 
 from datetime import UTC, datetime
 from functools import lru_cache
+from typing import Final
 
 import msgspec
 
 from .records import AnyConfigEntry, CheckServiceNode, KVEntry, Record
+
+FAIR_SINCE: Final = 8
+"""The format version that added fair retention."""
 
 
 def timestamp(nanoseconds: int) -> str:
@@ -28,6 +32,18 @@ class Retention(msgspec.Struct, frozen=True):
     """Nanoseconds."""
     max_bytes: int = 0
     audit_max_bytes: int = 0
+    fair: bool = False
+    """Whether busy records give way first, and rollbacks spare locks. Older servers do neither."""
+    exclude: tuple[str, ...] = ()
+    """Prefixes of the keys that have no history."""
+
+
+class HistoryUsage(Record, frozen=True, kw_only=True):
+    """The estimated memory of the changes of a table, or of the keys below a prefix."""
+
+    table: str
+    prefix: str
+    size_bytes: int
 
 
 class HistoryStatus(Record, frozen=True, kw_only=True):
@@ -36,8 +52,18 @@ class HistoryStatus(Record, frozen=True, kw_only=True):
     enabled: bool
     oldest_index: int
     oldest_time: str
+    """Since when it has every change."""
     size_bytes: int
     audit_size_bytes: int
+    kept_index: int = 0
+    kept_time: str = ""
+    """Since when it has the last changes of quiet records."""
+    max_bytes: int = 0
+    max_age_seconds: int = 0
+    reach_seconds: int = 0
+    """From ``oldest_time`` to the last write, if lack of memory limits that; otherwise 0."""
+    largest: tuple[HistoryUsage, ...] = ()
+    """What fills it, largest first. It needs ``operator:read``, and a prefix ``key:read``."""
 
 
 class Revision(Record, frozen=True, kw_only=True):
@@ -75,6 +101,31 @@ class KeyChange(Record, frozen=True, kw_only=True):
     restored: KVEntry | None
     purged: bool = False
     """Whether the past value was purged. The key is then left as it is."""
+    locked: bool = False
+    """Whether the key belongs to a lock's holder, now or then. It too is left as it is."""
+
+
+class KeyEvent(Record, frozen=True, kw_only=True):
+    """One change of a key, without its value."""
+
+    index: int
+    time: str
+    accessor: str
+    key: str
+    action: str
+    """``create``, ``update`` or ``delete``."""
+    previous_index: int
+    """The index of the revision that it replaced; 0 if there was none, or it was purged."""
+
+
+class KeyEvents(Record, frozen=True, kw_only=True):
+    """A page of the changes below a prefix, newest first and then by key."""
+
+    changes: tuple[KeyEvent, ...]
+    next: str
+    """The ``?page`` of the next page; empty on the last."""
+    complete_after: int
+    """Changes up to this index may be missing."""
 
 
 class RollbackPlan(Record, frozen=True, kw_only=True):

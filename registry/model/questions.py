@@ -514,6 +514,19 @@ class ListRevisions(Question, frozen=True, tag="ListRevisions"):
     limit: int
 
 
+class ListKeyEvents(Question, frozen=True, tag="ListKeyEvents"):
+    """The changes below a prefix, or only the deletions of keys that do not exist now.
+
+    Value: ``KeyEvents``. It begins after the change of ``after_key`` at ``after_index``, if given.
+    """
+
+    prefix: str
+    only_deleted: bool
+    limit: int
+    after_index: int = 0
+    after_key: str = ""
+
+
 class ReadTimeline(Question, frozen=True, tag="ReadTimeline"):
     """The status changes of a service's checks. Value: a list of ``StatusChange``, newest first."""
 

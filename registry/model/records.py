@@ -262,6 +262,10 @@ class Feature(Record, frozen=True, kw_only=True):
     modify_index: int = 0
 
 
+SEMAPHORE_FLAGS: Final = 0xE0F69A2BAA414DE0
+"""The flags of the keys of a semaphore. Source: Consul's API client."""
+
+
 class KVEntry(Record, frozen=True, kw_only=True):
     """One key. JSON shows the value in base64, ``null`` when empty."""
 

@@ -11,11 +11,14 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from lictor.connect.discovery.gateway_entries import APIGateway, EntryStatus, HTTPRoute, TCPRoute
+from lictor.registry.errors import PermissionDenied
 from lictor.registry.filter import compile_filter
 from lictor.registry.limits.budget import ordered
 from lictor.registry.model import questions as q
 from lictor.registry.model.history import Retention
 from lictor.registry.model.responses import NodeServiceList, NodeWithServices
+from lictor.registry.state.coverage import Concerns, Coverage, everything
 from lictor.registry.state.past import state_at
 from lictor.registry.state.purge import refuse_purged_entry
 from lictor.registry.state.rollback import resolve as resolve_past
@@ -26,7 +29,7 @@ from lictor.runtime.imports import import_submodules
 from .acl_filter import Caller
 from .declarations import QUERIES, During
 from .handlers.coordinates import distance_from
-from .handlers.history import watch_history
+from .handlers.history import readable_by, subject_of, watch_history
 from .past_secrets import hide_secrets
 
 import_submodules(f"{__package__}.handlers")
@@ -90,19 +93,44 @@ def _matching(value: Any, matches: Callable[[Any], bool]) -> object:
 
 
 def _at(view: View, question: q.At) -> object:
-    index = resolve_past(view.state, question.index, question.time)
-    live, view.state = view.state, state_at(view.state, index)
+    live, inner = view.state, question.question
+    plain = q.plain_question(inner)
+    subject = subject_of(live, plain)
+    index = resolve_past(live, question.index, question.time, one_record=subject is not None)
+    coverage, alone = Coverage(live, index, _concerns(view, inner)), Coverage(live, index)
+    view.state = state_at(coverage)
     try:
-        hide_secrets(view, live, question.question)
-        value = ask(view, question.question)
+        hide_secrets(view, live, inner)
+        value = ask(view, inner)
+    except PermissionDenied:
+        raise
+    except Exception:
+        coverage.verify()  # an inexact past need not be consistent
+        raise
     finally:
         view.state = live
-    resolve_past(live, index)  # a long evaluation may have been overtaken by eviction
-    if isinstance(plain := q.plain_question(question), q.ReadConfigEntry):
+    if subject is None:
+        coverage.verify()
+    else:
+        table, key = subject
+        if isinstance(value, APIGateway | HTTPRoute | TCPRoute) and coverage.oldest() > index:
+            value = replace(value, status=EntryStatus())  # it is computed from other entries
+        alone.keys[table].add(key)
+        alone.verify()
+    if isinstance(plain, q.ReadConfigEntry):
         refuse_purged_entry(live, plain.kind, plain.name, index)
     watch_history(view)
     view.index = index
     return value
+
+
+def _concerns(view: View, question: q.Question) -> Concerns:
+    """The keys that the token of ``question`` may read."""
+    while isinstance(question, q.Filtered | q.Near):
+        question = question.question
+    if not isinstance(question, q.WithToken):
+        return everything
+    return readable_by(Caller(View(view.state), question.secret, question.manner))
 
 
 def _with_token(view: View, question: q.WithToken) -> object:

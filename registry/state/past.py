@@ -12,29 +12,33 @@ from typing_extensions import override
 
 from lictor.registry.limits.budget import metered, ordered, spend
 
-from .history import History
+from .coverage import Coverage
 from .store import State
 from .table import Table
 
 R = TypeVar("R")
 
 
-def state_at(state: State, index: int) -> State:
-    """A read-only view of ``state`` at ``index``. A table without a history is current."""
-    past = copy(state)
-    for name, table in vars(state).items():
+def state_at(coverage: Coverage) -> State:
+    """A read-only view of the state at an index. A table without a history is current.
+
+    What is read through it is noted in ``coverage``, and is exact only if that verifies.
+    """
+    past = copy(coverage.state)
+    for name, table in vars(coverage.state).items():
         if isinstance(table, Table) and table.has_history:
-            setattr(past, name, PastTable(table, state.history, index))
+            setattr(past, name, PastTable(table, coverage))
     return past
 
 
 class PastRows(Mapping[Hashable, R]):
     """The records of a table at an index. A purged record is absent."""
 
-    def __init__(self, live: Table[R], history: History, index: int) -> None:
+    def __init__(self, live: Table[R], coverage: Coverage) -> None:
         self._live = live
-        self._history = history
-        self._index = index
+        self._coverage = coverage
+        self._history = coverage.state.history
+        self._index = coverage.index
         self._all: dict[Hashable, R] | None = None
 
     @override
@@ -42,6 +46,7 @@ class PastRows(Mapping[Hashable, R]):
         live = self._live
         row = live.rows.get(key)
         if row is None or live.modified(row) > self._index:
+            self._coverage.keys[live].add(key)
             version = self._history.after(live.name, key, self._index)
             row = row if version is None else version.old
         return default if row is None else row
@@ -67,6 +72,7 @@ class PastRows(Mapping[Hashable, R]):
 
     def _whole(self) -> dict[Hashable, R]:
         if self._all is None:
+            self._coverage.add_table(self._live)
             spend(len(self._live.rows))
             self._all = rows = dict(self._live.rows)
             for key in metered(list(self._history.versions[self._live.name])):
@@ -80,19 +86,21 @@ class PastRows(Mapping[Hashable, R]):
 class PastTable(Table[R], Generic[R]):
     """The reading methods of a table, at an index. Its change indexes are those of the live one."""
 
-    def __init__(self, live: Table[R], history: History, index: int) -> None:
+    def __init__(self, live: Table[R], coverage: Coverage) -> None:
         self.__dict__.update(live.__dict__)
         self._live = live
-        self._history = history
-        self._at = index
-        if live.index > index:
-            self.rows = cast("dict[Hashable, R]", PastRows(live, history, index))
+        self._coverage = coverage
+        self._history = coverage.state.history
+        self._at = coverage.index
+        if live.index > self._at:
+            self.rows = cast("dict[Hashable, R]", PastRows(live, coverage))
 
     @override
     def by(self, index: str, entry: Hashable) -> Iterable[R]:
         live = self._live
         if live.entry_index(index, entry) <= self._at:
             return live.by(index, entry)
+        self._coverage.add_entry(live, index, entry)
         keys = {*map(live.key_of, live.by(index, entry))}
         keys.update(self._history.former(live.name, index, entry))
         entries_of = live.public_indexes[index]
@@ -119,6 +127,7 @@ class PastTable(Table[R], Generic[R]):
     ) -> Iterator[str]:
         """The keys below ``prefix`` that exist now, and at least those that existed, ascending."""
         live = self._live
+        self._coverage.prefixes.add(prefix)
         deleted: Iterable[str] = live.deleted_keys(prefix)
         if self._at < live.floor:  # tombstones of that time may be gone
             changed = cast("list[str]", list(self._history.versions[live.name]))

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from typing import cast
 
 from lictor.registry.acl.permissions import require_all
@@ -11,8 +10,10 @@ from lictor.registry.limits.budget import metered
 from lictor.registry.model.audit import MAX_TEXT
 from lictor.registry.model.commands import PurgeHistory, RollBackKeys, SetKey, SetRetention
 from lictor.registry.model.history import KeyChange
+from lictor.registry.model.records import SEMAPHORE_FLAGS, KVEntry
 
 from . import history, kv
+from .coverage import Concerns, Coverage, everything
 from .declarations import Audit, command
 from .past import PastTable
 from .permissions.check import PermissionCheck, management
@@ -28,38 +29,79 @@ def set_retention(tx: Transaction, command: SetRetention) -> bool:
     if not state.retention.max_bytes or not command.retention.max_bytes:
         state.history.clear(tx.index, state.time)
     state.retention = command.retention
+    state.history.exclude(state.retention.exclude)
     state.audit.evict(state.retention, state.time)
     tx.touch(history.TOPIC)
     return True
 
 
-def resolve(state: State, index: int, time: int = 0) -> int:
-    """See :meth:`History.resolve`. Raises Refused while there is no history."""
+def resolve(state: State, index: int, time: int = 0, *, one_record: bool = False) -> int:
+    """See :meth:`History.resolve`. Only ``one_record`` may be read before the history's floor.
+
+    Raises:
+        RegistryError: there is no history, or it does not have that index.
+    """
     if not state.retention.max_bytes:
         raise Refused("The history is off: history.enabled is false, or a server is not upgraded")
-    return state.history.resolve(index, time, now=state.index)
+    index = state.history.resolve(index, time, now=state.index)
+    if index < state.history.extent.floor and not one_record:
+        raise state.history.gone()
+    return index
 
 
-def key_changes(view: View, key: str, *, recurse: bool, to: int) -> Iterator[KeyChange]:
-    """How ``key``, or the keys below it, differ from what they were at the retained index ``to``.
+def _is_held(entry: KVEntry | None) -> bool:
+    """Whether a session holds the key, or it lists the holders of a semaphore."""
+    return entry is not None and bool(entry.session or entry.flags == SEMAPHORE_FLAGS)
 
-    The index of ``view`` becomes that of their last change.
+
+def key_changes(
+    view: View, key: str, *, recurse: bool, to: int, concerns: Concerns = everything
+) -> tuple[list[KeyChange], int]:
+    """How ``key``, or the keys below it, differ from what they were at the index ``to``.
+
+    Also returns the index of the last change of those that belong to no holder.
+
+    Raises:
+        Gone: the history lacks the past of one that ``concerns`` the caller and is not held now.
     """
-    state = view.state
-    past = PastTable(state.kv, state.history, to)
+    state, live = view.state, view.state.kv
+
+    def matters(name: str, is_prefix: bool) -> bool:  # noqa: FBT001 - see Concerns
+        return concerns(name, is_prefix) and (is_prefix or not _is_held(live.rows.get(name)))
+
+    coverage = Coverage(state, to, matters)
+    past = PastTable(live, coverage)
     if recurse:
-        view.prefix(state.kv, key)
+        view.prefix(live, key)
     else:
-        view.get(state.kv, key)
+        view.get(live, key)
+    changes, changed_at = [], live.floor if recurse else 0
     for name in past.candidates(key) if recurse else (key,):
-        current, restored = state.kv.rows.get(name), past.rows.get(name)
-        version = state.history.after(state.kv.name, name, to) if restored is None else None
-        if version is not None and version.purged:
-            yield KeyChange(key=name, current=current, restored=None, purged=True)
-        elif (current and (current.value, current.flags)) != (
+        current, restored = live.rows.get(name), past.rows.get(name)
+        version = state.history.after(live.name, name, to) if restored is None else None
+        purged = version is not None and version.purged
+        if _is_held(current) and not _has_past(state, name, to):
+            restored, purged = None, True
+        if not (locked := _is_held(current) or _is_held(restored)):
+            changed_at = max(changed_at, live.key_index(name))
+        if purged or (current and (current.value, current.flags)) != (
             restored and (restored.value, restored.flags)
         ):
-            yield KeyChange(key=name, current=current, restored=restored)
+            changes.append(
+                KeyChange(
+                    key=name, current=current, restored=restored, purged=purged, locked=locked
+                )
+            )
+    if not recurse:
+        coverage.keys[live].add(key)
+    coverage.verify()
+    return changes, changed_at
+
+
+def _has_past(state: State, key: str, index: int) -> bool:
+    coverage = Coverage(state, index)
+    coverage.keys[state.kv].add(key)
+    return coverage.oldest() == index
 
 
 def _require_keys(acl: PermissionCheck, write: RollBackKeys | PurgeHistory) -> None:
@@ -83,15 +125,22 @@ def _rollback_weight(state: State, write: RollBackKeys) -> int:
 def roll_back(tx: Transaction, command: RollBackKeys) -> bool:
     """Restore values and flags; return false, changing nothing, if a key is newer than expected.
 
+    Keys that belong to a holder stay as they are. A log from before fair retention is applied as
+    the servers of that time did.
+
     Raises:
-        RegistryError: the history does not have that index.
+        RegistryError: the history does not have that index, or the only key belongs to a holder.
     """
-    view = View(tx.state)
-    to = resolve(tx.state, command.to)
-    changes = list(key_changes(view, command.key, recurse=command.recurse, to=to))
-    if view.index > command.expected:
+    view, spares_locks = View(tx.state), tx.state.retention.fair
+    to = resolve(tx.state, command.to, one_record=spares_locks and not command.recurse)
+    changes, changed_at = key_changes(view, command.key, recurse=command.recurse, to=to)
+    if (changed_at if spares_locks else view.index) > command.expected:
         return False
     for change in metered(changes):
+        if change.locked and spares_locks:
+            if not command.recurse:
+                raise Refused("The key belongs to the holder of a lock, and is not rolled back")
+            continue
         if change.restored is not None:
             kv.set_key(tx, SetKey(change.key, change.restored.value or b"", change.restored.flags))
         elif not change.purged:

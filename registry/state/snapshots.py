@@ -23,11 +23,12 @@ from typing import TYPE_CHECKING, Any, Final, Generic, Protocol, TypeVar
 
 import msgspec
 
-from lictor.registry.model.history import Retention
+from lictor.registry.model.history import FAIR_SINCE, Retention
 
 from .audit_log import AuditLine, AuditLog
 from .gc_untracked import untracked
-from .history import Commit, Extent, History, Version
+from .history import Commit, Extent, History, Sifted, Version
+from .holes import Holes
 
 if TYPE_CHECKING:
     from .table import Table
@@ -118,6 +119,13 @@ class HistoryHead(msgspec.Struct, frozen=True, array_like=True):
     audit_hash: str
 
 
+class HistoryHoles(msgspec.Struct, frozen=True, array_like=True):
+    """What the history lacks. Absent until it lacks something: older servers do not know it."""
+
+    sifted: Sifted
+    holes: dict[str, int]
+
+
 class Commits(msgspec.Struct, frozen=True, array_like=True):
     """A batch of the history's commits."""
 
@@ -137,7 +145,7 @@ _STORED_COMMITS: Final = msgspec.msgpack.Decoder(
 
 KINDS: Final[tuple[type[Any], ...]] = (
     Head, TableHead, Tombstones, Changes, Rows, Staged, StagedEnd, End,
-    HistoryHead, Commits, AuditLines,
+    HistoryHead, Commits, AuditLines, HistoryHoles,
 )  # fmt: skip
 """A frame's kind is its struct's position here; new ones go last."""
 
@@ -217,6 +225,7 @@ class StateCopy:
         ]
         history, audit = state.history, state.audit
         self._history = HistoryHead(state.retention, copy(history.extent), audit.last, audit.hash)
+        self._holes = HistoryHoles(history.sifted, history.holes.after(0))
         self._commits = history.retained()
         self._audit_lines = audit.read(0)
         staged = state.staged if with_staged else None
@@ -263,6 +272,8 @@ class StateCopy:
         head = self._history
         if head.retention.max_bytes or head.audit_last or head.extent.purged_at:
             yield self._history
+            if self._holes.sifted.through or self._holes.holes:
+                yield self._holes
             for commits in _batches(self._commits, sizes_of=lambda some: [c.cost for c in some]):
                 yield Commits(msgspec.Raw(_encoder.encode(commits)))
             for lines in _batches(
@@ -454,6 +465,9 @@ class Loader(Generic[StoreT]):
         if isinstance(content, HistoryHead):
             state.retention, state.history.extent = content.retention, content.extent
             state.audit.last, state.audit.hash = content.audit_last, content.audit_hash
+        elif isinstance(content, HistoryHoles):
+            state.history.sifted, state.history.holes = content.sifted, Holes(content.holes.items())
+            self.format_version = max(self.format_version, FAIR_SINCE)
         elif isinstance(content, Commits):
             for index, time, accessor, cost, stored in _STORED_COMMITS.decode(content.commits):
                 versions = tuple(map(self._version, stored))

@@ -349,6 +349,7 @@ class State:
         time = max(self.time, other.time)
         if self.retention.max_bytes and other.retention.max_bytes:
             other.history.extent.gaps += (Gap(other.index, other.time, at, time),)
+            other.history.exclude(self.retention.exclude)
         else:
             other.history.clear(at, time)
         self.__dict__.update(other.__dict__, retention=self.retention, audit=self.audit)

@@ -82,6 +82,7 @@ READS = [
     ("GET /v1/lictor/acl/explain", "?resource=key&access=read", None),
     ("GET /v1/lictor/kv/search", "?text=a", None),
     ("GET /v1/lictor/rollback/kv/{key}", "app?recurse&to=$index", None),
+    *((f"GET /v1/lictor/history/{kind}/{{prefix}}", "", None) for kind in ("folder", "deleted")),
     ("GET /v1/lictor/stream", "?kv=app", None),
     ("GET /v1/acl/token/{accessor}", ACCESSOR, None),
     ("GET /v1/acl/token/{accessor}", f"{ACCESSOR}?expanded", None),

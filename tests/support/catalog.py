@@ -45,8 +45,8 @@ class Log:
     def answers(self):
         return self.machine.answers
 
-    def with_history(self, max_bytes=1 << 20, max_age=3600 * SECOND):
-        self.do(SetRetention(Retention(max_age, max_bytes, max_bytes)))
+    def with_history(self, max_bytes=1 << 20, max_age=3600 * SECOND, *, fair=True, exclude=()):
+        self.do(SetRetention(Retention(max_age, max_bytes, max_bytes, fair, exclude)))
         return self
 
     def do(self, command, origin=SERVER):

@@ -19,14 +19,16 @@ DEFAULT_LIMIT: Final = 100
 MISSING_KEY: Final = "Missing key name"
 
 route = RouteTable(
-    "lictor", {"to": ("string", "The index, or for a GET also the RFC 3339 time, to go back to.")},
+    "lictor", {"to": ("string", "The index, or for a GET also the RFC 3339 time, to go back to."),
+"page": ("string", "Continue a list: the `Next` of its previous page."),
+},
     since="lictor", audit="denied",
 )  # fmt: skip
 
 
 @route("GET", "/v1/lictor/history", acl="public", blocking=True)
 def read_status(request: Request) -> q.ReadHistoryStatus:
-    """Read the oldest index and time of the history, and its size."""
+    """Read the oldest index and time of the history, its size, and what fills it."""
     return q.ReadHistoryStatus()
 
 
@@ -34,6 +36,24 @@ def read_status(request: Request) -> q.ReadHistoryStatus:
 def list_key_revisions(request: Request) -> q.ListRevisions:
     """List a key's revisions, newest first."""
     return q.ListRevisions(KV, request.required(MISSING_KEY), limit_of(request))
+
+
+@route(
+    "GET", "/v1/lictor/history/folder/{prefix}", acl="key:read", blocking=True,
+    query=("limit", "page"),
+)  # fmt: skip
+def list_folder_changes(request: Request) -> q.ListKeyEvents:
+    """List the changes of the keys below a prefix, newest first, without their values."""
+    return q.ListKeyEvents(request.rest, False, limit_of(request), *_page(request))  # noqa: FBT003
+
+
+@route(
+    "GET", "/v1/lictor/history/deleted/{prefix}", acl="key:read", blocking=True,
+    query=("limit", "page"),
+)  # fmt: skip
+def list_deleted_keys(request: Request) -> q.ListKeyEvents:
+    """List the deleted keys below a prefix, newest first; ``PreviousIndex`` restores one."""
+    return q.ListKeyEvents(request.rest, True, limit_of(request), *_page(request))  # noqa: FBT003
 
 
 @route("DELETE", "/v1/lictor/history/kv/{key}", acl="key:write", query=("recurse",))
@@ -90,6 +110,15 @@ def _entry(request: Request) -> tuple[str, str]:
     if not name or kind not in KINDS:
         raise bad_request("Must provide the kind and the name of a config entry")
     return kind, name
+
+
+def _page(request: Request) -> tuple[int, str]:
+    if not (text := request.query.get("page")):
+        return 0, ""
+    index, colon, key = text.partition(":")
+    if not (colon and index.isascii() and index.isdigit() and len(index) < 19 and int(index)):
+        raise bad_request("Invalid page: it must be the Next of the previous page")
+    return int(index), key
 
 
 def _keys(request: Request) -> tuple[str, bool]:

@@ -90,7 +90,7 @@ class _Events:
         question = self._question
         attempt = 0 if through > (question.after or 0) else question.attempt + 1
         self._question = replace(question, after=max(through, question.after or 0), attempt=attempt)
-        return encoded or HEARTBEAT
+        return encoded or b"id: %d\n%b" % (self._question.after or 0, HEARTBEAT)
 
     async def _read(self) -> Answer | None:
         """The next changes; ``None`` while the servers cannot answer."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from itertools import groupby
 from typing import Final
 
 from msgspec.structs import replace
@@ -20,26 +21,29 @@ from lictor.registry.model.history import (
 )
 from lictor.registry.model.records import CheckServiceNode
 from lictor.registry.queries.acl_filter import Caller
-from lictor.registry.queries.declarations import query
-from lictor.registry.state.history import Commit, Version
+from lictor.registry.queries.declarations import During, Matches, query
+from lictor.registry.state.coverage import Concerns, Coverage, everything
+from lictor.registry.state.history import INDEX, Commit, Version
 from lictor.registry.state.past import PastRows, state_at
 from lictor.registry.state.rollback import resolve
-from lictor.registry.state.store import State
+from lictor.registry.state.store import State, mesh_names
 from lictor.registry.state.view import View
 
 from .catalog import instance_health, service_health
 from .catalog_acl import may_read_instance
-from .history import watch_history
+from .history import readable_by, watch_history
 
 MAX_EVENTS: Final = 256
 MAX_BYTES: Final = 4 << 20
 """A page ends after this many events, or bytes of values."""
 
 
-def _readable(caller: Caller, question: q.ReadChanges, page: ChangePage) -> ChangePage:
+def _readable(view: View, caller: Caller, question: q.ReadChanges, _: Matches) -> ChangePage:
     allows = caller.authorizer.allows
     for prefix in question.prefixes if caller.settings.lists_keys else ():
         caller.require("key", prefix, "list")
+    names = tuple(name for name in question.services if allows("service", name, "read"))
+    page = read_changes(view, question, readable_by(caller), names)
 
     def shown(event: ChangeEvent) -> ChangeEvent:
         keys, services = event.kv, event.services
@@ -63,9 +67,17 @@ def _readable(caller: Caller, question: q.ReadChanges, page: ChangePage) -> Chan
     return ChangePage(page.through, [e for e in map(shown, page.events) if not e.is_empty])
 
 
-@query(acl=_readable, since_rpc=5)
-def read_changes(view: View, question: q.ReadChanges) -> ChangePage:
-    """See :class:`~.questions.ReadChanges`. The answer's index is that of the last change."""
+@query(acl=During(_readable), since_rpc=5)
+def read_changes(
+    view: View,
+    question: q.ReadChanges,
+    concerns: Concerns = everything,
+    readable: tuple[str, ...] | None = None,
+) -> ChangePage:
+    """See :class:`~.questions.ReadChanges`. The answer's index is that of the last change.
+
+    Missing changes count only if they concern the caller, or are of a ``readable`` service.
+    """
     state, after = view.state, question.after
     resolve(state, state.index)
     services = frozenset(name.lower() for name in question.services)
@@ -84,33 +96,50 @@ def read_changes(view: View, question: q.ReadChanges) -> ChangePage:
     for prefix in question.prefixes:
         view.watch_prefix(state.kv, prefix)
     if not state.restored_at <= after <= state.index:
-        raise Gone(
-            "The state was replaced since", max(state.restored_at, state.history.extent.floor)
-        )
+        oldest = max(state.restored_at, state.history.complete_since[0])
+        raise Gone("The state was replaced since", oldest)
     if view.index <= after:  # however old that is, nothing is missed
         return ChangePage(state.index, [])
     resolve(state, after)
+    coverage = Coverage(state, after, concerns)
+    coverage.prefixes.update(question.prefixes)
     page = _page(
         state, state.history.since(after, through=state.index), question.prefixes, services
     )
-    resolve(state, after)  # a long evaluation may have been overtaken by eviction
+    if max(state.history.holes.newest, state.history.extent.floor) > after:
+        for name in question.services if readable is None else readable:
+            _cover_service(coverage, name.lower())
+        coverage.verify()
     watch_history(view)
     return page
+
+
+def _cover_service(coverage: Coverage, name: str) -> None:
+    """Depend on all that makes up the instances of a service, now or at any retained index."""
+    state = coverage.state
+    coverage.add_members(state.checks, "service", name)
+    instances = coverage.add_members(state.services, "name", name)
+    for row in metered(state.services.by("name", name)):
+        coverage.keys[state.virtual_addresses].update(mesh_names(row))
+    for node in metered({node for node, _ in instances}):
+        coverage.keys[state.nodes].add(node)
+        coverage.add_members(state.checks, "instance", (node, ""))
 
 
 def _page(
     state: State, commits: Iterable[Commit], prefixes: tuple[str, ...], services: frozenset[str]
 ) -> ChangePage:
     events, size = [], 0
-    for commit in metered(commits):
-        keys = [v for v in commit.versions if v.table == "kv" and v.key.startswith(prefixes)]
-        nodes = _nodes(state, commit, services) if services else ()
+    for index, same in groupby(metered(commits), key=INDEX):
+        versions = [version for commit in same for version in commit.versions]
+        keys = [v for v in versions if v.table == "kv" and v.key.startswith(prefixes)]
+        nodes = _nodes(state, index, versions, services) if services else ()
         if not keys and not nodes:
             continue
         event = ChangeEvent(
-            index=commit.index,
-            kv=_key_delta(state, commit.index, keys),
-            services=_service_delta(state, commit.index, nodes, services),
+            index=index,
+            kv=_key_delta(state, index, keys),
+            services=_service_delta(state, index, nodes, services),
         )
         if not event.is_empty:
             events.append(event)
@@ -118,14 +147,14 @@ def _page(
         spend(len(keys) + units_of(length))
         size += length
         if len(events) >= MAX_EVENTS or size >= MAX_BYTES:
-            return ChangePage(commit.index, events)
+            return ChangePage(index, events)
     return ChangePage(state.index, events)
 
 
 def _key_delta(state: State, index: int, versions: Iterable[Version]) -> KeyDelta:
     delta, rows = (
         KeyDelta(added=[], changed=[], deleted=[]),
-        PastRows(state.kv, state.history, index),
+        PastRows(state.kv, Coverage(state, index)),
     )
     for version in versions:
         existed = version.old is not None or version.purged
@@ -138,16 +167,16 @@ def _key_delta(state: State, index: int, versions: Iterable[Version]) -> KeyDelt
     return delta
 
 
-def _nodes(state: State, commit: Commit, services: frozenset[str]) -> list[str]:
-    """The nodes on which ``commit`` may have changed an instance of ``services``."""
+def _nodes(
+    state: State, index: int, versions: Iterable[Version], services: frozenset[str]
+) -> list[str]:
+    """The nodes on which the entry at ``index`` may have changed an instance of ``services``."""
     nodes = set()
-    for version in commit.versions:
+    for version in versions:
         if version.table == "nodes":
             nodes.add(version.key)
         elif version.table in {"services", "checks"}:
-            new = PastRows(getattr(state, version.table), state.history, commit.index).get(
-                version.key
-            )
+            new = PastRows(getattr(state, version.table), Coverage(state, index)).get(version.key)
             for row in filter(None, (version.old, new)):
                 name = row.service.name if version.table == "services" else row.service_name
                 if not name or name.lower() in services:
@@ -160,7 +189,9 @@ def _service_delta(
 ) -> ServiceDelta:
     delta = ServiceDelta(added=[], changed=[], deleted=[])
     for node in nodes:
-        before, now = (_instances(state_at(state, at), node, services) for at in (index - 1, index))
+        before, now = (
+            _instances(state_at(Coverage(state, at)), node, services) for at in (index - 1, index)
+        )
         for key, found in now.items():
             if before.get(key) != found:
                 (delta.changed if key in before else delta.added).append(found)

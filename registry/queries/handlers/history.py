@@ -2,34 +2,42 @@
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterator
+from bisect import bisect_right
+from collections.abc import Callable, Hashable, Iterator
 from heapq import nlargest
-from itertools import islice
+from itertools import accumulate, groupby, islice
 from operator import attrgetter
 from typing import Any, Final
 
 from msgspec.structs import replace
 
-from lictor.connect.discovery.config_entries import INTENTIONS
 from lictor.registry.compat.encoding import units_of
 from lictor.registry.config_entries.kinds import require_entry_read
-from lictor.registry.limits.budget import metered, spend
+from lictor.registry.errors import NoToken, Refused
+from lictor.registry.limits.budget import metered, ordered, spend
 from lictor.registry.model import questions as q
 from lictor.registry.model.history import (
     HistoryStatus,
+    HistoryUsage,
+    KeyEvent,
+    KeyEvents,
     Revision,
     RollbackPlan,
     StatusChange,
     timestamp,
 )
 from lictor.registry.model.records import KVEntry
-from lictor.registry.queries.acl_filter import Caller, public
-from lictor.registry.queries.declarations import query
+from lictor.registry.queries.acl_filter import Caller
+from lictor.registry.queries.declarations import During, Matches, query
 from lictor.registry.queries.past_secrets import shown_entry
 from lictor.registry.state import audit_log, history
-from lictor.registry.state.history import Version
+from lictor.registry.state.coverage import Concerns, Coverage, everything
+from lictor.registry.state.fair_shares import common_prefix
+from lictor.registry.state.history import Commit, Version
 from lictor.registry.state.mesh_config import as_read
+from lictor.registry.state.purge import entry_place
 from lictor.registry.state.rollback import key_changes, resolve
+from lictor.registry.state.store import State
 from lictor.registry.state.table import Table
 from lictor.registry.state.view import View
 
@@ -40,6 +48,9 @@ MAX_LIMIT: Final = 1000
 MAX_BYTES: Final = 16 << 20
 """Of the values in one list of revisions."""
 
+SAMPLES: Final = 256
+MAX_LARGEST: Final = 5
+
 
 def watch_history(view: View) -> None:
     """Make the answer depend on eviction and purges."""
@@ -47,18 +58,91 @@ def watch_history(view: View) -> None:
     view.acl_index = max(view.acl_index, view.state.history.extent.purged_at)  # its version
 
 
-@query(acl=public, since_rpc=5)
+def readable_by(caller: Caller) -> Concerns:
+    """Missing changes of a key that ``caller`` may not read do not concern it."""
+
+    def concerns(key: str, is_prefix: bool) -> bool:  # noqa: FBT001 - see Concerns
+        if is_prefix:
+            return caller.authorizer.allows_any("key", "read", prefix=key)
+        return caller.authorizer.allows("key", key, "read")
+
+    return concerns
+
+
+def record_of(state: State, kind: str, name: str) -> tuple[Table[Any], Hashable]:
+    """The table and key of a KV key or a config entry."""
+    return (state.kv, name) if kind == KV else entry_place(state, kind, name)
+
+
+def subject_of(state: State, question: q.Question) -> tuple[Table[Any], Hashable] | None:
+    """The table and key that ``question`` asks for, if it is about one record with revisions."""
+    if isinstance(question, q.ReadKey):
+        return state.kv, question.key
+    if isinstance(question, q.ReadConfigEntry):
+        return entry_place(state, question.kind, question.name)
+    return None
+
+
+def _status_for(
+    view: View, caller: Caller, question: q.ReadHistoryStatus, _: Matches
+) -> HistoryStatus:
+    """Anyone may ask, even with an unknown token. Only an operator learns what fills it."""
+    try:
+        authorizer = caller.authorizer
+    except NoToken:
+        return _status(view)
+    if not authorizer.allows("operator", "", "read"):
+        return _status(view)
+    status = read_status(view, question)
+    shown = (
+        each if authorizer.allows("key", each.prefix, "read") else replace(each, prefix="")
+        for each in status.largest
+    )
+    return replace(status, largest=tuple(shown))
+
+
+@query(acl=During(_status_for), since_rpc=5)
 def read_status(view: View, _: q.ReadHistoryStatus) -> HistoryStatus:
     """See :class:`~.questions.ReadHistoryStatus`."""
+    return replace(_status(view), largest=_largest(view.state.history.retained()))
+
+
+def _status(view: View) -> HistoryStatus:
     state, extent = view.state, view.state.history.extent
     view.topics |= {history.TOPIC, audit_log.TOPIC}
     view.raise_index(state.index)
+    oldest, time = state.history.complete_since
     return HistoryStatus(
         enabled=bool(state.retention.max_bytes),
-        oldest_index=extent.floor,
-        oldest_time=timestamp(extent.floor_time),
+        oldest_index=oldest,
+        oldest_time=timestamp(time),
         size_bytes=state.history.size_bytes,
         audit_size_bytes=state.audit.size_bytes,
+        kept_index=extent.floor,
+        kept_time=timestamp(extent.floor_time),
+        max_bytes=state.retention.max_bytes,
+        max_age_seconds=state.retention.max_age // 10**9,
+        reach_seconds=max(1, (state.time - time) // 10**9) if oldest > extent.floor else 0,
+    )
+
+
+def _largest(commits: list[Commit]) -> tuple[HistoryUsage, ...]:
+    """The tables and top folders with the most bytes, estimated from evenly spaced ones."""
+    spend(len(commits) // 16)
+    sums = list(accumulate(map(attrgetter("cost"), commits)))
+    groups: dict[tuple[str, str], list[str]] = {}
+    for sample in range(SAMPLES if commits else 0):
+        versions = commits[bisect_right(sums, sums[-1] * sample // SAMPLES)].versions
+        version = versions[sample % len(versions)]
+        key = version.key if version.table == KV else ""
+        groups.setdefault((version.table, key.partition("/")[0]), []).append(key)
+    return tuple(
+        HistoryUsage(
+            table=table,
+            prefix=common_prefix(min(keys), max(keys)),
+            size_bytes=sums[-1] * len(keys) // SAMPLES,
+        )
+        for (table, _), keys in nlargest(MAX_LARGEST, groups.items(), key=lambda it: len(it[1]))
     )
 
 
@@ -76,14 +160,7 @@ def list_revisions(view: View, question: q.ListRevisions) -> list[Revision]:
     """See :class:`~.questions.ListRevisions`."""
     state, name = view.state, question.name
     resolve(state, state.index)
-    table: Table[Any]
-    key: Hashable
-    if question.kind == KV:
-        table, key = state.kv, name
-    elif question.kind == INTENTIONS:
-        table, key = state.intentions, name.lower()
-    else:
-        table, key = state.config_entries, (question.kind, name.lower())
+    table, key = record_of(state, question.kind, name)
     found, size = [], 0
     for revision in islice(_revisions(view, table, key), _bounded(question.limit)):
         found.append(revision)
@@ -153,15 +230,20 @@ def read_timeline(view: View, question: q.ReadTimeline) -> list[StatusChange]:
     state, name = view.state, question.service.lower()
     resolve(state, state.index)
 
+    coverage = Coverage(state, state.history.extent.floor)
+
     def keys(table: Table[Any], index: str, entry: Hashable) -> set[Any]:
-        live = map(table.key_of, view.by(table, index, entry))
-        return {*live, *state.history.former(table.name, index, entry)}
+        view.by(table, index, entry)
+        return coverage.add_members(table, index, entry)
 
     checks = keys(state.checks, "service", name)
     for node in {node for node, _ in keys(state.services, "name", name)}:
         checks |= keys(state.checks, "instance", (node, ""))
     changes = (change for key in sorted(checks) for change in _status_changes(view, key, name))
-    return nlargest(_bounded(question.limit), changes, key=attrgetter("index"))
+    newest = nlargest(_bounded(question.limit), changes, key=attrgetter("index"))
+    coverage.keys.pop(state.services, None)  # only their nodes matter
+    oldest = coverage.oldest()
+    return [change for change in newest if change.index > oldest]
 
 
 def _status_changes(view: View, key: Hashable, service: str) -> Iterator[StatusChange]:
@@ -183,22 +265,88 @@ def _status_changes(view: View, key: Hashable, service: str) -> Iterator[StatusC
             )
 
 
-def _readable_plan(caller: Caller, question: q.PlanRollback, plan: RollbackPlan) -> RollbackPlan:
+def _plan_for(view: View, caller: Caller, question: q.PlanRollback, _: Matches) -> RollbackPlan:
     if not question.recurse:
         caller.require("key", question.key, "read")
-        return plan
+        return plan_rollback(view, question)
     sees = key_filter(caller, question.key)
+    plan = plan_rollback(view, question, readable_by(caller))
     return RollbackPlan(to=plan.to, changes=tuple(c for c in metered(plan.changes) if sees(c.key)))
 
 
-@query(acl=_readable_plan, since_rpc=5)
-def plan_rollback(view: View, question: q.PlanRollback) -> RollbackPlan:
+@query(acl=During(_plan_for), since_rpc=5)
+def plan_rollback(
+    view: View, question: q.PlanRollback, concerns: Concerns = everything
+) -> RollbackPlan:
     """See :class:`~.questions.PlanRollback`."""
-    to = resolve(view.state, question.index, question.time)
+    state, recurse = view.state, question.recurse
+    to = resolve(state, question.index, question.time, one_record=not recurse)
     watch_history(view)
-    changes = tuple(key_changes(view, question.key, recurse=question.recurse, to=to))
-    resolve(view.state, to)  # a long evaluation may have been overtaken by eviction
-    return RollbackPlan(to=to, changes=changes)
+    changes, _ = key_changes(view, question.key, recurse=recurse, to=to, concerns=concerns)
+    if not state.retention.fair and any(c.locked and concerns(c.key, False) for c in changes):  # noqa: FBT003
+        raise Refused(
+            "A key belongs to a lock, which a rollback spares only once all servers are upgraded"
+        )
+    return RollbackPlan(to=to, changes=tuple(changes))
+
+
+def _events_for(view: View, caller: Caller, question: q.ListKeyEvents, _: Matches) -> KeyEvents:
+    if not caller.authorizer.allows_any("key", "read", prefix=question.prefix):
+        caller.require("key", question.prefix, "read")
+    return list_key_events(view, question, key_filter(caller, question.prefix), readable_by(caller))
+
+
+@query(acl=During(_events_for), since_rpc=10)
+def list_key_events(
+    view: View,
+    question: q.ListKeyEvents,
+    sees: Callable[[str], bool] = lambda _: True,
+    concerns: Concerns = everything,
+) -> KeyEvents:
+    """See :class:`~.questions.ListKeyEvents`."""
+    state, limit = view.state, _bounded(question.limit)
+    resolve(state, state.index)
+    view.watch_prefix(state.kv, question.prefix)
+    watch_history(view)
+    found = list(islice(_key_events(state, question, sees), limit + 1))
+    coverage = Coverage(state, state.history.extent.floor, concerns)
+    coverage.prefixes.add(question.prefix)
+    last = found[limit - 1] if len(found) > limit else None
+    return KeyEvents(
+        changes=tuple(found[:limit]),
+        next=f"{last.index}:{last.key}" if last else "",
+        complete_after=coverage.oldest(),
+    )
+
+
+def _key_events(
+    state: State, question: q.ListKeyEvents, sees: Callable[[str], bool]
+) -> Iterator[KeyEvent]:
+    history, through = state.history, min(question.after_index or state.index, state.index)
+    commits = metered(history.since(history.extent.floor, through=through, newest_first=True))
+    for index, same in groupby(commits, key=attrgetter("index")):
+        below = [
+            (version, commit)
+            for commit in same
+            for version in commit.versions
+            if version.table == KV and version.key.startswith(question.prefix)
+            if index != question.after_index or version.key > question.after_key
+        ]
+        for version, commit in metered(ordered(below, key=lambda it: it[0].key) if below else ()):
+            key, old = version.key, version.old
+            later = history.after(KV, key, index)
+            exists = key in state.kv.rows if later is None else later.old or later.purged
+            is_last = later is None or later.index > state.index
+            action = "delete" if not exists else "update" if old or version.purged else "create"
+            if (not question.only_deleted or (is_last and not exists)) and sees(key):
+                yield KeyEvent(
+                    index=index,
+                    time=timestamp(commit.time),
+                    accessor=commit.accessor,
+                    key=key,
+                    action=action,
+                    previous_index=old.modify_index if old else 0,
+                )
 
 
 def _bounded(limit: int) -> int:

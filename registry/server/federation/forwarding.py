@@ -16,6 +16,7 @@ from lictor.registry.model.operator import RESULTS, BootstrapToken, LogOut
 from lictor.registry.model.replication import REPLICATION_SINCE, Cursor
 from lictor.registry.rpc.protocol import AuthenticatableCall, AuthenticatedCall, Operate, Write
 from lictor.registry.server.replica import Replica
+from lictor.registry.state.coverage import Coverage
 from lictor.registry.state.replication import follows
 from lictor.registry.state.store import State
 from lictor.registry.state.table import Table
@@ -76,7 +77,9 @@ def for_primary(state: State, write: EntryWrite, position: Cursor) -> EntryWrite
     versions = state.history.of(table.name, key, through=state.index)
     known_after = state.index if record is None else record.modify_index
     if versions:
-        known_after = max(state.history.extent.floor, state.restored_at)
+        coverage = Coverage(state, state.history.extent.floor)
+        coverage.keys[table].add(key)
+        known_after = max(coverage.oldest(), state.restored_at)
     is_foreign = write.cas > known_after and all(each.index != write.cas for each in versions)
     return write if is_foreign else replace(write, cas=NO_INDEX)
 

@@ -122,12 +122,30 @@ class HistoryRoutine:
         return accessor_of(self._machine.state, secret) or UNKNOWN_TOKEN
 
     async def _run(self) -> None:
-        while self._machine.state.retention != self._retention:
-            try:
-                await self._submit(SetRetention(self._retention))
-            except RegistryError as error:
-                log.debug("history limits not written", error=str(error))
-                await self._clock.sleep(RETRY_INTERVAL)
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._write_limits())
+            await self._summarize()
+
+    async def _write_limits(self) -> None:
+        """While a server is older, write only the limits that every release has."""
+        wanted = self._retention
+        basic = Retention(wanted.max_age, wanted.max_bytes, wanted.audit_max_bytes)
+        while self._machine.state.retention != wanted:
+            if await self._write(wanted):
+                continue
+            if (now := self._machine.state.retention) != basic and not now.fair:
+                await self._write(basic)
+            await self._clock.sleep(RETRY_INTERVAL)
+
+    async def _write(self, retention: Retention) -> bool:
+        try:
+            await self._submit(SetRetention(retention))
+        except RegistryError as error:
+            log.debug("history limits not written", error=str(error))
+            return False
+        return True
+
+    async def _summarize(self) -> None:
         while True:
             await self._wake.wait()
             await self._clock.sleep(SUMMARY_INTERVAL)

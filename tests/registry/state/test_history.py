@@ -98,7 +98,7 @@ def reloaded(log):
 def test_the_state_at_a_retained_index_is_what_the_log_gave_then(commands, max_bytes, tombstones):
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(table, "MAX_TOMBSTONES", tombstones)
-        log, was = Log().with_history(max_bytes), {}
+        log, was = Log().with_history(max_bytes, fair=False), {}
         for number, command in enumerate(commands):
             log.do(command)
             was[log.index] = [read(log, question) for question in QUESTIONS]
@@ -110,7 +110,7 @@ def test_the_state_at_a_retained_index_is_what_the_log_gave_then(commands, max_b
                 assert [read(log, question, index) for question in QUESTIONS] == expected
             else:
                 with pytest.raises(Gone):
-                    read(log, QUESTIONS[0], index)
+                    read(log, QUESTIONS[1], index)
 
 
 @pytest.mark.slow
@@ -147,6 +147,7 @@ ON_THE_PAST = st.one_of(
             st.sampled_from([3 * SECOND, 100 * SECOND]),
             st.sampled_from([0, 2_000, 50_000]),
             st.sampled_from([0, 1_000, 3_000]),
+            st.booleans(),
         ),
     ),
 )
@@ -177,7 +178,7 @@ def test_history_and_audit_do_not_depend_on_batches_or_snapshots(commands):
 
 def test_the_history_begins_anew_after_an_entry_of_a_batch_that_is_too_large(monkeypatch):
     monkeypatch.setattr(history, "MAX_COMMIT_COST", 2_000)
-    log = Log().with_history()
+    log = Log().with_history(fair=False)
     writes = [c.SetKey("a", value) for value in (b"x" * 2_000, b"1", b"2")]
     entries = [(at, c.encode(c.Entry(0, c.SERVER, each))) for at, each in enumerate(writes, 2)]
     _, touched = apply(log.state, entries)
@@ -218,8 +219,9 @@ def test_the_history_of_an_older_state_begins_when_it_is_turned_on():
         (3, "update", b"new"),
         (1, "create", b"old"),
     ]
+    assert read(log, q.ReadKey("a"), 1).value == b"old"
     with pytest.raises(Gone):
-        read(log, q.ReadKey("a"), 1)
+        read(log, q.ListKeys("a"), 1)
 
 
 def test_a_rollback_is_atomic_and_refused_after_a_change():

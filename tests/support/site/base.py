@@ -17,7 +17,7 @@ from . import layout
 from .load import Load
 
 FIRST_KEY = "shop/first"
-"""Written once during the set-up; the history has since evicted that change."""
+"""Written once during the set-up; the history has since dropped later changes."""
 
 
 class RequestFailed(AssertionError):
