@@ -160,6 +160,8 @@ COMMANDS = f"""
     operator autopilot get-config
     operator autopilot set-config -min-quorum=1
     operator autopilot state
+    operator federation status
+    operator federation join -dry-run
     operator top
     operator usage instances
     snapshot save state.snap
@@ -200,6 +202,17 @@ CANNED = {
     "/v1/acl/login": {"SecretID": "s"},
     "/v1/agent/monitor": "a line",
     "/v1/coordinate/nodes": [{"Node": "node", "Coord": {"Vec": [0.0]}}],
+    "/v1/lictor/federation/plan": {
+        "Datacenter": "dc2", "PrimaryDatacenter": "dc1", "Streams": ["mesh"], "Digest": "d",
+        "Differences": [
+            {"ID": "i", "Where": "both", "Action": "replace", "Local": "l", "Primary": "p"}
+        ],
+        "Effects": [
+            {"Datacenter": "dc2", "Kind": "routing", "Subject": "s", "Before": "b", "After": "a"}
+        ],
+        "EffectCount": 1, "Authority": ["a"], "Warnings": ["w"], "Problems": [],
+        "ReplacedLocal": {}, "ReplacedPrimary": {},
+    },
     "/v1/lictor/intentions/plan": {
         "Judged": 1,
         "Changes": [
@@ -207,7 +220,7 @@ CANNED = {
             | {"Before": [{"Reason": "r"}], "After": [{"Reason": "r"}], "Path": "/"}
         ],
     },
-}
+}  # fmt: skip
 """Responses that the recorded agent never produces."""
 NOT_SENT = re.compile(
     r"PUT /v1/(agent/(join|leave|force-leave)|connect/ca|snapshot)|(?!GET)\w+ /v1/operator/raft"

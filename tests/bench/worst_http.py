@@ -271,6 +271,8 @@ JSON_FIELDS = {
     "PUT /v1/internal/service-virtual-ip": "ServiceName",
     "POST /v1/lictor/apply/claims": "Inventory",
     "POST /v1/lictor/apply/dry-run": "Delete",
+    "POST /v1/lictor/federation/plan": "Keep",
+    "PUT /v1/lictor/federation/join": "Keep",
     "POST /v1/lictor/intentions/plan": "Kind",
     "POST /v1/operator/keyring": "Key",
     "POST /v1/query": "Session",
