@@ -370,6 +370,16 @@ def values(trial: Trial, size: int) -> None:
     ask(trial, "PUT /v1/event/fire/a", noise(size * 16).encode(), expect=None)
 
 
+@case("YAML of a key", limits.KV_VALUE.maximum, "POST /v1/lictor/kv/yaml/{key}")
+def yaml_values(trial: Trial, size: int) -> None:
+    for value in (
+        b"[" * 190 + b"a," * (size // 2 - 100),
+        b"- " * (size // 2),
+        b"- &a\n" * (size // 5),
+    ):
+        ask(trial, "POST /v1/lictor/kv/yaml/value", value, expect=None)
+
+
 @case("transaction: services with many tags", limits.TXN_BODY.maximum)
 def transaction(trial: Trial, size: int) -> None:
     node = unique()

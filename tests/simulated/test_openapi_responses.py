@@ -80,6 +80,7 @@ READS = [
     ("POST /v1/lictor/apply/dry-run", "", {"Entries": [DENY], "Keys": [{"Key": " a"}]}),
     ("GET /v1/lictor/dns/explain", "?name=db.service.consul", None),
     ("GET /v1/lictor/acl/explain", "?resource=key&access=read", None),
+    ("POST /v1/lictor/kv/yaml/{key}", "app", {"a": 1}),
     ("GET /v1/lictor/kv/search", "?text=a", None),
     ("GET /v1/lictor/rollback/kv/{key}", "app?recurse&to=$index", None),
     *((f"GET /v1/lictor/history/{kind}/{{prefix}}", "", None) for kind in ("folder", "deleted")),

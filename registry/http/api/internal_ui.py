@@ -38,8 +38,12 @@ MIN_SUMMARIZED: Final = 1000
 """Instances that a remembered list counts as in itself, which bounds the number of lists."""
 
 route = RouteTable(
-    "internal", {"peer": ("string", "Only services exported to this peer.")}, forward="reads",
-    rpc_prefix=True, index_on_failure=True,
+    "internal",
+    {
+        "peer": ("string", "Only services exported to this peer."),
+        "unhealthy": ("flag", "List each service's instances that are not passing."),
+    },
+    forward="reads", rpc_prefix=True, index_on_failure=True,
 )  # fmt: skip
 
 
@@ -68,18 +72,19 @@ def _present_node(answer: Answer) -> Reply[NodeDump]:
 
 @route(
     "GET", "/v1/internal/ui/services", acl="service:read", blocking=True, namespaced=False,
-    listing=Listing(by("Name"), HEALTH_FIELDS),
+    query=("unhealthy",), listing=Listing(by("Name"), HEALTH_FIELDS),
 )  # fmt: skip
 def list_services(request: Request) -> Ask[list[ServiceSummary]]:
     """Summarize each service: its instances, their nodes and its check counts."""
     refuse_namespace(request.query, request.headers)
-    latest = request.context.summaries
+    latest, unhealthy = request.context.summaries, "unhealthy" in request.query
 
     def present(answer: Answer) -> Reply[list[ServiceSummary]]:
         if answer.rows is None:
-            return Reply.of(summaries(answer.value))
-        encoded = encode_summaries(answer.rows, latest.get(answer.question))
-        latest.put(answer.question, encoded, MIN_SUMMARIZED + len(answer.rows))
+            return Reply.of(summaries(answer.value, unhealthy=unhealthy))
+        key = answer.question, unhealthy
+        encoded = encode_summaries(answer.rows, latest.get(key), unhealthy=unhealthy)
+        latest.put(key, encoded, MIN_SUMMARIZED + len(answer.rows))
         return Reply(200, encoded.body, JSON)
 
     return Ask(q.DumpServices(), present)

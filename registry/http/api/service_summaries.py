@@ -23,6 +23,14 @@ _name: Final = attrgetter("name")
 _order: Final = attrgetter("name", "key")
 
 
+class UnhealthyInstance(Record, frozen=True, kw_only=True):
+    """An instance with its worst status. A sidecar has the ID of the instance that it serves."""
+
+    node: str
+    id: str
+    status: str
+
+
 class ServiceSummary(Record, frozen=True, kw_only=True):
     """A summary of all instances of a service."""
 
@@ -37,6 +45,8 @@ class ServiceSummary(Record, frozen=True, kw_only=True):
     checks_critical: int
     external_sources: tuple[str, ...] | None
     gateway_config: dict[str, Any]
+    unhealthy: tuple[UnhealthyInstance, ...] = ()
+    """Only with ``?unhealthy``."""
 
 
 class _Share(msgspec.Struct, frozen=True, gc=False):
@@ -52,6 +62,7 @@ class _Share(msgspec.Struct, frozen=True, gc=False):
     passing: int
     warning: int
     critical: int
+    id: str
 
 
 def _share(instance: CheckServiceNode, key: Key = ()) -> _Share:
@@ -67,6 +78,7 @@ def _share(instance: CheckServiceNode, key: Key = ()) -> _Share:
         count(PASSING),
         count(WARNING),
         count(CRITICAL),
+        service.proxy.destination_service_id or service.id,
     )
 
 
@@ -94,6 +106,15 @@ def _total(name: str, shares: Sequence[_Share], addresses: tuple[str, ...] = ())
     )
 
 
+def _with_unhealthy(name: str, shares: Sequence[_Share]) -> ServiceSummary:
+    unhealthy = tuple(
+        UnhealthyInstance(node=it.node, id=it.id, status=CRITICAL if it.critical else WARNING)
+        for it in shares
+        if it.critical or it.warning
+    )
+    return msgspec.structs.replace(_total(name, shares), unhealthy=unhealthy)
+
+
 def summary(
     name: str, instances: Iterable[CheckServiceNode], addresses: tuple[str, ...] = ()
 ) -> ServiceSummary:
@@ -101,12 +122,15 @@ def summary(
     return _total(name, list(map(_share, instances)), addresses)
 
 
-def summaries(instances: Iterable[CheckServiceNode]) -> list[ServiceSummary]:
+def summaries(
+    instances: Iterable[CheckServiceNode], *, unhealthy: bool = False
+) -> list[ServiceSummary]:
     """One summary per service in ``instances``, sorted by name."""
-    by_name: dict[str, list[CheckServiceNode]] = {}
+    by_name: dict[str, list[_Share]] = {}
     for instance in instances:
-        by_name.setdefault(instance.service.name, []).append(instance)
-    return [summary(name, by_name[name]) for name in sorted(by_name)]
+        by_name.setdefault(instance.service.name, []).append(_share(instance))
+    total = _with_unhealthy if unhealthy else _total
+    return [total(name, by_name[name]) for name in sorted(by_name)]
 
 
 class EncodedSummaries(NamedTuple):
@@ -121,9 +145,12 @@ class EncodedSummaries(NamedTuple):
         return b"[%b]" % b",".join(map(self.by_name.__getitem__, sorted(self.by_name)))
 
 
-def encode_summaries(rows: RowList, earlier: EncodedSummaries | None) -> EncodedSummaries:
+def encode_summaries(
+    rows: RowList, earlier: EncodedSummaries | None, *, unhealthy: bool = False
+) -> EncodedSummaries:
     """The summaries of ``rows``. Only those that differ from ``earlier`` are built."""
     projection = project(list(rows), _row_share, earlier.shares if earlier else None, key=_order)
+    total = _with_unhealthy if unhealthy else _total
     by_name = dict(earlier.by_name) if earlier else {}
     old, new = earlier.shares.values if earlier else (), projection.values
     edit = edit_between(old, new)
@@ -131,7 +158,7 @@ def encode_summaries(rows: RowList, earlier: EncodedSummaries | None) -> Encoded
         shares = new[bisect_left(new, name, key=_name) : bisect_right(new, name, key=_name)]
         spend(4 + len(shares) // 8)
         if shares:
-            by_name[name] = encode_json(_total(name, shares))
+            by_name[name] = encode_json(total(name, shares))
         else:
             del by_name[name]
     return EncodedSummaries(projection, by_name)

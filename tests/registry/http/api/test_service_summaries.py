@@ -43,6 +43,8 @@ async def test_the_list_equals_a_fresh_one_after_any_changes():
                 register(agent, name, random_instance(rng), status)
             fresh = service_summaries.summaries(agent.server.value(DumpServices()))
             assert (await agent.get(PATH)).body == encode_json(fresh)
+            fresh = service_summaries.summaries(agent.server.value(DumpServices()), unhealthy=True)
+            assert (await agent.get(f"{PATH}?unhealthy")).body == encode_json(fresh)
 
 
 async def test_one_change_reads_one_instance_and_builds_one_summary(monkeypatch):

@@ -173,7 +173,9 @@ async def test_an_unchanged_list_is_split_once(agent, monkeypatch):
     calls, rows, summaries = [], pagination._rows, internal_ui.summaries
     monkeypatch.setattr(pagination, "_rows", lambda *given: calls.append("read") or rows(*given))
     monkeypatch.setattr(
-        internal_ui, "summaries", lambda found: calls.append("shown") or summaries(found)
+        internal_ui,
+        "summaries",
+        lambda found, **how: calls.append("shown") or summaries(found, **how),
     )
     await register(agent, "a", "b")
     assert (await names(), calls) == (["a", "b", "consul"], ["shown", "read"])
