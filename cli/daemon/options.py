@@ -135,6 +135,7 @@ def http_config(config: AgentConfig, node_id: str, metrics: MetricNames) -> HTTP
         ui_path=config.ui_config.content_path,
         ui_files=ui_files(config),
         ui_dashboard=config.ui_config.dashboard_url_templates.get("service", ""),
+        path_prefix=config.http_config.path_prefix.rstrip("/"),
         trusted_origins=config.http_config.trusted_origins,
         metrics_server=metrics_server(config),
         acl_enabled=config.acl.enabled,

@@ -127,6 +127,9 @@ class HTTPConfig(Section, frozen=True):
     response_headers: Annotated[dict[str, str], Key("Headers added to every response.")] = field(
         default_factory=dict
     )
+    path_prefix: Annotated[
+        str, Key("A prefix that a [reverse proxy](ui.md#behind-a-reverse-proxy) leaves on paths.")
+    ] = ""
     trusted_origins: Annotated[
         tuple[str, ...],
         Key("Origins of web pages that [may write](ui.md#writes-from-other-sites) to this agent."),

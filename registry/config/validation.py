@@ -25,6 +25,7 @@ _META_KEY: Final = re.compile(r"[a-zA-Z0-9_-]+")
 _DATACENTER: Final = re.compile(r"[a-z0-9_-]+")
 _ORIGIN: Final = re.compile(r"[a-z][a-z0-9+.-]*://[^/?#@*\s]+", re.IGNORECASE)
 _CONTENT_PATH: Final = re.compile(r"[A-Za-z0-9/_-]+")
+_PATH_PREFIX: Final = re.compile(r"(?!/v1(/|$))(/[A-Za-z0-9_-]+)*/?")
 _VERSION: Final = re.compile(r"v[0-9]")
 _RELEASE: Final = re.compile(r"[0-9]+\.[0-9]+\.[0-9]+([-+][0-9A-Za-z.+-]{1,32})?")
 _BASE_URL: Final = re.compile(r"https?://[^/?#\s]+(/[^?#\s]*)?")
@@ -98,6 +99,8 @@ def _cidrs(config: AgentConfig) -> Iterator[str]:
             yield f"{path}: {multierror([f'invalid cidr: {network}' for network in wrong])}"
     if wrong := [net for net in config.http_config.allow_write_http_from if not _is_cidr(net)]:
         yield multierror([f"allow_write_http_from: invalid cidr: {network}" for network in wrong])
+    if not _PATH_PREFIX.fullmatch(prefix := config.http_config.path_prefix):
+        yield f"http_config.path_prefix: {prefix!r} is not of the form /name, or starts with /v1"
     for origin in config.http_config.trusted_origins:
         if not _ORIGIN.fullmatch(origin):
             yield f"http_config.trusted_origins: {origin!r} is not of the form scheme://host[:port]"

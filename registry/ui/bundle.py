@@ -1,7 +1,8 @@
 """The built-in web UI, prepared for serving: the index page and the assets that it links.
 
 Assets are served below a directory that is named after their content, so a browser caches them for
-good and never mixes the modules of two versions.
+good and never mixes the modules of two versions. The page links them by relative addresses, so it
+works below whatever path a reverse proxy gives it.
 """
 
 from __future__ import annotations
@@ -9,7 +10,7 @@ from __future__ import annotations
 import hashlib
 import html
 from collections.abc import Iterator, Mapping
-from functools import cache
+from functools import cache, lru_cache
 from importlib.resources import files
 from importlib.resources.abc import Traversable
 from pathlib import PurePosixPath
@@ -21,6 +22,9 @@ import msgspec
 INDEX: Final = "index.html"
 ASSETS: Final = "assets."
 """The start of the assets' directory. No datacenter has a dot in its name."""
+
+MAX_DEPTH: Final = 64
+"""Folders below the root up to which links are relative. The UI's own addresses have fewer."""
 
 CONTENT_TYPES: Final = {
     ".css": "text/css; charset=utf-8",
@@ -51,6 +55,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, rename="camel"):
 
     root: str
     """The UI's path prefix, with a slash at both ends."""
+    api: str
+    """The API's path prefix, likewise. A reverse proxy may put its own before both."""
     datacenter: str
     domain: str
     acl_enabled: bool
@@ -67,13 +73,15 @@ class File(NamedTuple):
     headers: Mapping[str, str]
 
 
-def find(name: str, settings: Settings) -> File | None:
+def find(name: str, settings: Settings, depth: int) -> File | None:
     """The file for ``name``, a path below the root; ``None`` for a missing asset.
 
-    Every other path gets the index page, which routes in the browser.
+    Every other path gets the index page, which routes in the browser. ``depth`` is the number of
+    folders between the root and the page, as the browser counts them.
     """
     if not name.startswith(ASSETS):
-        return File(_index(settings), CONTENT_TYPES[".html"], HEADERS)
+        root = "../" * depth if depth <= MAX_DEPTH else settings.root
+        return File(_index(settings, root), CONTENT_TYPES[".html"], HEADERS)
     directory, _, asset = name.partition("/")
     if asset == INDEX or asset not in _files():
         return None
@@ -82,9 +90,9 @@ def find(name: str, settings: Settings) -> File | None:
     return File(_files()[asset], CONTENT_TYPES[PurePosixPath(asset).suffix], headers)
 
 
-@cache
-def _index(settings: Settings) -> bytes:
-    assets = html.escape(settings.root + _directory())
+@lru_cache(maxsize=MAX_DEPTH)
+def _index(settings: Settings, root: str) -> bytes:
+    assets = html.escape(root + _directory())
     links = [
         f'<link rel="{relation}" href="{assets}/{name}">'
         for suffix, relation in ((".css", "stylesheet"), (".js", "modulepreload"))

@@ -32,6 +32,7 @@ interface Column<T> {
 
 interface Settings {
   root: string;
+  api: string;
   datacenter: string;
   domain: string;
   aclEnabled: boolean;
@@ -41,6 +42,7 @@ interface Settings {
 
 interface JSON {
   rawJSON(text: string): unknown;
+  isRawJSON(value: unknown): boolean;
   parse(text: string, reviver: (key: string, value: unknown, context: { source: string }) => unknown): unknown;
 }
 
@@ -53,7 +55,9 @@ interface ServiceSummary {
   Kind?: string;
   Tags: string[] | null;
   InstanceCount: number;
+  Nodes: string[] | null;
   ProxyFor?: string[];
+  Unhealthy?: { Node: string; ID: string; Status: string }[];
   ChecksPassing: number;
   ChecksWarning: number;
   ChecksCritical: number;
@@ -69,6 +73,13 @@ interface Check {
   Type: string;
 }
 
+interface Upstream {
+  DestinationType: string;
+  DestinationName: string;
+  Datacenter: string;
+  LocalBindPort: number;
+}
+
 interface Service {
   ID: string;
   Service: string;
@@ -76,10 +87,11 @@ interface Service {
   Tags: string[] | null;
   Address: string;
   Port: number;
+  SocketPath?: string;
   Meta: Meta;
   Proxy?: {
     DestinationServiceID?: string;
-    Upstreams?: { DestinationName: string; Datacenter: string; LocalBindPort: number }[];
+    Upstreams?: Upstream[];
   };
 }
 
@@ -104,6 +116,8 @@ interface Instance {
 interface Session {
   ID: string;
   Name: string;
+  Node: string;
+  LockDelay: number;
   TTL: string;
   Behavior: string;
 }
@@ -168,6 +182,7 @@ interface HTTPMatch {
 interface Permission {
   Action: string;
   HTTP?: HTTPMatch;
+  JWT?: object;
 }
 
 interface Intention {
@@ -224,7 +239,7 @@ interface ChainNode {
   Type: string;
   Name: string;
   Routes?: { Definition: { Match?: { HTTP?: HTTPMatch } }; NextNode: string }[];
-  Splits?: { Weight?: number; NextNode: string }[];
+  Splits?: { Weight?: number; Definition?: object; NextNode: string }[];
   Resolver?: { Default?: boolean; ConnectTimeout: string; Target: string; Failover?: { Targets: string[] } };
 }
 
@@ -318,6 +333,7 @@ interface AuditRecord {
   Index: number;
   Time: string;
   Accessor: string;
+  TokenDescription?: string;
   Address: string;
   Operation: string;
   Objects: string[];
@@ -402,7 +418,7 @@ interface Grants {
   Roles?: ACLLink[];
   ServiceIdentities?: { ServiceName: string; Datacenters?: string[] }[];
   NodeIdentities?: { NodeName: string; Datacenter: string }[];
-  TemplatedPolicies?: { TemplateName: string }[];
+  TemplatedPolicies?: { TemplateName: string; TemplateID?: string }[];
 }
 
 interface Token extends Grants {

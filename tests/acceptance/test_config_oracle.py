@@ -213,7 +213,13 @@ NEWER = {
 }  # fmt: skip
 NEWER_GROUPS = ("limits.request_limits", "locality", "peering", "raft_logstore", "rpc.", "tls.",
                 "ui_config", "xds")  # fmt: skip
-OURS = ("http_config.trusted_origins", "connect.flows.", "dns_config.udp_sockets", "history.")
+OURS = (
+    "http_config.path_prefix",
+    "http_config.trusted_origins",
+    "connect.flows.",
+    "dns_config.udp_sockets",
+    "history.",
+)
 VALUES = {
     "string": "", "bool": True, "int": 1, "unsigned": 1, "float": 1.0, "duration": "1s",
     "strings": [], "map": {}, "durations": {}, "any": {}, "objects": [],

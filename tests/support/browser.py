@@ -68,7 +68,7 @@ class Tab:
     def go(self, path: str) -> None:
         """Go to ``path`` without loading the UI again, as the back button would."""
         move = "(to) => { history.pushState(null, '', to); dispatchEvent(new Event('popstate')) }"
-        self.page.evaluate(move, f"/ui/dc1/{path}")
+        self.page.evaluate(move, f"{self.url}/ui/dc1/{path}")
 
     def shows(self, *texts: str) -> None:
         for text in texts:

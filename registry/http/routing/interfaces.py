@@ -80,6 +80,8 @@ class HTTPConfig(msgspec.Struct, frozen=True, kw_only=True):
     """The files of a custom UI, by path relative to ``ui_path``; empty for the built-in one."""
     ui_dashboard: str = ""
     """The URL template of a service's dashboard."""
+    path_prefix: str = ""
+    """A prefix that a request's path may have, without a final slash; empty for none."""
     trusted_origins: tuple[str, ...] = ()
     """The origins of other web pages that may write."""
     ui: bool = False

@@ -17,8 +17,13 @@ def root_of(content_path: str) -> str:
     return f"/{inner}/" if inner else "/"
 
 
-def page(path: str, config: HTTPConfig) -> Reply | None:
-    """The UI's response for ``path``; ``None`` if there is nothing at that path."""
+def has_prefix(config: HTTPConfig) -> bool:
+    """Whether the UI's own path starts with ``http_config.path_prefix``."""
+    return root_of(config.ui_path).startswith(f"{config.path_prefix}/")
+
+
+def page(path: str, raw_path: str, config: HTTPConfig) -> Reply | None:
+    """The UI's response for the decoded ``path``; ``None`` if there is nothing at that path."""
     root = root_of(config.ui_path)
     if not path.startswith(root):
         return None
@@ -27,13 +32,14 @@ def page(path: str, config: HTTPConfig) -> Reply | None:
         return _custom(name, config.ui_files)
     settings = bundle.Settings(
         root=root,
+        api=f"{config.path_prefix}/v1/" if has_prefix(config) else "/v1/",
         datacenter=config.datacenter,
         domain=config.domain.strip("."),
         acl_enabled=config.acl_enabled,
         default_allow=config.default_allow,
         dashboard=config.ui_dashboard,
     )
-    found = bundle.find(name, settings)
+    found = bundle.find(name, settings, raw_path.count("/") - root.count("/"))
     return None if found is None else Reply(200, *found)
 
 

@@ -19,7 +19,7 @@ from lictor.registry.agent.acl_cache import ACLCache
 from lictor.registry.compat.url import BadEscape, decode_path, parse_query
 from lictor.registry.errors import RegistryError, TooLarge
 from lictor.registry.filter import compile_units
-from lictor.registry.http.routing import datacenter, options, pagination, past
+from lictor.registry.http.routing import datacenter, options, pagination, past, path_rest
 from lictor.registry.http.routing.acl_precedence import call_with_acls
 from lictor.registry.http.routing.outcomes import Ask, Outcome, Propose, Render, Reply, Stream
 from lictor.registry.http.routing.request import Request, ServerContext, token_of
@@ -40,7 +40,7 @@ from .headers import BadRequest
 from .metrics import HTTPMetrics
 from .parser import Message
 from .reads import Reads
-from .resolve import RouteResolver, unsupported_method
+from .resolve import RouteResolver, relative, unsupported_method
 from .responder import LARGE_RESPONSE, Responder
 from .response_cache import MAX_KEY, ResponseCache
 
@@ -108,12 +108,17 @@ class Dispatcher:
             if len(raw_path) > input_limits.PATH.maximum:
                 too_long = Reply(414, input_limits.PATH.exceeded().encode())
                 return self._encoder.wire(sent, too_long, routed=False)
+            whole_path = raw_path
+            if self._context.config.path_prefix:
+                raw_path = self._resolver.without_prefix(raw_path)
             path = decode_path(raw_path) if "%" in raw_path else raw_path
         except ValueError as error:
             raise BadRequest from error
-        reply, match = self._resolver.find(sent.method, path, raw_query)
+        reply, match = self._resolver.find(sent.method, path, raw_path, raw_query)
         if match is None:
             assert reply is not None
+            if raw_path != whole_path or "text/html" in sent.head.headers.get("Accept", ""):
+                reply = relative(reply, raw_path)
             return self._encoder.wire(sent, reply, routed=False)
         return self._routed(sent, match, path, raw_query, cached)
 
@@ -131,6 +136,11 @@ class Dispatcher:
             return self._encoder.wire(sent, Reply(500))
         except TooLarge as error:
             return self._encoder.wire(sent, Reply(400, str(error).encode()))
+        if path_rest.PARAMETER in query.names:
+            whole = self._resolver.completed(sent, match, query.get(path_rest.PARAMETER))
+            if isinstance(whole, Reply):
+                return self._encoder.wire(sent, whole)
+            match = whole
         route, context = match.endpoint.methods.get(sent.method), self._context
         pretty = context.config.pretty or "pretty" in query.names
         if route is None:

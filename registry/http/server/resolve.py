@@ -8,16 +8,19 @@ from __future__ import annotations
 
 import html
 from collections.abc import Mapping
+from dataclasses import replace
 from ipaddress import ip_address, ip_network
 from typing import Final
 
 from lictor.registry.compat.url import clean_path, encode_path, is_printable
-from lictor.registry.http.routing import cross_origin
-from lictor.registry.http.routing.errors import unknown_path
+from lictor.registry.http.routing import cross_origin, path_rest
+from lictor.registry.http.routing.errors import StatusError, unknown_path
 from lictor.registry.http.routing.interfaces import HTTPConfig
 from lictor.registry.http.routing.outcomes import JSON, Reply
 from lictor.registry.http.routing.routes import Match, Router
-from lictor.registry.http.routing.web_ui import page, root_of
+from lictor.registry.http.routing.web_ui import has_prefix, page, root_of
+
+from .parser import Message
 
 FRONT_PAGE: Final = Reply(200, b"Consul Agent")
 READING: Final = frozenset({"GET", "HEAD", "OPTIONS"})
@@ -31,9 +34,18 @@ class RouteResolver:
         self._config = config
         self._writers = tuple(ip_network(net) for net in config.allow_write_from)
         self._pages = root_of(config.ui_path)
+        self._prefixed = config.path_prefix + ("/v1/" if has_prefix(config) else "/")
 
-    def find(self, method: str, path: str, raw_query: str) -> tuple[Reply | None, Match | None]:
-        """The match for ``path``, or else the reply to send."""
+    def without_prefix(self, raw_path: str) -> str:
+        """``raw_path`` without ``http_config.path_prefix``, unless the UI's path includes it."""
+        if raw_path.startswith(self._prefixed):
+            return raw_path.removeprefix(self._config.path_prefix)
+        return raw_path
+
+    def find(
+        self, method: str, path: str, raw_path: str, raw_query: str
+    ) -> tuple[Reply | None, Match | None]:
+        """The match for the decoded ``path``, or else the reply to send."""
         if self._config.filter_unprintable and not (path.isprintable() or is_printable(path)):
             return Reply(400), None
         if path == "*":
@@ -46,15 +58,22 @@ class RouteResolver:
             return _moved(method, cleaned, raw_query), None
         if match is not None:
             return None, match
-        return self._page(method, path) or unknown_path(path), None
+        return self._page(method, path, raw_path) or unknown_path(path), None
 
-    def _page(self, method: str, path: str) -> Reply | None:
+    def _page(self, method: str, path: str, raw_path: str) -> Reply | None:
         """The front page or a UI file, if ``path`` names one."""
         if not self._config.ui:
             return FRONT_PAGE if path == "/" else None
         if path == "/" != self._pages:
             return _moved(method, self._pages, "")
-        return page(path, self._config)
+        found = page(path, raw_path, self._config)
+        if (
+            found is None
+            and (prefix := self._config.path_prefix)
+            and path in {prefix, f"{prefix}/"}
+        ):
+            return _moved(method, self._pages if has_prefix(self._config) else f"{prefix}/", "")
+        return found
 
     def refusal(
         self, method: str, path: str, remote: str, headers: Mapping[str, str]
@@ -72,6 +91,15 @@ class RouteResolver:
         if not self._may_write(remote):
             return Reply(403, b"Access is restricted")
         return cross_origin.refusal(headers, self._config)
+
+    def completed(self, sent: Message, match: Match, rest: str) -> Match | Reply:
+        """``match`` with ``?path-rest``, or the refusal, for which the whole name counts."""
+        try:
+            match = path_rest.completed(sent.method, match, rest)
+        except StatusError as error:
+            return Reply(error.status, str(error).encode())
+        path = match.endpoint.path + match.rest
+        return self.refusal(sent.method, path, sent.remote, sent.head.headers) or match
 
     def _may_write(self, remote: str) -> bool:
         """Whether ``remote`` is in ``allow_write_http_from``."""
@@ -94,6 +122,14 @@ def unsupported_method(method: str, match: Match) -> Reply:
     if checks_method:
         allow = {"Allow": ",".join(match.endpoint.methods)}
     return Reply(405, f"method {method} not allowed".encode(), headers=allow)
+
+
+def relative(reply: Reply, raw_path: str) -> Reply:
+    """``reply``, whose redirect from ``raw_path`` then stays below a reverse proxy's prefix."""
+    if reply.status != 301 or not reply.headers:
+        return reply
+    up = "../" * (raw_path.count("/") - 1) or "./"
+    return replace(reply, headers={"Location": up + reply.headers["Location"][1:]})
 
 
 def _moved(method: str, path: str, raw_query: str) -> Reply:

@@ -1,11 +1,12 @@
 /** Starts the UI, and shows the view for the address. */
 
+import { askToDiscard, hasUnsaved } from "./components/form.js";
 import { frame } from "./components/frame.js";
 import { heading, linkButton } from "./components/page.js";
 import { state } from "./components/states.js";
-import { interceptLinks, navigate, navigation, segments, to } from "./core/location.js";
+import { here, interceptLinks, navigate, navigation, segments, to } from "./core/location.js";
 import { aclList } from "./views/acl/lists.js";
-import { login } from "./views/acl/login.js";
+import { login, seesNothing } from "./views/acl/login.js";
 import { aclRecord } from "./views/acl/record.js";
 import { certificates } from "./views/certificates.js";
 import { configEntry, configList, createConfigEntry } from "./views/config.js";
@@ -99,5 +100,6 @@ function route() {
 }
 
 navigation.addEventListener("navigate", route);
-interceptLinks();
-route();
+interceptLinks(hasUnsaved, askToDiscard);
+if (segments()[1] !== "login" && (await seesNothing())) navigate(to(["login"], { next: here() }), { replace: true });
+else route();

@@ -79,6 +79,7 @@ def test_every_setting_is_read_into_the_field_of_its_name():
         "serf_lan_allowed_cidrs": '["10.0.0.0/8"]',
         "serf_wan_allowed_cidrs": '["10.0.0.0/8"]',
         "http_config.allow_write_http_from": '["10.0.0.0/8"]',
+        "http_config.path_prefix": '"/x"',
         "http_config.trusted_origins": '["https://x"]',
         "ui_config.content_path": '"/x/"',
         "ui_config.metrics_proxy.base_url": '"http://x"',

@@ -67,8 +67,10 @@ def named(demo, path, field, name):
 
 def test_without_a_token_each_page_says_to_log_in(tab):
     tab.open("services")
+    tab.at("Log in")
+    tab.page.get_by_role("link", name="Services").click()
     tab.shows("No services", "until you log in")
-    tab.open("servers")
+    tab.page.get_by_role("link", name="Servers").click()
     tab.shows("Access denied", "operator:read")
     tab.audit("denied")
     tab.click("Log in")
@@ -214,6 +216,7 @@ def test_a_token_is_created_edited_and_deleted(tab, demo):
     tab.run_command(ROOT)
     assert not demo.get(path).get("Roles")
     tab.click("Cancel")
+    tab.confirm("Discard")
     tab.click("Delete")
     tab.confirm("Delete")
     tab.at("Access control")

@@ -90,7 +90,7 @@ def write_by_transaction(demo, key, value):
 
 
 PAGES = {
-    "services": ("services", "3 passing", "critical", HOSTILE),
+    "services": ("services", "3 of 3 instances healthy", "critical", HOSTILE),
     "instances": ("services/api/instances", "api-3", "client-2", "sidecar"),
     "instance": ("services/web/instances/client-1/web-1/health-checks", "200 OK", "Upstreams"),
     "hostile": (f"services/{EVIL}/instances/external/{EVIL}/health-checks", f"a={HOSTILE}"),
@@ -106,7 +106,7 @@ PAGES = {
     "kv-empty": ("kv/nothing/", "No keys here", "lictor kv put nothing/greeting"),
     "kv-history": ("kv/app/db/host/edit?history", "- localhost", "+ db.service.consul"),
     "timeline": ("services/shop/timeline", "added→critical", HOSTILE),
-    "audit": ("audit?filter=kv-set", "kv/app/db/host", "changed"),
+    "audit": ("audit?operation=kv-set", "kv/app/db/host", "changed"),
     "intentions": ("intentions", "1 HTTP permission", HOSTILE),
     "intention": ("intentions/default:web:default:shop", "web → shop", "/cart*"),
     "intention-edit": ("intentions/exact?source=web&destination=shop&edit", "config write"),
@@ -241,6 +241,7 @@ def test_a_key_is_created_edited_and_deleted(tab, demo):
     tab.run_command()
     assert value_of(demo, key) == f"\t\x1b[2J{HOSTILE}!".encode()
     tab.click("Cancel")
+    tab.confirm("Discard")
     tab.shows("[2J")
     tab.click("Delete")
     tab.confirm("Delete")

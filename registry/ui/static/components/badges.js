@@ -9,11 +9,15 @@ import { icon } from "./icons.js";
 /** From worst to best. */
 export const STATUSES = /** @type {const} */ (["critical", "warning", "passing"]);
 
-/** @type {Record<string, Tone>} */
-const TONES = { passing: "good", warning: "warn", critical: "bad" };
+/** @type {Map<string, Tone>} */
+const TONES = new Map([
+  ["passing", "good"],
+  ["warning", "warn"],
+  ["critical", "bad"],
+]);
 
 /** @param {string} status */
-export const toneOf = (status) => TONES[status] ?? "plain";
+export const toneOf = (status) => TONES.get(status) ?? "plain";
 
 /**
  * @param {Child} text
@@ -69,7 +73,7 @@ export function tags(names, most = 8) {
 
 /** @param {Meta | undefined} meta */
 export function metadata(meta) {
-  const pairs = Object.entries(meta ?? {}).filter(([, value]) => value);
+  const pairs = Object.entries(meta ?? {}).filter(([name, value]) => value || name !== "consul-network-segment");
   return tags(
     pairs.map(([name, value]) => `${name}=${value}`),
     Infinity,
@@ -88,3 +92,6 @@ export function time(value) {
 
 /** @param {Child} text */
 export const mono = (text) => h("span", { class: "mono" }, text);
+
+/** @param {string} text A host and port. It is not broken into lines unless it is very long. */
+export const address = (text) => h("span", { class: text.length > 48 ? "mono" : "mono unbroken" }, text);

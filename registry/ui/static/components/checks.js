@@ -2,7 +2,22 @@
 
 import { h } from "../core/dom.js";
 import { badge, countChecks, mono, severity, toneOf } from "./badges.js";
+import { nested, remaining } from "./fields.js";
 import { sortBy } from "./table.js";
+
+/** The first four are those of the page's node and instance. */
+const SHOWN = [
+  "Node",
+  "ServiceID",
+  "ServiceName",
+  "ServiceTags",
+  "Status",
+  "Name",
+  "CheckID",
+  "Type",
+  "Notes",
+  "Output",
+];
 
 /** @param {Check[]} checks */
 export function checkList(checks) {
@@ -26,6 +41,7 @@ export function checkList(checks) {
         ),
       ),
       check.Notes && h("p", { class: "muted" }, check.Notes),
+      nested(remaining(check, SHOWN)),
       check.Output && h("pre", { class: "output", tabindex: 0 }, check.Output),
     );
   return h("ul", { class: "card items" }, sortBy(checks, (check) => severity(countChecks([check]))).map(item));

@@ -3,6 +3,7 @@
 import { diffLines } from "../core/diff.js";
 import { h } from "../core/dom.js";
 import { count } from "../core/format.js";
+import { concealing } from "./secrets.js";
 import { notice } from "./states.js";
 
 const CONTEXT = 3;
@@ -16,7 +17,15 @@ const TAGS = /** @type {const} */ ({ " ": "span", "-": "del", "+": "ins" });
  * @param {Child} [caption]
  */
 export function diff(before, after, caption) {
-  const lines = diffLines(before, after);
+  return concealing([before, after], ([old, next], toggle) => figure(diffLines(old, next), caption, toggle));
+}
+
+/**
+ * @param {import("../core/diff.js").Line[]} lines
+ * @param {Child} caption
+ * @param {Child} toggle
+ */
+function figure(lines, caption, toggle) {
   const nearChange = (/** @type {number} */ index) =>
     lines.slice(Math.max(0, index - CONTEXT), index + CONTEXT + 1).some((line) => line.sign !== " ");
   const shown = lines.flatMap(({ sign, text }, index) => {
@@ -26,7 +35,7 @@ export function diff(before, after, caption) {
   return h(
     "figure",
     { class: "card code diff" },
-    caption && h("figcaption", {}, caption),
+    (caption || toggle) && h("figcaption", {}, h("span", {}, caption || "Has a private key"), toggle),
     h(
       "pre",
       { tabindex: 0 },
@@ -37,18 +46,20 @@ export function diff(before, after, caption) {
   );
 }
 
+/** @param {boolean} exists */
+export function notSaved(exists) {
+  return notice(
+    "bad",
+    exists
+      ? "Not saved: someone else has written it. Merge their changes into yours, or save again to replace them."
+      : "Not saved: it was deleted while you were editing. Save again to create it.",
+  );
+}
+
 /**
  * @param {string | null} theirs What is stored now; null if it was deleted.
  * @param {string} ours
  */
 export function conflict(theirs, ours) {
-  if (theirs === null)
-    return notice("bad", "Not saved: it was deleted while you were editing. Save again to create it.");
-  return [
-    notice(
-      "bad",
-      "Not saved: someone else has written it. Merge their changes into yours, or save again to replace them.",
-    ),
-    diff(theirs, ours, "− stored now, + yours"),
-  ];
+  return [notSaved(theirs !== null), theirs !== null && diff(theirs, ours, "− stored now, + yours")];
 }

@@ -2,6 +2,7 @@
 
 import { h, patch, replace } from "../core/dom.js";
 import { truncate } from "../core/format.js";
+import { navigation } from "../core/location.js";
 import { button, code, linkButton } from "./page.js";
 import { writeFailure } from "./states.js";
 
@@ -81,10 +82,50 @@ export const commandBlock = (command) => code("Equivalent command", command, tru
  * @property {() => string} [command] May throw while the fields are incomplete.
  * @property {Child} [cancel]
  * @property {boolean} [danger]
+ * @property {boolean} [disposable] Whether the user may leave it without a question.
  */
 
+/** @type {WeakMap<HTMLFormElement, string>} What each form began with. */
+const initial = new WeakMap();
+
+/** @param {HTMLFormElement} element */
+function contentOf(element) {
+  const controls = element.querySelectorAll("input:not([data-disposable]), textarea, select");
+  return JSON.stringify(
+    [...controls].map((control) => [Reflect.get(control, "value"), Reflect.get(control, "checked")]),
+  );
+}
+
+/** Whether the user has changed a form of the page. */
+export function hasUnsaved() {
+  const forms = [...document.forms].filter((each) => each.closest("main"));
+  return forms.some((each) => initial.has(each) && initial.get(each) !== contentOf(each));
+}
+
+/**
+ * Call `discard`; if something is `unsaved`, only after the user has agreed to lose it.
+ * @param {() => void} discard
+ */
+export function askToDiscard(discard, unsaved = hasUnsaved()) {
+  if (!unsaved) return discard();
+  const asked = new AbortController();
+  navigation.addEventListener("navigate", () => asked.abort(), { once: true });
+  dialog(asked.signal, "Discard your changes?", (close) => {
+    const agree = () => {
+      close();
+      discard();
+    };
+    return h(
+      "div",
+      { class: "form" },
+      h("p", {}, "What you have entered is not saved."),
+      h("div", { class: "cluster" }, button("Keep editing", close, "primary"), button("Discard", agree, "danger")),
+    );
+  });
+}
+
 /** @param {Form} parts */
-export function form({ fields, action, submit, command, cancel, danger }) {
+export function form({ fields, action, submit, command, cancel, danger, disposable }) {
   const [outcome, equivalent] = [h("div", { class: "stack" }), h("div", { class: "stack" })];
   const send = h("button", { type: "submit", class: `button ${danger ? "danger solid" : "primary"}` }, action);
   let busy = false;
@@ -117,7 +158,16 @@ export function form({ fields, action, submit, command, cancel, danger }) {
 
   showCommand();
   const actions = h("div", { class: "cluster" }, send, cancel);
-  return h("form", { class: "card form", onsubmit, oninput: showCommand }, fields, outcome, actions, equivalent);
+  const element = h(
+    "form",
+    { class: "card form", onsubmit, oninput: showCommand },
+    fields,
+    outcome,
+    actions,
+    equivalent,
+  );
+  if (!disposable) initial.set(element, contentOf(element));
+  return element;
 }
 
 /** @param {string} address */
@@ -145,7 +195,7 @@ export function dialog(signal, title, content) {
  * Ask before a change.
  * @param {AbortSignal} signal
  * @param {string} title
- * @param {{detail: Child, command: string, action: string, submit: () => Promise<void>, danger?: boolean}} change
+ * @param {{detail: Child, command: string | (() => string), action: string, submit: () => Promise<void>, danger?: boolean}} change
  */
 export function confirm(signal, title, { detail, command, action, submit, danger = true }) {
   dialog(signal, title, (close) =>
@@ -153,7 +203,7 @@ export function confirm(signal, title, { detail, command, action, submit, danger
       fields: h("div", { class: "stack" }, detail),
       action,
       danger,
-      command: () => command,
+      command: typeof command === "string" ? () => command : command,
       submit: () => submit().then(close),
       cancel: button("Cancel", close),
     }),

@@ -6,7 +6,7 @@ import { datacenter, navigate, segments, to } from "../core/location.js";
 import { settings, token } from "../core/session.js";
 import * as sources from "../core/sources.js";
 import { connection } from "../core/watch.js";
-import { dialog, select } from "./form.js";
+import { askToDiscard, dialog, select } from "./form.js";
 import { icon } from "./icons.js";
 import { button, facts } from "./page.js";
 import { notice } from "./states.js";
@@ -35,18 +35,16 @@ const MENU = {
 };
 const PAGES = Object.values(MENU).flat();
 const THEME = "lictor.theme";
+const ICON = new URL("../icon.svg", import.meta.url).pathname;
 
 /** Build the frame. `show` puts a page into it. */
 export function frame() {
+  // The page's own link is relative, and a browser resolves it again whenever the address changes.
+  document.querySelector('link[rel="icon"]')?.setAttribute("href", ICON);
   const main = h("main", { class: "stack", tabindex: -1 });
   const menu = h("nav", { "aria-label": "Main" });
   const [account, place, banner] = [h("div"), h("div", { class: "datacenter" }), h("div", { class: "banner" })];
-  const brand = h(
-    "a",
-    { class: "brand" },
-    h("img", { src: new URL("../icon.svg", import.meta.url).pathname, alt: "" }),
-    "Lictor",
-  );
+  const brand = h("a", { class: "brand" }, h("img", { src: ICON, alt: "" }), "Lictor");
   const toggle = button("Menu", () => setMenu(toggle.ariaExpanded !== "true"), "menu-toggle");
   const setMenu = (/** @type {boolean} */ open) => toggle.setAttribute("aria-expanded", String(open));
   const help = h(
@@ -116,7 +114,11 @@ function datacenterChoice(known) {
     datacenter(),
     {
       "aria-label": "Datacenter",
-      onchange: () => navigate(to([segments()[1] ?? "services"], {}, menu.value)),
+      onchange: () => {
+        const address = to([segments()[1] ?? "services"], {}, menu.value);
+        menu.value = datacenter(); // until the user has left
+        askToDiscard(() => navigate(address));
+      },
     },
   );
   return menu;
@@ -173,7 +175,7 @@ function listenForShortcuts() {
     const page = previous === "g" && PAGES.find(([, , key]) => key === event.key);
     const search = document.querySelector('main input[type="search"]');
     previous = event.key;
-    if (page) navigate(to([page[0]]));
+    if (page) askToDiscard(() => navigate(to([page[0]])));
     else if (event.key === "?") showShortcuts();
     else if (event.key === "/" && search instanceof HTMLElement) search.focus();
     else return;

@@ -7,6 +7,9 @@ import { watch } from "../core/watch.js";
 import { narrow } from "./diagram.js";
 import { failure, loading, notice } from "./states.js";
 
+/** Dispatches `redraw` when something that views show besides their sources has arrived. */
+export const views = new EventTarget();
+
 /**
  * An element that shows `render` of the sources' values, again whenever a value or the query changes.
  * @template {unknown[]} T
@@ -47,8 +50,34 @@ export function live(signal, sources, render) {
     });
   }
   navigation.addEventListener("query", draw, { signal });
+  views.addEventListener("redraw", draw, { signal });
   narrow.addEventListener("change", draw, { signal });
   return h("div", { class: "stack" }, status, content);
+}
+
+/**
+ * An element that shows what `build` returns, again whenever a change of the query changes `input`.
+ * @template T
+ * @param {AbortSignal} signal
+ * @param {() => T} input
+ * @param {(signal: AbortSignal, input: T) => Child} build
+ */
+export function following(signal, input, build) {
+  const element = h("div", { class: "stack" });
+  let visit = new AbortController();
+  let shown = "";
+
+  function show() {
+    if (shown === JSON.stringify(input())) return;
+    shown = JSON.stringify(input());
+    visit.abort();
+    visit = new AbortController();
+    replace(element, build(AbortSignal.any([signal, visit.signal]), input()));
+  }
+
+  navigation.addEventListener("query", show, { signal });
+  show();
+  return element;
 }
 
 /**

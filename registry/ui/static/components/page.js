@@ -3,6 +3,7 @@
 import { h } from "../core/dom.js";
 import { NONE, truncate } from "../core/format.js";
 import { datacenter } from "../core/location.js";
+import { concealing } from "./secrets.js";
 
 /** @typedef {[text: string, address: string]} Link */
 
@@ -92,14 +93,16 @@ export function figures(...items) {
  * Preformatted text under a caption, with a button that copies it.
  * @param {string} caption
  * @param {string} text
- * @param {Child} [shown] What to show in place of `text`.
+ * @param {string} [shown] What to show in place of `text`.
  */
 export function code(caption, text, shown = text) {
-  return h(
-    "figure",
-    { class: "card code" },
-    h("figcaption", {}, h("span", {}, caption), copyButton(text)),
-    h("pre", { tabindex: 0 }, shown),
+  return concealing([shown], ([visible], toggle) =>
+    h(
+      "figure",
+      { class: "card code" },
+      h("figcaption", {}, h("span", {}, caption), h("span", { class: "cluster" }, toggle, copyButton(text))),
+      h("pre", { tabindex: 0 }, visible || h("span", { class: "muted" }, "Empty")),
+    ),
   );
 }
 

@@ -1,6 +1,6 @@
 /** What a page shows in place of data: loading, empty, denied and failed, each with the next step. */
 
-import { APIError, UNREACHABLE } from "../core/api.js";
+import { APIError, MISDIRECTED, UNREACHABLE } from "../core/api.js";
 import { h } from "../core/dom.js";
 import { here, to } from "../core/location.js";
 import { settings, token } from "../core/session.js";
@@ -64,6 +64,7 @@ export function failure(error, needs) {
   if (error.status === UNREACHABLE) {
     return state("The agent does not respond", "Check that it is running, and that you can reach its HTTP port.");
   }
+  if (error.status === MISDIRECTED) return state("The API is not reachable", `${error.message}.`);
   if (error.message.includes("ACL not found")) {
     return state("Token not found", "The token or record was deleted or has expired. ", loginLink("Log in"));
   }

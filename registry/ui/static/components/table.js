@@ -113,22 +113,38 @@ export function sortBy(rows, key, descending = false) {
  * @param {...Child} controls
  */
 export function toolbar(label, ...controls) {
-  let timer = 0;
-  const input = h("input", {
+  const input = parameterField("filter", {
     type: "search",
-    value: param("filter"),
     placeholder: label,
     "aria-label": label,
     "aria-keyshortcuts": "/",
-    "data-param": "filter",
+  });
+  return h("div", { class: "toolbar", role: "search" }, input, controls);
+}
+
+/**
+ * A field whose text is the parameter `name`.
+ * @param {string} name
+ * @param {import("../core/dom.js").Attributes} attributes
+ * @param {(text: string) => string} [convert] To the parameter's value.
+ */
+export function parameterField(name, attributes, convert = (text) => text) {
+  let timer = 0;
+  const input = h("input", {
+    value: param(name),
+    "data-param": name,
     autocomplete: "off",
     spellcheck: "false",
     oninput: () => {
       clearTimeout(timer);
-      timer = setTimeout(() => input.isConnected && setParams({ filter: input.value, page: null }), 150);
+      timer = setTimeout(
+        () => input.isConnected && setParams({ [name]: convert(input.value), page: null, before: null }),
+        150,
+      );
     },
+    ...attributes,
   });
-  return h("div", { class: "toolbar", role: "search" }, input, controls);
+  return input;
 }
 
 /**
@@ -143,7 +159,7 @@ export function choice(name, label, options) {
     { "aria-label": label, "data-param": name },
     options.map(([value, text]) => h("option", { value, selected: value === param(name) }, text)),
   );
-  menu.onchange = () => setParams({ [name]: menu.value, page: null });
+  menu.onchange = () => setParams({ [name]: menu.value, page: null, before: null });
   return menu;
 }
 

@@ -1,9 +1,10 @@
 /** Requests to the agent's HTTP API. */
 
-import { datacenter, queryString } from "./location.js";
+import { datacenter, encode, fitsInURL, queryString } from "./location.js";
 import { settings, token } from "./session.js";
 
 export const UNREACHABLE = 0;
+export const MISDIRECTED = 421;
 
 export class APIError extends Error {
   /**
@@ -20,21 +21,27 @@ export class APIError extends Error {
 export const writes = new EventTarget();
 
 /**
- * Whether `path` can be part of a URL. Browsers and the agent resolve `..` and `//`, even when they
- * are escaped, so the request would reach another key or route; the agent refuses unprintable text.
- * @param {string} path
- */
-export function fitsInURL(path) {
-  return !/^\/|\/\/|(^|\/)\.\.?(\/|$)|[\p{C}\p{Z}]/u.test(path.replaceAll(" ", "_"));
-}
-
-/**
+ * From the first segment that does not fit in a URL, the path goes into the query.
  * @param {string} path Below /v1/, not escaped.
  * @param {Query} [query]
  */
 export function urlOf(path, query = {}) {
   const dc = datacenter() === settings.datacenter ? "" : datacenter();
-  return `/v1/${path.split("/").map(encodeURIComponent).join("/")}${queryString({ ...query, dc })}`;
+  const parts = path.split("/");
+  const unfit = parts.findIndex((part, index) => !fitsInURL(part) || (!part && index < parts.length - 1));
+  const rest = unfit < 0 ? "" : parts.splice(unfit, Infinity, "(rest)").join("/");
+  return settings.api + parts.map(encode).join("/") + queryString({ ...query, dc, "path-rest": rest });
+}
+
+/**
+ * The error for a web page in place of the API's response, which comes from a reverse proxy.
+ * @param {Response} response
+ */
+function notTheAPI({ status }) {
+  if (status >= 500) return new APIError(status, "A proxy in front of the agent has no response from it");
+  const advice = `It must forward ${settings.api} to the agent; see http_config.path_prefix`;
+  const hint = [200, 404].includes(status) ? `. ${advice}` : "";
+  return new APIError(MISDIRECTED, `A proxy in front of the agent answered ${status} with a page of its own${hint}`);
 }
 
 /**
@@ -52,7 +59,6 @@ export function urlOf(path, query = {}) {
  * @param {Options} [options]
  */
 export async function send(method, path, { query, body, signal, secret = token() } = {}) {
-  if (!fitsInURL(path)) throw new APIError(400, "This name cannot be part of a URL.");
   if (!/^[ -~]*$/.test(secret)) throw new APIError(400, "A token consists of printable ASCII characters.");
   let response;
   let text;
@@ -70,6 +76,7 @@ export async function send(method, path, { query, body, signal, secret = token()
     if (signal?.aborted) throw error;
     throw new APIError(UNREACHABLE, "The agent did not respond.");
   }
+  if (response.headers.get("Content-Type")?.startsWith("text/html")) throw notTheAPI(response);
   if (!response.ok) throw new APIError(response.status, text.trim() || response.statusText);
   return { text, index: response.headers.get("X-Consul-Index") ?? "" };
 }

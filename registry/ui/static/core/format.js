@@ -71,25 +71,36 @@ export function truncate(text, length) {
 }
 
 /**
+ * Whether two names of services or nodes are the same; the catalog ignores their case.
+ * @param {string} one
+ * @param {string} other
+ */
+export const sameName = (one, other) => one.toLowerCase() === other.toLowerCase();
+
+/** @param {object} fields Those that no code here knows, so that none is left out. */
+const others = (fields) =>
+  Object.entries(fields).flatMap(([name, value]) =>
+    value ? [value === true ? name : `${name} ${JSON.stringify(value)}`] : [],
+  );
+
+/**
  * The conditions of a route or an HTTP permission in one line.
  * @param {HTTPMatch} [match]
  */
-export function httpMatch(match = {}) {
-  const path = match.PathExact || (match.PathRegex ? `~ ${match.PathRegex}` : `${match.PathPrefix || "/"}*`);
-  const fields = [
-    ...(match.Header ?? []).map(fieldMatch),
-    ...(match.QueryParam ?? []).map((each) => `?${fieldMatch(each)}`),
-  ];
-  return [`${(match.Methods ?? []).join("|")} ${path}`.trim(), ...fields].join(", ");
+export function httpMatch({ PathExact, PathRegex, PathPrefix, Methods, Header, QueryParam, ...rest } = {}) {
+  const path = PathExact || (PathRegex ? `~ ${PathRegex}` : `${PathPrefix || "/"}*`);
+  const fields = [...(Header ?? []).map(fieldMatch), ...(QueryParam ?? []).map((each) => `?${fieldMatch(each)}`)];
+  return [`${(Methods ?? []).join("|")} ${path}`.trim(), ...fields, ...others(rest)].join(", ");
 }
 
 /** @param {HeaderMatch} match */
-function fieldMatch({ Name, Exact, Prefix, Suffix, Contains, Regex, Invert }) {
+function fieldMatch({ Name, Present, Exact, Prefix, Suffix, Contains, Regex, Invert, ...rest }) {
   const value =
     Exact ||
     (Prefix && `${Prefix}*`) ||
     (Suffix && `*${Suffix}`) ||
     (Contains && `*${Contains}*`) ||
     (Regex && `~ ${Regex}`);
-  return `${Invert ? "not " : ""}${Name}${value ? `: ${value}` : ""}`;
+  const more = others(rest).map((text) => ` (${text})`);
+  return `${Invert ? "not " : ""}${Name}${value ? `: ${value}` : ""}${more.join("")}`;
 }

@@ -5,6 +5,9 @@ import { settings } from "./session.js";
 /** Dispatches `navigate` when another view must be shown, and `query` when only its query changed. */
 export const navigation = new EventTarget();
 
+/** The address of the view that is shown. */
+let shown = location.href;
+
 /** @param {string} segment */
 function decode(segment) {
   try {
@@ -14,9 +17,25 @@ function decode(segment) {
   }
 }
 
+/**
+ * Whether `path` can be part of a URL. Browsers and the agent resolve `..` and `//`, even when they
+ * are escaped, so the request would reach another key or route; the agent refuses unprintable text.
+ * @param {string} path
+ */
+export function fitsInURL(path) {
+  return !/^\/|\/\/|(^|\/)\.\.?(\/|$)|[\p{C}\p{Z}]/u.test(path.replaceAll(" ", "_"));
+}
+
+/** Stands for a segment that does not fit in the path. That is in the query, as `~` and its position. */
+const IN_QUERY = "~";
+
+/** @param {string | number} text */
+export const encode = (text) => encodeURIComponent(String(text).toWellFormed());
+
 /** The path below the UI's root, starting with the datacenter. */
 export function segments() {
-  return location.pathname.slice(settings.root.length).split("/").map(decode);
+  const parts = location.pathname.slice(settings.root.length).split("/").map(decode);
+  return parts.map((part, index) => (part === IN_QUERY && param(IN_QUERY + index)) || part);
 }
 
 export function datacenter() {
@@ -31,7 +50,7 @@ export function queryString(query) {
   const parts = Object.entries(query).flatMap(([name, value]) => {
     if (value === true) return [name];
     if (value === false || value === null || value === undefined || value === "") return [];
-    return [value].flat().map((each) => `${name}=${encodeURIComponent(each)}`);
+    return [value].flat().map((each) => `${name}=${encode(each)}`);
   });
   return parts.length ? `?${parts.join("&")}` : "";
 }
@@ -42,7 +61,14 @@ export function queryString(query) {
  * @param {Query} [query]
  */
 export function to(path, query = {}, dc = datacenter()) {
-  return settings.root + [dc, ...path].map(encodeURIComponent).join("/") + queryString(query);
+  /** @type {Query} */
+  const moved = {};
+  const parts = [dc, ...path].map((part, index) => {
+    if (fitsInURL(part) && !part.includes("/")) return encode(part); // proxies differ on %2F
+    moved[IN_QUERY + index] = part;
+    return IN_QUERY;
+  });
+  return settings.root + parts.join("/") + queryString({ ...moved, ...query });
 }
 
 /**
@@ -70,24 +96,48 @@ export function hasParam(name) {
  */
 export function setParams(changes) {
   history.replaceState(null, "", here(changes));
+  shown = location.href;
   navigation.dispatchEvent(new Event("query"));
 }
 
 /** @param {string} address */
 export function navigate(address, { replace = false } = {}) {
   history[replace ? "replaceState" : "pushState"](null, "", address);
+  arrive();
+}
+
+function arrive() {
+  shown = location.href;
   navigation.dispatchEvent(new Event("navigate"));
 }
 
-/** Follow the UI's own links, and the back button, without loading the page again. */
-export function interceptLinks() {
-  addEventListener("popstate", () => navigation.dispatchEvent(new Event("navigate")));
+/**
+ * Follow the UI's own links, and the back button, without loading the page again.
+ * @param {() => boolean} hasUnsaved
+ * @param {(leave: () => void) => void} askToLeave Calls `leave` unless the user wants to keep what is unsaved.
+ */
+export function interceptLinks(hasUnsaved, askToLeave) {
+  let agreed = false;
+  addEventListener("beforeunload", (event) => {
+    if (hasUnsaved()) event.preventDefault();
+  });
+  addEventListener("popstate", () => {
+    if (agreed || !hasUnsaved()) {
+      agreed = false;
+      return arrive();
+    }
+    history.pushState(null, "", shown); // the browser has moved already
+    askToLeave(() => {
+      agreed = true;
+      history.back();
+    });
+  });
   addEventListener("click", (event) => {
     if (event.defaultPrevented || event.button || event.metaKey || event.ctrlKey || event.shiftKey || event.altKey)
       return;
     const address = event.target instanceof Element ? event.target.closest("a")?.getAttribute("href") : null;
     if (!address?.startsWith(settings.root)) return;
     event.preventDefault();
-    navigate(address);
+    askToLeave(() => navigate(address));
   });
 }

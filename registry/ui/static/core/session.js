@@ -1,11 +1,17 @@
 /** The agent's settings, and the user's ACL token. The token is sent only in a request header. */
 
-const KEY = "lictor.token";
-
 /** @type {Settings} */
-export const settings = JSON.parse(
-  document.querySelector('meta[name="lictor-settings"]')?.getAttribute("content") ?? "",
-);
+const own = JSON.parse(document.querySelector('meta[name="lictor-settings"]')?.getAttribute("content") ?? "");
+
+/** This module is at `<root>assets.<hash>/core/`. A reverse proxy may have put a prefix before the agent's root. */
+const root = new URL("../../", import.meta.url).pathname;
+const prefix = root.endsWith(own.root) ? root.slice(0, -own.root.length) : "";
+
+/** With the paths as the browser reaches them. */
+export const settings = { ...own, root, api: prefix + own.api };
+
+/** Clusters below different paths of one host share the storage, and must not get each other's tokens. */
+const KEY = `lictor.token${settings.api.slice(0, -"/v1/".length)}`;
 
 /** The token's secret; empty if the user has not logged in. */
 export function token() {

@@ -1,7 +1,7 @@
 /** The shell commands that do what an edit does. Pasting one never runs a part of a name or value. */
 
 import { urlOf } from "./api.js";
-import { datacenter } from "./location.js";
+import { datacenter, fitsInURL } from "./location.js";
 import { settings } from "./session.js";
 
 /** Characters that a terminal would act on or hide. */
@@ -54,9 +54,20 @@ export function piped(text, command) {
  * @param {string} method
  * @param {string} path
  * @param {unknown} [body]
+ * @param {Query} [query]
  */
-export function curl(method, path, body) {
+export function curl(method, path, body, query) {
   const header = settings.aclEnabled ? ' -H "X-Consul-Token: $LICTOR_HTTP_TOKEN"' : "";
   const data = body === undefined ? "" : ` --data ${quote(JSON.stringify(body))}`;
-  return `curl -X ${method}${header}${data} ${quote(location.origin + urlOf(path))}`;
+  return `curl -X ${method}${header}${data} ${quote(location.origin + urlOf(path, query))}`;
 }
+
+/**
+ * `command`, or else the request itself if its path has a name that `lictor` cannot put into a URL.
+ * @param {string} command
+ * @param {string} method
+ * @param {string} path
+ * @param {Query} [query]
+ */
+export const orCurl = (command, method, path, query) =>
+  fitsInURL(path) ? command : curl(method, path, undefined, query);

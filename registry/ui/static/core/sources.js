@@ -4,7 +4,7 @@
 export const datacenters = { path: "catalog/datacenters", needs: "no permission", fallback: [] };
 
 /** @type {Source<ServiceSummary[]>} */
-export const services = { path: "internal/ui/services", needs: "service:read" };
+export const services = { path: "internal/ui/services", query: { unhealthy: true }, needs: "service:read" };
 
 /** @type {Source<Record<string, unknown>>} */
 export const serviceNames = { path: "catalog/services", needs: "service:read", fallback: {} };
@@ -34,6 +34,17 @@ export const node = (name) => ({ path: `internal/ui/node/${name}`, missing: null
 
 /** @type {(name: string) => Source<Session[]>} */
 export const sessions = (name) => ({ path: `session/node/${name}`, needs: "session:read", fallback: [] });
+
+/** @type {(id: string) => Source<Session[]>} */
+export const session = (id) => ({ path: `session/info/${id}`, needs: "session:read", fallback: [] });
+
+/** @type {(prefix: string) => Source<KVEntry[]>} */
+export const lockedKeys = (prefix) => ({
+  path: `kv/${prefix}`,
+  query: { recurse: true, filter: 'Session != ""' },
+  missing: [],
+  needs: "key:read or key:list",
+});
 
 /** @type {(prefix: string, limit: number) => Source<string[]>} */
 export const keyNames = (prefix, limit) => ({
@@ -66,6 +77,9 @@ export const configEntry = (kind, name) => ({
   needs: "service:read",
 });
 
+/** @type {Source<{Enabled: boolean}>} */
+export const historyStatus = { path: "lictor/history", needs: "no permission", fallback: { Enabled: true } };
+
 /** @type {(subject: string, limit: number, needs: string) => Source<Revision[]>} */
 export const revisions = (subject, limit, needs) => ({
   path: `lictor/history/${subject}`,
@@ -81,12 +95,8 @@ export const timeline = (name, limit) => ({
   needs: "service:read and node:read",
 });
 
-/** @type {(after: string, limit: number) => Source<AuditRecord[]>} */
-export const audit = (after, limit) => ({
-  path: "lictor/audit",
-  query: { after, limit },
-  needs: "acl:read and operator:read",
-});
+/** @type {(query: Query) => Source<AuditRecord[]>} It polls: blocking would search again for each write. */
+export const audit = (query) => ({ path: "lictor/audit/search", query, poll: 5, needs: "acl:read and operator:read" });
 
 /** @type {Source<Traffic>} */
 export const traffic = { path: "lictor/traffic", needs: "service:read" };

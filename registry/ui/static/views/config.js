@@ -1,15 +1,19 @@
 /** Config entries: the list, one entry, and its editor. */
 
 import { conflict } from "../components/diff.js";
-import { cancelTo, confirm, field, form, select, textarea, toast } from "../components/form.js";
+import { numberedField } from "../components/editor.js";
+import { askToDiscard, cancelTo, field, form, select, textarea, toast } from "../components/form.js";
 import { ifWritable, live, once } from "../components/live.js";
 import { button, code, heading, link, linkButton, tabs } from "../components/page.js";
+import { hasPrivateKey } from "../components/secrets.js";
 import { empty } from "../components/states.js";
 import { choice, matching, results, toolbar } from "../components/table.js";
 import { parseExact, read, request } from "../core/api.js";
+import { h } from "../core/dom.js";
 import { hasParam, navigate, param, to } from "../core/location.js";
-import { lictor, piped } from "../core/shell.js";
+import { lictor, orCurl, piped } from "../core/shell.js";
 import * as sources from "../core/sources.js";
+import { confirmDelete, purgeEntry } from "./history/purge.js";
 
 /** @type {Record<string, object>} A starting point for each kind. */
 const TEMPLATES = {
@@ -159,7 +163,7 @@ export function configEntry(signal, Kind, Name) {
   let shown = null;
   const actions = [
     linkButton("Edit", addressOf({ Kind, Name }, { edit: true })),
-    button("Delete", () => shown && confirmDelete(signal, shown), "danger"),
+    button("Delete", () => shown && askToDelete(signal, shown), "danger"),
   ];
   const ofService = /^service-/.test(Kind) && Name !== "*";
   return [
@@ -176,13 +180,21 @@ export function configEntry(signal, Kind, Name) {
 
 /** @type {View} */
 export function createConfigEntry() {
-  const kind = select(KINDS, param("kind"), {
-    oninput: () => {
-      text.value = template();
-    },
-  });
-  const template = () => asText({ Kind: kind.value, Name: param("name") || "web", ...TEMPLATES[kind.value] });
+  const kind = select(KINDS, param("kind"), { onchange: change });
+  const template = () => asText({ Kind: chosen, Name: param("name") || "web", ...TEMPLATES[chosen] });
+  let chosen = kind.value;
   const text = textarea(template(), 16);
+
+  function change() {
+    const wanted = kind.value;
+    kind.value = chosen; // until the user has agreed
+    askToDiscard(() => {
+      chosen = kind.value = wanted;
+      text.value = template();
+      text.dispatchEvent(new Event("input", { bubbles: true }));
+    }, text.value !== template());
+  }
+
   return [
     heading("New config entry", { parents: [["Config entries", to(["config"])]] }),
     editor(text, null, field("Start from", kind)),
@@ -219,7 +231,7 @@ function editor(text, original, before) {
   }
 
   return form({
-    fields: [before, field("Entry as JSON", text)],
+    fields: [before, numberedField("Entry as JSON", text, { secret: hasPrivateKey(text.value) })],
     action: "Save",
     command: () => writeCommand(...draft()),
     submit,
@@ -231,20 +243,19 @@ function editor(text, original, before) {
  * @param {AbortSignal} signal
  * @param {ConfigEntry} entry
  */
-function confirmDelete(signal, entry) {
-  confirm(signal, "Delete this config entry?", {
-    detail: `Proxies stop following ${entry.Kind} ${entry.Name} at once.`,
-    command: lictor("config delete", {
-      kind: entry.Kind,
-      name: entry.Name,
-      cas: true,
-      "modify-index": entry.ModifyIndex,
-    }),
-    action: "Delete",
-    async submit() {
+function askToDelete(signal, entry) {
+  const { Kind: kind, Name: name, ModifyIndex: index } = entry;
+  const command = lictor("config delete", { kind, name, cas: true, "modify-index": index });
+  confirmDelete(signal, "Delete this config entry?", {
+    detail: h("p", {}, `Proxies stop following ${kind} ${name} at once.`),
+    command: orCurl(command, "DELETE", `config/${kind}/${name}`, { cas: index }),
+    purge: purgeEntry(kind, name),
+    async remove() {
       if (!(await deleteEntry(entry)))
         throw new Error("Not deleted: the entry has changed. Close this and look at it again.");
-      toast(`Deleted ${entry.Kind} ${entry.Name}`);
+    },
+    done() {
+      toast(`Deleted ${kind} ${name}`);
       navigate(to(["config"]));
     },
   });

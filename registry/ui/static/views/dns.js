@@ -1,6 +1,6 @@
 /** What DNS answers for a service, and why it leaves an instance out. */
 
-import { badge, mono, toneOf } from "../components/badges.js";
+import { address, badge, toneOf } from "../components/badges.js";
 import { field, form, input, row, select } from "../components/form.js";
 import { live } from "../components/live.js";
 import { code, facts } from "../components/page.js";
@@ -23,7 +23,7 @@ const COLUMNS = [
   { name: "In DNS", cell: (each) => (each.Answered ? badge("answered", "good") : badge("left out", "bad")) },
   { name: "Why", cell: (each) => each.Reason },
   { name: "Health", cell: (each) => badge(each.Status, toneOf(each.Status)) },
-  { name: "Address", cell: (each) => mono(hostPort(each.Address, each.Port)) },
+  { name: "Address", cell: (each) => address(hostPort(each.Address, each.Port)) },
 ];
 
 /** @type {View} */

@@ -1,15 +1,39 @@
 /** One instance of a service: its checks, its sidecar and its upstreams. */
 
-import { countChecks, health, metadata, mono, tags } from "../components/badges.js";
+import { address, countChecks, health, metadata, mono, tags } from "../components/badges.js";
 import { checkList } from "../components/checks.js";
+import { otherColumn, otherFacts } from "../components/fields.js";
 import { live } from "../components/live.js";
 import { facts, heading, link, section } from "../components/page.js";
 import { empty } from "../components/states.js";
 import { table } from "../components/table.js";
+import { sameName } from "../core/format.js";
 import { datacenter, to } from "../core/location.js";
 import * as sources from "../core/sources.js";
 import { addressOf, instanceLink, sidecarFinder } from "./service.js";
 import { serviceLink } from "./services.js";
+
+/** @param {Upstream} upstream */
+function destination({ DestinationType, DestinationName, Datacenter }) {
+  if (DestinationType === "prepared_query") return `Prepared query ${DestinationName}`;
+  return link(DestinationName, to(["services", DestinationName], {}, Datacenter || datacenter()));
+}
+
+/** @param {NonNullable<Service["Proxy"]>} proxy */
+function proxySections(proxy) {
+  const [settings, upstreams] = [otherFacts(proxy, ["Upstreams"]), proxy.Upstreams ?? []];
+  /** @type {Column<Upstream>[]} */
+  const columns = [
+    { name: "Service", cell: destination },
+    { name: "Datacenter", cell: (row) => row.Datacenter || datacenter() },
+    { name: "Local port", cell: (row) => mono(row.LocalBindPort || null) },
+    ...otherColumn(upstreams, ["DestinationName", "Datacenter", "LocalBindPort"], { DestinationType: "service" }),
+  ];
+  return [
+    settings.length > 0 && section("Proxy", facts(...settings)),
+    upstreams.length > 0 && section("Upstreams", table("upstreams", columns, upstreams)),
+  ];
+}
 
 /** @type {View} */
 export function instance(signal, name, node, id) {
@@ -21,7 +45,9 @@ export function instance(signal, name, node, id) {
       ],
     }),
     live(signal, [sources.instances(name), sources.sidecars(name)], (instances, proxies) => {
-      const found = instances.find((each) => each.Node.Node === node && each.Service.ID === id);
+      const onNode = instances.filter((each) => sameName(each.Node.Node, node));
+      const found =
+        onNode.find((each) => each.Service.ID === id) ?? onNode.find((each) => sameName(each.Service.ID, id));
       if (!found)
         return empty("Instance not found", [
           "It may have been deregistered. See the other instances of ",
@@ -29,38 +55,28 @@ export function instance(signal, name, node, id) {
           ".",
         ]);
       const sidecar = sidecarFinder(proxies)(found);
-      const upstreams = (sidecar ?? found).Service.Proxy?.Upstreams ?? [];
+      const shown = [
+        "ID",
+        "Service",
+        "Port",
+        "Tags",
+        "Meta",
+        "Proxy",
+        found.Service.SocketPath ? "SocketPath" : "Address",
+      ];
       return [
         facts(
           ["Health", health(countChecks(found.Checks))],
-          ["Address", mono(addressOf(found))],
+          ["Address", address(addressOf(found))],
           ["Node", link(node, to(["nodes", node]))],
           sidecar && ["Sidecar", instanceLink(node, sidecar.Service)],
           ["Tags", tags(found.Service.Tags, Infinity)],
           ["Metadata", metadata(found.Service.Meta)],
+          ...otherFacts(found.Service, shown, { EnableTagOverride: false }),
         ),
         section("Health checks", checkList(found.Checks)),
         sidecar && section("Sidecar checks", checkList(sidecar.Checks.filter((check) => check.ServiceID))),
-        upstreams.length > 0 &&
-          section(
-            "Upstreams",
-            table(
-              "upstreams",
-              [
-                {
-                  name: "Service",
-                  cell: (row) =>
-                    link(
-                      row.DestinationName,
-                      to(["services", row.DestinationName], {}, row.Datacenter || datacenter()),
-                    ),
-                },
-                { name: "Datacenter", cell: (row) => row.Datacenter || datacenter() },
-                { name: "Local port", cell: (row) => mono(row.LocalBindPort) },
-              ],
-              upstreams,
-            ),
-          ),
+        proxySections((sidecar ?? found).Service.Proxy ?? {}),
       ];
     }),
   ];

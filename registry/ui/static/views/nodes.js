@@ -1,17 +1,21 @@
 /** The list of nodes, and one node. */
 
-import { badge, countChecks, health, metadata, mono, severity, tags, worst } from "../components/badges.js";
+import { address, badge, countChecks, health, metadata, mono, severity, tags, worst } from "../components/badges.js";
 import { checkList } from "../components/checks.js";
+import { otherFacts } from "../components/fields.js";
 import { live } from "../components/live.js";
 import { facts, heading, link, section } from "../components/page.js";
 import { empty } from "../components/states.js";
-import { healthChoice, matching, pagedTable, results, sortBy, table, toolbar } from "../components/table.js";
+import { healthChoice, matching, pagedTable, results, sortBy, toolbar } from "../components/table.js";
 import { h } from "../core/dom.js";
-import { hostPort, number } from "../core/format.js";
+import { count, hostPort, number } from "../core/format.js";
 import { to } from "../core/location.js";
 import * as sources from "../core/sources.js";
 import { instanceLink } from "./service.js";
 import { serviceLink } from "./services.js";
+import { sessionTable } from "./sessions.js";
+
+const MAX_CHECKS = 100;
 
 /** @param {NodeDump} node */
 const isServer = (node) => (node.Services ?? []).some((service) => service.ID === "consul");
@@ -30,7 +34,7 @@ const COLUMNS = [
     sort: (row) => row.Node,
   },
   { name: "Health", cell: (row) => health(row.counts), sort: (row) => severity(row.counts) },
-  { name: "Address", cell: (row) => mono(row.Address), sort: (row) => row.Address },
+  { name: "Address", cell: (row) => address(row.Address), sort: (row) => row.Address },
   {
     name: "Instances",
     cell: (row) => number(row.Services?.length ?? 0),
@@ -74,18 +78,22 @@ export function node(signal, name) {
       if (!found) return empty("Node not found", "It may have left the cluster.");
       const checks = Map.groupBy(found.Checks ?? [], (check) => check.ServiceID);
       const countsOf = (/** @type {Service} */ service) => countChecks(checks.get(service.ID) ?? []);
+      const notable = (found.Checks ?? []).filter((check) => !check.ServiceID || check.Status !== "passing");
       return [
         facts(
           ["Health", health(countChecks(found.Checks ?? []))],
-          ["Address", mono(found.Address)],
+          ["Address", address(found.Address)],
           ["ID", found.ID && mono(found.ID)],
           ["Metadata", metadata(found.Meta)],
+          ...otherFacts(found, ["Node", "Address", "ID", "Meta", "Services", "Checks"]),
         ),
         section(
           "Health checks",
-          checkList(
-            (found.Checks ?? []).filter((check) => !check.ServiceID || check.Status !== "passing").slice(0, 100),
-          ),
+          notable.length || !found.Checks?.length
+            ? checkList(notable.slice(0, MAX_CHECKS))
+            : h("p", { class: "muted" }, "The node has none of its own, and those of its instances pass."),
+          notable.length > MAX_CHECKS &&
+            `And ${count(notable.length - MAX_CHECKS, "more check")}, on the pages of the instances.`,
         ),
         found.Services?.length
           ? section(
@@ -96,27 +104,17 @@ export function node(signal, name) {
                   { name: "Instance", cell: (row) => instanceLink(found.Node, row), sort: (row) => row.ID },
                   { name: "Health", cell: (row) => health(countsOf(row)), sort: (row) => severity(countsOf(row)) },
                   { name: "Service", cell: (row) => serviceLink(row.Service), sort: (row) => row.Service },
-                  { name: "Address", cell: (row) => mono(hostPort(row.Address || found.Address, row.Port)) },
+                  {
+                    name: "Address",
+                    cell: (row) => address(row.SocketPath || hostPort(row.Address || found.Address, row.Port)),
+                  },
                   { name: "Tags", cell: (row) => tags(row.Tags) },
                 ],
                 found.Services,
               ),
             )
           : null,
-        sessions.length > 0 &&
-          section(
-            "Sessions",
-            table(
-              "sessions",
-              [
-                { name: "ID", cell: (row) => mono(row.ID) },
-                { name: "Name", cell: (row) => row.Name },
-                { name: "TTL", cell: (row) => row.TTL },
-                { name: "On invalidation", cell: (row) => `${row.Behavior} its keys` },
-              ],
-              sessions,
-            ),
-          ),
+        sessions.length > 0 && section("Sessions", sessionTable(signal, sessions)),
       ];
     }),
   ];

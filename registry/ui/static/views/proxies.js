@@ -1,6 +1,7 @@
 /** The running proxies, and the configuration that they rejected or cannot follow. */
 
 import { badge, time } from "../components/badges.js";
+import { otherColumn } from "../components/fields.js";
 import { live } from "../components/live.js";
 import { heading, link } from "../components/page.js";
 import { empty } from "../components/states.js";
@@ -10,8 +11,7 @@ import { to } from "../core/location.js";
 import * as sources from "../core/sources.js";
 import { serviceLink } from "./services.js";
 
-/** @type {Record<string, string>} */
-const DATA_PLANES = { builtin: "Built-in", envoy: "Envoy", grpc: "gRPC" };
+const DATA_PLANES = new Map(Object.entries({ builtin: "Built-in", envoy: "Envoy", grpc: "gRPC" }));
 
 /** @param {ProxyReport} proxy */
 function statusOf({ Rejected, Unsupported }) {
@@ -35,7 +35,7 @@ const COLUMNS = [
   { name: "Node", cell: (row) => link(row.Node, to(["nodes", row.Node])), sort: (row) => row.Node },
   {
     name: "Data plane",
-    cell: (row) => `${DATA_PLANES[row.DataPlane] ?? row.DataPlane} ${row.Version}`,
+    cell: (row) => `${DATA_PLANES.get(row.DataPlane) ?? row.DataPlane} ${row.Version}`,
     sort: (row) => row.DataPlane + row.Version,
   },
   {
@@ -45,6 +45,8 @@ const COLUMNS = [
   },
   { name: "Configuration", cell: configuration },
 ];
+
+const SHOWN = ["ProxyID", "Service", "Node", "DataPlane", "Version", "CertificateExpiry", "Rejected", "Unsupported"];
 
 /** @type {View} */
 export function proxies(signal) {
@@ -73,7 +75,7 @@ export function proxies(signal) {
       );
       return results(
         ["proxy", "proxies"],
-        COLUMNS,
+        [...COLUMNS, ...otherColumn(rows, SHOWN)],
         sortBy(rows, (row) => ["critical", "warning", "passing"].indexOf(statusOf(row))),
       );
     }),

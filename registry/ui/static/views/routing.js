@@ -2,8 +2,9 @@
 
 import { mono } from "../components/badges.js";
 import { diagram } from "../components/diagram.js";
+import { nested, otherColumn, remaining } from "../components/fields.js";
 import { live } from "../components/live.js";
-import { link } from "../components/page.js";
+import { link, section } from "../components/page.js";
 import { notice } from "../components/states.js";
 import { table } from "../components/table.js";
 import { httpMatch } from "../core/format.js";
@@ -12,7 +13,7 @@ import * as sources from "../core/sources.js";
 
 /** @typedef {Chain["Targets"][string]} Target */
 
-/** @param {Target} target */
+/** @param {Omit<Target, "Subset">} target */
 const addressOf = (target) => to(["services", target.Service, "instances"], {}, target.Datacenter);
 
 /**
@@ -53,10 +54,52 @@ function graph(name, chain) {
   );
 }
 
+/**
+ * What routes and splits do besides choosing a destination: timeouts, retries, rewrites and headers.
+ * @param {Chain} chain
+ */
+function rules(chain) {
+  const rows = Object.values(chain.Nodes).flatMap(({ Routes = [], Splits = [] }) => [
+    ...Routes.map(({ Definition: { Match, ...rest } }, index) => ({
+      rule: `Route ${index + 1}: ${httpMatch(Match?.HTTP)}`,
+      rest,
+    })),
+    ...Splits.map(({ Weight, Definition }) => ({
+      rule: `Split of ${Weight ?? 0}%`,
+      rest: remaining(Definition ?? {}, ["Weight"]),
+    })),
+  ]);
+  /** @type {Column<(typeof rows)[number]>[]} */
+  const columns = [
+    { name: "Rule", cell: (row) => row.rule },
+    { name: "Settings", cell: (row) => nested(row.rest) },
+  ];
+  return rows.length > 0 && section("Routes and splits", table("routes and splits", columns, rows));
+}
+
+/** The fields of a target and its resolver that have a place, and the names that Envoy gets for it. */
+const SHOWN = [
+  "ID",
+  "Target",
+  "Default",
+  "Service",
+  "ServiceSubset",
+  "Filter",
+  "Datacenter",
+  "ConnectTimeout",
+  "Name",
+  "SNI",
+];
+
 /** @type {View} */
 export function routing(signal, name) {
   return live(signal, [sources.chain(name)], ({ Chain: chain }) => {
     const resolvers = new Map(Object.values(chain.Nodes).map((node) => [node.Resolver?.Target, node.Resolver]));
+    const targets = Object.values(chain.Targets).map(({ Subset, ...target }) => ({
+      ...target,
+      ...Subset,
+      ...resolvers.get(target.ID),
+    }));
     const create = (/** @type {string} */ kind) =>
       link(kind, to(["config", "create"], { kind: `service-${kind}`, name }));
     return [
@@ -77,12 +120,14 @@ export function routing(signal, name) {
         [
           { name: "Target", cell: (row) => link(row.Service, addressOf(row)) },
           { name: "Subset", cell: (row) => row.ServiceSubset },
-          { name: "Filter", cell: (row) => row.Subset.Filter && mono(row.Subset.Filter) },
+          { name: "Filter", cell: (row) => row.Filter && mono(row.Filter) },
           { name: "Datacenter", cell: (row) => row.Datacenter },
-          { name: "Connect timeout", cell: (row) => resolvers.get(row.ID)?.ConnectTimeout },
+          { name: "Connect timeout", cell: (row) => row.ConnectTimeout },
+          ...otherColumn(targets, SHOWN, { Namespace: "default", Partition: "default" }),
         ],
-        Object.values(chain.Targets),
+        targets,
       ),
+      rules(chain),
     ];
   });
 }

@@ -1,6 +1,6 @@
 /** One service: its tabs, and its instances. */
 
-import { badge, countChecks, health, mono, severity, tags, worst } from "../components/badges.js";
+import { address, badge, countChecks, health, severity, tags, worst } from "../components/badges.js";
 import { live } from "../components/live.js";
 import { heading, link, linkButton, tabs } from "../components/page.js";
 import { empty } from "../components/states.js";
@@ -67,7 +67,8 @@ export function instanceLink(node, { Service, ID }) {
 }
 
 /** @param {Instance} instance */
-export const addressOf = ({ Node, Service }) => hostPort(Service.Address || Node.Address, Service.Port);
+export const addressOf = ({ Node, Service }) =>
+  Service.SocketPath || hostPort(Service.Address || Node.Address, Service.Port);
 
 /**
  * A function that finds the sidecar of an instance among `proxies`.
@@ -135,7 +136,7 @@ function instances(signal, name) {
             cell: (row) => link(row.Node.Node, to(["nodes", row.Node.Node])),
             sort: (row) => row.Node.Node,
           },
-          { name: "Address", cell: (row) => mono(addressOf(row)), sort: addressOf },
+          { name: "Address", cell: (row) => address(addressOf(row)), sort: addressOf },
           { name: "Tags", cell: (row) => tags(row.Service.Tags) },
         ],
         sortBy(rows, (row) => severity(row.counts)),

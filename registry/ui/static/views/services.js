@@ -1,16 +1,19 @@
 /** The list of services. */
 
-import { badge, health, severity, tags, worst } from "../components/badges.js";
+import { badge, STATUSES, severity, tags, toneOf, worst } from "../components/badges.js";
 import { live } from "../components/live.js";
 import { heading, link } from "../components/page.js";
 import { empty } from "../components/states.js";
 import { healthChoice, matching, results, sortBy, toolbar } from "../components/table.js";
 import { h } from "../core/dom.js";
-import { number } from "../core/format.js";
+import { count, number } from "../core/format.js";
 import { to } from "../core/location.js";
 import * as sources from "../core/sources.js";
 
-/** @typedef {ServiceSummary & {counts: import("../components/badges.js").Counts, inMesh: boolean}} Row */
+/**
+ * `counts` are of instances, each with the worst status of its own, its node's and its sidecar's checks.
+ * @typedef {ServiceSummary & {counts: import("../components/badges.js").Counts, inMesh: boolean}} Row
+ */
 
 /** @param {string} name */
 export const serviceLink = (name) => link(name, to(["services", name, "instances"]));
@@ -21,21 +24,49 @@ export const serviceLink = (name) => link(name, to(["services", name, "instances
  * @returns {Row[]}
  */
 export function withSidecars(summaries) {
-  const counts = () => ({ passing: 0, warning: 0, critical: 0 });
-  const rows = new Map(summaries.map((each) => [each.Name, { ...each, counts: counts(), inMesh: false }]));
-  const sidecars = new Set();
-  for (const summary of summaries) {
-    const served = (summary.ProxyFor ?? []).filter((name) => name !== summary.Name && rows.has(name));
-    if (served.length) sidecars.add(summary.Name);
-    for (const name of served.length ? served : [summary.Name]) {
-      const row = /** @type {Row} */ (rows.get(name));
-      row.inMesh ||= served.length > 0;
-      row.counts.passing += summary.ChecksPassing;
-      row.counts.warning += summary.ChecksWarning;
-      row.counts.critical += summary.ChecksCritical;
-    }
-  }
-  return [...rows.values()].filter((row) => row.inMesh || !sidecars.has(row.Name));
+  const names = new Set(summaries.map((each) => each.Name));
+  const servedBy = (/** @type {ServiceSummary} */ { ProxyFor = [], Name }) =>
+    ProxyFor.filter((name) => name !== Name && names.has(name));
+  const pairs = summaries.flatMap((sidecar) => servedBy(sidecar).map((name) => ({ name, sidecar })));
+  const sidecars = Map.groupBy(pairs, (pair) => pair.name);
+  return summaries
+    .filter((each) => sidecars.has(each.Name) || !servedBy(each).length)
+    .map((each) => {
+      const own = (sidecars.get(each.Name) ?? []).map((pair) => pair.sidecar);
+      return { ...each, counts: countInstances(each, own), inMesh: own.length > 0 };
+    });
+}
+
+/**
+ * @param {ServiceSummary} service
+ * @param {ServiceSummary[]} sidecars
+ */
+function countInstances(service, sidecars) {
+  const nodes = new Set(sidecars.length ? service.Nodes : []);
+  const unhealthy = [
+    ...(service.Unhealthy ?? []),
+    ...sidecars.flatMap((each) => each.Unhealthy ?? []).filter((each) => nodes.has(each.Node)),
+  ];
+  const instances = [...Map.groupBy(unhealthy, (each) => JSON.stringify([each.Node, each.ID.toLowerCase()])).values()];
+  const total = service.InstanceCount; // a sidecar may outlive its instance
+  const critical = Math.min(instances.filter((all) => all.some((each) => each.Status === "critical")).length, total);
+  const warning = Math.min(instances.length, total) - critical;
+  return { passing: total - critical - warning, warning, critical };
+}
+
+/** @param {Row} row */
+function health({ counts, InstanceCount, ChecksPassing }) {
+  const failing = STATUSES.filter((status) => status !== "passing" && counts[status]);
+  return h(
+    "span",
+    { class: "cluster" },
+    badge(`${number(counts.passing)} of ${count(InstanceCount, "instance")} healthy`, toneOf(worst(counts))),
+    h(
+      "span",
+      { class: "hint" },
+      failing.map((status) => `${number(counts[status])} ${status}`).join(", ") || (!ChecksPassing && "no checks"),
+    ),
+  );
 }
 
 /** @type {Column<Row>[]} */
@@ -52,7 +83,7 @@ const COLUMNS = [
       ),
     sort: (row) => row.Name,
   },
-  { name: "Health", cell: (row) => health(row.counts), sort: (row) => severity(row.counts) },
+  { name: "Health", cell: health, sort: (row) => severity(row.counts) },
   { name: "Instances", cell: (row) => number(row.InstanceCount), sort: (row) => row.InstanceCount, numeric: true },
   { name: "Tags", cell: (row) => tags(row.Tags) },
 ];

@@ -1,5 +1,7 @@
 /** The fields of tokens, policies and roles, as a request body and as the flags of a command. */
 
+import { numberedField } from "../../components/editor.js";
+import { inline } from "../../components/fields.js";
 import { checkbox, field, input, items, option, row, textarea } from "../../components/form.js";
 import { read } from "../../core/api.js";
 import { h } from "../../core/dom.js";
@@ -25,6 +27,7 @@ function picker(legend, all, linked = []) {
   const filter = input("", {
     "aria-label": `Filter ${legend.toLowerCase()}`,
     placeholder: "Filter",
+    "data-disposable": true,
     oninput: () => {
       for (const { Name, label } of choices) label.hidden = !Name.toLowerCase().includes(filter.value.toLowerCase());
     },
@@ -66,6 +69,8 @@ async function grantsEditor(grants, withRoles) {
         field("Service identities", services, "Separated by spaces: web api:dc1,dc2"),
         field("Node identities", nodes, "Separated by spaces: node-1:dc1"),
       ),
+      grants.TemplatedPolicies &&
+        h("p", { class: "hint" }, `Templated policies, kept as they are: ${inline(grants.TemplatedPolicies)}`),
     ],
     body: () => ({
       Policies: policies.value(),
@@ -147,7 +152,7 @@ export async function policyEditor(policy) {
   return {
     fields: [
       row(field("Name", name), field("Description", description)),
-      field("Rules", rules, "HCL or JSON."),
+      numberedField("Rules", rules, { hint: "HCL or JSON." }),
       field("Datacenters", datacenters),
     ],
     body: () => ({

@@ -1,6 +1,7 @@
 /** The lists of tokens, policies and roles. */
 
 import { badge, mono, tags, time } from "../../components/badges.js";
+import { inline } from "../../components/fields.js";
 import { live } from "../../components/live.js";
 import { code, heading, link, linkButton, tabs } from "../../components/page.js";
 import { state } from "../../components/states.js";
@@ -20,6 +21,9 @@ export function disabled() {
   return state("ACLs are disabled", advice, code("Agent configuration", configuration));
 }
 
+/** The fields that `grantsOf` shows. */
+export const GRANTS = ["Policies", "Roles", "ServiceIdentities", "NodeIdentities", "TemplatedPolicies"];
+
 /** @param {Grants} grants */
 export function grantsOf({
   Policies = [],
@@ -30,10 +34,12 @@ export function grantsOf({
 }) {
   const linked = (/** @type {string} */ kind, /** @type {string} */ prefix) => (/** @type {ACLLink} */ each) =>
     h("a", { class: "tag", href: to(["acls", kind, each.ID]) }, prefix + each.Name);
+  /** @type {(text: string, rest: object) => string} */
+  const described = (text, rest) => (inline(rest) ? `${text} (${inline(rest)})` : text);
   const others = [
-    ...ServiceIdentities.map((each) => `service: ${each.ServiceName}`),
-    ...NodeIdentities.map((each) => `node: ${each.NodeName}`),
-    ...TemplatedPolicies.map((each) => `template: ${each.TemplateName}`),
+    ...ServiceIdentities.map(({ ServiceName, ...rest }) => described(`service: ${ServiceName}`, rest)),
+    ...NodeIdentities.map(({ NodeName, ...rest }) => described(`node: ${NodeName}`, rest)),
+    ...TemplatedPolicies.map(({ TemplateName, TemplateID, ...rest }) => described(`template: ${TemplateName}`, rest)),
   ];
   if (!Policies.length && !Roles.length && !others.length) return null;
   return h(

@@ -44,6 +44,7 @@ function withToken() {
   return form({
     fields: [field("Token", secret, hint), option("Stay logged in, also in other tabs", remember)],
     action: "Log in",
+    disposable: true,
     submit,
   });
 }
@@ -65,6 +66,7 @@ function withAuthMethod() {
       field("Bearer token", bearer, "A JWT, or a Kubernetes service account token."),
     ),
     action: "Log in with auth method",
+    disposable: true,
     command: () => lictor("login", { method: method.value, "bearer-token-file": "jwt", "token-sink-file": "token" }),
     submit,
   });
@@ -95,6 +97,29 @@ async function account() {
     problem,
     h("div", {}, button("Log out", logOut)),
   ];
+}
+
+/** Whether the visitor has no token, and may read nothing without one. In doubt, the pages tell. */
+export async function seesNothing() {
+  if (!settings.aclEnabled || token()) return false;
+  const signal = AbortSignal.timeout(2000);
+  /** @type {(path: string, query: Query) => Promise<boolean>} */
+  const isEmpty = (path, query) =>
+    request("GET", path, { query, signal }).then(
+      (found) => !Object.keys(found ?? {}).length,
+      (error) => [403, 404].includes(error.status),
+    );
+  const body = ["operator", "acl", "mesh", "key", "service"].map((Resource) => ({ Resource, Access: "read" }));
+  const answers = await Promise.all([
+    isEmpty("catalog/services", {}),
+    isEmpty("catalog/nodes", { limit: 1 }),
+    isEmpty("kv/", { keys: true, separator: "/", limit: 1 }),
+    request("POST", "internal/acl/authorize", { body, signal }).then(
+      (decisions) => !decisions.some((/** @type {{Allow: boolean}} */ each) => each.Allow),
+      () => false,
+    ),
+  ]);
+  return answers.every(Boolean);
 }
 
 /** @type {View} */

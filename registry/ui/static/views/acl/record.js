@@ -2,9 +2,11 @@
 
 import { mono, tags, time } from "../../components/badges.js";
 import { conflict } from "../../components/diff.js";
+import { otherFacts } from "../../components/fields.js";
 import { cancelTo, confirm, form, toast } from "../../components/form.js";
 import { ifWritable, live, once } from "../../components/live.js";
 import { button, code, copyButton, facts, heading, linkButton } from "../../components/page.js";
+import { behindShow } from "../../components/secrets.js";
 import { read, request } from "../../core/api.js";
 import { h } from "../../core/dom.js";
 import { hasParam, navigate, to } from "../../core/location.js";
@@ -12,7 +14,7 @@ import { settings } from "../../core/session.js";
 import { curl, lictor } from "../../core/shell.js";
 import * as sources from "../../core/sources.js";
 import { policyEditor, roleEditor, tokenEditor } from "./editors.js";
-import { aclList, grantsOf } from "./lists.js";
+import { aclList, GRANTS, grantsOf } from "./lists.js";
 
 /**
  * @template T
@@ -29,7 +31,7 @@ import { aclList, grantsOf } from "./lists.js";
 /** @param {string | undefined} secret */
 function secretOf(secret) {
   if (!secret || secret === "<hidden>") return h("span", { class: "muted" }, "Hidden: needs acl:write");
-  return h("div", { class: "cluster" }, h("details", {}, h("summary", {}, "Show"), mono(secret)), copyButton(secret));
+  return h("div", { class: "cluster" }, behindShow(mono(secret)), copyButton(secret));
 }
 
 /** @type {Kind<Token>} */
@@ -47,6 +49,16 @@ const TOKEN = {
       token.AuthMethod && ["Auth method", token.AuthMethod],
       ["Created", time(token.CreateTime)],
       ["Expires", token.ExpirationTime ? time(token.ExpirationTime) : "Never"],
+      ...otherFacts(token, [
+        "AccessorID",
+        "SecretID",
+        "Description",
+        "Local",
+        "AuthMethod",
+        "CreateTime",
+        "ExpirationTime",
+        ...GRANTS,
+      ]),
     ),
   edit: tokenEditor,
   consequence: "Every program that uses this token loses its access at once.",
@@ -63,6 +75,7 @@ const POLICY = {
       ["Description", policy.Description],
       ["Datacenters", tags(policy.Datacenters) ?? "All"],
       ["ID", mono(policy.ID)],
+      ...otherFacts(policy, ["ID", "Name", "Description", "Datacenters", "Rules"]),
     ),
     code("Rules", policy.Rules ?? ""),
   ],
@@ -76,7 +89,13 @@ const ROLE = {
   plural: "roles",
   source: sources.role,
   title: (role) => role.Name,
-  show: (role) => facts(["Description", role.Description], ["Grants", grantsOf(role)], ["ID", mono(role.ID)]),
+  show: (role) =>
+    facts(
+      ["Description", role.Description],
+      ["Grants", grantsOf(role)],
+      ["ID", mono(role.ID)],
+      ...otherFacts(role, ["ID", "Name", "Description", ...GRANTS]),
+    ),
   edit: roleEditor,
   consequence: "Every token that links this role loses its permissions at once.",
 };

@@ -2,12 +2,15 @@
 
 import { diff } from "../../components/diff.js";
 import { confirm, toast } from "../../components/form.js";
+import { ifWritable } from "../../components/live.js";
+import { button } from "../../components/page.js";
 import { read } from "../../core/api.js";
 import { navigate, to } from "../../core/location.js";
 import { lictor } from "../../core/shell.js";
 import * as sources from "../../core/sources.js";
 import { asText, deleteEntry, entryHeading, permissionFor, writeEntry } from "../config.js";
 import { planOf, report } from "../intentions/change.js";
+import { confirmPurge, purgeEntry } from "./purge.js";
 import { limit, revisions } from "./revisions.js";
 
 /**
@@ -21,6 +24,8 @@ async function rollBack(signal, kind, name, index) {
   const [current, past] = await Promise.all([read(source), read({ ...source, query: { at: index } })]);
   const [now, then] = [current && asText(current), past && asText(past)];
   if (now === then) throw new Error(`Nothing differs from index ${index}.`);
+  if (/"(PrivateKey|JWKS)": "<hidden>"/.test(then ?? ""))
+    throw new Error("That revision has a private key, which needs acl:write to restore.");
   const plan = kind === "service-intentions" && (await planOf(past ?? { Kind: kind, Name: name }));
   confirm(signal, `Roll back ${name} to index ${index}?`, {
     detail: [
@@ -42,7 +47,16 @@ async function rollBack(signal, kind, name, index) {
 /** @type {View} */
 export function configHistory(signal, kind, name) {
   return [
-    entryHeading(kind, name, "History"),
+    entryHeading(
+      kind,
+      name,
+      "History",
+      ifWritable(
+        signal,
+        permissionFor(kind, name),
+        button("Purge history", () => confirmPurge(signal, `${kind} ${name}`, purgeEntry(kind, name)), "danger"),
+      ),
+    ),
     revisions(signal, {
       source: sources.revisions(`config/${kind}/${name}`, limit() + 1, "service:read"),
       permission: permissionFor(kind, name),

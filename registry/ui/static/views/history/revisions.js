@@ -1,13 +1,14 @@
 /** The revisions of a key or config entry, each with what it changed and a way back to it. */
 
-import { badge, mono, time } from "../../components/badges.js";
+import { badge, time } from "../../components/badges.js";
 import { diff } from "../../components/diff.js";
 import { live, once } from "../../components/live.js";
 import { button, linkButton } from "../../components/page.js";
 import { empty, writeFailure } from "../../components/states.js";
 import { mayWrite } from "../../core/api.js";
 import { h, replace } from "../../core/dom.js";
-import { here, param, to } from "../../core/location.js";
+import { here, param } from "../../core/location.js";
+import { tokenName } from "./tokens.js";
 
 const STEP = 20;
 const MAX_LIMIT = 1000;
@@ -24,18 +25,6 @@ export function showOlder(found) {
     found > limit() &&
     limit() < MAX_LIMIT - 1 &&
     h("div", {}, linkButton("Show older", here({ limit: limit() * 4 }), "small"))
-  );
-}
-
-/** @param {string} accessor */
-export function tokenLink(accessor) {
-  return (
-    accessor &&
-    h(
-      "a",
-      { href: to(["acls", "tokens", accessor]), title: accessor },
-      mono(`${accessor.slice(0, 8)}…${accessor.slice(-4)}`),
-    )
   );
 }
 
@@ -72,7 +61,7 @@ export function revisions(signal, { source, permission, text, rollBack }) {
             { class: "cluster wide" },
             h("span", {}, badge(Action, TONES[Action]), " ", h("strong", {}, `Index ${Index}`)),
             h("span", { class: "muted" }, Time ? time(Time) : "before the history begins"),
-            Accessor && h("span", { class: "muted" }, "token ", tokenLink(Accessor)),
+            Accessor && h("span", { class: "muted" }, "by ", tokenName(Accessor)),
           ),
           position === 0 ? badge("current") : writable && !Purged && button("Roll back to this", ask, "small"),
         ),

@@ -10,7 +10,7 @@ import { confirm, toast } from "../../components/form.js";
 import { notice } from "../../components/states.js";
 import { table } from "../../components/table.js";
 import { read, request } from "../../core/api.js";
-import { count, number } from "../../core/format.js";
+import { count, number, sameName } from "../../core/format.js";
 import { navigate, to } from "../../core/location.js";
 import { lictor } from "../../core/shell.js";
 import * as sources from "../../core/sources.js";
@@ -34,7 +34,7 @@ export async function readEntry(destination) {
  * @param {string} name
  */
 export const sourceOf = (entry, name) =>
-  entry.Sources?.find((each) => each.Name === name && !each.Peer && (each.Namespace ?? "default") === "default");
+  entry.Sources?.find((each) => sameName(each.Name, name) && !each.Peer && (each.Namespace ?? "default") === "default");
 
 /**
  * `entry` with the source `name` replaced, added, or else removed.

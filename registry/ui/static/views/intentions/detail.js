@@ -1,13 +1,14 @@
 /** One intention, and the pages that create and edit one. */
 
 import { metadata, mono, time } from "../../components/badges.js";
+import { otherColumn, otherFacts } from "../../components/fields.js";
 import { ifWritable, live, once } from "../../components/live.js";
 import { button, facts, heading, link, linkButton, section } from "../../components/page.js";
 import { empty, writeFailure } from "../../components/states.js";
 import { table } from "../../components/table.js";
 import { read } from "../../core/api.js";
 import { h, replace } from "../../core/dom.js";
-import { httpMatch } from "../../core/format.js";
+import { httpMatch, sameName } from "../../core/format.js";
 import { hasParam, navigate, param, to } from "../../core/location.js";
 import * as sources from "../../core/sources.js";
 import { serviceLink } from "../services.js";
@@ -44,6 +45,19 @@ function redirect(signal, id) {
   return [heading("Intention", { parents: parents() }), once(signal, sources.intentions.needs, find)];
 }
 
+const SHOWN = [
+  "SourceName",
+  "DestinationName",
+  "Action",
+  "Precedence",
+  "UpdatedAt",
+  "CreatedAt",
+  "Description",
+  "Meta",
+  "Permissions",
+];
+const USUAL = { SourceNS: "default", DestinationNS: "default", SourceType: "consul", DefaultPort: 0 };
+
 /** @param {Intention} rule */
 function details(rule) {
   const end = (/** @type {string} */ name) => (name === "*" ? nameOf(name) : serviceLink(name));
@@ -56,6 +70,7 @@ function details(rule) {
       ["Updated", time(rule.UpdatedAt)],
       ["Description", rule.Description],
       ["Metadata", metadata(rule.Meta)],
+      ...otherFacts(rule, SHOWN, USUAL),
     ),
     rule.Permissions &&
       section(
@@ -65,6 +80,7 @@ function details(rule) {
           [
             { name: "Request", cell: (each) => mono(httpMatch(each.HTTP)) },
             { name: "Decision", cell: actionBadge },
+            ...otherColumn(rule.Permissions, ["HTTP", "Action"]),
           ],
           rule.Permissions,
         ),
@@ -99,7 +115,7 @@ export function intention(signal, id) {
     heading(title, { parents: parents(), actions }),
     problem,
     live(signal, [sources.intentions], (all) => {
-      const rule = all.find((each) => each.SourceName === source && each.DestinationName === destination);
+      const rule = all.find((each) => sameName(each.SourceName, source) && sameName(each.DestinationName, destination));
       return rule
         ? details(rule)
         : empty("Intention not found", link("Create it", to(["intentions", "create"], { source, destination })));

@@ -8,7 +8,7 @@ import { to } from "../../core/location.js";
 import * as sources from "../../core/sources.js";
 import { readEntry, review, saveCommand, sourceOf } from "./change.js";
 import { addressOf, DEFAULT_RULE } from "./list.js";
-import { permissionsEditor } from "./permissions.js";
+import { kept, permissionsEditor } from "./permissions.js";
 
 /**
  * The fields for a source and a destination, which suggest the names of services.
@@ -114,6 +114,7 @@ export function editor(signal, from, until, stored) {
       ),
       rules,
       field("Description", description),
+      kept(stored ?? {}, ["Kind", "Name", "Sources"]),
     ],
     action: "Review",
     command,

@@ -6,7 +6,7 @@ import { heading, linkButton } from "../../components/page.js";
 import { empty } from "../../components/states.js";
 import { choice, matching, results, toolbar } from "../../components/table.js";
 import { h } from "../../core/dom.js";
-import { count } from "../../core/format.js";
+import { count, sameName } from "../../core/format.js";
 import { to } from "../../core/location.js";
 import { settings } from "../../core/session.js";
 import * as sources from "../../core/sources.js";
@@ -27,10 +27,16 @@ export const addressOf = (source, destination, query) => to(["intentions", "exac
 export const intentionLink = ({ SourceName, DestinationName }) =>
   h("a", { href: addressOf(SourceName, DestinationName) }, `${nameOf(SourceName)} → ${nameOf(DestinationName)}`);
 
-/** @param {{Action: string, Permissions?: Permission[]}} rule */
-export function actionBadge({ Action, Permissions }) {
-  if (Permissions?.length) return badge(count(Permissions.length, "HTTP permission"), "info");
-  return badge(Action, Action === "allow" ? "good" : "bad");
+/** @param {{Action: string, Permissions?: Permission[], JWT?: object}} rule */
+export function actionBadge({ Action, Permissions, JWT }) {
+  return h(
+    "span",
+    { class: "cluster" },
+    Permissions?.length
+      ? badge(count(Permissions.length, "HTTP permission"), "info")
+      : badge(Action, Action === "allow" ? "good" : "bad"),
+    (JWT || Permissions?.some((each) => each.JWT)) && badge("needs a JWT", "info"),
+  );
 }
 
 /** @type {Column<Intention>[]} */
@@ -94,7 +100,7 @@ export function intentionList(signal) {
 /** @type {View} */
 export function intentionsOf(signal, name) {
   const concerns = (/** @type {Intention} */ rule) =>
-    [rule.SourceName, rule.DestinationName].some((end) => end === name) ||
+    [rule.SourceName, rule.DestinationName].some((end) => sameName(end, name)) ||
     (rule.SourceName === "*" && rule.DestinationName === "*");
   return list(signal, concerns, actions({ destination: name }));
 }

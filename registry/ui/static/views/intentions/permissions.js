@@ -1,5 +1,6 @@
 /** The editor of an intention's HTTP permissions. Fields that it does not know are kept. */
 
+import { inline, remaining } from "../../components/fields.js";
 import { checkbox, field, input, items, option, row, select } from "../../components/form.js";
 import { button } from "../../components/page.js";
 import { h } from "../../core/dom.js";
@@ -63,6 +64,16 @@ function repeated(noun, values, blank, edit, ordered) {
   };
 }
 
+/**
+ * A note of the fields that a form has no control for, and saves as they are.
+ * @param {object} record
+ * @param {string[]} edited
+ */
+export function kept(record, edited) {
+  const text = inline(remaining(record, edited));
+  return text && h("p", { class: "hint" }, `Kept as it is: ${text}`);
+}
+
 /** @param {HeaderMatch} header */
 function headerEditor(header) {
   const initial = MATCHERS.find((name) => header[name]) ?? "Exact";
@@ -76,6 +87,7 @@ function headerEditor(header) {
   return {
     fields: [
       row(field("Header name", name), field("Header match", matcher), field("Header value", text)),
+      kept(header, ["Name", "Invert", ...MATCHERS]),
       option("Invert the match", invert),
     ],
     value: () => ({
@@ -107,6 +119,7 @@ function permissionEditor(permission) {
   return {
     fields: [
       row(field("Decision", action), field("Path match", kind), field("Path", path), field("Methods", methods)),
+      kept({ ...permission, ...http }, ["Action", "HTTP", "Methods", "Header", ...Object.keys(PATHS)]),
       headers.fields,
     ],
     value: () => ({

@@ -1,6 +1,7 @@
 /** Search by key and value. The servers search, and the page continues where each response ends. */
 
 import { button } from "../../components/page.js";
+import { masked } from "../../components/secrets.js";
 import { failure, loading } from "../../components/states.js";
 import { noMatch } from "../../components/table.js";
 import { request } from "../../core/api.js";
@@ -41,7 +42,7 @@ export function search(signal, prefix, text) {
         "li",
         {},
         h("a", { href: addressOf(Key) }, marked(Key, text)),
-        Excerpt && h("p", { class: "mono muted" }, marked(Excerpt, text)),
+        Excerpt && h("p", { class: "mono muted" }, marked(masked([Excerpt])[0], text)),
       );
     const total = count(Matches.length, "match", "matches") + (Next ? " so far" : "");
     return patch(

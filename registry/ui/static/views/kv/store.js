@@ -1,13 +1,16 @@
 /**
  * Reads and writes of keys, and their commands. A key that does not fit in a URL (`a//b`, `../c`)
- * goes through a transaction, because `/v1/kv` would reach another key.
+ * is written by a transaction.
  */
 
-import { APIError, fitsInURL, read, request } from "../../core/api.js";
+import { APIError, read, request } from "../../core/api.js";
 import { toBase64, toText } from "../../core/bytes.js";
-import { to } from "../../core/location.js";
+import { fitsInURL, to } from "../../core/location.js";
 import { curl, lictor } from "../../core/shell.js";
 import * as sources from "../../core/sources.js";
+
+/** The agent links its files by relative addresses only down to a certain depth. */
+const MAX_FOLDERS = 32;
 
 /** @param {string} name */
 export const isFolder = (name) => name === "" || name.endsWith("/");
@@ -21,23 +24,22 @@ export const parentOf = (name) => name.slice(0, name.slice(0, -1).lastIndexOf("/
  * @param {Query} [query]
  */
 export function addressOf(name, query = {}) {
-  if (!fitsInURL(name)) return to(["kv", ""], { key: name, ...query });
+  if (!fitsInURL(name) || name.split("/").length > MAX_FOLDERS) return to(["kv", ""], { key: name, ...query });
   return to(["kv", ...name.split("/"), ...(isFolder(name) ? [] : ["edit"])], query);
 }
 
 /**
- * The entries that one operation returns; null if its condition failed.
+ * Run one operation; false if its condition failed.
  * @param {Record<string, unknown>} operation
- * @returns {Promise<KVEntry[] | null>}
  */
 async function transact(operation) {
   try {
-    const { Results } = await request("PUT", "txn", { body: [{ KV: operation }] });
-    return (Results ?? []).map((/** @type {{KV: KVEntry}} */ result) => result.KV);
+    await request("PUT", "txn", { body: [{ KV: operation }] });
+    return true;
   } catch (error) {
     if (!(error instanceof APIError) || error.status !== 409) throw error;
     const { What } = JSON.parse(error.message).Errors[0];
-    if (/(index is stale|doesn't exist)$/.test(What)) return null;
+    if (/(index is stale|doesn't exist)$/.test(What)) return false;
     throw new APIError(403, What);
   }
 }
@@ -47,16 +49,7 @@ async function transact(operation) {
  * @returns {Promise<KVEntry | undefined>}
  */
 export async function readKey(key) {
-  return (fitsInURL(key) ? await read(sources.key(key)) : await transact({ Verb: "get", Key: key }))?.[0];
-}
-
-/**
- * The keys and folders in a folder that does not fit in a URL.
- * @param {string} prefix
- */
-export async function readNames(prefix) {
-  const entries = (await transact({ Verb: "get-tree", Key: prefix })) ?? [];
-  return [...new Set(entries.map(({ Key }) => Key.slice(0, Key.indexOf("/", prefix.length) + 1 || undefined)))];
+  return (await read(sources.key(key)))[0];
 }
 
 /** @typedef {{command: string, run: () => Promise<boolean>}} Write `run` is false if the key has changed. */
@@ -66,7 +59,7 @@ export async function readNames(prefix) {
  * @returns {Write}
  */
 function transaction(operation) {
-  return { command: curl("PUT", "txn", [{ KV: operation }]), run: async () => (await transact(operation)) !== null };
+  return { command: curl("PUT", "txn", [{ KV: operation }]), run: () => transact(operation) };
 }
 
 /**
@@ -78,7 +71,8 @@ function transaction(operation) {
  */
 export function put(key, value, seen) {
   const index = seen?.ModifyIndex ?? 0;
-  if (!fitsInURL(key))
+  if (!fitsInURL(key) || (seen && key !== key.trim()))
+    // a PUT refuses to create such a name
     return transaction({ Verb: "cas", Key: key, Value: toBase64(value), Flags: seen?.Flags, Index: index });
   const flags = seen?.Flags ? JSON.stringify(seen.Flags) : undefined;
   const text = toText(value);

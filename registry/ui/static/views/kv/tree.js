@@ -3,11 +3,10 @@
 import { icon } from "../../components/icons.js";
 import { button } from "../../components/page.js";
 import { failure, loading } from "../../components/states.js";
-import { fitsInURL } from "../../core/api.js";
 import { h, patch, replace } from "../../core/dom.js";
 import * as sources from "../../core/sources.js";
 import { watch } from "../../core/watch.js";
-import { addressOf, isFolder, readNames } from "./store.js";
+import { addressOf, isFolder } from "./store.js";
 
 const STEP = 200;
 
@@ -68,8 +67,7 @@ export function tree(signal, prefix, current, whenEmpty) {
         );
       else patch(end, !rows.size && whenEmpty());
     };
-    if (fitsInURL(prefix)) watch(source, AbortSignal.any([signal, reading.signal]), onNames, onError);
-    else readNames(prefix).then(onNames, onError);
+    watch(source, AbortSignal.any([signal, reading.signal]), onNames, onError);
   }
 
   follow(STEP);

@@ -1,0 +1,492 @@
+"""The web UI as one team uses it: with the team's token, behind a reverse proxy with a sub-path."""
+
+from __future__ import annotations
+
+import base64
+import json
+import re
+from datetime import UTC, datetime, timedelta
+
+import pytest
+import trustme
+from acceptance.processes import lictor
+from playwright.sync_api import expect
+from support.browser import HOSTILE, new_tab
+from support.polling import wait_for
+from support.reverse_proxy import reverse_proxy
+from support.soak import sample
+
+pytestmark = [pytest.mark.acceptance, pytest.mark.slow, pytest.mark.needs_browser]
+
+ROOT = "5f0c1b7e-3d52-4a8e-9c61-0a7b2d4e6f80"
+TEAM = "8a1d2c3b-4e5f-4a6b-8c7d-9e0f1a2b3c4d"
+CONFIG = f"""-hcl=acl {{
+  enabled = true
+  default_policy = "deny"
+  tokens {{ initial_management = "{ROOT}" agent = "{ROOT}" }}
+}}
+ui_config {{ enabled = true }}
+connect {{ enabled = true }}
+http_config {{ path_prefix = "/whole" }}"""
+RULES = """
+key_prefix "teams/pay/" { policy = "write" }
+service_prefix "" { policy = "write" intentions = "write" }
+service_prefix "bank" { policy = "deny" }
+node_prefix "" { policy = "read" }
+session_prefix "" { policy = "write" }
+mesh = "write"
+"""
+ROUTES = {"/consul/": "/", "/whole/": "/whole/", "/files/ui/": "/ui/"}
+"""The prefix is stripped, is left on, or leads only to the UI's files."""
+
+
+class Operator:
+    """Calls the agent itself, by default with the management token."""
+
+    def __init__(self, agent):
+        self.agent = agent
+
+    def __call__(self, method, path, body=None, token=ROOT):
+        data = body if isinstance(body, bytes | None) else json.dumps(body).encode()
+        reply = self.agent.request(method, f"/v1/{path}", data, headers={"X-Consul-Token": token})
+        if reply.status not in {200, 404}:
+            raise OSError(f"{method} {path}: {reply.status} {reply.text}")
+        return reply.json() if reply.status == 200 and reply.body else None
+
+    def is_ready(self):
+        self.agent.check_running()
+        try:
+            return self("GET", "acl/token/self") and self("GET", "lictor/history")["Enabled"]
+        except OSError:
+            return False
+
+    def put(self, key, text, token=TEAM):
+        value = base64.b64encode(text.encode()).decode()
+        operation = {"Verb": "set", "Key": f"teams/pay/{key}", "Value": value}
+        self("PUT", "txn", [{"KV": operation}], token)
+
+    def value(self, key):
+        tree = self("GET", "kv/teams/pay/?recurse") or []
+        found = [each["Value"] for each in tree if each["Key"] == f"teams/pay/{key}"]
+        return base64.b64decode(found[0] or "").decode() if found else None
+
+    def register(self, node, service, *checks):
+        body = {"Node": node, "Address": "192.0.2.1", "Service": service, "Checks": checks}
+        self("PUT", "catalog/register", body)
+
+
+@pytest.fixture(scope="module")
+def api(context, tmp_path_factory):
+    agent = lictor(tmp_path_factory.mktemp("agent"), arguments=[CONFIG])
+    try:
+        agent.launch()
+        api = Operator(agent)
+        wait_for("history", api.is_ready)
+        api("PUT", "acl/policy", {"Name": "pay", "Rules": RULES})
+        token = {"SecretID": TEAM, "Description": "Payments team", "Policies": [{"Name": "pay"}]}
+        api("PUT", "acl/token", token)
+        yield api
+    finally:
+        agent.kill()
+
+
+@pytest.fixture(scope="module")
+def proxy(api):
+    with reverse_proxy(api.agent.ports.http, ROUTES) as url:
+        yield url
+
+
+def log_in(tab, secret):
+    tab.at("Log in")
+    tab.field("Token").fill(secret)
+    tab.click("Log in")
+    expect(tab.page.get_by_title("Your token")).to_be_visible()
+
+
+def logged_in(context, proxy, secret):
+    with new_tab(context, f"{proxy}/consul") as tab:
+        tab.open("services")
+        log_in(tab, secret)
+        yield tab
+    assert [url for url in tab.requests if not url.startswith(f"{proxy}/consul/")] == []
+
+
+@pytest.fixture(scope="module")
+def team(context, proxy):
+    """Loading the UI takes longer than most of these tests, so they share a tab."""
+    yield from logged_in(context, proxy, TEAM)
+
+
+@pytest.fixture(scope="module")
+def operator(context, proxy):
+    yield from logged_in(context, proxy, ROOT)
+
+
+@pytest.fixture
+def tab(team):
+    team.page.bring_to_front()
+    yield team
+    if team.page.evaluate("document.querySelector('dialog, main form')"):
+        team.open("no-such-page")
+    team.page.unroute_all(behavior="ignoreErrors")
+    assert team.problems == []
+
+
+def test_a_deep_link_leads_through_the_login_with_the_prefix_left_on(context, proxy, api):
+    api.put("deep/er/key", "old")
+    with new_tab(context, f"{proxy}/whole") as tab:
+        tab.open("kv/teams/pay/deep/er/key/edit?edit")
+        log_in(tab, TEAM)
+        tab.field("Value").fill("new")
+        tab.click("Save")
+        tab.shows("Modify index")
+        assert api.value("deep/er/key") == "new"
+        assert [url for url in tab.requests if not url.startswith(f"{proxy}/whole/")] == []
+        tab.page.goto(f"{proxy}/consul/")  # to the browser, another cluster
+        tab.at("Log in")
+        tab.page.goto(f"{proxy}/files/ui/")
+        tab.shows("must forward /files/v1/")
+        tab.lacks("<html>")
+
+
+def test_a_changed_form_asks_before_every_way_out(tab, api):
+    api.put("draft", "stored")
+    tab.go("kv/teams/pay/draft/edit")
+    tab.click("Edit")
+    tab.field("Value").fill("typed")
+    address = tab.page.url
+
+    def shortcut():
+        tab.main.locator("h1").focus()
+        tab.page.keyboard.type("gn")
+
+    def back():
+        tab.page.evaluate("history.back()")
+
+    for leave in (lambda: tab.click("History"), lambda: tab.click("Cancel"), shortcut, back):
+        leave()
+        tab.confirm("Keep editing")
+        expect(tab.field("Value")).to_have_value("typed")
+        assert tab.page.url == address
+    with tab.page.expect_event("dialog") as asked:
+        tab.page.evaluate("setTimeout(() => location.reload())")
+    assert asked.value.type == "beforeunload"
+    asked.value.dismiss()
+    back()
+    tab.confirm("Discard")
+    tab.shows("stored", "Modify index")
+    tab.click("Edit")
+    tab.field("Value").fill("typed")
+    tab.field("Value").fill("stored")
+    tab.click("History")
+    tab.shows("by Payments team (yours)")
+
+
+def test_another_template_does_not_replace_an_entry_without_a_question(tab):
+    tab.go("config/create")
+    tab.field("Entry as JSON").fill("{typed")
+    tab.field("Start from").select_option("mesh")
+    tab.confirm("Keep editing")
+    expect(tab.field("Entry as JSON")).to_have_value("{typed")
+    tab.field("Start from").select_option("mesh")
+    tab.confirm("Discard")
+    expect(tab.field("Entry as JSON")).to_have_value(re.compile('"Kind": "mesh"'))
+
+
+@pytest.mark.parametrize(
+    ("name", "stored", "broken"),
+    [
+        ("JSON", '{\n  "pool": 10,\n  "retries": 3\n}', '{\n  "pool": 20\n  "retries": 3\n}'),
+        ("YAML", "db:\n  pool: 10\n  retries: 3\n", "db:\n  pool: 20\n retries: 3\n"),
+    ],
+    ids=["json", "yaml"],
+)
+def test_the_editor_shows_a_diff_and_warns_of_broken_syntax(tab, api, name, stored, broken):
+    api.put(name, stored)
+    tab.go(f"kv/teams/pay/{name}/edit?edit")
+    tab.field("Value").fill(stored.replace("10", "15"))
+    expect(tab.main.locator("ins")).to_contain_text("15")
+    expect(tab.main.locator(".gutter")).to_have_text("1 2 3 4")
+    tab.lacks("not valid")
+    tab.field("Value").fill(broken)
+    tab.shows(f"not valid {name}")
+    tab.audit(f"team-editor-{name}", dark=False)
+    tab.click("Save")
+    expect(tab.dialog).to_contain_text("line 3")
+    assert api.value(name) == stored
+    tab.confirm("Save anyway")
+    tab.shows("Modify index")
+    assert api.value(name) == broken
+
+
+def test_a_lock_names_its_holder_and_can_be_ended(tab, api):
+    api.register("db-host", None)
+    body = {"Name": "patroni", "Node": "db-host", "NodeChecks": [], "TTL": "1h"}
+    session = api("PUT", "session/create", body)["ID"]
+    assert api("PUT", f"kv/teams/pay/pg/leader?acquire={session}", b"pg1")
+    for path, action in (("", "Delete folder"), ("leader/edit", "Delete")):
+        tab.go(f"kv/teams/pay/pg/{path}")
+        tab.click(action)
+        expect(tab.dialog).to_contain_text("teams/pay/pg/leader is locked by patroni on db-host")
+        if path:
+            tab.audit("team-delete-locked", dark=False)
+        tab.confirm("Cancel")
+    tab.shows("Holderpatroni", "Nodedb-host", "15s")
+    tab.audit("team-lock", dark=False)
+    tab.click("End session")
+    tab.confirm("End session")
+    tab.lacks("patroni")
+    assert api("GET", f"session/info/{session}") == []
+
+
+def certificate():
+    issued = trustme.CA().issue_cert("pay.example")
+    return issued.cert_chain_pems[0].bytes().decode(), issued.private_key_pem.bytes().decode()
+
+
+def test_a_private_key_is_behind_show_and_can_be_purged(tab, api):
+    pairs = [certificate(), certificate()]
+    for chain, key in pairs:
+        entry = {"Kind": "inline-certificate", "Name": "pay", "Certificate": chain}
+        api("PUT", "config", entry | {"PrivateKey": key}, TEAM)
+        api.put("tls/key", key)
+    old, new = (key.splitlines()[2] for _, key in pairs)
+    for path in (
+        "config/inline-certificate/pay", "config/inline-certificate/pay/history",
+        "kv/teams/pay/tls/key/edit", "kv/teams/pay/tls/key/edit?history",
+    ):  # fmt: skip
+        tab.go(path)
+        tab.shows("hidden)")
+        assert not re.search(f"{re.escape(old)}|{re.escape(new)}", tab.page.content())
+        tab.click("Show")
+        tab.shows(new)
+    tab.go("config/inline-certificate/pay?edit")
+    tab.shows("hidden)")
+    assert new not in tab.main.inner_text()
+    expect(tab.field("Entry as JSON")).to_be_hidden()
+    tab.click("Show")
+    expect(tab.field("Entry as JSON")).to_be_visible()
+    for path, history in (
+        ("config/inline-certificate/pay", "config/inline-certificate/pay"),
+        ("kv/teams/pay/tls/key/edit", "kv/teams/pay/tls/key"),
+    ):
+        tab.go(path)
+        tab.click("Delete")
+        expect(tab.dialog).to_contain_text("stays in the history")
+        tab.dialog.get_by_role("checkbox").check()
+        expect(tab.dialog).to_contain_text(re.compile("&& lictor (kv|config) purge"))
+        tab.confirm("Delete")
+        expect(tab.dialog).to_have_count(0)
+        revisions = api("GET", f"lictor/history/{history}")
+        assert not any(each.get("Entry") or each.get("KV", {}).get("Value") for each in revisions)
+
+
+def test_instances_are_counted_with_their_nodes_and_sidecars(tab, api):
+    def check(service, status="passing", name="c"):
+        return {"Name": f"{service}{name}", "ServiceID": service, "Status": status}
+
+    for number, (own, node, sidecar) in enumerate([
+        ("passing", "passing", "passing"), ("warning", "passing", "passing"),
+        ("passing", "critical", "passing"), ("warning", "passing", "critical"),
+    ]):  # fmt: skip
+        host, serves = (
+            f"pay-{number}",
+            {"DestinationServiceName": "pay", "DestinationServiceID": "p"},
+        )
+        checks = check("p", own), check("p", name="d"), check("", node)
+        api.register(host, {"Service": "pay", "ID": "p", "Port": 80}, *checks)
+        service = {"Service": "pay-proxy", "Kind": "connect-proxy", "Port": 81, "Proxy": serves}
+        api.register(host, service, check("pay-proxy", sidecar))
+    api.register("pay-0", {"Service": "bank"})
+    api.register("pay-0", {"Service": "ledger"})
+    tab.go("services")
+    tab.shows("1 of 4 instances healthy2 critical, 1 warning", "1 of 1 instance healthy")
+    tab.lacks("bank")
+    tab.audit("team-services", dark=False)
+
+
+NAMES = {
+    "dots": "..", "slashes": "/a//b/../c", "proto": "__proto__", "slash": "a/history", "dot": ".",
+    "url": "%2F%41 #?&+;=\\", "tilde": "~", "case": "Ünï-CASE-名前", "long": "x" * 500,
+    "unprintable": "a\tb\u200b", "markup": HOSTILE, "word": "create",
+}  # fmt: skip
+
+
+@pytest.mark.parametrize("case", ["dots", *sample(list(NAMES)[1:], 4)])
+def test_every_page_works_for_any_name(tab, api, case):
+    name = NAMES[case]
+
+    def follow(text):
+        links = tab.main.get_by_role("link").filter(has_text=re.compile(rf"^{escaped(text)}$"))
+        links.last.click()
+
+    def escaped(text):
+        return "".join(c if c.isalnum() else f"\\u{ord(c):04x}" for c in text)
+
+    service = {"Service": name, "ID": name, "Tags": [case], "Meta": {"__proto__": "own"}}
+    api.register(name, service, {"Name": name, "ServiceID": name, "Output": f"output of {case}"})
+    api("PUT", "config", {"Kind": "service-resolver", "Name": name, "ConnectTimeout": "7s"})
+    tab.go("services")
+    follow(name)
+    tab.click("Routing")
+    tab.shows("7s")
+    tab.click("Timeline")
+    tab.shows(f"output of {case}")
+    tab.click("Instances")
+    tab.main.locator("td a").first.click()
+    tab.shows(f"output of {case}", "__proto__=own")
+    tab.page.reload()
+    tab.shows(f"output of {case}")
+    tab.main.locator("dd a").first.click()
+    tab.shows("Service instances", case)
+    tab.go("config?status=service-resolver")
+    follow(name)
+    tab.click("History")
+    tab.shows('"7s"')
+    tab.click("Entry")
+    tab.click("Delete")
+    tab.confirm("Delete")
+    tab.at("Config entries")
+    assert name not in [each["Name"] for each in api("GET", "config/service-resolver")]
+
+    for value in ("first", "second"):
+        api.put(f"{case}/{name}", value)
+    tab.go(f"kv/teams/pay/{case}/?filter=second")
+    tab.main.locator(".items a").click()
+    tab.click("History")
+    tab.click("Roll back to this")
+    tab.confirm("Roll back")
+    tab.shows("first", "Modify index")
+    assert api.value(f"{case}/{name}") == "first"
+
+
+def with_future_fields(value, marks, skip):
+    """``value`` with a field that no page knows in every object, except below ``skip``."""
+    if isinstance(value, list):
+        return [with_future_fields(each, marks, skip) for each in value]
+    if not isinstance(value, dict):
+        return value
+    marks.append(mark := f"future-{len(marks)}-value")
+    inner = {k: v if k in skip else with_future_fields(v, marks, skip) for k, v in value.items()}
+    return inner | {"FutureField": mark}
+
+
+def assert_shows_future_fields(tab, page, request, parts=lambda body: [body], skip=()):
+    """``parts`` picks the records of the page from the response to ``request``."""
+    marks = []
+
+    def extend(route):
+        if "index=" in route.request.url:
+            return  # a blocking query, which may wait for good
+        body, marks[:] = route.fetch().json(), []
+        for part in parts(body):
+            part.update(with_future_fields(part, marks, skip))
+        route.fulfill(json=body)
+
+    tab.page.route(re.compile(f"/v1/{request}"), extend)
+    tab.go(page)
+    tab.shows("future-0-value")
+    tab.shows(*marks)
+    tab.page.unroute_all(behavior="ignoreErrors")
+
+
+def test_a_page_shows_every_field_also_one_that_it_does_not_know(tab, operator, api):
+    upstream = {
+        "DestinationName": "db",
+        "LocalBindPort": 5432,
+        "Config": {"connect_timeout_ms": 77},
+    }
+    proxy = {
+        "DestinationServiceName": "cart", "Mode": "transparent", "Upstreams": [upstream],
+        "Expose": {"Paths": [{"Path": "/metrics", "LocalPathPort": 90, "ListenerPort": 91}]},
+    }  # fmt: skip
+    definition = {"HTTP": "http://cart/up", "Interval": "9s", "Header": {"Cookie": ["crumb"]}}
+    api.register(
+        "cart-host",
+        {"Service": "cart-proxy", "Kind": "connect-proxy", "Port": 1, "Proxy": proxy,
+         "Weights": {"Passing": 5, "Warning": 0}, "EnableTagOverride": True},
+        {"Name": "up", "ServiceID": "cart-proxy", "Status": "passing", "Definition": definition},
+    )  # fmt: skip
+    bound = {"Node": "cart-host", "NodeChecks": [], "ServiceChecks": [{"ID": "up"}]}
+    api("PUT", "session/create", bound)
+    keys = {"Remote": {"URI": "https://sso.example/keys"}}
+    jwt = {"Providers": [{"Name": "sso", "VerifyClaims": [{"Path": ["role"], "Value": "admin"}]}]}
+    http = {"PathPrefix": "/a", "Header": [{"Name": "x", "Exact": "y", "IgnoreCase": True}]}
+    source = {"Name": "web", "Permissions": [{"Action": "allow", "HTTP": http, "JWT": jwt}]}
+    route = {"Match": {"HTTP": {"PathPrefix": "/a"}}, "Destination": {"NumRetries": 4}}
+    for kind, name, fields in (
+        ("jwt-provider", "sso", {"JSONWebKeySet": keys}),
+        ("service-defaults", "cart", {"Protocol": "http"}),
+        ("service-router", "cart", {"Routes": [route]}),
+        (
+            "service-intentions",
+            "cart",
+            {"Sources": [source], "JWT": {"Providers": [{"Name": "sso"}]}},
+        ),
+    ):
+        api("PUT", "config", {"Kind": kind, "Name": name, **fields})
+
+    assert_shows_future_fields(
+        tab, "services/cart-proxy/instances/cart-host/cart-proxy", "health/service/",
+        lambda found: [found[0]["Service"], *found[0]["Checks"]],
+    )  # fmt: skip
+    tab.shows("transparent", "/metrics", "connect_timeout_ms77", "Warning0", "Enable tag override")
+    expect(tab.main.get_by_text("crumb")).to_be_hidden()
+    assert_shows_future_fields(
+        tab, "nodes/cart-host", "internal/ui/node/", skip={"Services", "Checks"}
+    )
+    assert_shows_future_fields(tab, "nodes/cart-host", "session/node/", list)
+    intention = "intentions/exact?source=WEB&destination=cart"
+    assert_shows_future_fields(tab, intention, "connect/intentions", list)
+    tab.shows("IgnoreCase", "needs a JWT", "admin")
+    assert_shows_future_fields(tab, "config/jwt-provider/sso", "config/jwt-provider/")
+    tab.go("services/cart/routing")
+    tab.shows("NumRetries4")
+
+    grants = {
+        "ServiceIdentities": [{"ServiceName": "cart", "Datacenters": ["dc7"]}],
+        "NodeIdentities": [{"NodeName": "cart-host", "Datacenter": "dc8"}],
+        "TemplatedPolicies": [
+            {"TemplateName": "builtin/service", "TemplateVariables": {"Name": "basket"}}
+        ],
+    }
+    for plural, noun, body in (
+        ("policies", "policy", {"Name": "cart"}),
+        ("roles", "role", {"Name": "cart", **grants}),
+        ("tokens", "token", grants),
+    ):
+        made = api("PUT", f"acl/{noun}", body)
+        name = made.get("AccessorID") or made["ID"]
+        assert_shows_future_fields(operator, f"acls/{plural}/{name}", f"acl/{noun}/{name}")
+    operator.shows("dc7", "dc8", "basket")
+
+    for name, page, text in (
+        ("instance", "services/cart-proxy/instances/cart-host/cart-proxy", "Upstreams"),
+        ("intention", intention, "admin"),
+        ("node", "nodes/cart-host", "Lock delay"),
+    ):
+        tab.go(page)
+        tab.shows(text)
+        tab.audit(f"team-{name}", dark=False)
+
+
+def test_the_whole_audit_log_is_searched(operator, api):
+    api.put("needle", "1")
+    api.put("needle", "2", ROOT)
+    for number in range(510):
+        api.put("hay", str(number))
+    tab = operator
+    tab.go("audit")
+    tab.shows("500 records")
+    tab.search("NEEDLE")
+    tab.shows("2 records")
+    tab.field("Token").fill("payments")
+    tab.shows("1 record", "Payments team")
+    tab.audit("team-audit", dark=False)
+    tomorrow = datetime.now(UTC) + timedelta(days=2)
+    tab.field("From").fill(f"{tomorrow:%Y-%m-%dT%H:%M}")
+    tab.click("Clear search")
+    tab.click("Older")
+    tab.shows("needle")
+    tab.go("kv/teams/pay/needle/edit?history")
+    tab.shows("by Payments team")
