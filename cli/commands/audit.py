@@ -25,6 +25,7 @@ AUDIT: Final = "/v1/lictor/audit"
 PAGE: Final = 1000
 MAX_LINE: Final = 1 << 20
 EXIT_BROKEN: Final = 2
+EVICTED: Final = "Error: records were evicted during the export; try again"
 
 audit = Group(
     "audit",
@@ -44,6 +45,7 @@ class Sealed(msgspec.Struct, frozen=True, rename="pascal"):
 
     seq: int
     hash: str
+    prev_protected: str = ""
 
 
 @audit.command("list", http=Http.SERVER, summary="List or search audit records")
@@ -132,6 +134,8 @@ def verify(agent: Client, args: tuple[str, ...]) -> None:
     if not found.last:
         raise Failure("Error: there are no audit records")
     echo(f"Entries {found.first} to {found.last} are intact. Last hash: {found.hash}")
+    if found.complete_from:
+        echo(f"Before entry {found.complete_from}, only the protected entries are retained.")
     if not has_end:
         echo("Warning: without an end line, entries may be missing at either end.", err=True)
 
@@ -139,18 +143,24 @@ def verify(agent: Client, args: tuple[str, ...]) -> None:
 def _exported(agent: Client, after: int) -> Iterator[bytes]:
     """The records up to the one that is the newest now, and the end line."""
     with error_prefix("Error reading the audit log"):
-        newest = agent.get(AUDIT, {"limit": "1"}).decode(list[Sealed])
-        first, last = 0, Sealed(after, "")
-        while newest and last.seq < newest[0].seq:
-            query = {"after": str(last.seq), "limit": str(PAGE)}
+        newest = agent.get(AUDIT, {"limit": "1", "all": ""}).decode(list[Sealed])
+        end, all_protected = ExportEnd(0, after, ""), True
+        while newest and end.last < newest[0].seq:
+            query = {"after": str(end.last), "limit": str(PAGE), "all": ""}
             lines = list(map(bytes, agent.get(AUDIT, query).decode(list[msgspec.Raw])))
-            begins = decode(lines[0], Sealed).seq if lines else 0
-            if not lines or (first and begins != last.seq + 1):
-                raise Failure("Error: records were evicted during the export; try again")
-            first, last = first or begins, decode(lines[-1], Sealed)
-            yield from lines
-    if first:
-        yield ExportEnd(first, last.seq, last.hash).line
+            if not lines:
+                raise Failure(EVICTED)
+            for line in lines:
+                record = decode(line, Sealed)
+                all_protected &= not end.first or record.prev_protected == end.hash
+                is_after_gap = bool(end.first) and record.seq != end.last + 1
+                if record.seq <= end.last or (is_after_gap and not all_protected):
+                    raise Failure(EVICTED)
+                complete_from = record.seq if is_after_gap else end.complete_from
+                end = ExportEnd(end.first or record.seq, record.seq, record.hash, complete_from)
+                yield line
+    if end.first:
+        yield end.line
 
 
 def _read(path: str) -> Iterable[bytes]:

@@ -262,7 +262,7 @@ def entry_rollback(
     past, current = _read_entry(agent, path, _required(to, "-to")), _read_entry(agent, path)
     lines = diff_lines(_content(current), _content(past))
     echo_diff(lines)
-    if past and HIDDEN in (past.get("PrivateKey"), _local_jwks(past)):
+    if past and HIDDEN in (past.get("PrivateKey"), past.get("Certificate"), _local_jwks(past)):
         raise Failure("Error! That revision has a private key, which needs acl:write to restore")
     index = current.get("ModifyIndex", 0) if current else 0
     if dry_run or not lines:
@@ -298,7 +298,7 @@ def entry_purge(agent: Client, args: tuple[str, ...], kind: str, name: str) -> N
             f"Error! The history has no past revision of {kind}/{name}; a current entry is not "
             f"purged. {DISKS_CLEARED}"
         )
-    echo(f"Success! Past revisions purged in this datacenter: {count}")
+    echo(f"Success! Past revisions purged in one datacenter: {count}")
 
 
 @command(

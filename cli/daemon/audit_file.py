@@ -55,7 +55,7 @@ class AuditFile:
             self._write(audit())
 
     def _write(self, audit: AuditLog) -> bool:
-        lines = audit.read(self._last)
+        lines = audit.read(self._last, with_older=self._last > 0)  # a new file begins without gaps
         if not lines:
             return True
         try:
@@ -63,8 +63,8 @@ class AuditFile:
         except OSError as error:
             log.error("audit file not written", path=str(self._path), error=str(error))  # noqa: TRY400 - no traceback needed
             return False
-        if self._last and lines[0].seq > self._last + 1:
-            log.error("audit file lacks records", first=self._last + 1, last=lines[0].seq - 1)
+        if self._last and (lacking := lines[-1].seq - self._last - len(lines)):
+            log.error("audit file lacks records", after=self._last, count=lacking)
         self._last = lines[-1].seq
         return True
 

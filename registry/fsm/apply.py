@@ -93,7 +93,9 @@ def _record(tx: Transaction, batch: list[Applied]) -> None:
     if retention.max_bytes and state.history.record(batch, retention, state.time):
         tx.touch(history.TOPIC)
     if retention.audit_max_bytes:
-        if actions := describe(batch):
-            state.audit.record(actions)
+        if retention.fair:
+            state.audit.protect()
+        if actions := describe(batch, protecting=bool(state.audit.protected_hash)):
+            state.audit.record(actions, retention)
             tx.touch(audit_log.TOPIC)
         state.audit.evict(retention, state.time)

@@ -5,20 +5,30 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
+from lictor.registry.limits.budget import metered
 from lictor.registry.model import commands as c
-from lictor.registry.model.audit import MAX_OBJECTS, MAX_TEXT
+from lictor.registry.model.audit import MAX_OBJECTS, MAX_TEXT, Action, AuditEvent
 from lictor.registry.state.applied import Applied, Change
-from lictor.registry.state.audit_log import TOPIC, Action
-from lictor.registry.state.declarations import COMMANDS, command
+from lictor.registry.state.audit_log import TOPIC
+from lictor.registry.state.declarations import COMMANDS, Audit, command
 from lictor.registry.state.permissions.check import management
 from lictor.registry.state.store import Transaction
 
-QUERY_ID_SHOWN: Final = 8
-"""Characters. The whole ID of a prepared query lets anyone run it with its token."""
+from . import audit_names
+from .audit_names import ID_SHOWN, key_text
+
+TRAFFIC: Final = frozenset(
+    {"kv", "nodes", "services", "checks", "sessions", "queries", "coordinates", "flows"}
+    | {"virtual-addresses", "replication", "replication-parts"}
+)
+"""The tables that applications keep changing. A change of any other has a protected record."""
 
 
-def describe(batch: Iterable[Applied]) -> list[Action]:
-    """An action for each entry, unless the servers made it themselves and it changed nothing."""
+def describe(batch: Iterable[Applied], *, protecting: bool) -> list[Action]:
+    """An action for each entry, unless the servers made it themselves and it changed nothing.
+
+    Until the log is ``protecting``, they are those of the servers before format version 8.
+    """
     actions: list[Action] = []
     for applied in batch:
         write, origin = applied.entry.command, applied.entry.origin
@@ -32,17 +42,42 @@ def describe(batch: Iterable[Applied]) -> list[Action]:
             outcome = "refused" if applied.refused else "unchanged"
         else:
             continue
-        if audit.summary is not None:
-            objects = [audit.summary(write)]
-        elif applied.changes:
-            objects = list(dict.fromkeys(map(_name, applied.changes[:MAX_OBJECTS])))
+        if not protecting:
+            objects, is_protected = _former_objects(audit, applied), False
+        elif audit.summary is not None:
+            name = audit.summary(write)
+            objects = [name] if len(name) < MAX_TEXT else audit_names.targets(write) or [name]
+            is_protected = name[:3] != "kv/" and outcome == "changed"
         else:
-            objects = [name[:MAX_TEXT] for name in audit.targets(write)]
-        accessor, address = origin.accessor, origin.address
+            objects = audit_names.objects(write, applied.changes)
+            is_protected = outcome == "changed" and not _is_traffic(applied)
         actions.append(
-            (applied.index, applied.time, accessor, address, declared.tag, objects, outcome)
-        )
+            (
+                applied.index, applied.time, origin.accessor, origin.address,
+                declared.tag, objects, outcome, is_protected,
+            )
+        )  # fmt: skip
     return actions
+
+
+def _is_traffic(applied: Applied) -> bool:
+    if type(applied.entry.command) in {c.ApplyOperations, c.RegisterEntity}:
+        return True
+    changes = applied.changes
+    return bool(changes) and all(change[0].name in TRAFFIC for change in metered(changes))
+
+
+def _former_objects(audit: Audit, applied: Applied) -> list[str]:
+    if audit.summary is not None:
+        return [audit.summary(applied.entry.command)]
+    if applied.changes:
+        return list(dict.fromkeys(map(_former_name, applied.changes[:MAX_OBJECTS])))
+    return [name[:MAX_TEXT] for name in audit.targets(applied.entry.command)]
+
+
+def _former_name(change: Change) -> str:
+    table = change[0].name
+    return f"{table}/{key_text(change[1])[: ID_SHOWN if table == 'queries' else MAX_TEXT]}"
 
 
 @command(acl=management, audit=None)
@@ -50,23 +85,18 @@ def record_events(tx: Transaction, command: c.RecordAudit) -> bool:
     """Record requests that have no command of their own."""
     state = tx.state
     if state.retention.audit_max_bytes:
-        state.audit.record(
-            (
-                tx.index,
-                state.time,
-                event.accessor,
-                event.address,
-                event.operation,
-                list(event.objects),
-                "denied" if event.denied else "changed",
-            )
-            for event in command.events
-        )
+        protecting = bool(state.audit.protected_hash)
+        actions = [_reported(tx, event, protecting=protecting) for event in command.events]
+        state.audit.record(actions, state.retention)
     tx.touch(TOPIC)
     return True
 
 
-def _name(change: Change) -> str:
-    table, key = change[0].name, change[1]
-    text = "/".join(map(str, key)) if isinstance(key, tuple) else str(key)
-    return f"{table}/{text[: QUERY_ID_SHOWN if table == 'queries' else MAX_TEXT]}"
+def _reported(tx: Transaction, event: AuditEvent, *, protecting: bool) -> Action:
+    objects, operation = list(event.objects), event.operation
+    if protecting and " /v1/session/" in operation:
+        objects[1:] = [id_[:ID_SHOWN] for id_ in objects[1:]]
+    is_protected = protecting and not event.denied and " /v1/operator/" in operation
+    outcome = "denied" if event.denied else "changed"
+    time = tx.state.time
+    return tx.index, time, event.accessor, event.address, operation, objects, outcome, is_protected

@@ -1,14 +1,15 @@
 """The audit log's records, their hash chain, and its verification.
 
 A record is one line of JSON. Its last member, ``Hash``, is the SHA-256 of the line without that
-member, and the next record repeats it as ``Prev``.
+member, and the next record repeats it as ``Prev``. Protected records outlive the others, so each
+record also repeats the hash of the last protected one, as ``PrevProtected``.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 from hashlib import sha256
-from typing import Final
+from typing import Final, TypeAlias
 
 import msgspec
 
@@ -17,7 +18,15 @@ GENESIS: Final = "0" * 64
 
 MAX_OBJECTS: Final = 128
 MAX_TEXT: Final = 512
-"""Characters of an object's name."""
+"""Characters of a key or another text in an object's name."""
+MAX_NAME: Final = MAX_TEXT + 64
+_MARK_ROOM: Final = 32
+
+LEFT_OUT: Final = "left-out"
+"""The operation of a record whose object is a number of records that were not written."""
+
+Action: TypeAlias = tuple[int, int, str, str, str, list[str], str, bool]
+"""Index, log time, accessor, address, operation, objects, outcome, and whether it is protected."""
 
 OUTCOMES: Final = ("changed", "unchanged", "refused", "denied")
 
@@ -26,7 +35,7 @@ _HASH_LENGTH: Final = len(_HASH_START) + 64 + len(b'"}')
 _END_START: Final = b'{"End":'
 
 
-class AuditRecord(msgspec.Struct, frozen=True, rename="pascal", gc=False):
+class AuditRecord(msgspec.Struct, frozen=True, rename="pascal", gc=False, omit_defaults=True):
     """One mutation, or one denied attempt. It never holds a value or a secret."""
 
     seq: int
@@ -39,9 +48,10 @@ class AuditRecord(msgspec.Struct, frozen=True, rename="pascal", gc=False):
     outcome: str
     """One of :data:`OUTCOMES`."""
     prev: str
+    prev_protected: str = ""
 
 
-class AuditMatch(AuditRecord, frozen=True):
+class AuditMatch(AuditRecord, frozen=True, kw_only=True, omit_defaults=False):
     """A record that a search found."""
 
     hash: str
@@ -60,18 +70,20 @@ class AuditEvent(msgspec.Struct, frozen=True):
 
 
 class AuditPage(msgspec.Struct, frozen=True):
-    """Consecutive records. ``last`` is the number of the newest one in the log."""
+    """Records, ascending. ``last`` is the number of the newest one in the log."""
 
     last: int
     lines: list[bytes]
 
 
-class ExportEnd(msgspec.Struct, frozen=True, rename="pascal"):
+class ExportEnd(msgspec.Struct, frozen=True, rename="pascal", omit_defaults=True):
     """The last line of an export, which shows that no record is missing at either end."""
 
     first: int
     last: int
     hash: str
+    complete_from: int = 0
+    """The record after the last gap, before which all are protected; 0 without a gap."""
 
     @property
     def line(self) -> bytes:
@@ -87,13 +99,22 @@ _encode: Final = msgspec.json.Encoder().encode
 _decode: Final = msgspec.json.Decoder(AuditRecord).decode
 
 
+def shortened(name: str, limit: int = MAX_NAME) -> str:
+    """``name`` in at most ``limit`` characters, with a mark if it was cut."""
+    if len(name) <= limit:
+        return name
+    kept = limit - _MARK_ROOM
+    return f"{name[:kept]}* (+{len(name) - kept} characters)"
+
+
 def mentions(objects: Iterable[str], text: str) -> bool:
     """Whether the lower-case ``text`` is part of a name, or lies below one that ends in ``*``."""
     for name in map(str.lower, objects):
         if text in name:
             return True
-        prefix, star, _ = name.rpartition("*")
-        if star and (text.startswith(prefix) or f"kv/{text}".startswith(prefix)):
+        prefix, star, mark = name.rpartition("*")
+        is_open = star and (not mark or mark.startswith(" (+"))
+        if is_open and (text.startswith(prefix) or f"kv/{text}".startswith(prefix)):
             return True
     return False
 
@@ -120,15 +141,18 @@ def _unsealed(line: bytes) -> tuple[AuditRecord, str] | None:
 def verify(lines: Iterable[bytes]) -> tuple[ExportEnd, bool]:
     """The extent of an intact chain, and whether it has the end line of an export.
 
+    It may begin with protected records that have gaps after them, if the end line says so.
+
     Raises:
         BrokenChain: a line is damaged, or an entry is missing or out of place.
     """
-    found, has_end = ExportEnd(0, 0, ""), False
+    found, has_end, all_protected = ExportEnd(0, 0, ""), False, True
+    gaps: list[tuple[int, BrokenChain]] = []
     for number, line in enumerate(lines, 1):
         if has_end:
             raise BrokenChain(f"line {number} follows the end of the export")
         if line.startswith(_END_START):
-            _check_end(line, found)
+            _check_end(line, found, gaps)
             has_end = True
             continue
         unsealed = _unsealed(line)
@@ -136,21 +160,38 @@ def verify(lines: Iterable[bytes]) -> tuple[ExportEnd, bool]:
             entry = f"entry {found.last + 1}" if found.last else "the first entry"
             raise BrokenChain(f"{entry} (line {number}) is damaged: its hash does not match")
         record, digest = unsealed
+        all_protected &= not found.last or record.prev_protected == found.hash
         if found.last and record.seq > found.last + 1:
-            raise BrokenChain(f"entry {found.last + 1} is missing before line {number}")
-        if found.last and (record.seq, record.prev) != (found.last + 1, found.hash):
+            gaps.append((record.seq, _missing(found.last + 1, record, number)))
+            if not all_protected:
+                raise gaps[-1][1]
+        elif found.last and (record.seq, record.prev) != (found.last + 1, found.hash):
             raise BrokenChain(f"entry {record.seq} (line {number}) does not follow {found.last}")
-        found = ExportEnd(found.first or record.seq, record.seq, digest)
+        found = ExportEnd(found.first or record.seq, record.seq, digest, gaps[-1][0] if gaps else 0)
+    if gaps and not has_end:
+        raise gaps[0][1]
     return found, has_end
 
 
-def _check_end(line: bytes, found: ExportEnd) -> None:
+def _missing(first: int, record: AuditRecord, number: int) -> BrokenChain:
+    """The error for a gap from ``first`` to ``record``, most of which may be rightly evicted."""
+    if record.seq > first + 1 and record.prev_protected:
+        return BrokenChain(
+            f"an entry from {first} to {record.seq - 1} is missing before line {number}"
+        )
+    return BrokenChain(f"entry {first} is missing before line {number}")
+
+
+def _check_end(line: bytes, found: ExportEnd, gaps: list[tuple[int, BrokenChain]]) -> None:
     if line == found.line:
         return
     try:
         end = msgspec.json.decode(line[len(_END_START) : -1], type=ExportEnd)
     except (ValueError, RecursionError):
         end = found
+    for after, error in gaps:
+        if after > end.complete_from:
+            raise error
     if end.first < found.first or end.last > found.last:
         missing = found.last + 1 if end.first == found.first else end.first
         raise BrokenChain(f"entry {missing} is missing, or the end line is damaged")

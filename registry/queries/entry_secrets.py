@@ -23,11 +23,12 @@ from .acl_filter import HIDDEN
 
 T = TypeVar("T")
 
+_PEM_KEY: Final = "PRIVATE KEY-----"
 _WORDS: Final = "authorization|cookie|token|secret|passw|credential|(?:api|access|private).?key"
 _CREDENTIAL_NAME: Final = re.compile(rf"{_WORDS}|(?<![a-z])(?:auth|key)$", re.IGNORECASE)
 """Of a header, a query parameter, or a member of a free-form object."""
 _HOLDS_CREDENTIAL: Final = re.compile(
-    rf'PRIVATE KEY-----|://[^/@\s]{{1,512}}@|\bbearer \S|(?:{_WORDS})[\w-]{{0,32}}["=]',
+    rf'{_PEM_KEY}|://[^/@\s]{{1,512}}@|\bbearer \S|(?:{_WORDS})[\w-]{{0,32}}["=]',
     re.IGNORECASE,
 )
 """PEM, a URL with a user or a token, or JSON for Envoy."""
@@ -99,8 +100,8 @@ def _is_credential(name: object) -> bool:
 
 
 def _is_key(struct: Any, field: str) -> bool:
-    if field == "private_key":
-        return isinstance(struct, InlineCertificate)
+    if isinstance(struct, InlineCertificate):  # a chain may have a key among its certificates
+        return field == "private_key" or (field == "certificate" and _PEM_KEY in struct.certificate)
     if field != "jwks":
         return False
     try:

@@ -28,7 +28,7 @@ class Audit:
     summary: Callable[[Any], str] | None = None
     """One name that stands for all the records."""
     targets: Callable[[Any], Iterable[str]] = lambda _: ()
-    """What it was aimed at, for when no record changed."""
+    """What it was aimed at, before format version 8; since then see ``fsm/audit_names.py``."""
     without_records: bool = False
     """Whether it changes the state, but no record of a table."""
 

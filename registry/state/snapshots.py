@@ -25,7 +25,7 @@ import msgspec
 
 from lictor.registry.model.history import FAIR_SINCE, Retention
 
-from .audit_log import AuditLine, AuditLog
+from .audit_log import AuditHead, AuditLine, AuditLog
 from .gc_untracked import untracked
 from .history import Commit, Extent, History, Sifted, Version
 from .holes import Holes
@@ -145,7 +145,7 @@ _STORED_COMMITS: Final = msgspec.msgpack.Decoder(
 
 KINDS: Final[tuple[type[Any], ...]] = (
     Head, TableHead, Tombstones, Changes, Rows, Staged, StagedEnd, End,
-    HistoryHead, Commits, AuditLines, HistoryHoles,
+    HistoryHead, Commits, AuditLines, HistoryHoles, AuditHead,
 )  # fmt: skip
 """A frame's kind is its struct's position here; new ones go last."""
 
@@ -227,7 +227,7 @@ class StateCopy:
         self._history = HistoryHead(state.retention, copy(history.extent), audit.last, audit.hash)
         self._holes = HistoryHoles(history.sifted, history.holes.after(0))
         self._commits = history.retained()
-        self._audit_lines = audit.read(0)
+        self._audit_head, self._audit_lines = audit.head(), audit.read(0)
         staged = state.staged if with_staged else None
         self._staged = staged.loader.progress(staged.id, staged.parts) if staged else None
         self._inner = StateCopy(staged.loader.state) if staged is not None else None
@@ -276,14 +276,17 @@ class StateCopy:
                 yield self._holes
             for commits in _batches(self._commits, sizes_of=lambda some: [c.cost for c in some]):
                 yield Commits(msgspec.Raw(_encoder.encode(commits)))
-            for lines in _batches(
-                self._audit_lines, sizes_of=lambda some: [len(x.line) for x in some]
-            ):
-                yield AuditLines(lines)
+            yield from self._audit_frames()
         if self._staged is not None and self._inner is not None:
             yield self._staged
             yield from self._inner._contents()  # noqa: SLF001 - another of the same
             yield StagedEnd()
+
+    def _audit_frames(self) -> Iterator[AuditHead | AuditLines]:
+        if self._audit_head is not None:
+            yield self._audit_head
+        for lines in _batches(self._audit_lines, sizes_of=lambda some: [len(x.line) for x in some]):
+            yield AuditLines(lines)
 
 
 def _row_frames(table: str, rows: list[Any]) -> Iterator[Rows]:
@@ -464,7 +467,7 @@ class Loader(Generic[StoreT]):
         state = self.state
         if isinstance(content, HistoryHead):
             state.retention, state.history.extent = content.retention, content.extent
-            state.audit.last, state.audit.hash = content.audit_last, content.audit_hash
+            state.audit.start_at(content.audit_last, content.audit_hash)
         elif isinstance(content, HistoryHoles):
             state.history.sifted, state.history.holes = content.sifted, Holes(content.holes.items())
             self.format_version = max(self.format_version, FAIR_SINCE)
@@ -473,6 +476,9 @@ class Loader(Generic[StoreT]):
                 versions = tuple(map(self._version, stored))
                 if self._store_records:
                     state.history.extend([Commit(index, time, accessor, cost, versions)])
+        elif isinstance(content, AuditHead):
+            state.audit.resume(content)
+            self.format_version = max(self.format_version, FAIR_SINCE)
         elif isinstance(content, AuditLines):
             if self._store_records:
                 state.audit.extend(content.lines)

@@ -114,6 +114,7 @@ async def test_a_purge_clears_the_files_of_every_server(cluster, world, tmp_path
     assert list(tmp_path.glob("*/damaged-*")) == []
 
 
+@pytest.mark.soak
 @simulated(3, **{"history.enabled": False})
 async def test_a_purge_needs_no_history_and_waits_for_a_full_disk(cluster, world):
     def holders():
@@ -148,10 +149,14 @@ async def test_an_entry_is_purged_in_each_datacenter_by_itself(cluster):
     await until_far_has(1)
     await cluster.call("s0", "DELETE", "/v1/config/inline-certificate/a")
     await until_far_has(2)
-    for name in ("far", "s0"):
+    assert await cluster.status("s0", "DELETE", f"{path}?dc=unknown") == 500
+    assert await cluster.status("s0", "GET", "/v1/lictor/audit/search?dc=unknown") == 500
+    for name, through, datacenter in (("far", "s0", "dc2"), ("s0", "far", "dc1")):
         _, written = revisions = await cluster.get(name, path)
         assert key_text(entry) in json.dumps(revisions)
-        assert await cluster.call(name, "DELETE", path) == 1
+        assert await cluster.call(through, "DELETE", f"{path}?dc={datacenter}") == 1
+        search = f"/v1/lictor/audit/search?operation=purge&dc={datacenter}"
+        assert len(await cluster.get(through, search)) == 1
         assert [each.get("Purged") for each in await cluster.get(name, path)] == [None, True]
         at = f"?at={written['Index']}"
         assert await cluster.status(name, "GET", f"/v1/config/inline-certificate/a{at}") == 410

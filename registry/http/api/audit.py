@@ -21,6 +21,7 @@ route = RouteTable(
     "lictor",
     {
         "after": ("integer", "Only records after this `Seq`, beginning with the oldest."),
+        "all": ("flag", "Also the older protected records, between which others were evicted."),
         "before": ("integer", "Only records before this `Seq`."),
         "object": ("string", "A part of an object's name, in any letter case."),
         "accessor": ("string", "The start of a token's accessor, or a part of its description."),
@@ -30,16 +31,17 @@ route = RouteTable(
         "until": ("string", "Only records at or before this RFC 3339 time."),
     },
     since="lictor",
+    forward="all",
 )
 
 
-class HashedAuditRecord(AuditRecord, frozen=True):
+class HashedAuditRecord(AuditRecord, frozen=True, kw_only=True):
     """An audit record as a line of the log has it."""
 
     hash: str
 
 
-@route("GET", "/v1/lictor/audit", acl=AUDITOR, blocking=True, query=("after", "limit"))
+@route("GET", "/v1/lictor/audit", acl=AUDITOR, blocking=True, query=("after", "limit", "all"))
 def read_audit(request: Request) -> Ask[list[HashedAuditRecord]]:
     """Read the newest audit records, or those after the number ``?after``, oldest first."""
 
@@ -48,7 +50,8 @@ def read_audit(request: Request) -> Ask[list[HashedAuditRecord]]:
         # the charset turns off pretty-printing: the hashes cover these very bytes
         return Reply(200, b"[%b]" % b",\n".join(page.lines), f"{JSON}; charset=utf-8")
 
-    return Ask(q.ReadAudit(_seq(request, "after"), limit_of(request)), present)
+    question = q.ReadAudit(_seq(request, "after"), limit_of(request), "all" in request.query)
+    return Ask(question, present)
 
 
 @route(

@@ -6,6 +6,7 @@ from typing import Final
 
 from lictor.registry.config_entries.kinds import KINDS
 from lictor.registry.http.routing.errors import bad_request
+from lictor.registry.http.routing.options import check_datacenter
 from lictor.registry.http.routing.outcomes import Propose
 from lictor.registry.http.routing.past import moment
 from lictor.registry.http.routing.request import Request
@@ -56,9 +57,10 @@ def list_deleted_keys(request: Request) -> q.ListKeyEvents:
     return q.ListKeyEvents(request.rest, True, limit_of(request), *_page(request))  # noqa: FBT003
 
 
-@route("DELETE", "/v1/lictor/history/kv/{key}", acl="key:write", query=("recurse",))
+@route("DELETE", "/v1/lictor/history/kv/{key}", acl="key:write", forward="all", query=("recurse",))
 def purge_key(request: Request) -> Propose[int]:
     """Erase the past values of a key, or with ``?recurse`` of a prefix; return their number."""
+    check_datacenter(request.query, request.config.datacenter)
     return Propose(PurgeHistory(*_keys(request)))
 
 
@@ -70,11 +72,12 @@ def list_entry_revisions(request: Request) -> q.ListRevisions:
     return q.ListRevisions(*_entry(request), limit_of(request))
 
 
-@route("DELETE", "/v1/lictor/history/config/{entry}", acl="service:write")
+@route("DELETE", "/v1/lictor/history/config/{entry}", acl="service:write", forward="all")
 def purge_entry(request: Request) -> Propose[int]:
-    """Erase the past revisions of the entry ``kind/name`` in this datacenter; return how many."""
+    """Erase the past revisions of the entry ``kind/name`` in one datacenter; return how many."""
     kind, name = _entry(request)
     input_limits.NAME.check(len(name), "Name")
+    check_datacenter(request.query, request.config.datacenter)
     return Propose(PurgeEntry(kind, name))
 
 

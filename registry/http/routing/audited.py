@@ -6,7 +6,7 @@ local to an agent or go through gossip or Raft's membership. A new route is repo
 
 from __future__ import annotations
 
-from lictor.registry.model.audit import MAX_TEXT
+from lictor.registry.model.audit import MAX_TEXT, shortened
 from lictor.registry.model.operator import AuditedRequest
 
 from .request import Request
@@ -35,4 +35,4 @@ def report_request(request: Request, path: str, *, denied: bool, with_rest: bool
 
 
 def _text(text: str) -> str:
-    return text[:MAX_TEXT].encode(errors="replace").decode()
+    return shortened(text, MAX_TEXT).encode(errors="replace").decode()

@@ -33,8 +33,11 @@ def _require_auditor(caller: Caller, _: q.Question, value: object) -> object:
 def read_audit(view: View, question: q.ReadAudit) -> AuditPage:
     """See :class:`~.questions.ReadAudit`."""
     log, limit = view.state.audit, _bounded(question.limit)
-    after = max(0, log.last - limit) if question.after is None else question.after
-    lines = [each for each in log.read(after, limit) if each.index <= view.state.index]
+    if question.after is None:
+        lines = log.newest(limit, with_older=question.with_older)
+    else:
+        lines = log.read(question.after, limit, with_older=question.with_older)
+    lines = [each for each in lines if each.index <= view.state.index]
     _watch(view)
     spend(sum(1 + units_of(len(each.line)) for each in lines))
     return AuditPage(log.last, [each.line for each in lines])
@@ -88,7 +91,7 @@ def _is_in_range(line: AuditLine, question: q.SearchAudit) -> bool:
 def _watch(view: View) -> None:
     log = view.state.audit
     view.topics.add(audit_log.TOPIC)
-    view.raise_index(max((each.index for each in log.read(log.last - 1)), default=1))
+    view.raise_index(max((each.index for each in log.newest(1)), default=1))
 
 
 def _bounded(limit: int) -> int:
