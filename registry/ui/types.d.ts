@@ -265,6 +265,10 @@ interface Edge {
   P50: number | null;
   P95: number | null;
   P99: number | null;
+  /** Set if no more than this is known; null has no bound. */
+  P50Range?: [number, number | null];
+  P95Range?: [number, number | null];
+  P99Range?: [number, number | null];
 }
 
 interface Traffic {
@@ -315,7 +319,22 @@ interface Revision {
 
 interface RollbackPlan {
   To: number;
-  Changes: { Key: string; Current: KVEntry | null; Restored: KVEntry | null; Purged?: boolean }[];
+  Changes: { Key: string; Current: KVEntry | null; Restored: KVEntry | null; Purged?: boolean; Locked?: boolean }[];
+}
+
+interface KeyEvent {
+  Index: number;
+  Time: string;
+  Accessor: string;
+  Key: string;
+  Action: string;
+  PreviousIndex: number;
+}
+
+interface KeyEvents {
+  Changes: KeyEvent[];
+  Next: string;
+  CompleteAfter: number;
 }
 
 interface StatusChange {

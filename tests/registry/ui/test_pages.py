@@ -90,7 +90,7 @@ def write_by_transaction(demo, key, value):
 
 
 PAGES = {
-    "services": ("services", "3 of 3 instances healthy", "critical", HOSTILE),
+    "services": ("services", "apimesh3 of 3 instances healthy", "critical", HOSTILE),
     "instances": ("services/api/instances", "api-3", "client-2", "sidecar"),
     "instance": ("services/web/instances/client-1/web-1/health-checks", "200 OK", "Upstreams"),
     "hostile": (f"services/{EVIL}/instances/external/{EVIL}/health-checks", f"a={HOSTILE}"),
@@ -105,6 +105,7 @@ PAGES = {
     "kv-edit": ("kv/app/settings.json/edit?edit", "lictor kv put -cas"),
     "kv-empty": ("kv/nothing/", "No keys here", "lictor kv put nothing/greeting"),
     "kv-history": ("kv/app/db/host/edit?history", "- localhost", "+ db.service.consul"),
+    "kv-timeline": ("kv/app/?timeline", "update db/host", "Roll back to before this"),
     "timeline": ("services/shop/timeline", "added→critical", HOSTILE),
     "audit": ("audit?operation=kv-set", "kv/app/db/host", "changed"),
     "intentions": ("intentions", "1 HTTP permission", HOSTILE),
@@ -448,7 +449,7 @@ def mesh_of(pairs):
     figures = {"Protocol": "http", "Requests": 600, "Failures": 0, "Denied": 0, "Rate": 10.0}
     times = {"SuccessRate": 1.0, "P50": 0.002, "P95": 0.01, "P99": 0.05}
     edges = [{"Source": a, "Destination": b, **figures, **times} for a, b in pairs]
-    edges[0] |= {"SuccessRate": 0.5, "Failures": 300}
+    edges[0] |= {"SuccessRate": 0.5, "Failures": 300, "P50": 0.1263, "P95Range": [0.1, 0.25]}
     return {"Window": 60.0, "Truncated": False, "Edges": edges}
 
 
@@ -465,7 +466,7 @@ def test_nothing_overlaps_in_a_mesh_with_cycles(tab):
     mesh = mesh_of([*(pair.split(">") for pair in calls.split()), ("cron", HOSTILE)])
     tab.page.route("**/v1/lictor/traffic*", lambda route: route.fulfill(json=mesh))
     tab.open("topology")
-    tab.shows("8 · 11", "50%")
+    tab.shows("8 · 11", "50%", "130 ms", "100\N{EN DASH}250 ms")
     assert tab.main.locator(".diagram rect").evaluate_all(OVERLAPS) == 0
     tab.audit("topology-cycles")
 

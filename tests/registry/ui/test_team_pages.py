@@ -14,7 +14,7 @@ from playwright.sync_api import expect
 from support.browser import HOSTILE, new_tab
 from support.polling import wait_for
 from support.reverse_proxy import reverse_proxy
-from support.soak import sample
+from support.soak import SOAK, sample
 
 pytestmark = [pytest.mark.acceptance, pytest.mark.slow, pytest.mark.needs_browser]
 
@@ -94,6 +94,12 @@ def api(context, tmp_path_factory):
 def proxy(api):
     with reverse_proxy(api.agent.ports.http, ROUTES) as url:
         yield url
+
+
+def look_at(tab, name):
+    """Accessibility, both themes and a narrow screen; that is slow, so only in a long run."""
+    if SOAK:
+        tab.audit(name)
 
 
 def log_in(tab, secret):
@@ -182,6 +188,7 @@ def test_a_changed_form_asks_before_every_way_out(tab, api):
     tab.shows("by Payments team (yours)")
 
 
+@pytest.mark.soak
 def test_another_template_does_not_replace_an_entry_without_a_question(tab):
     tab.go("config/create")
     tab.field("Entry as JSON").fill("{typed")
@@ -210,7 +217,7 @@ def test_the_editor_shows_a_diff_and_warns_of_broken_syntax(tab, api, name, stor
     tab.lacks("not valid")
     tab.field("Value").fill(broken)
     tab.shows(f"not valid {name}")
-    tab.audit(f"team-editor-{name}", dark=False)
+    look_at(tab, f"team-editor-{name}")
     tab.click("Save")
     expect(tab.dialog).to_contain_text("line 3")
     assert api.value(name) == stored
@@ -219,6 +226,7 @@ def test_the_editor_shows_a_diff_and_warns_of_broken_syntax(tab, api, name, stor
     assert api.value(name) == broken
 
 
+@pytest.mark.soak
 def test_a_lock_names_its_holder_and_can_be_ended(tab, api):
     api.register("db-host", None)
     body = {"Name": "patroni", "Node": "db-host", "NodeChecks": [], "TTL": "1h"}
@@ -229,14 +237,65 @@ def test_a_lock_names_its_holder_and_can_be_ended(tab, api):
         tab.click(action)
         expect(tab.dialog).to_contain_text("teams/pay/pg/leader is locked by patroni on db-host")
         if path:
-            tab.audit("team-delete-locked", dark=False)
+            look_at(tab, "team-delete-locked")
         tab.confirm("Cancel")
     tab.shows("Holderpatroni", "Nodedb-host", "15s")
-    tab.audit("team-lock", dark=False)
+    look_at(tab, "team-lock")
     tab.click("End session")
     tab.confirm("End session")
     tab.lacks("patroni")
     assert api("GET", f"session/info/{session}") == []
+
+
+@pytest.mark.soak
+def test_deleted_keys_and_folders_are_found_and_restored(tab, api):
+    keys = ("old/note", "old/app/a", "old/app/sub/b", "old/app/")
+    for key in keys:
+        api.put(key, f"value of {key}")
+    crowd = [{"KV": {"Verb": "set", "Key": f"teams/pay/big/a/{number}"}} for number in range(120)]
+    api("PUT", "txn", crowd)
+    api.put("big/z", "on the next page")
+    api("DELETE", "kv/teams/pay/big/?recurse")
+    api("DELETE", "kv/teams/pay/old/app/?recurse", token=TEAM)
+    api("DELETE", "kv/teams/pay/old/note")
+    api("PUT", "kv/teams/bank/vault", b"1")
+    api("DELETE", "kv/teams/bank/vault")
+    tab.go("kv/")
+    tab.click("Deleted")
+    tab.shows("teams/pay/old/app/sub/b", "Payments team")
+    tab.lacks("vault")
+    look_at(tab, "team-deleted")
+    for folder, action in (
+        ("old", "Restore folder"),
+        ("old", "Restore"),
+        ("big", "Restore folder"),
+    ):
+        tab.go(f"kv/teams/pay/{folder}/?deleted")
+        tab.click(action)
+        tab.confirm("Roll back")
+        expect(tab.dialog).to_have_count(0)
+    assert [api.value(key) for key in keys] == [f"value of {key}" for key in keys]
+    assert api.value("big/z") == "on the next page"
+    tab.go("kv/teams/pay/old/app/")
+    tab.click("a key with a value")
+    tab.shows("value of old/app/")
+
+
+def test_a_rollback_from_the_timeline_lists_and_spares_a_lock(tab, api):
+    api.put("svc/pool", "10")
+    api.put("svc/pool", "0")
+    session = api("PUT", "session/create", {"NodeChecks": []})["ID"]
+    assert api("PUT", f"kv/teams/pay/svc/job?acquire={session}", b"mine")
+    tab.go("kv/teams/pay/svc/?timeline")
+    undo = tab.main.get_by_role("button", name="Roll back to before this")
+    undo.first.click()
+    expect(tab.main.get_by_role("alert")).to_contain_text("svc/job stays as it is")
+    undo.nth(1).click()
+    expect(tab.dialog).to_contain_text(re.compile(r"svc/job stays as it is.*- 0\+ 10"))
+    look_at(tab, "team-rollback")
+    tab.confirm("Roll back")
+    expect(tab.dialog).to_have_count(0)
+    assert (api.value("svc/pool"), api.value("svc/job")) == ("10", "mine")
 
 
 def certificate():
@@ -281,6 +340,7 @@ def test_a_private_key_is_behind_show_and_can_be_purged(tab, api):
         assert not any(each.get("Entry") or each.get("KV", {}).get("Value") for each in revisions)
 
 
+@pytest.mark.soak
 def test_instances_are_counted_with_their_nodes_and_sidecars(tab, api):
     def check(service, status="passing", name="c"):
         return {"Name": f"{service}{name}", "ServiceID": service, "Status": status}
@@ -302,7 +362,7 @@ def test_instances_are_counted_with_their_nodes_and_sidecars(tab, api):
     tab.go("services")
     tab.shows("1 of 4 instances healthy2 critical, 1 warning", "1 of 1 instance healthy")
     tab.lacks("bank")
-    tab.audit("team-services", dark=False)
+    look_at(tab, "team-services")
 
 
 NAMES = {
@@ -312,7 +372,7 @@ NAMES = {
 }  # fmt: skip
 
 
-@pytest.mark.parametrize("case", ["dots", *sample(list(NAMES)[1:], 4)])
+@pytest.mark.parametrize("case", sample(NAMES, len(NAMES)))
 def test_every_page_works_for_any_name(tab, api, case):
     name = NAMES[case]
 
@@ -467,9 +527,10 @@ def test_a_page_shows_every_field_also_one_that_it_does_not_know(tab, operator, 
     ):
         tab.go(page)
         tab.shows(text)
-        tab.audit(f"team-{name}", dark=False)
+        look_at(tab, f"team-{name}")
 
 
+@pytest.mark.soak
 def test_the_whole_audit_log_is_searched(operator, api):
     api.put("needle", "1")
     api.put("needle", "2", ROOT)
@@ -482,7 +543,7 @@ def test_the_whole_audit_log_is_searched(operator, api):
     tab.shows("2 records")
     tab.field("Token").fill("payments")
     tab.shows("1 record", "Payments team")
-    tab.audit("team-audit", dark=False)
+    look_at(tab, "team-audit")
     tomorrow = datetime.now(UTC) + timedelta(days=2)
     tab.field("From").fill(f"{tomorrow:%Y-%m-%dT%H:%M}")
     tab.click("Clear search")

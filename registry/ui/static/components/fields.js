@@ -4,6 +4,7 @@
  */
 
 import { h } from "../core/dom.js";
+import { hostPort } from "../core/format.js";
 import { mono } from "./badges.js";
 import { behindShow, hasPrivateKey } from "./secrets.js";
 
@@ -55,6 +56,7 @@ export function nested(value) {
       value.map((each) => h("li", {}, nested(each))),
     );
   }
+  if (Object.keys(value).join() === "Address,Port") return mono(hostPort(String(value.Address), value.Port));
   const rows = Object.entries(value).filter(([, each]) => !isEmpty(each));
   return h(
     "dl",

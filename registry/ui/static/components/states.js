@@ -85,7 +85,9 @@ export function failure(error, needs) {
   }
   if (error.message.includes("No path to datacenter")) {
     const home = linkButton(`Go to ${settings.datacenter}`, to(["services"], {}, settings.datacenter));
-    return state("Datacenter not reachable", "Check its name, and that its servers have joined the WAN pool.", home);
+    const advice =
+      "Check its name, and that its servers have joined the WAN pool. Some pages are served only by its own agents.";
+    return state("Datacenter not reachable", advice, home);
   }
   return state(error.status === 404 ? "Not found" : "The request failed", `${error.message} (HTTP ${error.status})`);
 }

@@ -7,6 +7,7 @@ export const naturally = new Intl.Collator("en", { numeric: true }).compare;
 
 const grouped = new Intl.NumberFormat("en");
 const short = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 });
+const rough = new Intl.NumberFormat("en", { maximumSignificantDigits: 2 });
 const relative = new Intl.RelativeTimeFormat("en", { numeric: "auto" });
 
 /** @type {[Intl.RelativeTimeFormatUnit, number][]} */
@@ -35,10 +36,19 @@ export const rate = (perSecond) => `${short.format(Math.round(perSecond * 100) /
  */
 export const percent = (share) => (share === null ? NONE : `${Math.floor(share * 1000 + 1e-9) / 10}%`);
 
-/** @param {number | null} seconds */
-export function latency(seconds) {
+/**
+ * A percentile of an edge's latency. It is read from a histogram, so it has two digits, or is a range.
+ * @param {Edge} edge
+ * @param {"P50" | "P95" | "P99"} name
+ */
+export function latency(edge, name) {
+  const [seconds, range] = [edge[name], edge[`${name}Range`]];
   if (seconds === null) return NONE;
-  return seconds < 0.9995 ? `${short.format(seconds * 1000)} ms` : `${short.format(seconds)} s`;
+  const [from, until] = range ?? [seconds, seconds];
+  const [factor, unit] = (until ?? from) < 0.995 ? [1000, "ms"] : [1, "s"];
+  const text = (/** @type {number} */ value) => rough.format(value * factor);
+  if (until === null) return `over ${text(from)} ${unit}`;
+  return range ? `${text(from)}–${text(until)} ${unit}` : `${text(from)} ${unit}`;
 }
 
 /**

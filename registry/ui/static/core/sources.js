@@ -88,6 +88,13 @@ export const revisions = (subject, limit, needs) => ({
   needs,
 });
 
+/** @type {(list: "folder" | "deleted", prefix: string, page: string) => Source<KeyEvents>} */
+export const keyEvents = (list, prefix, page) => ({
+  path: `lictor/history/${list}/${prefix}`,
+  query: { limit: 100, page },
+  needs: "key:read or key:list",
+});
+
 /** @type {(name: string, limit: number) => Source<StatusChange[]>} */
 export const timeline = (name, limit) => ({
   path: `lictor/history/health/${name}`,

@@ -246,10 +246,19 @@ function editor(text, original, before) {
 function askToDelete(signal, entry) {
   const { Kind: kind, Name: name, ModifyIndex: index } = entry;
   const command = lictor("config delete", { kind, name, cas: true, "modify-index": index });
+  const purge = purgeEntry(kind, name);
   confirmDelete(signal, "Delete this config entry?", {
     detail: h("p", {}, `Proxies stop following ${kind} ${name} at once.`),
     command: orCurl(command, "DELETE", `config/${kind}/${name}`, { cas: index }),
-    purge: purgeEntry(kind, name),
+    purge: {
+      ...purge,
+      async run() {
+        // A secondary datacenter learns of the delete from the primary, and a purge spares what is current.
+        if (await read(sources.configEntry(kind, name)))
+          throw new Error("this datacenter still has the entry. Try again.");
+        await purge.run();
+      },
+    },
     async remove() {
       if (!(await deleteEntry(entry)))
         throw new Error("Not deleted: the entry has changed. Close this and look at it again.");

@@ -39,7 +39,7 @@ export async function confirmDelete(signal, title, { detail, command, remove, pu
   const { Enabled } = await read(sources.historyStatus);
   const erase = checkbox(false);
   const stays =
-    "It stays in the history and in new snapshots: a token that may read it can read its past, and it can be rolled back.";
+    "It stays in the history, unless that excludes it, and so in new snapshots. A token that may read it can read its past, and it can be rolled back.";
   let removed = false;
   confirm(signal, title, {
     detail: [

@@ -13,8 +13,8 @@ import { tokenName } from "./tokens.js";
 const STEP = 20;
 const MAX_LIMIT = 1000;
 
-/** @type {Record<string, Tone>} */
-const TONES = { create: "good", update: "info", delete: "bad" };
+/** @type {Record<string, Tone>} By action. */
+export const TONES = { create: "good", update: "info", delete: "bad" };
 
 /** How many revisions or changes the page asks for. */
 export const limit = () => Math.min(Math.max(Math.trunc(Number(param("limit"))) || STEP, 1), MAX_LIMIT - 1);
@@ -25,6 +25,21 @@ export function showOlder(found) {
     found > limit() &&
     limit() < MAX_LIMIT - 1 &&
     h("div", {}, linkButton("Show older", here({ limit: limit() * 4 }), "small"))
+  );
+}
+
+/**
+ * Show in `problem` why `attempt` failed, if it does.
+ * @param {HTMLElement} problem
+ * @param {Promise<void>} attempt
+ */
+export function reportTo(problem, attempt) {
+  return attempt.then(
+    () => replace(problem),
+    (error) => {
+      replace(problem, writeFailure(error));
+      problem.scrollIntoView({ block: "nearest" });
+    },
   );
 }
 
@@ -45,11 +60,7 @@ export function revisions(signal, { source, permission, text, rollBack }) {
     const item = (/** @type {Revision} */ revision, /** @type {number} */ position) => {
       const { Action, Index, Time, Accessor, Purged } = revision;
       const previous = all[position + 1];
-      const ask = () =>
-        rollBack(Index).then(
-          () => replace(problem),
-          (error) => replace(problem, writeFailure(error)),
-        );
+      const ask = () => reportTo(problem, rollBack(Index));
       return h(
         "li",
         {},

@@ -8,7 +8,7 @@ import { notice } from "../../components/states.js";
 import { fromBase64, toText } from "../../core/bytes.js";
 import { h, patch } from "../../core/dom.js";
 import { fitsInURL, navigate } from "../../core/location.js";
-import { addressOf, isFolder, put, readKey } from "./store.js";
+import { addressOf, keyAddress, put, readKey } from "./store.js";
 import { syntaxCheck } from "./syntax.js";
 
 /** Milliseconds without typing before the draft is compared and checked. */
@@ -79,7 +79,7 @@ export function editor(signal, folder, entry) {
   async function save() {
     if (await write().run()) {
       toast(`Saved ${key()}`);
-      navigate(addressOf(key()), { replace: true });
+      navigate(value.value ? keyAddress(key()) : addressOf(key()), { replace: true });
       return true;
     }
     seen = await readKey(key());
@@ -113,7 +113,7 @@ export function editor(signal, folder, entry) {
     action: "Save",
     command: () => write().command,
     submit,
-    cancel: cancelTo(addressOf(entry && !isFolder(entry.Key) ? entry.Key : folder)),
+    cancel: cancelTo(entry ? keyAddress(entry.Key) : addressOf(folder)),
   });
   element.addEventListener("input", () => {
     clearTimeout(timer);

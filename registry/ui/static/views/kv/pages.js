@@ -3,20 +3,23 @@
 import { otherFacts } from "../../components/fields.js";
 import { following, ifWritable, live, once } from "../../components/live.js";
 import { button, code, facts, heading, link, linkButton, tabs } from "../../components/page.js";
-import { empty } from "../../components/states.js";
+import { empty, notice } from "../../components/states.js";
 import { toolbar } from "../../components/table.js";
+import { read } from "../../core/api.js";
 import { fromBase64, toText } from "../../core/bytes.js";
 import { h, replace } from "../../core/dom.js";
 import { count } from "../../core/format.js";
 import { hasParam, param } from "../../core/location.js";
 import { lictor } from "../../core/shell.js";
 import * as sources from "../../core/sources.js";
+import { deletedKeys, folderTimeline } from "../history/folder.js";
 import { folderRollback, keyHistory } from "../history/kv.js";
+import { confirmPurge, purgeKeys } from "../history/purge.js";
 import { lockHolder } from "../sessions.js";
 import { editor } from "./editor.js";
 import { askToDelete } from "./remove.js";
 import { search } from "./search.js";
-import { addressOf, isFolder, parentOf, readKey } from "./store.js";
+import { addressOf, isFolder, keyAddress, parentOf, readKey } from "./store.js";
 import { tree } from "./tree.js";
 
 /**
@@ -27,7 +30,7 @@ export function kv(signal, ...path) {
   const last = path.at(-1);
   if (last === "create") return create(signal, [...path.slice(0, -1), ""].join("/"));
   const name = param("key") || (last === "edit" && path.length > 1 ? path.slice(0, -1) : path).join("/");
-  if (!isFolder(name)) return key(signal, name);
+  if (!isFolder(name) || (name && hasParam("value"))) return key(signal, name);
   if (hasParam("rollback")) return [heading("Roll back", { parents: trail(name) }), folderRollback(signal, name)];
   return hasParam("create") ? create(signal, name) : folder(signal, name);
 }
@@ -49,37 +52,64 @@ function create(signal, prefix) {
 }
 
 /** @type {View} */
+function keys(signal, prefix) {
+  const advice = ["Create one, or look among the ", link("deleted keys", addressOf(prefix, { deleted: true })), "."];
+  const nothing = () => empty("No keys here", advice, lictor("kv put", {}, `${prefix}greeting`, "hello"));
+  const own = h("div", { class: "stack" });
+  if (prefix) {
+    read({ ...sources.key(prefix), fallback: [] }).then(([entry]) =>
+      replace(
+        own,
+        entry?.Value &&
+          notice("info", "The folder's own name is also ", link("a key with a value", keyAddress(prefix)), "."),
+      ),
+    );
+  }
+  return [
+    toolbar(prefix ? "Search keys and values in this folder" : "Search keys and values"),
+    own,
+    following(
+      signal,
+      () => param("filter"),
+      (until, text) =>
+        text ? search(until, prefix, text) : h("div", { class: "card browser" }, tree(until, prefix, "", nothing)),
+    ),
+  ];
+}
+
+/** @type {[parameter: string, text: string, view: View][]} */
+const TABS = [
+  ["", "Keys", keys],
+  ["timeline", "Timeline", folderTimeline],
+  ["deleted", "Deleted", deletedKeys],
+];
+
+/** @type {View} */
 function folder(signal, prefix) {
   const parent = parentOf(prefix);
-  const nothing = () =>
-    empty(
-      "No keys here",
-      "Create one, or write it from a terminal.",
-      lictor("kv put", {}, `${prefix}greeting`, "hello"),
-    );
-
-  const content = following(
-    signal,
-    () => param("filter"),
-    (until, text) =>
-      text ? search(until, prefix, text) : h("div", { class: "card browser" }, tree(until, prefix, "", nothing)),
-  );
+  const [, current, view] = TABS.find(([name]) => hasParam(name)) ?? TABS[0];
+  const actions =
+    view === keys
+      ? button("Delete folder", () => askToDelete(signal, prefix), "danger")
+      : button(
+          "Purge history",
+          () => confirmPurge(signal, `every key below ${prefix}`, purgeKeys(prefix, true)),
+          "danger",
+        );
   return [
     heading(prefix.slice(parent.length) || "Key/Value", {
       parents: prefix ? trail(parent) : [],
       actions: [
         prefix &&
-          ifWritable(
-            signal,
-            ["key", prefix],
-            button("Delete folder", () => askToDelete(signal, prefix), "danger"),
-            linkButton("Roll back", addressOf(prefix, { rollback: true })),
-          ),
+          ifWritable(signal, ["key", prefix], actions, linkButton("Roll back", addressOf(prefix, { rollback: true }))),
         linkButton("Create", addressOf(prefix, { create: true }), "primary"),
       ],
     }),
-    toolbar(prefix ? "Search keys and values in this folder" : "Search keys and values"),
-    content,
+    tabs(
+      TABS.map(([name, text]) => [text, addressOf(prefix, name ? { [name]: true } : {})]),
+      current,
+    ),
+    view(signal, prefix),
   ];
 }
 
@@ -90,16 +120,21 @@ function key(signal, name) {
     heading(name.slice(parent.length), { parents: trail(parent), actions }),
     tabs(
       [
-        ["Value", addressOf(name)],
-        ["History", addressOf(name, { history: true })],
+        ["Value", keyAddress(name)],
+        ["History", keyAddress(name, { history: true })],
       ],
       hasParam("history") ? "History" : "Value",
     ),
   ];
-  if (hasParam("history")) return [title(null), keyHistory(signal, name)];
+  if (hasParam("history")) {
+    const purge = button("Purge history", () => confirmPurge(signal, name, purgeKeys(name, false)), "danger");
+    return [title(ifWritable(signal, ["key", name], purge)), keyHistory(signal, name)];
+  }
   const missing = () =>
     empty("Key not found", [
-      "It may have been deleted. You can ",
+      "If it was deleted, ",
+      link("its history", keyAddress(name, { history: true })),
+      " can restore it. You can also ",
       link("create a key", addressOf(parent, { create: true })),
       " in this folder.",
     ]);
@@ -131,7 +166,7 @@ function key(signal, name) {
         signal,
         ["key", name],
         button("Delete", () => shown && askToDelete(signal, name, shown), "danger"),
-        linkButton("Edit", addressOf(name, { edit: true }), "primary"),
+        linkButton("Edit", keyAddress(name, { edit: true }), "primary"),
       ),
     ),
     h(

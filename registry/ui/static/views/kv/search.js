@@ -7,7 +7,7 @@ import { noMatch } from "../../components/table.js";
 import { request } from "../../core/api.js";
 import { h, patch } from "../../core/dom.js";
 import { count } from "../../core/format.js";
-import { addressOf } from "./store.js";
+import { addressOf, keyAddress } from "./store.js";
 
 const STEP = 100;
 
@@ -41,7 +41,7 @@ export function search(signal, prefix, text) {
       h(
         "li",
         {},
-        h("a", { href: addressOf(Key) }, marked(Key, text)),
+        h("a", { href: Excerpt ? keyAddress(Key) : addressOf(Key) }, marked(Key, text)),
         Excerpt && h("p", { class: "mono muted" }, marked(masked([Excerpt])[0], text)),
       );
     const total = count(Matches.length, "match", "matches") + (Next ? " so far" : "");

@@ -29,6 +29,13 @@ export function addressOf(name, query = {}) {
 }
 
 /**
+ * The page of a key, also of one that ends in a slash like a folder.
+ * @param {string} key
+ * @param {Query} [query]
+ */
+export const keyAddress = (key, query) => addressOf(key, { value: isFolder(key), ...query });
+
+/**
  * Run one operation; false if its condition failed.
  * @param {Record<string, unknown>} operation
  */

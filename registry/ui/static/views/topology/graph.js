@@ -23,7 +23,7 @@ const MAX_PROBLEMS = 40;
 function figuresOf(edge) {
   const served = edge.SuccessRate !== null && edge.Requests > 0;
   const lines = served ? [`${rate(edge.Rate)} · ${percent(edge.SuccessRate)}`] : [];
-  if (served && edge.P95 !== null) lines.push(`p95 ${latency(edge.P95)}`);
+  if (served && edge.P95 !== null) lines.push(`p95 ${latency(edge, "P95")}`);
   if (edge.Denied) lines.push(`${number(edge.Denied)} denied`);
   return lines.length ? lines : ["idle"];
 }

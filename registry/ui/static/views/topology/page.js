@@ -22,7 +22,7 @@ const focusOn = (service) => to(["topology"], { service });
  */
 const percentile = (name) => ({
   name: name.toLowerCase(),
-  cell: (edge) => latency(edge[name]),
+  cell: (edge) => latency(edge, name),
   sort: (edge) => edge[name] ?? -1,
   numeric: true,
 });
