@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from lictor.connect.discovery.gateway_entries import InlineCertificate
 from lictor.registry.acl.authorizer import Authorizer
+from lictor.registry.compat.encoding import units_of
 from lictor.registry.config_entries.kinds import KINDS
 from lictor.registry.limits.budget import spend
 from lictor.registry.model.records import AnyConfigEntry
@@ -73,7 +74,7 @@ def _writes(reader: Authorizer, entry: Any) -> bool:
 
 def _mapped(value: Any, change: Callable[[str], str], *, is_secret: bool, keys_only: bool) -> Any:
     """``value`` with ``change`` applied to each secret in it."""
-    spend(1)
+    spend(1 + units_of(len(value)) if isinstance(value, str) else 1)
 
     def inner(item: Any, *, secret: bool = False) -> Any:
         return _mapped(item, change, is_secret=is_secret or secret, keys_only=keys_only)
@@ -87,6 +88,7 @@ def _mapped(value: Any, change: Callable[[str], str], *, is_secret: bool, keys_o
         return {name: inner(item, secret=_is_credential(name)) for name, item in value.items()}
     if not isinstance(value, msgspec.Struct):
         return value
+    is_secret = False  # it was found by the name of a subset or a service, such as "auth"
     compared = _COMPARED if _is_credential(getattr(value, "name", "")) else ()
     fields = {
         field: change(item) if _is_key(value, field) else inner(item, secret=field in compared)

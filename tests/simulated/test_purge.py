@@ -178,6 +178,8 @@ async def test_the_past_hides_the_secrets_that_an_entry_no_longer_has(cluster):
         old,
         {"Kind": "proxy-defaults", "Name": "global", "Config": settings},
         {"Kind": "jwt-provider", "Name": "idp", "JSONWebKeySet": {"Local": {"JWKS": jwks}}},
+        {"Kind": "service-resolver", "Name": "web",
+         "Subsets": {"auth": {"Filter": "Service.ID == plainfilter"}}, "DefaultSubset": "auth"},
         {"Kind": "service-router", "Name": "web",
          "Routes": [{"Match": match, "Destination": {"RequestHeaders": headers}}]},
     ):  # fmt: skip
@@ -198,7 +200,7 @@ async def test_the_past_hides_the_secrets_that_an_entry_no_longer_has(cluster):
     ]
     keys = {key_text(old), jwks}
     credentials = {"header-secret", "match-secret", "json-secret", "url-secret"}
-    always = {"plain-header", old["Certificate"].splitlines()[1]}
+    always = {"plain-header", "plainfilter", old["Certificate"].splitlines()[1]}
 
     async def seen_by(secret):
         text = repr([await cluster.request("c", "GET", path, token=secret) for path in paths])
@@ -211,7 +213,7 @@ async def test_the_past_hides_the_secrets_that_an_entry_no_longer_has(cluster):
     assert await seen_by(reads) == keys | credentials | always  # all are still live
 
     await cluster.manage("PUT", "/v1/config", new)
-    for name in reversed(names[1:]):
+    for name in ("service-resolver/web", *reversed(names[1:])):
         await cluster.manage("DELETE", f"/v1/config/{name}")
     always.add(key_text(new))
     assert await seen_by(reads) == always
@@ -219,4 +221,4 @@ async def test_the_past_hides_the_secrets_that_an_entry_no_longer_has(cluster):
     assert await seen_by(ROOT) == always | credentials | keys
     purge = ("c", "DELETE", f"{HISTORY}/config/{names[0]}")
     assert [await cluster.status(*purge, token=each) for each in (reads, writes)] == [403, 200]
-    assert await seen_by(ROOT) == {"plain-header", key_text(new), jwks} | credentials
+    assert await seen_by(ROOT) == {"plain-header", "plainfilter", key_text(new), jwks} | credentials
