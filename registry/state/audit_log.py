@@ -12,7 +12,6 @@ Invariants
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable
 from operator import attrgetter
 from typing import Final
 
@@ -57,8 +56,11 @@ class AuditHead(msgspec.Struct, frozen=True, array_like=True):
 
 
 def _second_of(time: int) -> tuple[int, str]:
-    """The second before that of a log time, in microseconds; and its timestamp up to the dot."""
-    return (-(-time // 1000) // 1_000_000 - 1) * 1_000_000, timestamp(time)[:-7]
+    """An origin, and the timestamp of ``time`` up to the dot.
+
+    The microseconds from that origin to ``time`` are a 1, and then the rest of the timestamp.
+    """
+    return ((time + 999) // 10**9 - 1) * 10**9 - 999, timestamp(time)[:-7]
 
 
 class AuditLog:
@@ -87,18 +89,17 @@ class AuditLog:
 
     # -- writing ----------------------------------------------------------------------------------
 
-    def record(self, actions: Iterable[Action], retention: Retention) -> None:
+    def record(self, actions: list[Action], retention: Retention) -> None:
         """Seal and add a record for each of ``actions``, and evict what exceeds the limits."""
         max_bytes, max_age = retention.audit_max_bytes, retention.max_age
         expiry = self._oldest_time() + max_age
         second, date = self._second
-        if self.protected_hash:
-            actions = self._rations.admitted(actions)
-        for index, time, accessor, address, operation, objects, outcome, is_protected in actions:
-            micros = -(-time // 1000) - second
+        admitted = self._rations.admitted(actions) if self.protected_hash else actions
+        for index, time, accessor, address, operation, objects, outcome, is_protected in admitted:
+            micros = (time - second) // 1000
             if not 1_000_000 <= micros < 2_000_000:  # as timestamp(), but once in each second
                 second, date = self._second = _second_of(time)
-                micros = -(-time // 1000) - second
+                micros = (time - second) // 1000
             seq, when = self.last + 1, f"{date}{str(micros)[1:]}Z"
             line, self.hash = sealed(
                 AuditRecord(
@@ -131,6 +132,10 @@ class AuditLog:
         start = self._first - lines[0].seq if lines else 0
         gone, end, size, protected = 0, start, self.size_bytes, self._protected_bytes
         while size:
+            if protected <= reserved and not before:  # the usual case, quickly
+                while size > limit and end < len(lines) and not (each := lines[end]).is_protected:
+                    size -= LINE_COST + len(each.line)
+                    end += 1
             if gone < len(older) and (
                 older[gone].time < before
                 or (size > limit and (protected > reserved or end == len(lines)))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from operator import itemgetter
 from typing import Final
 
 import msgspec
@@ -21,6 +22,7 @@ MAX_SENDERS: Final = 256
 """Further ones share a ration."""
 
 _LIMITED: Final = frozenset({"unchanged", "refused"})
+_OUTCOME: Final = itemgetter(6)
 
 
 class Sender(msgspec.Struct, frozen=True, array_like=True):
@@ -42,8 +44,13 @@ class Rations(msgspec.Struct, array_like=True):
         """An independent copy."""
         return Rations(dict(self.senders), self.refilled_at)
 
-    def admitted(self, actions: Iterable[Action]) -> Iterator[Action]:
+    def admitted(self, actions: list[Action]) -> Iterable[Action]:
         """Those of ``actions`` that get a record, and the counts of the others."""
+        if self.senders or not _LIMITED.isdisjoint(map(_OUTCOME, actions)):
+            return self._admitted(actions)
+        return actions
+
+    def _admitted(self, actions: list[Action]) -> Iterator[Action]:
         for action in actions:
             if self.senders and action[1] >= self.refilled_at + PERIOD:
                 yield from self._refill(action[0], action[1])
