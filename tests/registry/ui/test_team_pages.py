@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import json
 import re
+from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -75,9 +76,9 @@ class Operator:
         self("PUT", "catalog/register", body)
 
 
-@pytest.fixture(scope="module")
-def api(context, tmp_path_factory):
-    agent = lictor(tmp_path_factory.mktemp("agent"), arguments=[CONFIG])
+@contextmanager
+def running(directory, *arguments):
+    agent = lictor(directory, arguments=[CONFIG, *arguments])
     try:
         agent.launch()
         api = Operator(agent)
@@ -88,6 +89,12 @@ def api(context, tmp_path_factory):
         yield api
     finally:
         agent.kill()
+
+
+@pytest.fixture(scope="module")
+def api(context, tmp_path_factory):
+    with running(tmp_path_factory.mktemp("agent")) as api:
+        yield api
 
 
 @pytest.fixture(scope="module")
@@ -204,7 +211,12 @@ def test_another_template_does_not_replace_an_entry_without_a_question(tab):
     ("name", "stored", "broken"),
     [
         ("JSON", '{\n  "pool": 10,\n  "retries": 3\n}', '{\n  "pool": 20\n  "retries": 3\n}'),
-        ("YAML", "db:\n  pool: 10\n  retries: 3\n", "db:\n  pool: 20\n retries: 3\n"),
+        pytest.param(
+            "YAML",
+            "db:\n  pool: 10\n  retries: 3\n",
+            "db:\n  pool: 20\n retries: 3\n",
+            marks=pytest.mark.soak,
+        ),
     ],
     ids=["json", "yaml"],
 )
@@ -551,3 +563,26 @@ def test_the_whole_audit_log_is_searched(operator, api):
     tab.shows("needle")
     tab.go("kv/teams/pay/needle/edit?history")
     tab.shows("by Payments team")
+
+
+@pytest.mark.soak
+def test_a_revision_older_than_the_history_is_restored_below_a_content_path(context, tmp_path):
+    more = '-hcl=ui_config { content_path = "/whole/console/" } history { max_age = "3s" }'
+    with running(tmp_path, more) as api, reverse_proxy(api.agent.ports.http, ROUTES) as proxy:
+        api.put("pool", "10")
+        index = api("GET", "kv/teams/pay/pool")[0]["ModifyIndex"]
+
+        def is_outlived():
+            api.put("clock", "")
+            return api("GET", "lictor/history")["OldestIndex"] > index
+
+        with new_tab(context, proxy) as tab:
+            tab.page.goto(f"{proxy}/whole/console/dc1/kv/teams/pay/pool/edit?history")
+            log_in(tab, TEAM)
+            wait_for("the history's start to pass the write", is_outlived, interval=0.2)
+            api.put("pool", "0")  # no later write ages this change out
+            tab.shows("before the history begins")
+            tab.click("Roll back to this")
+            tab.confirm("Roll back")
+            tab.shows("Modify index")
+        assert api.value("pool") == "10"
