@@ -254,7 +254,8 @@ def entry_rollback(
 ) -> None:
     """Writes a configuration entry as it was at -to, or deletes it if it did not exist then.
 
-    The write uses check-and-set, and is validated like any other.
+    The write uses check-and-set, and is validated like any other. Intentions get
+    their IDs and metadata back.
 
     $ lictor config rollback -kind=service-intentions -name=db -to=1042
     """
@@ -270,11 +271,17 @@ def entry_rollback(
         return
     query = {"cas": str(min(modify_index or index, index))}
     with error_prefix("Error rolling back"):
-        done = (
-            agent.put("/v1/config", query, body=past)
-            if past
-            else agent.delete(f"/v1/{path}", query)
-        )
+        try:
+            done = agent.put(f"/v1/lictor/rollback/{path}", query | {"to": to})
+        except Refused as refused:
+            if refused.status != 404:
+                raise
+            echo("This agent is older: intention IDs and the age of a route are not restored.")
+            done = (
+                agent.put("/v1/config", query, body=past)
+                if past
+                else agent.delete(f"/v1/{path}", query)
+            )
         if not done.decode(bool):
             raise Failure(CHANGED)
     echo(f"Config entry rolled back: {kind}/{name}")
@@ -452,5 +459,7 @@ def _local_jwks(entry: dict[str, Any]) -> object:
 def _content(entry: dict[str, Any] | None) -> bytes | None:
     if entry is None:
         return None
-    fields = {key: value for key, value in entry.items() if not key.endswith("Index")}
+    fields = {
+        key: value for key, value in entry.items() if not key.endswith("Index") and key != "Status"
+    }
     return f"{to_json(fields, indent=2)}\n".encode()

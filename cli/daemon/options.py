@@ -194,6 +194,7 @@ def history_retention(config: AgentConfig) -> Retention:
         history.audit_max_bytes,
         fair=True,
         exclude=history.exclude,
+        warn_below=int(min(history.warn_below, history.max_age / 10) * 1e9),
     )
 
 

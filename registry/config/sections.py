@@ -68,6 +68,10 @@ class HistoryConfig(Section, frozen=True):
     max_age: Annotated[Duration, Key("Drop what is older, from both.")] = 2_592_000.0
     max_bytes: Annotated[Size, Key("Bytes of memory for the history.")] = 32 << 20
     exclude: Annotated[tuple[str, ...], Key("Prefixes of keys that get no history.")] = ()
+    warn_below: Annotated[
+        Duration,
+        Key("The doctor warns if memory cuts the history to less, and to a tenth of `max_age`."),
+    ] = 259_200.0
     audit_max_bytes: Annotated[Size, Key("Bytes of memory for the audit log; 0: none.")] = 16 << 20
     audit_file: Annotated[str, Key("Also append audit records to this file, as JSON lines.")] = ""
 

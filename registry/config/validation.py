@@ -164,6 +164,8 @@ def _history(config: AgentConfig) -> Iterator[str]:
     history = config.history
     if not (0 < history.max_age < 2**32 and 0 < history.max_bytes < 2**40):
         yield "history.max_age and history.max_bytes must be positive; history.enabled turns it off"
+    if history.warn_below < 0:
+        yield f"history.warn_below cannot be {history.warn_below}. {_NOT_NEGATIVE}"
     if any(not prefix or prefix.startswith("/") for prefix in history.exclude):
         yield 'history.exclude takes prefixes of keys, not empty and without a leading "/"'
     if not 0 <= history.audit_max_bytes < 2**40:

@@ -310,6 +310,8 @@ class SetConfigEntry(Command, frozen=True, tag="entry-set"):
     """The expected modify index; 0: the entry must not exist; ``None``: unconditional."""
     unchanged_since: int = 0
     """In place of ``cas``, from a secondary: the entry must be as it was at this index."""
+    restores: bool = False
+    """Whether it is a past revision, whose inherited protocol or age as a route is to be kept."""
 
 
 class DeleteConfigEntry(Command, frozen=True, tag="entry-delete"):
@@ -327,6 +329,8 @@ class SetServiceIntentions(Command, frozen=True, tag="intentions-set"):
     entry: ServiceIntentions
     cas: int | None = None
     unchanged_since: int = 0
+    restores: bool = False
+    """Whether it is a past revision, whose IDs and other legacy fields are to be kept."""
 
 
 class TakeSerial(Command, frozen=True, tag="ca-serial"):
@@ -390,6 +394,12 @@ class PruneRoot(Command, frozen=True, tag="ca-forget"):
 
 class SetRetention(Command, frozen=True, tag="history-retention"):
     """Set the limits of the history and the audit log, which turns them on or off."""
+
+    retention: Retention
+
+
+class SetFairRetention(Command, frozen=True, tag="history-fair-retention"):
+    """:class:`SetRetention` with ``fair``. An older server stops at it, instead of diverging."""
 
     retention: Retention
 

@@ -104,15 +104,16 @@ ADDITIONS: Final[dict[int, Additions]] = {
         types=frozenset({"InstallIntermediate", "SetTrustDomains", "TrustRoots"})
         | {"InitializeIdentity", "StageChanges", "ApplyChanges", "StopReplication"}
         | {"PurgeEntry"}
-        | {"ImportRecords", "PrepareACLs"},
+        | {"ImportRecords", "PrepareACLs", "SetFairRetention"},
         fields={
             "BeginRestore": ("snapshot_with_intermediate",),
             "CASigner": ("intermediate", "is_copy"),
-            "SetConfigEntry": ("unchanged_since",),
+            "SetConfigEntry": ("unchanged_since", "restores"),
             "DeleteConfigEntry": ("unchanged_since",),
             "SetServiceIntentions": ("unchanged_since",),
-            "Retention": ("fair", "exclude"),
+            "Retention": ("fair", "exclude", "warn_below"),
         },
+        optional_fields={"SetServiceIntentions": ("restores",)},
     ),
 }
 """By format version. Versions 1 and 2 have the same commands."""

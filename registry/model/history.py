@@ -36,6 +36,8 @@ class Retention(msgspec.Struct, frozen=True):
     """Whether busy records give way first, and rollbacks spare locks. Older servers do neither."""
     exclude: tuple[str, ...] = ()
     """Prefixes of the keys that have no history."""
+    warn_below: int = 0
+    """Nanoseconds; see ``HistoryStatus.warn_below_seconds``."""
 
 
 class HistoryUsage(Record, frozen=True, kw_only=True):
@@ -62,6 +64,8 @@ class HistoryStatus(Record, frozen=True, kw_only=True):
     max_age_seconds: int = 0
     reach_seconds: int = 0
     """From ``oldest_time`` to the last write, if lack of memory limits that; otherwise 0."""
+    warn_below_seconds: int = 0
+    """The doctor warns of a shorter reach."""
     largest: tuple[HistoryUsage, ...] = ()
     """What fills it, largest first. It needs ``operator:read``, and a prefix ``key:read``."""
 

@@ -305,6 +305,8 @@ class ReadConfigEntry(Question, frozen=True, tag="ReadConfigEntry"):
     name: str
     for_older_agent: bool = False
     """Set by a server for a caller before RPC version 8; see ``older_gateways.py``."""
+    as_stored: bool = False
+    """Without a status, and with the field that is only stored. Older servers ignore it."""
 
 
 class ListConfigEntries(Question, frozen=True, tag="ListConfigEntries"):

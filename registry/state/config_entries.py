@@ -18,12 +18,13 @@ from lictor.connect.discovery.config_entries import (
 )
 from lictor.connect.discovery.gateway_entries import API_GATEWAY
 from lictor.registry.errors import Refused
+from lictor.registry.limits.budget import metered
 from lictor.registry.model.commands import (
     DeleteConfigEntry,
     SetConfigEntry,
     SetServiceIntentions,
 )
-from lictor.registry.model.records import AnyConfigEntry, SourceIntention
+from lictor.registry.model.records import AnyConfigEntry, ServiceIntentions, SourceIntention
 
 from . import jwt_providers, virtual_ips
 from .declarations import Audit, command
@@ -31,7 +32,7 @@ from .intentions import intention_claims
 from .mesh_config import INGRESS, TERMINATING, chain_of
 from .permissions.entries import require_entry_write
 from .permissions.in_flight import Claim, InFlight
-from .route_age import put_as_youngest
+from .route_age import put_as_youngest, put_with_age
 from .store import State, Transaction
 from .view import View
 
@@ -91,11 +92,15 @@ def set_entry(tx: Transaction, command: SetConfigEntry) -> bool:
     old = tx.state.config_entries.rows.get(key)
     if not _cas_matches(tx.state, old, command):
         return False
-    if isinstance(entry, ServiceDefaults) and isinstance(old, ServiceDefaults):
+    if (
+        isinstance(entry, ServiceDefaults)
+        and isinstance(old, ServiceDefaults)
+        and not command.restores
+    ):
         entry = _with_same_protocol(entry, old)
     check_name(tx, key[0], entry.name)
     jwt_providers.check_references(tx, entry)
-    put_as_youngest(tx, tx.state.config_entries, entry)
+    (put_with_age if command.restores else put_as_youngest)(tx, tx.state.config_entries, entry)
     _check(tx, key, entry)
     virtual_ips.follow_entry(tx, old, entry)
     return True
@@ -143,19 +148,37 @@ def delete_entry(tx: Transaction, command: DeleteConfigEntry) -> bool:
 def set_intentions(tx: Transaction, command: SetServiceIntentions) -> bool:
     """Replace all intentions of one destination; return whether the CAS index matched.
 
-    An intention for an existing source keeps its ID and other legacy fields.
+    An intention for an existing source keeps its ID and other legacy fields, unless a past
+    revision is restored.
+
+    Raises:
+        Refused: a restored ID has since moved to another destination.
     """
     entry = command.entry
     old = tx.state.intentions.rows.get(entry.name.lower())
     if not _cas_matches(tx.state, old, command):
         return False
     jwt_providers.check_references(tx, entry)
+    if command.restores:
+        _check_ids(tx.state, entry, old)
+        tx.put(tx.state.intentions, entry)
+        return True
     known = {(rule.ns.lower(), rule.name.lower()): rule for rule in old.sources} if old else {}
     sources = tuple(
         _succeed(known.get((rule.ns.lower(), rule.name.lower())), rule) for rule in entry.sources
     )
     tx.put(tx.state.intentions, replace(entry, sources=sources))
     return True
+
+
+def _check_ids(state: State, entry: ServiceIntentions, old: ServiceIntentions | None) -> None:
+    ids = {rule.legacy_id for rule in entry.sources} - {""}
+    for other in metered(state.intentions.rows.values()):
+        for rule in () if other is old else other.sources:
+            if rule.legacy_id in ids:
+                raise Refused(
+                    f"the intention {rule.legacy_id} has another destination; move or delete it"
+                )
 
 
 def _succeed(old: SourceIntention | None, rule: SourceIntention) -> SourceIntention:

@@ -34,6 +34,16 @@ from lictor.registry.model.records import KVEntry
 
 from .applied import Applied, Change
 from .gc_untracked import untracked
+from .history_records import (
+    COMMIT_COST,
+    VERSION_COST,
+    Commit,
+    Extent,
+    Sifted,
+    Version,
+    cost_of,
+    part_of,
+)
 from .holes import Holes, entry_name, key_name, prefix_name
 from .table import Table, Topic
 from .thinning import losers
@@ -42,11 +52,6 @@ TOPIC: Final[Topic] = ("history",)
 """Touched when the past changes: by eviction or a purge."""
 
 KV: Final = "kv"
-
-COMMIT_COST: Final = 200
-VERSION_COST: Final = 300
-DECODED_FACTOR: Final = 5
-"""Estimates of memory: bytes of the two structs, and of a record per byte of its encoding."""
 
 MAX_COMMIT_COST: Final = 64 << 20
 """A larger entry would not fit in a snapshot frame, and is sifted at once."""
@@ -66,57 +71,6 @@ INDEX: Final = attrgetter("index")
 _TIME: Final = attrgetter("time")
 _COST: Final = attrgetter("cost")
 _ACCESSOR: Final = attrgetter("accessor")
-_encode: Final = msgspec.msgpack.Encoder().encode
-
-
-class Version(msgspec.Struct, array_like=True, gc=False):
-    """``key`` held ``old`` until the entry at ``index``; ``None`` if it did not exist."""
-
-    table: str
-    key: Any
-    index: int
-    old: Any
-    purged: bool = False
-    """Whether it did exist, and ``old`` was erased."""
-
-
-class Commit(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The changes of one log entry."""
-
-    index: int
-    time: int
-    accessor: str
-    cost: int
-    versions: tuple[Version, ...]
-
-
-class Gap(msgspec.Struct, frozen=True, array_like=True):
-    """What lies between a snapshot and its restore, both excluded. The history does not have it."""
-
-    saved_index: int
-    saved_time: int
-    restored_index: int
-    restored_time: int
-
-
-class Extent(msgspec.Struct, array_like=True):
-    """How far back the history reaches."""
-
-    floor: int = 0
-    """The history has no change up to this index."""
-    floor_time: int = 0
-    purged_at: int = 0
-    """The index of the last purge."""
-    gaps: tuple[Gap, ...] = ()
-
-
-class Sifted(msgspec.Struct, frozen=True, array_like=True):
-    """How far the commits are sifted."""
-
-    through: int = 0
-    dropped: int = 0
-    """The index of the newest change that was dropped for lack of memory."""
-    dropped_time: int = 0
 
 
 class History:
@@ -243,10 +197,10 @@ class History:
                     room = -1  # unknown
                     continue
                 versions.append(Version(table.name, key, index, old))
-                if type(old) is KVEntry:  # as _cost(), without the call
+                if type(old) is KVEntry:  # as cost_of(), without the call
                     cost += VERSION_COST + 2 * len(old.key) + len(old.value or b"")
                 else:
-                    cost += _cost(key, old)
+                    cost += cost_of(key, old)
             is_huge = cost > MAX_COMMIT_COST
             if is_huge and not retention.fair:
                 self.clear(index, applied.time)
@@ -345,7 +299,7 @@ class History:
                 elif len(commit.versions) == 1:
                     passed.append(commit)
                 else:
-                    passed.append(_part(commit, version))
+                    passed.append(part_of(commit, version))
         last = [version for by_key in lost.values() for version in by_key.values()]
         for name, version in zip(_names(last), metered(last), strict=True):
             self.holes.add(name, version.index)
@@ -424,7 +378,7 @@ class History:
             if len(rest) == len(commit.versions):
                 commits.append(commit)
             elif rest:
-                commits.append(_part(commit, *rest))
+                commits.append(part_of(commit, *rest))
         self.commits, self._evicted = untracked(commits), 0
         self._commit_bytes = sum(map(_COST, commits))
 
@@ -479,13 +433,6 @@ class History:
                         del former[table, name, entry]
 
 
-def _cost(key: Hashable, old: Any) -> int:
-    """The estimated memory of a version."""
-    if type(old) is KVEntry:
-        return VERSION_COST + 2 * len(old.key) + len(old.value or b"")
-    return VERSION_COST + (len(str(key)) if old is None else DECODED_FACTOR * len(_encode(old)))
-
-
 def _names(versions: list[Version]) -> list[str]:
     return [key_name(version.table, version.key) for version in versions]
 
@@ -493,12 +440,6 @@ def _names(versions: list[Version]) -> list[str]:
 def _without(sifted: list[Commit], versions: list[Version]) -> list[Commit]:
     ids = set(map(id, versions))
     return [commit for commit in sifted if id(commit.versions[0]) not in ids]
-
-
-def _part(commit: Commit, *versions: Version) -> Commit:
-    """``commit`` with only these of its versions."""
-    cost = COMMIT_COST + sum(_cost(version.key, version.old) for version in versions)
-    return Commit(commit.index, commit.time, commit.accessor, cost, versions)
 
 
 def _once_per_key(changes: list[Change]) -> Iterable[Change]:

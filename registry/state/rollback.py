@@ -8,7 +8,13 @@ from lictor.registry.acl.permissions import require_all
 from lictor.registry.errors import Refused
 from lictor.registry.limits.budget import metered
 from lictor.registry.model.audit import MAX_TEXT
-from lictor.registry.model.commands import PurgeHistory, RollBackKeys, SetKey, SetRetention
+from lictor.registry.model.commands import (
+    PurgeHistory,
+    RollBackKeys,
+    SetFairRetention,
+    SetKey,
+    SetRetention,
+)
 from lictor.registry.model.history import KeyChange
 from lictor.registry.model.records import SEMAPHORE_FLAGS, KVEntry
 
@@ -20,6 +26,12 @@ from .permissions.check import PermissionCheck, management
 from .store import State, Transaction
 from .view import View
 from .weights import SCANNED_PER_CHANGE
+
+
+@command(acl=management, audit=Audit(without_records=True))
+def set_fair_retention(tx: Transaction, command: SetFairRetention) -> bool:
+    """As :func:`set_retention`."""
+    return set_retention(tx, SetRetention(command.retention))
 
 
 @command(acl=management, audit=Audit(without_records=True))

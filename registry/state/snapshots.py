@@ -27,7 +27,8 @@ from lictor.registry.model.history import FAIR_SINCE, Retention
 
 from .audit_log import AuditHead, AuditLine, AuditLog
 from .gc_untracked import untracked
-from .history import Commit, Extent, History, Sifted, Version
+from .history import History
+from .history_records import Commit, Extent, Sifted, Version
 from .holes import Holes
 
 if TYPE_CHECKING:
@@ -120,7 +121,7 @@ class HistoryHead(msgspec.Struct, frozen=True, array_like=True):
 
 
 class HistoryHoles(msgspec.Struct, frozen=True, array_like=True):
-    """What the history lacks. Absent until it lacks something: older servers do not know it."""
+    """What the history lacks. Absent before fair retention: older servers do not know it."""
 
     sifted: Sifted
     holes: dict[str, int]
@@ -272,7 +273,7 @@ class StateCopy:
         head = self._history
         if head.retention.max_bytes or head.audit_last or head.extent.purged_at:
             yield self._history
-            if self._holes.sifted.through or self._holes.holes:
+            if self._history.retention.fair or self._holes.holes or self._holes.sifted.through:
                 yield self._holes
             for commits in _batches(self._commits, sizes_of=lambda some: [c.cost for c in some]):
                 yield Commits(msgspec.Raw(_encoder.encode(commits)))

@@ -52,7 +52,8 @@ from lictor.registry.model.replication import Cursor, PrimaryIdentity, StagedPar
 
 from .applied import Change
 from .audit_log import AuditLog
-from .history import Gap, History
+from .history import History
+from .history_records import Gap
 from .remote_tokens import RemoteTokens
 from .snapshots import Loader, StateCopy, load
 from .table import Table, Topic, plain

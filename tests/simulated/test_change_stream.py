@@ -139,3 +139,18 @@ async def test_a_quiet_stream_outlives_eviction_and_one_that_missed_a_change_get
     status, text = await cluster.request("s0", "GET", f"/v1/lictor/stream?kv=busy&after={began}")
     oldest = (await cluster.get("s0", "/v1/lictor/history"))["OldestIndex"]
     assert (status, text.split()[-1]) == (410, b"%d" % oldest)
+
+
+@simulated(1, **{"history.max_age": "20s"})
+async def test_the_id_of_a_heartbeat_resumes_after_a_quiet_time_and_a_missed_change(cluster):
+    reader = await Reader.open(cluster, "s0", "kv=quiet")
+    for number in range(60):
+        await cluster.put("s0", "busy", b"%d" % number)
+        await asyncio.sleep(1)
+    reader.transport.abort()
+    await cluster.put("s0", "quiet")
+    last = int(re.findall(rb"^id: (\d+)$", reader.received, re.MULTILINE)[-1])
+    again = await Reader.open(cluster, "s0", "kv=quiet", f"Last-Event-ID: {last}\r\n")
+    await eventually(lambda: again.events)
+    assert again.events[0][1]["KV"]["Added"][0]["Key"] == "quiet"
+    again.transport.abort()

@@ -136,6 +136,20 @@ async def test_check_and_set_takes_the_index_that_either_datacenter_shows(cluste
     assert await names(cluster, "s0") == set()
 
 
+@simulated(1, form=form_both, **PLAIN)
+async def test_a_secondary_restores_an_intention_with_its_id_in_both(cluster):
+    rule = {"SourceName": "web", "DestinationName": "db", "Action": "deny"}
+    created = await cluster.call("far", "POST", "/v1/connect/intentions", rule)
+    then = (await cluster.get("far", "/v1/config/service-intentions/db"))["ModifyIndex"]
+    await cluster.call("far", "DELETE", f"/v1/connect/intentions/{created['ID']}")
+    path = f"/v1/lictor/rollback/config/service-intentions/db?to={then}&cas=0"
+    assert await cluster.call("far", "PUT", path)
+    for name in ("s0", "far"):
+        assert [each["ID"] for each in await cluster.get(name, "/v1/connect/intentions")] == [
+            created["ID"]
+        ]
+
+
 @simulated(1, form=form_both, **SECURED)
 async def test_check_and_set_fails_while_the_secondary_is_behind(cluster):
     await write(cluster, "far", defaults(version="1"))

@@ -26,6 +26,7 @@ REQUESTS = [
     ("DELETE /v1/query/{query}", "$ID", None),
     ("PUT /v1/config", "", {"Kind": "service-defaults", "Name": "web", "Mode": "transparent"}),
     ("PUT /v1/internal/service-virtual-ip", "", {"ServiceName": "web", "ManualVIPs": ["1.1.1.1"]}),
+    ("PUT /v1/lictor/rollback/config/{entry}", "service-defaults/none?to=$index&cas=0", None),
     ("DELETE /v1/config/{entry}", "service-defaults/web", None),
     ("POST /v1/connect/intentions", "", INTENTION),
     ("PUT /v1/connect/intentions/{id}", "$ID", INTENTION | {"Action": "deny"}),

@@ -75,7 +75,7 @@ async def write_entry(request: Request) -> Reply[bool]:
     # offloaded at any size: the entry may have regular expressions to compile
     command = await request.offload(_write_command, request)
     if isinstance(command, SetConfigEntry):
-        await _check_permissive(request, command.entry)
+        await require_permissive_allowed(request, command.entry)
     return Reply.of(await _write(request, command))
 
 
@@ -95,7 +95,8 @@ async def _write(request: Request, command: AnyCommand) -> bool:
     return cast(bool, await server.write(command, request.origin))
 
 
-async def _check_permissive(request: Request, entry: AnyEntry) -> None:
+async def require_permissive_allowed(request: Request, entry: AnyEntry) -> None:
+    """Refuse to switch permissive mode on unless the mesh entry allows it."""
     if getattr(entry, "mutual_tls_mode", "") != "permissive":
         return
     mesh = (await request.server.read(ReadConfigEntry("mesh", "mesh"))).value

@@ -2,19 +2,33 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, cast
 
+from lictor.connect.discovery.config_entries import AnyEntry, ServiceDefaults
 from lictor.registry.config_entries.kinds import KINDS
 from lictor.registry.http.routing.errors import bad_request
 from lictor.registry.http.routing.options import check_datacenter
-from lictor.registry.http.routing.outcomes import Propose
+from lictor.registry.http.routing.outcomes import Propose, Reply
 from lictor.registry.http.routing.past import moment
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.limits import input_limits
 from lictor.registry.model import questions as q
-from lictor.registry.model.commands import PurgeEntry, PurgeHistory, RollBackKeys
+from lictor.registry.model.commands import (
+    AnyCommand,
+    DeleteConfigEntry,
+    PurgeEntry,
+    PurgeHistory,
+    RollBackKeys,
+    SetConfigEntry,
+    SetServiceIntentions,
+)
+from lictor.registry.model.records import ServiceIntentions
 from lictor.registry.queries.handlers.history import KV, MAX_LIMIT
+from lictor.registry.state.mesh_config import as_read
+from lictor.registry.state.route_age import age_of
+
+from .config import require_permissive_allowed
 
 DEFAULT_LIMIT: Final = 100
 MISSING_KEY: Final = "Missing key name"
@@ -106,6 +120,43 @@ def roll_back(request: Request) -> RollBackKeys:
     if time or cas_time:
         raise bad_request("?to and ?cas must be indexes: To and X-Consul-Index of the GET request")
     return RollBackKeys(*_keys(request), to=to, expected=cas)
+
+
+@route(
+    "PUT", "/v1/lictor/rollback/config/{entry}", acl="service:write", query=("to", "cas"),
+    forward="all", in_primary=True,
+)  # fmt: skip
+async def roll_back_entry(request: Request) -> Reply[bool]:
+    """Restore the entry ``kind/name`` to ``?to``; ``false`` unless ``?cas`` is its modify index."""
+    kind, name = _entry(request)
+    check_datacenter(request.query, request.config.datacenter)
+    to, (cas, time) = (moment(request.query.get(each), each) for each in ("to", "cas"))
+    if time:
+        raise bad_request("?cas must be the entry's modify index, or 0 if it does not exist")
+    question = q.ReadConfigEntry(kind, name, as_stored=True)
+    past = (await request.server.read(q.At(question, *to))).value
+    command: AnyCommand
+    if past is None:
+        command = DeleteConfigEntry(kind, name, cas)
+    elif isinstance(past, ServiceIntentions):
+        command = SetServiceIntentions(past, cas, restores=True)
+    else:
+        plain = await request.offload(KINDS[kind].check, as_read(past))  # refuses a hidden key
+        await require_permissive_allowed(request, past)
+        restores = _needs_restoring(past, (await request.server.read(question)).value)
+        command = SetConfigEntry(
+            past if restores else cast("AnyEntry", plain), cas, restores=restores
+        )
+    return Reply.of(cast(bool, await request.server.write(command, request.origin)))
+
+
+def _needs_restoring(past: AnyEntry, current: AnyEntry | None) -> bool:
+    """Whether a plain write, which older servers take too, would not bring ``past`` back."""
+    if isinstance(past, ServiceDefaults) and not past.protocol:
+        if isinstance(current, ServiceDefaults) and not current.protocol:
+            return past.inherits_protocol != current.inherits_protocol
+        return not past.inherits_protocol
+    return age_of(past) != age_of(current)
 
 
 def _entry(request: Request) -> tuple[str, str]:

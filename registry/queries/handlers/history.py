@@ -33,7 +33,7 @@ from lictor.registry.queries.past_secrets import shown_entry
 from lictor.registry.state import audit_log, history
 from lictor.registry.state.coverage import Concerns, Coverage, everything
 from lictor.registry.state.fair_shares import common_prefix
-from lictor.registry.state.history import Commit, Version
+from lictor.registry.state.history_records import Commit, Version
 from lictor.registry.state.mesh_config import as_read
 from lictor.registry.state.purge import entry_place
 from lictor.registry.state.rollback import key_changes, resolve
@@ -122,6 +122,7 @@ def _status(view: View) -> HistoryStatus:
         kept_time=timestamp(extent.floor_time),
         max_bytes=state.retention.max_bytes,
         max_age_seconds=state.retention.max_age // 10**9,
+        warn_below_seconds=state.retention.warn_below // 10**9,
         reach_seconds=max(1, (state.time - time) // 10**9) if oldest > extent.floor else 0,
     )
 

@@ -117,11 +117,9 @@ def _entry(
 def read_config_entry(view: View, question: q.ReadConfigEntry) -> AnyConfigEntry | None:
     """One config entry, with its status."""
     entry = mesh_config.read_entry(view, question.kind, question.name)
-    return (
-        None
-        if entry is None
-        else Statuses(view, for_older_agent=question.for_older_agent).added_to(entry)
-    )
+    if entry is None or question.as_stored:
+        return entry
+    return Statuses(view, for_older_agent=question.for_older_agent).added_to(entry)
 
 
 @query(

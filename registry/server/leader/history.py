@@ -13,7 +13,7 @@ from lictor.registry.fsm.fsm import FSM
 from lictor.registry.limits.rate_limits import Limit, TokenBucket
 from lictor.registry.model.acl import ANONYMOUS_ID, UNKNOWN_TOKEN
 from lictor.registry.model.audit import MAX_TEXT, AuditEvent
-from lictor.registry.model.commands import AnyCommand, RecordAudit, SetRetention
+from lictor.registry.model.commands import AnyCommand, RecordAudit, SetFairRetention, SetRetention
 from lictor.registry.model.history import Retention
 from lictor.registry.model.operator import AuditedRequest
 from lictor.registry.queries.token_lookup import accessor_of
@@ -133,13 +133,14 @@ class HistoryRoutine:
         while self._machine.state.retention != wanted:
             if await self._write(wanted):
                 continue
-            if (now := self._machine.state.retention) != basic and not now.fair:
+            if wanted != basic != (now := self._machine.state.retention) and not now.fair:
                 await self._write(basic)
             await self._clock.sleep(RETRY_INTERVAL)
 
     async def _write(self, retention: Retention) -> bool:
+        kind = SetFairRetention if retention.fair else SetRetention
         try:
-            await self._submit(SetRetention(retention))
+            await self._submit(kind(retention))
         except RegistryError as error:
             log.debug("history limits not written", error=str(error))
             return False

@@ -16,6 +16,7 @@ from lictor.registry.model import commands as c
 from lictor.registry.model import questions as q
 from lictor.registry.model.history import Retention
 from lictor.registry.model.records import SEMAPHORE_FLAGS
+from lictor.registry.server.federation.forwarding import NO_INDEX, for_primary
 from lictor.registry.state import history, table
 from lictor.registry.state.store import State
 
@@ -152,6 +153,15 @@ def test_a_revision_that_is_older_than_the_history_can_be_restored():
             at(log, question, 2)
     assert log.commit(c.RollBackKeys("a", False, 2, log.index))
     assert log.value(q.ReadKey("a")).value == b"10"
+
+
+def test_a_secondary_does_not_take_a_dropped_index_of_its_own_for_one_of_the_primary():
+    log = Log().with_history(BUDGET)
+    for number in range(500):
+        log.commit(intend("db", f"web{number}"))
+    assert 9 not in {r.index for r in log.value(q.ListRevisions("service-intentions", "db", 1000))}
+    stale = c.DeleteConfigEntry("service-intentions", "db", 9)
+    assert for_primary(log.state, stale, None).cas == NO_INDEX
 
 
 def test_excluded_keys_have_no_past_and_lose_the_one_they_had():

@@ -51,6 +51,7 @@ SERVER_SETTINGS = {
     "raft_snapshot_threshold": 64,
     "raft_trailing_logs": 32,
     "history.max_bytes": 64 << 10,
+    "history.warn_below": "0s",  # it is that short on purpose
     "history.audit_max_bytes": 32 << 10,
 }
 

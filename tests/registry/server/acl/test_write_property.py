@@ -313,7 +313,8 @@ GENERATORS = {
 
 MANAGEMENT_ONLY = {
     # the leader's own routines
-    c.UpdateCoordinates, c.RecordFlows, c.SetRetention, c.RecordAudit, c.TakeSerial,
+    c.UpdateCoordinates, c.RecordFlows, c.SetRetention, c.SetFairRetention,
+    c.RecordAudit, c.TakeSerial,
     c.SetAuthority, c.PruneRoot, c.TrustRoots, c.SetTrustDomains, c.InstallIntermediate,
     c.EnableEntryVirtualIPs,
     # replication

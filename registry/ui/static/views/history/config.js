@@ -4,11 +4,11 @@ import { diff } from "../../components/diff.js";
 import { confirm, toast } from "../../components/form.js";
 import { ifWritable } from "../../components/live.js";
 import { button } from "../../components/page.js";
-import { read } from "../../core/api.js";
+import { read, request } from "../../core/api.js";
 import { navigate, to } from "../../core/location.js";
 import { lictor } from "../../core/shell.js";
 import * as sources from "../../core/sources.js";
-import { asText, deleteEntry, entryHeading, permissionFor, writeEntry } from "../config.js";
+import { asText, entryHeading, permissionFor } from "../config.js";
 import { planOf, report } from "../intentions/change.js";
 import { confirmPurge, purgeEntry } from "./purge.js";
 import { limit, revisions } from "./revisions.js";
@@ -35,8 +35,8 @@ async function rollBack(signal, kind, name, index) {
     command: lictor("config rollback", { kind, name, to: index, "modify-index": current?.ModifyIndex }),
     action: "Roll back",
     async submit() {
-      const done = past ? await writeEntry(past, current?.ModifyIndex ?? 0) : current && (await deleteEntry(current));
-      if (!done)
+      const query = { to: index, cas: current?.ModifyIndex ?? 0 };
+      if (!(await request("PUT", `lictor/rollback/config/${kind}/${name}`, { query })))
         throw new Error("Not rolled back: the entry has changed since this was shown. Close this and look again.");
       toast(`Rolled back ${kind} ${name}`);
       navigate(to(["config", kind, name]));
