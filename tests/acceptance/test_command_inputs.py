@@ -131,6 +131,8 @@ COMMANDS = f"""
     kv history k/2
     kv diff k/2
     kv rollback -to=20 k/1
+    kv deleted k/
+    kv timeline k/
     kv purge k/2
     plan folder
     apply folder

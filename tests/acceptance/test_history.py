@@ -58,6 +58,20 @@ def test_a_bad_change_of_keys_is_seen_and_rolled_back_after_a_restart(agent, lic
     assert "was purged" in lictor("kv rollback", f"-to={good}", "app/a")[1]
 
 
+def test_a_deleted_key_is_found_and_restored_beside_a_lock_that_stays(agent, lictor):
+    agent.put("/v1/kv/svc/gone", "1")
+    agent.put("/v1/txn", [{"KV": {"Verb": "delete", "Key": "svc/gone"}}])
+    agent.put(f"/v1/kv/svc/job?acquire={agent.put('/v1/session/create', {}).json()['ID']}", "mine")
+    (gone,) = json.loads(lictor("kv deleted", "-format=json", "svc/")[1])["Changes"]
+    to = f"-to={gone['PreviousIndex']}"
+    code, text = lictor("kv rollback", to, "-recurse", "svc/")
+    assert (code, "skip svc/job" in text) == (0, True)
+    assert agent.get("/v1/kv/svc/?keys") == ["svc/gone", "svc/job"]
+    assert lictor("kv rollback", to, "svc/job")[0] == 1
+    rows = lictor("kv timeline", "-limit=3", "svc/")[1].splitlines()[1:]
+    assert [row.split()[3] for row in rows] == ["create", "create", "delete"]
+
+
 def test_a_config_entry_is_rolled_back_to_a_revision_and_to_before_it_existed(agent, lictor):
     for action in ("allow", "deny"):
         sources = [{"Name": "web", "Action": action}]
