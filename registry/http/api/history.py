@@ -34,10 +34,12 @@ DEFAULT_LIMIT: Final = 100
 MISSING_KEY: Final = "Missing key name"
 
 route = RouteTable(
-    "lictor", {"to": ("string", "The index, or for a GET also the RFC 3339 time, to go back to."),
-"page": ("string", "Continue a list: the `Next` of its previous page."),
-},
-    since="lictor", audit="denied",
+    "lictor",
+    {
+        "to": ("string", "The index, or for a GET also the RFC 3339 time, to go back to."),
+        "page": ("string", "Continue a list: the `Next` of its previous page."),
+    },
+    since="lictor", audit="denied", forward="all",
 )  # fmt: skip
 
 
@@ -71,7 +73,7 @@ def list_deleted_keys(request: Request) -> q.ListKeyEvents:
     return q.ListKeyEvents(request.rest, True, limit_of(request), *_page(request))  # noqa: FBT003
 
 
-@route("DELETE", "/v1/lictor/history/kv/{key}", acl="key:write", forward="all", query=("recurse",))
+@route("DELETE", "/v1/lictor/history/kv/{key}", acl="key:write", query=("recurse",))
 def purge_key(request: Request) -> Propose[int]:
     """Erase the past values of a key, or with ``?recurse`` of a prefix; return their number."""
     check_datacenter(request.query, request.config.datacenter)
@@ -86,7 +88,7 @@ def list_entry_revisions(request: Request) -> q.ListRevisions:
     return q.ListRevisions(*_entry(request), limit_of(request))
 
 
-@route("DELETE", "/v1/lictor/history/config/{entry}", acl="service:write", forward="all")
+@route("DELETE", "/v1/lictor/history/config/{entry}", acl="service:write")
 def purge_entry(request: Request) -> Propose[int]:
     """Erase the past revisions of the entry ``kind/name`` in one datacenter; return how many."""
     kind, name = _entry(request)
@@ -119,12 +121,13 @@ def roll_back(request: Request) -> RollBackKeys:
     cas, cas_time = moment(request.query.get("cas"), "cas")
     if time or cas_time:
         raise bad_request("?to and ?cas must be indexes: To and X-Consul-Index of the GET request")
+    check_datacenter(request.query, request.config.datacenter)
     return RollBackKeys(*_keys(request), to=to, expected=cas)
 
 
 @route(
     "PUT", "/v1/lictor/rollback/config/{entry}", acl="service:write", query=("to", "cas"),
-    forward="all", in_primary=True,
+    in_primary=True,
 )  # fmt: skip
 async def roll_back_entry(request: Request) -> Reply[bool]:
     """Restore the entry ``kind/name`` to ``?to``; ``false`` unless ``?cas`` is its modify index."""
