@@ -27,7 +27,7 @@ export function syntaxCheck(key, stored) {
   const [namedJSON, namedYAML] = [/\.json$/i.test(key), /\.ya?ml$/i.test(key)];
   /** @type {(format: string, error: string) => string} */
   const warning = (format, error) =>
-    error && `This is not valid ${format}${stored === null ? "" : ", and the stored value is"}: ${error}.`;
+    error && `This is not valid ${format}: ${error}.${stored === null ? "" : " The stored value is valid."}`;
   const isJSON =
     stored === null ? namedJSON : !namedYAML && (namedJSON || /^\s*[[{]/.test(stored)) && !jsonError(stored);
   if (isJSON) return async (draft) => warning("JSON", jsonError(draft));
