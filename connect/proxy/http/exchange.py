@@ -102,6 +102,8 @@ class Exchange:
         self._active_at = 0.0
         self._trailers: Headers = ()
         self._tried: frozenset[Key] = frozenset()
+        self._refundable: tuple[float, ...] = ()
+        """When it took retries from the budget for failed connection attempts."""
         self._buffer = bytearray()
         self._answer: ResponseHead | None = None
         self._body: Body | None = None
@@ -208,6 +210,9 @@ class Exchange:
         self._link = link
         self._served.endpoint = _shown(link.key)
         self._tried |= {choice.key}
+        for spent_at in self._refundable:
+            self._route.budget.refund(spent_at, now=self._io.now)
+        self._refundable = ()
         link.channel.handler = self
         if link.fresh:
             link.channel.start()
@@ -267,6 +272,8 @@ class Exchange:
         self._side.retried("again" if retry.allowed else "given up")
         if not retry.allowed:
             return False
+        if retry.refundable:
+            self._refundable += (self._io.now,)
         self._buffer.clear()
         if retry.backoff:
             wait = retry.backoff * self._io.rng.random()

@@ -1,8 +1,10 @@
 """The retry policy for failed requests.
 
 Pure. By default a request is retried only if it cannot have arrived or its method is idempotent,
-and a retry budget caps the share of retries, so that they do not overload a failing upstream. The
-conditions of a route apply to every method and need no budget; their retries back off instead.
+and a retry budget caps the share of retries, so that they do not overload a failing upstream. A
+retry after a failed connection attempt is refunded once the request has a connection, since it adds
+no request. The conditions of a route apply to every method and need no budget; their retries back
+off instead.
 
 Source: Envoy, ``x-envoy-retry-on`` and ``x-envoy-retry-grpc-on``.
 """
@@ -107,6 +109,8 @@ class Retry:
     reason: str
     backoff: float = 0.0
     """The longest wait in seconds before the retry; the caller draws a shorter one."""
+    refundable: bool = False
+    """Whether it was taken from the budget only until the request has a connection."""
 
 
 class RetryBudget:
@@ -117,7 +121,7 @@ class RetryBudget:
     """
 
     def __init__(
-        self, *, share: float = 0.2, min_retries: float = 3.0, window: float = 10.0
+        self, *, share: float = 0.2, min_retries: float = 10.0, window: float = 10.0
     ) -> None:
         self.share = share
         self.min_retries = min_retries
@@ -138,6 +142,11 @@ class RetryBudget:
             return False
         self._repeated += 1.0
         return True
+
+    def refund(self, spent_at: float, *, now: float) -> None:
+        """Return what is left of the retry that was taken at ``spent_at``."""
+        self._fade(now)
+        self._repeated = max(self._repeated - exp((spent_at - now) / self.window), 0.0)
 
     def _fade(self, now: float) -> None:
         decay = exp(-max(now - self._stamp, 0.0) / self.window)
@@ -176,4 +185,4 @@ def _safe_retry(failure: Failure, method: str, budget: RetryBudget, now: float) 
         return Retry(allowed=False, reason=f"{method} may have been executed")
     if not budget.spend(now=now):
         return Retry(allowed=False, reason="the retry budget is exhausted")
-    return Retry(allowed=True, reason=failure.value)
+    return Retry(allowed=True, reason=failure.value, refundable=failure is Failure.NOT_CONNECTED)

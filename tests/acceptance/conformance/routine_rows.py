@@ -44,7 +44,7 @@ def start_again(proxy):
 
 def test_sigterm_to_one_of_several_proxies_costs_nothing(mesh):
     proxy = mesh.proxies["v1"]
-    with mesh.with_ejection(), streams(mesh) as opened, mesh.load() as answers:
+    with streams(mesh) as opened, mesh.load() as answers:
         try:
             proxy.process.send_signal(signal.SIGTERM)
             assert_complete(opened, after=1.5)

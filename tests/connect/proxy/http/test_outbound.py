@@ -10,7 +10,7 @@ from lictor.connect.discovery.chain import ChainRoute, ChainSplit, Node
 from lictor.connect.discovery.traffic_entries import HTTPMatch, QueryMatch, Route, RouteMatch
 from lictor.connect.proxy.http.pool import IDLE_TIMEOUT
 from lictor.connect.proxy.io.shared_memory import SharedMemory, size_of
-from lictor.connect.proxycfg.snapshot import GATEWAY_CONNECTION_AGE, Address, Cluster
+from lictor.connect.proxycfg.snapshot import GATEWAY_CONNECTION_AGE, Address, Cluster, Ejection
 
 
 def test_every_request_of_one_connection_finds_its_own_endpoint():
@@ -284,3 +284,19 @@ def test_splits_are_by_weight():
     seen = Counter(endpoint_port(calling, app, get()) for _ in range(60))
     assert 3 <= seen[2] <= 25
     assert seen[1] + seen[2] == 60
+
+
+@pytest.mark.parametrize("present", [[ONE, TWO], [THREE]])
+def test_stopped_endpoints_cost_no_request_without_ejection(present):
+    calling = Calling(ONE, TWO, THREE, present=present, ejection=Ejection(max_failures=0))
+    app = calling.open()
+    for _ in range(100):
+        assert calling.ask(app, get(method="POST"))[0] == FINE
+    assert calling.world.counts("lictor_proxy_retries_total")["cache", "again"] > 30
+
+
+def test_retries_that_find_no_endpoint_exhaust_the_budget():
+    calling = Calling(ONE, TWO, THREE, present=[], ejection=Ejection(max_failures=0))
+    for _ in range(100):
+        assert calling.ask(calling.open())[0].startswith(b"HTTP/1.1 503 ")
+    assert calling.world.counts("lictor_proxy_retries_total")["cache", "again"] <= 31

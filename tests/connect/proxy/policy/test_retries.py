@@ -78,3 +78,12 @@ def test_the_budget_grows_again():
     assert budget.spend(now=0.0)
     assert not budget.spend(now=0.0)
     assert budget.spend(now=100.0)
+
+
+def test_a_late_refund_returns_no_more_than_is_left_of_its_retry():
+    budget = RetryBudget(min_retries=2.0)
+    assert [budget.spend(now=now) for now in (0.0, 1000.0, 1000.0)] == [True] * 3
+    budget.refund(0.0, now=1000.0)
+    assert not budget.spend(now=1000.0)
+    budget.refund(1000.0, now=1000.0)
+    assert budget.spend(now=1000.0)
