@@ -7,7 +7,15 @@ from contextlib import suppress
 from typing import Final, TypeVar
 
 from lictor.cli.console.errors import Failure, error_prefix
-from lictor.connect.discovery.config_entries import GLOBAL, KIND_OF, ProxyDefaults, ServiceDefaults
+from lictor.connect.discovery import support
+from lictor.connect.discovery.config_entries import (
+    GLOBAL,
+    KIND_OF,
+    WILDCARD,
+    ProxyDefaults,
+    ServiceDefaults,
+    TerminatingGateway,
+)
 from lictor.connect.discovery.gateway_binding import faults
 from lictor.connect.discovery.gateway_entries import APIGateway, HTTPRoute, TCPRoute
 from lictor.connect.discovery.traffic_entries import ServiceResolver, ServiceRouter
@@ -50,6 +58,21 @@ def statuses(agent: Client, entry: object) -> Iterator[str]:
     for each in found:
         if each is not None:
             yield from (f"{KIND_OF[type(each)]}/{each.name}: {one}" for one in faults(each.status))
+
+
+def behind_gateways(agent: Client, entry: object) -> Iterator[support.Use]:
+    """The uses that arise from a resolver and a terminating gateway, of which ``entry`` is one."""
+    if isinstance(entry, TerminatingGateway):
+        gateways, resolvers = [entry], _read(agent, "service-resolver", list[ServiceResolver]) or []
+    elif isinstance(entry, ServiceResolver) and entry.load_balancer:
+        gateways = _read(agent, "terminating-gateway", list[TerminatingGateway]) or []
+        resolvers = [entry]
+    else:
+        return
+    linked = {link.name.lower() for each in gateways for link in each.services or ()}
+    for resolver in resolvers:
+        if linked & {resolver.name.lower(), WILDCARD}:
+            yield from support.behind_gateway(resolver.name, resolver.load_balancer)
 
 
 def uninherited_protocol(agent: Client, entry: object, protocol: str) -> Iterator[str]:

@@ -127,6 +127,7 @@ def _warnings(agent: Client, document: dict[str, Any]) -> list[str]:
             if isinstance(entry, ServiceDefaults) and not entry.protocol:
                 inheriting = msgspec.structs.replace(entry, protocol=chain.protocol)
                 uses = [*support.in_entry(inheriting), *support.in_chain(chain, chain.protocol)]
+    uses += entry_warnings.behind_gateways(agent, entry)
     return [*support.warnings(uses), *support.interruptions(entry), *others]
 
 

@@ -28,6 +28,7 @@ from .config_entries import (
 from .hosts import is_ip
 from .traffic_entries import (
     FailoverPolicy,
+    LoadBalancer,
     RouteDestination,
     ServiceResolver,
     ServiceRouter,
@@ -125,6 +126,13 @@ NO_LOCALITY: Final = _row(
     IGNORED,
     IGNORED,
     "this caller has no `Locality`; a native service never has one",
+)
+SOURCE_BEHIND_GATEWAY: Final = _row(
+    _RESOLVER,
+    "the client's own address as `SourceIP`, behind a terminating gateway",
+    IGNORED,
+    IGNORED,
+    "the gateway hashes the calling proxy's address, except for HTTP from an edge gateway",
 )
 PEAK_EWMA: Final = _row(
     _RESOLVER, "the policy `peak_ewma`", envoy=IGNORED, note="`least_request` is used"
@@ -354,6 +362,13 @@ def without_locality(chain: Chain) -> Iterator[Use]:
     for target in chain.targets.values():
         if (prioritize := target.prioritize_by_locality) and prioritize.mode == "failover":
             yield Use(NO_LOCALITY, f"PrioritizeByLocality of {target.service}")
+
+
+def behind_gateway(service: str, balancer: LoadBalancer | None) -> Iterator[Use]:
+    """The further uses in the ``balancer`` of a service that a terminating gateway links."""
+    if balancer and balancer.hashes_source:
+        field = f"the client's own address as SourceIP of {service}, behind a terminating gateway,"
+        yield Use(SOURCE_BEHIND_GATEWAY, field)
 
 
 def _in_legs(legs: Iterable[RouteDestination | Split | None], where: str) -> Iterator[Use]:

@@ -255,6 +255,11 @@ class LoadBalancer(Record, frozen=True, kw_only=True):
     least_request_config: LeastRequest | None = None
     hash_policies: tuple[HashPolicy, ...] = ()
 
+    @property
+    def hashes_source(self) -> bool:
+        """Whether a policy hashes ``SourceIP``."""
+        return any(each.source_ip for each in self.hash_policies)
+
 
 class ServiceResolver(Entry, frozen=True, kw_only=True, tag="service-resolver"):
     """Resolves a service name to instances."""

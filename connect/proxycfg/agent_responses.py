@@ -14,6 +14,7 @@ from lictor.connect.discovery.config_entries import (
     RateLimits,
     TransparentProxy,
 )
+from lictor.connect.discovery.traffic_entries import PrioritizeByLocality
 from lictor.connect.intentions.jwt_config import JWTRequirement
 from lictor.connect.intentions.match import DEFAULT_NS
 from lictor.connect.intentions.permissions import Permission
@@ -84,6 +85,7 @@ class ProxyDefaultsEntry(ProxySettings, frozen=True, kw_only=True):
     """The ``proxy-defaults`` entry."""
 
     config: dict[str, Any] | None = None
+    prioritize_by_locality: PrioritizeByLocality | None = None
 
 
 class CARoot(Record, frozen=True, kw_only=True):

@@ -49,10 +49,15 @@ def blocked_targets(
     return found
 
 
+def has_only_terminating_gateways(connect: Question, reader: Reader) -> bool:
+    """Whether the healthy endpoints that ``connect`` finds are all terminating gateways."""
+    gateways = reader.projected(connect, _healthy_terminating_gateway)
+    return bool(gateways) and len(gateways) >= len(reader.projected(connect, _HEALTHY))
+
+
 def _lacks_instances(target: Target, connect: Question, reader: Reader) -> bool:
     """Whether only terminating gateways serve ``target``, and it has no healthy instance."""
-    gateways = reader.projected(connect, _healthy_terminating_gateway)
-    if not gateways or len(gateways) < len(reader.projected(connect, _HEALTHY)):
+    if not has_only_terminating_gateways(connect, reader):
         return False
     path, where = f"/v1/health/service/{target.service}", (("dc", target.datacenter),)
     subset = Question(path, (*where, *subset_query(target.subset)))

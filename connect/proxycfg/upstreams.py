@@ -11,7 +11,7 @@ import msgspec
 from lictor.connect.ca.spiffe import ServiceIdentity
 from lictor.connect.discovery.chain import Chain, Node, Target
 
-from . import external, mesh_gateways
+from . import cookies, external, mesh_gateways
 from .agent_responses import CARoots
 from .endpoints import Conversion, DirectConversion, virtual_addresses
 from .reachability import blocked_targets
@@ -186,7 +186,7 @@ def _chain_upstream(
         balance=text(spec.config, "balance", policy or ROUND_ROBIN),
         clusters=clusters,
         order=end.resolver.targets,
-        chain=chain,
+        chain=cookies.left_to_gateways(chain, clusters, responses),
     )
 
 

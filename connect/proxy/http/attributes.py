@@ -7,10 +7,9 @@ from random import Random
 from typing import Final
 from urllib.parse import unquote_plus
 
-from lictor.connect.discovery.route_rules import COOKIE_PATH, TOKEN
+from lictor.connect.discovery.route_rules import cookie_attributes
 from lictor.connect.discovery.traffic_entries import HashPolicy
 from lictor.connect.proxy.policy.load_balancer import hash_of
-from lictor.registry.compat import durations
 
 from .parser import Headers, RequestHead
 
@@ -44,7 +43,7 @@ def request_hash(
     cookies: list[tuple[str, str]] = []
     for policy in policies:
         value = source_ip() if policy.source_ip else _field(policy, head)
-        if value is None and (attributes := _cookie_attributes(policy)):
+        if value is None and (attributes := cookie_attributes(policy)):
             value = f"{rng.getrandbits(64):016x}"
             cookies.append(("Set-Cookie", f"{policy.field_value}={value}; {attributes}"))
         if value is not None:
@@ -66,17 +65,6 @@ def _field(policy: HashPolicy, head: RequestHead) -> str | None:
         if key == name and value:
             return value.strip('"')
     return None
-
-
-def _cookie_attributes(policy: HashPolicy) -> str:
-    """The attributes of the cookie that ``policy`` generates; empty if it generates none."""
-    cookie = policy.cookie_config
-    if cookie is None or not (cookie.session or cookie.ttl):
-        return ""
-    if not TOKEN.fullmatch(policy.field_value) or not COOKIE_PATH.fullmatch(cookie.path):
-        return ""  # stored by an earlier release, which did not check them
-    age = f"Max-Age={max(int(durations.parse(cookie.ttl)), 1)}; " if cookie.ttl else ""
-    return age + (f"Path={cookie.path}; " if cookie.path else "") + "HttpOnly"
 
 
 def _values(headers: Headers, name: str) -> list[str]:

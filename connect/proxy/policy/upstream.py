@@ -52,7 +52,7 @@ class EndpointSelector:
         settings = upstream.load_balancer
         least_request = settings.least_request_config if settings else None
         self.balancer.choice_count = least_request.choice_count if least_request else 2
-        self.hashes_source = bool(settings and any(p.source_ip for p in settings.hash_policies))
+        self.hashes_source = bool(settings and settings.hashes_source)
         """Whether :meth:`choose` needs the client's address; TCP has nothing else to hash."""
         ejection = upstream.ejection
         self.detector.max_failures = ejection.max_failures

@@ -12,7 +12,7 @@ from lictor.connect.proxycfg import agent_responses as api
 from lictor.connect.proxycfg.agent_api import Question
 from lictor.connect.proxycfg.settings import Config, block, number, text
 from lictor.connect.proxycfg.snapshot import Address, Endpoint, Snapshot, Upstream
-from lictor.connect.proxycfg.spec import ANY_ADDRESS, ProxySpec, UpstreamSpec
+from lictor.connect.proxycfg.spec import ANY_ADDRESS, ProxySpec, UpstreamSpec, locality_of
 from lictor.connect.xds import sidecar
 from lictor.connect.xds.resource import (
     CLUSTER,
@@ -119,6 +119,7 @@ def gateway_of(
         upstreams=tuple(upstreams),
         config=proxy.config or {},
         settings=replace(proxy, mode="direct"),  # whatever proxy-defaults say
+        locality=locality_of(own.locality or own.node_locality),
     )
     if (snapshot := inputs.proxy(spec)) is None:
         return None

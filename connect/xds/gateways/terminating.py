@@ -5,9 +5,11 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator
 from dataclasses import dataclass
+from dataclasses import replace as with_fields
 
 from msgspec.structs import replace
 
+from lictor.connect.discovery import support
 from lictor.connect.discovery.compiler import service_sni
 from lictor.connect.discovery.config_entries import (
     WILDCARD,
@@ -17,14 +19,23 @@ from lictor.connect.discovery.config_entries import (
     LinkedService,
     TerminatingGateway,
 )
-from lictor.connect.discovery.traffic_entries import ServiceResolver, Subset
+from lictor.connect.discovery.traffic_entries import LoadBalancer, ServiceResolver, Subset
 from lictor.connect.proxycfg import agent_responses as api
 from lictor.connect.proxycfg import external
 from lictor.connect.proxycfg.agent_api import Question
 from lictor.connect.proxycfg.endpoints import Conversion
-from lictor.connect.proxycfg.snapshot import Address, Ejection, Endpoint, Policy, Public, Snapshot
+from lictor.connect.proxycfg.snapshot import (
+    Address,
+    Ejection,
+    Endpoint,
+    Locality,
+    Policy,
+    Public,
+    Snapshot,
+)
 from lictor.connect.proxycfg.spec import ProxySpec
 from lictor.connect.proxycfg.trust_domains import renamed
+from lictor.connect.proxycfg.watcher import PROXY_DEFAULTS
 from lictor.connect.proxycfg.watches import defaults_question, subset_query
 from lictor.connect.xds.resource import JSON, LISTENER, Built, Definition, Part
 from lictor.connect.xds.resources import clusters, extensions, tls
@@ -40,11 +51,14 @@ from lictor.connect.xds.resources.context import Context
 from lictor.connect.xds.resources.extensions import Filters
 from lictor.connect.xds.resources.routes import (
     NO_TIMEOUT,
+    connection_hash,
     route_configuration,
     route_match,
     virtual_host,
 )
+from lictor.registry.config_entries.problems import MAX_HEADERS_KB
 
+from .affinity import hashed_routes
 from .instance import (
     NO_ADDRESS,
     Gateway,
@@ -69,6 +83,10 @@ class _Served:
     """The SNI of each of its targets, which also names the cluster and the routes."""
     domain: str
     """The trust domain in ``names``: the datacenter's first."""
+    max_request_headers_kb: int
+    """Its own limit; with 0 it has the gateway's."""
+    members: JSON
+    """Further settings of its TCP proxy."""
 
 
 def parts(inputs: Inputs) -> list[Part] | None:
@@ -99,19 +117,34 @@ def parts(inputs: Inputs) -> list[Part] | None:
         if snapshot is None or snapshot.public is None or resolvers is None or defaults is None:
             continue  # its connections are closed, and the watch that fails is reported
         link, resolver = linked.get(name) or linked[WILDCARD], next(iter(resolvers), None)
-        targets = _targets(inputs, snapshot, resolver, external.addresses(defaults.destination))
+        balancer = resolver.load_balancer if resolver else None
+        near = _near(inputs, gateway, name, resolver)
+        outside = external.addresses(defaults.destination)
+        targets = _targets(inputs, snapshot, resolver, outside, near)
         destination = Destination(name, snapshot.public.protocol, leaf=f"leaf.{name}")
         added = _service_filters(gateway, snapshot, defaults.envoy_extensions or ())
         policy = replace(snapshot.policy, index=0, closed=snapshot.policy.closed or added.closed)
-        served.append(_Served(destination, policy, added, tuple(targets), _first_domain(snapshot)))
+        is_http = destination.protocol in HTTP_PROTOCOLS
+        served.append(
+            _Served(
+                destination,
+                policy,
+                added,
+                tuple(targets),
+                _first_domain(snapshot),
+                min(defaults.max_request_headers_kb, MAX_HEADERS_KB),
+                {} if is_http else connection_hash(balancer),
+            )
+        )
         gateway.notes.extend(_notes(snapshot, snapshot.public, link))
+        gateway.notes.extend(support.warnings(support.behind_gateway(name, balancer)))
         found += authorization_parts(gateway.context, destination, policy, snapshot.roots_pem)
         found.append(Part(f"leaf {name}", tls.leaf_secret, (snapshot.leaf, destination.leaf)))
         found.append(Part(f"files {name}", _file_secrets, (link,)))
         members = _cluster_members(link, snapshot.public.protocol, resolver)
         for sni, endpoints in targets.items():
             found += plain_cluster(gateway, sni, endpoints, members)
-            found.append(Part(f"routes {sni}", _routes, (sni, snapshot.public, link)))
+            found.append(Part(f"routes {sni}", _routes, (sni, snapshot.public, link, balancer)))
     found.append(revocation_part((each.destination, each.policy) for each in served))
     arguments = (gateway.context, served, gateway.binds(), gateway.added)
     return [*found, Part("listener", _listeners, arguments), *gateway.shared_parts()]
@@ -136,17 +169,35 @@ def _first_domain(snapshot: Snapshot) -> str:
     return snapshot.first_trust_domain or snapshot.trust_domain
 
 
+def _near(
+    inputs: Inputs, gateway: Gateway, service: str, resolver: ServiceResolver | None
+) -> Locality:
+    """The gateway's locality, if ``service`` gives priority to nearer instances."""
+    shared = inputs.read(PROXY_DEFAULTS, api.ProxyDefaultsEntry) or api.ProxyDefaultsEntry()
+    given = (resolver and resolver.prioritize_by_locality) or shared.prioritize_by_locality
+    if given is None or given.mode != "failover":
+        return Locality()
+    if gateway.snapshot.locality == Locality():
+        use = support.Use(support.NO_LOCALITY, f"PrioritizeByLocality of {service}")
+        gateway.notes.append(use.message(support.DataPlane.ENVOY))
+    return gateway.snapshot.locality
+
+
 def _targets(
-    inputs: Inputs, snapshot: Snapshot, resolver: ServiceResolver | None, outside: list[Address]
+    inputs: Inputs,
+    snapshot: Snapshot,
+    resolver: ServiceResolver | None,
+    outside: list[Address],
+    near: Locality,
 ) -> dict[str, tuple[Endpoint, ...]]:
     """The endpoints by SNI: of the whole service, its subsets and its external addresses."""
     service = snapshot.service
     where = {"datacenter": snapshot.datacenter, "trust_domain": _first_domain(snapshot)}
     unregistered = {each: Endpoint(host=each.host, port=each.port, identity="") for each in outside}
-    targets = {}
+    convert, targets = Conversion(snapshot.trust_domain, snapshot.datacenter, near=near), {}
     for name, subset in {"": Subset(), **(resolver.subsets if resolver else {})}.items():
         question = Question(f"/v1/health/service/{service}", subset_query(subset))
-        endpoints = Conversion(snapshot.trust_domain, snapshot.datacenter).watched(inputs, question)
+        endpoints = convert.watched(inputs, question)
         if not name and inputs.instances(question) == ():
             endpoints = tuple(unregistered.values())
         targets[service_sni(service, subset=name, **where)] = endpoints
@@ -189,14 +240,14 @@ def _cluster_members(link: LinkedService, protocol: str, resolver: ServiceResolv
     return members | {"transport_socket": socket}
 
 
-def _routes(sni: str, public: Public, link: LinkedService) -> Built:
+def _routes(sni: str, public: Public, link: LinkedService, balancer: LoadBalancer | None) -> Built:
     if public.protocol in HTTP_PROTOCOLS:
         # the rewrite applies only to instances whose address is a host name
         action = {"cluster": sni, "auto_host_rewrite": not link.disable_auto_host_rewrite}
         route: JSON = {"match": route_match(None), "route": action | NO_TIMEOUT}
         if public.protocol != "grpc":
             route["route"]["retry_policy"] = {"per_try_timeout": duration(public.request_timeout)}
-        yield route_configuration(sni, [virtual_host(sni, [route])])
+        yield route_configuration(sni, [virtual_host(sni, hashed_routes(route, balancer))])
 
 
 def _listeners(
@@ -228,9 +279,17 @@ def _listeners_for(
         both = Filters(
             http=added.http + each.added.http, network=added.network + each.added.network
         )
+        limit = each.max_request_headers_kb or context.max_request_headers_kb
+        own = with_fields(context, max_request_headers_kb=limit)
         for name in each.names:
             chain = mesh_filter_chain(
-                context, each.destination, each.policy, name=name, cluster=name, added=both
+                own,
+                each.destination,
+                each.policy,
+                name=name,
+                cluster=name,
+                added=both,
+                **each.members,
             )
             # a chain each: one whose names change is drained
             snis = (renamed(name, [each.domain], domain) for domain in context.connection_domains)

@@ -12,7 +12,13 @@ from .clusters import resolver_cluster, upstream_id
 from .context import Context
 from .extensions import Filters
 from .listeners import http_connection_manager, listener, tcp_proxy
-from .routes import FAULT_FILTER, route_configuration, upstream_routes, virtual_host
+from .routes import (
+    FAULT_FILTER,
+    connection_hash,
+    route_configuration,
+    upstream_routes,
+    virtual_host,
+)
 
 
 def upstream_filters(
@@ -28,9 +34,7 @@ def upstream_filters(
         if closed:
             return []  # Envoy closes such connections at once
         members = tcp_logs(context.access_logs, reported, failures=True)
-        balancer = upstream.chain and upstream.chain.nodes[upstream.chain.start_node].load_balancer
-        if balancer and any(each.source_ip for each in balancer.hash_policies):
-            members["hash_policy"] = [{"source_ip": {}}]
+        members |= connection_hash(upstream.load_balancer)
         proxy = tcp_proxy(context, stat_prefix, resolver_cluster(upstream), **members)
         return [*added.network, proxy]
     return [

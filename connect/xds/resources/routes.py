@@ -19,6 +19,7 @@ from lictor.connect.discovery.traffic_entries import (
     HashPolicy,
     HeaderModifiers,
     HTTPMatch,
+    LoadBalancer,
     RouteDestination,
 )
 from lictor.connect.intentions.paths import normalized
@@ -163,7 +164,7 @@ def _route(
     if destination.idle_timeout:
         action["idle_timeout"] = _timeout(destination.idle_timeout)
     if node is not None and node.load_balancer is not None:
-        action["hash_policy"] = [_hash_policy(each) for each in node.load_balancer.hash_policies]
+        action["hash_policy"] = [hash_policy(each) for each in node.load_balancer.hash_policies]
     route: JSON = {"match": route_match(http), "route": action}
     if rewrite := destination.prefix_rewrite:
         action["prefix_rewrite"] = "/" + rewrite.removeprefix("/")
@@ -219,7 +220,13 @@ def _retry_policy(destination: RouteDestination) -> JSON:
     }
 
 
-def _hash_policy(policy: HashPolicy) -> JSON:
+def connection_hash(balancer: LoadBalancer | None) -> JSON:
+    """The members of a TCP proxy for ``balancer``; a connection has only its source to hash."""
+    return {"hash_policy": [{"source_ip": {}}]} if balancer and balancer.hashes_source else {}
+
+
+def hash_policy(policy: HashPolicy) -> JSON:
+    """``policy`` as a route action has it."""
     key: JSON = {"connection_properties": {"source_ip": True}}
     if policy.field == "header":
         key = {"header": {"header_name": policy.field_value}}

@@ -12,6 +12,7 @@ WITH_ENVOY_CALLEE = {"envoy>envoy", "built-in>envoy", *GATEWAYS}
 BALANCING = {
     "a_hash_keeps_a_key_on_one_instance",
     "a_hash_of_the_source_address",
+    "one_source_address_stays_on_one_instance",
     "a_generated_cookie_keeps_a_client_on_its_instance",
     "the_nearest_locality_is_preferred_while_it_is_healthy",
 }
@@ -53,6 +54,11 @@ EXEMPT = [
         {"a_rate_limit_holds_for_the_whole_instance"},
     ),
     (
+        "the gateway sees only the calling proxy's address, and the write warns (data-planes.md)",
+        {TERMINATING},
+        {"a_hash_of_the_source_address"},
+    ),
+    (
         "the row calls an HTTP service over TCP, and a listener must have its service's protocol",
         {INGRESS},
         {
@@ -86,28 +92,7 @@ EXEMPT = [
 ]
 """A reason, the columns for which it holds, and the rows that are not collected for those."""
 
-DEFECTS = [
-    (
-        "a gateway at the edge ignores PrioritizeByLocality",
-        {API, INGRESS},
-        {"the_nearest_locality_is_preferred_while_it_is_healthy"},
-    ),
-    (
-        "a gateway's TCP listener has no hash policy for SourceIP",
-        {API},
-        {"a_hash_of_the_source_address"},
-    ),
-    (
-        "a terminating gateway keeps no hash key on one instance, and ignores locality",
-        {TERMINATING},
-        BALANCING,
-    ),
-    (
-        "a terminating gateway does not let a linked service raise MaxRequestHeadersKB",
-        {TERMINATING},
-        {"the_header_limit_can_be_raised_and_lowered"},
-    ),
-]
+DEFECTS = []
 """Cells that should pass and do not. ``make soak`` runs them as expected failures."""
 
 BETWEEN_PROXIES = {
@@ -126,7 +111,7 @@ GATE = {
     "envoy>built-in": BETWEEN_PROXIES | UNDER_LOAD,
     API: BETWEEN_PROXIES | {"routes_match_on_every_attribute"},
     INGRESS: set(),
-    TERMINATING: BETWEEN_PROXIES,
+    TERMINATING: BETWEEN_PROXIES | {"a_generated_cookie_keeps_a_client_on_its_instance"},
     MESH: set(),
 }
 """The rows that ``make test`` runs in each column; ``make soak`` runs all."""

@@ -16,16 +16,18 @@ class WithGateways(Mesh):
         """Both data planes stand behind a gateway."""
         return BUILT_IN if instance == "v2" else ENVOY
 
-    def add_gateway(self, kind, name, instance, agent, token, stack=None):
+    def add_gateway(self, kind, name, instance, agent, token, stack=None, **fields):
         body = {"Kind": f"{kind}-gateway", "Name": name, "ID": instance, "Port": free_port()}
-        body |= {"Address": "127.0.0.1", "Checks": ALWAYS_PASSING}
+        body |= {"Address": "127.0.0.1", "Checks": ALWAYS_PASSING, **fields}
         (stack or self.stack).enter_context(self.registered(agent, token, body))
         flags = (f"-gateway={kind}", f"-proxy-id={instance}", f"-service={name}")
         return self.launch(agent, token, ENVOY, *flags, stack=stack)
 
 
 class IngressGateway(WithGateways):
-    """``web`` is an ingress gateway."""
+    """``web`` is an ingress gateway. A listener has its service's protocol, so ``api`` has one."""
+
+    has_tcp_port = False
 
     def add_caller(self):
         limits = {"PassiveHealthCheck": {"EnforcingConsecutive5xx": 0, "MaxFailures": 10_000}}
@@ -126,9 +128,13 @@ class TerminatingGateway(WithGateways):
         for instance in SUBSETS:
             self.add_callee(self.registrations[instance])
             token = self.token_of("exit", "api", "db")
+            locality = self.registrations[instance]["Locality"]
             self.proxies[instance] = self.add_gateway(
-                "terminating", "exit", f"exit-{instance}", "c1", token
+                "terminating", "exit", f"exit-{instance}", "c1", token, Locality=locality
             )
+
+    def endpoint_of(self, instance):
+        return instance
 
     def add_callee(self, body, stack=None):
         plain = {key: value for key, value in body.items() if key != "Connect"}

@@ -117,6 +117,7 @@ class Mesh:
 
     callee_agent = "c1"
     has_routers = True
+    has_tcp_port = True
     upstream_fields: dict = {}  # noqa: RUF012
 
     def __init__(self, site: ProcessSite, caller: str, callee: str) -> None:
@@ -330,22 +331,9 @@ class Mesh:
         finally:
             self.register("web")
 
-    @contextmanager
-    def with_ejection(self) -> Iterator[None]:
-        """A built-in caller ejects failing instances during the block, as it does by default.
-
-        Without that, an instance with more than a fifth of the requests exhausts its retry budget.
-        """
-        if self.caller != BUILT_IN:
-            yield
-            return
-        api, *others = self.registrations["web"]["Connect"]["SidecarService"]["Proxy"]["Upstreams"]
-        brief = {"passive_health_check": {"base_ejection_time": "200ms"}}
-        self.register("web", Upstreams=[api | {"Config": brief}, *others])
-        try:
-            yield
-        finally:
-            self.register("web")
+    def endpoint_of(self, instance: str) -> str:
+        """The service ID whose health decides whether ``instance`` gets traffic."""
+        return f"{instance}-sidecar-proxy"
 
     def until(self, what: str, holds) -> None:
         """Wait until ``holds`` is true for every worker."""

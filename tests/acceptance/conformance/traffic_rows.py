@@ -235,13 +235,21 @@ def test_a_hash_of_the_source_address(mesh):
     assert_sticky(lambda key: mesh.instances(4, source=f"127.0.0.{key}", **over_tcp))
 
 
+def test_one_source_address_stays_on_one_instance(mesh):
+    hash_by(mesh, "maglev", {"SourceIP": True})
+    mesh.until("it stays", lambda: len(mesh.instances(4)) == 1)
+    if mesh.has_tcp_port:
+        mesh.until("TCP too", lambda: len(mesh.instances(4, port=mesh.tcp_port)) == 1)
+
+
 def test_a_generated_cookie_keeps_a_client_on_its_instance(mesh):
     config = {"TTL": "1h", "Path": "/shop"}
     hash_by(mesh, "maglev", {"Field": "cookie", "FieldValue": "lb", "CookieConfig": config})
 
     def session(_):
         first = mesh.ask()
-        cookie, *attributes = first.headers["set-cookie"].split("; ")
+        (header,) = first.headers.get_all("set-cookie")
+        cookie, *attributes = header.split("; ")
         assert {"Max-Age=3600", "Path=/shop"} <= set(attributes)
         later = [mesh.ask("/", {"Cookie": f"a=1; {cookie}"}) for _ in range(3)]
         assert not any(each.headers["set-cookie"] for each in later)
@@ -253,8 +261,9 @@ def test_a_generated_cookie_keeps_a_client_on_its_instance(mesh):
 def test_the_nearest_locality_is_preferred_while_it_is_healthy(mesh):
     mesh.resolve(PrioritizeByLocality={"Mode": "failover"})
     assert mesh.instances(12) == {"v1": 12}
-    mesh.until("TCP too", lambda: mesh.instances(1, port=mesh.tcp_port) == {"v1": 1})
-    maintenance = "/v1/agent/service/maintenance/v1-sidecar-proxy?enable="
+    if mesh.has_tcp_port:
+        mesh.until("TCP too", lambda: mesh.instances(1, port=mesh.tcp_port) == {"v1": 1})
+    maintenance = f"/v1/agent/service/maintenance/{mesh.endpoint_of('v1')}?enable="
     with mesh.load():
         mesh.agent.put(maintenance + "true")
         try:

@@ -163,6 +163,24 @@ def test_write_names_the_route_that_it_breaks(lictor, agent, tmp_path):
     assert "http-route/to-a" in warning
 
 
+@pytest.mark.parametrize("written", ["service-resolver", "terminating-gateway"])
+@pytest.mark.parametrize(("linked", "warns"), [("a", True), ("*", True), ("b", False)])
+def test_write_warns_of_a_source_hash_behind_a_terminating_gateway(
+    lictor, agent, tmp_path, written, linked, warns
+):
+    balancer = {"Policy": "maglev", "HashPolicies": [{"SourceIP": True}]}
+    entries = {
+        "service-resolver": {"Name": "a", "LoadBalancer": balancer},
+        "terminating-gateway": {"Name": "exit", "Services": [{"Name": linked}]},
+    }
+    agent.answers["PUT /v1/config"] = True
+    for kind, entry in entries.items():
+        entry["Kind"] = kind
+        agent.answers[f"GET /v1/config/{kind}"] = [[entry | {"CreateIndex": 1, "ModifyIndex": 1}]]
+    (tmp_path / "e.json").write_text(json.dumps(entries[written]))
+    assert ("SourceIP" in lictor("config", "write", str(tmp_path / "e.json")).stderr) == warns
+
+
 @pytest.mark.parametrize(("local", "warns"), [(0, True), (30_000, True), (60_000, False)])
 def test_write_warns_of_a_timeout_that_the_service_cuts_short(
     lictor, agent, tmp_path, local, warns

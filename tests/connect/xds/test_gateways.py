@@ -4,6 +4,7 @@ from lictor.connect.proxycfg.snapshot import Address
 from lictor.connect.xds import protos
 from lictor.connect.xds.client import Client
 from lictor.connect.xds.gateways import api, ingress
+from lictor.connect.xds.gateways.affinity import hashed_routes
 from lictor.connect.xds.gateways.api_routes import virtual_hosts
 from lictor.connect.xds.resource import LISTENER
 from lictor.connect.xds.resources.context import Context
@@ -89,3 +90,24 @@ def test_a_missing_jwt_provider_closes_only_its_rule():
     ((closed, other),) = (host["routes"] for host in virtual_hosts([(own, entry)], [own], {}))
     assert (closed.get("name"), closed["direct_response"]) == (None, {"status": 503})
     assert other["name"] == "web"
+
+
+def hashed(*policies):
+    given = {"Name": "a", "LoadBalancer": {"Policy": "maglev", "HashPolicies": list(policies)}}
+    plain = {"match": {"prefix": "/"}, "route": {"cluster": "a"}}
+    return hashed_routes(plain, read_entry("service-resolver", given).load_balancer)
+
+
+def test_a_terminating_gateway_prefers_the_address_that_an_edge_has_passed_on():
+    (only,) = hashed({"SourceIP": True})
+    assert only["route"]["hash_policy"] == [
+        {"header": {"header_name": "x-envoy-external-address"}, "terminal": True},
+        {"connection_properties": {"source_ip": True}, "terminal": False},
+    ]
+
+
+def test_the_path_of_a_generated_cookie_has_no_variables():
+    config = {"Session": True, "Path": "/%A%"}
+    _, first = hashed({"Field": "cookie", "FieldValue": "lb", "CookieConfig": config})
+    (added,) = first["response_headers_to_add"]
+    assert added["header"]["value"] == "lb=%REQ(x-request-id)%; Path=/%%A%%; HttpOnly"
