@@ -353,7 +353,10 @@ class RemoteServers(WriteAPI):
         """Read from a server, without caching."""
         call = reading_call(question, mode=mode, index=index, wait=wait)
         at = self._clock.now()
-        address, outcome = await self._failover.call(call)
+        # a deny must reach a secondary sooner than a ping finds a server that hangs
+        is_urgent = index and type(q.plain_question(question)) is q.ReadReplicated
+        failover = self._failover
+        address, outcome = await (failover.call_two(call) if is_urgent else failover.call(call))
         return self._answer_of(question, mode, address, outcome, at)
 
     def _answer_of(

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Final, cast
 
 import structlog
 
-from lictor.registry.errors import NoLeader, NoServers, Unavailable
+from lictor.registry.errors import NoLeader, NoServers, RegistryError, Unavailable
 from lictor.registry.limits.rate_limits import RateLimiter
 from lictor.registry.model.server_tags import ServerInfo
 from lictor.registry.rpc.admission import operation_of
@@ -30,6 +31,7 @@ from lictor.registry.rpc.protocol import (
     plain_call,
 )
 from lictor.runtime.interfaces import Clock
+from lictor.runtime.tasks import cancel_and_wait
 
 from .server_connection import NO_SERVERS, RETRY_INTERVAL, ServerConnection, unreachable
 from .server_list import ServerList
@@ -108,8 +110,22 @@ class ServerFailover:
             return None
         return self._callers.begin(self._leader, call)
 
-    async def call(self, call: Call) -> tuple[str, Returned]:
+    async def call_two(self, call: Read) -> tuple[str, Returned]:
+        """:meth:`call` at two servers at once, so that one that hangs delays nothing."""
+        count = min(2, len(self._servers())) or 1
+        calls = [asyncio.ensure_future(self.call(call, skip=at)) for at in range(count)]
+        try:
+            for done in asyncio.as_completed(calls):
+                with suppress(RegistryError):
+                    return await done
+            return calls[0].result()
+        finally:
+            await cancel_and_wait(*calls)
+
+    async def call(self, call: Call, *, skip: int = 0) -> tuple[str, Returned]:
         """Execute ``call`` on some server; return its address and the result.
+
+        The first ``skip`` servers are tried last.
 
         A write is retried only if it certainly had no effect.
 
@@ -125,7 +141,7 @@ class ServerFailover:
             addresses = self.servers_for(call)
             if not addresses:
                 raise NoServers(NO_SERVERS)
-            found = await self._ask_each(addresses, call)
+            found = await self._ask_each(addresses[skip:] + addresses[:skip], call)
             if found is not None:
                 return found
             if self._clock.now() >= until:

@@ -409,3 +409,15 @@ async def test_check_and_set_takes_the_index_of_the_datacenter_that_it_names(
     assert await write(cluster, asked, defaults(version="2"), first)
     assert not await write(cluster, asked, defaults(version="3"), first)
     assert await cluster.call(asked, "DELETE", WEB + await query(), token=ROOT)
+
+
+@pytest.mark.parametrize("paused", ["s0", "s1", "s2"])
+@simulated(3, form=form_both, **PLAIN)
+async def test_a_server_that_hangs_in_the_primary_delays_no_change(cluster, world, paused):
+    others = [name for name in cluster.names if name != paused]
+    world.pause(paused)
+    await eventually(lambda: any(cluster.servers[name].raft.is_leader for name in others))
+    leader = next(name for name in others if cluster.servers[name].raft.is_leader)
+    await write(cluster, leader, defaults())
+    await until_names(cluster, ["web"], within=1.5)
+    world.resume(paused)

@@ -58,8 +58,9 @@ TRANSFER_TIMEOUT: Final = 120.0
 """Seconds that an answer with all records may take."""
 
 FIRST_RETRY: Final = 0.25
+SHORT_RETRY: Final = 1.0
 MAX_RETRY: Final = 4.0
-"""Seconds between attempts; the delay doubles."""
+"""Seconds between attempts. The delay doubles; it stays short while the primary has no leader."""
 
 VERIFY_INTERVAL: Final = 600.0
 """Seconds between two comparisons of checksums. One also follows each error and election."""
@@ -129,7 +130,7 @@ class StreamFollower:
                 report(self.health, error)
                 self._verify_at = -inf
                 await self._clock.wait(self._retry_now, until=self._clock.now() + delay)
-                delay = min(2 * delay, MAX_RETRY)
+                delay = min(2 * delay, MAX_RETRY if isinstance(error, Refused) else SHORT_RETRY)
 
     async def _round(self, *, replaces_records: bool) -> None:
         await self._replica.confirm()
