@@ -252,11 +252,14 @@ def _print(plan: Plan) -> None:
         rows = [("", it.action, it.id, it.detail) for it in plan.differences if it.where == where]
         _section(title, rows)
     if both := [it for it in plan.differences if it.where == "both"]:
-        echo_styled(f"Different in both (- {here}, + {primary})", bold=True)
+        echo_styled("Different in both", bold=True)
         for it in both:
             echo(f"  {it.action}  {it.id}  {it.detail}".rstrip())
             if it.local:
-                echo_diff(diff_lines(f"{it.local}\n".encode(), f"{it.primary}\n".encode()))
+                sides = [(here, it.local), (primary, it.primary)]
+                (lost, old), (kept, new) = reversed(sides) if it.action == "overwrite" else sides
+                echo(f"  (- {lost}, + {kept})")
+                echo_diff(diff_lines(f"{old}\n".encode(), f"{new}\n".encode()))
         echo("")
     rows = [
         ("", it.datacenter, it.kind, it.subject, f"{it.before} -> {it.after}")

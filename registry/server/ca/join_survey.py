@@ -11,6 +11,7 @@ from lictor.registry.membership.events import Member, MemberStatus
 from lictor.registry.model.questions import ReadCARoots
 from lictor.registry.model.responses import CARoots
 from lictor.registry.model.server_tags import FORMAT
+from lictor.registry.server.leader.proxy_reports import PROXY_TTL
 
 if TYPE_CHECKING:
     from lictor.connect.telemetry import ProxyStatus
@@ -46,6 +47,7 @@ class Survey:
             for proxy, trust in self.proxies()
             if proxy.data_plane == "builtin" and not trust
         )
+        proxies = proxies and f"{proxies} (one that was killed is listed for {PROXY_TTL:g} s more)"
         return [
             f"these {what} run an older release and would refuse the new trust domain: {names}"
             for what, names in (("agents", agents), ("proxies", proxies))
