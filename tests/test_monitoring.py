@@ -61,8 +61,30 @@ def wan(instance):
 
 FAILURES = 'lictor_replication_failures_total{job="dc2", stream="mesh"}'
 INTERMEDIATE = 'lictor_connect_intermediate_lifetime_seconds{job="dc2"}'
+LEADS = 'lictor_raft_is_leader{{job="{}", instance="{}"}}'.format
+UP = 'up{{job="{}", instance="{}"}}'.format
+REJECTING = 'lictor_xds_rejecting_streams{job="dc1", instance="c"}'
+LEAF = 'lictor_connect_leaf_lifetime_seconds{job="dc1", instance="c"}'
 
 HISTORIES = {
+    "one server is down": (
+        None,
+        {LEADS("dc1", "a"): "0x60 stale", UP("dc1", "a"): "1x60 0x9", LEADS("dc1", "b"): "1x70"},
+    ),
+    "no leader": ("LictorNoLeader", {LEADS("dc1", "a"): "1x60 stale", LEADS("dc1", "b"): "0x70"}),
+    "every server is down": (
+        "LictorServersDown",
+        {LEADS("dc1", "a"): "1x65 stale", LEADS("dc1", "b"): "0x65 stale"}
+        | {UP("dc1", "a"): "1x65 0x4", UP("dc1", "b"): "1x65 0x4", UP("dc1", "client"): "1x70"},
+    ),
+    "the servers of one datacenter are down": (
+        "LictorServersDown",
+        {LEADS("dc1", "a"): "1x70", LEADS("dc2", "b"): "1x10 stale"},
+    ),
+    "no server was ever scraped": ("LictorNoServerScraped", {UP("dc1", "a"): "0x70"}),
+    "a rejection was corrected": (None, {REJECTING: "0x50 1x10 0x8", LEAF: "3600-40x70"}),
+    "a rejection lasts": ("LictorProxyRejectsConfiguration", {REJECTING: "0 1x69"}),
+    "a leaf is not renewed": ("LictorAgentLeafNotRenewed", {LEAF: "4400-60x70"}),
     "healthy": (
         None,
         {state("a", "replicating"): "1x70", state("a", "failing"): "0x70", wan("a"): "3x70"}
@@ -86,7 +108,7 @@ HISTORIES = {
 
 @pytest.mark.acceptance
 @pytest.mark.needs_promtool
-def test_each_fault_of_a_federation_fires_its_alert_and_no_other(tmp_path):
+def test_each_fault_fires_its_alert_and_no_other(tmp_path):
     def case(name, alert, series):
         firing = [{"labels": f'{{alertname="{alert}"}}', "value": 1}] if alert else []
         query = 'count by (alertname) (ALERTS{alertstate="firing"})'

@@ -10,6 +10,11 @@ class XDSMetrics:
 
     def __init__(self, registry: CollectorRegistry) -> None:
         self.streams = Gauge("lictor_xds_streams", "Open ADS streams.", registry=registry)
+        self.rejecting = Gauge(
+            "lictor_xds_rejecting_streams",
+            "Open ADS streams whose proxy has rejected a resource that is still current.",
+            registry=registry,
+        )
         self.closed = Counter(
             "lictor_xds_closed_streams",
             "Streams that the agent ended or refused, by gRPC status code.",

@@ -101,6 +101,11 @@ class XDSServer:
         self._open = 0
         self._proxyless = 0
         self._metrics.streams.set_function(lambda: self._open)
+        self._metrics.rejecting.set_function(
+            lambda: sum(
+                one.is_rejecting for each in list(self._sessions.values()) for one in list(each)
+            )
+        )
         self._closed: LRUMap[str, tuple[float, StreamStatus]] = LRUMap(MAX_CLOSED)
         self._preloading: asyncio.Future[None] | None = None
         self._tasks = TaskSet()

@@ -154,6 +154,11 @@ class Session:
                 self._unknown_types.append(name)
                 log.warning("proxy asked for an unknown resource type", proxy=proxy, type=name)
 
+    @property
+    def is_rejecting(self) -> bool:
+        """Whether its client has rejected a current resource."""
+        return any(each.rejected for each in self._stream.subscriptions.values())
+
     def status(self, closed: str = "") -> StreamStatus:
         """The stream's state; ``closed`` is the reason if it has ended."""
         feed, subscriptions = self._feed, self._stream.subscriptions

@@ -8,6 +8,20 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.job }} has no leader, so writes fail"
+      - alert: LictorServersDown
+        # A failed scrape ends a series, so LictorNoLeader is silent when no server is left.
+        expr: max by (job) (max_over_time(lictor_raft_is_leader[1d])) unless max by (job) (lictor_raft_is_leader)
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "No server of {{ $labels.job }} can be scraped"
+      - alert: LictorNoServerScraped
+        # For an outage that is older than a day, or than Prometheus's own data.
+        expr: absent_over_time(lictor_raft_is_leader[1d]) and on () up == 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "No server has been scraped for a day: all are down, or the scrape lacks its token"
       - alert: LictorServerUnhealthy
         expr: lictor_autopilot_healthy == 0 and on (job, instance) lictor_raft_is_leader == 1
         for: 5m
@@ -82,6 +96,18 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The certificate of the proxy {{ $labels.instance }} is about to expire"
+      - alert: LictorAgentLeafNotRenewed
+        # Envoy gets its leaf from the agent. The shortest leaf is renewed with six minutes left.
+        expr: lictor_connect_leaf_lifetime_seconds < 300
+        labels: {severity: critical}
+        annotations:
+          summary: "A leaf certificate that {{ $labels.instance }} serves is about to expire; run lictor doctor"
+      - alert: LictorProxyRejectsConfiguration
+        expr: lictor_xds_rejecting_streams > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "An Envoy of {{ $labels.instance }} rejects its configuration; run lictor connect proxy-status there"
       - alert: LictorUpstreamWithoutEndpoints
         expr: lictor_proxy_endpoints == 0
         for: 5m

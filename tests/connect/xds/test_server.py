@@ -175,6 +175,7 @@ async def test_a_nack_a_stale_nonce_and_an_unknown_type_are_reported(agent):
     metrics = await agent.ask("GET", "/v1/agent/metrics?format=prometheus")
     for outcome in ("nack", "stale_nonce", "unknown_type"):
         assert f'lictor_xds_requests_total{{outcome="{outcome}"}} 1' in metrics
+    assert "lictor_xds_rejecting_streams 1" in metrics
 
 
 async def test_a_client_that_never_reads_is_closed_without_blocking_others(agent, monkeypatch):
