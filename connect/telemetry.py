@@ -7,18 +7,14 @@ Pure. An *edge* is the traffic from one service to another. The proxies at both 
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from hashlib import sha256
 from typing import Final, Literal, TypeAlias
 
 import msgspec
 
+from .latency import FINE_BOUNDS, LATENCY_BOUNDS, FineLatencies, Range, coarse, estimate, trimmed
 from .records import Record
-
-LATENCY_BOUNDS: Final = (
-    0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0,
-)  # fmt: skip
-"""Upper bounds of the latency buckets, in seconds. One more bucket has no bound."""
 
 REPORT_INTERVAL: Final = 5.0
 """Seconds between two reports of a proxy."""
@@ -52,6 +48,8 @@ class EdgeCount(Record, frozen=True, kw_only=True):
     denied: int = 0
     latencies: tuple[int, ...] = ()
     """Requests per bucket of :data:`LATENCY_BOUNDS`, not cumulative; may be empty."""
+    fine_latencies: FineLatencies | None = None
+    """The same requests in finer buckets."""
 
     @property
     def reporter(self) -> str:
@@ -120,6 +118,11 @@ class Edge(Record, frozen=True, kw_only=True):
     """Requests since the edge appeared, not only the recent ones."""
     latencies: tuple[int, ...]
     """As in :class:`EdgeCount`, so that edges can be summed."""
+    fine_latencies: FineLatencies | None = None
+    p50_range: Range | None = None
+    """Set if only this is known of ``p50``, because an older release has counted or relayed it."""
+    p95_range: Range | None = None
+    p99_range: Range | None = None
 
 
 def trust_digest(roots_pem: Iterable[str], trust_domains: Iterable[str]) -> str:
@@ -143,24 +146,27 @@ def report_error(report: ProxyReport) -> str:
         counts = (edge.requests, edge.failures, edge.denied, *edge.latencies)
         if len(edge.latencies) not in {0, len(LATENCY_BOUNDS) + 1}:
             return f"Latencies must have {len(LATENCY_BOUNDS) + 1} buckets, or none"
+        if (fine := edge.fine_latencies) is not None:
+            if not fine.is_valid:
+                return f"FineLatencies must lie within {len(FINE_BOUNDS) + 1} buckets"
+            counts += fine.counts
         if not all(0 <= count <= MAX_COUNT for count in counts):
             return f"a count must be between 0 and {MAX_COUNT}"
     return ""
 
 
-def percentile(latencies: Sequence[int], share: float) -> float | None:
-    """The latency below which ``share`` of the requests fall; ``None`` without requests.
-
-    It is interpolated within its bucket, like ``histogram_quantile`` of Prometheus.
-    """
-    rank, lower = share * sum(latencies), 0.0
-    if not rank:
-        return None
-    for count, upper in zip(latencies, LATENCY_BOUNDS, strict=False):
-        if rank <= count:
-            return round(lower + (upper - lower) * rank / count, 6)
-        rank, lower = rank - count, upper
-    return lower
+def with_percentiles(edge: Edge) -> Edge:
+    """``edge`` with the percentiles of its latencies."""
+    p50, p95, p99 = (estimate(edge.latencies, edge.fine_latencies, it) for it in (0.5, 0.95, 0.99))
+    return msgspec.structs.replace(
+        edge,
+        p50=p50.value,
+        p95=p95.value,
+        p99=p99.value,
+        p50_range=p50.range,
+        p95_range=p95.range,
+        p99_range=p99.range,
+    )
 
 
 def success_rate(requests: int, failures: int, denied: int) -> float | None:
@@ -233,12 +239,12 @@ class EdgeCounters:
             if len(self._rows) >= MAX_EDGES:
                 self.dropped += 1
                 return
-            row = self._rows[key] = [0] * (len(LATENCY_BOUNDS) + 4)
+            row = self._rows[key] = [0] * (len(FINE_BOUNDS) + 4)
         row[0] += 1
         row[1] += outcome == "failed"
         row[2] += outcome == "denied"
         if seconds is not None:
-            row[3 + bisect_left(LATENCY_BOUNDS, seconds)] += 1
+            row[3 + bisect_left(FINE_BOUNDS, seconds)] += 1
 
     def drain(self) -> tuple[EdgeCount, ...]:
         """Remove and return the counts."""
@@ -252,7 +258,8 @@ class EdgeCounters:
                 requests=row[0],
                 failures=row[1],
                 denied=row[2],
-                latencies=tuple(row[3:]),
+                latencies=coarse(row[3:]),
+                fine_latencies=trimmed(row[3:]),
             )
             for (source, destination, direction, protocol), row in rows.items()
         )

@@ -41,6 +41,8 @@ INDEX: Final = "x-consul-index"
 HASH: Final = "x-consul-contenthash"
 KNOWN_LEADER: Final = "x-consul-knownleader"
 LEFT_OUT: Final = "x-lictor-left-out"
+FILTERED: Final = "x-consul-results-filtered-by-acls"
+HIDDEN: Final = "x-lictor-hidden"
 MAX_ANSWER_BYTES: Final = 256 << 20
 UPLOAD_CHUNK_BYTES: Final = 1 << 20
 RECEIVE_BYTES: Final = 64 << 10
@@ -90,6 +92,16 @@ class Response:
     def left_out(self) -> str:
         """The unsupported data that a snapshot restore skipped; empty if there is none."""
         return self._headers.get(LEFT_OUT, "")
+
+    @property
+    def is_filtered(self) -> bool:
+        """Whether ACLs may have removed a part of the result."""
+        return self._headers.get(FILTERED) == "true"
+
+    @property
+    def is_hidden(self) -> bool:
+        """Whether ACLs leave nothing of the result, whatever it is."""
+        return self._headers.get(HIDDEN) == "all"
 
     def decode(self, shape: type[T]) -> T:
         """Decode the body as ``shape``. Raises AgentError."""

@@ -18,6 +18,7 @@ from lictor.connect.xds.status import CLOSED, REJECTED
 
 from .base import command, limit_arguments
 
+FILTERED = "without agent:read, a token sees only the proxies of the services that it may write"
 COLUMNS = sorted(SERVICES.values(), key=lambda name: name == "RTDS")
 
 
@@ -42,7 +43,12 @@ def proxy_status(agent: Client, args: tuple[str, ...], format: str) -> int:
     limit_arguments(args, 1)
     as_json = wants_json(format)
     with error_prefix("Error reading the xDS streams"):
-        streams = agent.get("/v1/lictor/xds").decode(list[StreamStatus])
+        response = agent.get("/v1/lictor/xds")
+        streams = response.decode(list[StreamStatus])
+    if response.is_filtered:
+        if not streams:
+            raise Failure(f"No proxy is visible: {FILTERED}")
+        echo(f"Warning: {FILTERED}", err=True)
     if args:
         streams = [each for each in streams if args[0] in {each.proxy_id, each.service}]
         if not streams:

@@ -16,7 +16,8 @@ from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.flags import TEXT, flag
 from lictor.cli.console.formats import format_flag, to_json, wants_json
 from lictor.cli.console.terminal import echo, echo_block, echo_data, escape, is_terminal
-from lictor.connect.telemetry import Edge, percentile, success_rate
+from lictor.connect.latency import Range, summed
+from lictor.connect.telemetry import Edge, success_rate, with_percentiles
 
 from .base import command, limit_arguments
 
@@ -26,6 +27,7 @@ if TYPE_CHECKING:
 TRAFFIC: Final = "/v1/lictor/traffic"
 FIGURES: Final = ("RPS", "Success", "Denied", "P50", "P95", "P99")
 NO_TRAFFIC: Final = "No traffic in the last minute. Proxies report every five seconds."
+PARTIAL: Final = "Warning: only the traffic between services that the token may read is shown."
 TRUNCATED: Final = "Warning: the mesh has more edges than the servers keep; some are missing."
 
 SORT_KEYS: Final = {
@@ -120,7 +122,7 @@ def _sum(group: Sequence[Edge]) -> Edge:
     requests, failures, denied, total = map(
         sum, zip(*((e.requests, e.failures, e.denied, e.total) for e in group), strict=True)
     )
-    return msgspec.structs.replace(
+    edge = msgspec.structs.replace(
         group[0],
         source="*",
         requests=requests,
@@ -128,12 +130,11 @@ def _sum(group: Sequence[Edge]) -> Edge:
         denied=denied,
         rate=round(sum(edge.rate for edge in group), 3),
         success_rate=success_rate(requests, failures, denied),
-        p50=percentile(latencies, 0.50),
-        p95=percentile(latencies, 0.95),
-        p99=percentile(latencies, 0.99),
         total=total,
         latencies=latencies,
+        fine_latencies=summed(each.fine_latencies for each in group),
     )
+    return with_percentiles(edge)
 
 
 def _read(agent: Client, args: tuple[str, ...], *, index: str = "") -> tuple[Traffic, str]:
@@ -141,7 +142,12 @@ def _read(agent: Client, args: tuple[str, ...], *, index: str = "") -> tuple[Tra
     query = {"service": args[0] if args else None, "index": index or None}
     with error_prefix("Error reading traffic"):
         response = agent.get(TRAFFIC, query | ({"wait": "10s"} if index else {}))
-        return response.decode(Traffic), response.index
+        found = response.decode(Traffic)
+    if response.is_hidden:
+        raise Failure("Error reading traffic: the token lacks service:read on any service")
+    if response.is_filtered and not index:
+        echo(PARTIAL, err=True)
+    return found, response.index
 
 
 def _edge_rows(found: Iterable[Edge]) -> list[tuple[str, ...]]:
@@ -151,8 +157,18 @@ def _edge_rows(found: Iterable[Edge]) -> list[tuple[str, ...]]:
 
 def _figures(edge: Edge) -> tuple[str, ...]:
     success = "-" if edge.success_rate is None else f"{edge.success_rate:.2%}"
-    latencies = ("-" if p is None else f"{p * 1000:.1f}ms" for p in (edge.p50, edge.p95, edge.p99))
+    edge = with_percentiles(edge)  # an older server gives no ranges
+    latencies = map(
+        _latency, (edge.p50, edge.p95, edge.p99), (edge.p50_range, edge.p95_range, edge.p99_range)
+    )
     return f"{edge.rate:.1f}", success, str(edge.denied), *latencies
+
+
+def _latency(seconds: float | None, within: Range | None) -> str:
+    if within is None:
+        return "-" if seconds is None else f"{seconds * 1000:.1f}ms"
+    lower, upper = within
+    return f">{lower * 1000:g}ms" if upper is None else f"{lower * 1000:g}-{upper * 1000:g}ms"
 
 
 def _print(rows: Sequence[Sequence[str]], *, names: int, truncated: bool) -> None:

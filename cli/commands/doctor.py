@@ -57,7 +57,9 @@ def doctor(agent: Client, args: tuple[str, ...], format: str) -> int:
     """Checks the servers, agents, certificates, services and proxies of a datacenter.
 
     Each finding has a stable code, its cause and a fix. A check that the token
-    may not make is skipped; the policy builtin/global-read-only allows all of them.
+    may make only in part is skipped, unless it finds a fault; the policy
+    builtin/global-read-only allows all of them. A token that reads nothing is an
+    error.
 
     Exits 0 without findings, 1 with warnings only, and 2 with errors, so it can
     run as a script check.

@@ -20,6 +20,10 @@ from .base import command
 
 PLAN: Final = "/v1/lictor/intentions/plan"
 
+PARTIAL: Final = (
+    "Warning: the draft concerns all services, but the token cannot read all their flows."
+)
+
 BREAKS: Final = 2
 """The exit code when a flow would or may break."""
 
@@ -113,6 +117,8 @@ def plan(agent: Client, args: tuple[str, ...], since: str, format: str) -> int:
     with error_prefix("Error planning intentions"):
         answer = agent.post(PLAN, {"since": since or None}, body=_draft(args[0]))
         found = answer.decode(Plan)
+    if answer.is_filtered:
+        echo(PARTIAL, err=True)
     if as_json:
         echo_data(to_json(answer.value()))
         return BREAKS if found.breaks else 0

@@ -185,6 +185,7 @@ class RunningAgent:
             on_event=self.host.handle_event,
             resized=self.host.resize,
             met_server=self.host.server_joined,
+            health=self.host.reporter.health,
             metrics=self.port.metrics,
         )
         self.cluster = self.host.cluster = cluster

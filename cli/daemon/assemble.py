@@ -62,6 +62,7 @@ from lictor.registry.snapshots.service import Snapshots
 from lictor.registry.telemetry.caller_metrics import CallerMetrics
 from lictor.registry.telemetry.collector import Telemetry
 from lictor.registry.telemetry.read_metrics import ReadMetrics
+from lictor.runtime.conditions import COLLECTOR
 from lictor.runtime.descriptors import Priority
 from lictor.runtime.interfaces import Listener, Runtime, uuid4
 
@@ -195,6 +196,7 @@ async def start_agent(
 async def _started(
     running: RunningAgent, give_up: Callable[[], None], storage: Storage | None = None
 ) -> RunningAgent:
+    COLLECTOR.begin(running.host.reporter.conditions)
     try:
         if isinstance(running.server, Server):
             if storage is not None:

@@ -126,6 +126,7 @@ class Logs:
         """Filter at the lowest level that any output needs; lower levels cost almost nothing."""
         lowest = min([self._level, *(min_level for min_level, _, _ in self._followers.values())])
         lowest = max(lowest, LEVELS["DEBUG"])  # structlog has no lower level
+        lowest = min(lowest, LEVELS["WARN"])  # the doctor's conditions need every warning
         wrapper = structlog.make_filtering_bound_logger(lowest)
         structlog.configure(**{**structlog.get_config(), "wrapper_class": wrapper})
 

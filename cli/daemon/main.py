@@ -21,6 +21,7 @@ from lictor.raft.errors import StorageError
 from lictor.registry.config import AgentConfig
 from lictor.registry.errors import RegistryError
 from lictor.registry.server.server import Server
+from lictor.runtime.conditions import COLLECTOR
 from lictor.runtime.interfaces import Runtime
 from lictor.runtime.system import SystemDisk, system_runtime
 from lictor.runtime.tasks import TaskSet
@@ -173,6 +174,7 @@ async def _serve(
         give_up=lambda: end.ask(EXIT_NOT_LEFT),
         read_config=read_config,
     )
+    COLLECTOR.of_process = agent.host.reporter.conditions
     reloads.begin(agent)
     tasks = [loop.create_task(record_presence(config, runtime))]
     if config.auto_reload_config:

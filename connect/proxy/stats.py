@@ -16,7 +16,7 @@ from typing import Final
 
 import msgspec
 
-from lictor.connect.telemetry import LATENCY_BOUNDS
+from lictor.connect.latency import FINE_BOUNDS, LATENCY_BOUNDS
 from lictor.runtime.histogram import Buckets
 
 MAX_SERIES: Final = 256
@@ -37,7 +37,7 @@ class Metric:
     kind: str = "counter"
     """``counter``, ``gauge``, ``lowest`` (a gauge: the minimum over workers) or ``histogram``."""
     buckets: tuple[float, ...] = ()
-    """Upper bounds, ascending, without +Inf."""
+    """The upper bounds that are exported, without +Inf. Workers count in ``FINE_BOUNDS``."""
 
 
 ENDS: Final = ("direction", "peer")
@@ -169,7 +169,7 @@ class Tally:
         found = self._timings.get((metric.name, labels))
         if found is None:
             key = self._admitted(metric, labels, self._timings)
-            found = self._timings.setdefault(key, Buckets(metric.buckets))
+            found = self._timings.setdefault(key, Buckets(FINE_BOUNDS))
         return found
 
     def observe(self, metric: Metric, value: float, *labels: str) -> None:

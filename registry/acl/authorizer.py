@@ -235,6 +235,13 @@ class ReadableNames:
     def __contains__(self, name: object) -> bool:
         return isinstance(name, str) and self._table.find(name).access != "deny"
 
+    @property
+    def rules(self) -> list[tuple[str, bool, bool]]:
+        """Each rule's name, whether that is a prefix, and whether it allows; with the default."""
+        exact, prefixes, default = self._rules
+        found = {(name, False, allows) for name, allows in exact} | {("", True, default)}
+        return sorted(found | {(name, True, allows) for name, allows in prefixes})
+
     def has_all(self, prefix: str = "") -> bool:
         """Whether it has every possible name that starts with ``prefix``."""
         if self._has_all or not prefix:

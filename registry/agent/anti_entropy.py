@@ -14,9 +14,10 @@ from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 from math import ceil, inf, log2
 from random import Random
-from typing import Final, Protocol, TypeVar
+from typing import Final, Literal, Protocol, TypeVar
 
 import structlog
+from msgspec.structs import replace
 
 from lictor.registry.backend.interface import Registry
 from lictor.registry.errors import (
@@ -28,6 +29,7 @@ from lictor.registry.errors import (
     TooLarge,
 )
 from lictor.registry.limits.rate_limits import retry_overloaded
+from lictor.registry.model.agent_health import SyncFault
 from lictor.registry.model.commands import (
     SERVER,
     AnyCommand,
@@ -37,6 +39,7 @@ from lictor.registry.model.commands import (
 from lictor.registry.model.questions import NodeChecks, NodeServices
 from lictor.registry.model.records import SERF_HEALTH, HealthCheck, Node
 from lictor.runtime.backoff import backoff_delay
+from lictor.runtime.conditions import redacted
 from lictor.runtime.interfaces import Clock
 
 from .local_state import LocalState
@@ -66,6 +69,9 @@ PERMANENT_ERRORS: Final = (Refused, InvalidRequest, NotFound, TooLarge)
 
 THROTTLED_TRIES: Final = 30
 """Attempts of one rate-limited call, a second apart, before the sync fails."""
+
+FAULT_FAILURES: Final = 4
+"""Failed syncs in a row that are a fault, and no longer an election."""
 
 LEADER_MANAGED: Final = frozenset({("service", SERVER_SERVICE), ("check", SERF_HEALTH)})
 """Entries that the leader registers and no agent removes."""
@@ -130,6 +136,27 @@ class AntiEntropy:
         self._waiting: list[asyncio.Event] = []
         self.failures = 0
         """Consecutive failed syncs."""
+        self._last_error = ""
+        self._unwritten: dict[str, tuple[SyncFault, int]] = {}
+        """By instance (``""``: the node), why a write did not succeed, and in which full sync."""
+        self._full_syncs = 0
+
+    @property
+    def fault(self) -> SyncFault | None:
+        """Why the catalog lacks a part of the local state; ``None`` if nothing is known to."""
+        if self.failures >= FAULT_FAILURES:
+            return SyncFault(kind="failing", detail=redacted(self._last_error))
+        if not self._unwritten:
+            return None
+        first, _ = self._unwritten[min(self._unwritten)]
+        return replace(first, instances=len(self._unwritten.keys() - {""}))
+
+    def _note_unwritten(
+        self, command: AnyCommand, kind: Literal["denied", "rejected"], error: RegistryError
+    ) -> None:
+        for owner in _subjects(command):
+            detail = redacted(f"{_describe(command)}{owner and ' of '}{owner}: {error}")
+            self._unwritten[owner] = SyncFault(kind=kind, detail=detail), self._full_syncs
 
     def request(self) -> None:
         """Request a partial sync."""
@@ -217,6 +244,7 @@ class AntiEntropy:
             self._is_read = now >= self._full_at or self.failures > 0
             if self._is_read:
                 self._drop_changes()
+                self._full_syncs += 1
                 self._full_at = inf  # a request during the read needs another one
                 await self._read_catalog()
                 self._full_at = min(self._full_at, self._clock.now() + self._full_interval())
@@ -229,9 +257,13 @@ class AntiEntropy:
         except RegistryError as error:
             self._retry_at = min(self._clock.now() + self._backoff(), self._full_at)
             self.failures += 1
+            self._last_error = str(error)
             log.warning("sync failed", error=str(error), failures=self.failures)
         else:
             self.failures, self._retry_at = 0, None
+            if self._is_read:  # it has tried again whatever still differs
+                faults = self._unwritten.items()
+                self._unwritten = {id_: it for id_, it in faults if it[1] == self._full_syncs}
 
     def _drop_changes(self) -> None:
         """Leave the waiting changes to a full sync, which finds them again."""
@@ -302,6 +334,8 @@ class AntiEntropy:
     def _refused(self, command: AnyCommand, error: RegistryError) -> None:
         """Log a rejection and schedule an early full sync; at once if our copy may be stale."""
         log.warning("sync rejected", error=str(error), **_log_fields(command))
+        if self._is_read:  # else our copy may be stale, and the full sync tells
+            self._note_unwritten(command, "rejected", error)
         early = self._jittered(RETRY_INTERVAL) if self._is_read else 0.0
         self._full_at = min(self._full_at, self._clock.now() + early)
 
@@ -397,6 +431,7 @@ class AntiEntropy:
                 f"{_describe(command)} blocked by ACLs", error=str(error), **_log_fields(command)
             )
             allowed = False
+            self._note_unwritten(command, "denied", error)
             if not self._is_read:  # the node may be gone, and only the agent token can register it
                 self._full_at = min(self._full_at, self._clock.now() + RETRY_INTERVAL)
         except PERMANENT_ERRORS as error:
@@ -406,6 +441,8 @@ class AntiEntropy:
                 self._refused(command, error)
         else:
             log.info("synced", **_log_fields(command))
+            if isinstance(command, RegisterEntity) and command.service is not None:
+                self._unwritten.pop(command.service.id, None)
         note(self._catalog, command)
         return allowed
 
@@ -450,6 +487,13 @@ def _owners(command: AnyCommand) -> set[str]:
     if command.service is not None:
         return {command.service.id}
     return {check.service_id for check in command.checks}
+
+
+def _subjects(command: AnyCommand) -> set[str]:
+    """The ids of the instances that ``command`` changes; ``""`` for the node and its checks."""
+    if isinstance(command, DeregisterEntity):
+        return {command.service_id}
+    return _owners(command) or {""}
 
 
 def _describe(command: AnyCommand) -> str:

@@ -36,6 +36,7 @@ from .checks.dial import SYSTEM_TLS, CheckTLS
 from .checks.probers import real_probers
 from .coordinates import send_coordinates
 from .exec_process import RealCommands
+from .health_reporter import HealthReporter
 from .identity import configured_definitions, configured_identity
 from .leaf_certs import LeafCerts
 from .remote_exec import EVENT as EXEC
@@ -106,6 +107,15 @@ class AgentFacade(Agent):
         self._leave = leave
         self._reread = reread
         self.leaves = LeafCerts(runtime, others, datacenter=config.datacenter, make_key=_make_key)
+        self.reporter = HealthReporter(
+            server,
+            runtime.clock,
+            sync=self.sync,
+            leaves=self.leaves,
+            tokens=tokens,
+            serves_dns=bool(config.listeners.dns),
+            self_check=None if config.server else self.self_check,
+        )
         self._recent = RecentEvents()
         self._exec = RemoteExec(config.node_name, own, runtime.clock, RealCommands())
         self.xds: XDSAccess | None = None
@@ -135,8 +145,15 @@ class AgentFacade(Agent):
     async def begin(self) -> None:
         """Start with the configured definitions; raises RegistryError for an invalid one."""
         await self.start(*configured_definitions(self._config))
-        polling = sync_on_new_epoch(self._server.epoch, self.sync, self._clock, self._runtime.rng)
+        polling = sync_on_new_epoch(
+            self._server.epoch,
+            self.sync,
+            self._clock,
+            self._runtime.rng,
+            on_change=self.reporter.request,
+        )
         self._begin(polling, "resync")
+        self._begin(self.reporter.run(), "health reports")
         if self.cluster is not None and not self._config.disable_coordinates:
             timings = self._config.timings
             sending = send_coordinates(
@@ -152,6 +169,7 @@ class AgentFacade(Agent):
 
     def _token_changed(self, name: str) -> None:
         """Sync again: the new token may allow what was denied."""
+        self.reporter.request()
         if name in {"agent", "default"}:
             self.sync.request_full(within=SERVER_UP_INTERVAL * scale(self.sync.cluster_size))
 

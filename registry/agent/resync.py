@@ -30,6 +30,8 @@ async def sync_on_new_epoch(
     sync: AntiEntropy,
     clock: Clock,
     rng: Random,
+    *,
+    on_change: Callable[[], None] = lambda: None,
 ) -> None:
     """Request a full sync whenever ``epoch`` changes or is known again, until cancelled.
 
@@ -41,3 +43,4 @@ async def sync_on_new_epoch(
         before, known = known, await epoch()
         if known is not None and known != before:
             sync.request_full()
+            on_change()

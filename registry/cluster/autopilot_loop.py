@@ -85,9 +85,16 @@ class AutopilotLoop:
         self._missing: dict[int, float] = {}
         self._next_cleanup: float | None = None
         self._last_reason = ""
+        self._first_round: float | None = None
+
+    @property
+    def leading_for(self) -> float:
+        """Seconds since the first round of this leadership."""
+        return 0.0 if self._first_round is None else self._clock.now() - self._first_round
 
     def reset(self) -> None:
         """Forget everything: this server is not the leader."""
+        self._first_round = None
         self.health.clear()
         self._dismissed.clear()
         self._missing.clear()
@@ -110,6 +117,8 @@ class AutopilotLoop:
         Raises:
             RaftError, RegistryError: leadership was lost, or a change was refused.
         """
+        if self._first_round is None:
+            self._first_round = self._clock.now()
         settings = await self.settings()
         await self._examine(seen, settings)
         if await self._identify(alive, seen):

@@ -26,7 +26,14 @@ from lictor.registry.membership.events import (
 )
 from lictor.registry.membership.events import Member as PoolMember
 from lictor.registry.membership.pool import Pool
-from lictor.registry.model.operator import AnyOperatorRequest
+from lictor.registry.model.agent_health import AgentHealth
+from lictor.registry.model.operator import (
+    AgentReport,
+    Agents,
+    AnyOperatorRequest,
+    ListAgents,
+    ReportAgent,
+)
 from lictor.registry.model.server_tags import CLUSTER_ID, ServerInfo, server_info
 from lictor.registry.rpc.protocol import Area
 from lictor.registry.server.server import Server
@@ -34,6 +41,7 @@ from lictor.runtime.backoff import backoff_delay
 from lictor.runtime.interfaces import Runtime
 from lictor.runtime.tasks import cancel_and_wait
 
+from .agent_reports import AgentReports
 from .autopilot import LEFT, ServerMember
 from .autopilot_loop import AutopilotLoop
 from .bootstrap import BootstrapPeers, bootstrap_peers
@@ -87,11 +95,12 @@ class Cluster:
         on_event: Callable[[UserEvent], None] = lambda _: None,
         resized: Callable[[int], None] = lambda _: None,
         met_server: Callable[[], None] = lambda: None,
+        health: Callable[[], AgentHealth] = AgentHealth,
         metrics: CollectorRegistry | None = None,
     ) -> None:
         """Callbacks: ``on_event`` gets each LAN user event, and ``resized`` the LAN's member count.
 
-        ``met_server`` is called when a server joins.
+        ``met_server`` is called when a server joins. ``health`` is this agent's own.
         """
         self._on_user_event = on_event
         self._resized = resized
@@ -121,6 +130,8 @@ class Cluster:
         self._reconciler: Reconciler | None = None
         self._autopilot: AutopilotLoop | None = None
         self._operator: Operator | None = None
+        self._clients = AgentReports(runtime.clock)
+        self._health = health
         if server is not None:
             self._reconciler = Reconciler(config, runtime.clock, pool, server, identity.excludes)
             self._autopilot = AutopilotLoop(
@@ -154,6 +165,8 @@ class Cluster:
             self._older = (None, {})
             if self._reconciler is not None:
                 self._reconciler.note(event)
+            if self._server is not None:
+                self._clients.note(event)
             self._resized(self._pool.size)
             if event.change is MemberChange.JOIN and self._info(member) is not None:
                 self._met_server()
@@ -320,9 +333,23 @@ class Cluster:
         self._pool.user_event(name, payload, coalesce=False)
 
     async def operate(self, order: AnyOperatorRequest) -> object:
-        """Execute a Raft, autopilot or keyring request. Servers only."""
+        """Execute a request about Raft, autopilot, keyrings or agents' health. Servers only."""
+        if isinstance(order, ListAgents | ReportAgent):
+            return self._operate_agents(order)
         assert self._operator is not None
         return await self._operator.execute(order)
+
+    def _operate_agents(self, order: ListAgents | ReportAgent) -> Agents | bool:
+        assert self._server is not None
+        assert self._autopilot is not None
+        if isinstance(order, ListAgents) and order.local:
+            own = AgentReport(node=self._config.node_name, state="reported", health=self._health())
+            return Agents((own,))
+        self._server.leader.require_leadership()
+        if isinstance(order, ListAgents):
+            return Agents(tuple(self._clients.listed(leading_for=self._autopilot.leading_for)))
+        self._clients.add(order)
+        return True
 
     def _info(self, member: PoolMember) -> ServerInfo | None:
         """``member`` as a server of this cluster; ``None`` if it is none."""

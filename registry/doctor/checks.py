@@ -5,7 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Final, Literal, TypeAlias
 
-from . import cluster, federation, gateways, mesh, remote_upstreams
+from lictor.registry.acl.policy import Resource
+
+from . import agents, cluster, federation, gateways, mesh, outcomes, remote_upstreams
 from .facts import CheckResult, Facts, Finding, Skipped
 
 Check: TypeAlias = Callable[[Facts], Iterable[Finding]]
@@ -14,6 +16,9 @@ MAX_FINDINGS: Final = 50
 """Findings that are listed for one check."""
 
 CHECKS: Final[dict[str, dict[str, Check]]] = {
+    "access": {
+        "token-reads-nothing": cluster.blind_token,
+    },
     "servers": {
         "raft-no-leader": cluster.no_leader,
         "raft-quorum-margin": cluster.quorum_margin,
@@ -27,6 +32,9 @@ CHECKS: Final[dict[str, dict[str, Check]]] = {
         "member-failed": cluster.failed_members,
         "foreign-cluster": cluster.foreign_agents,
         "version-skew": cluster.version_skew,
+        "agent-not-syncing": agents.unsynced_agents,
+        "dns-not-answering": agents.unanswered_names,
+        "agent-keeps-logging": agents.logged_conditions,
     },
     "security": {
         "server-port-open": cluster.open_server_ports,
@@ -39,16 +47,19 @@ CHECKS: Final[dict[str, dict[str, Check]]] = {
         "ca-root-expiring": mesh.root_certificate,
         "ca-intermediate-expiring": federation.intermediate_certificates,
         "proxy-certificate-expiring": mesh.proxy_certificates,
+        "gateway-certificate-expiring": gateways.certificates,
         "certificate-not-yet-valid": mesh.postdated_certificates,
     },
     "services": {
         "service-no-healthy-instance": mesh.unhealthy_services,
     },
     "mesh": {
-        "upstream-denied": mesh.denied_upstreams,
-        "upstream-not-found": mesh.missing_upstreams,
+        "upstream-denied": outcomes.denied_upstreams,
+        "upstream-not-found": outcomes.missing_upstreams,
+        "upstream-dead-end": outcomes.dead_upstreams,
         "gateway-entry-invalid": gateways.invalid_entries,
-        "gateway-denied": gateways.denied_backends,
+        "gateway-denied": outcomes.denied_backends,
+        "gateway-dead-end": outcomes.dead_backends,
         "proxy-unsupported-setting": mesh.unsupported_settings,
         "proxy-rejected-config": mesh.rejected_configuration,
     },
@@ -67,6 +78,26 @@ CHECKS: Final[dict[str, dict[str, Check]]] = {
 }
 """By group and code."""
 
+_CATALOG: Final[tuple[Resource, ...]] = ("service", "node")
+
+READS: Final[dict[str, tuple[Resource, ...]]] = {
+    "member-failed": ("node",),
+    "version-skew": ("node", "operator"),
+    "proxy-certificate-expiring": _CATALOG,
+    "gateway-certificate-expiring": ("service", "mesh"),
+    "certificate-not-yet-valid": _CATALOG,
+    "service-no-healthy-instance": _CATALOG,
+    "upstream-denied": (*_CATALOG, "intentions"),
+    "upstream-not-found": _CATALOG,
+    "upstream-dead-end": (*_CATALOG, "intentions"),
+    "gateway-entry-invalid": ("service", "mesh"),
+    "gateway-denied": ("service", "mesh", "intentions"),
+    "gateway-dead-end": (*_CATALOG, "mesh"),
+    "proxy-unsupported-setting": _CATALOG,
+    "proxy-rejected-config": _CATALOG,
+}
+"""The checks of lists that ACLs filter. Each passes only if the token reads all of these."""
+
 
 def run_checks(facts: Facts) -> list[CheckResult]:
     """The result of every check, in the order of :data:`CHECKS`."""
@@ -77,15 +108,24 @@ def run_checks(facts: Facts) -> list[CheckResult]:
     ]
 
 
+def _require_rights(facts: Facts, resources: Iterable[Resource]) -> None:
+    """This depends on the rules alone, so it does not tell whether anything is hidden."""
+    if lacking := [each for each in resources if not facts.rights.allows_all(each, "", "read")]:
+        rights = ", ".join(f"{each}:read" for each in lacking)
+        raise Skipped(f"checked only as far as the token may read: it lacks {rights} on everything")
+
+
 def _run(group: str, code: str, check: Check, facts: Facts) -> CheckResult:
     status: Literal["ok", "warning", "error", "skipped"]
-    findings: list[Finding] = []
+    found: dict[Finding, None] = {}
     status, reason = "ok", ""
     try:
         for finding in check(facts):
-            findings.append(finding)  # noqa: PERF402 - those before a Skipped count
+            found[finding] = None  # those before a Skipped count
+        _require_rights(facts, READS.get(code, ()))
     except Skipped as skipped:
         status, reason = "skipped", str(skipped)
+    findings = list(found)
     if findings:
         findings.sort(key=lambda finding: finding.severity != "error")
         status = findings[0].severity

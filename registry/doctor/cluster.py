@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator
 from datetime import UTC, datetime
+from functools import partial
 from typing import Final
 
 from lictor.registry.model.format_version import FORMAT_VERSION
@@ -16,6 +17,28 @@ EXPIRY_WARNING: Final = 30 * 86_400
 """Seconds before a certificate expires from which it is reported."""
 
 MAX_NAMES: Final = 5
+
+UNSEEN: Final = {
+    "denied": "not seen, for lack of an agent token",
+    "silent": "not seen, no report arrives",
+    "pending": "not seen, no report has reached this leader yet",
+    "older": "not seen, an older release",
+    "unreachable": "not seen, no answer",
+}
+"""By the state of an agent's report."""
+
+
+def blind_token(facts: Facts) -> Iterator[Finding]:
+    """The token can read something to check."""
+    reads = partial(facts.rights.allows_any, access="read")
+    if not (
+        reads("operator") or reads("mesh") or reads("agent") or (reads("service") and reads("node"))
+    ):
+        yield error(
+            "token",
+            "it may read no server, agent or service instance, so this run says nothing of them",
+            "Use a token with the policy builtin/global-read-only, by -token or CONSUL_HTTP_TOKEN.",
+        )
 
 
 def no_leader(facts: Facts) -> Iterator[Finding]:
@@ -94,7 +117,7 @@ def storage_faults(facts: Facts) -> Iterator[Finding]:
 
 def diverged_logs(facts: Facts) -> Iterator[Finding]:
     """No server had committed entries that the leader lacks."""
-    for node, check in _self_checks(facts).items():
+    for node, check in _self_checks(facts, servers_only=True):
         for directory in check.diverged:
             yield error(
                 node,
@@ -107,7 +130,7 @@ def diverged_logs(facts: Facts) -> Iterator[Finding]:
 
 def foreign_agents(facts: Facts) -> Iterator[Finding]:
     """No agent of another cluster has tried to join."""
-    for node, check in _self_checks(facts).items():
+    for node, check in _self_checks(facts):
         for agent, reason in check.foreign_agents.items():
             yield warning(
                 node,
@@ -140,7 +163,7 @@ def version_skew(facts: Facts) -> Iterator[Finding]:
     fix = "Finish the upgrade: the servers one at a time, then the client agents."
     if len(versions) > 1:
         listed = (
-            f"{version} on {_first_names(names)}" for version, names in sorted(versions.items())
+            f"{version} on {first_names(names)}" for version, names in sorted(versions.items())
         )
         yield warning("agents", "; ".join(listed), fix)
     for server in () if isinstance(facts.servers, Unknown) else facts.servers:
@@ -148,22 +171,46 @@ def version_skew(facts: Facts) -> Iterator[Finding]:
             yield warning(server.name, "it is older, so newer settings cannot be written", fix)
 
 
-def _first_names(names: list[str]) -> str:
+def first_names(names: list[str]) -> str:
+    """The first few of ``names``, and the number of the others."""
     more = len(names) - MAX_NAMES
     return ", ".join(sorted(names)[:MAX_NAMES]) + (f" and {more} more" if more > 0 else "")
 
 
-def _self_checks(facts: Facts) -> dict[str, SelfCheck]:
-    """What the servers and the asked agent say about themselves, by node."""
-    if isinstance(facts.servers, Unknown):
-        return {facts.node: known(facts.agent)}
-    found = {each.name: each.self_check for each in facts.servers if each.self_check is not None}
-    return found if isinstance(facts.agent, Unknown) else found | {facts.node: facts.agent}
+def require_all_agents(facts: Facts) -> None:
+    """Raise Skipped unless every server and live client agent has told its health."""
+    unseen: dict[str, list[str]] = defaultdict(list)
+    for report in known(facts.agents):
+        if report.state != "reported":
+            unseen[UNSEEN[report.state]].append(report.node)
+    if unseen:
+        raise Skipped("; ".join(f"{first_names(nodes)}: {why}" for why, nodes in unseen.items()))
+    if not facts.rights.allows_all("agent", "", "read"):
+        raise Skipped("the token cannot read all agents")
+
+
+def _self_checks(facts: Facts, *, servers_only: bool = False) -> Iterator[tuple[str, SelfCheck]]:
+    """What each agent says about its configuration and its files.
+
+    Raises:
+        Skipped: after the last, if one is missing.
+    """
+    servers = () if isinstance(facts.servers, Unknown) else facts.servers
+    clients = () if isinstance(facts.agents, Unknown) else facts.agents
+    found = {each.node: each.self_check for each in clients if each.self_check is not None}
+    found |= {each.name: each.self_check for each in servers if each.self_check is not None}
+    if not isinstance(facts.agent, Unknown):
+        found[facts.node] = facts.agent
+    yield from found.items()
+    if silent := [it.name or it.address for it in known(facts.servers) if it.name not in found]:
+        raise Skipped(f"{first_names(silent)}: {UNSEEN['unreachable']}")
+    if not servers_only:
+        require_all_agents(facts)
 
 
 def open_server_ports(facts: Facts) -> Iterator[Finding]:
     """Server ports admit only authenticated agents."""
-    for node, check in _self_checks(facts).items():
+    for node, check in _self_checks(facts, servers_only=True):
         if check.open_server_port:
             yield error(
                 node,
@@ -175,7 +222,7 @@ def open_server_ports(facts: Facts) -> Iterator[Finding]:
 
 def open_apis(facts: Facts) -> Iterator[Finding]:
     """HTTP APIs take no anonymous writes from other hosts."""
-    for node, check in _self_checks(facts).items():
+    for node, check in _self_checks(facts):
         if check.open_api:
             yield warning(
                 node,
@@ -186,7 +233,7 @@ def open_apis(facts: Facts) -> Iterator[Finding]:
 
 def remote_script_checks(facts: Facts) -> Iterator[Finding]:
     """Script checks cannot be registered anonymously."""
-    for node, check in _self_checks(facts).items():
+    for node, check in _self_checks(facts):
         if check.anonymous_scripts:
             yield error(
                 node,
@@ -197,7 +244,7 @@ def remote_script_checks(facts: Facts) -> Iterator[Finding]:
 
 def agent_certificates(facts: Facts) -> Iterator[Finding]:
     """Agent certificates are valid for 30 more days."""
-    for node, check in _self_checks(facts).items():
+    for node, check in _self_checks(facts):
         for path, expiry in check.certificates.items():
             subject, fix = f"{node}: {path}", "Replace the file and run `lictor reload`."
             if expiry:
@@ -208,9 +255,14 @@ def agent_certificates(facts: Facts) -> Iterator[Finding]:
 
 def certificate_file_starts(facts: Facts) -> Iterator[tuple[str, int]]:
     """Each agent certificate as a subject, and when it begins."""
-    for node, check in _self_checks(facts).items():
+    for node, check in _self_checks(facts):
         for path, start in check.certificate_starts.items():
             yield f"{node}: {path}", start
+
+
+def instant(seconds: float) -> str:
+    """A Unix time in RFC 3339."""
+    return f"{datetime.fromtimestamp(max(seconds, 0), UTC):%Y-%m-%dT%H:%M:%SZ}"
 
 
 def expiring(
@@ -218,7 +270,7 @@ def expiring(
 ) -> Iterator[Finding]:
     """A finding if the certificate has expired, or will ``within`` that many seconds."""
     if expiry < now + within:
-        moment = f"{datetime.fromtimestamp(max(expiry, 0), UTC):%Y-%m-%dT%H:%M:%SZ}"
+        moment = instant(expiry)
         if expiry <= now:
             yield error(subject, f"the certificate expired at {moment}", fix)
         else:

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Literal, TypeAlias, TypeVar
 
 from lictor.connect.intentions.match import Rule
 from lictor.connect.records import Record
 from lictor.connect.telemetry import ProxyStatus
+from lictor.registry.acl.agent_health import reads_catalog
+from lictor.registry.acl.authorizer import Authorizer
 from lictor.registry.model.federation import StreamReport
-from lictor.registry.model.operator import SelfCheck, ServerReport
+from lictor.registry.model.operator import AgentReport, SelfCheck, ServerReport
 from lictor.registry.model.records import AnyConfigEntry, CheckServiceNode
 from lictor.registry.model.responses import CARoots
 
@@ -94,20 +96,28 @@ class Facts:
     """The error of a read that needs the leader; empty if there is one."""
     agent: SelfCheck | Unknown
     servers: Sequence[ServerReport] | Unknown
+    agents: Sequence[AgentReport] | Unknown
+    """The servers and the live client agents."""
     members: Sequence[Member] | Unknown
     instances: Sequence[CheckServiceNode] | Unknown
     roots: CARoots | Unknown
     intentions: Sequence[Rule] | Unknown
     entries: Sequence[AnyConfigEntry] | Unknown
     default_allow: bool
-    readable_intentions: frozenset[str]
-    """The upstreams and gateways' services whose intentions the token can read."""
-    reads_all_services: bool
-    routed: frozenset[str] | Unknown
-    """Services that config entries lead elsewhere, in lower case; they need no instances."""
+    rights: Authorizer
+    """Those of the token; the other facts are filtered by them."""
     proxies: Sequence[ProxyStatus] | Unknown
     postdated_leaves: Mapping[str, tuple[float, bool]]
     """The agent's leaves that are not valid yet, by service: the start, and if another works."""
+    remote_instances: Mapping[str, Sequence[CheckServiceNode] | Unknown] = field(
+        default_factory=dict
+    )
+    """Those of the other datacenters in which a call can end."""
+
+    @property
+    def reads_all_services(self) -> bool:
+        """Whether no instance is hidden from the token."""
+        return reads_catalog(self.rights)
 
 
 class Finding(Record, frozen=True, kw_only=True):

@@ -1,29 +1,23 @@
-"""Checks of gateways: their routes, and the intentions of the services behind them."""
+"""Checks of gateways' own entries: their statuses and their certificates."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 
-from lictor.connect.discovery.config_entries import KIND_OF, WILDCARD, IngressGateway
+from lictor.connect.discovery.config_entries import KIND_OF
 from lictor.connect.discovery.gateway_binding import faults
-from lictor.connect.discovery.gateway_entries import APIGateway, HTTPRoute, TCPRoute
-from lictor.registry.limits.budget import metered
-from lictor.registry.model.records import AnyConfigEntry
+from lictor.connect.discovery.gateway_entries import (
+    APIGateway,
+    FileSystemCertificate,
+    HTTPRoute,
+    InlineCertificate,
+    TCPRoute,
+)
+from lictor.registry.limits.budget import metered, spend
 
-from .facts import Facts, Finding, error, known
-from .mesh import denied_calls
-
-
-def backends(entries: Iterable[AnyConfigEntry]) -> list[tuple[str, str]]:
-    """Each gateway with each service that its bound routes or its listeners name."""
-    found: set[tuple[str, str]] = set()
-    for entry in metered(entries):
-        if isinstance(entry, IngressGateway):
-            found.update((entry.name, each) for each in entry.linked_services() if each != WILDCARD)
-        elif isinstance(entry, HTTPRoute | TCPRoute):
-            bound = (each.resource for each in entry.status.conditions if each.reason == "Bound")
-            found.update((one.name, name) for one in bound if one for name in entry.service_names)
-    return sorted(found)
+from .cluster import expiring, instant
+from .facts import Facts, Finding, Skipped, error, known, warning
+from .mesh import MAX_SKEW
 
 
 def invalid_entries(facts: Facts) -> Iterator[Finding]:
@@ -35,11 +29,40 @@ def invalid_entries(facts: Facts) -> Iterator[Finding]:
             yield from (error(subject, fault, fix) for fault in faults(entry.status))
 
 
-def denied_backends(facts: Facts) -> Iterator[Finding]:
-    """Intentions allow gateways to call the services behind them."""
-    for gateway, service, reason in denied_calls(facts, backends(known(facts.entries))):
-        yield error(
-            f"{gateway} => {service}",
-            f"the gateway is denied: {reason}",
-            f"Allow it with `lictor intention create -replace {gateway} {service}`.",
-        )
+def certificates(facts: Facts) -> Iterator[Finding]:
+    """The certificates of API gateways are valid for 30 more days."""
+    entries = known(facts.entries)
+    used = {
+        (each.kind, each.name.lower())
+        for entry in metered(entries)
+        if isinstance(entry, APIGateway)
+        for listener in entry.listeners
+        for each in listener.tls.certificates
+    }
+    in_file = ""
+    for entry in metered(entries):
+        if isinstance(entry, InlineCertificate | FileSystemCertificate):
+            kind = KIND_OF[type(entry)]
+            is_used = (kind, entry.name.lower()) in used
+            if isinstance(entry, InlineCertificate):
+                for each in _validity(f"{kind}/{entry.name}", entry.certificate, facts.now):
+                    yield each if is_used else warning(each.subject, each.cause, each.fix)
+            elif is_used:
+                in_file = f"{kind}/{entry.name} is a file on the gateway's host, and is not read"
+    if in_file:
+        raise Skipped(in_file)
+
+
+def _validity(subject: str, pem: str, now: float) -> Iterator[Finding]:
+    from cryptography import x509  # an agent without a mesh does not load it otherwise
+
+    spend(16)
+    fix = "Write the entry with a new certificate, or delete it if no listener needs it."
+    try:
+        chain = x509.load_pem_x509_certificates(pem.encode())
+    except ValueError:
+        yield error(subject, "the certificate is unreadable", fix)
+        return
+    yield from expiring(subject, min(it.not_valid_after_utc for it in chain).timestamp(), now, fix)
+    if (start := max(it.not_valid_before_utc for it in chain).timestamp()) > now + MAX_SKEW:
+        yield error(subject, f"the certificate is not valid before {instant(start)}", fix)

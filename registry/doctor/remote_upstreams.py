@@ -4,15 +4,14 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from lictor.connect.discovery.compiler import NoChain, compile_chain
-from lictor.connect.discovery.config_entries import ProxyDefaults, ServiceDefaults
-from lictor.connect.discovery.traffic_entries import ServiceResolver, ServiceRouter, ServiceSplitter
+from lictor.connect.discovery.traffic_entries import ServiceResolver
 from lictor.registry.limits.budget import metered
-from lictor.registry.model.records import AnyConfigEntry
 from lictor.registry.queries.handlers.central_config import merged
 
+from .calls import ListedEntries
 from .facts import Datacenter, Facts, Finding, Skipped, Unknown, each_known, error, known, warning
 from .federation import distrust, share_trust
 
@@ -43,30 +42,6 @@ class _Start(NamedTuple):
     mode: str = ""
     is_query: bool = False
     has_caller: bool = True
-
-
-class _ListedEntries:
-    """The compiler's ``Entries``, over a list."""
-
-    def __init__(self, entries: Iterable[AnyConfigEntry]) -> None:
-        self._found: dict[tuple[type, str], Any] = {
-            (type(entry), entry.name.lower()): entry for entry in metered(entries)
-        }
-
-    def router(self, service: str) -> ServiceRouter | None:
-        return self._found.get((ServiceRouter, service.lower()))
-
-    def splitter(self, service: str) -> ServiceSplitter | None:
-        return self._found.get((ServiceSplitter, service.lower()))
-
-    def resolver(self, service: str) -> ServiceResolver | None:
-        return self._found.get((ServiceResolver, service.lower()))
-
-    def defaults(self, service: str) -> ServiceDefaults | None:
-        return self._found.get((ServiceDefaults, service.lower()))
-
-    def proxy_defaults(self) -> ProxyDefaults | None:
-        return self._found.get((ProxyDefaults, "global"))
 
 
 def unknown_datacenters(facts: Facts) -> Iterator[Finding]:
@@ -128,7 +103,7 @@ def _crossings(facts: Facts) -> Iterator[Crossing]:
     Raises:
         Skipped: after the last, if there may be more.
     """
-    entries = _ListedEntries(known(facts.entries))
+    entries = ListedEntries(known(facts.entries))
     found: set[Crossing] = set()
     conflicts = []
     for start, subjects in metered(_starts(facts, entries).items()):
@@ -145,7 +120,7 @@ def _crossings(facts: Facts) -> Iterator[Crossing]:
         raise Skipped(conflicts[0])
 
 
-def _starts(facts: Facts, entries: _ListedEntries) -> dict[_Start, set[str]]:
+def _starts(facts: Facts, entries: ListedEntries) -> dict[_Start, set[str]]:
     """The distinct upstreams and the resolvers that none of them names, with their subjects."""
     home = facts.datacenter
     found: dict[_Start, set[str]] = defaultdict(set)
@@ -163,7 +138,7 @@ def _starts(facts: Facts, entries: _ListedEntries) -> dict[_Start, set[str]]:
     return found
 
 
-def _paths(entries: _ListedEntries, start: _Start, home: str) -> Iterator[tuple[str, str, bool]]:
+def _paths(entries: ListedEntries, start: _Start, home: str) -> Iterator[tuple[str, str, bool]]:
     """The datacenter and gateway mode of each remote target, and whether it is a failover."""
     if start.is_query:
         if start.datacenter != home:

@@ -7,7 +7,7 @@ Source: ``/v1/operator`` as observed on Consul 1.8.7; autopilot state as documen
 
 from __future__ import annotations
 
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, Literal, TypeAlias
 
 import msgspec
 from typing_extensions import override
@@ -15,6 +15,7 @@ from typing_extensions import override
 from lictor.connect.telemetry import Edge, ProxyReport, ProxyStatus
 
 from .acl import ACLToken
+from .agent_health import AgentHealth
 from .commands import Origin
 from .federation import FederationStatus, StreamState
 from .join import JoinChoices, JoinPlan, Site
@@ -169,6 +170,26 @@ class ReadCallers(OperatorRequest, frozen=True, tag="ReadCallers"):
     """If set, only the receiving server reports, under this name."""
 
 
+class ReportAgent(OperatorRequest, frozen=True, tag="ReportAgent"):
+    """Give the leader a client agent's health. Result: ``True``."""
+
+    node: str
+    self_check: SelfCheck | None = None
+    health: AgentHealth | None = None
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether it says only that the agent's token was denied, which needs no token."""
+        return self.self_check is None and self.health is None
+
+
+class ListAgents(OperatorRequest, frozen=True, tag="ListAgents"):
+    """Read the health of every server and live client agent. Result: :class:`Agents`."""
+
+    local: bool = False
+    """Only that of the receiving server."""
+
+
 class ReportProxy(OperatorRequest, frozen=True, tag="ReportProxy"):
     """Give the leader a proxy's report. Result: ``True``."""
 
@@ -234,6 +255,8 @@ AnyOperatorRequest: TypeAlias = (
     | ReadReplication
     | ReadFederation
     | ReadServers
+    | ReportAgent
+    | ListAgents
     | SignIntermediate
     | ReadCallers
     | ReportAudit
@@ -408,6 +431,23 @@ class ServerReport(Record, frozen=True, kw_only=True):
         return not self.healthy and not self.storage_fault and self.serf_status == "alive"
 
 
+class AgentReport(Record, frozen=True, kw_only=True):
+    """What the leader knows about one agent's health."""
+
+    node: str
+    state: Literal["reported", "denied", "silent", "pending", "older", "unreachable"]
+    """A client agent is ``pending`` until its report is overdue, and then ``silent``."""
+    self_check: SelfCheck | None = None
+    """Only of a client agent; a server's is in its :class:`ServerReport`."""
+    health: AgentHealth | None = None
+
+
+class Agents(msgspec.Struct, frozen=True):
+    """The servers, then the client agents."""
+
+    agents: tuple[AgentReport, ...]
+
+
 class CallerCost(Record, frozen=True, kw_only=True):
     """What one caller has cost one agent on one route. It has an accessor ID or an address."""
 
@@ -450,6 +490,8 @@ class Traffic(msgspec.Struct, frozen=True):
     truncated: bool
     """Whether edges are missing, because there are more than the leader keeps."""
     edges: tuple[Edge, ...]
+    hidden: str = ""
+    """``some`` or ``all``, if there are services that the token may not read."""
 
 
 RESULTS: Final[dict[type[OperatorRequest], Any]] = {
@@ -471,6 +513,8 @@ RESULTS: Final[dict[type[OperatorRequest], Any]] = {
     SignIntermediate: SignedIntermediate,
     ReadServers: list[ServerReport],
     ReadCallers: list[AgentCallers],
+    ReportAgent: bool,
+    ListAgents: Agents,
     ReportProxy: bool,
     ReportAudit: bool,
     ListProxies: Proxies,

@@ -25,6 +25,7 @@ from lictor.registry.model.operator import (
     ChangeKeyrings,
     DescribeSite,
     JoinPrimary,
+    ListAgents,
     ListKeyrings,
     ListProxies,
     PlanJoin,
@@ -33,6 +34,7 @@ from lictor.registry.model.operator import (
     ReadReplication,
     ReadServers,
     ReadTraffic,
+    ReportAgent,
     ReportAudit,
     ReportProxy,
     SignIntermediate,
@@ -79,7 +81,16 @@ ADDED: Final[dict[int, tuple[type, ...]]] = {
         ReadTraffic,
     ),
     7: (ReadCallers, Subscribe),
-    10: (SignIntermediate, ReadFederation, RelayTransfer, DescribeSite, PlanJoin, JoinPrimary),
+    10: (
+        SignIntermediate,
+        ReadFederation,
+        RelayTransfer,
+        DescribeSite,
+        PlanJoin,
+        JoinPrimary,
+        ReportAgent,
+        ListAgents,
+    ),
 }
 """The calls, operator requests and commands that each protocol version added."""
 

@@ -30,7 +30,7 @@ class Forwarder:
         self._replica = replica
         self.pool = pool
         """Connections to the other servers of this datacenter."""
-        self._clock = clock
+        self.clock = clock
         self._hold = hold
 
     async def forward(
@@ -45,7 +45,7 @@ class Forwarder:
             NoLeader: none was found in time.
             RegistryError: the leader's error.
         """
-        clock = self._clock
+        clock = self.clock
         began = clock.now()
         refused, retry_at, retries = "", began, 0
         while True:

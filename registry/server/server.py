@@ -47,6 +47,7 @@ from lictor.registry.model.operator import (
     AgentCallers,
     AnyOperatorRequest,
     JoinRequest,
+    ListAgents,
     ListPeers,
     MeshRequest,
     Peer,
@@ -116,6 +117,7 @@ from lictor.registry.snapshots.service import Snapshots
 from .acl.enforcer import ACLEnforcer, Authorized
 from .acl.global_reads import GlobalTokenReads
 from .acl.permissions import visible_results
+from .agent_survey import survey_agents
 from .datacenters import RemoteDatacenters
 from .federation.forwarding import COMMANDS as REPLICATED_WRITES
 from .federation.forwarding import WriteForwarder, authority_of
@@ -156,6 +158,7 @@ class Server(WriteAPI):
         self._replica = replica
         self.leader = leader
         self._pool = forwarder.pool
+        self._clock = forwarder.clock
         self._forward = partial(forwarder.forward, local=self._dispatch)
         self.snapshots = snapshots
         self._datacenters = datacenters
@@ -279,6 +282,8 @@ class Server(WriteAPI):
             return await self.leader.operate(order, accessor)
         if (gossip := self._gossip()) is None:
             raise NotLeader(None)
+        if isinstance(order, ListAgents) and not order.local:
+            return await survey_agents(gossip, self._pool, self._clock, secret)
         if isinstance(order, ReadCallers):
             peers = cast(Peers, await gossip.operate(ListPeers(stale=True)))
             return await self._read_callers(order, peers, secret)

@@ -27,7 +27,7 @@ from playwright.sync_api import Browser
 from playwright.sync_api import TimeoutError as BrowserTimeout
 from support.browser import WIDE, chromium
 
-from lictor.connect.telemetry import LATENCY_BOUNDS
+from lictor.connect.latency import LATENCY_BOUNDS
 
 TARGET = 2.0
 GIVE_UP = 20.0

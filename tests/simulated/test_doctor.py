@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 import trustme
+from support import doctor_faults
 from support.polling import eventually
 from support.simulated_acl import READER, WRITER, with_tokens
 from support.simulated_cluster import simulated
@@ -254,6 +255,7 @@ async def test_an_agent_of_another_cluster_is_reported_for_a_while(cluster, worl
 
 def test_every_finding_code_has_a_test_fault():
     source = "".join(path.read_text() for path in Path(__file__).parent.glob("test_doctor*.py"))
+    source += Path(doctor_faults.__file__).read_text()
     assert [code for group in CHECKS.values() for code in group if f'"{code}"' not in source] == []
 
 
@@ -266,7 +268,9 @@ async def test_a_token_learns_only_what_it_may_read(cluster):
 
     status, anonymous = await cluster.request("c", "GET", "/v1/lictor/doctor")
     assert status == 200
-    assert [check for check in json.loads(anonymous)["Checks"] if check["Findings"]] == []
+    found = [check["Code"] for check in json.loads(anonymous)["Checks"] if check["Findings"]]
+    assert found == ["token-reads-nothing"]
+    assert b"hidden" not in anonymous.replace(b"hidden instances", b"")
     statuses = {
         check["Code"]: check["Status"]
         for check in (await cluster.get("c", "/v1/lictor/doctor", token=READER))["Checks"]

@@ -154,6 +154,7 @@ async def test_invented_tokens_share_one_place_in_the_queue_of_large_bodies(clus
 
 @simulated(1, form=form)
 async def test_reads_of_a_closed_connection_are_dropped_and_a_half_closed_one_is_answered(cluster):
+    await asyncio.sleep(10)  # the agents' own first reads are evaluations too
     answers = cluster.servers["s0"].answers
     for first, name in ((0, "s0"), (100, "c")):
         before = answers.evaluations

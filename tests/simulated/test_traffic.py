@@ -9,7 +9,7 @@ import pytest
 from support.simulated_acl import READER, WRITER, form_with_tokens, grant, with_tokens
 from support.simulated_cluster import simulated
 
-from lictor.connect.telemetry import LATENCY_BOUNDS
+from lictor.connect.latency import LATENCY_BOUNDS
 from lictor.registry.model.operator import ListProxies, ReadTraffic
 
 pytestmark = pytest.mark.slow

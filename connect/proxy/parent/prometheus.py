@@ -14,6 +14,7 @@ from prometheus_client.metrics_core import Metric as Family
 from prometheus_client.registry import Collector
 from typing_extensions import override
 
+from lictor.connect.latency import coarse
 from lictor.connect.proxy.stats import METRICS, Metric, Report, Series
 from lictor.runtime.histogram import cumulated
 
@@ -44,7 +45,8 @@ def _family(metric: Metric, series: list[Series]) -> Family:
     if metric.kind == "histogram":
         family = HistogramMetricFamily(metric.name, metric.help, labels=metric.labels)
         for each in series:
-            family.add_metric(each.labels, cumulated(metric.buckets, each.counts), each.value)
+            buckets = cumulated(metric.buckets, coarse(each.counts))
+            family.add_metric(each.labels, buckets, each.value)
         return family
     kind = CounterMetricFamily if metric.kind == "counter" else GaugeMetricFamily
     plain = kind(metric.name, metric.help, labels=metric.labels)

@@ -13,6 +13,7 @@ from typing import Final, NamedTuple, cast
 import msgspec
 from msgspec.structs import replace
 
+from lictor.connect.latency import coarse, trimmed
 from lictor.connect.proxy import stats
 from lictor.connect.proxycfg.agent_api import GRACE, NOT_FOUND, Agent, AgentFailure, AgentRefusal
 from lictor.connect.telemetry import MAX_EDGES, REPORT_INTERVAL, Direction, EdgeCount, ProxyReport
@@ -127,7 +128,8 @@ def edges_between(
             else row["requests"] + row["denied"],
             failures=row["failures"],
             denied=row["denied"],
-            latencies=latencies.get((direction, peer, protocol), ()),
+            latencies=coarse(fine) if (fine := latencies.get((direction, peer, protocol))) else (),
+            fine_latencies=trimmed(fine or ()),
         )
         for (direction, peer, protocol), row in fields.items()
         if peer not in NOT_A_SERVICE

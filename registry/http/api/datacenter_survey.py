@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine
+from collections.abc import Coroutine, Sequence
 from dataclasses import replace
 from typing import Any, Final, Literal, TypeVar
 
+from lictor.registry.acl.agent_health import reads_catalog
 from lictor.registry.acl.authorizer import Authorizer
 from lictor.registry.backend.interface import Backend
 from lictor.registry.doctor.facts import Datacenter, Unknown
@@ -15,7 +16,7 @@ from lictor.registry.http.routing.request import Request
 from lictor.registry.model import questions as q
 from lictor.registry.model.federation import FederationStatus, StreamReport
 from lictor.registry.model.operator import ReadFederation, ReadReplication, Replication
-from lictor.registry.model.records import CRITICAL
+from lictor.registry.model.records import CRITICAL, CheckServiceNode
 from lictor.registry.server.federation.primary import within
 
 T = TypeVar("T")
@@ -25,13 +26,6 @@ TIMEOUT: Final = 5.0
 
 NO_PATH: Final = "No path to datacenter"
 OLDER_RELEASE: Final = "older release"
-
-
-def reads_catalog(authorizer: Authorizer) -> bool:
-    """Whether no instance is hidden from a token."""
-    return authorizer.allows_all("service", "", "read") and authorizer.allows_all(
-        "node", "", "read"
-    )
 
 
 async def survey(request: Request, authorizer: Authorizer) -> dict[str, Datacenter]:
@@ -44,6 +38,22 @@ async def survey(request: Request, authorizer: Authorizer) -> dict[str, Datacent
     if isinstance(primary, str) and primary not in datacenters:
         datacenters[primary] = _silent(primary, "missing", "it is not in the WAN pool")
     return datacenters
+
+
+async def instances_of(request: Request, name: str) -> Sequence[CheckServiceNode] | Unknown:
+    """The instances of another datacenter, unless one of them is hidden there."""
+    there = request.server.for_datacenter(name)
+    if there is None:
+        return Unknown(NO_PATH)
+    if request.context.tokens is not None:
+        rights = await _in_time(request, there.read(q.ReadRights()))
+        if isinstance(rights, RegistryError) or not reads_catalog(rights.value.authorizer):
+            return Unknown(f"the token cannot read all services and nodes in {name}")
+    answer = await _in_time(request, there.read(q.DumpServices()))
+    if isinstance(answer, RegistryError):
+        return Unknown(f"{name}: {answer}")
+    instances: Sequence[CheckServiceNode] = answer.value
+    return instances
 
 
 async def _visit(request: Request, name: str, authorizer: Authorizer) -> Datacenter:

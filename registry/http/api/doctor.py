@@ -4,24 +4,23 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable
-from functools import partial
+from dataclasses import replace
 from typing import Any, Final, TypedDict, TypeVar
 
-from lictor.connect.intentions.match import WILDCARD
+from lictor.registry.acl.agent_health import visible_report
 from lictor.registry.acl.authorizer import Authorizer, compile_rights
 from lictor.registry.doctor.checks import run_checks
 from lictor.registry.doctor.facts import CheckResult, Facts, Member, Unknown
-from lictor.registry.doctor.gateways import backends
-from lictor.registry.doctor.mesh import upstreams
+from lictor.registry.doctor.outcomes import called_datacenters
 from lictor.registry.errors import PermissionDenied, RegistryError
 from lictor.registry.http.routing.options import check_datacenter
 from lictor.registry.http.routing.outcomes import Reply
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.model import questions as q
-from lictor.registry.model.operator import ListProxies, ReadServers
+from lictor.registry.model.operator import AgentReport, ListAgents, ListProxies, ReadServers
 
-from .datacenter_survey import reads_catalog, survey
+from .datacenter_survey import instances_of, survey
 from .intentions.responses import intentions
 
 T = TypeVar("T")
@@ -30,7 +29,6 @@ LEFT: Final = 3
 FAILED: Final = 4
 """Serf's member statuses."""
 
-ROUTING_KINDS: Final = frozenset({"service-router", "service-splitter", "service-resolver"})
 
 route = RouteTable("lictor")
 
@@ -63,16 +61,20 @@ async def diagnose(request: Request) -> Reply[Diagnosis]:
         _or_unknown(read(q.ListConfigEntries(""))),
         _or_unknown(server.operate(ListProxies())),
         _or_unknown(survey(request, authorizer)),
+        _agents(request, authorizer),
     )
-    leader, servers, instances, roots, rules, entries, proxies, datacenters = found
+    leader, servers, instances, roots, rules, entries, proxies, datacenters, agents = found
     elsewhere = Unknown("it is about the datacenter of the agent that is asked")
-    facts = partial(
-        Facts,
+    facts = Facts(
         now=request.context.runtime.clock.wall(),
         node=config.node_name,
         datacenter=config.datacenter,
         datacenters=datacenters,
-        reads_all_services=reads_catalog(authorizer),
+        rights=authorizer,
+        agents=agents,
+        intentions=rules
+        if isinstance(rules, Unknown)
+        else await request.offload(intentions, rules),
         no_leader=leader,
         agent=elsewhere if request.context.is_remote else _self_check(request, authorizer),
         members=elsewhere if request.context.is_remote else _members(request, authorizer),
@@ -89,28 +91,35 @@ async def diagnose(request: Request) -> Reply[Diagnosis]:
         },
     )
 
-    def check() -> list[CheckResult]:
-        others = () if type(datacenters) is Unknown else datacenters
-        declared = upstreams(() if type(instances) is Unknown else instances, others)
-        called = {name for _, name in declared}
-        called |= {name for _, name in backends(() if type(entries) is Unknown else entries)}
-        return run_checks(
-            facts(
-                intentions=rules if isinstance(rules, Unknown) else intentions(rules),
-                routed=entries if isinstance(entries, Unknown) else _routed(entries, called),
-                readable_intentions=frozenset(
-                    name for name in called if authorizer.allows("intentions", name, "read")
-                ),
-            )
-        )
+    others = sorted(await request.offload(called_datacenters, facts))
+    remote = await asyncio.gather(*(instances_of(request, each) for each in others))
+    facts = replace(facts, remote_instances=dict(zip(others, remote, strict=True)))
+    return Reply.of({"Checks": await request.offload(run_checks, facts)})
 
-    return Reply.of({"Checks": await request.offload(check)})
+
+async def _agents(request: Request, authorizer: Authorizer) -> list[AgentReport] | Unknown:
+    """The leader's list, in which this agent speaks for itself: it may be unable to report."""
+    if request.context.is_remote:
+        found = await _or_unknown(request.server.operate(ListAgents()))
+        return found if isinstance(found, Unknown) else list(found.agents)
+    reporter, node = request.agent.reporter, request.config.node_name
+    found, _ = await asyncio.gather(
+        _or_unknown(request.server.operate(ListAgents())), _or_unknown(reporter.check_tokens())
+    )
+    own = visible_report(
+        authorizer, AgentReport(node=node, state="reported", health=reporter.health())
+    )
+    if isinstance(found, Unknown):
+        others = AgentReport(node="the other agents", state="unreachable")
+        return found if own is None else [own, others]
+    return [*filter(None, [own]), *(each for each in found.agents if each.node != node)]
 
 
 async def _without_token(request: Request, denial: PermissionDenied) -> list[CheckResult]:
     """The public findings, if broken ACL replication may be why the token is not accepted."""
     own = request.config.datacenter
-    datacenters = await _or_unknown(survey(request, compile_rights((), "deny")))
+    nothing = compile_rights((), "deny")
+    datacenters = await _or_unknown(survey(request, nothing))
     if isinstance(datacenters, Unknown) or datacenters[own].stopped_acls is None:
         raise denial
     hidden = Unknown(f"the token is not accepted here: {denial}")
@@ -128,9 +137,8 @@ async def _without_token(request: Request, denial: PermissionDenied) -> list[Che
         intentions=hidden,
         entries=hidden,
         default_allow=False,
-        readable_intentions=frozenset(),
-        reads_all_services=False,
-        routed=hidden,
+        agents=hidden,
+        rights=nothing,
         proxies=hidden,
         postdated_leaves={},
     )
@@ -171,16 +179,3 @@ def _members(request: Request, authorizer: Authorizer) -> list[Member]:
         for each in request.agent.members() or ()
         if each.status != LEFT and authorizer.allows("node", each.name, "read")
     ]
-
-
-def _routed(entries: list[Any], called: set[str]) -> frozenset[str]:
-    """The services that are routed elsewhere or reached through a terminating gateway."""
-    names: set[str] = set()
-    for entry in entries:
-        kind = entry.__struct_config__.tag
-        if kind in ROUTING_KINDS:
-            names.add(entry.name)
-        elif kind == "terminating-gateway":
-            linked = {service.name for service in entry.services or ()}
-            names |= called if WILDCARD in linked else linked
-    return frozenset(name.lower() for name in names)

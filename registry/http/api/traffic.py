@@ -12,6 +12,7 @@ from lictor.connect.telemetry import Edge, ProxyReport, ProxyStatus, report_erro
 from lictor.registry.http.routing.errors import bad_request
 from lictor.registry.http.routing.outcomes import Reply
 from lictor.registry.http.routing.request import Request
+from lictor.registry.http.routing.response import FILTERED
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.model.operator import ListProxies, Proxies, ReadTraffic, ReportProxy, Traffic
 from lictor.registry.queries.blocking import deadline
@@ -55,7 +56,8 @@ async def read_traffic(request: Request) -> Reply[TrafficReport]:
     service = request.query.get("service")
     found: Traffic = await _read(request, lambda index: ReadTraffic(index, service))
     body = TrafficReport(Edges=found.edges, Truncated=found.truncated, Window=found.window)
-    return Reply.of(body, headers={"X-Consul-Index": str(found.index)})
+    hidden = {**FILTERED, "X-Lictor-Hidden": found.hidden} if found.hidden else {}
+    return Reply.of(body, headers={"X-Consul-Index": str(found.index), **hidden})
 
 
 def _decode_report(body: bytes) -> ProxyReport:

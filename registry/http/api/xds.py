@@ -9,6 +9,7 @@ from lictor.connect.telemetry import StreamStatus
 from lictor.registry.agent.facade import AgentFacade
 from lictor.registry.http.routing.outcomes import Reply
 from lictor.registry.http.routing.request import Request
+from lictor.registry.http.routing.response import FILTERED
 from lictor.registry.http.routing.routes import RouteTable
 
 route = RouteTable("lictor")
@@ -34,8 +35,8 @@ def list_xds_streams(request: Request) -> Reply[Sequence[StreamStatus]]:
     """
     allows, xds = request.authorizer.allows, request.agent.xds
     streams = xds.streams() if xds is not None else []
-    if not allows("agent", request.config.node_name, "read"):
-        streams = [
-            one for one in streams if one.service and allows("service", one.service, "write")
-        ]
-    return Reply.of(streams)
+    if allows("agent", request.config.node_name, "read"):
+        return Reply.of(streams)
+    own = [one for one in streams if one.service and allows("service", one.service, "write")]
+    sees_all = request.authorizer.allows_all("service", "", "write")
+    return Reply.of(own, headers={} if sees_all else FILTERED)

@@ -48,6 +48,9 @@ class Dates:
         return self._line
 
 
+FILTERED: Final = {"X-Consul-Results-Filtered-By-Acls": "true"}
+
+
 def index_headers(
     index: int, *, known_leader: bool, last_contact: float, filtered: bool = False
 ) -> dict[str, str]:
@@ -62,7 +65,7 @@ def index_headers(
         "X-Consul-Query-Backend": "blocking-query",
     }
     if filtered:
-        headers["X-Consul-Results-Filtered-By-Acls"] = "true"
+        headers |= FILTERED
     return headers
 
 

@@ -17,6 +17,7 @@ from lictor.registry.model.commands import AnyCommand, ApplyOperations
 from lictor.registry.model.operator import (
     BootstrapToken,
     ChangeKeyrings,
+    ListAgents,
     ListKeyrings,
     ListPeers,
     ListProxies,
@@ -57,6 +58,8 @@ def needs_leader(call: AuthenticatableCall) -> bool:
     """Whether only the leader can execute ``call``."""
     if isinstance(call, Operate):
         request = call.order
+        if isinstance(request, ListAgents):
+            return not request.local
         return not isinstance(request, ListKeyrings | ChangeKeyrings | ListPeers | ReadCallers) or (
             isinstance(request, ListPeers) and not request.stale
         )
@@ -178,7 +181,9 @@ class ACLEnforcer:
             ):
                 return Authorized(Operate(proven), accessor=None)
             raise
-        if isinstance(call, Operate) and isinstance(call.order, ListProxies | ReadTraffic):
+        if isinstance(call, Operate) and isinstance(
+            call.order, ListAgents | ListProxies | ReadTraffic
+        ):
             return Authorized(call, granted.authorizer)
         if isinstance(call, ConfigureAuthority | FinishRestore):
             return Authorized(replace(call, origin=replace(call.origin, accessor=granted.accessor)))

@@ -13,6 +13,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
+from lictor.registry.acl.agent_health import hidden_share, visible_report
 from lictor.registry.acl.authorizer import Authorizer
 from lictor.registry.acl.permissions import (
     require_any,
@@ -25,11 +26,13 @@ from lictor.registry.model.commands import (
     RegisterEntity,
 )
 from lictor.registry.model.operator import (
+    Agents,
     AuditedRequest,
     BootstrapToken,
     ChangeKeyrings,
     DescribeSite,
     JoinPrimary,
+    ListAgents,
     ListKeyrings,
     ListPeers,
     ListProxies,
@@ -46,6 +49,7 @@ from lictor.registry.model.operator import (
     ReadState,
     ReadTraffic,
     RemovePeer,
+    ReportAgent,
     ReportAudit,
     ReportProxy,
     SignIntermediate,
@@ -133,6 +137,12 @@ def _report_proxy(acl: PermissionCheck, request: ReportProxy) -> None:
         acl.require("service", service)
 
 
+def _report_agent(acl: PermissionCheck, request: ReportAgent) -> None:
+    """Require write on the node, except to say that this was denied."""
+    if not request.is_empty:
+        acl.require_node(request.node)
+
+
 def _report_audit(acl: PermissionCheck, request: ReportAudit) -> None:
     """Require write on the node of each agent that the report speaks for."""
     require_any(acl.authorizer, "write", "node")
@@ -168,7 +178,10 @@ def visible_results(authorizer: Authorizer, result: object) -> object:
 
     if isinstance(result, Traffic):
         edges = (each for each in metered(result.edges) if reads(each.source, each.destination))
-        return replace(result, edges=tuple(edges))
+        return replace(result, edges=tuple(edges), hidden=hidden_share(authorizer, "service"))
+    if isinstance(result, Agents):
+        reports = (visible_report(authorizer, each) for each in metered(result.agents))
+        return Agents(tuple(filter(None, reports)))
     if isinstance(result, Proxies):
         proxies = (
             each
@@ -196,6 +209,8 @@ OPERATOR_REQUESTS: Final[dict[type[OperatorRequest], Requirement]] = {
     PlanJoin: _join,
     JoinPrimary: _join,
     ReportProxy: _report_proxy,
+    ReportAgent: _report_agent,
+    ListAgents: _filtered,
     ListProxies: _filtered,
     ReadTraffic: _filtered,
     ReportAudit: _report_audit,

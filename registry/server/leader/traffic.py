@@ -11,13 +11,15 @@ from collections.abc import Iterable, Mapping, Sequence
 from operator import add
 from typing import Final, NamedTuple, TypeAlias
 
+import msgspec
+
+from lictor.connect.latency import LATENCY_BOUNDS, FineLatencies, summed
 from lictor.connect.telemetry import (
-    LATENCY_BOUNDS,
     REPORT_INTERVAL,
     Edge,
     EdgeCount,
-    percentile,
     success_rate,
+    with_percentiles,
 )
 from lictor.registry.limits.budget import metered, ordered, spend
 from lictor.registry.limits.shares import Owner, Shares
@@ -31,6 +33,10 @@ MAX_SERIES: Final = 20_000
 
 NO_LATENCIES: Final = (0,) * (len(LATENCY_BOUNDS) + 1)
 
+_FINE: Final[msgspec.msgpack.Decoder[FineLatencies | None]] = msgspec.msgpack.Decoder(
+    FineLatencies | None
+)
+
 SeriesKey: TypeAlias = tuple[str, str, str, str]
 """Source, destination, protocol and direction."""
 
@@ -41,7 +47,14 @@ class Slot(NamedTuple):
     opened: float
     began: float
     counts: tuple[int, ...]
-    """Requests, failures, denied, then the latency buckets."""
+    """Requests, failures, denied, then the coarse latency buckets."""
+    packed: bytes
+    """Its ``FineLatencies`` as MessagePack, which needs a byte for most buckets."""
+
+    @property
+    def fine(self) -> FineLatencies | None:
+        """The fine latency buckets."""
+        return _FINE.decode(self.packed)
 
 
 class Series(NamedTuple):
@@ -74,9 +87,12 @@ class TrafficWindow:
             slots = _recent(old.slots, now) if old else ()
             if slots and now < slots[-1].opened + SLOT:
                 last = slots[-1]
-                slots = (*slots[:-1], last._replace(counts=tuple(map(add, last.counts, row))))
+                packed = msgspec.msgpack.encode(summed((last.fine, edge.fine_latencies)))
+                last = last._replace(counts=tuple(map(add, last.counts, row)), packed=packed)
+                slots = (*slots[:-1], last)
             else:
-                slots = (*slots, Slot(now, now - min(seconds, WINDOW), row))
+                packed = msgspec.msgpack.encode(edge.fine_latencies)
+                slots = (*slots, Slot(now, now - min(seconds, WINDOW), row, packed))
             self.series[key] = Series(slots, edge.requests + (old.total if old else 0), now)
 
     def _admit(self, key: SeriesKey, owner: Owner, now: float) -> bool:
@@ -119,7 +135,7 @@ def summarize(table: Mapping[SeriesKey, Series], *, now: float) -> tuple[Edge, .
 def _edge(
     key: tuple[str, str, str], outbound: Series | None, inbound: Series | None, now: float
 ) -> Edge:
-    spend(8)
+    spend(16)
     series = outbound or inbound
     assert series is not None
     requests, failures, denied, *latencies = _sum(series)
@@ -129,7 +145,7 @@ def _edge(
             failures = max(0, failures - denied)
     # traffic since the last report is not known yet, unless reports have stopped
     elapsed = max(series.updated, now - 2 * REPORT_INTERVAL) - series.slots[0].began
-    return Edge(
+    edge = Edge(
         source=key[0],
         destination=key[1],
         protocol=key[2],
@@ -138,12 +154,14 @@ def _edge(
         denied=denied,
         rate=round(requests / max(elapsed, 1.0), 3),
         success_rate=success_rate(requests, failures, denied),
-        p50=percentile(latencies, 0.50),
-        p95=percentile(latencies, 0.95),
-        p99=percentile(latencies, 0.99),
+        p50=None,
+        p95=None,
+        p99=None,
         total=series.total,
         latencies=tuple(latencies),
+        fine_latencies=summed(slot.fine for slot in series.slots),
     )
+    return with_percentiles(edge)
 
 
 def _sum(series: Series) -> list[int]:

@@ -69,3 +69,18 @@ def test_top_prints_once_without_a_terminal(agent, lictor, order, first):
     found = lictor("connect", "top", f"-sort={order}")
     assert found.stdout.splitlines()[1].split()[0] == first
     assert "some are missing" in found.stderr
+
+
+@pytest.mark.parametrize("name", ["stat", "edges", "top"])
+def test_traffic_that_the_token_may_not_see_is_not_called_absent(agent, lictor, reply, name):
+    def run(hidden, *edges):
+        body = json.dumps({"Truncated": False, "Edges": edges}).encode()
+        headers = {"X-Consul-Results-Filtered-By-Acls": "true", "X-Lictor-Hidden": hidden}
+        agent.answers[TRAFFIC] = reply(200, body, headers)
+        return lictor("connect", name)
+
+    found = run("all")
+    assert (found.code, "service:read" in found.stderr) == (1, True)
+    found = run("some", edge("web", 9, 8))
+    assert (found.code, "token" in found.stderr) == (0, True)
+    assert found.stdout.split()[-1] == "100-250ms"

@@ -18,6 +18,7 @@ from lictor.registry.http.routing.errors import bad_request
 from lictor.registry.http.routing.options import check_datacenter
 from lictor.registry.http.routing.outcomes import Reply
 from lictor.registry.http.routing.request import Request
+from lictor.registry.http.routing.response import FILTERED
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.limits import input_limits
 from lictor.registry.model.questions import ListFlows, ListIntentions
@@ -66,7 +67,9 @@ async def plan_intentions(request: Request) -> Reply[Plan]:
     found = await request.offload(
         _changes, flows, current, drafted, default_allow=request.config.default_allow
     )
-    return Reply.of(Plan(index=answer.index, judged=len(flows), changes=tuple(found)))
+    is_partial = WILDCARD in drafted and not request.authorizer.allows_all("intentions", "", "read")
+    plan = Plan(index=answer.index, judged=len(flows), changes=tuple(found))
+    return Reply.of(plan, headers=FILTERED if is_partial else {})
 
 
 def _changes(

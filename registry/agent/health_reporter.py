@@ -1,0 +1,177 @@
+"""Keeps an agent's ``AgentHealth`` current. A client agent also sends it to the leader."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from math import inf
+from typing import Final
+
+import structlog
+from msgspec.structs import replace
+
+from lictor.registry.acl.authorizer import Authorizer
+from lictor.registry.backend.interface import Backend
+from lictor.registry.errors import PermissionDenied, RegistryError
+from lictor.registry.model.agent_health import (
+    MAX_CONDITIONS,
+    MAX_DNS_RULES,
+    MAX_LEAVES,
+    AgentHealth,
+    LoggedCondition,
+    ReadRule,
+    SyncFault,
+    report_interval,
+)
+from lictor.registry.model.operator import ReportAgent, SelfCheck
+from lictor.registry.model.questions import ReadRights
+from lictor.registry.queries.token_resolver import Granted
+from lictor.runtime.conditions import Conditions
+from lictor.runtime.interfaces import Clock
+
+from .anti_entropy import AntiEntropy
+from .leaf_certs import LeafCerts
+from .tokens import AgentTokens
+
+log = structlog.get_logger("agent")
+
+LOOKS: Final = 6
+"""How often it looks for a change within one interval; a change is reported early."""
+
+NODE_DENIED: Final = SyncFault(kind="denied", detail="it has no agent token with node:write")
+
+MAX_RULE_NAME: Final = 128
+MAX_FOREIGN_AGENTS: Final = 4
+
+
+def dns_health(authorizer: Authorizer) -> AgentHealth:
+    """What DNS finds with a token that has these rights."""
+    rules: list[ReadRule] = []
+    for resource in ("service", "node"):
+        if not authorizer.allows_any(resource, "read"):
+            return AgentHealth(dns_fault=f"its DNS token may read no {resource}")
+        if not (readable := authorizer.readable(resource)).has_all():
+            rules += (
+                ReadRule(resource=resource, name=name, is_prefix=is_prefix, allows=allows)
+                for name, is_prefix, allows in readable.rules
+            )
+    if len(rules) > MAX_DNS_RULES or any(len(each.name) > MAX_RULE_NAME for each in rules):
+        return AgentHealth(dns_unknown="the DNS token has too many rules")
+    return AgentHealth(dns_rules=tuple(rules))
+
+
+class HealthReporter:
+    """The health of one agent."""
+
+    def __init__(
+        self,
+        servers: Backend,
+        clock: Clock,
+        *,
+        sync: AntiEntropy,
+        leaves: LeafCerts,
+        tokens: AgentTokens | None,
+        serves_dns: bool,
+        self_check: Callable[[], SelfCheck] | None,
+    ) -> None:
+        """``tokens`` is ``None`` without ACLs, ``self_check`` on a server, which is asked."""
+        self.conditions = Conditions(clock.now)
+        self._servers = servers
+        self._clock = clock
+        self._sync = sync
+        self._leaves = leaves
+        self._tokens = tokens
+        self._self_check = self_check
+        self._serves_dns = serves_dns
+        self._is_denied = False
+        unknown = "the DNS token has not been checked yet" if serves_dns and tokens else ""
+        self._dns = AgentHealth(dns_unknown=unknown)
+        self._due = -inf
+
+    def health(self) -> AgentHealth:
+        """The current health."""
+        active = self.conditions.active()
+        conditions = (
+            LoggedCondition(
+                message=each.message,
+                is_error=each.is_error,
+                lines=each.lines,
+                seconds=round(each.last - each.since),
+                detail=each.detail,
+            )
+            for each in active[:MAX_CONDITIONS]
+        )
+        leaves = sorted(self._leaves.postdated().items())[:MAX_LEAVES]
+        return replace(
+            self._dns,
+            postdated_leaves=tuple((name, int(start), works) for name, (start, works) in leaves),
+            conditions=tuple(conditions),
+            omitted=max(0, len(active) - MAX_CONDITIONS),
+            sync=self._sync.fault or (NODE_DENIED if self._is_denied else None),
+        )
+
+    def request(self) -> None:
+        """Check and report soon: a token or the leader has changed."""
+        self._due = -inf
+
+    async def run(self) -> None:
+        """Check and report until cancelled."""
+        reported: object = None
+        while self._tokens is not None or self._self_check is not None:
+            interval = report_interval(self._sync.cluster_size)
+            await self._clock.sleep(interval / LOOKS)
+            if self._clock.now() < self._due and _outline(self.health()) == reported:
+                continue
+            self._due = self._clock.now() + interval
+            try:
+                await self.check_tokens()
+                reported = _outline(self.health())
+                await self._report()
+            except RegistryError as error:  # the doctor notices the silence
+                log.debug("agent health not reported", error=str(error))
+                reported = _outline(self.health())
+
+    async def check_tokens(self) -> None:
+        """Read the rights of the agent's tokens. Raises RegistryError if no server answers."""
+        if self._tokens is None:
+            return
+        rights = await self._rights(self._tokens.agent)
+        self._is_denied = rights is None or not rights.allows("node", self._sync.node.name, "write")
+        if not self._serves_dns:
+            return
+        if self._tokens.dns != self._tokens.agent:
+            rights = await self._rights(self._tokens.dns)
+        if rights is None:
+            self._dns = AgentHealth(dns_fault="its DNS token is unknown, deleted or expired")
+            return
+        self._dns = dns_health(rights)
+        if self._dns.dns_fault and not self._tokens.dns:
+            cause = "it has no DNS token, and the anonymous token may not read the catalog"
+            self._dns = AgentHealth(dns_fault=cause)
+
+    async def _rights(self, secret: str) -> Authorizer | None:
+        """Those of a token; ``None`` if it does not exist."""
+        try:
+            granted: Granted = (await self._servers.with_token(secret).read(ReadRights())).value
+        except PermissionDenied:
+            return None
+        return granted.authorizer
+
+    async def _report(self) -> None:
+        """Send the report with the agent token, or else only the fact that it is denied."""
+        if self._self_check is None:
+            return
+        node, check = self._sync.node.name, self._self_check()
+        foreign = dict(list(check.foreign_agents.items())[:MAX_FOREIGN_AGENTS])
+        report = ReportAgent(node, replace(check, foreign_agents=foreign), self.health())
+        if self._is_denied:
+            await self._servers.with_token("").operate(ReportAgent(node))
+        else:
+            token = "" if self._tokens is None else self._tokens.agent
+            await self._servers.with_token(token).operate(report)
+
+
+def _outline(health: AgentHealth) -> object:
+    """What must differ for a report to be sent early."""
+    sync = health.sync and (health.sync.kind, health.sync.instances)
+    messages = [each.message for each in health.conditions]
+    return messages, sync, health.dns_fault, bool(health.postdated_leaves)

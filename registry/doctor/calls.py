@@ -1,0 +1,157 @@
+"""The calls that sidecars and gateways are configured to make, and where their chains end."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from typing import Any, Final, NamedTuple
+
+from lictor.connect.discovery.chain import Target
+from lictor.connect.discovery.compiler import NoChain, compile_chain
+from lictor.connect.discovery.config_entries import (
+    WILDCARD,
+    IngressGateway,
+    ProxyDefaults,
+    ServiceDefaults,
+)
+from lictor.connect.discovery.gateway_entries import HTTPRoute, TCPRoute
+from lictor.connect.discovery.traffic_entries import ServiceResolver, ServiceRouter, ServiceSplitter
+from lictor.registry.limits.budget import metered
+from lictor.registry.model.records import AnyConfigEntry
+from lictor.registry.queries.handlers.central_config import mode_of
+
+from .facts import Facts, Skipped, known
+
+PROXY: Final = "connect-proxy"
+
+
+class Call(NamedTuple):
+    """A service or gateway, and a service that it calls."""
+
+    source: str
+    destination: str
+    datacenter: str
+
+    @property
+    def subject(self) -> str:
+        """As the subject of a finding."""
+        return f"{self.source} => {self.destination}"
+
+
+class ListedEntries:
+    """The compiler's ``Entries``, over a list."""
+
+    def __init__(self, entries: Iterable[AnyConfigEntry]) -> None:
+        self._found: dict[tuple[type, str], Any] = {
+            (type(entry), entry.name.lower()): entry for entry in metered(entries)
+        }
+
+    def router(self, service: str) -> ServiceRouter | None:
+        """The router of a service."""
+        return self._found.get((ServiceRouter, service.lower()))
+
+    def splitter(self, service: str) -> ServiceSplitter | None:
+        """The splitter of a service."""
+        return self._found.get((ServiceSplitter, service.lower()))
+
+    def resolver(self, service: str) -> ServiceResolver | None:
+        """The resolver of a service."""
+        return self._found.get((ServiceResolver, service.lower()))
+
+    def defaults(self, service: str) -> ServiceDefaults | None:
+        """The defaults of a service."""
+        return self._found.get((ServiceDefaults, service.lower()))
+
+    def proxy_defaults(self) -> ProxyDefaults | None:
+        """The global proxy defaults."""
+        return self._found.get((ProxyDefaults, "global"))
+
+
+def upstreams(facts: Facts) -> list[Call]:
+    """The declared upstreams that are services."""
+    return sorted(
+        {
+            Call(
+                proxy.destination_service_name,
+                each.destination_name,
+                each.datacenter or facts.datacenter,
+            )
+            for proxy in (instance.service.proxy for instance in metered(known(facts.instances)))
+            for each in proxy.upstreams
+            if each.destination_type in {"", "service"} and each.destination_name != WILDCARD
+        }
+    )
+
+
+def implied_upstreams(facts: Facts) -> list[Call]:
+    """The services that an intention allows a transparent proxy by name, if entries route them."""
+    entries = ListedEntries(known(facts.entries))
+    sources = {
+        each.service.proxy.destination_service_name
+        for each in metered(known(facts.instances))
+        if each.service.kind == PROXY and mode_of(entries, each.service) == "transparent"
+    }
+    lookups = (entries.router, entries.splitter, entries.resolver)
+    return [
+        Call(rule.source, rule.destination, facts.datacenter)
+        for rule in metered(known(facts.intentions))
+        if rule.source in sources
+        and rule.action != "deny"
+        and any(entry_of(rule.destination) for entry_of in lookups)
+    ]
+
+
+def backends(facts: Facts) -> list[Call]:
+    """Each gateway with each service that its bound routes or its listeners send traffic to."""
+    found: set[tuple[str, str]] = set()
+    for entry in metered(known(facts.entries)):
+        if isinstance(entry, IngressGateway):
+            found.update((entry.name, each) for each in entry.linked_services() if each != WILDCARD)
+        elif isinstance(entry, HTTPRoute | TCPRoute):
+            bound = (each.resource for each in entry.status.conditions if each.reason == "Bound")
+            found.update((one.name, name) for one in bound if one for name in _served(entry))
+    return [Call(*ends, facts.datacenter) for ends in sorted(found)]
+
+
+def _served(route: HTTPRoute | TCPRoute) -> Iterator[str]:
+    if isinstance(route, TCPRoute):
+        yield from route.service_names
+        return
+    for rule in route.rules:
+        weighted = [each for each in rule.services if each.weight]
+        yield from (each.name for each in weighted or rule.services)
+
+
+def branches(facts: Facts, calls: Iterable[Call]) -> Iterator[tuple[Call, list[Target]]]:
+    """Each call with the target and failovers of each resolver that gets some of its traffic.
+
+    A chain that leads through a service which the token cannot read is left out.
+
+    Raises:
+        Skipped: after the last, if a chain cannot be compiled.
+    """
+    entries, home = ListedEntries(known(facts.entries)), facts.datacenter
+    by_start: dict[tuple[str, str], list[Call]] = defaultdict(list)
+    for call in metered(calls):
+        by_start[call.destination, call.datacenter].append(call)
+    conflict = ""
+    for (name, datacenter), callers in metered(by_start.items()):
+        try:
+            chain = compile_chain(entries, name, datacenter=datacenter, trust_domain="", home=home)
+        except NoChain as error:
+            conflict = f"the config entries of {name} conflict: {error}"
+            continue
+        services = {name, *(each.service for each in chain.targets.values())}
+        if not all(facts.rights.allows("service", each, "read") for each in services):
+            continue
+        reached = [chain.start_node]
+        for key in reached:
+            node = chain.nodes[key]
+            below = [each.next_node for each in node.routes]
+            below += (each.next_node for each in node.splits if each.weight)
+            reached += (each for each in dict.fromkeys(below) if each not in reached)
+            if node.resolver is not None:
+                targets = [chain.targets[each] for each in node.resolver.targets]
+                yield from ((call, targets) for call in metered(callers))
+    if conflict:
+        raise Skipped(conflict)

@@ -1,0 +1,68 @@
+"""What an agent tells ``lictor doctor`` about its own work."""
+
+from __future__ import annotations
+
+from typing import Final, Literal
+
+from .records import Record
+
+MIN_INTERVAL: Final = 30.0
+TARGET_RATE: Final = 32.0
+"""Unchanged reports per second, over all client agents."""
+
+MAX_CONDITIONS: Final = 8
+MAX_LEAVES: Final = 4
+MAX_DNS_RULES: Final = 32
+MAX_REPORT_BYTES: Final = 16 << 10
+
+
+def report_interval(members: int) -> float:
+    """Seconds between two unchanged reports of an agent, in a cluster of ``members``."""
+    return max(MIN_INTERVAL, members / TARGET_RATE)
+
+
+class LoggedCondition(Record, frozen=True, kw_only=True):
+    """A warning or error that an agent keeps logging."""
+
+    message: str
+    is_error: bool
+    lines: int
+    seconds: int
+    """For how long it has been logged."""
+    detail: str = ""
+    """The fields of a recent line."""
+
+
+class SyncFault(Record, frozen=True, kw_only=True):
+    """Why the catalog differs from an agent's own state."""
+
+    kind: Literal["failing", "denied", "rejected"]
+    instances: int = 0
+    """How many service instances were denied or rejected; 0 if only the node was."""
+    detail: str = ""
+
+
+class ReadRule(Record, frozen=True, kw_only=True):
+    """Whether a token may read the services or nodes that have a name, or begin with it."""
+
+    resource: str
+    name: str
+    is_prefix: bool
+    allows: bool
+
+
+class AgentHealth(Record, frozen=True, kw_only=True):
+    """An agent's logged conditions, and whether its sync and its DNS work."""
+
+    conditions: tuple[LoggedCondition, ...] = ()
+    omitted: int = 0
+    """Further conditions."""
+    sync: SyncFault | None = None
+    dns_fault: str = ""
+    """Why DNS finds no service at all."""
+    dns_rules: tuple[ReadRule, ...] = ()
+    """Those of the DNS token, if it may read only a part of the catalog."""
+    dns_unknown: str = ""
+    """Why it is not known what DNS finds."""
+    postdated_leaves: tuple[tuple[str, int, bool], ...] = ()
+    """Leaves that are not valid yet: the service, the start, and whether another leaf works."""
