@@ -30,7 +30,6 @@ import msgspec
 from lictor.registry.errors import Gone, InvalidRequest
 from lictor.registry.limits.budget import metered
 from lictor.registry.model.history import Retention, timestamp
-from lictor.registry.model.records import KVEntry
 
 from .applied import Applied, Change
 from .gc_untracked import untracked
@@ -179,50 +178,69 @@ class History:
         The result does not depend on how the log is split into batches: room is made after the
         very entry that exceeds the limit, and what one entry would have evicted, a later one does.
         """
-        commits: list[Commit] = []
-        excluded, room, has_dropped = (
-            retention.exclude,
-            retention.max_bytes - self.size_bytes,
-            False,
-        )
+        commits, keys, has_dropped = self.commits, self.versions[KV], False
+        is_plain, added, room = not retention.exclude, 0, retention.max_bytes - self.size_bytes
         for applied in batch:
-            index, changes = applied.index, applied.changes
-            cost, versions = COMMIT_COST, []
-            for table, key, old, _, _ in changes if len(changes) < 2 else _once_per_key(changes):
-                if not table.has_history:
-                    continue
-                if excluded and table.name == KV and str(key).startswith(excluded):
-                    prefix = next(filter(str(key).startswith, excluded))
-                    self.holes.add(prefix_name(KV, prefix), index)
-                    room = -1  # unknown
-                    continue
-                versions.append(Version(table.name, key, index, old))
-                if type(old) is KVEntry:  # as cost_of(), without the call
-                    cost += VERSION_COST + 2 * len(old.key) + len(old.value or b"")
+            changes = applied.changes
+            if len(changes) == 1 and is_plain and changes[0][0].name == KV:
+                # the usual write: what _add() does, with less work
+                key: Any
+                _, key, old, _, _ = changes[0]
+                version = Version(KV, key, applied.index, old)
+                cost = COMMIT_COST + VERSION_COST
+                cost += len(key) if old is None else 2 * len(key) + len(old.value or b"")
+                if (versions := keys.get(key)) is None:
+                    keys[key] = [version]
                 else:
-                    cost += cost_of(key, old)
-            is_huge = cost > MAX_COMMIT_COST
-            if is_huge and not retention.fair:
-                self.clear(index, applied.time)
-                commits, has_dropped = [], True
-            elif versions:
+                    versions.append(version)
                 accessor = applied.entry.origin.accessor
-                commits.append(Commit(index, applied.time, accessor, cost, tuple(versions)))
-                room -= cost
-            if (room < 0 or is_huge) and retention.fair:
-                self.extend(commits)
-                has_dropped |= self._evict(retention, applied.time)
-                if is_huge or self.size_bytes > retention.max_bytes:
-                    self._make_room(retention.max_bytes, through=index if is_huge else 0)
-                    has_dropped = True
-                commits, room = [], retention.max_bytes - self.size_bytes
-        self.extend(commits)
+                commits.append(Commit(applied.index, applied.time, accessor, cost, (version,)))
+                added += cost
+                if added <= room and cost <= MAX_COMMIT_COST:
+                    continue
+            else:
+                cost = self._add(applied, retention.exclude)
+            self._commit_bytes += added
+            if cost > MAX_COMMIT_COST or self.size_bytes > retention.max_bytes:
+                has_dropped |= self._fit(applied, retention, is_huge=cost > MAX_COMMIT_COST)
+                commits, keys = self.commits, self.versions[KV]
+            added, room = 0, retention.max_bytes - self.size_bytes
+        self._commit_bytes += added
         return self._evict(retention, now) or has_dropped
+
+    def _add(self, applied: Applied, excluded: tuple[str, ...]) -> int:
+        """Add the commit of one entry, if it has one; return its cost."""
+        index, changes = applied.index, applied.changes
+        cost, versions = COMMIT_COST, []
+        for table, key, old, _, _ in changes if len(changes) < 2 else _once_per_key(changes):
+            if not table.has_history:
+                continue
+            if excluded and table.name == KV and str(key).startswith(excluded):
+                self.holes.add(prefix_name(KV, next(filter(str(key).startswith, excluded))), index)
+                continue
+            versions.append(Version(table.name, key, index, old))
+            cost += cost_of(key, old)
+        if versions:
+            accessor = applied.entry.origin.accessor
+            self.extend([Commit(index, applied.time, accessor, cost, tuple(versions))])
+        return cost
+
+    def _fit(self, applied: Applied, retention: Retention, *, is_huge: bool) -> bool:
+        """Restore the bounds after ``applied``; return whether any of the past was dropped."""
+        if not retention.fair:  # size is then left to the end of the batch
+            if is_huge:
+                self.clear(applied.index, applied.time)
+            return is_huge
+        self._evict(retention, applied.time)
+        if is_huge or self.size_bytes > retention.max_bytes:
+            self._make_room(retention.max_bytes, through=applied.index if is_huge else 0)
+        return True
 
     def extend(self, commits: list[Commit]) -> None:
         """Append ``commits``, which may come from a snapshot."""
         by_table, indexes = self.versions, self._indexes
         for commit in commits:
+            self._commit_bytes += commit.cost
             for version in commit.versions:
                 table = version.table
                 if (versions := by_table[table].get(version.key)) is None:
@@ -231,7 +249,6 @@ class History:
                     versions.append(version)
                 if indexes[table] and version.old is not None:
                     self._add_former(version)
-        self._commit_bytes += sum(map(_COST, commits))
         self.commits += commits
 
     def _evict(self, retention: Retention, now: int) -> bool:
