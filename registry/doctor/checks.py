@@ -7,7 +7,7 @@ from typing import Final, Literal, TypeAlias
 
 from lictor.registry.acl.policy import Resource
 
-from . import agents, cluster, federation, gateways, mesh, outcomes, remote_upstreams
+from . import agents, cluster, federation, gateways, history, mesh, outcomes, remote_upstreams
 from .facts import CheckResult, Facts, Finding, Skipped
 
 Check: TypeAlias = Callable[[Facts], Iterable[Finding]]
@@ -27,6 +27,7 @@ CHECKS: Final[dict[str, dict[str, Check]]] = {
         "server-lagging": cluster.lagging_servers,
         "server-storage-fault": cluster.storage_faults,
         "server-log-diverged": cluster.diverged_logs,
+        "history-short": history.short_reach,
     },
     "agents": {
         "member-failed": cluster.failed_members,
@@ -81,6 +82,7 @@ CHECKS: Final[dict[str, dict[str, Check]]] = {
 _CATALOG: Final[tuple[Resource, ...]] = ("service", "node")
 
 READS: Final[dict[str, tuple[Resource, ...]]] = {
+    "history-short": ("operator",),
     "member-failed": ("node",),
     "version-skew": ("node", "operator"),
     "proxy-certificate-expiring": _CATALOG,

@@ -12,6 +12,7 @@ from lictor.connect.telemetry import ProxyStatus
 from lictor.registry.acl.agent_health import reads_catalog
 from lictor.registry.acl.authorizer import Authorizer
 from lictor.registry.model.federation import StreamReport
+from lictor.registry.model.history import HistoryStatus
 from lictor.registry.model.operator import AgentReport, SelfCheck, ServerReport
 from lictor.registry.model.records import AnyConfigEntry, CheckServiceNode
 from lictor.registry.model.responses import CARoots
@@ -109,6 +110,7 @@ class Facts:
     proxies: Sequence[ProxyStatus] | Unknown
     postdated_leaves: Mapping[str, tuple[float, bool]]
     """The agent's leaves that are not valid yet, by service: the start, and if another works."""
+    history: HistoryStatus | Unknown
     remote_instances: Mapping[str, Sequence[CheckServiceNode] | Unknown] = field(
         default_factory=dict
     )

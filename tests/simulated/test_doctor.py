@@ -294,3 +294,12 @@ async def test_faults_of_gateways(cluster, world):
     await intend(cluster, "front", "api", "allow")
     await put(cluster, "config", {"Kind": "service-defaults", "Name": "api", "Protocol": "tcp"})
     assert (await finds(cluster, "gateway-entry-invalid"))[0]["Subject"] == "http-route/shop"
+
+
+@simulated(1, **SAFE, **{"history.max_bytes": 256 << 10})
+async def test_the_writer_that_cuts_the_history_short_is_named(cluster):
+    await cluster.put("s0", "app/pool")
+    await finds(cluster)
+    for number in range(40):
+        await cluster.put("s0", "tf/state", b"%10000d" % number)
+    assert '"tf/state"' in (await finds(cluster, "history-short"))[0]["Cause"]

@@ -62,8 +62,9 @@ async def diagnose(request: Request) -> Reply[Diagnosis]:
         _or_unknown(server.operate(ListProxies())),
         _or_unknown(survey(request, authorizer)),
         _agents(request, authorizer),
+        _or_unknown(read(q.ReadHistoryStatus())),
     )
-    leader, servers, instances, roots, rules, entries, proxies, datacenters, agents = found
+    leader, servers, instances, roots, rules, entries, proxies, datacenters, agents, past = found
     elsewhere = Unknown("it is about the datacenter of the agent that is asked")
     facts = Facts(
         now=request.context.runtime.clock.wall(),
@@ -72,6 +73,7 @@ async def diagnose(request: Request) -> Reply[Diagnosis]:
         datacenters=datacenters,
         rights=authorizer,
         agents=agents,
+        history=past,
         intentions=rules
         if isinstance(rules, Unknown)
         else await request.offload(intentions, rules),
@@ -141,6 +143,7 @@ async def _without_token(request: Request, denial: PermissionDenied) -> list[Che
         rights=nothing,
         proxies=hidden,
         postdated_leaves={},
+        history=hidden,
     )
     return await request.offload(run_checks, facts)
 
