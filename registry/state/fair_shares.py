@@ -10,7 +10,6 @@ from bisect import bisect_right
 from collections.abc import Collection, Iterator, Sequence
 from itertools import pairwise
 from operator import itemgetter
-from os.path import commonprefix
 from typing import NamedTuple
 
 from lictor.registry.limits.budget import spend
@@ -27,7 +26,10 @@ class Crowd(NamedTuple):
 
 def common_prefix(first: str, last: str) -> str:
     """The longest text that both begin with."""
-    return commonprefix((first, last))  # noqa: RUF071 - these are not paths
+    for length, (one, other) in enumerate(zip(first, last, strict=False)):
+        if one != other:
+            return first[:length]
+    return min(first, last)
 
 
 def equal_share(needs: Collection[int], budget: int) -> int:
