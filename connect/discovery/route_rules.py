@@ -10,11 +10,10 @@ from collections.abc import Iterator
 from typing import Final
 
 from lictor.connect.intentions.permissions import is_pattern
-from lictor.registry.compat import durations
 
 from .chain import Chain
 from .header_variables import CONTROL, for_envoy, variable_problems
-from .traffic_entries import HashPolicy, HeaderModifiers, HTTPMatch, Route, RouteDestination, Split
+from .traffic_entries import HeaderModifiers, HTTPMatch, Route, RouteDestination, Split
 
 TOKEN: Final = re.compile(r"[-!#$%&'*+.^_`|~0-9A-Za-z]+")
 """A header or cookie name. Source: RFC 9110, section 5.6.2."""
@@ -120,14 +119,3 @@ def chain_problems(chain: Chain) -> Iterator[str]:
             if split.definition is not None:
                 problems = modifier_problems(split.definition, envoy=False)
                 yield from (f"{entry}: {each}" for each in problems)
-
-
-def cookie_attributes(policy: HashPolicy) -> str:
-    """The attributes of the cookie that ``policy`` generates; empty if it generates none."""
-    cookie = policy.cookie_config
-    if cookie is None or not (cookie.session or cookie.ttl):
-        return ""
-    if not TOKEN.fullmatch(policy.field_value) or not COOKIE_PATH.fullmatch(cookie.path):
-        return ""  # stored by an earlier release, which did not check them
-    age = f"Max-Age={max(int(durations.parse(cookie.ttl)), 1)}; " if cookie.ttl else ""
-    return age + (f"Path={cookie.path}; " if cookie.path else "") + "HttpOnly"

@@ -1,41 +1,18 @@
-"""Decides who generates the cookie of a hash policy: the caller, or a terminating gateway. Pure.
-
-It must be the proxy that chooses the instance, or a client's first request would not go where its
-later ones do.
-"""
+"""The cookies that hash policies generate, on both data planes. Pure."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-
-from msgspec.structs import replace
-
-from lictor.connect.discovery.chain import Chain, Node
-
-from .reachability import has_only_terminating_gateways
-from .snapshot import Cluster
-from .watches import AgentResponses
+from lictor.connect.discovery.route_rules import COOKIE_PATH, TOKEN
+from lictor.connect.discovery.traffic_entries import HashPolicy
+from lictor.registry.compat import durations
 
 
-def left_to_gateways(
-    chain: Chain, clusters: Mapping[str, Cluster], responses: AgentResponses
-) -> Chain:
-    """``chain``, in which the nodes that lead only to terminating gateways generate no cookie."""
-
-    def ends_at_gateways(node: Node) -> bool:
-        if node.resolver is None:
-            legs = (chain.nodes[each.next_node] for each in node.splits if each.weight)
-            return all(map(ends_at_gateways, legs))
-        serving = next((name for name in node.resolver.targets if clusters[name].endpoints), None)
-        return serving is not None and has_only_terminating_gateways(
-            responses.targets(chain)[serving], responses.reader
-        )
-
-    changed = {}
-    for name, node in chain.nodes.items():
-        if (balancer := node.load_balancer) is None:
-            continue
-        if any(each.cookie_config for each in balancer.hash_policies) and ends_at_gateways(node):
-            passive = tuple(replace(each, cookie_config=None) for each in balancer.hash_policies)
-            changed[name] = replace(node, load_balancer=replace(balancer, hash_policies=passive))
-    return replace(chain, nodes=chain.nodes | changed) if changed else chain
+def cookie_attributes(policy: HashPolicy) -> str:
+    """The attributes of the cookie that ``policy`` generates; empty if it generates none."""
+    cookie = policy.cookie_config
+    if cookie is None or not (cookie.session or cookie.ttl):
+        return ""
+    if not TOKEN.fullmatch(policy.field_value) or not COOKIE_PATH.fullmatch(cookie.path):
+        return ""  # stored by an earlier release, which did not check them
+    age = f"Max-Age={max(int(durations.parse(cookie.ttl)), 1)}; " if cookie.ttl else ""
+    return age + (f"Path={cookie.path}; " if cookie.path else "") + "HttpOnly"

@@ -7,9 +7,9 @@ from random import Random
 from typing import Final
 from urllib.parse import unquote_plus
 
-from lictor.connect.discovery.route_rules import cookie_attributes
 from lictor.connect.discovery.traffic_entries import HashPolicy
 from lictor.connect.proxy.policy.load_balancer import hash_of
+from lictor.connect.proxycfg.cookies import cookie_attributes
 
 from .parser import Headers, RequestHead
 
