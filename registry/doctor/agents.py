@@ -13,6 +13,9 @@ from lictor.registry.model.records import CRITICAL
 from .cluster import first_names, require_all_agents
 from .facts import Facts, Finding, Skipped, error, known, warning
 
+MAX_DNS_TOKENS: Final = 8
+"""Distinct rule sets that are compared with the catalog; each agent may have its own."""
+
 AGENT_SETUP: Final = (
     "Create a token with `lictor acl token create -node-identity=NODE:DATACENTER`, and set it as "
     "acl.tokens.agent. `lictor acl set-agent-token` outlasts a restart only with "
@@ -103,7 +106,10 @@ def unanswered_names(facts: Facts) -> Iterator[Finding]:
             unknown = f"{node}: {health.dns_unknown}"
     for fault, nodes in by_fault.items():
         yield warning(first_names(nodes), f"DNS finds no service: {fault}", DNS_SETUP)
-    for rules, nodes in by_rules.items():
+    commonest = sorted(by_rules.items(), key=lambda each: -len(each[1]))
+    if len(commonest) > MAX_DNS_TOKENS:
+        unknown = f"only {MAX_DNS_TOKENS} of {len(commonest)} restricted DNS tokens were checked"
+    for rules, nodes in commonest[:MAX_DNS_TOKENS]:
         if hidden := _hidden_services(facts, rules):
             cause = f"its DNS token can read no healthy instance of {first_names(hidden)}"
             yield warning(first_names(nodes), f"DNS answers NXDOMAIN: {cause}", DNS_SETUP)
