@@ -112,7 +112,11 @@ async def _serve(address: AgentAddress, plan: Plan, runtime: Runtime, logger: Ac
         )
         admin = await serve_admin(plan.admin, feed, supervisor) if plan.admin else None
         reporter = StatusReporter(
-            agent, clock, partial(_status, feed), supervisor.report, partial(_serves_http, feed)
+            agent,
+            clock,
+            partial(_status, feed, supervisor),
+            supervisor.report,
+            partial(_serves_http, feed),
         )
         running = asyncio.ensure_future(supervisor.run())
         tasks = [
@@ -147,17 +151,19 @@ async def _serve(address: AgentAddress, plan: Plan, runtime: Runtime, logger: Ac
     return 0
 
 
-def _status(feed: ConfigWatcher) -> ProxyReport | None:
+def _status(feed: ConfigWatcher, supervisor: Supervisor) -> ProxyReport | None:
     if feed.snapshot is None:
         return None
     status = feed.status()
+    listeners = (each for it in supervisor.configured.values() for each in it.failing.items())
+    failing = sorted({f"listener {name}: {why}" for name, why in listeners})
     return ProxyReport(
         proxy_id=feed.snapshot.proxy_id,
         service=feed.snapshot.service,
         data_plane="builtin",
         version=__version__,
         unsupported=status.unsupported,
-        rejected=status.rejected,
+        rejected=(*status.rejected, *failing),
         trust=trust_digest(feed.snapshot.roots_pem, feed.snapshot.trust_domains),
     )
 
