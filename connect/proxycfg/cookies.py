@@ -1,10 +1,47 @@
-"""The cookies that hash policies generate, on both data planes. Pure."""
+"""The cookies that hash policies generate: their attributes, and who generates them. Pure.
+
+That must be the proxy that chooses the instance, the caller or a terminating gateway, or a client's
+first request would not go where its later ones do.
+"""
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
+from msgspec.structs import replace
+
+from lictor.connect.discovery.chain import Chain, Node
 from lictor.connect.discovery.route_rules import COOKIE_PATH, TOKEN
 from lictor.connect.discovery.traffic_entries import HashPolicy
 from lictor.registry.compat import durations
+
+from .reachability import has_only_terminating_gateways
+from .snapshot import Cluster
+from .watches import AgentResponses
+
+
+def left_to_gateways(
+    chain: Chain, clusters: Mapping[str, Cluster], responses: AgentResponses
+) -> Chain:
+    """``chain``, in which the nodes that lead only to terminating gateways generate no cookie."""
+
+    def ends_at_gateways(node: Node) -> bool:
+        if node.resolver is None:
+            legs = (chain.nodes[each.next_node] for each in node.splits if each.weight)
+            return all(map(ends_at_gateways, legs))
+        serving = next((name for name in node.resolver.targets if clusters[name].endpoints), None)
+        return serving is not None and has_only_terminating_gateways(
+            responses.targets(chain)[serving], responses.reader
+        )
+
+    changed = {}
+    for name, node in chain.nodes.items():
+        if (balancer := node.load_balancer) is None:
+            continue
+        if any(each.cookie_config for each in balancer.hash_policies) and ends_at_gateways(node):
+            passive = tuple(replace(each, cookie_config=None) for each in balancer.hash_policies)
+            changed[name] = replace(node, load_balancer=replace(balancer, hash_policies=passive))
+    return replace(chain, nodes=chain.nodes | changed) if changed else chain
 
 
 def cookie_attributes(policy: HashPolicy) -> str:
