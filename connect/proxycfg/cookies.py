@@ -1,7 +1,7 @@
-"""The cookies that hash policies generate: their attributes, and who generates them. Pure.
+"""Decides who generates the cookie of a hash policy: the caller, or a terminating gateway. Pure.
 
-That must be the proxy that chooses the instance, the caller or a terminating gateway, or a client's
-first request would not go where its later ones do.
+It must be the proxy that chooses the instance, or a client's first request would not go where its
+later ones do.
 """
 
 from __future__ import annotations
@@ -11,9 +11,6 @@ from collections.abc import Mapping
 from msgspec.structs import replace
 
 from lictor.connect.discovery.chain import Chain, Node
-from lictor.connect.discovery.route_rules import COOKIE_PATH, TOKEN
-from lictor.connect.discovery.traffic_entries import HashPolicy
-from lictor.registry.compat import durations
 
 from .reachability import has_only_terminating_gateways
 from .snapshot import Cluster
@@ -42,14 +39,3 @@ def left_to_gateways(
             passive = tuple(replace(each, cookie_config=None) for each in balancer.hash_policies)
             changed[name] = replace(node, load_balancer=replace(balancer, hash_policies=passive))
     return replace(chain, nodes=chain.nodes | changed) if changed else chain
-
-
-def cookie_attributes(policy: HashPolicy) -> str:
-    """The attributes of the cookie that ``policy`` generates; empty if it generates none."""
-    cookie = policy.cookie_config
-    if cookie is None or not (cookie.session or cookie.ttl):
-        return ""
-    if not TOKEN.fullmatch(policy.field_value) or not COOKIE_PATH.fullmatch(cookie.path):
-        return ""  # stored by an earlier release, which did not check them
-    age = f"Max-Age={max(int(durations.parse(cookie.ttl)), 1)}; " if cookie.ttl else ""
-    return age + (f"Path={cookie.path}; " if cookie.path else "") + "HttpOnly"

@@ -175,6 +175,7 @@ for key, row in ROUTES.items():
     CASES.append(Case(f"URL: {key}", QUERY, partial(longest_url, row), callers, covers))
 
 WITHOUT_BODY = (
+    "PUT /v1/lictor/rollback/config/{entry}",
     "PUT /v1/lictor/rollback/kv/{key}",
     "GET /v1/operator/keyring",
     "POST /v1/acl/logout",

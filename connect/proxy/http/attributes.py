@@ -9,7 +9,7 @@ from urllib.parse import unquote_plus
 
 from lictor.connect.discovery.traffic_entries import HashPolicy
 from lictor.connect.proxy.policy.load_balancer import hash_of
-from lictor.connect.proxycfg.cookies import cookie_attributes
+from lictor.connect.proxycfg.cookie_attributes import cookie_attributes
 
 from .parser import Headers, RequestHead
 

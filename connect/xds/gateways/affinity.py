@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from lictor.connect.discovery.route_rules import MAX_HEADER_BYTES
 from lictor.connect.discovery.traffic_entries import HashPolicy, LoadBalancer
-from lictor.connect.proxycfg.cookies import cookie_attributes
+from lictor.connect.proxycfg.cookie_attributes import cookie_attributes
 from lictor.connect.xds.resource import JSON
 from lictor.connect.xds.resources.base import regex
 from lictor.connect.xds.resources.routes import hash_policy
