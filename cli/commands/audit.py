@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import codecs
 import sys
 from collections.abc import Iterable, Iterator
+from itertools import chain
 from pathlib import Path
 from typing import Final
 
@@ -16,6 +18,7 @@ from lictor.cli.console.errors import Failure, Refused, error_prefix, open_error
 from lictor.cli.console.flags import TEXT, UINT, flag
 from lictor.cli.console.formats import format_flag, to_json, wants_json
 from lictor.cli.console.terminal import echo, echo_block, echo_data
+from lictor.registry.compat.text import split_encoding
 from lictor.registry.model.audit import OUTCOMES, AuditMatch, BrokenChain, ExportEnd
 from lictor.registry.model.audit import verify as verify_chain
 
@@ -166,7 +169,24 @@ def _exported(agent: Client, after: int) -> Iterator[bytes]:
 def _read(path: str) -> Iterable[bytes]:
     try:
         with sys.stdin.buffer if path == "-" else Path(path).open("rb") as file:
-            for line in iter(lambda: file.readline(MAX_LINE), b""):
-                yield line.removesuffix(b"\n")
+            lines = iter(lambda: file.readline(MAX_LINE), b"")
+            first, encoding = split_encoding(next(lines, b""))
+            content: Iterable[bytes] = chain([first] if first else [], lines)
+            if encoding != "UTF-8":
+                content = _utf8_lines(content, encoding)
+            for line in content:
+                yield line.removesuffix(b"\n").removesuffix(b"\r")
     except OSError as error:
         raise Failure(f"Error reading the audit file: {open_error(error, path)}") from error
+
+
+def _utf8_lines(chunks: Iterable[bytes], encoding: str) -> Iterator[bytes]:
+    """The lines of a text that a shell saved in ``encoding``, as they were hashed."""
+    rest = b""
+    for text in codecs.iterdecode(chunks, encoding, "replace"):
+        *lines, rest = (rest + text.encode()).split(b"\n")
+        yield from lines
+        if len(rest) > MAX_LINE:
+            break
+    if rest:
+        yield rest

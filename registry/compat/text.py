@@ -31,7 +31,7 @@ def decode_text(content: bytes) -> str:
     Raises:
         NotText: it is none of these.
     """
-    content, encoding = _encoding(content)
+    content, encoding = split_encoding(content)
     try:
         return _LONE_CR.sub("\n", content.decode(encoding))
     except UnicodeDecodeError as error:
@@ -42,7 +42,8 @@ def decode_text(content: bytes) -> str:
         ) from error
 
 
-def _encoding(content: bytes) -> tuple[bytes, str]:
+def split_encoding(content: bytes) -> tuple[bytes, str]:
+    """The start of a text without its byte order mark, and the name of its encoding."""
     for mark, encoding in _MARKS:
         if content.startswith(mark):
             return content[len(mark) :], encoding

@@ -169,7 +169,10 @@ def verify(lines: Iterable[bytes]) -> tuple[ExportEnd, bool]:
             raise BrokenChain(f"entry {record.seq} (line {number}) does not follow {found.last}")
         found = ExportEnd(found.first or record.seq, record.seq, digest, gaps[-1][0] if gaps else 0)
     if gaps and not has_end:
-        raise gaps[0][1]
+        raise BrokenChain(
+            f"the end line is missing after entry {found.last}; without it, the gap before entry"
+            f" {gaps[0][0]} cannot be told from a removal"
+        )
     return found, has_end
 
 

@@ -13,6 +13,7 @@ from support.simulated_acl import ROOT, policy
 
 from lictor.cli.commands import audit as command_line
 from lictor.cli.console.errors import Failure
+from lictor.cli.main import run
 from lictor.registry.fsm.apply import apply
 from lictor.registry.model import commands as c
 from lictor.registry.model import questions as q
@@ -119,6 +120,20 @@ def test_an_export_with_gaps_reveals_each_changed_removed_or_moved_line(gapped):
         for lines in (rest, changed, *moved):
             with pytest.raises(BrokenChain):
                 verify(lines)
+
+
+def test_an_export_with_gaps_that_is_cut_short_lacks_its_end_line(gapped):
+    with pytest.raises(BrokenChain, match="end line is missing"):
+        verify(gapped[:-2])
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-be"])
+def test_an_export_is_verified_however_a_shell_saved_it(gapped, tmp_path, encoding):
+    text, path = b"\r\n".join([*gapped, b""]).decode(), tmp_path / "audit.jsonl"
+    path.write_bytes(text.encode(encoding))
+    assert run(["audit", "verify", str(path)]) == 0
+    path.write_bytes(text.replace("kv-set", "kv-get", 1).encode(encoding))
+    assert run(["audit", "verify", str(path)]) == 2
 
 
 def test_another_end_line_hides_no_removal_but_that_of_the_oldest_traffic(gapped):
