@@ -52,7 +52,7 @@ class SavedPlan(msgspec.Struct, frozen=True, rename="pascal", omit_defaults=True
 def _common_flags(function: Callable[..., Any]) -> Callable[..., Any]:
     for name, kind, text in (
         ("-prune", BOOL, "Delete what an earlier apply created and DIR no longer has."),
-        ("-prune-all", BOOL, "As -prune, even if that deletes everything in the inventory."),
+        ("-prune-all", BOOL, "As -prune, even all of the inventory, or what may be another's."),
         ("-take-over", BOOL, "Take what DIR has out of the inventories of other folders."),
         ("-name", TEXT, "The name of the inventory; that of DIR by default."),
         ("-prefix", TEXT, "Put every key below this prefix."),
@@ -111,6 +111,7 @@ def plan(
             ],
             "NotPruned": found.decision.not_pruned,
             "LeftToOthers": found.decision.left,
+            "MayBeOthers": found.decision.doubted,
             "Inventory": found.stored.name,
             "Traffic": traffic,
         }
@@ -229,6 +230,8 @@ def _print(found: Difference, diffs: dict[str, list[str]], traffic: Plan | None)
 def _print_left(found: Difference) -> None:
     for id_ in found.decision.left:
         echo(f"Not pruned, because {found.claims[id_][0]} manages it: {id_}")
+    for id_ in found.decision.doubted:
+        echo(f"Not pruned, because it may be another folder's; -prune-all would delete it: {id_}")
 
 
 def _diff(change: Change) -> list[str]:

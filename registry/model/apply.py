@@ -3,6 +3,7 @@
 An inventory is a key below :data:`INVENTORY_PREFIX`. Its value maps the ID of each item that a
 folder manages, ``kind/name`` or ``kv/key``, to the create index at which apply created it, to
 :data:`ADOPTED`, or to :data:`PENDING` or more. Every release reads and writes this format.
+A record is negated while the item may be another folder's, so that no release prunes it.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ def decode_inventory(value: bytes | None) -> dict[str, int]:
 
 def is_claimed(recorded: int, create_index: int) -> bool:
     """Whether an inventory's record is about the item that exists, and not about a former one."""
-    return recorded in {ADOPTED, create_index} or recorded >= PENDING
+    return abs(recorded) in {ADOPTED, create_index} or abs(recorded) >= PENDING
 
 
 class ItemClaim(Record, frozen=True, kw_only=True):

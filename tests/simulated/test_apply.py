@@ -39,6 +39,7 @@ def write(folder, *entries, **keys):
     (folder / "kv").mkdir(parents=True)
     (folder / "entries.json").write_text(json.dumps(entries))
     for name, value in keys.items():
+        (folder / "kv" / name).parent.mkdir(parents=True, exist_ok=True)
         (folder / "kv" / name).write_text(str(value))
     return folder
 
@@ -110,11 +111,11 @@ async def test_checkouts_of_one_folder_share_its_inventory(cluster, lictor, tmp_
     assert await apply("4", "git@example.com:shop/config", "eu/prod", a=1) == (0, {*"ad"})
     await apply("5", "", "plain", x=1, y=1)
     assert await apply("6", "", "plain", x=1, y=1, z=1) == (0, {*"adxyz"})
-    assert await apply("7", "", "plain", x=1, z=2) == (0, {*"adxz"})
+    assert await apply("7", "", "plain", x=1, z=2) == (0, {*"adxyz"})  # y may be another's
     for run in "89":  # two repositories without a remote
         (tmp_path / run / ".git").mkdir(parents=True)
     await apply("8", "", "local", m=1, n=1)
-    assert await apply("9", "", "local", m=1, o=1) == (1, {*"adxzmn"})
+    assert await apply("9", "", "local", m=1, o=1) == (1, {*"adxyzmn"})
 
 
 @simulated(1)
@@ -143,6 +144,82 @@ async def test_an_inventory_of_an_earlier_release_still_prunes(cluster, lictor, 
         0,
     ]
     assert set(stored(cluster)) == {*"acn"}
+
+
+def having(folder, names):
+    return write(folder, **dict.fromkeys(names.split(), 1))
+
+
+@simulated(1)
+async def test_folders_that_take_turns_at_one_path_keep_their_items(cluster, lictor, tmp_path):
+    for name, ours, theirs, code in (
+        ("most", "a1 a2 y", "b1 y", 1),
+        ("swap", "a/1 c/1 c/2", "b/1 c/1 c/2", 0),
+    ):
+        folder = tmp_path / name
+        await lictor(cluster, "apply", "-prune", having(folder, ours))
+        assert (await lictor(cluster, "apply", "-prune", having(folder, theirs))).code == code
+        assert (await lictor(cluster, "apply", folder)).code == 0
+        for names in (theirs, ours, theirs):
+            await lictor(cluster, "apply", "-prune", having(folder, names))
+            assert set(stored(cluster)) >= {*ours.split(), *theirs.split()}
+        assert (await lictor(cluster, "apply", "-prune-all", folder)).code == 0
+        assert stored(cluster).keys() & ours.split() == {*ours.split()} & {*theirs.split()}
+    for name in ("db", "api"):
+        await lictor(
+            cluster, "apply", "-prune", write(tmp_path / "e", intentions(name, a="deny"), k=1)
+        )
+    assert "intentions/db" in stored(cluster)
+
+
+@simulated(1)
+async def test_a_folder_does_not_prune_what_its_copy_added(cluster, lictor, tmp_path):
+    shop, copy = having(tmp_path / "shop/prod", "a b c"), having(tmp_path / "x/prod", "a b c x")
+    for folder in (shop, copy, shop, shop):
+        code, text = await lictor(cluster, "apply", "-prune", folder)
+    assert (code, set(stored(cluster))) == (0, {*"abcx"})
+    assert "-prune-all would delete it: kv/x" in text
+    assert (await lictor(cluster, "apply", write(tmp_path / "other", x=2))).code == 1
+    await lictor(cluster, "apply", "-prune", having(shop, "a b"))
+    assert set(stored(cluster)) == {*"abx"}
+
+
+@simulated(1)
+async def test_an_earlier_release_put_two_folders_into_one_inventory(cluster, lictor, tmp_path):
+    items = {}
+    for keys in ("o1/a o1/b o1/c o1/d lone/a", "o2/a", "o1/later"):
+        await cluster.put("s0", "lictor/apply/env", items | {"kv/pending": 2**53})
+        for key in keys.split():
+            await cluster.put("s0", key)
+            items[f"kv/{key}"] = (await cluster.get("s0", f"/v1/kv/{key}"))[0]["CreateIndex"]
+        await cluster.put("s0", "lictor/apply/env", items)
+    folder = having(tmp_path / "env", "o1/a o1/b o1/c o1/d")
+    for _ in range(2):
+        code, text = await lictor(cluster, "apply", "-prune", folder)
+        assert (code, "-prune-all would delete it: kv/o2/a" in text) == (0, True)
+        assert set(stored(cluster)) == {"o1/a", "o1/b", "o1/c", "o1/d", "o2/a"}
+
+
+@with_acls(1)
+async def test_a_clone_under_another_name_has_the_same_inventory(cluster, lictor, tmp_path):
+    token = await cluster.create_token(
+        'key "lictor/apply/shop" { policy = "write" }\nkey_prefix "k" { policy = "write" }'
+    )
+    for name, keys in (("shop", {"k1": "1", "k2": "1"}), ("workspace", {"k1": "2"})):
+        folder = write(checkout(tmp_path / name, "git@example.com:shop/config"), **keys)
+        code, text = await lictor(cluster, "apply", "-prune", folder, token=token)
+        assert (code, stored(cluster)) == (0, keys), text
+
+
+@simulated(1)
+async def test_a_key_that_was_made_again_is_named(cluster, lictor, tmp_path):
+    await lictor(cluster, "apply", having(tmp_path, "a b c"))
+    for key in "bc":
+        await cluster.call("s0", "DELETE", f"/v1/kv/{key}")
+        await cluster.put("s0", key, b"1")
+    code, text = await lictor(cluster, "apply", "-prune", having(tmp_path, "a b"))
+    assert (code, set(stored(cluster))) == (0, {*"abc"})
+    assert [f"kv/{key} was deleted" in text for key in "abc"] == [False, True, True]
 
 
 @simulated(1)
@@ -202,6 +279,7 @@ async def test_the_next_apply_finishes_one_that_was_interrupted_anywhere(
     async def is_applied(*entries, **keys):
         return (await lictor(cluster, "apply", "-prune", write(tmp_path, *entries, **keys))).code
 
+    (tmp_path / ".lictor.hcl").write_text('name = "one"')  # a revert replaces most of its items
     for cut in range(20):
         assert await is_applied(keep=1, old=1) == 0
         assert stored(cluster) == {"keep": "1", "old": "1"}, cut

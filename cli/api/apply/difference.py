@@ -11,15 +11,17 @@ from lictor.registry.model.apply import WriteProblem
 
 from .changes import Change, changes_between
 from .folder import Folder
-from .live_state import inventory_item, read_inventories, read_items
+from .live_state import inventory_item, read_inventories, read_items, readable_inventories
 from .origin import Origin, origin_of
 from .ownership import (
     GIVE_A_NAME,
     Claim,
     Inventory,
     Mode,
+    as_guessed,
     check_named,
     decide,
+    find_clone,
     find_inventory,
     namesakes,
 )
@@ -43,9 +45,17 @@ class Difference:
         self._live = live = read_items(agent, desired)
         changed = {change.id for change in changes_between(desired, live)}
         if explicit:
-            check_named(stored := inventories[0], desired, origin, mode)
+            stored = marked = inventories[0]
+            check_named(stored, desired, origin, mode)
         else:
             stored = find_inventory(inventories, desired, desired.keys() - changed, origin, mode)
+            clone = None
+            if origin.has_remote and not stored.items:
+                clone = find_clone(readable_inventories(agent), desired, origin)
+            if clone:
+                warn(f'using the inventory "{clone.name}", of the same repository and path')
+                stored = clone
+            marked = as_guessed(stored, desired, origin, mode, is_clone=bool(clone))
         if not desired and not stored.items:
             raise Failure(
                 f"Error: {folder.path} has no keys in kv/ and no config entries",
@@ -60,11 +70,13 @@ class Difference:
         settled = () if mode.take_over else stored.items.keys() - changed
         asked = dropped | (desired.keys() - settled)
         self.claims, hidden = self.find_claims(asked, deleted=dropped if mode.prune else ())
-        self.decision = decide(desired, live, stored, self.claims, hidden, mode)
+        self.decision = decide(desired, live, marked, self.claims, hidden, mode)
+        has_moved = False
         if not explicit and stored.items and stored.origin != origin:
-            if any(change.new is None for change in self.decision.changes):
+            has_moved = stored.origin != Origin()
+            if has_moved or any(change.new is None for change in self.decision.changes):
                 warn(f'"{stored.name}" is taken for this folder\'s inventory by name and content')
-            if stored.origin == Origin() and self.decision.not_pruned:
+            if not has_moved and (self.decision.not_pruned or self.decision.doubted):
                 origin = stored.origin  # an earlier release may have put two folders into it
         self.inventory = replace(stored, items=self.decision.items, origin=origin)
         """What is saved before the changes are written."""
@@ -74,7 +86,7 @@ class Difference:
         self._report(shared, hidden & dropped)
         self.changes = self.decision.changes
         self.must_save = bool(self.changes or self.released) or stored.items != self.decision.items
-        self.must_save |= mode.take_over and stored.origin != origin
+        self.must_save |= has_moved or (mode.take_over and stored.origin != origin)
         self._check()
 
     def find_claims(
@@ -96,6 +108,11 @@ class Difference:
             self._warn(f"{other} also manages {ids[0]}{more}")
         for id_ in sorted(hidden):
             self._warn(f"{id_} is in the inventory, but this token may not read it")
+        for id_ in self.decision.remade:
+            self._warn(
+                f"{id_} was deleted and made again, by a rollback or another writer, so it is"
+                " never pruned. If you delete it, apply creates it anew while the folder has it."
+            )
 
     def _check(self) -> None:
         """Run the dry run, and put the changes in its order."""

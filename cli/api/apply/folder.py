@@ -92,7 +92,11 @@ class Folder:
         except UnicodeEncodeError as error:
             raise Failure(f"Error: {file} is not named in UTF-8") from error
         if {"", ".", ".."} & set(key.split("/")):
-            raise Failure(f'Error in {file}: the key "{key}" has an empty, . or .. segment')
+            raise Failure(
+                f'Error in {file}: the key "{key}" has an empty, . or .. segment',
+                f"Rename it. To keep a file as one key, leave it out of expand = [PATTERNS] in"
+                f" {SETTINGS_FILE}.",
+            )
         if key.startswith(INVENTORY_PREFIX):
             raise Failure(f"Error: {KV}/{key} is reserved for the inventory of apply")
         if hidden := invisible_in(key):

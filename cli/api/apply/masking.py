@@ -22,7 +22,7 @@ _WORDS: Final = (
 )
 SECRET_KEY: Final = re.compile(
     rf"(?:{_WORDS}|\.key)(?:\.\w+)?\Z"
-    r"|(?:^|/)(?:secrets?|credentials|passwords)(?:\.\w+)?/",
+    rf"|{_WORDS}(?:\.\w+)?/",
     re.IGNORECASE,
 )
 ASSIGNMENT: Final = re.compile(
@@ -34,8 +34,9 @@ PEM_BEGIN: Final = re.compile(r"-----BEGIN [A-Z0-9 ]{0,40}PRIVATE KEY")
 PEM_END: Final = re.compile(r"-----END [A-Z0-9 ]{0,40}PRIVATE KEY")
 INLINE: Final = re.compile(
     r"(://[^/:@\s]{0,256}:)\S{1,1024}(?=@)|(://)[^/:@\s]{1,1024}(?=@)|(\b[Bb]earer )\S+"
+    r"|(\w:)(?!//)\S{1,1024}(?=@(?:tcp[46]?\(|unix\(|\(|/))"
 )
-"""The password or the token in a URL, and a bearer token."""
+"""The password or the token in a URL, a bearer token, and the password in a Go DSN."""
 JSON_VALUE: Final = re.compile(r'"(?:[^"\\]|\\.)*+"')
 OPENS_BLOCK: Final = re.compile(r"(?:[|>][-+0-9]*|[\[{]|<<-?\w+|\"\"\"|''')?\s*")
 
@@ -67,7 +68,7 @@ def masked(name: str, lines: Sequence[str]) -> list[str]:
         in_pem = bool(begin or in_pem) and not PEM_END.search(line)
         is_continued = start is not None and line.rstrip().endswith("\\")
         text = line if start is None else line[:start] + MASK
-        shown.append(INLINE.sub(rf"\1\2\3{MASK}", text))
+        shown.append(INLINE.sub(rf"\1\2\3\4{MASK}", text))
     return shown
 
 

@@ -3,12 +3,13 @@
 Invariants
     I1  An item is pruned only if an apply created it, and no other inventory lists it.
     I2  An item that another inventory lists is not changed when a folder first has it.
+    I3  An item that may be another folder's (:mod:`.doubts`) is pruned only by ``-prune-all``.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from enum import IntEnum
 from typing import Final, NamedTuple
 from zlib import crc32
@@ -19,6 +20,7 @@ from lictor.cli.console.errors import Failure
 from lictor.registry.model.apply import ADOPTED, PENDING
 
 from .changes import Change, Item, changes_between
+from .doubts import doubts_in_place, doubts_without_origin, is_mostly_replaced, with_doubts
 from .layout import SETTINGS_FILE
 from .origin import Origin
 
@@ -92,18 +94,58 @@ def find_inventory(
     matches = [(_match(each, ids, unchanged, origin, mode), each) for each in inventories]
     match, best = max(matches, key=lambda pair: (pair[0], len(pair[1].items.keys() & ids)))
     if match == _Match.UNSURE:
-        raise Failure(
-            f'Error: cannot tell whether the inventory "{best.name}" is this folder\'s:'
-            f" it also has {min(best.items.keys() - ids)}",
-            f"Give the folder a name: {GIVE_A_NAME}.",
-            f'Use "{best.name}" if that inventory is this folder\'s, and a new name otherwise.',
-        )
+        raise _undecided(best, ids)
     if match != _Match.OTHER:
         return best
     for inventory in inventories:
         if not inventory.items:
             return inventory
     raise Failure(f"Error: too many folders have this name. Give it another: {GIVE_A_NAME}.")
+
+
+def find_clone(
+    inventories: Iterable[Inventory], ids: Collection[str], origin: Origin
+) -> Inventory | None:
+    """The inventory that another clone of the folder's repository made under another name."""
+    found = [each for each in inventories if each.origin == origin and each.items.keys() & ids]
+    if len(found) > 1:
+        raise Failure(
+            f'Error: the inventories "{found[0].name}" and "{found[1].name}" are both from this'
+            " folder's repository and path",
+            f"Give the folder a name: {GIVE_A_NAME}.",
+        )
+    return found[0] if found else None
+
+
+def as_guessed(
+    inventory: Inventory, ids: Collection[str], origin: Origin, mode: Mode, *, is_clone: bool
+) -> Inventory:
+    """The ``inventory`` of a folder without an explicit name, with its doubtful items marked.
+
+    Raises:
+        Failure: ``-prune`` would replace most of it.
+    """
+    items = inventory.items
+    if inventory.origin == Origin():
+        doubted = doubts_without_origin(items, ids)
+    elif inventory.origin != origin:
+        doubted = items.keys() - ids
+    elif origin.has_remote and not is_clone:
+        return inventory
+    elif mode.prune and not mode.prune_all and is_mostly_replaced(items, ids):
+        raise _undecided(inventory, ids)
+    else:
+        doubted = doubts_in_place(items, ids)
+    return replace(inventory, items=with_doubts(items, doubted))
+
+
+def _undecided(inventory: Inventory, ids: Collection[str]) -> Failure:
+    return Failure(
+        f'Error: cannot tell whether the inventory "{inventory.name}" is this folder\'s:'
+        f" it also has {min(inventory.items.keys() - ids)}",
+        f"Give the folder a name: {GIVE_A_NAME}.",
+        f'Use "{inventory.name}" if that inventory is this folder\'s, and a new name otherwise.',
+    )
 
 
 def _match(
@@ -164,6 +206,10 @@ class Decision:
     """What ``-prune`` would delete."""
     left: list[str] = field(default_factory=list)
     """What the folder no longer has, but another does."""
+    doubted: list[str] = field(default_factory=list)
+    """What the folder does not have, and only ``-prune-all`` would delete."""
+    remade: list[str] = field(default_factory=list)
+    """What an apply created, but someone has deleted and made again."""
 
 
 def decide(
@@ -185,8 +231,13 @@ def decide(
     created = {
         id_
         for id_, recorded in inventory.items.items()
-        if id_ in live and _was_created(recorded, live[id_], desired.get(id_))
+        if id_ in live and _was_created(abs(recorded), live[id_], desired.get(id_))
     }
+    found.remade = sorted(
+        id_
+        for id_ in (inventory.items.keys() & live.keys()) - created
+        if ADOPTED < abs(inventory.items[id_]) < PENDING and not claims.get(id_)
+    )
     for id_, item in desired.items():
         if id_ not in live:
             found.items[id_] = pending(item)
@@ -196,16 +247,9 @@ def decide(
             found.items[id_] = ADOPTED
     found.items |= {id_: at for id_, at in inventory.items.items() if id_ in hidden}
     orphans = sorted(created - desired.keys())
-    for id_ in orphans:
-        if claims.get(id_) and mode.prune:
-            found.left.append(id_)  # I1
-            continue
-        found.items[id_] = live[id_].create_index
-        if mode.prune:
-            found.changes.append(Change(id_, live[id_], None))
-        elif not claims.get(id_):
-            found.not_pruned.append(id_)
+    _place_orphans(found, [live[id_] for id_ in orphans], inventory, claims, mode)
     deletes = any(change.new is None for change in found.changes)
+    deletes |= mode.prune and bool(found.doubted)
     if deletes and not mode.prune_all and inventory.items.keys().isdisjoint(desired):
         raise Failure(
             f'Error: the folder has nothing of the inventory "{inventory.name}", so -prune would'
@@ -213,6 +257,27 @@ def decide(
             f"If that is meant, give -prune-all. If this is another folder, give {GIVE_A_NAME}.",
         )
     return found
+
+
+def _place_orphans(
+    found: Decision, orphans: Sequence[Item], inventory: Inventory, claims: Claims, mode: Mode
+) -> None:
+    """Decide on the items that an apply created, and that the folder does not have."""
+    for item in orphans:
+        id_ = item.id
+        if claims.get(id_) and mode.prune:
+            found.left.append(id_)  # I1
+            continue
+        if inventory.items[id_] < 0 and not mode.prune_all:
+            found.items[id_] = -item.create_index  # I3
+            if not claims.get(id_):
+                found.doubted.append(id_)
+            continue
+        found.items[id_] = item.create_index
+        if mode.prune:
+            found.changes.append(Change(id_, item, None))
+        elif not claims.get(id_):
+            found.not_pruned.append(id_)
 
 
 def _was_created(recorded: int, live: Item, desired: Item | None) -> bool:
