@@ -15,10 +15,11 @@ import tempfile
 import threading
 import urllib.error
 import urllib.request
+from base64 import b64encode
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, TypeAlias
-from urllib.parse import urlsplit
+from urllib.parse import unquote_to_bytes, urlsplit
 
 import msgspec
 import structlog
@@ -175,6 +176,11 @@ class Post:
     timeout: float
     verify: bool
 
+    @property
+    def shown(self) -> str:
+        """The URL for the log: without its query, which may hold a secret."""
+        return self.url.partition("?")[0]
+
     def __call__(self, index: str, body: bytes) -> None:
         """Send the request and log the result."""
         headers = {**self.headers, "Content-Type": "application/json", "X-Consul-Index": index}
@@ -187,11 +193,11 @@ class Post:
         except urllib.error.HTTPError as error:
             output = error.read(SHOWN_BYTES).decode(errors="replace")
             status = error.code
-            log.error("watch handler failed", handler=self.url, status=status, output=output)  # noqa: TRY400
+            log.error("watch handler failed", handler=self.shown, status=status, output=output)  # noqa: TRY400
         except (OSError, ValueError, http.client.HTTPException) as error:
-            log.error("watch handler not reached", handler=self.url, error=str(error))  # noqa: TRY400
+            log.error("watch handler not reached", handler=self.shown, error=str(error))  # noqa: TRY400
         else:
-            log.debug("watch handler done", handler=self.url, output=output)
+            log.debug("watch handler done", handler=self.shown, output=output)
 
     def _opener(self) -> urllib.request.OpenerDirector:
         """An opener that uses the environment's HTTP proxy, except for loopback."""
@@ -280,6 +286,19 @@ def _command(words: Any, line: Any) -> Handle:
     return _script([os.environ.get("SHELL") or "/bin/sh", "-c", line], line)
 
 
+def _without_credentials(url: str) -> tuple[str, dict[str, str]]:
+    """``url`` without its user and password, and the header that sends them."""
+    try:
+        parts = urlsplit(url)
+    except ValueError as error:
+        raise Failure("'path' is not a valid URL") from error
+    if parts.username is None:
+        return url, {}
+    pair = b":".join(unquote_to_bytes(each or "") for each in (parts.username, parts.password))
+    bare = parts._replace(netloc=parts.netloc.rpartition("@")[2]).geturl()
+    return bare, {"Authorization": f"Basic {b64encode(pair).decode()}"}
+
+
 def _post(settings: Any) -> Post:
     if not isinstance(settings, Mapping):
         raise Failure("Expecting a map")
@@ -297,12 +316,13 @@ def _post(settings: Any) -> Post:
         timeout = durations.parse(str(settings.get("timeout") or f"{HTTP_TIMEOUT:g}s"))
     except durations.InvalidDuration as error:
         raise Failure(f"Failed to parse timeout: {error}") from error
-    headers = {"User-Agent": "lictor-agent"} | {
+    url, authorization = _without_credentials(str(path))
+    headers = {"User-Agent": "lictor-agent", **authorization} | {
         str(name): ", ".join(map(str, value)) if isinstance(value, list) else str(value)
         for name, value in (settings.get("header") or {}).items()
     }
     return Post(
-        url=str(path),
+        url=url,
         method=str(settings.get("method") or "POST"),
         headers=headers,
         timeout=timeout,

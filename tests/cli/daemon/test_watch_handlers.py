@@ -6,6 +6,7 @@ import json
 
 import msgspec
 import pytest
+from structlog.testing import capture_logs
 
 from lictor.cli.api.settings import Settings
 from lictor.cli.daemon.watch_handlers import watches_of
@@ -121,3 +122,19 @@ def test_services_and_checks_are_shown_as_consuls_handlers_know_them():
     ]
     assert shown["Service"]["Proxy"] == {"Upstreams": [{"DestinationName": "db"}]}
     assert shown["Checks"][0]["Definition"]["Interval"] == "0s"
+
+
+def test_credentials_in_a_handlers_url_are_sent_and_not_logged():
+    def handler(target):
+        path = f"http://user:s%40cret@127.0.0.1:{service.port}{target}"
+        http = {"handler_type": "http", "http_handler_config": {"path": path}}
+        return watches({"type": "nodes", **http})[0].handle
+
+    with serving(ExampleService("web", "web-1")) as service:
+        assert handler("/").headers["Authorization"] == "Basic dXNlcjpzQGNyZXQ="
+        handler("/break")("1", b"[]")
+        assert not service.healthy
+    with capture_logs() as logs:
+        handler("/?key=hidden")("2", b"[]")
+    assert logs
+    assert not any(secret in str(logs) for secret in ("cret", "hidden"))
