@@ -17,6 +17,7 @@ from .settings import block, merged, number, of_proxy, of_upstream, text
 from .snapshot import (
     PERMISSIVE,
     TCP,
+    Address,
     Bounds,
     Leaf,
     Policy,
@@ -24,7 +25,7 @@ from .snapshot import (
     Rule,
     Snapshot,
 )
-from .spec import QUERY, ProxySpec
+from .spec import ANY_ADDRESS, QUERY, ProxySpec
 from .upstreams import Caller, upstream_of
 from .watches import AgentResponses, chain_question
 
@@ -110,13 +111,18 @@ def _with_defaults(
     """``spec`` merged with the ``service-defaults`` and ``proxy-defaults`` entries."""
     upstreams = []
     for each in spec.upstreams:
-        config = each.config if each.kind == QUERY else of_upstream(each.name, each.config, service)
-        central = text(block(config, "mesh_gateway"), "mode", "")
+        own = each.config if each.kind == QUERY else of_upstream(each.name, each.config, service)
+        central = text(block(own, "mesh_gateway"), "mode", "")
         gateway = each.mesh_gateway or spec.settings.mesh_gateway.mode or central
-        upstreams.append(replace(each, config=config, mesh_gateway=gateway))
+        upstreams.append(replace(each, config=own, mesh_gateway=gateway))
+    config, public = of_proxy(spec.config, service, proxies), spec.public
+    host = text(config, "bind_address", ANY_ADDRESS)
+    if public and public.port and host != public.host:
+        public = Address(host=host, port=public.port)
     return replace(
         spec,
-        config=of_proxy(spec.config, service, proxies),
+        public=public,
+        config=config,
         upstreams=tuple(upstreams),
         settings=merged(spec.settings, service, proxies),
     )

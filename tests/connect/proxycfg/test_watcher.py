@@ -315,3 +315,23 @@ def test_default_intention_policy_overrides_the_acl_default(policy, acls):
             return following.newest
 
     assert in_virtual_time(main).policy.default_allow is (policy == "allow")
+
+
+@pytest.mark.parametrize(
+    ("own", "central", "bound"),
+    [
+        ({}, "127.0.0.2", Address(host="127.0.0.2", port=21000)),
+        ({"bind_address": "127.0.0.3"}, "127.0.0.2", Address(host="127.0.0.3", port=21000)),
+        ({}, "0.0.0.0", Address(host="0.0.0.0", port=21000, dual_stack=True)),
+    ],
+)
+def test_proxy_defaults_supply_the_bind_address(own, central, bound):
+    async def main():
+        agent = agent_of_web()
+        agent.set("/v1/agent/service/web-sidecar-proxy", registration(**own))
+        entry = EVERYWHERE | {"Config": {"bind_address": central}}
+        agent.set("/v1/config/proxy-defaults/global", entry)
+        async with Following(agent) as following:
+            return following.newest
+
+    assert in_virtual_time(main).public.bind == bound
