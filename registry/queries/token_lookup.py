@@ -1,7 +1,7 @@
 """Finds the token of a secret: in the state or, in a secondary datacenter, among the remote tokens.
 
-A lookup never waits. If the primary must be asked it raises :class:`Unresolved`; whoever can wait
-has the secret resolved, and evaluates again.
+A lookup never waits. If the primary must be asked it raises :class:`Unresolved`; the caller then
+resolves the secret, and evaluates again.
 """
 
 from __future__ import annotations

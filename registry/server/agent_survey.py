@@ -12,9 +12,9 @@ from lictor.registry.model.operator import AgentReport, Agents, ListAgents, List
 from lictor.registry.rpc.codec import result_of
 from lictor.registry.rpc.pool import ConnectionPool
 from lictor.registry.rpc.protocol import AuthenticatedCall, Operate, Returned
+from lictor.registry.rpc.timeouts import within
 from lictor.runtime.interfaces import Clock
 
-from .federation.primary import within
 from .gossip import Gossip
 
 TIMEOUT: Final = 2.0

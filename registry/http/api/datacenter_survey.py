@@ -17,7 +17,7 @@ from lictor.registry.model import questions as q
 from lictor.registry.model.federation import FederationStatus, StreamReport
 from lictor.registry.model.operator import ReadFederation, ReadReplication, Replication
 from lictor.registry.model.records import CRITICAL, CheckServiceNode
-from lictor.registry.server.federation.primary import within
+from lictor.registry.rpc.timeouts import within
 
 T = TypeVar("T")
 

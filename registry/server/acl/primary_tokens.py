@@ -33,7 +33,8 @@ from lictor.registry.model.questions import Question, ReadOwnToken, ResolveToken
 from lictor.registry.queries.token_lookup import accessor_of, remote_tokens
 from lictor.registry.rpc.codec import can_ask
 from lictor.registry.rpc.protocol import AuthenticatableCall, Operate, Write
-from lictor.registry.server.federation.primary import Primary, within
+from lictor.registry.rpc.timeouts import within
+from lictor.registry.server.federation.primary import Primary
 from lictor.registry.state.remote_tokens import OUTAGE, RemoteToken, RemoteTokens, topic_of
 from lictor.runtime.backoff import backoff_delay
 from lictor.runtime.interfaces import Clock

@@ -101,7 +101,7 @@ class WriteForwarder:
         self._replica = replica
         self._replicator = replicator
 
-    async def is_primarys(self, authority: Authority) -> bool:
+    async def is_forwarded(self, authority: Authority) -> bool:
         """Whether the records of ``authority`` are written in the primary."""
         streams = self._replicator.streams
         if authority not in streams:
@@ -121,12 +121,12 @@ class WriteForwarder:
         is_bootstrap = isinstance(call, Operate) and isinstance(call.order, BootstrapToken)
         if is_bootstrap and not self._replicator.primary.has_route:
             return False  # it is refused here, with a message that names the primary
-        is_primarys = await self.is_primarys(authority)
+        is_forwarded = await self.is_forwarded(authority)
         if is_local(self._replica.machine.state, call):
             return False
-        if not is_primarys and authority in self._replicator.streams:
+        if not is_forwarded and authority in self._replicator.streams:
             log.warning("write stays in this datacenter, which is not federated", stream=authority)
-        return is_primarys
+        return is_forwarded
 
     async def forward(self, call: AuthenticatableCall, secret: str | None) -> object:
         """Execute ``call`` in the primary, and wait briefly until the result is replicated.

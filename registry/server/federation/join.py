@@ -29,6 +29,7 @@ from lictor.registry.model.join import Site
 from lictor.registry.model.operator import DescribeSite, JoinPrimary, JoinRequest, PlanJoin
 from lictor.registry.model.questions import ReadCARoots
 from lictor.registry.model.replication import REPLICATION_SINCE, Batch, Changes, Stream
+from lictor.registry.rpc.timeouts import within
 from lictor.registry.server.replica import Replica
 from lictor.registry.state.replicated_changes import changes_of
 from lictor.registry.state.replication import follows, rows
@@ -37,7 +38,7 @@ from lictor.runtime.interfaces import Runtime, uuid4
 
 from .health import StreamHealth
 from .join_plan import COMMAND_TOKENS, NAMES, Facts, Steps, obstacle, plan_join
-from .primary import Primary, within
+from .primary import Primary
 from .replicator import Replicator
 from .stream import TIMEOUT, TRANSFER_TIMEOUT, StreamFollower
 

@@ -23,6 +23,7 @@ from lictor.registry.model.questions import ListPolicies, ListRoles, ListTokens
 from lictor.registry.model.replication import REPLICATION_SINCE
 from lictor.registry.queries.acl_filter import HIDDEN
 from lictor.registry.queries.answer import Answer
+from lictor.registry.rpc.timeouts import within
 from lictor.registry.server.replica import Replica
 from lictor.registry.state.replication import BUILT_IN, rows
 from lictor.registry.state.store import State
@@ -30,7 +31,7 @@ from lictor.runtime.interfaces import Clock
 from lictor.runtime.tasks import cancel_and_wait
 
 from .health import StreamHealth
-from .primary import Primary, within
+from .primary import Primary
 from .stream import MAX_RETRY, TRANSFER_TIMEOUT, NeedsJoin, Submit, report
 
 Shared: TypeAlias = ACLPolicy | ACLRole | ACLToken

@@ -2,44 +2,15 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Callable, Coroutine
-from typing import TYPE_CHECKING, TypeVar
+from collections.abc import Callable
+from typing import TYPE_CHECKING
 
-from lictor.registry.errors import Refused, Unavailable
+from lictor.registry.errors import Refused
 from lictor.registry.model.operator import ReadReplication, Replication
-from lictor.runtime.interfaces import Clock
-from lictor.runtime.tasks import cancel_and_wait
 
 if TYPE_CHECKING:
     from lictor.registry.backend.interface import Backend
     from lictor.registry.client.client import RemoteServers
-
-
-T = TypeVar("T")
-
-
-async def within(
-    clock: Clock,
-    seconds: float,
-    call: Coroutine[object, None, T],
-    *,
-    peer: str = "the primary datacenter",
-) -> T:
-    """The result of a ``call`` to ``peer``.
-
-    Raises:
-        Unavailable: it took more than ``seconds``, and was cancelled.
-    """
-    done = asyncio.Event()
-    task = asyncio.get_running_loop().create_task(call)
-    task.add_done_callback(lambda _: done.set())
-    try:
-        if not await clock.wait(done, until=clock.now() + seconds):
-            raise Unavailable(f"{peer} did not answer in time")
-        return task.result()
-    finally:
-        await cancel_and_wait(task)
 
 
 class Primary:

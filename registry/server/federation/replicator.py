@@ -14,6 +14,7 @@ from lictor.registry.model.commands import SERVER, Origin, StopReplication
 from lictor.registry.model.federation import StreamReport
 from lictor.registry.model.operator import Replication
 from lictor.registry.model.replication import Batch, Changes, Stream
+from lictor.registry.rpc.timeouts import within
 from lictor.registry.server.leader.routine import LeaderRoutine
 from lictor.registry.server.replica import Replica
 from lictor.registry.state.table import Topic
@@ -21,7 +22,7 @@ from lictor.runtime.interfaces import Runtime
 from lictor.runtime.tasks import TaskSet, cancel_and_wait
 
 from .older_servers import ListReplicator
-from .primary import Primary, within
+from .primary import Primary
 from .stream import MAX_RETRY, StreamFollower, Submit
 
 log = structlog.get_logger("replication")

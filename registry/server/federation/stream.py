@@ -35,6 +35,7 @@ from lictor.registry.model.replication import (
     StagedPart,
     Stream,
 )
+from lictor.registry.rpc.timeouts import within
 from lictor.registry.server.replica import Replica
 from lictor.registry.state.replicated_changes import checksum_after, difference, size_of, weight_of
 from lictor.registry.state.replication import follows, was_written_here
@@ -42,7 +43,7 @@ from lictor.registry.state.store import State
 from lictor.runtime.interfaces import Runtime, uuid4
 
 from .health import StreamHealth
-from .primary import Primary, within
+from .primary import Primary
 
 log = structlog.get_logger("replication")
 

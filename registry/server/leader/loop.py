@@ -172,7 +172,7 @@ class LeaderLoop:
     async def _bootstrap(self) -> None:
         for command in self._bootstrap_entries:
             try:
-                if self._to_primary is not None and await self._to_primary.is_primarys("mesh"):
+                if self._to_primary is not None and await self._to_primary.is_forwarded("mesh"):
                     log.warning("config_entries.bootstrap is ignored in a secondary datacenter")
                     return
                 if await self._submit(command):
