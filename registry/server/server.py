@@ -44,13 +44,11 @@ from lictor.registry.model.acl_settings import ACLSettings
 from lictor.registry.model.commands import AnyCommand, Origin
 from lictor.registry.model.format_version import IDENTITY_SINCE
 from lictor.registry.model.operator import (
-    AgentCallers,
     AnyOperatorRequest,
     JoinRequest,
     ListAgents,
     ListPeers,
     MeshRequest,
-    Peer,
     Peers,
     ReadCallers,
     ReadFederation,
@@ -127,7 +125,7 @@ from .gossip import GossipSource
 from .leader.loop import LeaderLoop
 from .query_failover import fail_over
 from .replica import Replica
-from .top import costliest, costliest_at
+from .top import survey_callers
 
 CATCH_UP_WAIT: Final = 1.0
 """Seconds that a server which is far behind lets a blocking query wait at the leader at a time."""
@@ -286,23 +284,9 @@ class Server(WriteAPI):
             return await survey_agents(gossip, self._pool, self._clock, secret)
         if isinstance(order, ReadCallers):
             peers = cast(Peers, await gossip.operate(ListPeers(stale=True)))
-            return await self._read_callers(order, peers, secret)
+            callers = self.evaluator.workers.callers
+            return await survey_callers(order, peers, callers, self.raft, self._pool, secret=secret)
         return await gossip.operate(order)
-
-    async def _read_callers(
-        self, request: ReadCallers, peers: Peers, secret: str | None
-    ) -> list[AgentCallers]:
-        here = partial(costliest, self.evaluator.workers.callers, request.limit)
-        if request.node:
-            return [here(request.node)]
-        own = self.raft.address_of(self.raft.node_id)
-
-        async def report(peer: Peer) -> AgentCallers:
-            if peer.address == own or (peer.leader and self.raft.is_leader):
-                return here(peer.node)
-            return await costliest_at(self._pool, peer, request.limit, secret)
-
-        return await asyncio.gather(*map(report, sorted(peers.servers, key=lambda each: each.node)))
 
     def propose(
         self, command: AnyCommand, origin: Origin, secret: str | None = None

@@ -2,12 +2,37 @@
 
 from __future__ import annotations
 
+import asyncio
+
+from lictor.raft.node.node import Node
 from lictor.registry.errors import RegistryError
 from lictor.registry.limits.callers import Callers
-from lictor.registry.model.operator import AgentCallers, CallerCost, Peer, ReadCallers
+from lictor.registry.model.operator import AgentCallers, CallerCost, Peer, Peers, ReadCallers
 from lictor.registry.rpc.codec import raised, result_of
 from lictor.registry.rpc.pool import ConnectionPool
 from lictor.registry.rpc.protocol import AuthenticatedCall, Failed, Operate, Returned
+
+
+async def survey_callers(
+    request: ReadCallers,
+    peers: Peers,
+    callers: Callers,
+    raft: Node,
+    pool: ConnectionPool,
+    *,
+    secret: str | None,
+) -> list[AgentCallers]:
+    """The report of each of ``peers``; only this server's if ``request`` names a node."""
+    if request.node:
+        return [costliest(callers, request.limit, request.node)]
+    own = raft.address_of(raft.node_id)
+
+    async def report(peer: Peer) -> AgentCallers:
+        if peer.address == own or (peer.leader and raft.is_leader):
+            return costliest(callers, request.limit, peer.node)
+        return await costliest_at(pool, peer, request.limit, secret)
+
+    return await asyncio.gather(*map(report, sorted(peers.servers, key=lambda each: each.node)))
 
 
 def costliest(callers: Callers, limit: int, node: str) -> AgentCallers:
