@@ -2,10 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Final
-
-import yaml
-
 from lictor.registry.http.routing.outcomes import Reply
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
@@ -13,8 +9,6 @@ from lictor.registry.limits import input_limits
 from lictor.registry.model.records import Record
 
 route = RouteTable("lictor", since="lictor")
-
-_LOADER: Final = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
 
 
 class YAMLSyntax(Record, frozen=True, kw_only=True):
@@ -42,10 +36,13 @@ def syntax_of(value: bytes) -> YAMLSyntax:
     Raises:
         TooLarge: it is nested too deeply.
     """
+    import yaml  # only the key editor needs it
+
+    loader = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
     anchors: set[str | None] = set()
     depth, structured = 0, False
     try:
-        for event in yaml.parse(value, _LOADER):
+        for event in yaml.parse(value, loader):
             if isinstance(event, yaml.AliasEvent) and event.anchor not in anchors:
                 return YAMLSyntax(error=f"undefined alias *{event.anchor}", structured=False)
             if isinstance(event, yaml.NodeEvent):
