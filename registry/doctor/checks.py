@@ -7,7 +7,17 @@ from typing import Final, Literal, TypeAlias
 
 from lictor.registry.acl.policy import Resource
 
-from . import agents, cluster, federation, gateways, history, mesh, outcomes, remote_upstreams
+from . import (
+    agents,
+    certificates,
+    cluster,
+    federation,
+    gateways,
+    history,
+    mesh,
+    outcomes,
+    remote_upstreams,
+)
 from .facts import CheckResult, Facts, Finding, Skipped
 
 Check: TypeAlias = Callable[[Facts], Iterable[Finding]]
@@ -43,13 +53,13 @@ CHECKS: Final[dict[str, dict[str, Check]]] = {
         "script-checks-open": cluster.remote_script_checks,
     },
     "certificates": {
-        "agent-certificate-expiring": cluster.agent_certificates,
+        "agent-certificate-expiring": certificates.agent_certificates,
         "ca-not-initialized": mesh.uninitialized_ca,
-        "ca-root-expiring": mesh.root_certificate,
+        "ca-root-expiring": certificates.root_certificate,
         "ca-intermediate-expiring": federation.intermediate_certificates,
-        "proxy-certificate-expiring": mesh.proxy_certificates,
-        "gateway-certificate-expiring": gateways.certificates,
-        "certificate-not-yet-valid": mesh.postdated_certificates,
+        "proxy-certificate-expiring": certificates.proxy_certificates,
+        "gateway-certificate-expiring": certificates.gateway_certificates,
+        "certificate-not-yet-valid": certificates.postdated_certificates,
     },
     "services": {
         "service-no-healthy-instance": mesh.unhealthy_services,

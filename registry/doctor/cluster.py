@@ -1,10 +1,9 @@
-"""Checks of the servers, the agents and their certificates."""
+"""Checks of the servers, the members, and what their configuration exposes."""
 
 from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterator
-from datetime import UTC, datetime
 from functools import partial
 from typing import Final
 
@@ -12,9 +11,6 @@ from lictor.registry.model.format_version import FORMAT_VERSION
 from lictor.registry.model.operator import SelfCheck
 
 from .facts import Facts, Finding, Skipped, Unknown, error, known, warning
-
-EXPIRY_WARNING: Final = 30 * 86_400
-"""Seconds before a certificate expires from which it is reported."""
 
 MAX_NAMES: Final = 5
 
@@ -117,7 +113,7 @@ def storage_faults(facts: Facts) -> Iterator[Finding]:
 
 def diverged_logs(facts: Facts) -> Iterator[Finding]:
     """No server had committed entries that the leader lacks."""
-    for node, check in _self_checks(facts, servers_only=True):
+    for node, check in self_checks(facts, servers_only=True):
         for directory in check.diverged:
             yield error(
                 node,
@@ -130,7 +126,7 @@ def diverged_logs(facts: Facts) -> Iterator[Finding]:
 
 def foreign_agents(facts: Facts) -> Iterator[Finding]:
     """No agent of another cluster has tried to join."""
-    for node, check in _self_checks(facts):
+    for node, check in self_checks(facts):
         for agent, reason in check.foreign_agents.items():
             yield warning(
                 node,
@@ -189,7 +185,7 @@ def require_all_agents(facts: Facts) -> None:
         raise Skipped("the token cannot read all agents")
 
 
-def _self_checks(facts: Facts, *, servers_only: bool = False) -> Iterator[tuple[str, SelfCheck]]:
+def self_checks(facts: Facts, *, servers_only: bool = False) -> Iterator[tuple[str, SelfCheck]]:
     """What each agent says about its configuration and its files.
 
     Raises:
@@ -210,7 +206,7 @@ def _self_checks(facts: Facts, *, servers_only: bool = False) -> Iterator[tuple[
 
 def open_server_ports(facts: Facts) -> Iterator[Finding]:
     """Server ports admit only authenticated agents."""
-    for node, check in _self_checks(facts, servers_only=True):
+    for node, check in self_checks(facts, servers_only=True):
         if check.open_server_port:
             yield error(
                 node,
@@ -222,7 +218,7 @@ def open_server_ports(facts: Facts) -> Iterator[Finding]:
 
 def open_apis(facts: Facts) -> Iterator[Finding]:
     """HTTP APIs take no anonymous writes from other hosts."""
-    for node, check in _self_checks(facts):
+    for node, check in self_checks(facts):
         if check.open_api:
             yield warning(
                 node,
@@ -233,45 +229,10 @@ def open_apis(facts: Facts) -> Iterator[Finding]:
 
 def remote_script_checks(facts: Facts) -> Iterator[Finding]:
     """Script checks cannot be registered anonymously."""
-    for node, check in _self_checks(facts):
+    for node, check in self_checks(facts):
         if check.anonymous_scripts:
             yield error(
                 node,
                 "enable_script_checks lets any caller of its API run commands on the host",
                 "Use enable_local_script_checks, or enable ACLs with default_policy = deny.",
             )
-
-
-def agent_certificates(facts: Facts) -> Iterator[Finding]:
-    """Agent certificates are valid for 30 more days."""
-    for node, check in _self_checks(facts):
-        for path, expiry in check.certificates.items():
-            subject, fix = f"{node}: {path}", "Replace the file and run `lictor reload`."
-            if expiry:
-                yield from expiring(subject, expiry, facts.now, fix)
-            else:
-                yield error(subject, "the file is unreadable, so the agent cannot restart", fix)
-
-
-def certificate_file_starts(facts: Facts) -> Iterator[tuple[str, int]]:
-    """Each agent certificate as a subject, and when it begins."""
-    for node, check in _self_checks(facts):
-        for path, start in check.certificate_starts.items():
-            yield f"{node}: {path}", start
-
-
-def instant(seconds: float) -> str:
-    """A Unix time in RFC 3339."""
-    return f"{datetime.fromtimestamp(max(seconds, 0), UTC):%Y-%m-%dT%H:%M:%SZ}"
-
-
-def expiring(
-    subject: str, expiry: float, now: float, fix: str, *, within: float = EXPIRY_WARNING
-) -> Iterator[Finding]:
-    """A finding if the certificate has expired, or will ``within`` that many seconds."""
-    if expiry < now + within:
-        moment = instant(expiry)
-        if expiry <= now:
-            yield error(subject, f"the certificate expired at {moment}", fix)
-        else:
-            yield warning(subject, f"the certificate expires at {moment}", fix)

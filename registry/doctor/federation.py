@@ -8,7 +8,7 @@ from typing import Final
 from lictor.registry.model.federation import StreamReport, StreamState
 from lictor.registry.model.responses import CARoots
 
-from .cluster import expiring
+from .certificates import expiring
 from .facts import Datacenter, Facts, Finding, Skipped, Unknown, each_known, error, known, warning
 
 MAX_LAG: Final = 30.0
