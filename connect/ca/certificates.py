@@ -135,6 +135,16 @@ def validity_of(certificate: x509.Certificate) -> Validity:
     )
 
 
+def chain_validity(pem: bytes) -> Validity:
+    """The period in which all certificates in ``pem`` are valid.
+
+    Raises:
+        ValueError: there is none, or one cannot be read.
+    """
+    periods = [validity_of(each) for each in x509.load_pem_x509_certificates(pem)]
+    return Validity(max(it.not_before for it in periods), min(it.not_after for it in periods))
+
+
 def fingerprint(certificate: x509.Certificate) -> str:
     """The SHA-1 of the whole certificate, as colon-joined hex."""
     return colon_hex(certificate.fingerprint(hashes.SHA1()))  # noqa: S303 - an identifier, not for security

@@ -91,11 +91,10 @@ def _has_keyring(config: AgentConfig, names: Callable[[Path], Sequence[str]]) ->
 
 def _validity(path: Path, disk: Disk) -> tuple[int, int]:
     """From and until when all certificates in ``path`` are valid; zeros if it cannot be read."""
-    from cryptography import x509  # an agent without a mesh does not load it otherwise
+    from lictor.connect.ca.certificates import chain_validity  # saves 7 MB without a mesh
 
     try:
-        chain = x509.load_pem_x509_certificates(disk.read(path) or b"")
+        period = chain_validity(disk.read(path) or b"")
     except (OSError, ValueError):
         return 0, 0
-    start = max(each.not_valid_before_utc for each in chain)
-    return int(start.timestamp()), int(min(each.not_valid_after_utc for each in chain).timestamp())
+    return period.not_before, period.not_after

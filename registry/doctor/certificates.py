@@ -85,17 +85,17 @@ def gateway_certificates(facts: Facts) -> Iterator[Finding]:
 
 
 def _validity(subject: str, pem: str, now: float) -> Iterator[Finding]:
-    from cryptography import x509  # an agent without a mesh does not load it otherwise
+    from lictor.connect.ca.certificates import chain_validity  # saves 7 MB without a mesh
 
     spend(16)
     fix = "Write the entry with a new certificate, or delete it if no listener needs it."
     try:
-        chain = x509.load_pem_x509_certificates(pem.encode())
+        period = chain_validity(pem.encode())
     except ValueError:
         yield error(subject, "the certificate is unreadable", fix)
         return
-    yield from expiring(subject, min(it.not_valid_after_utc for it in chain).timestamp(), now, fix)
-    if (start := max(it.not_valid_before_utc for it in chain).timestamp()) > now + MAX_SKEW:
+    yield from expiring(subject, period.not_after, now, fix)
+    if (start := period.not_before) > now + MAX_SKEW:
         yield error(subject, f"the certificate is not valid before {_rfc3339(start)}", fix)
 
 
