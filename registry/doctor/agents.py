@@ -8,10 +8,10 @@ from typing import Final
 
 from lictor.registry.limits.budget import metered
 from lictor.registry.model.agent_health import AgentHealth, LoggedCondition, ReadRule
-from lictor.registry.model.records import CRITICAL
 
+from .calls import PROXY
 from .cluster import first_names, require_all_agents
-from .facts import Facts, Finding, Skipped, error, known, warning
+from .facts import Facts, Finding, Skipped, error, is_healthy, known, warning
 
 MAX_DNS_TOKENS: Final = 8
 """Distinct rule sets that are compared with the catalog; each agent may have its own."""
@@ -123,7 +123,7 @@ def _hidden_services(facts: Facts, rules: Sequence[ReadRule]) -> list[str]:
     is_shown: dict[str, bool] = defaultdict(bool)
     for each in metered(known(facts.instances)):
         name = each.service.name
-        if each.service.kind != "connect-proxy" and all(c.status != CRITICAL for c in each.checks):
+        if each.service.kind != PROXY and is_healthy(each):
             is_shown[name] = is_shown[name] or (
                 _allows(rules, "service", name) and _allows(rules, "node", each.node.name)
             )

@@ -9,12 +9,11 @@ from typing import Literal, TypeAlias, TypeVar
 from lictor.connect.intentions.match import Rule
 from lictor.connect.records import Record
 from lictor.connect.telemetry import ProxyStatus
-from lictor.registry.acl.agent_health import reads_catalog
 from lictor.registry.acl.authorizer import Authorizer
 from lictor.registry.model.federation import StreamReport
 from lictor.registry.model.history import HistoryStatus
 from lictor.registry.model.operator import AgentReport, SelfCheck, ServerReport
-from lictor.registry.model.records import AnyConfigEntry, CheckServiceNode
+from lictor.registry.model.records import CRITICAL, PASSING, AnyConfigEntry, CheckServiceNode
 from lictor.registry.model.responses import CARoots
 
 T = TypeVar("T")
@@ -116,11 +115,6 @@ class Facts:
     )
     """Those of the other datacenters in which a call can end."""
 
-    @property
-    def reads_all_services(self) -> bool:
-        """Whether no instance is hidden from the token."""
-        return reads_catalog(self.rights)
-
 
 class Finding(Record, frozen=True, kw_only=True):
     """One fault."""
@@ -154,3 +148,15 @@ def warning(subject: str, cause: str, fix: str) -> Finding:
 def error(subject: str, cause: str, fix: str) -> Finding:
     """A fault that does harm now."""
     return Finding(severity="error", subject=subject, cause=cause, fix=fix)
+
+
+def require_all_nodes(facts: Facts) -> None:
+    """Raise Skipped unless the token reads every instance of each service that it may read."""
+    if not facts.rights.allows_all("node", "", "read"):
+        raise Skipped("the token cannot read all nodes, so any service may have hidden instances")
+
+
+def is_healthy(instance: CheckServiceNode, *, only_passing: bool = False) -> bool:
+    """Whether proxies and DNS send it traffic."""
+    statuses = {check.status for check in instance.checks}
+    return statuses <= {PASSING} if only_passing else CRITICAL not in statuses

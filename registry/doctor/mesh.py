@@ -9,7 +9,7 @@ from typing import Final
 from lictor.registry.limits.budget import metered
 from lictor.registry.model.records import CRITICAL
 
-from .facts import Facts, Finding, Skipped, Unknown, error, known, warning
+from .facts import Facts, Finding, Skipped, Unknown, error, known, require_all_nodes, warning
 
 MAX_OUTPUT: Final = 200
 """Characters of a health check's output in a finding."""
@@ -17,8 +17,7 @@ MAX_OUTPUT: Final = 200
 
 def unhealthy_services(facts: Facts) -> Iterator[Finding]:
     """Every service has a healthy instance."""
-    if not facts.rights.allows_all("node", "", "read"):
-        raise Skipped("the token cannot read all nodes, so any service may have hidden instances")
+    require_all_nodes(facts)
     healthy: set[str] = set()
     causes: dict[str, list[str]] = defaultdict(list)
     for instance in metered(known(facts.instances)):

@@ -13,10 +13,20 @@ from lictor.connect.intentions.match import WILDCARD, Rule, decide
 from lictor.registry.errors import Refused
 from lictor.registry.filter import HEALTH_FIELDS, apply_filter
 from lictor.registry.limits.budget import metered
-from lictor.registry.model.records import CRITICAL, PASSING, CheckServiceNode
+from lictor.registry.model.records import CheckServiceNode
 
 from .calls import Call, ListedEntries, backends, branches, implied_upstreams, upstreams
-from .facts import Facts, Finding, Skipped, Unknown, error, known, warning
+from .facts import (
+    Facts,
+    Finding,
+    Skipped,
+    Unknown,
+    error,
+    is_healthy,
+    known,
+    require_all_nodes,
+    warning,
+)
 from .federation import sharing_intentions
 
 FIXES: Final = {
@@ -79,12 +89,6 @@ class Catalog:
         )
 
 
-def is_healthy(instance: CheckServiceNode, *, only_passing: bool = False) -> bool:
-    """Whether proxies send it traffic."""
-    statuses = {check.status for check in instance.checks}
-    return statuses <= {PASSING} if only_passing else CRITICAL not in statuses
-
-
 def _among(instances: Sequence[CheckServiceNode], target: Target) -> DeadEnd | None:
     if not instances:
         return DeadEnd("missing", "it has no instance in the mesh")
@@ -124,8 +128,7 @@ def _dead_ends(
     Raises:
         Skipped: after the last, if the instances of a datacenter are unknown.
     """
-    if not facts.rights.allows_all("node", "", "read"):
-        raise Skipped("the token cannot read all nodes, so any service may have hidden instances")
+    require_all_nodes(facts)
     lists = {facts.datacenter: known(facts.instances), **facts.remote_instances}
     catalogs = {
         name: Catalog(facts, it) for name, it in lists.items() if not isinstance(it, Unknown)

@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from lictor.connect.discovery.compiler import NoChain, compile_chain
 from lictor.connect.discovery.traffic_entries import ServiceResolver
+from lictor.registry.acl.agent_health import reads_catalog
 from lictor.registry.limits.budget import metered
 from lictor.registry.queries.handlers.central_config import merged
 
@@ -114,7 +115,7 @@ def _crossings(facts: Facts) -> Iterator[Crossing]:
             continue
         found.update(Crossing(it, *path, start.has_caller) for path in paths for it in subjects)
     yield from sorted(found)
-    if not facts.reads_all_services:
+    if not reads_catalog(facts.rights):
         raise Skipped("the token cannot read all services and nodes")
     if conflicts:
         raise Skipped(conflicts[0])

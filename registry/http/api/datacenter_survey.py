@@ -10,13 +10,13 @@ from typing import Any, Final, Literal, TypeVar
 from lictor.registry.acl.agent_health import reads_catalog
 from lictor.registry.acl.authorizer import Authorizer
 from lictor.registry.backend.interface import Backend
-from lictor.registry.doctor.facts import Datacenter, Unknown
+from lictor.registry.doctor.facts import Datacenter, Unknown, is_healthy
 from lictor.registry.errors import RegistryError, Unavailable
 from lictor.registry.http.routing.request import Request
 from lictor.registry.model import questions as q
 from lictor.registry.model.federation import FederationStatus, StreamReport
 from lictor.registry.model.operator import ReadFederation, ReadReplication, Replication
-from lictor.registry.model.records import CRITICAL, CheckServiceNode
+from lictor.registry.model.records import CheckServiceNode
 from lictor.registry.rpc.timeouts import within
 
 T = TypeVar("T")
@@ -112,7 +112,7 @@ def _from_public_status(found: Datacenter, acls: Replication, *, is_older: bool)
 async def _has_gateway(there: Backend) -> bool | None:
     """Whether a mesh gateway is healthy; ``None`` if only a hidden one can be."""
     answer = await there.read(q.KindInstances("mesh-gateway"))
-    if any(all(check.status != CRITICAL for check in each.checks) for each in answer.value):
+    if any(map(is_healthy, answer.value)):
         return True
     return None if answer.filtered else False
 
