@@ -1,4 +1,4 @@
-"""How much a token may see of what the doctor and the traffic commands judge."""
+"""How much a token may see of the catalog, of traffic and of the agents' reports."""
 
 from __future__ import annotations
 

@@ -34,8 +34,8 @@ from .tokens import AgentTokens
 
 log = structlog.get_logger("agent")
 
-LOOKS: Final = 6
-"""How often it looks for a change within one interval; a change is reported early."""
+POLLS: Final = 6
+"""How often it polls for a change within one interval; a change is reported early."""
 
 NODE_DENIED: Final = SyncFault(kind="denied", detail="it has no agent token with node:write")
 
@@ -118,28 +118,28 @@ class HealthReporter:
         reported: object = None
         while self._tokens is not None or self._self_check is not None:
             interval = report_interval(self._sync.cluster_size)
-            await self._clock.sleep(interval / LOOKS)
-            if self._clock.now() < self._due and _outline(self.health()) == reported:
+            await self._clock.sleep(interval / POLLS)
+            if self._clock.now() < self._due and _summary(self.health()) == reported:
                 continue
             self._due = self._clock.now() + interval
             try:
                 await self.check_tokens()
-                reported = _outline(self.health())
+                reported = _summary(self.health())
                 await self._report()
             except RegistryError as error:  # the doctor notices the silence
                 log.debug("agent health not reported", error=str(error))
-                reported = _outline(self.health())
+                reported = _summary(self.health())
 
     async def check_tokens(self) -> None:
         """Read the rights of the agent's tokens. Raises RegistryError if no server answers."""
         if self._tokens is None:
             return
-        rights = await self._rights(self._tokens.agent)
+        rights = await self._authorizer(self._tokens.agent)
         self._is_denied = rights is None or not rights.allows("node", self._sync.node.name, "write")
         if not self._serves_dns:
             return
         if self._tokens.dns != self._tokens.agent:
-            rights = await self._rights(self._tokens.dns)
+            rights = await self._authorizer(self._tokens.dns)
         if rights is None:
             self._dns = AgentHealth(dns_fault="its DNS token is unknown, deleted or expired")
             return
@@ -148,8 +148,8 @@ class HealthReporter:
             cause = "it has no DNS token, and the anonymous token may not read the catalog"
             self._dns = AgentHealth(dns_fault=cause)
 
-    async def _rights(self, secret: str) -> Authorizer | None:
-        """Those of a token; ``None`` if it does not exist."""
+    async def _authorizer(self, secret: str) -> Authorizer | None:
+        """That of a token; ``None`` if it does not exist."""
         try:
             granted: Granted = (await self._servers.with_token(secret).read(ReadRights())).value
         except PermissionDenied:
@@ -170,7 +170,7 @@ class HealthReporter:
             await self._servers.with_token(token).operate(report)
 
 
-def _outline(health: AgentHealth) -> object:
+def _summary(health: AgentHealth) -> object:
     """What must differ for a report to be sent early."""
     sync = health.sync and (health.sync.kind, health.sync.instances)
     messages = [each.message for each in health.conditions]

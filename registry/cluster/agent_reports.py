@@ -87,15 +87,15 @@ class AgentReports:
     def _state(self, name: str, leading_for: float) -> AgentReport:
         client, now = self._clients[name], self._clock.now()
         interval = report_interval(len(self._clients))
-        patience, age = MISSED * interval, now - client.reported_at
+        timeout, age = MISSED * interval, now - client.reported_at
         # anybody can claim a denial, so that cannot hide a report that is on time
-        is_denied = client.reported_at < client.denied_at > now - patience
+        is_denied = client.reported_at < client.denied_at > now - timeout
         if is_denied and age > 1.5 * interval:
             return AgentReport(node=name, state="denied")
         if client.is_older:
             return AgentReport(node=name, state="older")
-        if client.report is not None and age <= patience:
+        if client.report is not None and age <= timeout:
             check, health = client.report.self_check, client.report.health
             return AgentReport(node=name, state="reported", self_check=check, health=health)
-        is_new = min(leading_for, now - client.joined_at) <= patience
+        is_new = min(leading_for, now - client.joined_at) <= timeout
         return AgentReport(node=name, state="pending" if is_new else "silent")

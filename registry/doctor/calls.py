@@ -142,7 +142,7 @@ def branches(facts: Facts, calls: Iterable[Call]) -> Iterator[tuple[Call, list[T
             conflict = f"the config entries of {name} conflict: {error}"
             continue
         services = {name, *(each.service for each in chain.targets.values())}
-        if not all(facts.rights.allows("service", each, "read") for each in services):
+        if not all(facts.authorizer.allows("service", each, "read") for each in services):
             continue
         reached = [chain.start_node]
         for key in reached:

@@ -27,7 +27,7 @@ MAX_FINDINGS: Final = 50
 
 CHECKS: Final[dict[str, dict[str, Check]]] = {
     "access": {
-        "token-reads-nothing": cluster.blind_token,
+        "token-reads-nothing": cluster.token_without_access,
     },
     "servers": {
         "raft-no-leader": cluster.no_leader,
@@ -120,9 +120,9 @@ def run_checks(facts: Facts) -> list[CheckResult]:
     ]
 
 
-def _require_rights(facts: Facts, resources: Iterable[Resource]) -> None:
+def _require_permissions(facts: Facts, resources: Iterable[Resource]) -> None:
     """This depends on the rules alone, so it does not tell whether anything is hidden."""
-    if lacking := [each for each in resources if not facts.rights.allows_all(each, "", "read")]:
+    if lacking := [each for each in resources if not facts.authorizer.allows_all(each, "", "read")]:
         rights = ", ".join(f"{each}:read" for each in lacking)
         raise Skipped(f"checked only as far as the token may read: it lacks {rights} on everything")
 
@@ -134,7 +134,7 @@ def _run(group: str, code: str, check: Check, facts: Facts) -> CheckResult:
     try:
         for finding in check(facts):
             found[finding] = None  # those before a Skipped count
-        _require_rights(facts, READS.get(code, ()))
+        _require_permissions(facts, READS.get(code, ()))
     except Skipped as skipped:
         status, reason = "skipped", str(skipped)
     findings = list(found)

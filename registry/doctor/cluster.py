@@ -24,9 +24,9 @@ UNSEEN: Final = {
 """By the state of an agent's report."""
 
 
-def blind_token(facts: Facts) -> Iterator[Finding]:
+def token_without_access(facts: Facts) -> Iterator[Finding]:
     """The token can read something to check."""
-    reads = partial(facts.rights.allows_any, access="read")
+    reads = partial(facts.authorizer.allows_any, access="read")
     if not (
         reads("operator") or reads("mesh") or reads("agent") or (reads("service") and reads("node"))
     ):
@@ -181,7 +181,7 @@ def require_all_agents(facts: Facts) -> None:
             unseen[UNSEEN[report.state]].append(report.node)
     if unseen:
         raise Skipped("; ".join(f"{first_names(nodes)}: {why}" for why, nodes in unseen.items()))
-    if not facts.rights.allows_all("agent", "", "read"):
+    if not facts.authorizer.allows_all("agent", "", "read"):
         raise Skipped("the token cannot read all agents")
 
 

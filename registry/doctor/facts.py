@@ -104,8 +104,8 @@ class Facts:
     intentions: Sequence[Rule] | Unknown
     entries: Sequence[AnyConfigEntry] | Unknown
     default_allow: bool
-    rights: Authorizer
-    """Those of the token; the other facts are filtered by them."""
+    authorizer: Authorizer
+    """That of the token; the other facts are filtered by it."""
     proxies: Sequence[ProxyStatus] | Unknown
     postdated_leaves: Mapping[str, tuple[float, bool]]
     """The agent's leaves that are not valid yet, by service: the start, and if another works."""
@@ -152,7 +152,7 @@ def error(subject: str, cause: str, fix: str) -> Finding:
 
 def require_all_nodes(facts: Facts) -> None:
     """Raise Skipped unless the token reads every instance of each service that it may read."""
-    if not facts.rights.allows_all("node", "", "read"):
+    if not facts.authorizer.allows_all("node", "", "read"):
         raise Skipped("the token cannot read all nodes, so any service may have hidden instances")
 
 

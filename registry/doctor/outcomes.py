@@ -61,15 +61,15 @@ class Catalog:
             if isinstance(entry, TerminatingGateway):
                 for name in entry.linked_services():
                     self._gateways[name.lower()].append(entry.name)
-        self._judged: dict[str, DeadEnd | None] = {}
+        self._results: dict[str, DeadEnd | None] = {}
 
     def dead_end(self, target: Target) -> DeadEnd | None:
         """Why ``target`` has no healthy endpoint; ``None`` if it has one."""
-        if target.id not in self._judged:
-            self._judged[target.id] = self._judge(target)
-        return self._judged[target.id]
+        if target.id not in self._results:
+            self._results[target.id] = self._check(target)
+        return self._results[target.id]
 
-    def _judge(self, target: Target) -> DeadEnd | None:
+    def _check(self, target: Target) -> DeadEnd | None:
         name = target.service.lower()
         direct = _among(self._meshed.get(name, ()), target)
         gateways = self._gateways.get(name) or self._gateways.get(WILDCARD)
@@ -166,7 +166,7 @@ def _finding(
     return (warning if serving else error)(call.subject, cause, FIXES[end.kind])
 
 
-def _is_misspelled(call: Call, targets: list[Target], end: DeadEnd) -> bool:
+def _is_not_found(call: Call, targets: list[Target], end: DeadEnd) -> bool:
     """Whether the declared name itself is not in the mesh, and nothing leads elsewhere."""
     return end.kind == "missing" and [each.service for each in targets] == [call.destination]
 
@@ -174,7 +174,7 @@ def _is_misspelled(call: Call, targets: list[Target], end: DeadEnd) -> bool:
 def missing_upstreams(facts: Facts) -> Iterator[Finding]:
     """Every declared upstream is a service in the mesh."""
     for call, targets, end, _ in _dead_ends(facts, upstreams(facts)):
-        if _is_misspelled(call, targets, end):
+        if _is_not_found(call, targets, end):
             where = (
                 "" if targets[0].datacenter == facts.datacenter else f" in {targets[0].datacenter}"
             )
@@ -191,7 +191,7 @@ def dead_upstreams(facts: Facts) -> Iterator[Finding]:
     for call, targets, end, serving in _dead_ends(
         facts, sorted({*declared, *implied_upstreams(facts)})
     ):
-        if call not in declared or not _is_misspelled(call, targets, end):
+        if call not in declared or not _is_not_found(call, targets, end):
             yield _finding(facts, call, targets, end, serving)
     for instance in metered(known(facts.instances)):
         if any(it.destination_type == "prepared_query" for it in instance.service.proxy.upstreams):
@@ -228,7 +228,7 @@ def _denials(facts: Facts, calls: list[Call], caller: str, other_fix: str) -> It
     for call, targets in branches(facts, calls):
         for target in targets:
             source, service, name = call.source, target.service, target.service.lower()
-            if target.external or not facts.rights.allows("intentions", service, "read"):
+            if target.external or not facts.authorizer.allows("intentions", service, "read"):
                 continue
             if target.datacenter not in governed:
                 unknown = f"the intentions of {target.datacenter} are not known here"

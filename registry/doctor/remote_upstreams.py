@@ -115,7 +115,7 @@ def _crossings(facts: Facts) -> Iterator[Crossing]:
             continue
         found.update(Crossing(it, *path, start.has_caller) for path in paths for it in subjects)
     yield from sorted(found)
-    if not reads_catalog(facts.rights):
+    if not reads_catalog(facts.authorizer):
         raise Skipped("the token cannot read all services and nodes")
     if conflicts:
         raise Skipped(conflicts[0])

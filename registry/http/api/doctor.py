@@ -71,7 +71,7 @@ async def diagnose(request: Request) -> Reply[Diagnosis]:
         node=config.node_name,
         datacenter=config.datacenter,
         datacenters=datacenters,
-        rights=authorizer,
+        authorizer=authorizer,
         agents=agents,
         history=past,
         intentions=rules
@@ -140,7 +140,7 @@ async def _without_token(request: Request, denial: PermissionDenied) -> list[Che
         entries=hidden,
         default_allow=False,
         agents=hidden,
-        rights=nothing,
+        authorizer=nothing,
         proxies=hidden,
         postdated_leaves={},
         history=hidden,
