@@ -17,7 +17,7 @@ from lictor.registry.state import audit_log
 from lictor.registry.state.audit_log import AuditLine
 from lictor.registry.state.view import View
 
-MAX_LIMIT: Final = 1000
+from .history import clamp_limit
 
 _decode: Final = msgspec.json.Decoder(AuditMatch).decode
 
@@ -32,7 +32,7 @@ def _require_auditor(caller: Caller, _: q.Question, value: object) -> object:
 @query(acl=_require_auditor, since_rpc=5)
 def read_audit(view: View, question: q.ReadAudit) -> AuditPage:
     """See :class:`~.questions.ReadAudit`."""
-    log, limit = view.state.audit, _bounded(question.limit)
+    log, limit = view.state.audit, clamp_limit(question.limit)
     if question.after is None:
         lines = log.newest(limit, with_older=question.with_older)
     else:
@@ -50,7 +50,7 @@ def search_audit(view: View, question: q.SearchAudit) -> list[AuditMatch]:
     lines = view.state.audit.read(question.after or 0)
     if question.after is None:
         lines.reverse()
-    found, limit = [], _bounded(question.limit)
+    found, limit = [], clamp_limit(question.limit)
     for match in _matches(view, question, lines):
         found.append(match)
         if len(found) == limit:
@@ -92,7 +92,3 @@ def _watch(view: View) -> None:
     log = view.state.audit
     view.topics.add(audit_log.TOPIC)
     view.raise_index(max((each.index for each in log.newest(1)), default=1))
-
-
-def _bounded(limit: int) -> int:
-    return max(1, min(limit, MAX_LIMIT))

@@ -163,7 +163,7 @@ def list_revisions(view: View, question: q.ListRevisions) -> list[Revision]:
     resolve(state, state.index)
     table, key = record_of(state, question.kind, name)
     found, size = [], 0
-    for revision in islice(_revisions(view, table, key), _bounded(question.limit)):
+    for revision in islice(_revisions(view, table, key), clamp_limit(question.limit)):
         found.append(revision)
         size += (length := len((revision.kv and revision.kv.value) or b""))
         spend(1 + units_of(length))
@@ -241,7 +241,7 @@ def read_timeline(view: View, question: q.ReadTimeline) -> list[StatusChange]:
     for node in {node for node, _ in keys(state.services, "name", name)}:
         checks |= keys(state.checks, "instance", (node, ""))
     changes = (change for key in sorted(checks) for change in _status_changes(view, key, name))
-    newest = nlargest(_bounded(question.limit), changes, key=attrgetter("index"))
+    newest = nlargest(clamp_limit(question.limit), changes, key=attrgetter("index"))
     coverage.keys.pop(state.services, None)  # only their nodes matter
     oldest = coverage.oldest()
     return [change for change in newest if change.index > oldest]
@@ -305,7 +305,7 @@ def list_key_events(
     concerns: Concerns = everything,
 ) -> KeyEvents:
     """See :class:`~.questions.ListKeyEvents`."""
-    state, limit = view.state, _bounded(question.limit)
+    state, limit = view.state, clamp_limit(question.limit)
     resolve(state, state.index)
     view.watch_prefix(state.kv, question.prefix)
     watch_history(view)
@@ -350,5 +350,6 @@ def _key_events(
                 )
 
 
-def _bounded(limit: int) -> int:
+def clamp_limit(limit: int) -> int:
+    """The number of rows that a query with this ``limit`` returns at most."""
     return max(1, min(limit, MAX_LIMIT))
