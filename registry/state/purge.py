@@ -1,4 +1,4 @@
-"""The purge of config entries; that of keys is in ``rollback.py``.
+"""The purge of the past of keys and config entries.
 
 Each server then clears its disk by itself (``FSM.erased_at``, ``raft/node/eraser.py``).
 """
@@ -6,24 +6,42 @@ Each server then clears its disk by itself (``FSM.erased_at``, ``raft/node/erase
 from __future__ import annotations
 
 from collections.abc import Hashable
-from typing import Any
+from typing import Any, cast
 
 from lictor.connect.discovery.config_entries import INTENTIONS
 from lictor.registry.errors import Gone
-from lictor.registry.model.commands import DeleteConfigEntry, PurgeEntry
+from lictor.registry.limits.budget import metered
+from lictor.registry.model.commands import DeleteConfigEntry, PurgeEntry, PurgeHistory
 
 from . import history
 from .declarations import Audit, command
 from .permissions.entries import require_entry_write
+from .rollback import audited_keys, require_keys
 from .store import State, Transaction
 from .table import Table
+from .weights import SCANNED_PER_CHANGE
 
 
-def entry_place(state: State, kind: str, name: str) -> tuple[Table[Any], Hashable]:
+def locate_entry(state: State, kind: str, name: str) -> tuple[Table[Any], Hashable]:
     """The table of a config entry, and its key there."""
     if kind == INTENTIONS:
         return state.intentions, name.lower()
     return state.config_entries, (kind, name.lower())
+
+
+@command(
+    acl=require_keys,
+    weight=lambda state, _: len(state.history.commits) // SCANNED_PER_CHANGE,
+    audit=Audit(summary=audited_keys, without_records=True),
+)
+def purge_keys(tx: Transaction, command: PurgeHistory) -> int:
+    """Erase the past values of a key, or of the keys below it; return their number."""
+    state, keys = tx.state, [command.key]
+    if command.recurse:
+        known = cast("list[str]", list(state.history.versions[state.kv.name]))
+        keys = [key for key in metered(known) if key.startswith(command.key)]
+    tx.touch(history.TOPIC)
+    return state.history.purge(state.kv.name, metered(keys), index=tx.index)
 
 
 def _audited_entry(write: PurgeEntry) -> str:
@@ -37,7 +55,7 @@ def _audited_entry(write: PurgeEntry) -> str:
 )
 def purge_entry(tx: Transaction, command: PurgeEntry) -> int:
     """Erase the past revisions of a config entry; return their number."""
-    table, key = entry_place(tx.state, command.kind, command.name)
+    table, key = locate_entry(tx.state, command.kind, command.name)
     tx.touch(history.TOPIC)
     return tx.state.history.purge(table.name, [key], index=tx.index)
 
@@ -47,7 +65,7 @@ def refuse_purged_entry(state: State, kind: str, name: str, index: int) -> None:
 
     If it seemed not to have existed, a rollback to that index would delete it.
     """
-    table, key = entry_place(state, kind, name)
+    table, key = locate_entry(state, kind, name)
     version = state.history.after(table.name, key, index)
     if version is not None and version.purged:
         raise Gone("That revision of the config entry was purged", version.index)

@@ -1,8 +1,6 @@
-"""Commands that use or change the history: retention, rollback and purge."""
+"""The commands that set the history's retention, and roll keys back."""
 
 from __future__ import annotations
-
-from typing import cast
 
 from lictor.registry.acl.permissions import require_all
 from lictor.registry.errors import Refused
@@ -25,7 +23,6 @@ from .past import PastTable
 from .permissions.check import PermissionCheck, management
 from .store import State, Transaction
 from .view import View
-from .weights import SCANNED_PER_CHANGE
 
 
 @command(acl=management, audit=Audit(without_records=True))
@@ -116,14 +113,16 @@ def _has_past(state: State, key: str, index: int) -> bool:
     return coverage.oldest() == index
 
 
-def _require_keys(acl: PermissionCheck, write: RollBackKeys | PurgeHistory) -> None:
+def require_keys(acl: PermissionCheck, write: RollBackKeys | PurgeHistory) -> None:
+    """Require write on the key, or on every key below it."""
     if write.recurse:
         require_all(acl.authorizer, "key", write.key, "write")
     else:
         acl.require("key", write.key)
 
 
-def _audited_keys(write: RollBackKeys | PurgeHistory) -> str:
+def audited_keys(write: RollBackKeys | PurgeHistory) -> str:
+    """The object of the audit record."""
     return f"kv/{write.key[:MAX_TEXT]}{'*' * write.recurse}"
 
 
@@ -133,7 +132,7 @@ def _rollback_weight(state: State, write: RollBackKeys) -> int:
     return state.kv.count_prefix(write.key) + len(state.history.versions[state.kv.name])
 
 
-@command(acl=_require_keys, weight=_rollback_weight, audit=Audit(summary=_audited_keys))
+@command(acl=require_keys, weight=_rollback_weight, audit=Audit(summary=audited_keys))
 def roll_back(tx: Transaction, command: RollBackKeys) -> bool:
     """Restore values and flags; return false, changing nothing, if a key is newer than expected.
 
@@ -158,18 +157,3 @@ def roll_back(tx: Transaction, command: RollBackKeys) -> bool:
         elif not change.purged:
             tx.delete(tx.state.kv, change.key)
     return True
-
-
-@command(
-    acl=_require_keys,
-    weight=lambda state, _: len(state.history.commits) // SCANNED_PER_CHANGE,
-    audit=Audit(summary=_audited_keys, without_records=True),
-)
-def purge(tx: Transaction, command: PurgeHistory) -> int:
-    """Erase the past values of a key, or of the keys below it; return their number."""
-    state, keys = tx.state, [command.key]
-    if command.recurse:
-        known = cast("list[str]", list(state.history.versions[state.kv.name]))
-        keys = [key for key in metered(known) if key.startswith(command.key)]
-    tx.touch(history.TOPIC)
-    return state.history.purge(state.kv.name, metered(keys), index=tx.index)

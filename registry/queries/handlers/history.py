@@ -35,7 +35,7 @@ from lictor.registry.state.coverage import Concerns, Coverage, everything
 from lictor.registry.state.fair_shares import common_prefix
 from lictor.registry.state.history_records import Commit, Version
 from lictor.registry.state.mesh_config import as_read
-from lictor.registry.state.purge import entry_place
+from lictor.registry.state.purge import locate_entry
 from lictor.registry.state.rollback import key_changes, resolve
 from lictor.registry.state.store import State
 from lictor.registry.state.table import Table
@@ -71,7 +71,7 @@ def readable_by(caller: Caller) -> Concerns:
 
 def record_of(state: State, kind: str, name: str) -> tuple[Table[Any], Hashable]:
     """The table and key of a KV key or a config entry."""
-    return (state.kv, name) if kind == KV else entry_place(state, kind, name)
+    return (state.kv, name) if kind == KV else locate_entry(state, kind, name)
 
 
 def subject_of(state: State, question: q.Question) -> tuple[Table[Any], Hashable] | None:
@@ -79,7 +79,7 @@ def subject_of(state: State, question: q.Question) -> tuple[Table[Any], Hashable
     if isinstance(question, q.ReadKey):
         return state.kv, question.key
     if isinstance(question, q.ReadConfigEntry):
-        return entry_place(state, question.kind, question.name)
+        return locate_entry(state, question.kind, question.name)
     return None
 
 
