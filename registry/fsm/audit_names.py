@@ -15,6 +15,7 @@ from lictor.registry.model import commands as c
 from lictor.registry.model.audit import MAX_OBJECTS, MAX_TEXT, shortened
 from lictor.registry.model.records import destination_key
 from lictor.registry.state.applied import Change
+from lictor.registry.state.purge import audited_entry
 
 ID_SHOWN: Final = 8
 """Characters. The whole ID of a prepared query runs it, and a session's releases its locks."""
@@ -103,7 +104,7 @@ def _registration(write: c.RegisterEntity) -> list[str]:
 
 
 def _entry(kind: str, name: str) -> list[str]:
-    return [f"{'intentions' if kind == INTENTIONS else f'config-entries/{kind}'}/{name.lower()}"]
+    return [audited_entry(kind, name)]
 
 
 def _replaced_intention(write: c.ReplaceIntention) -> list[str]:

@@ -44,14 +44,15 @@ def purge_keys(tx: Transaction, command: PurgeHistory) -> int:
     return state.history.purge(state.kv.name, metered(keys), index=tx.index)
 
 
-def _audited_entry(write: PurgeEntry) -> str:
-    table = "intentions" if write.kind == INTENTIONS else f"config-entries/{write.kind}"
-    return f"{table}/{write.name.lower()}"
+def audited_entry(kind: str, name: str) -> str:
+    """The name of a config entry in audit records."""
+    table = "intentions" if kind == INTENTIONS else f"config-entries/{kind}"
+    return f"{table}/{name.lower()}"
 
 
 @command(
     acl=lambda acl, write: require_entry_write(acl, DeleteConfigEntry(write.kind, write.name)),
-    audit=Audit(summary=_audited_entry, without_records=True),
+    audit=Audit(summary=lambda write: audited_entry(write.kind, write.name), without_records=True),
 )
 def purge_entry(tx: Transaction, command: PurgeEntry) -> int:
     """Erase the past revisions of a config entry; return their number."""
