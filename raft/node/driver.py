@@ -240,7 +240,7 @@ class Driver:
                 if not self.writer.in_flight:
                     self._take_proposals()
                     await self._work()
-                    if self.snapshots.is_wanted or self.snapshots.retry_delay:
+                    if self.snapshots.is_requested or self.snapshots.retry_delay:
                         self._maybe_snapshot()
                 elif self._applies_meanwhile():
                     await self._apply_meanwhile()

@@ -72,7 +72,7 @@ class Eraser:
             deadline = self._clock.now() + MAX_SEND_WAIT
             while is_sending_snapshot(core) and self._clock.now() < deadline:
                 await self._clock.sleep(POLL_INTERVAL)
-            self._snapshots.wanted_index = through
+            self._snapshots.requested_index = through
             while self._snapshots.index < through or self._snapshots.is_taking:
                 self._wake()
                 await self._clock.sleep(POLL_INTERVAL)

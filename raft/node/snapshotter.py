@@ -108,7 +108,7 @@ class Snapshotter:
         """The snapshot that each follower began to fetch last."""
         self.is_damaged = False
         """Whether the current snapshot's file is damaged, so that another must be taken."""
-        self.wanted_index = 0
+        self.requested_index = 0
         """A snapshot is due until the current one has reached this index."""
         self._backoff = Backoff(FIRST_RETRY, MAX_RETRY)
         self.retry_delay = 0.0
@@ -122,9 +122,9 @@ class Snapshotter:
         return self.latest.index if self.latest is not None else 0
 
     @property
-    def is_wanted(self) -> bool:
+    def is_requested(self) -> bool:
         """Whether a snapshot is to be taken even if nothing more is applied."""
-        return self.is_damaged or self.wanted_index > self.index
+        return self.is_damaged or self.requested_index > self.index
 
     def is_due(self, core: Core, applied: int) -> bool:
         """Whether a snapshot is due at ``applied``."""
@@ -137,7 +137,7 @@ class Snapshotter:
             return self.is_damaged
         config = self._config
         log_bytes = core.log.size_bytes
-        if log_bytes > self._snapshot_bytes or self.is_wanted:
+        if log_bytes > self._snapshot_bytes or self.is_requested:
             return True
         if entries < config.snapshot_threshold:
             return False

@@ -20,7 +20,7 @@ import msgspec
 from lictor.registry.model.audit import GENESIS, Action, AuditRecord, sealed
 from lictor.registry.model.history import Retention, timestamp
 
-from .audit_rations import Rations
+from .audit_rate_limit import RateLimit
 from .gc_untracked import untracked
 from .history import SLACK
 from .table import Topic
@@ -52,7 +52,7 @@ class AuditHead(msgspec.Struct, frozen=True, array_like=True):
 
     protected_hash: str
     first: int
-    rations: Rations
+    rations: RateLimit
 
 
 def _second_of(time: int) -> tuple[int, str]:
@@ -75,7 +75,7 @@ class AuditLog:
         """That of the newest protected record; empty until :meth:`protect`."""
         self.size_bytes = 0
         self._protected_bytes = 0
-        self._rations = Rations()
+        self._rate_limit = RateLimit()
         self._second = _second_of(0)
         self._older: list[AuditLine] = []
         self._lines: list[AuditLine] = []
@@ -84,7 +84,7 @@ class AuditLog:
         """The number of the oldest of them that is neither."""
 
     def protect(self) -> None:
-        """Protect and ration records from now on. Before format version 8, all are equal."""
+        """Protect and rate-limit records from now on. Before format version 8, all are equal."""
         self.protected_hash = self.protected_hash or GENESIS
 
     # -- writing ----------------------------------------------------------------------------------
@@ -94,7 +94,7 @@ class AuditLog:
         max_bytes, max_age = retention.audit_max_bytes, retention.max_age
         expiry = self._oldest_time() + max_age
         second, date = self._second
-        admitted = self._rations.admitted(actions) if self.protected_hash else actions
+        admitted = self._rate_limit.admitted(actions) if self.protected_hash else actions
         for index, time, accessor, address, operation, objects, outcome, is_protected in admitted:
             micros = (time - second) // 1000
             if not 1_000_000 <= micros < 2_000_000:  # as timestamp(), but once in each second
@@ -201,7 +201,7 @@ class AuditLog:
         """A copy for :meth:`resume`; ``None`` until :meth:`protect`."""
         if not self.protected_hash:
             return None
-        return AuditHead(self.protected_hash, self._first, self._rations.copy())
+        return AuditHead(self.protected_hash, self._first, self._rate_limit.copy())
 
     def start_at(self, last: int, digest: str) -> None:
         """Begin to load a log whose newest record, retained or not, has this number and hash."""
@@ -210,7 +210,7 @@ class AuditLog:
     def resume(self, head: AuditHead) -> None:
         """Load ``head``, after :meth:`start_at` and before the lines."""
         self.protected_hash, self._first = head.protected_hash, head.first
-        self._rations = head.rations
+        self._rate_limit = head.rations
 
     def extend(self, lines: list[AuditLine]) -> None:
         """Load the next retained records."""

@@ -15,7 +15,7 @@ from typing import NamedTuple
 from lictor.registry.limits.budget import spend
 
 
-class Crowd(NamedTuple):
+class Group(NamedTuple):
     """The names in ``[start, end)``, which begin with ``prefix`` and need more than ``share``."""
 
     start: int
@@ -42,20 +42,20 @@ def equal_share(needs: Collection[int], budget: int) -> int:
     return max(needs, default=0)
 
 
-def crowds(
-    names: Sequence[str], sums: Sequence[int], budget: int, *, least: int
-) -> Iterator[Crowd]:
+def oversized_groups(
+    names: Sequence[str], sums: Sequence[int], budget: int, *, min_share: int
+) -> Iterator[Group]:
     """The groups of ``names`` that exceed their share. All other names fit in theirs.
 
-    ``names`` are ascending and may repeat; the first n need ``sums[n]``. A share below ``least``
-    is not divided further, which bounds the work.
+    ``names`` are ascending and may repeat; the first n need ``sums[n]``. A share below
+    ``min_share`` is not divided further, which bounds the work.
     """
     waiting = [(0, len(names), budget)] if sums[len(names)] > budget else []
     while waiting:
         start, end, share = waiting.pop()
         first, last = names[start], names[end - 1]
         prefix = common_prefix(first, last)
-        if first != last and share >= least:
+        if first != last and share >= min_share:
             cuts, head = [start], itemgetter(slice(len(prefix) + 1))
             while cuts[-1] < end:
                 cuts.append(bisect_right(names, head(names[cuts[-1]]), cuts[-1], end, key=head))
@@ -64,4 +64,4 @@ def crowds(
             if each := equal_share(needs.values(), share):
                 waiting += [(*span, each) for span, need in needs.items() if need > each]
                 continue
-        yield Crowd(start, end, prefix, share)
+        yield Group(start, end, prefix, share)

@@ -45,7 +45,7 @@ from .history_records import (
 )
 from .holes import Holes, entry_name, key_name, prefix_name
 from .table import Table, Topic
-from .thinning import losers
+from .thinning import changes_to_drop
 
 TOPIC: Final[Topic] = ("history",)
 """Touched when the past changes: by eviction or a purge."""
@@ -330,7 +330,7 @@ class History:
         versions = [commit.versions[0] for commit in sifted]
         costs, writers = list(map(_COST, sifted)), list(map(_ACCESSOR, sifted))
         lost: list[int] = []
-        for name, positions in losers(_names(versions), costs, writers, max_bytes):
+        for name, positions in changes_to_drop(_names(versions), costs, writers, max_bytes):
             self.holes.add(name, versions[positions[-1]].index)
             lost += positions
         lost.sort(reverse=True)  # in the order of their allocation, which caches like

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Hashable, Iterable
 from typing import Any, Final
 
-from .fair_shares import crowds
+from .fair_shares import oversized_groups
 
 END: Final = "\0"
 NUL: Final = "\1"
@@ -78,7 +78,9 @@ class Holes:
     def _merged(self, count: int) -> Holes:
         through = self._through.copy()
         names = sorted(through)
-        for start, end, prefix, _ in crowds(names, range(len(names) + 1), count, least=2):
+        for start, end, prefix, _ in oversized_groups(
+            names, range(len(names) + 1), count, min_share=2
+        ):
             through[prefix] = max(map(through.pop, names[start:end]))
         return Holes(through.items())
 

@@ -10,13 +10,13 @@ from typing import Final
 
 from lictor.registry.limits.budget import metered
 
-from .fair_shares import crowds, equal_share
+from .fair_shares import equal_share, oversized_groups
 
-FINEST: Final = 200
-"""A share below this fraction of the budget is not divided further."""
+MAX_SHARES: Final = 200
+"""A share below the budget divided by this is not divided further."""
 
 
-def losers(
+def changes_to_drop(
     names: Sequence[str], costs: Sequence[int], writers: Sequence[str], budget: int
 ) -> list[tuple[str, list[int]]]:
     """The changes to drop, as ascending positions under a prefix of their names.
@@ -30,7 +30,9 @@ def losers(
     sums = [0, *accumulate(map(costs.__getitem__, order))]
     by_name = list(map(names.__getitem__, order))
     found = []
-    for start, end, prefix, share in crowds(by_name, sums, budget * 3 // 4, least=budget // FINEST):
+    for start, end, prefix, share in oversized_groups(
+        by_name, sums, budget * 3 // 4, min_share=budget // MAX_SHARES
+    ):
         newest = sorted(order[start:end], reverse=True)
         staying = bisect_right(list(accumulate(map(costs.__getitem__, newest))), share // 2)
         found.append((prefix, newest[staying:][::-1]))

@@ -19,7 +19,7 @@ RECORD_COST: Final = 500
 """Bytes: of one sender at once, then in each period, and of a record besides its names."""
 
 MAX_SENDERS: Final = 256
-"""Further ones share a ration."""
+"""Further ones share one bucket."""
 
 _LIMITED: Final = frozenset({"unchanged", "refused"})
 _OUTCOME: Final = itemgetter(6)
@@ -34,15 +34,15 @@ class Sender(msgspec.Struct, frozen=True, array_like=True):
     left_out: int = 0
 
 
-class Rations(msgspec.Struct, array_like=True):
-    """The senders that have used a part of their ration."""
+class RateLimit(msgspec.Struct, array_like=True):
+    """A token bucket for each sender that has used a part of its burst."""
 
     senders: dict[str, Sender] = {}
     refilled_at: int = 0
 
-    def copy(self) -> Rations:
+    def copy(self) -> RateLimit:
         """An independent copy."""
-        return Rations(dict(self.senders), self.refilled_at)
+        return RateLimit(dict(self.senders), self.refilled_at)
 
     def admitted(self, actions: list[Action]) -> Iterable[Action]:
         """Those of ``actions`` that get a record, and the counts of the others."""
