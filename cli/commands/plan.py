@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import codecs
 from collections import Counter
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -26,6 +25,7 @@ from lictor.cli.console.flags import BOOL, TEXT, flag
 from lictor.cli.console.formats import format_flag, read_text, to_json, wants_json
 from lictor.cli.console.terminal import echo, echo_data, echo_styled
 from lictor.connect.discovery.config_entries import INTENTIONS
+from lictor.registry.compat.text import split_encoding
 from lictor.registry.limits.input_limits import DRAFT_ENTRIES
 from lictor.registry.model.apply import KV
 
@@ -33,7 +33,6 @@ from .base import command
 from .intention_plan import PLAN, Plan
 
 EXIT_DRIFT: Final = 2
-MARKS: Final = (codecs.BOM_UTF8, codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
 
 
 class SavedPlan(msgspec.Struct, frozen=True, rename="pascal", omit_defaults=True):
@@ -172,8 +171,9 @@ def _compare(
 
 
 def _windows_mark(value: bytes) -> str:
-    if value.startswith(MARKS):
-        return "a byte order mark" + " and is UTF-16" * (not value.startswith(codecs.BOM_UTF8))
+    text, encoding = split_encoding(value)
+    if len(text) < len(value):
+        return "a byte order mark" + ("" if encoding == "UTF-8" else f" and is {encoding}")
     return "Windows line ends (CRLF)" if b"\r\n" in value and b"\0" not in value else ""
 
 

@@ -498,3 +498,13 @@ async def test_plan_refuses_a_field_that_a_server_is_too_old_for(
     code, text = await lictor(cluster, "plan", write(tmp_path, HTTP | {"MaxRequestHeadersKB": 96}))
     assert (code, "MaxRequestHeadersKB" in text) == (1, True)
     assert (await lictor(cluster, "apply", write(tmp_path, HTTP))).code == 0
+
+
+@simulated(1)
+async def test_plan_names_the_encoding_of_a_byte_order_mark(cluster, lictor, tmp_path):
+    folder = write(tmp_path)
+    for name, encoding in (("a", "utf-8"), ("b", "utf-16-le"), ("c", "utf-32-le")):
+        (folder / "kv" / name).write_bytes("\ufeffx".encode(encoding))
+    _, text = await lictor(cluster, "plan", folder)
+    a, b, c = (line for line in text.splitlines() if "byte order mark" in line)
+    assert ("UTF" in a, "UTF-16" in b, "UTF-32" in c) == (False, True, True)
