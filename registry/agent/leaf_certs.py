@@ -36,7 +36,7 @@ from .responses import Leaf
 log = structlog.get_logger("connect")
 
 ROOT_JITTER: Final = RENEWAL_SPREAD
-"""It is also the retry step, in seconds."""
+"""Seconds over which renewals are spread after a rotation; also the retry step."""
 
 MAX_RETRY: Final = 10
 """Maximum retry backoff, in steps."""
