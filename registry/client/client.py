@@ -556,6 +556,12 @@ class RelayedServers(RemoteServers):
 
     @property
     @override
+    def format_version(self) -> int:
+        """That of the local servers, which relay nothing newer; the remote ones are unknown."""
+        return self._local.format_version
+
+    @property
+    @override
     def known_servers(self) -> int:
         """Unknown here."""
         return 0

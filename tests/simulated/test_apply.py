@@ -444,6 +444,11 @@ async def test_datacenters_share_entries_but_not_keys(cluster, lictor, tmp_path)
     assert (await apply("far", write(there, k=2))).code == 0
     assert stored(cluster) == {"k": "1"}
 
+    await cluster.start_client(datacenter="dc2", retry_join=["far"])
+    await eventually(lambda: cluster.writes("c", "joined"))
+    assert (await apply("c", write(there, HTTP, k=2))).code == 0
+    assert (await apply("c", write(there, k=2))).code == 0
+
     await apply("s0", write(here, deny, k=1))
     cluster.crash("far")
     await asyncio.sleep(120)
