@@ -32,6 +32,9 @@ from .wire_types import FORMATS, handshake_peer, valid
 
 UNRELEASED = "next"
 
+FEDERATION_TABLES = {"primary-identity", "replication", "replication-parts", "ca-domains"}
+"""A datacenter that is alone leaves these empty. ``wire.jsonl`` has rows of them."""
+
 
 def wire_samples(existing: list[dict]) -> Iterator[dict]:
     """Samples of every format, type and field that ``existing`` has none of."""
@@ -106,7 +109,8 @@ def write_data_directories(target: Path) -> None:
             with tarfile.open(target / f"{role}.tar.gz", "w:gz") as packed:
                 packed.add(agent.data_dir, "data", filter=anonymous)
     rows = tables(archive)
-    assert all(rows.values()), [name for name in rows if not rows[name]]
+    empty = {name for name in rows if not rows[name]}
+    assert empty <= FEDERATION_TABLES, empty - FEDERATION_TABLES
     (target / "archive.snap").write_bytes(archive)
     write_json(target / "tables.json", rows)
     write_json(target / "responses.json", responses)
