@@ -426,7 +426,20 @@ def _short(text: str) -> str:
 def _plan(agent: Client, key: str, to: str, *, recurse: bool) -> tuple[Response, RollbackPlan]:
     with error_prefix("Error reading the history"):
         response = agent.get(f"{ROLLBACK}/{key}", {"to": to} | _recursing(recurse=recurse))
-        return response, response.decode(RollbackPlan)
+        plan = response.decode(RollbackPlan)
+        if not (recurse or plan.changes) and _is_folder(agent, key):
+            echo(f"There are keys below {key}, which only -recurse includes.", err=True)
+        return response, plan
+
+
+def _is_folder(agent: Client, key: str) -> bool:
+    try:
+        agent.get(f"/v1/kv/{key.rstrip('/')}/", {"keys": "", "separator": "/"})
+    except Refused as refused:
+        if refused.status not in {403, 404}:
+            raise
+        return False
+    return True
 
 
 def _print_change(change: KeyChange, old: Key | None, new: Key | None) -> None:

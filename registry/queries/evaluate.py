@@ -20,7 +20,7 @@ from lictor.registry.model.history import Retention
 from lictor.registry.model.responses import NodeServiceList, NodeWithServices
 from lictor.registry.state.coverage import Concerns, Coverage, everything
 from lictor.registry.state.past import state_at
-from lictor.registry.state.purge import refuse_purged_entry
+from lictor.registry.state.purge import refuse_purged
 from lictor.registry.state.rollback import resolve as resolve_past
 from lictor.registry.state.store import State
 from lictor.registry.state.view import View
@@ -117,8 +117,7 @@ def _at(view: View, question: q.At) -> object:
             value = replace(value, status=EntryStatus())  # it is computed from other entries
         alone.keys[table].add(key)
         alone.verify()
-    if isinstance(plain, q.ReadConfigEntry):
-        refuse_purged_entry(live, plain.kind, plain.name, index)
+        refuse_purged(live, table, key, index)
     watch_history(view)
     view.index = index
     return value

@@ -61,12 +61,11 @@ def purge_entry(tx: Transaction, command: PurgeEntry) -> int:
     return tx.state.history.purge(table.name, [key], index=tx.index)
 
 
-def refuse_purged_entry(state: State, kind: str, name: str, index: int) -> None:
-    """Raise Gone if the entry was purged as it was at ``index``.
+def refuse_purged(state: State, table: Table[Any], key: Hashable, index: int) -> None:
+    """Raise Gone if a key or config entry was purged as it was at ``index``.
 
-    If it seemed not to have existed, a rollback to that index would delete it.
+    If it seemed not to have existed, a caller that restores that index would delete it.
     """
-    table, key = locate_entry(state, kind, name)
     version = state.history.after(table.name, key, index)
     if version is not None and version.purged:
-        raise Gone("That revision of the config entry was purged", version.index)
+        raise Gone("That revision was purged", version.index)

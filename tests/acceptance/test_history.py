@@ -45,6 +45,7 @@ def test_a_bad_change_of_keys_is_seen_and_rolled_back_after_a_restart(agent, lic
     _, good = indexes(lictor, "kv history", "app/a")
     assert lictor("kv diff", "app/a") == (0, "update app/a\n  -good\n  +bad\n")
 
+    assert "-recurse" in lictor("kv rollback", f"-to={good}", "app/")[1]
     rollback = ("kv rollback", f"-to={good}", "-recurse")
     code, text = lictor(*rollback, "-dry-run", "app/")
     assert (code, "delete app/b" in text, len(agent.get("/v1/kv/app/?keys"))) == (0, True, 2)

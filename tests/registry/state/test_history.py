@@ -259,7 +259,9 @@ def test_a_purge_erases_past_values_from_every_read_and_from_snapshots():
     ]  # fmt: skip
     assert all("hunter2" in repr(read(log, question)) for question in questions)
     assert log.do(c.PurgeHistory("p/key", False)) == 1
-    assert not any("hunter2" in repr(read(log, question)) for question in questions)
+    with pytest.raises(Gone):
+        read(log, questions[0])
+    assert not any("hunter2" in repr(read(log, question)) for question in questions[1:])
     assert b"hunter2" not in b"".join(frames(log.state))
     assert [entry.key for entry in read(log, questions[1])] == ["p/other"]
     assert log.do(c.RollBackKeys("p/", True, 3, log.index))
