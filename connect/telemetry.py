@@ -27,6 +27,9 @@ MAX_PROBLEMS: Final = 8
 MAX_PROBLEM_LENGTH: Final = 300
 """The servers store this many of ``unsupported`` and of ``rejected``, cut to this length."""
 
+TOKEN_DENIED: Final = "its token is denied "  # noqa: S105 - a message
+"""How an item of ``rejected`` begins that is a watch which ACLs refuse."""
+
 Direction: TypeAlias = Literal["inbound", "outbound"]
 Transport: TypeAlias = Literal["http", "tcp"]
 Outcome: TypeAlias = Literal["ok", "failed", "denied"]
@@ -69,7 +72,7 @@ class ProxyReport(Record, frozen=True, kw_only=True):
     unsupported: tuple[str, ...] = ()
     """Settings that it cannot follow."""
     rejected: tuple[str, ...] = ()
-    """Configuration that it rejected, with the reason."""
+    """Configuration that it rejected or may not read, with the reason."""
     certificate_expiry: int = 0
     """When its leaf certificate expires, in seconds since the Unix epoch; 0 if unknown."""
     stopped: bool = False
@@ -128,6 +131,11 @@ class Edge(Record, frozen=True, kw_only=True):
 def trust_digest(roots_pem: Iterable[str], trust_domains: Iterable[str]) -> str:
     """Identifies a set of trusted roots and accepted trust domains."""
     return sha256("\n".join(sorted({*roots_pem, *trust_domains})).encode()).hexdigest()[:16]
+
+
+def denied_watches(errors: Iterable[str]) -> list[str]:
+    """Of the errors of a proxy's watches, each after its path, the denials as ``rejected``."""
+    return sorted(TOKEN_DENIED + each for each in errors if "Permission denied" in each)
 
 
 def report_error(report: ProxyReport) -> str:

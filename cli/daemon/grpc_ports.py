@@ -174,6 +174,7 @@ class GRPCPorts:
             backend=backend,
             tokens=tokens,
             leaf_postdated_to=host.leaves.postdated_to,
+            refusals=host.proxy_refusals,
         )
         self._xds = XDSServer(agent, self._metrics, on_worker_connection=self._relay.exempt)
         self._grpc.add_generic_rpc_handlers(self._xds.handlers())

@@ -26,7 +26,7 @@ from lictor.connect.proxy.parent.supervisor import Supervisor
 from lictor.connect.proxycfg.agent_api import Agent, AgentFailure, AgentRefusal
 from lictor.connect.proxycfg.snapshot import HTTP, Bounds, Snapshot
 from lictor.connect.proxycfg.watcher import ConfigWatcher
-from lictor.connect.telemetry import ProxyReport, trust_digest
+from lictor.connect.telemetry import ProxyReport, denied_watches, trust_digest
 from lictor.registry.acl.auth.provider_keys import load_key_set
 from lictor.runtime.interfaces import Clock, Runtime
 from lictor.runtime.system import system_runtime
@@ -157,13 +157,14 @@ def _status(feed: ConfigWatcher, supervisor: Supervisor) -> ProxyReport | None:
     status = feed.status()
     listeners = (each for it in supervisor.configured.values() for each in it.failing.items())
     failing = sorted({f"listener {name}: {why}" for name, why in listeners})
+    denied = denied_watches(f"{path}: {why}" for path, why in status.failing.items())
     return ProxyReport(
         proxy_id=feed.snapshot.proxy_id,
         service=feed.snapshot.service,
         data_plane="builtin",
         version=__version__,
         unsupported=status.unsupported,
-        rejected=(*status.rejected, *failing),
+        rejected=(*status.rejected, *failing, *denied),
         trust=trust_digest(feed.snapshot.roots_pem, feed.snapshot.trust_domains),
     )
 

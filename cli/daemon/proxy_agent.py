@@ -10,6 +10,7 @@ from urllib.parse import quote, urlencode
 
 from lictor.cli.api.http_messages import OK, Message, request_head
 from lictor.connect.proxycfg.agent_api import (
+    FILTERED,
     MAX_RESPONSE,
     AgentRefusal,
     AgentUnreachable,
@@ -67,7 +68,8 @@ class HttpAgent:
         index = response.headers.get("x-consul-index", "")
         if response.status != OK:
             raise AgentRefusal(response.status, response.body.decode(errors="replace"), index)
-        return Reply(bytes(response.body), index, response.headers.get("x-consul-contenthash", ""))
+        content_hash = response.headers.get("x-consul-contenthash", "")
+        return Reply(bytes(response.body), index, content_hash, FILTERED in response.headers)
 
     def close(self) -> None:
         """Close the idle connections."""

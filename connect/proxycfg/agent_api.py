@@ -25,6 +25,7 @@ GRACE: Final = 10.0
 MAX_RESPONSE: Final = 64 << 20
 """Bytes."""
 NOT_FOUND: Final = 404
+FILTERED: Final = "x-consul-results-filtered-by-acls"
 NO_PATH: Final = "No path to datacenter"
 POLL_INTERVAL: Final = 1.0
 """Seconds between requests that cannot block."""
@@ -63,6 +64,8 @@ class Reply(msgspec.Struct, frozen=True):
     """``X-Consul-Index``; empty if absent."""
     content_hash: str = ""
     """``X-Consul-ContentHash``, the equivalent for agent-local data."""
+    is_filtered: bool = False
+    """Whether ACLs have removed results."""
 
     def decode(self, shape: type[T]) -> T:
         """Decode the body as ``shape``.

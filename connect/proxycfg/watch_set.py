@@ -24,6 +24,8 @@ T = TypeVar("T")
 COALESCE: Final = 0.01
 """Seconds within which updates are coalesced into one pass."""
 
+HIDDEN: Final = "Permission denied: every result is hidden, for lack of service:read or node:read"
+
 MAX_PROJECTIONS: Final = 16
 """Of one watch. It needs one for each cluster with other settings; outdated ones are evicted."""
 
@@ -54,6 +56,8 @@ class WatchSet:
         self.responses: dict[Question, Any] = {}
         """A failing watch keeps its last one."""
         self.failing: dict[Question, AgentFailure] = {}
+        self._hidden: set[Question] = set()
+        """Those whose response is an empty list because of ACLs."""
 
     @property
     def answered(self) -> bool:
@@ -62,8 +66,9 @@ class WatchSet:
 
     @property
     def errors(self) -> dict[str, str]:
-        """The error of each failing watch, by path."""
-        return {question.path: str(why) for question, why in self.failing.items()}
+        """The error of each failing watch, by path; also of one whose results are all hidden."""
+        hidden = {question.path: HIDDEN for question in self._hidden}
+        return hidden | {question.path: str(why) for question, why in self.failing.items()}
 
     def begin_pass(self) -> None:
         """Forget what was read, and that something has changed."""
@@ -124,6 +129,7 @@ class WatchSet:
             self._tasks.pop(question).cancel()
             self.responses.pop(question, None)
             self.failing.pop(question, None)
+            self._hidden.discard(question)
             self._projections.pop(question, None)
 
     def _start(self, question: Question, agent: Agent, decode: Callable[[Reply], object]) -> None:
@@ -136,6 +142,10 @@ class WatchSet:
             if (value := decode(reply)) != self.responses.get(question):
                 self.responses[question] = value
                 self.changed.set()
+            if reply.is_filtered and value == ():
+                self._hidden.add(question)
+            else:
+                self._hidden.discard(question)
             if self.failing.pop(question, None) is not None:
                 self._on_status(question, None)
                 self.changed.set()

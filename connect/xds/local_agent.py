@@ -16,10 +16,11 @@ from weakref import WeakValueDictionary
 import httptools
 from typing_extensions import override
 
-from lictor.connect.proxycfg.agent_api import AgentRefusal, AgentUnreachable, Query, Reply
+from lictor.connect.proxycfg.agent_api import FILTERED, AgentRefusal, AgentUnreachable, Query, Reply
 from lictor.registry.acl.authorizer import MANAGEMENT, Authorizer
 from lictor.registry.agent.acl_cache import ACLCache
 from lictor.registry.agent.local_state import LocalState
+from lictor.registry.agent.proxy_refusals import ProxyRefusals
 from lictor.registry.agent.tokens import AgentTokens
 from lictor.registry.backend.interface import Backend
 from lictor.registry.model.records import NodeService
@@ -50,7 +51,8 @@ class _Exchange(asyncio.Transport):
         body, index = b"".join(self._body), self._headers.get(b"x-consul-index", "")
         if self._status != 200:
             raise AgentRefusal(self._status, body.decode(errors="replace"), index)
-        return Reply(body, index, self._headers.get(b"x-consul-contenthash", ""))
+        is_filtered = FILTERED.encode() in self._headers
+        return Reply(body, index, self._headers.get(b"x-consul-contenthash", ""), is_filtered)
 
     def on_header(self, name: bytes, value: bytes) -> None:
         self._headers[name.lower()] = value.decode("latin-1")
@@ -129,11 +131,13 @@ class LocalAgent:
         backend: Backend,
         tokens: AgentTokens | None,
         leaf_postdated_to: Callable[[str], int],
+        refusals: ProxyRefusals,
     ) -> None:
         """``connect`` makes the server side of an HTTP connection."""
         self.facts = facts
         self.leaf_postdated_to = leaf_postdated_to
         """When a service's leaf begins, if that is in the future; otherwise 0."""
+        self.refusals = refusals
         self.runtime = runtime
         self._connect = connect
         self._local = local

@@ -14,6 +14,7 @@ from lictor.connect.telemetry import (
     REPORT_INTERVAL,
     ProxyReport,
     StreamStatus,
+    denied_watches,
 )
 from lictor.registry.errors import RegistryError
 from lictor.registry.model.operator import ReportProxy
@@ -43,9 +44,10 @@ async def report_proxy(
     while not stopped:
         stopped, pause = await clock.wait(ended, until=clock.now() + pause), REPORT_INTERVAL
         last = status() or last
-        if last is None or feed.resources is None or not feed.service:
+        denied = denied_watches(feed.errors())
+        if last is None or (feed.resources is None and not denied) or not feed.service:
             continue
-        if _is_applied(last):
+        if _is_applied(last) and feed.resources is not None:
             trust = feed.trust
         rejected = [
             f"{service} {each.name}: {each.error}"
@@ -59,7 +61,7 @@ async def report_proxy(
             data_plane="grpc" if feed.client.proxyless else "envoy",
             version=last.version,
             unsupported=_shortened(last.unsupported),
-            rejected=_shortened(rejected),
+            rejected=_shortened(rejected + denied),
             certificate_expiry=feed.certificate_expiry,
             certificate_postdated_to=agent.leaf_postdated_to(feed.service),
             trust=feed.trust and trust,
@@ -72,6 +74,8 @@ async def report_proxy(
             await agent.backend(feed.client.token).operate(ReportProxy(report))
         except RegistryError as error:
             log.debug("proxy not reported", proxy=last.proxy_id, error=str(error))
+        else:
+            agent.refusals.accepted(last.proxy_id)
 
 
 def _is_applied(status: StreamStatus) -> bool:

@@ -14,6 +14,7 @@ from envoy.service.discovery.v3 import discovery_pb2
 from prometheus_client import CollectorRegistry
 
 from lictor.connect.telemetry import StreamStatus
+from lictor.registry.errors import PermissionDenied
 from lictor.runtime.lru import LRUMap
 from lictor.runtime.tasks import TaskSet, cancel_and_wait
 
@@ -221,6 +222,8 @@ class XDSServer:
                 await session.run(feed, first, context)
         except StreamError as error:
             self._note_closed(session.status(f"{error.code}: {error}"))
+            if error.code == "PERMISSION_DENIED" or isinstance(error.__cause__, PermissionDenied):
+                self._agent.refusals.refused(client.node_id, str(error))
             raise
 
     @contextmanager

@@ -82,7 +82,7 @@ class Session:
     def _step(self, feed: Feed, outbox: asyncio.Queue[Response]) -> float | None:
         """Queue the responses that are due; return when to look again at the latest."""
         if feed.error is not None:
-            raise StreamError(feed.error.code, str(feed.error))
+            raise StreamError(feed.error.code, str(feed.error)) from feed.error.__cause__
         now, since = self._clock.now(), self._stream.waiting_since()
         if since is not None and now >= since + ACK_TIMEOUT:
             message = f"the client did not acknowledge a response within {ACK_TIMEOUT:g} s"

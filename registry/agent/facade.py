@@ -39,6 +39,7 @@ from .exec_process import RealCommands
 from .health_reporter import HealthReporter
 from .identity import configured_definitions, configured_identity
 from .leaf_certs import LeafCerts
+from .proxy_refusals import ProxyRefusals
 from .remote_exec import EVENT as EXEC
 from .remote_exec import RemoteExec
 from .responses import AgentMember, Leaf
@@ -116,6 +117,7 @@ class AgentFacade(Agent):
             serves_dns=bool(config.listeners.dns),
             self_check=None if config.server else self.self_check,
         )
+        self.proxy_refusals = ProxyRefusals(runtime.clock, self._is_proxy)
         self._recent = RecentEvents()
         self._exec = RemoteExec(config.node_name, own, runtime.clock, RealCommands())
         self.xds: XDSAccess | None = None
@@ -342,6 +344,10 @@ class AgentFacade(Agent):
     def leaf_postdated_to(self, service: str) -> int:
         """See :meth:`.leaf_certs.LeafCerts.postdated_to`."""
         return self.leaves.postdated_to(service)
+
+    def _is_proxy(self, service_id: str) -> bool:
+        found = self.local.services.get(service_id)
+        return found is not None and bool(found.record.kind)
 
     def self_check(self) -> SelfCheck:
         """What the configuration exposes, for ``lictor doctor``."""

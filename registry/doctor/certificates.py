@@ -16,6 +16,7 @@ from lictor.registry.limits.budget import metered, spend
 
 from .cluster import self_checks
 from .facts import Facts, Finding, Skipped, Unknown, error, known, warning
+from .mesh import require_all_proxies
 
 EXPIRY_WARNING: Final = 30 * 86_400
 """Seconds before a certificate expires from which it is reported."""
@@ -58,6 +59,7 @@ def proxy_certificates(facts: Facts) -> Iterator[Finding]:
                 "Check that the proxy's token is valid and that the CA can sign.",
                 within=LEAF_WARNING,
             )
+    require_all_proxies(facts)
 
 
 def gateway_certificates(facts: Facts) -> Iterator[Finding]:

@@ -73,6 +73,7 @@ CHECKS: Final[dict[str, dict[str, Check]]] = {
         "gateway-dead-end": outcomes.dead_backends,
         "proxy-unsupported-setting": mesh.unsupported_settings,
         "proxy-rejected-config": mesh.rejected_configuration,
+        "proxy-token-denied": mesh.denied_proxies,
     },
     "datacenters": {
         "datacenter-unreachable": federation.unreachable_datacenters,
@@ -107,6 +108,7 @@ READS: Final[dict[str, tuple[Resource, ...]]] = {
     "gateway-dead-end": (*_CATALOG, "mesh"),
     "proxy-unsupported-setting": _CATALOG,
     "proxy-rejected-config": _CATALOG,
+    "proxy-token-denied": _CATALOG,
 }
 """The checks of lists that ACLs filter. Each passes only if the token reads all of these."""
 

@@ -6,13 +6,17 @@ from collections import defaultdict
 from collections.abc import Iterator
 from typing import Final
 
+from lictor.connect.telemetry import TOKEN_DENIED
 from lictor.registry.limits.budget import metered
 from lictor.registry.model.records import CRITICAL
 
+from .cluster import first_names
 from .facts import Facts, Finding, Skipped, Unknown, error, known, require_all_nodes, warning
 
 MAX_OUTPUT: Final = 200
 """Characters of a health check's output in a finding."""
+
+UNSEEN_PROXY: Final = "not seen, registered as a proxy but no report arrives"
 
 
 def unhealthy_services(facts: Facts) -> Iterator[Finding]:
@@ -57,21 +61,48 @@ def uninitialized_ca(facts: Facts) -> Iterator[Finding]:
         raise Skipped("the service mesh is not enabled")
 
 
+def require_all_proxies(facts: Facts) -> None:
+    """Raise Skipped unless every registered proxy and gateway reports."""
+    reporting = {(each.node, each.proxy_id) for each in known(facts.proxies)}
+    silent = [
+        f"{each.node.name}/{each.service.id}"
+        for each in metered(known(facts.instances))
+        if each.service.kind and (each.node.name, each.service.id) not in reporting
+    ]
+    if silent:
+        raise Skipped(f"{first_names(silent)}: {UNSEEN_PROXY}")
+
+
 def unsupported_settings(facts: Facts) -> Iterator[Finding]:
     """Proxies follow all of their settings."""
     for proxy in known(facts.proxies):
         other = ", or run it with `lictor connect envoy`" if proxy.data_plane == "builtin" else ""
         for setting in proxy.unsupported:
             yield warning(f"{proxy.node}/{proxy.proxy_id}", setting, f"Remove the setting{other}.")
+    require_all_proxies(facts)
 
 
 def rejected_configuration(facts: Facts) -> Iterator[Finding]:
     """Proxies accept their configuration."""
+    fix = (
+        "Correct the config entry or registration. The proxy serves its last good configuration "
+        "until then."
+    )
     for proxy in known(facts.proxies):
         for reason in proxy.rejected:
-            yield error(
-                f"{proxy.node}/{proxy.proxy_id}",
-                reason,
-                "Correct the config entry or registration. The proxy serves its last good "
-                "configuration until then.",
-            )
+            if not reason.startswith(TOKEN_DENIED):
+                yield error(f"{proxy.node}/{proxy.proxy_id}", reason, fix)
+    require_all_proxies(facts)
+
+
+def denied_proxies(facts: Facts) -> Iterator[Finding]:
+    """The token of each proxy has the rights that it needs."""
+    fix = (
+        "A proxy needs service:read on its upstreams and node:read on their nodes, as a service "
+        "identity gives. A terminating gateway needs service:write on each linked service."
+    )
+    for proxy in known(facts.proxies):
+        if denied := [each for each in proxy.rejected if each.startswith(TOKEN_DENIED)]:
+            others = (each.removeprefix(TOKEN_DENIED).partition(": ")[0] for each in denied[1:])
+            yield error(f"{proxy.node}/{proxy.proxy_id}", "; also ".join((denied[0], *others)), fix)
+    require_all_proxies(facts)

@@ -2,9 +2,18 @@
 
 import asyncio
 import socket
+from contextlib import asynccontextmanager
 
 import pytest
-from support.doctor_faults import checks, quiet, until_healthy, until_named
+from support.doctor_faults import (
+    checks,
+    entries,
+    entry,
+    quiet,
+    registered,
+    until_healthy,
+    until_named,
+)
 from support.site import layout
 from support.site.processes import ProcessSite
 
@@ -40,6 +49,59 @@ async def taken_port(site, name):
         await until_named(site, "proxy-rejected-config", name, "already in use", within=40)
 
 
+@asynccontextmanager
+async def extra_proxy(site, service, rules, *flags, is_envoy):
+    """Register ``service`` on ``c0``, and run its proxy with a token of ``rules``; yield that."""
+    api, name = site.api("c0", "management"), service["Name"]
+    await api.put("/v1/acl/policy", {"Name": name, "Rules": rules})
+    token = await api.put("/v1/acl/token", {"Policies": [{"Name": name}]})
+    (directory := site.directory / name).mkdir()
+    async with registered(site, "c0", service):
+        proxy = site.new_proxy("c0", token["SecretID"], directory, *flags, is_envoy=is_envoy)
+        proxy.launch()
+        try:
+            yield token
+        finally:
+            await asyncio.to_thread(proxy.kill if is_envoy else proxy.stop)
+
+
+async def weak_then_deleted_token(site, name, *, is_envoy):
+    """It may not read one upstream, nor the node of another."""
+    upstreams = [
+        {"DestinationName": each, "LocalBindPort": site.port(f"{name} {each}")}
+        for each in ("shop-api", "bank-api")
+    ]
+    proxy = {"Upstreams": upstreams, "Config": {"bind_address": "127.0.0.1"}}
+    sidecar = {"Port": site.port(f"{name} sidecar"), "Proxy": proxy}
+    service = {"Name": name, "Port": site.port(name), "Connect": {"SidecarService": sidecar}}
+    rules = f"""
+        service_prefix "{name}" {{ policy = "write" }}
+        service_prefix "shop-" {{ policy = "read" }}
+        node "c0" {{ policy = "read" }}
+    """
+    flag = f"-sidecar-for={name}"
+    async with extra_proxy(site, service, rules, flag, is_envoy=is_envoy) as token:
+        await until_named(site, "proxy-token-denied", name, "shop-api", "bank-api", within=40)
+        await site.api("s0", "management").request("DELETE", f"/v1/acl/token/{token['AccessorID']}")
+        await until_named(site, "agent-keeps-logging", "proxy token refused", name, within=150)
+
+
+async def unwritable_linked_service(site):
+    service = {"Name": "exit", "Kind": "terminating-gateway", "Address": "127.0.0.1"}
+    service["Port"] = site.port("exit")
+    rules = """
+        service "exit" { policy = "write" }
+        service_prefix "" { policy = "read" }
+        node_prefix "" { policy = "read" }
+    """
+    flags = ("-gateway=terminating", "-proxy-id=exit", "-service=exit")
+    async with (
+        entries(site, entry("terminating-gateway", "exit", Services=[{"Name": "billing"}])),
+        extra_proxy(site, service, rules, *flags, is_envoy=True),
+    ):
+        await until_named(site, "proxy-token-denied", "c0/exit", "billing", within=40)
+
+
 @pytest.fixture(scope="module")
 def own_site(tmp_path_factory):
     with ProcessSite(tmp_path_factory.mktemp("site")) as site:
@@ -52,6 +114,15 @@ def test_a_logged_fault_is_named_and_bad_requests_are_not(own_site, tmp_path):
     own_site.run(unwritable_audit_file(own_site, tmp_path / "audit.jsonl"))
     own_site.run(until_healthy(own_site))
     own_site.run(bad_requests(own_site))
+
+
+@pytest.mark.parametrize("name", ["envoy", "builtin"])
+def test_a_token_that_is_too_weak_or_deleted_is_named(own_site, name):
+    own_site.run(weak_then_deleted_token(own_site, name, is_envoy=name == "envoy"))
+
+
+def test_a_linked_service_that_the_token_may_not_write_is_named(own_site):
+    own_site.run(unwritable_linked_service(own_site))
 
 
 @pytest.mark.parametrize("name", ["shop-web", "bank-web"], ids=["envoy", "builtin"])

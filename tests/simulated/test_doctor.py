@@ -14,6 +14,7 @@ from support.polling import eventually
 from support.simulated_acl import READER, WRITER, with_tokens
 from support.simulated_cluster import simulated
 
+from lictor.connect.telemetry import denied_watches
 from lictor.registry.cluster import tags
 from lictor.registry.doctor.checks import CHECKS
 
@@ -107,6 +108,8 @@ async def test_faults_of_services_and_proxies(cluster, world):
     await finds(cluster, "proxy-unsupported-setting")
     await report(cluster, Rejected=["listener public: bad address"])
     await finds(cluster, "proxy-rejected-config")
+    await report(cluster, Rejected=denied_watches(["/v1/discovery-chain/api: Permission denied"]))
+    await finds(cluster, "proxy-token-denied")
     await report(cluster, CertificateExpiry=int(world.host("s0").runtime.clock.wall()) + 60)
     await finds(cluster, "proxy-certificate-expiring")
     await report(cluster, Stopped=True)

@@ -12,7 +12,7 @@ from lictor.registry.cluster import tags
 from lictor.registry.errors import InvalidRequest, PermissionDenied, Unavailable
 from lictor.registry.model.agent_health import AgentHealth
 from lictor.registry.model.operator import ListAgents, ReportAgent
-from lictor.runtime.conditions import CURRENT
+from lictor.runtime.conditions import COLLECTOR, CURRENT
 
 pytestmark = pytest.mark.slow
 
@@ -86,6 +86,32 @@ async def test_any_logged_error_of_a_client_is_shown_as_far_as_the_token_may_rea
             headers = str((await cluster.response("c", "GET", path, token=token)).headers).lower()
             assert ("filtered-by-acls" in headers) is is_filtered
             assert ("x-lictor-hidden" in headers) is (is_filtered and "traffic" in path)
+
+
+@with_tokens(1)
+async def test_a_refused_proxy_is_a_finding_unless_it_is_a_stranger(cluster, monkeypatch):
+    # a simulated connection does not inherit the context of its listener
+    monkeypatch.setattr(COLLECTOR, "of_process", cluster.agents["c"].host.reporter.conditions)
+
+    async def report_for_a_while(*callers):
+        for _ in range(7):
+            for proxy, token in callers:
+                body = {"ProxyID": proxy, "Service": "web", "DataPlane": "builtin"}
+                await cluster.request("c", "PUT", "/v1/lictor/proxies", body, token=token)
+            await asyncio.sleep(5)
+        return await check(cluster, "agent-keeps-logging", token=READER)
+
+    service = {"Name": "web", "Port": 1, "Connect": {"SidecarService": {}}}
+    await cluster.call("c", "PUT", "/v1/agent/service/register", service, token=WRITER)
+    own, deleted = "web-sidecar-proxy", LOGS_ONLY
+    found = await report_for_a_while((own, WRITER), (own, deleted), ("other", deleted))
+    assert found["Status"] == "ok"
+    assert (await check(cluster, "proxy-token-denied", token=READER))["Status"] == "ok"
+
+    await asyncio.sleep(20)
+    (found,) = (await report_for_a_while((own, deleted)))["Findings"]
+    assert own in found["Cause"]
+    assert own in (await check(cluster, "proxy-token-denied", token=READER))["Reason"]
 
 
 @simulated(1)

@@ -9,6 +9,8 @@ from datetime import UTC, datetime, timedelta
 
 import trustme
 
+from lictor.registry.doctor.mesh import UNSEEN_PROXY
+
 from .site import layout
 
 FAULTS = {}
@@ -40,7 +42,7 @@ async def until_named(site, code, *words, at="s0", within=240.0):
     try:
         return await site.until(named, within=within)
     except AssertionError:
-        raise AssertionError(f"no {code} with {words}: {_not_ok(seen)}") from None
+        raise AssertionError(f"no {code} with {words}: {_not_ok(seen, site)}") from None
 
 
 async def until_healthy(site, at="s0", within=400.0):
@@ -49,20 +51,25 @@ async def until_healthy(site, at="s0", within=400.0):
 
     async def healthy():
         seen.update(await checks(site, at))
-        if _not_ok(seen):
+        if _not_ok(seen, site):
             await asyncio.sleep(3)
-        return not _not_ok(seen)
+        return not _not_ok(seen, site)
 
     try:
         await site.until(healthy, within=within)
     except AssertionError:
-        raise AssertionError(f"not healthy: {_not_ok(seen)}") from None
+        raise AssertionError(f"not healthy: {_not_ok(seen, site)}") from None
 
 
-def _not_ok(found):
-    """The history of the site is short on purpose."""
+def _not_ok(found, site):
+    """The history of the site is short on purpose, and in virtual time no proxy runs."""
+    excused = () if hasattr(site, "proxies") else (UNSEEN_PROXY,)
     return [
-        each for code, each in found.items() if each["Status"] != "ok" and "history" not in code
+        each
+        for code, each in found.items()
+        if each["Status"] != "ok"
+        and "history" not in code
+        and (each["Findings"] or not each["Reason"].endswith(excused))
     ]
 
 

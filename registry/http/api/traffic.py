@@ -9,6 +9,7 @@ import msgspec
 from msgspec.structs import replace
 
 from lictor.connect.telemetry import Edge, ProxyReport, ProxyStatus, report_error
+from lictor.registry.errors import PermissionDenied
 from lictor.registry.http.routing.errors import bad_request
 from lictor.registry.http.routing.outcomes import Reply
 from lictor.registry.http.routing.request import Request
@@ -39,7 +40,12 @@ async def report_proxy(request: Request) -> Reply[bool]:
     report = await request.process_body(_decode_report, request.body)
     start = request.agent.leaf_postdated_to(report.service)
     report = replace(report, node=request.config.node_name, certificate_postdated_to=start)
-    await request.server.operate(ReportProxy(report))
+    try:
+        await request.server.operate(ReportProxy(report))
+    except PermissionDenied as denial:
+        request.agent.proxy_refusals.refused(report.proxy_id, str(denial))
+        raise
+    request.agent.proxy_refusals.accepted(report.proxy_id)
     return Reply.of(True)  # noqa: FBT003 - the value is the answer
 
 
