@@ -242,6 +242,7 @@ def _assemble_agent(
         reread=reread,
         cpus=os.cpu_count() or 1,
         check_tls=check_tls(config, port.security),
+        tls_in_use=port.security.files_in_use,
         tokens=tokens,
     )
     LeafMetrics(port.metrics, host.leaves)

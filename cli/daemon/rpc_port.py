@@ -155,7 +155,8 @@ class RPCPort:
 
     def self_check(self) -> SelfCheck:
         """What the current configuration exposes, for ``lictor doctor``."""
-        return self_check(self._config, self._runtime.disk, foreign=self.identity.foreign_agents())
+        foreign, in_use = self.identity.foreign_agents(), self.security.files_in_use()
+        return self_check(self._config, self._runtime.disk, foreign=foreign, in_use=in_use)
 
     def _handshake(self, purpose: str, datacenter: str = "") -> Handshake:
         config = self._config

@@ -20,6 +20,7 @@ from lictor.registry.cluster.keyring import (
 )
 from lictor.registry.config import AgentConfig, debug_config
 from lictor.registry.config.exposure import self_check
+from lictor.registry.config.tls_files import TLSFiles
 from lictor.registry.errors import InvalidConfig, Refused
 from lictor.registry.membership.coordinates import Coordinate
 from lictor.registry.membership.errors import MembershipError
@@ -82,6 +83,7 @@ class AgentFacade(Agent):
         reread: Callable[[], Awaitable[None]],
         tokens: AgentTokens | None = None,
         check_tls: CheckTLS = SYSTEM_TLS,
+        tls_in_use: Callable[[], tuple[TLSFiles, ...]] = tuple,
     ) -> None:
         """``tokens`` is ``None`` when ACLs are disabled."""
         own: Server | RemoteServers | TokenScopedBackend = server
@@ -107,6 +109,7 @@ class AgentFacade(Agent):
         self._cpus = cpus
         self._leave = leave
         self._reread = reread
+        self._tls_in_use = tls_in_use
         self.leaves = LeafCerts(runtime, others, datacenter=config.datacenter, make_key=_make_key)
         self.reporter = HealthReporter(
             server,
@@ -352,7 +355,9 @@ class AgentFacade(Agent):
     def self_check(self) -> SelfCheck:
         """What the configuration exposes, for ``lictor doctor``."""
         foreign = self.cluster.identity.foreign_agents() if self.cluster is not None else {}
-        return self_check(self._config, self._runtime.disk, foreign=foreign)
+        return self_check(
+            self._config, self._runtime.disk, foreign=foreign, in_use=self._tls_in_use()
+        )
 
     def debug_config(self) -> Mapping[str, Any]:
         """``DebugConfig`` of ``/v1/agent/self``: settings, secrets hidden."""

@@ -9,18 +9,22 @@ from pathlib import Path
 from typing import Final
 
 from lictor.raft.storage.interfaces import DIVERGED
-from lictor.registry.model.operator import SelfCheck
+from lictor.registry.model.operator import IN_USE, SelfCheck
 from lictor.runtime.interfaces import Disk
 
 from .agent import AgentConfig
+from .tls_files import TLSFiles, periods, read_tls_files
 
 LAN_KEYRING: Final = Path("serf/local.keyring")
 
 
-def self_check(config: AgentConfig, disk: Disk, *, foreign: dict[str, str]) -> SelfCheck:
+def self_check(
+    config: AgentConfig, disk: Disk, *, foreign: dict[str, str], in_use: tuple[TLSFiles, ...] = ()
+) -> SelfCheck:
     """The exposure of an agent with this configuration, and what its files show.
 
-    ``foreign`` has the agents of other clusters that it has refused.
+    ``foreign`` has the agents of other clusters that it has refused, and ``in_use`` what its TLS
+    files held when it loaded them.
     """
     is_anonymous = not config.acl.enabled or config.acl.default_policy == "allow"
     listeners = config.listeners.http
@@ -29,10 +33,8 @@ def self_check(config: AgentConfig, disk: Disk, *, foreign: dict[str, str]) -> S
     remote = [each.text for each in listeners if not (each.is_unix or _is_loopback(each.host))]
     is_open = is_anonymous and not config.http_config.allow_write_http_from
     why = open_port_reason(config, disk.names)
-    files = {
-        each.cert_file for each in (config.tls.internal_rpc, config.tls.https, config.tls.grpc)
-    }
-    periods = {path: _validity(Path(path), disk) for path in sorted(files) if path}
+    valid = periods(read_tls_files(config.tls, disk))
+    valid |= {it + IN_USE: used for it, used in periods(in_use).items() if used != valid.get(it)}
     return SelfCheck(
         open_server_port=why and f"its server port {config.listeners.rpc.text} is open: {why}",
         open_api=remote[0] if remote and is_open else "",
@@ -40,8 +42,8 @@ def self_check(config: AgentConfig, disk: Disk, *, foreign: dict[str, str]) -> S
         connect_enabled=config.connect.enabled,
         foreign_agents=foreign,
         diverged=_diverged(config, disk),
-        certificates={path: end for path, (_, end) in periods.items()},
-        certificate_starts={path: start for path, (start, _) in periods.items()},
+        certificates={path: end for path, (_, end) in valid.items()},
+        certificate_starts={path: start for path, (start, _) in valid.items()},
     )
 
 
@@ -87,14 +89,3 @@ def _has_keyring(config: AgentConfig, names: Callable[[Path], Sequence[str]]) ->
     with suppress(OSError):  # not there yet, or not readable by the user who validates
         return LAN_KEYRING.name in names(Path(config.data_dir) / LAN_KEYRING.parent)
     return False
-
-
-def _validity(path: Path, disk: Disk) -> tuple[int, int]:
-    """From and until when all certificates in ``path`` are valid; zeros if it cannot be read."""
-    from lictor.connect.ca.certificates import chain_validity  # saves 7 MB without a mesh
-
-    try:
-        period = chain_validity(disk.read(path) or b"")
-    except (OSError, ValueError):
-        return 0, 0
-    return period.not_before, period.not_after

@@ -13,6 +13,7 @@ from lictor.connect.discovery.gateway_entries import (
     InlineCertificate,
 )
 from lictor.registry.limits.budget import metered, spend
+from lictor.registry.model.operator import IN_USE
 
 from .cluster import self_checks
 from .facts import Facts, Finding, Skipped, Unknown, error, known, warning
@@ -29,10 +30,12 @@ MAX_SKEW: Final = 60.0
 
 
 def agent_certificates(facts: Facts) -> Iterator[Finding]:
-    """Agent certificates are valid for 30 more days."""
+    """The certificates and CAs of agents are valid for 30 more days."""
     for node, check in self_checks(facts):
         for path, expiry in check.certificates.items():
             subject, fix = f"{node}: {path}", "Replace the file and run `lictor reload`."
+            if path.endswith(IN_USE):
+                fix = "The file has changed since the agent loaded it. Run `lictor reload` there."
             if expiry:
                 yield from expiring(subject, expiry, facts.now, fix)
             else:

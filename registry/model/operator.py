@@ -388,6 +388,10 @@ class SignedIntermediate(Record, frozen=True, kw_only=True):
     root: CARoot
 
 
+IN_USE: Final = " (as loaded)"
+"""Follows the path of a certificate that is still in use, although its file has changed."""
+
+
 class SelfCheck(Record, frozen=True, kw_only=True):
     """What an agent knows about its own exposure, for ``lictor doctor``."""
 
@@ -399,7 +403,7 @@ class SelfCheck(Record, frozen=True, kw_only=True):
     """Whether a script check can be registered without a token."""
     connect_enabled: bool = False
     certificates: dict[str, int] = msgspec.field(default_factory=dict)
-    """By file, when its TLS certificate expires, in seconds since the Unix epoch."""
+    """By file, when its certificate or CA expires, as a Unix time; 0 if it is unreadable."""
     foreign_agents: dict[str, str] = msgspec.field(default_factory=dict)
     """By name and address, why it has recently refused an agent of another cluster."""
     diverged: tuple[str, ...] = ()

@@ -19,6 +19,7 @@ from typing import Any, Final, NamedTuple
 from typing_extensions import override
 
 from lictor.registry.config.security import TLSConfig, TLSDefaults
+from lictor.registry.config.tls_files import TLSFiles, read_tls_files
 from lictor.registry.errors import InvalidConfig
 from lictor.runtime.interfaces import Disk
 from lictor.runtime.tls import Outgoing
@@ -81,6 +82,7 @@ class _Contexts(NamedTuple):
     grpc: ssl.SSLContext | None
     checks: dict[tuple[bool, tuple[str, ...]], ssl.SSLContext]
     """For health checks, by whether they verify and by their ALPN protocols."""
+    files: tuple[TLSFiles, ...]
 
 
 class Security:
@@ -127,6 +129,10 @@ class Security:
         if roots != self._mesh_roots:
             self._mesh_roots = roots
             self._contexts = self._read(self._config)
+
+    def files_in_use(self) -> tuple[TLSFiles, ...]:
+        """What the configured files held when they were last loaded."""
+        return self._contexts.files
 
     def incoming(self) -> ssl.SSLContext | None:
         """The context for the server port; ``None`` without a certificate."""
@@ -187,7 +193,7 @@ class Security:
         return any(kind == "uri" and _AGENT_URI.match(name) for kind, name in _names(stream))
 
     def _read(self, config: TLSConfig) -> _Contexts:
-        rpc = config.internal_rpc
+        rpc, files = config.internal_rpc, read_tls_files(config, self._disk)
         outgoing = anonymous = None
         if rpc.verify_outgoing or rpc.verify_server_hostname:
             outgoing, anonymous = self._client(rpc), self._client(rpc)
@@ -212,6 +218,7 @@ class Security:
             https=self._server(config.https, HTTP1),
             grpc=self._server(config.grpc, ("h2",)) if has_grpc_identity else None,
             checks=checks,
+            files=files,
         )
 
     def _checker(

@@ -1,0 +1,90 @@
+"""The certificates in an agent's TLS files, and when they are valid."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+from functools import lru_cache
+from pathlib import Path
+from typing import NamedTuple
+
+from lictor.runtime.interfaces import Disk
+
+from .security import TLSConfig
+
+
+class TLSFiles(NamedTuple):
+    """The certificates of one interface as PEM, each with its path; empty if unreadable."""
+
+    cert_path: str
+    chain: bytes
+    ca_path: str
+    """Its ``ca_file``, or else its ``ca_path``."""
+    authorities: bytes
+
+
+def read_tls_files(config: TLSConfig, disk: Disk) -> tuple[TLSFiles, ...]:
+    """What the files of each interface hold now."""
+
+    def read(name: str, *, is_directory: bool = False) -> bytes:
+        path = Path(name)
+        with suppress(OSError):  # loading them fails with the reason
+            if name:
+                files = [path / each for each in disk.names(path)] if is_directory else [path]
+                return b"\n".join(map(disk.read, files))
+        return b""
+
+    return tuple(
+        TLSFiles(
+            each.cert_file,
+            read(each.cert_file),
+            each.ca_file or each.ca_path,
+            read(each.ca_file or each.ca_path, is_directory=not each.ca_file),
+        )
+        for each in (config.internal_rpc, config.https, config.grpc)
+    )
+
+
+def periods(interfaces: tuple[TLSFiles, ...]) -> dict[str, tuple[int, int]]:
+    """By path, from and until when its certificates are valid; zeros if they cannot be read."""
+    found: dict[str, tuple[int, int]] = {}
+    for files in interfaces:
+        for path, period in _periods(files):
+            found[path] = min(period, found.get(path, period), key=lambda each: each[1])
+    return found
+
+
+def _periods(files: TLSFiles) -> Iterator[tuple[str, tuple[int, int]]]:
+    if files.cert_path:
+        yield files.cert_path, _chain_period(files.chain)
+    if files.ca_path:
+        yield files.ca_path, (0, _trusted_until(files.authorities, files.chain))
+
+
+def _chain_period(pem: bytes) -> tuple[int, int]:
+    from lictor.connect.ca.certificates import chain_validity  # saves 7 MB without TLS
+
+    try:
+        period = chain_validity(pem)
+    except ValueError:
+        return 0, 0
+    return period.not_before, period.not_after
+
+
+@lru_cache(maxsize=8)
+def _trusted_until(authorities: bytes, chain: bytes) -> int:
+    """When the CA that signed ``chain`` expires; if that is none of them, when the last does.
+
+    A bundle keeps an old CA beside its successor, so the earliest expiry is no fault.
+    """
+    from cryptography import x509  # saves 7 MB without TLS
+
+    try:
+        trusted = x509.load_pem_x509_certificates(authorities)
+    except ValueError:
+        return 0
+    issuers = set()
+    with suppress(ValueError):  # there may be no cert_file
+        issuers = {each.issuer for each in x509.load_pem_x509_certificates(chain)}
+    needed = [each for each in trusted if each.subject in issuers] or trusted
+    return int(max(each.not_valid_after_utc for each in needed).timestamp())
