@@ -21,6 +21,10 @@ log = structlog.get_logger("dns")
 
 DNS_PORT: Final = 53
 
+MISSED_QUERIES: Final = 3
+LOG_INTERVAL: Final = 15.0
+"""Seconds between two warnings about one recursor."""
+
 
 def parse_recursor(text: str) -> tuple[str, int]:
     """Host and port of a recursor: ``10.0.0.1``, ``10.0.0.1:53``, ``::1`` or ``[::1]:53``.
@@ -62,6 +66,8 @@ class Recursors:
         self._runtime = runtime
         self._timeout = timeout
         self._strategy = strategy
+        self._silences: dict[tuple[str, int], tuple[int, float]] = {}
+        """By recursor: the queries since its last reply, and when that is next logged."""
 
     def __bool__(self) -> bool:
         return bool(self._addresses)
@@ -127,7 +133,20 @@ class Recursors:
         finally:
             if transport is not None:
                 transport.close()
+        if exchange.reply is None:
+            self._note_silence(host, port)
+        else:
+            self._silences.pop((host, port), None)
         return exchange.reply
+
+    def _note_silence(self, host: str, port: int) -> None:
+        """One slow name is no fault of the recursor, so it must miss several queries in a row."""
+        now = self._runtime.clock.now()
+        missed, due = self._silences.get((host, port), (0, now))
+        if missed + 1 >= MISSED_QUERIES and now >= due:
+            log.warning("recursor does not answer", server=f"{host} port {port}")
+            due = now + LOG_INTERVAL
+        self._silences[host, port] = missed + 1, due
 
 
 def _is_conclusive(reply: bytes) -> bool:

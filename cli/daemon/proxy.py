@@ -117,6 +117,7 @@ async def _serve(address: AgentAddress, plan: Plan, runtime: Runtime, logger: Ac
             partial(_status, feed, supervisor),
             supervisor.report,
             partial(_serves_http, feed),
+            partial(_http_upstreams, feed),
         )
         running = asyncio.ensure_future(supervisor.run())
         tasks = [
@@ -172,6 +173,11 @@ def _status(feed: ConfigWatcher, supervisor: Supervisor) -> ProxyReport | None:
 def _serves_http(feed: ConfigWatcher) -> bool:
     public = feed.snapshot.public if feed.snapshot else None
     return public is not None and public.protocol == HTTP
+
+
+def _http_upstreams(feed: ConfigWatcher) -> list[str]:
+    upstreams = feed.snapshot.upstreams if feed.snapshot else ()
+    return [each.name for each in upstreams if each.protocol == HTTP]
 
 
 async def wait_for_network_loss(clock: Clock, agent: str) -> None:

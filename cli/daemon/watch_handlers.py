@@ -17,7 +17,7 @@ import urllib.error
 import urllib.request
 from base64 import b64encode
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Final, TypeAlias
 from urllib.parse import unquote_to_bytes, urlsplit
 
@@ -43,6 +43,7 @@ SHOWN_BYTES: Final = 4096
 HTTP_TIMEOUT: Final = 10.0
 CHUNK_BYTES: Final = 64 * 1024
 _HTTP_HANDLER_KEYS: Final = {"path", "method", "header", "timeout", "tls_skip_verify"}
+_NAMING_KEYS: Final = ("type", "key", "prefix", "service", "service_id", "state", "name")
 
 Handle: TypeAlias = Callable[[str, bytes], None]
 """Takes the index and the view in JSON; raises nothing."""
@@ -58,6 +59,8 @@ class Watch:
     handle: Handle
     agent: Settings
     """The connection settings for its queries."""
+    name: str = ""
+    """Its type and target, for the log."""
 
 
 def watches_of(
@@ -110,7 +113,7 @@ def _reachable(address: Listen) -> Listen:
 def _follow(watch: Watch, ended: threading.Event) -> None:
     def on_error(text: str) -> None:
         if not ended.is_set():
-            log.error("watch failed", reason=text)
+            log.error("watch failed", watch=watch.name, reason=text)
 
     watcher = Watcher(Client(watch.agent), watch.view, on_error=on_error, ended=ended)
     while True:
@@ -123,7 +126,7 @@ def _follow(watch: Watch, ended: threading.Event) -> None:
 # -- handlers -------------------------------------------------------------------------------------
 
 
-def _script(command: Sequence[str], shown: str) -> Handle:
+def _script(command: Sequence[str], shown: str, watch: str) -> Handle:
     """Runs ``command`` with the view on its stdin."""
 
     def handle(index: str, body: bytes) -> None:
@@ -133,12 +136,14 @@ def _script(command: Sequence[str], shown: str) -> Handle:
             code = _run(command, variables, body, tail)
         except OSError as error:
             reason = f"fork/exec {command[0]}: {go_error(error)}"
-            log.error("watch handler not started", handler=shown, error=reason)  # noqa: TRY400
+            log.error("watch handler not started", watch=watch, handler=shown, error=reason)  # noqa: TRY400
             return
         output = tail.content.decode(errors="replace")
         if code:
             reason = f"exit status {code}" if code > 0 else f"signal {-code}"
-            log.error("watch handler failed", handler=shown, error=reason, output=output)
+            log.error(
+                "watch handler failed", watch=watch, handler=shown, error=reason, output=output
+            )
         else:
             log.debug("watch handler done", handler=shown, output=output)
 
@@ -175,6 +180,7 @@ class Post:
     headers: Mapping[str, str]
     timeout: float
     verify: bool
+    watch: str = ""
 
     @property
     def shown(self) -> str:
@@ -184,6 +190,7 @@ class Post:
     def __call__(self, index: str, body: bytes) -> None:
         """Send the request and log the result."""
         headers = {**self.headers, "Content-Type": "application/json", "X-Consul-Index": index}
+        named = log.bind(watch=self.watch, handler=self.shown)
         try:
             request = urllib.request.Request(  # noqa: S310  (the operator's own)
                 self.url, data=body, headers=headers, method=self.method
@@ -193,9 +200,9 @@ class Post:
         except urllib.error.HTTPError as error:
             output = error.read(SHOWN_BYTES).decode(errors="replace")
             status = error.code
-            log.error("watch handler failed", handler=self.shown, status=status, output=output)  # noqa: TRY400
+            named.error("watch handler failed", status=status, output=output)
         except (OSError, ValueError, http.client.HTTPException) as error:
-            log.error("watch handler not reached", handler=self.shown, error=str(error))  # noqa: TRY400
+            named.error("watch handler not reached", error=str(error))
         else:
             log.debug("watch handler done", handler=self.shown, output=output)
 
@@ -213,9 +220,10 @@ class Post:
 
 def _watch(definition: Mapping[str, Any], agent: Settings) -> Watch:
     rest = {name.lower(): value for name, value in definition.items()}
+    name = " ".join(str(rest[key]) for key in _NAMING_KEYS if rest.get(key))
     try:
-        handle = _handler(rest)
-        common = {name: _take(rest, name, str, "") for name in ("datacenter", "token")}
+        handle = _handler(rest, name)
+        common = {key: _take(rest, key, str, "") for key in ("datacenter", "token")}
         stale = _take(rest, "stale", bool, default=False)
         kind = _take(rest, "type", str, "")
         if not kind:
@@ -226,7 +234,7 @@ def _watch(definition: Mapping[str, Any], agent: Settings) -> Watch:
     except Failure as failure:
         shown = to_json(without_secrets(definition))
         raise InvalidConfig(f"Failed to parse watch ({shown}): {failure}") from failure
-    return Watch(view, handle, msgspec.structs.replace(agent, stale=stale, **common))
+    return Watch(view, handle, msgspec.structs.replace(agent, stale=stale, **common), name)
 
 
 def _take(rest: dict[str, Any], name: str, kind: type, default: Any) -> Any:
@@ -253,7 +261,7 @@ def _parameters(rest: dict[str, Any]) -> dict[str, Any]:
     return rest
 
 
-def _handler(rest: dict[str, Any]) -> Handle:
+def _handler(rest: dict[str, Any], watch: str) -> Handle:
     kind = rest.pop("handler_type", "script")
     line, words = rest.pop("handler", None), rest.pop("args", None)
     if kind == "http":
@@ -261,29 +269,30 @@ def _handler(rest: dict[str, Any]) -> Handle:
         if settings is None:
             raise Failure("Handler type 'http' requires 'http_handler_config' to be set")
         try:
-            return _post(settings[0] if isinstance(settings, list) and settings else settings)
+            first = settings[0] if isinstance(settings, list) and settings else settings
+            return replace(_post(first), watch=watch)
         except Failure as failure:
             raise Failure(f"Failed to parse 'http_handler_config': {failure}") from failure
     if kind != "script":
         raise InvalidConfig(f"Handler type '{kind}' not recognized")
     if line is not None and words is not None:
         raise InvalidConfig("Only one watch handler allowed")
-    return _command(words, line)
+    return _command(words, line, watch)
 
 
-def _command(words: Any, line: Any) -> Handle:
+def _command(words: Any, line: Any, watch: str) -> Handle:
     """A handler that runs ``words`` directly, or ``line`` through the shell."""
     if words is not None:
         words = [words] if isinstance(words, str) else words
         if not isinstance(words, list) or not all(isinstance(word, str) for word in words):
             raise InvalidConfig("Watch args must be a list of strings")
         if words:
-            return _script(words, " ".join(words))
+            return _script(words, " ".join(words), watch)
     if not isinstance(line, str | None):
         raise InvalidConfig("Watch handler must be a string")
     if not line:
         raise InvalidConfig("Must define a watch handler")
-    return _script([os.environ.get("SHELL") or "/bin/sh", "-c", line], line)
+    return _script([os.environ.get("SHELL") or "/bin/sh", "-c", line], line, watch)
 
 
 def _without_credentials(url: str) -> tuple[str, dict[str, str]]:

@@ -280,7 +280,9 @@ class LocalState:
             return []
         check.record = msgspec.structs.replace(before, status=status, output=output)
         self._note_health(check, now)
-        published = status != before.status or self.output_deferral <= 0
+        # a new check is critical already, so its first failure changes only the output
+        gives_cause = status == CRITICAL and bool(output) and not check.published.output
+        published = status != before.status or gives_cause or self.output_deferral <= 0
         if published:
             check.published, check.publish_at = check.record, None
         elif check.publish_at is None:

@@ -20,6 +20,7 @@ from lictor.registry.limits.budget import metered
 from lictor.registry.model.records import AnyConfigEntry
 from lictor.registry.queries.handlers.central_config import mode_of
 
+from .cluster import first_names
 from .facts import Facts, Skipped, known
 
 PROXY: Final = "connect-proxy"
@@ -125,24 +126,28 @@ def _served(route: HTTPRoute | TCPRoute) -> Iterator[str]:
 def branches(facts: Facts, calls: Iterable[Call]) -> Iterator[tuple[Call, list[Target]]]:
     """Each call with the target and failovers of each resolver that gets some of its traffic.
 
-    A chain that leads through a service which the token cannot read is left out.
-
     Raises:
-        Skipped: after the last, if a chain cannot be compiled.
+        Skipped: after the last, if a chain cannot be compiled, or leads through a service that
+            the token cannot read.
     """
     entries, home = ListedEntries(known(facts.entries)), facts.datacenter
     by_start: dict[tuple[str, str], list[Call]] = defaultdict(list)
     for call in metered(calls):
         by_start[call.destination, call.datacenter].append(call)
     conflict = ""
+    unseen: list[str] = []
     for (name, datacenter), callers in metered(by_start.items()):
         try:
             chain = compile_chain(entries, name, datacenter=datacenter, trust_domain="", home=home)
         except NoChain as error:
-            conflict = f"the config entries of {name} conflict: {error}"
+            if facts.authorizer.allows_all("service", "", "read"):
+                conflict = f"the config entries of {name} conflict: {error}"
+            else:  # an entry that it needs is hidden, such as the protocol of a redirect's target
+                unseen += (call.subject for call in callers)
             continue
         services = {name, *(each.service for each in chain.targets.values())}
         if not all(facts.authorizer.allows("service", each, "read") for each in services):
+            unseen += (call.subject for call in callers)
             continue
         reached = [chain.start_node]
         for key in reached:
@@ -155,3 +160,6 @@ def branches(facts: Facts, calls: Iterable[Call]) -> Iterator[tuple[Call, list[T
                 yield from ((call, targets) for call in metered(callers))
     if conflict:
         raise Skipped(conflict)
+    if unseen:
+        why = "not seen, it leads to a service that the token cannot read"
+        raise Skipped(f"{first_names(unseen)}: {why}")

@@ -17,6 +17,7 @@ from . import (
     mesh,
     outcomes,
     remote_upstreams,
+    traffic,
 )
 from .facts import CheckResult, Facts, Finding, Skipped
 
@@ -74,10 +75,13 @@ CHECKS: Final[dict[str, dict[str, Check]]] = {
         "proxy-unsupported-setting": mesh.unsupported_settings,
         "proxy-rejected-config": mesh.rejected_configuration,
         "proxy-token-denied": mesh.denied_proxies,
+        "traffic-failing": traffic.failing_edges,
+        "traffic-denied": traffic.denied_edges,
     },
     "datacenters": {
         "datacenter-unreachable": federation.unreachable_datacenters,
         "primary-mismatch": federation.different_primaries,
+        "default-policy-mismatch": federation.different_default_policies,
         "trust-domain-mismatch": federation.different_trust_domains,
         "datacenter-not-federated": federation.unfederated_secondaries,
         "replication-halted": federation.halted_streams,
@@ -109,6 +113,8 @@ READS: Final[dict[str, tuple[Resource, ...]]] = {
     "proxy-unsupported-setting": _CATALOG,
     "proxy-rejected-config": _CATALOG,
     "proxy-token-denied": _CATALOG,
+    "traffic-failing": _CATALOG,
+    "traffic-denied": (*_CATALOG, "intentions"),
 }
 """The checks of lists that ACLs filter. Each passes only if the token reads all of these."""
 

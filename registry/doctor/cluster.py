@@ -165,6 +165,8 @@ def version_skew(facts: Facts) -> Iterator[Finding]:
     for server in () if isinstance(facts.servers, Unknown) else facts.servers:
         if server.reachable and server.format_version < FORMAT_VERSION:
             yield warning(server.name, "it is older, so newer settings cannot be written", fix)
+    if failed := [member.name for member in known(facts.members) if member.is_failed]:
+        raise Skipped(f"{first_names(failed)}: {UNSEEN['unreachable']}")
 
 
 def first_names(names: list[str]) -> str:
@@ -174,7 +176,7 @@ def first_names(names: list[str]) -> str:
 
 
 def require_all_agents(facts: Facts) -> None:
-    """Raise Skipped unless every server and live client agent has told its health."""
+    """Raise Skipped unless every server and client agent has told its health."""
     unseen: dict[str, list[str]] = defaultdict(list)
     for report in known(facts.agents):
         if report.state != "reported":

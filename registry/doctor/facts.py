@@ -12,7 +12,7 @@ from lictor.connect.telemetry import ProxyStatus
 from lictor.registry.acl.authorizer import Authorizer
 from lictor.registry.model.federation import StreamReport
 from lictor.registry.model.history import HistoryStatus
-from lictor.registry.model.operator import AgentReport, SelfCheck, ServerReport
+from lictor.registry.model.operator import AgentReport, SelfCheck, ServerReport, Traffic
 from lictor.registry.model.records import CRITICAL, PASSING, AnyConfigEntry, CheckServiceNode
 from lictor.registry.model.responses import CARoots
 
@@ -69,6 +69,8 @@ class Datacenter:
     roots: CARoots | Unknown
     has_gateway: bool | Unknown
     """Whether it has a healthy mesh gateway."""
+    default_policy: str | Unknown
+    """Its ``acl.default_policy``; ``allow`` without ACLs."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,7 +99,7 @@ class Facts:
     agent: SelfCheck | Unknown
     servers: Sequence[ServerReport] | Unknown
     agents: Sequence[AgentReport] | Unknown
-    """The servers and the live client agents."""
+    """The servers and the client agents; a failed one is ``unreachable``."""
     members: Sequence[Member] | Unknown
     instances: Sequence[CheckServiceNode] | Unknown
     roots: CARoots | Unknown
@@ -110,6 +112,7 @@ class Facts:
     postdated_leaves: Mapping[str, tuple[float, bool]]
     """The agent's leaves that are not valid yet, by service: the start, and if another works."""
     history: HistoryStatus | Unknown
+    traffic: Traffic | Unknown
     remote_instances: Mapping[str, Sequence[CheckServiceNode] | Unknown] = field(
         default_factory=dict
     )

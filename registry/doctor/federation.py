@@ -103,6 +103,26 @@ def different_primaries(facts: Facts) -> Iterator[Finding]:
             )
 
 
+def different_default_policies(facts: Facts) -> Iterator[Finding]:
+    """Datacenters that share ACLs and intentions have the same default policy."""
+    own = _own(facts)
+    policies = {
+        it.name: it.default_policy
+        for it in _others(facts)
+        if isinstance(it.primary, Unknown) or it.primary == known(own.primary)
+    }
+    for name, theirs in each_known(
+        it if isinstance(it, Unknown) else (name, it) for name, it in policies.items()
+    ):
+        if theirs != (ours := known(own.default_policy)):
+            yield warning(
+                name,
+                f"its default policy is {theirs}, and that of {own.name} is {ours}, so the same "
+                "tokens and intentions allow different things",
+                "Give acl.enabled and acl.default_policy the same values on all agents.",
+            )
+
+
 def different_trust_domains(facts: Facts) -> Iterator[Finding]:
     """All datacenters are in the same trust domain."""
     for name, theirs in each_known(map(_named_roots, _others(facts))):

@@ -8,7 +8,12 @@ from typing import Final
 
 from lictor.connect.telemetry import TOKEN_DENIED
 from lictor.registry.limits.budget import metered
-from lictor.registry.model.records import CRITICAL
+from lictor.registry.model.records import (
+    CRITICAL,
+    NODE_MAINTENANCE,
+    SERVICE_MAINTENANCE_PREFIX,
+    HealthCheck,
+)
 
 from .cluster import first_names
 from .facts import Facts, Finding, Skipped, Unknown, error, known, require_all_nodes, warning
@@ -23,20 +28,39 @@ def unhealthy_services(facts: Facts) -> Iterator[Finding]:
     """Every service has a healthy instance."""
     require_all_nodes(facts)
     healthy: set[str] = set()
-    causes: dict[str, list[str]] = defaultdict(list)
+    causes: dict[str, list[HealthCheck]] = defaultdict(list)
     for instance in metered(known(facts.instances)):
-        check = next((each for each in instance.checks if each.status == CRITICAL), None)
-        if check is None:
-            healthy.add(instance.service.name)
+        if critical := [each for each in instance.checks if each.status == CRITICAL]:
+            causes[instance.service.name].append(max(critical, key=_is_maintenance))
         else:
-            output = " ".join(check.output[:MAX_OUTPUT].split()) or "no output"
-            causes[instance.service.name].append(f"{check.name} on {instance.node.name}: {output}")
+            healthy.add(instance.service.name)
     for name in sorted(causes.keys() - healthy):
+        checks = causes[name]
+        check = min(checks, key=_is_maintenance)
+        if _is_maintenance(check):
+            yield warning(
+                name,
+                f"all of its {len(checks)} instances are in maintenance; on {check.node}: "
+                f"{_one_line(check.notes)}",
+                "End it with `lictor maint -disable` when the work is done.",
+            )
+            continue
+        output = _one_line(check.output) or "it has reported no result, or one without output"
         yield error(
             name,
-            f"none of its {len(causes[name])} instances passes its checks; {causes[name][0]}",
+            f"none of its {len(checks)} instances passes its checks; "
+            f"{check.name} on {check.node}: {output}",
             "Start an instance or correct the check. Deregister the service if it is gone.",
         )
+
+
+def _is_maintenance(check: HealthCheck) -> bool:
+    name = check.check_id
+    return name == NODE_MAINTENANCE or name.startswith(SERVICE_MAINTENANCE_PREFIX)
+
+
+def _one_line(text: str) -> str:
+    return " ".join(text[:MAX_OUTPUT].split())
 
 
 def uninitialized_ca(facts: Facts) -> Iterator[Finding]:

@@ -9,7 +9,7 @@ from typing import Final, Literal, NamedTuple
 
 from lictor.connect.discovery.chain import Target
 from lictor.connect.discovery.config_entries import TerminatingGateway
-from lictor.connect.intentions.match import WILDCARD, Rule, decide
+from lictor.connect.intentions.match import WILDCARD, Rule, Verdict, decide
 from lictor.registry.errors import Refused
 from lictor.registry.filter import HEALTH_FIELDS, apply_filter
 from lictor.registry.limits.budget import metered
@@ -87,6 +87,23 @@ class Catalog:
         return DeadEnd(
             "unhealthy", f"its terminating gateway {gateways[0]} has no healthy instance"
         )
+
+
+class RuleIndex:
+    """The intentions, by their two ends."""
+
+    def __init__(self, facts: Facts) -> None:
+        self._default_allow = facts.default_allow
+        self._by_ends: dict[tuple[str, str], list[Rule]] = defaultdict(list)
+        for rule in metered(known(facts.intentions)):
+            self._by_ends[rule.source, rule.destination.lower()].append(rule)
+
+    def verdict(self, source: str, destination: str) -> Verdict:
+        """The decision on a connection."""
+        name, default = destination.lower(), self._default_allow
+        ends = ((source, name), (WILDCARD, name), (source, WILDCARD), (WILDCARD, WILDCARD))
+        rules = [rule for each in ends for rule in self._by_ends.get(each, ())]
+        return decide(rules, source=source, destination=destination, default_allow=default)
 
 
 def _among(instances: Sequence[CheckServiceNode], target: Target) -> DeadEnd | None:
@@ -220,22 +237,18 @@ def denied_backends(facts: Facts) -> Iterator[Finding]:
 
 def _denials(facts: Facts, calls: list[Call], caller: str, other_fix: str) -> Iterator[Finding]:
     """The intentions of the service at which a call ends decide, not those of its declared name."""
-    by_ends: dict[tuple[str, str], list[Rule]] = defaultdict(list)
-    for rule in metered(known(facts.intentions)):
-        by_ends[rule.source, rule.destination.lower()].append(rule)
+    rules = RuleIndex(facts)
     governed = {facts.datacenter, *sharing_intentions(facts)}
     unknown = ""
     for call, targets in branches(facts, calls):
         for target in targets:
-            source, service, name = call.source, target.service, target.service.lower()
+            source, service = call.source, target.service
             if target.external or not facts.authorizer.allows("intentions", service, "read"):
                 continue
             if target.datacenter not in governed:
                 unknown = f"the intentions of {target.datacenter} are not known here"
                 continue
-            ends = ((source, name), (WILDCARD, name), (source, WILDCARD), (WILDCARD, WILDCARD))
-            rules = [rule for each in ends for rule in by_ends.get(each, ())]
-            if reason := _denial(facts, rules, source, service):
+            if reason := _denial(rules.verdict(source, service), default=facts.default_allow):
                 is_failover = service != targets[0].service
                 verb = "fails over" if is_failover else "leads"
                 way = "" if service == call.destination else f"it {verb} to {service}, and "
@@ -249,10 +262,8 @@ def _denials(facts: Facts, calls: list[Call], caller: str, other_fix: str) -> It
         raise Skipped(unknown)
 
 
-def _denial(facts: Facts, rules: list[Rule], source: str, destination: str) -> str:
-    """Why nothing that ``source`` sends is allowed; empty if something is."""
-    default = facts.default_allow
-    verdict = decide(rules, source=source, destination=destination, default_allow=default)
+def _denial(verdict: Verdict, *, default: bool) -> str:
+    """Why nothing that the caller sends is allowed; empty if something is."""
     if verdict.allowed:
         return ""
     if verdict.layer == 4:

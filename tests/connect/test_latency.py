@@ -81,3 +81,13 @@ def test_invalid_fine_buckets_are_refused(first, counts):
     fine = FineLatencies(first=first, counts=counts)
     edge = msgspec.structs.replace(envoy([1])[0], fine_latencies=fine)
     assert report_error(ProxyReport(proxy_id="p", service="web", data_plane="envoy", edges=(edge,)))
+
+
+def test_the_connection_of_an_unfinished_request_is_no_tcp_edge():
+    tally = stats.Tally()
+    for upstream in ("api", "db"):
+        tally.observe(stats.CONNECT_SECONDS, 0.001, "outbound", upstream)
+    found = edges_between(
+        stats.Report(), tally.report(), "web", serves_http=True, http_upstreams=["api"]
+    )
+    assert [(each.destination, each.protocol) for each in found] == [("db", "tcp")]

@@ -9,6 +9,10 @@ from pathlib import Path
 
 import pytest
 import trustme
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from support import doctor_faults
 from support.polling import eventually
 from support.simulated_acl import READER, WRITER, with_tokens
@@ -116,6 +120,46 @@ async def test_faults_of_services_and_proxies(cluster, world):
     await finds(cluster)
 
 
+@simulated(1, **SAFE)
+async def test_a_service_without_a_healthy_instance_has_its_cause(cluster):
+    await put(cluster, "agent/service/register", {"Name": "db", "Check": {"TTL": "1h"}})
+    await finds(cluster, "service-no-healthy-instance")
+    await put(cluster, "agent/check/fail/service:db?note=refused", b"")
+    await asyncio.sleep(3)
+    (found,) = await finds(cluster, "service-no-healthy-instance")
+    assert (found["Severity"], "s0: refused" in found["Cause"]) == ("error", True)
+
+    await put(cluster, "agent/service/maintenance/db?enable=true&reason=vacuum", b"")
+    await asyncio.sleep(3)
+    (found,) = await finds(cluster, "service-no-healthy-instance")
+    assert found["Severity"] == "warning"
+    assert all(word in found["Cause"] for word in ("maintenance", "vacuum"))
+
+
+@simulated(1, **SAFE)
+async def test_faults_that_only_the_traffic_shows(cluster):
+    async def count(protocol, caller, callee):
+        await asyncio.sleep(70)
+        edge = {"Source": "web", "Destination": "api", "Protocol": protocol, "Requests": 20}
+        ends = [caller | {"Direction": "outbound"}, callee | {"Direction": "inbound"}]
+        await report(cluster, Edges=[edge | each for each in ends])
+
+    await count("http", {"Failures": 20}, {})
+    assert (await finds(cluster, "traffic-failing"))[0]["Subject"] == "web => api"
+    await count("tcp", {}, {"Failures": 20})
+    await finds(cluster, "traffic-failing")
+    await intend(cluster, "web", "api", "deny")
+    await count("http", {"Failures": 5}, {"Denied": 10})
+    assert not await findings(cluster)
+
+    await put(cluster, "config", {"Kind": "service-defaults", "Name": "api", "Protocol": "http"})
+    sources = [{"Name": "web", "Permissions": [{"Action": "deny", "HTTP": {"PathPrefix": "/v2"}}]}]
+    await put(cluster, "config", {"Kind": "service-intentions", "Name": "api", "Sources": sources})
+    assert (await finds(cluster, "traffic-denied"))[0]["Severity"] == "warning"
+    await count("http", {}, {"Denied": 20})
+    assert (await finds(cluster, "traffic-denied"))[0]["Severity"] == "error"
+
+
 @simulated(3, **SAFE, **{"autopilot.max_trailing_logs": 10})
 async def test_faults_of_servers(cluster, world):
     await finds(cluster)
@@ -156,6 +200,9 @@ async def test_faults_of_client_agents(cluster):
     assert "1.20.0 on old" in (await finds(cluster, "version-skew"))[0]["Cause"]
     cluster.crash("old")
     assert (await finds(cluster, "member-failed"))[0]["Subject"] == "old"
+    found = {it["Code"]: it for it in (await cluster.get("s0", "/v1/lictor/doctor"))["Checks"]}
+    for code in (*CHECKS["agents"].keys() - {"member-failed"}, "agent-certificate-expiring"):
+        assert (found[code]["Status"], "old: " in found[code]["Reason"]) == ("skipped", True)
 
 
 @simulated(3, **SAFE)
@@ -212,6 +259,60 @@ async def test_an_agent_certificate_at_either_end_of_its_validity(
     await cluster.start_client(**{f"tls.https.{n}": str(tmp_path / n) for n in files})
     (found,) = await finds(cluster, code, at="c")
     assert found["Severity"] == severity
+
+
+def install(world, name, directory, **contents):
+    """Write files for the agent ``name``, and return them as its HTTPS settings."""
+    for setting, pem in contents.items():
+        (directory / setting).write_bytes(pem)
+        world.host(name).disk.write_atomic(directory / setting, pem)
+    return {f"tls.https.{setting}": str(directory / setting) for setting in contents}
+
+
+def identity(world, days):
+    end = datetime.fromtimestamp(world.host("s0").runtime.clock.wall() + days * DAY, UTC)
+    issued = trustme.CA().issue_cert("c", not_before=end - timedelta(days=400), not_after=end)
+    pems = issued.cert_chain_pems[0], issued.private_key_pem
+    return {"cert_file": pems[0].bytes(), "key_file": pems[1].bytes()}
+
+
+@pytest.mark.parametrize("name", ["s0", "c"])
+@simulated(1, **SAFE)
+async def test_a_certificate_counts_until_its_replacement_is_loaded(cluster, world, tmp_path, name):
+    settings = install(world, name, tmp_path, **identity(world, days=5))
+    if name == "s0":
+        cluster.crash(name)
+    await (cluster.start if name == "s0" else cluster.start_client)(name, **settings)
+    install(world, name, tmp_path, **identity(world, days=300))
+    await asyncio.sleep(40)
+    (found,) = await finds(cluster, "agent-certificate-expiring")
+    assert found["Subject"].startswith(f"{name}: {tmp_path}/cert_file")
+    await cluster.call(name, "PUT", "/v1/agent/reload")
+    await finds(cluster)
+
+
+@simulated(1, **SAFE)
+async def test_a_ca_file_expires_with_the_ca_that_the_agent_needs(cluster, world, tmp_path):
+    def authority(name, days):
+        key, now = ec.generate_private_key(ec.SECP256R1()), world.host("s0").runtime.clock.wall()
+        subject = x509.Name.from_rfc4514_string(f"CN={name}")
+        start, end = (datetime.fromtimestamp(now + it * DAY, UTC) for it in (-1, days))
+        made = x509.CertificateBuilder(subject, subject, key.public_key(), 1, start, end)
+        made = made.add_extension(x509.SubjectKeyIdentifier(name.encode()), critical=False)
+        made = made.add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
+        pem = made.sign(key, hashes.SHA256()).public_bytes(Encoding.PEM)
+        secret = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
+        issued = trustme.CA.from_pem(pem, secret).issue_cert("c")
+        pems = issued.cert_chain_pems[0], issued.private_key_pem
+        return pem, {"cert_file": pems[0].bytes(), "key_file": pems[1].bytes()}
+
+    (old, of_old), (new, of_new) = authority("old", days=5), authority("new", days=300)
+    await cluster.start_client(**install(world, "c", tmp_path, ca_file=old + new, **of_old))
+    (found,) = await finds(cluster, "agent-certificate-expiring")
+    assert found["Subject"] == f"c: {tmp_path}/ca_file"
+    install(world, "c", tmp_path, **of_new)
+    await cluster.call("c", "PUT", "/v1/agent/reload")
+    await finds(cluster)
 
 
 @simulated(1, **SAFE)

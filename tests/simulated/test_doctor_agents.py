@@ -4,9 +4,10 @@ import asyncio
 
 import pytest
 import structlog
+from support.network_client import resolve
 from support.polling import eventually
 from support.simulated_acl import AGENT, READER, WRITER, grant, with_tokens
-from support.simulated_cluster import simulated
+from support.simulated_cluster import DNS, simulated
 
 from lictor.registry.cluster import tags
 from lictor.registry.errors import InvalidRequest, PermissionDenied, Unavailable
@@ -112,6 +113,16 @@ async def test_a_refused_proxy_is_a_finding_unless_it_is_a_stranger(cluster, mon
     (found,) = (await report_for_a_while((own, deleted)))["Findings"]
     assert own in found["Cause"]
     assert own in (await check(cluster, "proxy-token-denied", token=READER))["Reason"]
+
+
+@simulated(1, recursors=["10.99.0.1"])
+async def test_a_silent_recursor_is_a_finding(cluster, world, monkeypatch):
+    monkeypatch.setattr(COLLECTOR, "of_process", cluster.agents["s0"].host.reporter.conditions)
+    for _ in range(12):
+        await resolve(cluster.network, (world.host("s0").address, DNS), "outside.test", "A")
+        await asyncio.sleep(4)
+    (found,) = (await check(cluster, "agent-keeps-logging"))["Findings"]
+    assert "10.99.0.1" in found["Cause"]
 
 
 @simulated(1)

@@ -277,3 +277,12 @@ async def test_the_remedy_follows_the_error_and_an_older_secondary_is_reported(c
     leader.federation_status = refuse
     assert (await finds(cluster, "datacenter-not-federated"))[0]["Subject"] == "dc2"
     assert (await checks(cluster))["replication-failing"]["Status"] == "skipped"
+
+
+@simulated(1, **MESH, **MANAGED)
+async def test_a_secondary_with_another_default_policy(cluster):
+    settings = {"acl.tokens.replication": ROOT, "acl.tokens.initial_management": None}
+    await cluster.add_datacenter(**SECONDARY | settings | {"acl.default_policy": "allow"})
+    for at, other in (("s0", "dc2"), ("far", "dc1")):
+        (found,) = await finds(cluster, "default-policy-mismatch", at=at, token=ROOT)
+        assert found["Subject"] == other

@@ -66,3 +66,12 @@ async def test_a_team_is_told_of_its_own_faults(own_site):
     async with FAULTS["a_default_subset_matches_nothing"](own_site):
         check = (await checks(own_site, "c0", "shop"))["upstream-dead-end"]
     assert (check["Status"], bool(check["Reason"])) == ("error", True)
+
+
+@on_site
+async def test_a_team_is_told_which_of_its_calls_were_not_seen(own_site):
+    async with FAULTS["a_redirect_names_no_service"](own_site):
+        found = await checks(own_site, "c0", "shop")
+    for code in ("upstream-dead-end", "upstream-not-found", "upstream-denied"):
+        assert found[code]["Status"] == "skipped"
+        assert "shop-web => shop-api" in found[code]["Reason"]

@@ -7,7 +7,7 @@ nothing.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from typing import Final, NamedTuple, cast
 
 import msgspec
@@ -39,6 +39,7 @@ class StatusReporter:
         status: Callable[[], ProxyReport | None],
         metrics: Callable[[], Awaitable[stats.Report]],
         serves_http: Callable[[], bool],
+        http_upstreams: Callable[[], Iterable[str]] = tuple,
     ) -> None:
         """``status`` is the report without traffic; ``None`` until the proxy knows its service."""
         self._agent = agent
@@ -46,6 +47,7 @@ class StatusReporter:
         self._status = status
         self._metrics = metrics
         self._serves_http = serves_http
+        self._http_upstreams = http_upstreams
         self._reported = stats.Report()
         self._reported_at = clock.now()
 
@@ -69,7 +71,11 @@ class StatusReporter:
             certificate_expiry=int(next(expiry, 0)),
             seconds=max(now - self._reported_at, 0.001),
             edges=edges_between(
-                self._reported, metrics, status.service, serves_http=self._serves_http()
+                self._reported,
+                metrics,
+                status.service,
+                serves_http=self._serves_http(),
+                http_upstreams=self._http_upstreams(),
             )[:MAX_EDGES],
         )
         try:
@@ -94,10 +100,16 @@ class _Growth(NamedTuple):
 
 
 def edges_between(
-    before: stats.Report, after: stats.Report, service: str, *, serves_http: bool
+    before: stats.Report,
+    after: stats.Report,
+    service: str,
+    *,
+    serves_http: bool,
+    http_upstreams: Iterable[str] = (),
 ) -> tuple[EdgeCount, ...]:
     """The traffic of ``service`` between two readings of its proxy's metrics."""
     http = {s.labels[:2] for s in after.series if s.metric == stats.REQUESTS.name}
+    http |= {("outbound", name) for name in http_upstreams}  # also before a request has ended
     fields: dict[tuple[str, ...], dict[str, int]] = defaultdict(lambda: defaultdict(int))
     latencies: dict[tuple[str, ...], tuple[int, ...]] = {}
     for metric, labels, count, buckets in _growth(before, after):

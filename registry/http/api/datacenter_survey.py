@@ -67,8 +67,9 @@ async def _visit(request: Request, name: str, authorizer: Authorizer) -> Datacen
         _in_time(request, anybody.operate(ReadReplication())),
         _in_time(request, there.operate(ReadFederation())),
         _in_time(request, _has_gateway(there)),
+        _in_time(request, anybody.read(q.ReadRights())),
     )
-    roots, acls, status, has_gateway = answers
+    roots, acls, status, has_gateway, rights = answers
     if isinstance(acls, RegistryError):
         return _silent(name, "failed" if NO_PATH in str(acls) else "unreachable", str(acls))
     if has_gateway is None or (has_gateway is False and not reads_catalog(authorizer)):
@@ -84,6 +85,7 @@ async def _visit(request: Request, name: str, authorizer: Authorizer) -> Datacen
         streams=fact(status),
         roots=fact(roots) if isinstance(roots, RegistryError) else roots.value,
         has_gateway=fact(has_gateway),
+        default_policy=fact(rights) if isinstance(rights, RegistryError) else rights.value.default,
     )
     if isinstance(status, FederationStatus):
         return replace(found, primary=status.primary_datacenter, streams=status.streams)
@@ -129,6 +131,7 @@ def _silent(
         streams=unknown,
         roots=unknown,
         has_gateway=unknown,
+        default_policy=unknown,
     )
 
 

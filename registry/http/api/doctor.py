@@ -18,7 +18,14 @@ from lictor.registry.http.routing.outcomes import Reply
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.model import questions as q
-from lictor.registry.model.operator import AgentReport, ListAgents, ListProxies, ReadServers
+from lictor.registry.model.operator import (
+    AgentReport,
+    ListAgents,
+    ListProxies,
+    ReadServers,
+    ReadTraffic,
+)
+from lictor.registry.model.records import CRITICAL, SERF_HEALTH
 
 from .datacenter_survey import instances_of, survey
 from .intentions.responses import intentions
@@ -63,8 +70,10 @@ async def diagnose(request: Request) -> Reply[Diagnosis]:
         _or_unknown(survey(request, authorizer)),
         _agents(request, authorizer),
         _or_unknown(read(q.ReadHistoryStatus())),
+        _or_unknown(request.server.operate(ReadTraffic())),
     )
-    leader, servers, instances, roots, rules, entries, proxies, datacenters, agents, past = found
+    leader, servers, instances, roots, rules, entries, proxies, datacenters, *more = found
+    agents, past, traffic = more
     elsewhere = Unknown("it is about the datacenter of the agent that is asked")
     facts = Facts(
         now=request.context.runtime.clock.wall(),
@@ -74,6 +83,7 @@ async def diagnose(request: Request) -> Reply[Diagnosis]:
         authorizer=authorizer,
         agents=agents,
         history=past,
+        traffic=traffic,
         intentions=rules
         if isinstance(rules, Unknown)
         else await request.offload(intentions, rules),
@@ -100,6 +110,29 @@ async def diagnose(request: Request) -> Reply[Diagnosis]:
 
 
 async def _agents(request: Request, authorizer: Authorizer) -> list[AgentReport] | Unknown:
+    """The live agents, and the failed client agents as unreachable."""
+    live, failed = await asyncio.gather(
+        _live_agents(request, authorizer), _or_unknown(_failed_agents(request))
+    )
+    if isinstance(live, Unknown):
+        return live
+    if isinstance(failed, Unknown):
+        return [*live, AgentReport(node="any failed agent", state="unreachable")]
+    unseen = sorted(failed - {each.node for each in live})
+    readable = (name for name in unseen if authorizer.allows("agent", name, "read"))
+    return [*live, *(AgentReport(node=name, state="unreachable") for name in readable)]
+
+
+async def _failed_agents(request: Request) -> set[str]:
+    """From gossip; for another datacenter, from its catalog."""
+    if request.context.is_remote:
+        checks = (await request.server.read(q.ChecksInState(CRITICAL))).value
+        return {each.node for each in checks if each.check_id == SERF_HEALTH}
+    members = request.agent.members() or ()
+    return {it.name for it in members if it.status == FAILED and it.tags.get("role") != "consul"}
+
+
+async def _live_agents(request: Request, authorizer: Authorizer) -> list[AgentReport] | Unknown:
     """The leader's list, in which this agent speaks for itself: it may be unable to report."""
     if request.context.is_remote:
         found = await _or_unknown(request.server.operate(ListAgents()))
@@ -144,6 +177,7 @@ async def _without_token(request: Request, denial: PermissionDenied) -> list[Che
         proxies=hidden,
         postdated_leaves={},
         history=hidden,
+        traffic=hidden,
     )
     return await request.offload(run_checks, facts)
 

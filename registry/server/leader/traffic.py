@@ -1,8 +1,9 @@
 """The mesh's traffic of the last minute, summed from proxy reports. Pure, and bounded.
 
 Both ends of an edge count it. Requests, failures and latencies are the caller's, which include
-retries and unreachable instances. Denials are the callee's, which decides them. An edge whose
-caller reports nothing has all figures from the callee.
+retries and unreachable instances. Denials are the callee's, which decides them, and so are
+TCP connections that do not reach the application. An edge whose caller reports nothing has all
+figures from the callee.
 """
 
 from __future__ import annotations
@@ -143,6 +144,9 @@ def _edge(
         denied = sum(slot.counts[2] for slot in inbound.slots)
         if key[2] == "tcp":  # the caller sees a denied connection as a failed one
             failures = max(0, failures - denied)
+            # and one that the callee could not pass to its application as a good one
+            lost = sum(slot.counts[1] for slot in inbound.slots)
+            failures = max(failures, min(lost, requests - denied))
     # traffic since the last report is not known yet, unless reports have stopped
     elapsed = max(series.updated, now - 2 * REPORT_INTERVAL) - series.slots[0].began
     edge = Edge(

@@ -14,6 +14,7 @@ from lictor.cli.demo.example_service import ExampleService, serving
 from lictor.registry.config import InvalidConfig, Listen
 from lictor.registry.config.agent import AgentConfig
 from lictor.registry.config.security import TLSHTTPS, TLSConfig
+from lictor.runtime.conditions import Conditions
 
 pytestmark = pytest.mark.acceptance
 
@@ -138,3 +139,13 @@ def test_credentials_in_a_handlers_url_are_sent_and_not_logged():
         handler("/?key=hidden")("2", b"[]")
     assert logs
     assert not any(secret in str(logs) for secret in ("cret", "hidden"))
+
+
+def test_the_condition_of_a_failing_handler_names_its_watch():
+    (watch,) = watches({"type": "key", "key": "shop/flags", "args": ["false"]})
+    with capture_logs() as lines:
+        watch.handle("1", b"")
+    now, conditions = 0, Conditions(lambda: now)
+    for now in (0, 5, 10):  # noqa: B007 - the clock reads it
+        conditions.note(lines[0]["event"], lines[0], is_error=True)
+    assert "key shop/flags" in conditions.active()[0].detail
