@@ -30,6 +30,8 @@ TCP: Final = "tcp"
 HTTP: Final = "http"
 HTTP2: Final = frozenset({"http2", "grpc"})
 """Protocols that are proxied as TCP; their L7 features need Envoy."""
+ATTEMPTS: Final = 3
+"""Endpoints tried for one connection, and by default for one request."""
 GATEWAY_CONNECTION_AGE: Final = 8.0
 """Seconds. A mesh gateway chooses the instance for a whole connection, and cannot end one between
 two requests. So callers replace theirs, within the 10 s for which a gateway drains by default.
@@ -248,6 +250,18 @@ class Upstream(Part, frozen=True):
     def serving(self) -> Cluster | None:
         """The first cluster in ``order`` that has endpoints."""
         return next((each for name in self.order if (each := self.clusters[name]).endpoints), None)
+
+    def within_reach(self, order: tuple[str, ...]) -> list[Cluster]:
+        """The clusters of ``order`` that have endpoints, as many as :data:`ATTEMPTS` can get to.
+
+        The first serves. A retry goes on to the next once it has tried every endpoint, since a
+        sidecar that has stopped is listed until its health check fails.
+        """
+        found: list[Cluster] = []
+        for name in order:
+            if self.clusters[name].endpoints and sum(len(c.endpoints) for c in found) < ATTEMPTS:
+                found.append(self.clusters[name])
+        return found
 
     def without_endpoints(self) -> Upstream:
         """Its settings, which a change of instances does not affect."""

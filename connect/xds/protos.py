@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from functools import lru_cache
 from typing import Any, Final
 
-from google.protobuf import descriptor_pool, json_format, message_factory
+from google.protobuf import descriptor_pb2, descriptor_pool, json_format, message_factory
 
 from lictor.connect.errors import ConnectError
 
@@ -26,6 +26,8 @@ COMMON_TYPES: Final = (
     "envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy",
     "envoy.extensions.upstreams.http.v3.HttpProtocolOptions",
 )
+COMPOSITE: Final = "envoy.extensions.clusters.composite.v3"
+"""A package that xds-protos lacks. Envoy takes no ``TypedStruct`` for the type of a cluster."""
 
 
 class InvalidResource(ValueError, ConnectError):
@@ -94,10 +96,34 @@ def _embedded_types(value: object) -> Iterator[str]:
             yield from _embedded_types(each)
 
 
+def _declare_composite() -> None:
+    """Declare the one message of :data:`COMPOSITE`: a list of clusters, each with a name."""
+    file = descriptor_pb2.FileDescriptorProto(
+        name="lictor/composite_cluster.proto", package=COMPOSITE, syntax="proto3"
+    )
+    config = file.message_type.add(name="ClusterConfig")
+    entry = config.nested_type.add(name="ClusterEntry")
+    entry.field.add(name="name", number=1, type="TYPE_STRING", label="LABEL_OPTIONAL")
+    config.field.add(
+        name="clusters", number=1, type="TYPE_MESSAGE", type_name=entry.name, label="LABEL_REPEATED"
+    )
+    descriptor_pool.Default().Add(file)
+
+
+def _is_installed(package: str) -> bool:
+    try:
+        importlib.import_module(package)
+    except ImportError:
+        return False
+    return True
+
+
 @lru_cache(maxsize=512)
 def _message_class(name: str) -> Any:
     try:
-        if found := TYPE_NAME.fullmatch(name):
+        if name.startswith(f"{COMPOSITE}.") and not _is_installed(COMPOSITE):
+            _declare_composite()
+        elif found := TYPE_NAME.fullmatch(name):
             for module in pkgutil.iter_modules(importlib.import_module(found[1]).__path__):
                 if module.name.endswith("_pb2"):
                     importlib.import_module(f"{found[1]}.{module.name}")

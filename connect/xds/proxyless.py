@@ -26,7 +26,7 @@ from lictor.connect.proxycfg.watches import AgentResponses, chain_question
 from .client import CERTIFICATE_PROVIDER, Client, Publish
 from .local_agent import LocalAgent
 from .resource import CLUSTER, JSON, LISTENER, Built, Definition, Part, Unsupported
-from .resources import clusters, routes
+from .resources import clusters, failover, routes
 from .resources.base import ADS, extension, typed
 from .resources.endpoints import endpoints_resource, with_ip
 from .resources.listeners import CONNECTION_MANAGER, ROUTER
@@ -172,8 +172,9 @@ def _service(upstream: Upstream, trust_domains: tuple[str, ...]) -> Built:
             identities = in_each([cluster.identity], trust_domains)
             config["transport_socket"] = _mutual_tls(identities, cluster.sni)
         yield Definition(CLUSTER, config)
-    for each in clusters.failover_clusters(upstream):
-        yield Definition(CLUSTER, each.config | {"lb_policy": "ROUND_ROBIN"})
+    for each in clusters.failover_clusters(upstream):  # gRPC itself skips one that it cannot reach
+        named = {"name": failover.PREFIX + each.name, "lb_policy": "ROUND_ROBIN"}
+        yield Definition(CLUSTER, each.config | named)
 
 
 def _mutual_tls(identities: list[str], sni: str) -> JSON:

@@ -19,6 +19,7 @@ from .resources import (
     clusters,
     expose,
     extensions,
+    failover,
     inbound,
     outbound,
     tls,
@@ -51,6 +52,7 @@ def parts(snapshot: Snapshot, client: Client) -> Iterator[Part]:
     for upstream in upstreams:
         name, settings = clusters.upstream_id(upstream), upstream.without_endpoints()
         yield from clusters.upstream_parts(context, upstream)
+        yield from failover.parts(upstream)
         yield Part(f"routes {name}", outbound.upstream_route_configuration, (context, settings))
         if upstream.bind.port or upstream.bind.path:
             own = (context, settings, added.outbound)

@@ -76,7 +76,6 @@ class Upstreams:
             endpoints, pool = self.pools[name]
             endpoints.update(part)
             pool.connect_timeout = endpoints.timeout
-            pool.max_age = serving.max_connection_age if (serving := part.serving) else 0.0
             pool.refresh(renewed=renewed)
 
     def leaving(self) -> Iterator[Callable[[], None]]:
@@ -123,6 +122,7 @@ class Upstreams:
             balancer=endpoints.balancer,
             detector=endpoints.detector,
             limits=endpoints.limits,
+            max_age=endpoints.max_connection_age,
             ejected=self._ejected,
         )
         return endpoints, pool

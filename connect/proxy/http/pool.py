@@ -140,7 +140,7 @@ class Pool:
     detector: OutlierDetector[Key]
     limits: CircuitBreaker
     connect_timeout: float = 5.0
-    max_age: float = 0.0
+    max_age: Callable[[Key], float] = lambda _: 0.0
     """Seconds after which a new connection gets no further request; 0 is unlimited."""
     ejected: Callable[[Ejected[Key]], None] = lambda _: None
     """Called to log and count an ejection."""
@@ -279,8 +279,8 @@ class Pool:
         link = PooledConnection(choice.key, self.generation)
         link.channel = Channel(self.io, stream, _Idle(self, link))
         link.requests = 1
-        if self.max_age:
-            self.io.at(self.io.now + self.max_age, partial(self._retire, link))
+        if max_age := self.max_age(link.key):
+            self.io.at(self.io.now + max_age, partial(self._retire, link))
         checkout.ready(link, choice)
 
     def _retire(self, link: PooledConnection) -> None:

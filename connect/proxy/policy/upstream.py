@@ -6,7 +6,9 @@ from collections.abc import Callable
 from random import Random
 from typing import TypeAlias
 
-from lictor.connect.proxycfg.snapshot import Endpoint, Upstream
+from msgspec.structs import replace
+
+from lictor.connect.proxycfg.snapshot import Cluster, Endpoint, Upstream
 from lictor.runtime.projection import edit_between
 
 from .circuit_breaker import CircuitBreaker
@@ -18,6 +20,16 @@ Key: TypeAlias = tuple[str, int, str]
 
 def _candidate(endpoint: Endpoint) -> Candidate[Key]:
     return Candidate(endpoint.key, endpoint.weight, endpoint.priority)
+
+
+def _ranked(clusters: list[Cluster]) -> tuple[Endpoint, ...]:
+    """The endpoints of ``clusters``, with priorities that put each cluster after those before."""
+    ranked = clusters[0].endpoints if clusters else ()
+    for cluster in clusters[1:]:
+        known, after = {each.key for each in ranked}, 1 + max(each.priority for each in ranked)
+        others = (each for each in cluster.endpoints if each.key not in known)
+        ranked += tuple(replace(each, priority=after + each.priority) for each in others)
+    return ranked
 
 
 class EndpointSelector:
@@ -48,7 +60,8 @@ class EndpointSelector:
         """Apply ``upstream``; endpoints that remain keep their state."""
         self.upstream = upstream
         self._timeout = serving.connect_timeout if (serving := upstream.serving) else 5.0
-        self._update_endpoints(upstream.endpoints, upstream.balance)
+        self._clusters = upstream.within_reach(upstream.order)
+        self._update_endpoints(_ranked(self._clusters), upstream.balance)
         settings = upstream.load_balancer
         least_request = settings.least_request_config if settings else None
         self.balancer.choice_count = least_request.choice_count if least_request else 2
@@ -94,6 +107,13 @@ class EndpointSelector:
     def timeout(self) -> float:
         """The connect timeout in seconds."""
         return self._timeout
+
+    def max_connection_age(self, key: Key) -> float:
+        """That of the cluster which has the endpoint ``key``."""
+        for cluster in self._clusters[:-1]:  # these have few endpoints
+            if any(each.key == key for each in cluster.endpoints):
+                return cluster.max_connection_age
+        return self._clusters[-1].max_connection_age if self._clusters else 0.0
 
     def choose(self, tried: set[Key], source_ip: str = "") -> Endpoint | None:
         """Choose an endpoint for the next attempt and count it as in use; ``None`` if none."""

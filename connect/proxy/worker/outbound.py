@@ -14,11 +14,9 @@ from lictor.connect.proxy.tcp.dialer import Dialer
 from lictor.connect.proxy.tcp.relay import Relay
 from lictor.connect.proxy.tcp.streams import PlainStream, SecureStream
 from lictor.connect.proxy.tcp.worker_state import OK, ConnectionStats, WorkerState
-from lictor.connect.proxycfg.snapshot import Address, Endpoint
+from lictor.connect.proxycfg.snapshot import ATTEMPTS, Address, Endpoint
 
 DIRECTION: Final = "outbound"
-ATTEMPTS: Final = 3
-"""Endpoints tried for one connection."""
 GRACE: Final = 0.05
 """Seconds for another worker to count a close that the application has already seen."""
 

@@ -14,6 +14,7 @@ from lictor.connect.xds.resources.base import extension
 from lictor.connect.xds.resources.clusters import resolver_cluster
 from lictor.connect.xds.resources.context import Context
 from lictor.connect.xds.resources.extensions import Filters
+from lictor.connect.xds.resources.failover import connect_retries
 from lictor.connect.xds.resources.listeners import http_connection_manager, tcp_proxy
 from lictor.connect.xds.resources.routes import FAULT_FILTER, connection_hash, route_configuration
 
@@ -41,7 +42,7 @@ def tcp_chain(context: Context, name: str, upstream: Upstream | None, added: Fil
         return {"filters": []}
     reported = agent_logs(context.client, "outbound", TCP, upstream.name)
     members = tcp_logs(context.access_logs, reported, failures=True)
-    members |= connection_hash(upstream.load_balancer)
+    members |= connection_hash(upstream.load_balancer) | connect_retries(upstream)
     proxy = tcp_proxy(context, name, resolver_cluster(upstream), **members)
     return {"filters": [*added.network, proxy]}
 

@@ -22,7 +22,7 @@ from lictor.connect.xds.resource import (
     Definition,
     Part,
 )
-from lictor.connect.xds.resources import access_logs, clusters, extensions, tls
+from lictor.connect.xds.resources import access_logs, clusters, extensions, failover, tls
 from lictor.connect.xds.resources.context import Context
 from lictor.connect.xds.resources.endpoints import assignment, endpoints_resource, with_ip
 from lictor.connect.xds.resources.extensions import Filters
@@ -88,6 +88,7 @@ class Gateway:
         yield Part("roots", tls.roots_secret, (self.snapshot.roots_pem, self.context.trust_domains))
         for upstream in self.snapshot.upstreams:
             yield from clusters.upstream_parts(self.context, upstream)
+            yield from failover.parts(upstream)
         notes = [*self.notes, *self.extensions.unsupported]
         yield Part("extras", sidecar.extras, (self.extensions.clusters, notes))
 

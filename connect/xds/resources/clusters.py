@@ -192,7 +192,7 @@ def circuit_breakers(
     return {"thresholds": [{**threshold, **retries}]}
 
 
-def _has_retry_budget(upstream: Upstream) -> bool:
+def has_retry_budget(upstream: Upstream) -> bool:
     """Whether no route asks for retries. Those have no budget, and Envoy's is for a cluster."""
     nodes = upstream.chain.nodes.values() if upstream.chain else ()
     destinations = (route.definition.destination for node in nodes for route in node.routes)
@@ -242,7 +242,7 @@ def failover_clusters(upstream: Upstream) -> Iterator[Definition]:
         if node.resolver and len(node.resolver.targets) > 1:
             members = [cluster_name(upstream, each) for each in node.resolver.targets]
             name = resolver_cluster(upstream, node)
-            budget = _has_retry_budget(upstream)
+            budget = has_retry_budget(upstream)
             yield Definition(CLUSTER, aggregate_cluster(name, members, budget=budget))
 
 
@@ -272,7 +272,7 @@ def _upstream_clusters(
             upstream.max_connections,
             upstream.max_pending_requests,
             upstream.max_concurrent_requests,
-            budget=_has_retry_budget(upstream),
+            budget=has_retry_budget(upstream),
         )
         try:
             config = _overridden(upstream, config)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
-from lictor.connect.proxycfg.snapshot import Address, Bounds
+from lictor.connect.proxycfg.snapshot import ATTEMPTS, Address, Bounds
 from lictor.connect.proxycfg.spec import ANY_ADDRESS
 from lictor.connect.xds.resource import JSON, TYPE_PREFIX
 
@@ -94,7 +94,7 @@ def _with_handshake_timeout(chain: JSON) -> JSON:
 def tcp_proxy(context: Context, stat_prefix: str, cluster: str, **members: Any) -> JSON:
     """The filter that forwards a connection to ``cluster``; ``members`` override its settings."""
     defaults = {
-        "max_connect_attempts": 3,
+        "max_connect_attempts": ATTEMPTS,
         "idle_timeout": "0s",  # TCP keepalive finds the peers that are gone
         "access_log": operator_logs(context.access_logs),
     }

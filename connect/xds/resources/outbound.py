@@ -11,6 +11,7 @@ from .base import HTTP_PROTOCOLS, BadSetting, parse_json
 from .clusters import resolver_cluster, upstream_id
 from .context import Context
 from .extensions import Filters
+from .failover import connect_retries
 from .listeners import http_connection_manager, listener, tcp_proxy
 from .routes import (
     FAULT_FILTER,
@@ -34,7 +35,7 @@ def upstream_filters(
         if closed:
             return []  # Envoy closes such connections at once
         members = tcp_logs(context.access_logs, reported, failures=True)
-        members |= connection_hash(upstream.load_balancer)
+        members |= connection_hash(upstream.load_balancer) | connect_retries(upstream)
         proxy = tcp_proxy(context, stat_prefix, resolver_cluster(upstream), **members)
         return [*added.network, proxy]
     return [

@@ -23,12 +23,14 @@ from lictor.connect.discovery.traffic_entries import (
     RouteDestination,
 )
 from lictor.connect.intentions.paths import normalized
+from lictor.connect.proxy.policy.retries import MAX_RETRIES
 from lictor.connect.proxycfg.settings import seconds
 from lictor.connect.proxycfg.snapshot import Upstream
 from lictor.connect.xds.resource import JSON, ROUTES, Definition
 
 from .base import duration, extension, header_match, method_match, regex, string_match, typed
 from .clusters import resolver_cluster
+from .failover import route_cluster
 from .normalization import rewriting
 
 FAULT_FILTER: Final = extension("envoy.filters.http.fault", "filters.http.fault.v3.HTTPFault")
@@ -188,11 +190,11 @@ def _first_resolver(upstream: Upstream, node: Node | None) -> ChainResolver | No
 
 def _clusters(upstream: Upstream, node: Node | None) -> JSON:
     if node is None or not node.splits or upstream.chain is None:
-        return {"cluster": resolver_cluster(upstream, node)}
+        return {"cluster": route_cluster(upstream, node)}
     legs = []
     for split in node.splits:
         leg: JSON = {
-            "name": resolver_cluster(upstream, upstream.chain.nodes[split.next_node]),
+            "name": route_cluster(upstream, upstream.chain.nodes[split.next_node]),
             "weight": round(split.weight * 100),
         }
         if (own := split.definition) is not None:
@@ -213,7 +215,7 @@ def _retry_policy(destination: RouteDestination) -> JSON:
     )
     return {
         "retry_on": ",".join(dict.fromkeys((*conditions, *SAFE_RETRIES))),
-        "num_retries": int(destination.num_retries) or (1 if conditions else 2),
+        "num_retries": min(int(destination.num_retries), MAX_RETRIES) or (1 if conditions else 2),
         "retriable_status_codes": [int(each) for each in destination.retry_on_status_codes],
         "retry_host_predicate": [elsewhere],
         "host_selection_retry_max_attempts": 5,

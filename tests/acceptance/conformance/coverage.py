@@ -49,6 +49,11 @@ EXEMPT = [
         },
     ),
     (
+        "each gateway serves every instance, so none is the last one before a failover",
+        {TERMINATING},
+        {"sigterm_to_the_last_proxy_before_a_failover_costs_nothing"},
+    ),
+    (
         "a linked service's RateLimits do not apply (docs/gateways.md)",
         {TERMINATING},
         {"a_rate_limit_holds_for_the_whole_instance"},
@@ -106,7 +111,7 @@ BETWEEN_PROXIES = {
 UNDER_LOAD = {"every_behaviour_changes_under_load_without_a_failed_request"}
 GATE = {
     "built-in>built-in": {"a_deny_ends_the_denied_streams_and_no_others[http]"},
-    "envoy>envoy": set(),
+    "envoy>envoy": {"sigterm_to_the_last_proxy_before_a_failover_costs_nothing"},
     "built-in>envoy": BETWEEN_PROXIES | UNDER_LOAD,
     "envoy>built-in": BETWEEN_PROXIES | UNDER_LOAD,
     API: BETWEEN_PROXIES | {"routes_match_on_every_attribute"},

@@ -62,7 +62,10 @@ class ApiGateway(WithGateways):
             self.keep("service-defaults", f"api-{subset}", Protocol="http")
             self.keep("service-resolver", f"api-{subset}", Redirect=redirect)
         limits = {"PassiveHealthCheck": {"EnforcingConsecutive5xx": 0, "MaxFailures": 10_000}}
-        self.keep("service-defaults", "web", UpstreamConfig={"Defaults": limits})
+        usual = {"EnforcingConsecutive5xx": 100, "MaxFailures": 5}
+        overrides = [{"Name": "api-tcp", "PassiveHealthCheck": usual}]
+        config = {"Defaults": limits, "Overrides": overrides}
+        self.keep("service-defaults", "web", UpstreamConfig=config)
         self.stack.callback(self.delete, "http-route", "api")
         policy = {"TemplateName": "builtin/api-gateway", "TemplateVariables": {"Name": "web"}}
         token = self.site.run(self.site.grant("web as a gateway", TemplatedPolicies=[policy]))

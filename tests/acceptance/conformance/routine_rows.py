@@ -56,6 +56,26 @@ def test_sigterm_to_one_of_several_proxies_costs_nothing(mesh):
     mesh.until_each_instance_answers()
 
 
+def test_sigterm_to_the_last_proxy_before_a_failover_costs_nothing(mesh):
+    """The catalog lists the stopped instance throughout, as it does until its check fails."""
+    proxy = mesh.proxies["v1"]
+    mesh.resolve(DefaultSubset="v1", Failover={"v1": {"ServiceSubset": "v2"}})
+    ports = [mesh.port, mesh.tcp_port] if mesh.has_tcp_port else [mesh.port]
+    for port in ports:
+        mesh.until("v1 answers", lambda port=port: mesh.ask(port=port).seen.instance == "v1")
+    try:
+        with mesh.load() as answers:
+            proxy.process.send_signal(signal.SIGTERM)
+            assert proxy.process.wait(timeout=30) == 0
+            wait_for_more("requests without it", answers, 30)
+        for port in ports:
+            assert mesh.instances(20, body=b"once", port=port) == {"v2": 20}
+    finally:
+        start_again(proxy)
+        start_again(mesh.proxies["web"])  # which has ejected the instance
+    mesh.until_each_instance_answers()
+
+
 def test_sigterm_to_the_callers_proxy_lets_open_streams_finish(mesh):
     mesh.start_db()
     proxy = mesh.proxies["web"]

@@ -39,6 +39,14 @@ def test_an_unreachable_endpoint_is_skipped(method):
     assert calling.world.counts("lictor_proxy_retries_total") == {("cache", "again"): 2}
 
 
+@pytest.mark.parametrize(("present", "answering"), [([ONE, TWO], ONE), ([TWO], TWO)])
+def test_a_failover_target_gets_only_the_requests_that_cannot_connect(present, answering):
+    calling = Calling(present=present, clusters=CLUSTERS, order=("one", "two"))
+    app = calling.open()
+    for _ in range(20):
+        assert calling.ask(app, get(method="POST")) == (FINE, [(answering, get(method="POST"))])
+
+
 def test_an_endpoint_that_times_out_is_skipped():
     calling = Calling(ONE, TWO, present=[TWO])
     calling.world.io.silent.add(Address(host=ONE.host, port=ONE.port))

@@ -155,10 +155,11 @@ def test_an_endpoint_that_keeps_failing_is_ejected():
     assert world.counts("lictor_proxy_ejections_total") == {("cache",): 1}
 
 
-def test_a_failover_cluster_is_used_if_the_first_is_empty():
+@pytest.mark.parametrize("stopped", [(), (CACHE,), (CACHE, endpoint(2))])
+def test_a_failover_cluster_is_used_if_the_first_has_no_endpoint_that_accepts(stopped):
     spare = endpoint(7, "spare")
     clusters = {
-        "t": Cluster(name="t", sni=""),
+        "t": Cluster(name="t", sni="", endpoints=stopped),
         "u": Cluster(name="u", sni="", endpoints=(spare,)),
     }
     world = world_of(upstream(clusters=clusters, order=("t", "u")))
