@@ -107,13 +107,14 @@ class Traffic:
         outcome: Outcome = "ok" if connected else "failed"
         source = own
         if self.direction == "inbound":
-            source = _peer(common) if connected else ""
-            # the listener logs the end of every connection; only the refused ones count
+            # the listener logs the end of every connection; only the refused and the failed count
+            admitted = connected or common.response_flags.upstream_connection_failure
+            source = _peer(common) if admitted else ""
             if found := _REFUSED_PEER.search(common.downstream_transport_failure_reason[:4096]):
                 source, outcome = _service(found[1]), "denied"
             if source:
-                rule = ALLOWED if connected else DENIED
-                self.flows.note(source, self.service, now=now, allowed=connected, rule=rule)
+                rule = ALLOWED if admitted else DENIED
+                self.flows.note(source, self.service, now=now, allowed=admitted, rule=rule)
         if source:
             edges.count(
                 source,

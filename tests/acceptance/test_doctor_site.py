@@ -2,7 +2,8 @@
 
 import asyncio
 import socket
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
+from http.client import HTTPException
 
 import pytest
 from support.doctor_faults import (
@@ -14,6 +15,7 @@ from support.doctor_faults import (
     until_healthy,
     until_named,
 )
+from support.envoy import get
 from support.site import layout
 from support.site.processes import ProcessSite
 
@@ -102,6 +104,35 @@ async def unwritable_linked_service(site):
         await until_named(site, "proxy-token-denied", "c0/exit", "billing", within=40)
 
 
+async def wrong_local_port(site, name, protocol, *, is_envoy):
+    """A service calls itself through its sidecar, and nothing listens at its port."""
+    port = site.port(f"{name} upstream")
+    proxy = {"Upstreams": [{"DestinationName": name, "LocalBindPort": port}]}
+    proxy["Config"] = {"bind_address": "127.0.0.1"}
+    check = {"Name": "up", "TTL": "1h", "Status": "passing"}
+    sidecar = {"Port": site.port(f"{name} sidecar"), "Proxy": proxy, "Checks": [check]}
+    service = {"Name": name, "Port": site.port(name), "Connect": {"SidecarService": sidecar}}
+    rules = f'service_prefix "{name}" {{ policy = "write" }} node "c0" {{ policy = "read" }}'
+    defaults = entry("service-defaults", name, Protocol=protocol)
+    allowed = entry("service-intentions", name, Sources=[{"Name": name, "Action": "allow"}])
+
+    async def call():
+        for _ in range(200):
+            with suppress(OSError, HTTPException):
+                await asyncio.to_thread(get, port, "/")
+            await asyncio.sleep(0.25)
+
+    async with (
+        entries(site, defaults, allowed),
+        extra_proxy(site, service, rules, f"-sidecar-for={name}", is_envoy=is_envoy),
+    ):
+        calling = asyncio.create_task(call())
+        try:
+            await until_named(site, "traffic-failing", f"{name} => {name}", within=40)
+        finally:
+            calling.cancel()
+
+
 @pytest.fixture(scope="module")
 def own_site(tmp_path_factory):
     with ProcessSite(tmp_path_factory.mktemp("site")) as site:
@@ -123,6 +154,13 @@ def test_a_token_that_is_too_weak_or_deleted_is_named(own_site, name):
 
 def test_a_linked_service_that_the_token_may_not_write_is_named(own_site):
     own_site.run(unwritable_linked_service(own_site))
+
+
+@pytest.mark.parametrize("protocol", ["http", "tcp"])
+@pytest.mark.parametrize("plane", ["envoy", "builtin"])
+def test_a_wrong_local_port_is_named(own_site, plane, protocol):
+    name = f"{protocol}-{plane}"
+    own_site.run(wrong_local_port(own_site, name, protocol, is_envoy=plane == "envoy"))
 
 
 @pytest.mark.parametrize("name", ["shop-web", "bank-web"], ids=["envoy", "builtin"])
