@@ -50,7 +50,7 @@ _AGENT_LAYERS: Final = [
     # Envoy asks for nothing else until these arrive, and an older agent never sends them
     {
         "name": name,
-        "rtds_layer": {"name": name, "rtds_config": ADS | {"initial_fetch_timeout": "0.5s"}},
+        "rtds_layer": {"name": name, "rtds_config": ADS | {"initial_fetch_timeout": "3s"}},
     }
     for name in (RUNTIME_LAYER, LOG_LAYER)
 ]

@@ -87,8 +87,9 @@ class Session:
         if since is not None and now >= since + ACK_TIMEOUT:
             message = f"the client did not acknowledge a response within {ACK_TIMEOUT:g} s"
             raise StreamError("DEADLINE_EXCEEDED", message)
-        if feed.resources is not None and outbox.empty():  # also if it guesses nonces unread
-            self._rollout.update(self._host.adapt(feed.resources, now), feed.staged)
+        if outbox.empty():  # also if it guesses nonces unread
+            if feed.resources is not None:
+                self._rollout.update(self._host.adapt(feed.resources, now), feed.staged)
             for response in self._stream.responses(now=now):
                 outbox.put_nowait(response)
         since = self._stream.waiting_since()

@@ -111,7 +111,7 @@ class Stream:
         self._nonce = 0
 
     def update(self, resources: Resources) -> None:
-        """Set the resources that the client should have. Nothing is sent before the first call."""
+        """Set the resources that the client should have. None is sent before the first call."""
         before, self._resources = self._resources, resources
         for type_url, subscription in self.subscriptions.items():
             if before is None or before[type_url] != resources[type_url]:
@@ -143,7 +143,7 @@ class Stream:
         """The responses to send now, in order."""
         due: list[Response] = []
         if self._resources is None:
-            return due
+            return self._no_runtime_yet(now)
         for type_url in SERVICES:
             if self._may_send(type_url):
                 due += self._updates(type_url, now)
@@ -272,6 +272,15 @@ class Stream:
         if responses and type_url == LISTENER:  # a new listener may need an old one's address
             responses[0] = replace(responses[0], removed=self._remove(type_url))
         return responses
+
+    def _no_runtime_yet(self, now: float) -> list[Response]:
+        """Answer a new Envoy, which waits for its layers. One that reconnects keeps its own."""
+        subscription = self.subscriptions.get(RUNTIME)
+        if subscription is None or subscription.pending or not self.delta:
+            return []
+        missing = tuple(sorted(subscription.names - subscription.held.keys()))
+        subscription.held |= dict.fromkeys(missing, "")
+        return [replace(self._response(RUNTIME, [], now), removed=missing)] if missing else []
 
     def _missing_endpoints(self, now: float) -> list[Response]:
         """Answer for the clusters that were removed while warming, which I2 would wait for."""

@@ -8,6 +8,7 @@ from lictor.connect.xds.resource import (
     EXTENSION,
     LISTENER,
     ROUTES,
+    RUNTIME,
     SERVICES,
     Resource,
 )
@@ -249,3 +250,15 @@ def test_a_cluster_that_is_removed_while_it_warms_holds_up_nothing():
     peer.change(CDS="a1", EDS="a1", LDS="l1", RDS="r3")
     peer.ask(ENDPOINTS, "b")
     assert peer.read() == ["EDS -b"]
+
+
+@pytest.mark.parametrize(("held", "at_once"), [({}, ["RTDS -a"]), ({"a": "1"}, [])])
+def test_only_a_new_envoy_is_answered_before_its_runtime_is_known(held, at_once):
+    peer = Peer()
+    peer.stream = Stream(delta=True, has_runtime=True)
+    peer.ask(RUNTIME, "a", held=held)
+    assert (peer.read(), peer.read()) == (at_once, [])
+    for each in peer.unanswered:
+        peer.stream.receive(Request(type_url=RUNTIME, nonce=each.nonce))
+    peer.stream.update(resources(RTDS="a2"))
+    assert peer.read() == ["RTDS a2"]
