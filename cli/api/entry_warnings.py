@@ -8,6 +8,7 @@ from typing import Final, TypeVar
 
 from lictor.cli.console.errors import Failure, error_prefix
 from lictor.connect.discovery import support
+from lictor.connect.discovery.chain import Chain
 from lictor.connect.discovery.config_entries import (
     GLOBAL,
     KIND_OF,
@@ -20,7 +21,12 @@ from lictor.connect.discovery.gateway_binding import faults
 from lictor.connect.discovery.gateway_entries import APIGateway, HTTPRoute, TCPRoute
 from lictor.connect.discovery.traffic_entries import ServiceResolver, ServiceRouter
 from lictor.connect.proxycfg import settings
-from lictor.connect.proxycfg.agent_responses import ProxyDefaultsEntry, ServiceDefaultsEntry
+from lictor.connect.proxycfg.agent_responses import (
+    ChainResponse,
+    ProxyDefaultsEntry,
+    ServiceDefaultsEntry,
+)
+from lictor.connect.telemetry import ProxyStatus
 
 from .client import Client
 
@@ -39,6 +45,23 @@ def _read(agent: Client, path: str, shape: type[T]) -> T | None:
 
 def _proxy_defaults(agent: Client) -> ProxyDefaultsEntry:
     return _read(agent, f"proxy-defaults/{GLOBAL}", ProxyDefaultsEntry) or ProxyDefaultsEntry()
+
+
+def chain_of(agent: Client, service: str) -> Chain | None:
+    """``None`` if the token may not read it, or the mesh is disabled."""
+    with suppress(Failure), error_prefix("Error reading the discovery chain"):
+        answer = agent.get(f"/v1/discovery-chain/{service}", {"durations": "text"})
+        return answer.decode(ChainResponse).chain
+    return None
+
+
+def silent_callers(agent: Client, service: str) -> list[str]:
+    """The warning for a new deny for ``service``, if the token sees any running Envoy."""
+    proxies: list[ProxyStatus] = []
+    with suppress(Failure), error_prefix("Error listing the proxies"):
+        proxies = agent.get("/v1/lictor/proxies").decode(list[ProxyStatus])
+    has_envoy = any(each.data_plane == "envoy" for each in proxies)
+    return support.surviving_streams(service) if has_envoy else []
 
 
 def statuses(agent: Client, entry: object) -> Iterator[str]:

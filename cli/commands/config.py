@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
@@ -17,6 +16,9 @@ from lictor.cli.console.terminal import echo, echo_data
 
 from . import history
 from .base import Group
+
+if TYPE_CHECKING:
+    from lictor.connect.discovery.chain import Chain
 
 config = Group(
     "config",
@@ -65,6 +67,7 @@ def write(agent: Client, args: tuple[str, ...], cas: bool, modify_index: int) ->
         )
     entry = _read_entry(args[0])
     label = _label(entry)
+    before = _resolved_chain(agent, label)
     try:
         with error_prefix(f"Error writing config entry {label}"):
             query = {"cas": str(modify_index) if cas else None}
@@ -78,7 +81,7 @@ def write(agent: Client, args: tuple[str, ...], cas: bool, modify_index: int) ->
     if not done:
         raise Failure(f"Config entry not updated: {label}")
     echo(f"Config entry written: {label}")
-    for warning in _warnings(agent, entry):
+    for warning in _warnings(agent, entry, before):
         echo(f"Warning: {warning}", err=True)
 
 
@@ -94,20 +97,26 @@ def _read_entry(path: str) -> dict[str, Any]:
     return entry
 
 
-def _warnings(agent: Client, document: dict[str, Any]) -> list[str]:
+def _resolved_chain(agent: Client, label: str) -> Chain | None:
+    """The present chain of the service, if ``label`` is that of its resolver."""
+    from lictor.cli.api import entry_warnings  # here, so that the other commands start faster
+
+    kind, _, name = label.partition("/")
+    return entry_warnings.chain_of(agent, name) if kind == "service-resolver" and name else None
+
+
+def _warnings(agent: Client, document: dict[str, Any], before: Chain | None) -> list[str]:
     """The settings of a written entry that a data plane lacks, and its effects on other entries."""
     # imported here, so that the other commands start faster
     from lictor.cli.api import entry_warnings
     from lictor.connect.discovery import support
     from lictor.connect.discovery.config_entries import TYPE_OF, ServiceDefaults
-    from lictor.connect.proxycfg.agent_responses import ChainResponse
     from lictor.registry.compat import mapstructure
 
     name = document.get("Kind") or document.get("kind", "")
     if name == "service-intentions" and (service := _denying(document)):
-        with suppress(Failure), error_prefix("Error reading the discovery chain"):
-            answer = agent.get(f"/v1/discovery-chain/{service}", {"durations": "text"})
-            return support.surviving_streams(service, answer.decode(ChainResponse).chain.protocol)
+        chain = entry_warnings.chain_of(agent, service)
+        return support.surviving_streams(service, chain.protocol) if chain else []
     kind = TYPE_OF.get(name)
     if kind is None:
         return []
@@ -117,16 +126,14 @@ def _warnings(agent: Client, document: dict[str, Any]) -> list[str]:
         return [f"the settings were not checked against the data planes: {error}"]
     uses = list(support.in_entry(entry))
     others = [*entry_warnings.statuses(agent, entry), *entry_warnings.long_timeouts(agent, entry)]
-    if support.has_chain(entry):
-        # without a chain, as when the mesh is disabled, no proxy reads the entry
-        with suppress(Failure), error_prefix("Error reading the discovery chain"):
-            answer = agent.get(f"/v1/discovery-chain/{entry.name}", {"durations": "text"})
-            chain = answer.decode(ChainResponse).chain
-            uses += support.in_chain(chain, chain.protocol)
-            others += entry_warnings.uninherited_protocol(agent, entry, chain.protocol)
-            if isinstance(entry, ServiceDefaults) and not entry.protocol:
-                inheriting = msgspec.structs.replace(entry, protocol=chain.protocol)
-                uses = [*support.in_entry(inheriting), *support.in_chain(chain, chain.protocol)]
+    # without a chain, as when the mesh is disabled, no proxy reads the entry
+    if support.has_chain(entry) and (chain := entry_warnings.chain_of(agent, entry.name)):
+        uses += support.in_chain(chain, chain.protocol)
+        others += entry_warnings.uninherited_protocol(agent, entry, chain.protocol)
+        others += support.retargeted(before, chain) if before else ()
+        if isinstance(entry, ServiceDefaults) and not entry.protocol:
+            inheriting = msgspec.structs.replace(entry, protocol=chain.protocol)
+            uses = [*support.in_entry(inheriting), *support.in_chain(chain, chain.protocol)]
     uses += entry_warnings.behind_gateways(agent, entry)
     return [*support.warnings(uses), *support.interruptions(entry), *others]
 

@@ -145,6 +145,15 @@ def create(
             write(agent, one, existing)
         if existing is None:
             echo(f"Created: {one.sentence}")
+    _warn_of_denies(agent, intentions)
+
+
+def _warn_of_denies(agent: Client, intentions: list[Intention]) -> None:
+    for service in dict.fromkeys(one.destination for one in intentions if one.action == "deny"):
+        from lictor.cli.api import entry_warnings  # here, so that the other commands start faster
+
+        for warning in entry_warnings.silent_callers(agent, service):
+            echo(f"Warning: {warning}", err=True)
 
 
 _SET_BY_SERVERS = ("UpdatedAt", "Hash", "CreateIndex", "ModifyIndex", "DefaultAddr", "DefaultPort")

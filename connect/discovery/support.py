@@ -250,13 +250,27 @@ def interruptions(entry: object) -> list[str]:
     return []
 
 
-def surviving_streams(service: str, protocol: str) -> list[str]:
-    """The warning for `config write` of a deny for ``service``."""
-    if protocol not in {"http", *HTTP2}:
+def surviving_streams(service: str, protocol: str = "") -> list[str]:
+    """The warning for a deny for ``service``, whose ``protocol`` may be unknown."""
+    what = "WebSocket or gRPC stream" if protocol in {"http", *HTTP2} else "connection"
+    return [
+        f"if a denied caller keeps a {what} to {service} open and sends nothing,"
+        " Envoy can close it only together with all others, after its --drain-time-s"
+    ]
+
+
+def retargeted(before: Chain, after: Chain) -> list[str]:
+    """The warning for a resolver that changes the cluster of Envoy's TCP listeners."""
+
+    def cluster(chain: Chain) -> tuple[str, bool] | None:
+        resolver = chain.nodes[chain.start_node].resolver
+        return (resolver.target, len(resolver.targets) > 1) if resolver else None
+
+    if after.protocol in {"http", *HTTP2} or cluster(before) == cluster(after):
         return []
     return [
-        f"if a denied caller keeps a WebSocket or gRPC stream to {service} open and sends nothing,"
-        " Envoy can close it only together with all others, after its --drain-time-s"
+        f"Envoy callers close their open connections to {after.service_name} after their"
+        " --drain-time-s, since its target has changed or it has gained or lost its Failover"
     ]
 
 

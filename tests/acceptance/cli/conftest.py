@@ -77,7 +77,7 @@ def story(capfdbinary, monkeypatch, tmp_path):
         code = run(words)
         stdout, stderr = capfdbinary.readouterr()
         if words[:2] == ["config", "write"]:  # Consul does not say what a data plane lacks
-            stderr = re.sub(rb"Warning: .* has no effect with .*\n", b"", stderr)
+            stderr = re.sub(rb"Warning: .*( has no effect with | --drain-time-s).*\n", b"", stderr)
         return Outcome(code, masked(stdout), masked(stderr))
 
     def play(text, elsewhere=None):

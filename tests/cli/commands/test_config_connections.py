@@ -1,4 +1,4 @@
-"""``config write`` warns where Envoy closes allowed connections, or keeps denied ones."""
+"""A write warns where Envoy closes allowed connections, or keeps denied ones."""
 
 import json
 
@@ -15,7 +15,7 @@ LOGS = {
 
 @pytest.mark.parametrize(
     ("protocol", "entry", "warns"),
-    [("http", DENY, True), ("http", ALLOW, False), ("tcp", DENY, False), ("tcp", LOGS, True)],
+    [("http", DENY, True), ("http", ALLOW, False), ("tcp", DENY, True), ("tcp", LOGS, True)],
 )
 def test_write_warns_of_open_streams(lictor, agent, tmp_path, protocol, entry, warns):
     (tmp_path / "entry.json").write_text(json.dumps(entry))
@@ -27,4 +27,43 @@ def test_write_warns_of_open_streams(lictor, agent, tmp_path, protocol, entry, w
     }
     agent.answers |= {"PUT /v1/config": True, "GET /v1/discovery-chain/chat": {"Chain": chain}}
     outcome = lictor("config", "write", str(tmp_path / "entry.json"))
-    assert (outcome.code, "WebSocket" in outcome.stderr) == (0, warns)
+    assert (outcome.code, "--drain-time-s" in outcome.stderr) == (0, warns)
+
+
+def resolved(protocol, target, *failover):
+    resolver = {"Target": target, "ConnectTimeout": "5s"}
+    resolver |= {"Failover": {"Targets": failover}} if failover else {}
+    chain = {"ServiceName": "db", "Namespace": "default", "Datacenter": "dc1", "StartNode": "r"}
+    nodes = {"r": {"Type": "resolver", "Name": "r", "Resolver": resolver}}
+    return {"Chain": chain | {"Protocol": protocol, "Nodes": nodes}}
+
+
+@pytest.mark.parametrize(
+    ("protocol", "before", "after", "warns"),
+    [
+        ("tcp", "a", "ab", True),
+        ("tcp", "ab", "a", True),
+        ("tcp", "a", "b", True),
+        ("tcp", "ab", "acb", False),
+        ("http", "a", "ab", False),
+    ],
+)
+def test_write_warns_of_a_new_tcp_target(lictor, agent, tmp_path, protocol, before, after, warns):
+    (tmp_path / "entry.json").write_text('{"Kind": "service-resolver", "Name": "db"}')
+    chains = [resolved(protocol, *before), resolved(protocol, *after)]
+    agent.answers |= {"PUT /v1/config": True, "GET /v1/discovery-chain/db": chains}
+    outcome = lictor("config", "write", str(tmp_path / "entry.json"))
+    assert (outcome.code, "--drain-time-s" in outcome.stderr) == (0, warns)
+
+
+@pytest.mark.parametrize(
+    ("action", "plane", "warns"),
+    [("-deny", "envoy", True), ("-allow", "envoy", False), ("-deny", "builtin", False)],
+)
+def test_a_new_deny_warns_if_an_envoy_runs(lictor, agent, action, plane, warns):
+    proxy = {"Node": "n", "ProxyID": "p", "Service": "db", "DataPlane": plane, "Version": ""}
+    proxy |= {"Unsupported": [], "Rejected": [], "CertificateExpiry": 0}
+    agent.answers |= {"GET /v1/connect/intentions": [[]], "PUT /v1/connect/intentions/exact": True}
+    agent.answers["GET /v1/lictor/proxies"] = [[proxy]]
+    outcome = lictor("intention", "create", action, "web", "db")
+    assert (outcome.code, "--drain-time-s" in outcome.stderr) == (0, warns)

@@ -27,7 +27,6 @@ def test_create_writes_by_source_and_destination(lictor, agent):
     outcome = lictor("intention", "create", "-deny", "-meta=a=b", "-description=d", "web", "db")
     assert outcome.stdout == "Created: web => db (deny)\n"
     request = "PUT /v1/connect/intentions/exact?destination=db&source=web"
-    assert agent.requests[-1] == request
     assert json.loads(agent.bodies[request]) == {
         "SourceName": "web",
         "DestinationName": "db",
