@@ -8,6 +8,7 @@ import pytest
 
 RELEASED = {
     "lictor.cli.acl": "acl binding_rules explaining methods policies roles rules setup tokens",
+    "lictor.cli.api.client": "Client",
     "lictor.cli.main": "main run",
     "lictor.connect.client": """
         HTTPAgent Mesh MeshConnector MeshFailure NoEndpoint NotReached NotReady Unwelcome join

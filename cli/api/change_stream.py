@@ -6,9 +6,10 @@ import time
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final
 
-from lictor.cli.console.errors import AgentError, Failure, Refused
-
-from .client import Client, decode
+from lictor.cli.console.errors import Failure
+from lictor.client.core.response import decode
+from lictor.client.errors import AgentError, Refused
+from lictor.client.http.blocking import HTTPClient
 
 STREAM: Final = "/v1/lictor/stream"
 SILENCE_TIMEOUT: Final = 30.0
@@ -17,7 +18,7 @@ RETRY_INTERVAL: Final = 1.0
 
 
 def follow_changes(
-    agent: Client, selector: Mapping[str, str], after: str, *, on_error: Callable[[str], None]
+    agent: HTTPClient, selector: Mapping[str, str], after: str, *, on_error: Callable[[str], None]
 ) -> Iterator[tuple[str, Any]]:
     """Each event with its index, without end.
 

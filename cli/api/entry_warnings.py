@@ -7,6 +7,7 @@ from contextlib import suppress
 from typing import Final, TypeVar
 
 from lictor.cli.console.errors import Failure, error_prefix
+from lictor.client.http.blocking import HTTPClient
 from lictor.connect.discovery import support
 from lictor.connect.discovery.chain import Chain
 from lictor.connect.discovery.config_entries import (
@@ -28,26 +29,24 @@ from lictor.connect.proxycfg.agent_responses import (
 )
 from lictor.connect.telemetry import ProxyStatus
 
-from .client import Client
-
 T = TypeVar("T")
 
 LOCAL_TIMEOUT_MS: Final = 15_000
 """The default of ``LocalRequestTimeoutMs``, which a ``grpc`` service does not have."""
 
 
-def _read(agent: Client, path: str, shape: type[T]) -> T | None:
+def _read(agent: HTTPClient, path: str, shape: type[T]) -> T | None:
     """``None`` if there is no such entry, or the token may not read it."""
     with suppress(Failure), error_prefix("Error reading a config entry"):
         return agent.get(f"/v1/config/{path}", {"durations": "text"}).decode(shape)
     return None
 
 
-def _proxy_defaults(agent: Client) -> ProxyDefaultsEntry:
+def _proxy_defaults(agent: HTTPClient) -> ProxyDefaultsEntry:
     return _read(agent, f"proxy-defaults/{GLOBAL}", ProxyDefaultsEntry) or ProxyDefaultsEntry()
 
 
-def chain_of(agent: Client, service: str) -> Chain | None:
+def chain_of(agent: HTTPClient, service: str) -> Chain | None:
     """``None`` if the token may not read it, or the mesh is disabled."""
     with suppress(Failure), error_prefix("Error reading the discovery chain"):
         answer = agent.get(f"/v1/discovery-chain/{service}", {"durations": "text"})
@@ -55,7 +54,7 @@ def chain_of(agent: Client, service: str) -> Chain | None:
     return None
 
 
-def silent_callers(agent: Client, service: str) -> list[str]:
+def silent_callers(agent: HTTPClient, service: str) -> list[str]:
     """The warning for a new deny for ``service``, if the token sees any running Envoy."""
     proxies: list[ProxyStatus] = []
     with suppress(Failure), error_prefix("Error listing the proxies"):
@@ -64,7 +63,7 @@ def silent_callers(agent: Client, service: str) -> list[str]:
     return support.surviving_streams(service) if has_envoy else []
 
 
-def statuses(agent: Client, entry: object) -> Iterator[str]:
+def statuses(agent: HTTPClient, entry: object) -> Iterator[str]:
     """The problems in the status of ``entry``, and of the routes that depend on it."""
     found: list[APIGateway | HTTPRoute | TCPRoute | None] = []
     if isinstance(entry, APIGateway | HTTPRoute | TCPRoute):
@@ -83,7 +82,7 @@ def statuses(agent: Client, entry: object) -> Iterator[str]:
             yield from (f"{KIND_OF[type(each)]}/{each.name}: {one}" for one in faults(each.status))
 
 
-def behind_gateways(agent: Client, entry: object) -> Iterator[support.Use]:
+def behind_gateways(agent: HTTPClient, entry: object) -> Iterator[support.Use]:
     """The uses that arise from a resolver and a terminating gateway, of which ``entry`` is one."""
     if isinstance(entry, TerminatingGateway):
         gateways, resolvers = [entry], _read(agent, "service-resolver", list[ServiceResolver]) or []
@@ -98,7 +97,7 @@ def behind_gateways(agent: Client, entry: object) -> Iterator[support.Use]:
             yield from support.behind_gateway(resolver.name, resolver.load_balancer)
 
 
-def uninherited_protocol(agent: Client, entry: object, protocol: str) -> Iterator[str]:
+def uninherited_protocol(agent: HTTPClient, entry: object, protocol: str) -> Iterator[str]:
     """A warning if ``entry`` omits the protocol, and its effective one is not the usual one."""
     if isinstance(entry, ServiceDefaults) and not entry.protocol and protocol == "tcp":
         usual = settings.text(_proxy_defaults(agent).config or {}, "protocol", "tcp").lower()
@@ -109,7 +108,7 @@ def uninherited_protocol(agent: Client, entry: object, protocol: str) -> Iterato
             )
 
 
-def long_timeouts(agent: Client, entry: object) -> Iterator[str]:
+def long_timeouts(agent: HTTPClient, entry: object) -> Iterator[str]:
     """The request timeouts of ``entry`` that the called service's sidecar would cut short."""
     timeouts = sorted({each for each in _request_timeouts(entry) if each[1]})
     shared = _proxy_defaults(agent) if timeouts else ProxyDefaultsEntry()

@@ -6,13 +6,14 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from lictor.cli.console.errors import Failure, Refused, error_prefix, open_error
+from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.flags import TEXT, Flag
+from lictor.client.errors import Refused
+from lictor.client.http.blocking import HTTPClient
+from lictor.client.http.settings import variable
 from lictor.connect.proxycfg.snapshot import Address
 from lictor.connect.xds.bootstrap import parse_address
-
-from .client import Client
-from .settings import variable
+from lictor.runtime.go_compat import open_error
 
 DEFAULT_PORT: Final = 8502
 DEFAULT_TLS_PORT: Final = 8503
@@ -40,7 +41,7 @@ def grpc_flags() -> list[Flag]:
     ]  # fmt: skip
 
 
-def grpc_address(agent: Client, values: Mapping[str, Any]) -> GRPCAddress:
+def grpc_address(agent: HTTPClient, values: Mapping[str, Any]) -> GRPCAddress:
     """The address that the flag ``values`` describe.
 
     Raises:
@@ -75,7 +76,7 @@ def grpc_address(agent: Client, values: Mapping[str, Any]) -> GRPCAddress:
     return GRPCAddress(target, tuple(files))
 
 
-def _advertised(agent: Client, usual_port: int, *, has_ca: bool) -> str:
+def _advertised(agent: HTTPClient, usual_port: int, *, has_ca: bool) -> str:
     """The port that the agent reports, else ``usual_port``, at the host of its HTTP API."""
     host = "127.0.0.1" if agent.endpoint.path else agent.endpoint.host
     with error_prefix("==> Error asking the agent for its gRPC port"):

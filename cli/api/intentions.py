@@ -10,9 +10,9 @@ from typing import Final
 
 import msgspec
 
-from lictor.cli.console.errors import Failure, Refused
-
-from .client import Client
+from lictor.cli.console.errors import Failure
+from lictor.client.errors import Refused
+from lictor.client.http.blocking import HTTPClient
 
 INTENTIONS: Final = "/v1/connect/intentions"
 EXACT: Final = f"{INTENTIONS}/exact"
@@ -94,7 +94,7 @@ def _split(target: str, end: str) -> tuple[str, str]:
     return namespace, name
 
 
-def all_intentions(agent: Client) -> list[Intention]:
+def all_intentions(agent: HTTPClient) -> list[Intention]:
     """Every intention, highest precedence first. Raises AgentError."""
     return agent.get(INTENTIONS).decode(list[Intention])
 
@@ -130,7 +130,7 @@ def _takes_exact_for_an_id(refused: Refused) -> bool:
     return "UUID must be" in refused.body
 
 
-def write(agent: Client, one: Intention, existing: Intention | None) -> None:
+def write(agent: HTTPClient, one: Intention, existing: Intention | None) -> None:
     """Create ``one``, or replace ``existing`` with it. Raises AgentError."""
     try:
         agent.put(EXACT, _ends(one), body=one)
@@ -143,7 +143,7 @@ def write(agent: Client, one: Intention, existing: Intention | None) -> None:
             agent.put(f"{INTENTIONS}/{existing.id}", body=one)
 
 
-def remove(agent: Client, found: Intention) -> None:
+def remove(agent: HTTPClient, found: Intention) -> None:
     """Delete ``found``. Raises AgentError."""
     try:
         agent.delete(EXACT, _ends(found))

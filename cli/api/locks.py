@@ -18,9 +18,9 @@ from typing import Any, Final
 import msgspec
 from typing_extensions import override
 
-from lictor.cli.console.errors import AgentError, Refused, Unreachable
-
-from .client import ANSWER_TIMEOUT, Client
+from lictor.client.errors import AgentError, Refused, Unreachable
+from lictor.client.http.base import ANSWER_TIMEOUT
+from lictor.client.http.blocking import HTTPClient
 
 LOCK_FLAGS: Final = 0x2DDCCBC058A50C18
 SEMAPHORE_FLAGS: Final = 0xE0F69A2BAA414DE0
@@ -61,7 +61,7 @@ class Holders(msgspec.Struct, frozen=True, rename="pascal"):
 class Exclusion(ABC):
     """The base class of lock and semaphore. Methods block; run each in its own thread."""
 
-    def __init__(self, agent: Client, prefix: str, session: str, *, retries: int) -> None:
+    def __init__(self, agent: HTTPClient, prefix: str, session: str, *, retries: int) -> None:
         self._agent = agent
         self.prefix = prefix.strip("/")
         self.key = f"{self.prefix}/.lock"
@@ -222,7 +222,7 @@ class Semaphore(Exclusion):
     """A semaphore with at most ``limit`` holders."""
 
     def __init__(
-        self, agent: Client, prefix: str, session: str, *, retries: int, limit: int
+        self, agent: HTTPClient, prefix: str, session: str, *, retries: int, limit: int
     ) -> None:
         super().__init__(agent, prefix, session, retries=retries)
         self._limit = limit

@@ -9,11 +9,10 @@ from typing import Final
 
 import msgspec
 
-from lictor.cli.console.errors import AgentError, Refused
+from lictor.client.core.lease import TIMING, Lease, Timing
+from lictor.client.errors import AgentError, Refused
+from lictor.client.http.blocking import HTTPClient
 from lictor.runtime.watchdog import now
-
-from .client import Client
-from .lease import TIMING, Lease, Timing
 
 DESTROY_TIMEOUT: Final = 3.0
 """Seconds. A session that cannot be destroyed expires."""
@@ -28,7 +27,7 @@ class Identified(msgspec.Struct, frozen=True, rename="pascal"):
 class Session:
     """A session and its lease on the local clock. Thread-safe."""
 
-    def __init__(self, agent: Client, identity: str, timing: Timing, *, sent: float) -> None:
+    def __init__(self, agent: HTTPClient, identity: str, timing: Timing, *, sent: float) -> None:
         self.id = identity
         self._agent = agent
         self._timing = timing
@@ -90,7 +89,7 @@ def lock_options(timing: Timing) -> dict[str, object]:
 
 @contextmanager
 def session(
-    agent: Client,
+    agent: HTTPClient,
     name: str,
     *,
     behavior: str,

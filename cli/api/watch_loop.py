@@ -6,9 +6,9 @@ import threading
 from collections.abc import Callable
 from typing import Any, Final
 
-from lictor.cli.console.errors import AgentError, Refused, parsing_response
+from lictor.client.errors import AgentError, Refused, parsing_response
+from lictor.client.http.blocking import HTTPClient
 
-from .client import Client
 from .locks import POLL_TIMEOUT
 from .watch_plans import View
 
@@ -26,7 +26,7 @@ class Watcher:
 
     def __init__(
         self,
-        agent: Client,
+        agent: HTTPClient,
         view: View,
         *,
         on_error: Callable[[str], None],

@@ -13,8 +13,7 @@ from typing import Any, Final, TypeAlias
 import msgspec
 
 from lictor.cli.console.errors import Failure
-
-from .client import Query
+from lictor.client.http.messages import Query
 
 Parameters: TypeAlias = Mapping[str, Any]
 

@@ -11,16 +11,19 @@ from typing import Final
 
 import msgspec
 
-from lictor.cli.api.client import Client, Response, decode
 from lictor.cli.api.settings import Http
 from lictor.cli.console.columns import columns
-from lictor.cli.console.errors import Failure, Refused, error_prefix, open_error
+from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.flags import TEXT, UINT, flag
 from lictor.cli.console.formats import format_flag, to_json, wants_json
 from lictor.cli.console.terminal import echo, echo_block, echo_data
-from lictor.registry.compat.text import split_encoding
+from lictor.client.core.response import Response, decode
+from lictor.client.errors import Refused
+from lictor.client.http.blocking import HTTPClient
 from lictor.registry.model.audit import OUTCOMES, AuditMatch, BrokenChain, ExportEnd
 from lictor.registry.model.audit import verify as verify_chain
+from lictor.runtime.go_compat import open_error
+from lictor.runtime.text import split_encoding
 
 from .base import Group, limit_arguments
 
@@ -62,7 +65,7 @@ class Sealed(msgspec.Struct, frozen=True, rename="pascal"):
 @flag("-before", TEXT, "End before this record number.", default="")
 @flag("-limit", UINT, f"The number of records, at most {PAGE}.", default=50)
 @format_flag
-def list_(agent: Client, args: tuple[str, ...], limit: int, format: str, **search: str) -> None:
+def list_(agent: HTTPClient, args: tuple[str, ...], limit: int, format: str, **search: str) -> None:
     """Lists audit records, oldest first. The filters search the whole log.
 
     $ lictor audit list -limit=200
@@ -94,7 +97,7 @@ def list_(agent: Client, args: tuple[str, ...], limit: int, format: str, **searc
     )
 
 
-def _search(agent: Client, query: dict[str, str]) -> Response:
+def _search(agent: HTTPClient, query: dict[str, str]) -> Response:
     """An agent or server of an older release cannot search, but it can list."""
     try:
         return agent.get(f"{AUDIT}/search", query)
@@ -110,7 +113,7 @@ def _search(agent: Client, query: dict[str, str]) -> Response:
 
 @audit.command("export", http=Http.SERVER, summary="Print the audit log as JSON lines")
 @flag("-after", UINT, "Begin after this record number.", default=0)
-def export(agent: Client, args: tuple[str, ...], after: int) -> None:
+def export(agent: HTTPClient, args: tuple[str, ...], after: int) -> None:
     """Prints the retained records, one per line, and then a line that marks the end.
 
     $ lictor audit export > audit.jsonl
@@ -121,7 +124,7 @@ def export(agent: Client, args: tuple[str, ...], after: int) -> None:
 
 
 @audit.command("verify", usage="[options] [FILE]", http=Http.SERVER, summary="Check the hash chain")
-def verify(agent: Client, args: tuple[str, ...]) -> None:
+def verify(agent: HTTPClient, args: tuple[str, ...]) -> None:
     """Checks the cluster's audit log, or an export or audit file; - is stdin.
 
     Exits 2, naming the entry, if one was changed, removed or moved. Keep the hash
@@ -143,7 +146,7 @@ def verify(agent: Client, args: tuple[str, ...]) -> None:
         echo("Warning: without an end line, entries may be missing at either end.", err=True)
 
 
-def _exported(agent: Client, after: int) -> Iterator[bytes]:
+def _exported(agent: HTTPClient, after: int) -> Iterator[bytes]:
     """The records up to the one that is the newest now, and the end line."""
     with error_prefix("Error reading the audit log"):
         newest = agent.get(AUDIT, {"limit": "1", "all": ""}).decode(list[Sealed])

@@ -9,7 +9,7 @@ command does, then an example or two.
 
     @kv.command("get", usage="[options] KEY", http=Http.SERVER, summary="Read a key")
     @flag("-recurse", BOOL, "Read every key below KEY.")
-    def get(agent: Client, args: tuple[str, ...], recurse: bool) -> None:
+    def get(agent: HTTPClient, args: tuple[str, ...], recurse: bool) -> None:
         ...
 """
 
@@ -63,9 +63,9 @@ class Command(click.Command):
             "args": words
         }
         if self.http is not Http.NONE:
-            from lictor.cli.api.client import Client
+            from lictor.client.http.blocking import HTTPClient
 
-            ctx.params["agent"] = Client(settings_from(values))
+            ctx.params["agent"] = HTTPClient(settings_from(values))
         return []
 
     @override

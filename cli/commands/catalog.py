@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import msgspec
 
-from lictor.cli.api.client import Client
 from lictor.cli.api.settings import Http
 from lictor.cli.console.columns import columns
 from lictor.cli.console.errors import error_prefix
 from lictor.cli.console.flags import BOOL, PAIR, TEXT, flag
 from lictor.cli.console.formats import format_flag, to_json, wants_json
 from lictor.cli.console.terminal import echo, echo_block, echo_data, escape
+from lictor.client.http.blocking import HTTPClient
 
 from .base import Group, limit_arguments
 from .history import timeline
@@ -60,7 +60,7 @@ class NodeServices(msgspec.Struct, frozen=True, rename="pascal"):
 
 @catalog.command("datacenters", http=Http.CLIENT, summary="List the known datacenters")
 @format_flag
-def datacenters(agent: Client, args: tuple[str, ...], format: str) -> None:
+def datacenters(agent: HTTPClient, args: tuple[str, ...], format: str) -> None:
     """Lists the known datacenters, one per line.
 
     $ lictor catalog datacenters
@@ -84,7 +84,7 @@ def datacenters(agent: Client, args: tuple[str, ...], format: str) -> None:
 @flag("-service", TEXT, "Only nodes with an instance of this service.", default="")
 @format_flag
 def nodes(
-    agent: Client,
+    agent: HTTPClient,
     args: tuple[str, ...],
     detailed: bool,
     filter: str,
@@ -147,7 +147,7 @@ def nodes(
 @flag("-tags", BOOL, "Also show the tags of each service.")
 @format_flag
 def services(
-    agent: Client,
+    agent: HTTPClient,
     args: tuple[str, ...],
     node: str,
     node_meta: tuple[tuple[str, str], ...],

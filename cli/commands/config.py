@@ -6,13 +6,14 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from lictor.cli.api.client import Client
 from lictor.cli.api.settings import Http
 from lictor.cli.console.documents import as_json, parse_either
-from lictor.cli.console.errors import Failure, Refused, error_prefix
+from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.flags import BOOL, TEXT, UINT, flag
 from lictor.cli.console.formats import format_flag, read_text_file, to_json, wants_json
 from lictor.cli.console.terminal import echo, echo_data
+from lictor.client.errors import Refused
+from lictor.client.http.blocking import HTTPClient
 
 from . import history
 from .base import Group
@@ -49,7 +50,7 @@ class Named(msgspec.Struct, frozen=True, rename="pascal"):
 @config.command("write", usage="[options] FILE", http=Http.SERVER, summary="Write an entry")
 @flag("-cas", BOOL, "Write only if the entry is still at -modify-index.")
 @flag("-modify-index", UINT, "The ModifyIndex that -cas expects; 0 for a new entry.", default=0)
-def write(agent: Client, args: tuple[str, ...], cas: bool, modify_index: int) -> None:
+def write(agent: HTTPClient, args: tuple[str, ...], cas: bool, modify_index: int) -> None:
     """Writes a configuration entry from an HCL or JSON file, or from stdin with -.
 
     $ lictor config write web.hcl
@@ -97,7 +98,7 @@ def _read_entry(path: str) -> dict[str, Any]:
     return entry
 
 
-def _resolved_chain(agent: Client, label: str) -> Chain | None:
+def _resolved_chain(agent: HTTPClient, label: str) -> Chain | None:
     """The present chain of the service, if ``label`` is that of its resolver."""
     from lictor.cli.api import entry_warnings  # here, so that the other commands start faster
 
@@ -105,7 +106,7 @@ def _resolved_chain(agent: Client, label: str) -> Chain | None:
     return entry_warnings.chain_of(agent, name) if kind == "service-resolver" and name else None
 
 
-def _warnings(agent: Client, document: dict[str, Any], before: Chain | None) -> list[str]:
+def _warnings(agent: HTTPClient, document: dict[str, Any], before: Chain | None) -> list[str]:
     """The settings of a written entry that a data plane lacks, and its effects on other entries."""
     # imported here, so that the other commands start faster
     from lictor.cli.api import entry_warnings
@@ -163,7 +164,7 @@ def _label(entry: dict[str, Any]) -> str:
 @flag("-kind", TEXT, "The kind of the entry.", default="")
 @flag("-name", TEXT, "The name of the entry.", default="")
 @format_flag
-def read(agent: Client, args: tuple[str, ...], kind: str, name: str, format: str) -> None:
+def read(agent: HTTPClient, args: tuple[str, ...], kind: str, name: str, format: str) -> None:
     """Prints a configuration entry, as JSON.
 
     $ lictor config read -kind=service-defaults -name=web
@@ -190,7 +191,7 @@ def _needs(kind: str, name: str) -> None:
 @flag("-kind", TEXT, "The kind of the entries.", default="")
 @flag("-filter", TEXT, "Only entries that match this filter expression.", default="")
 @format_flag
-def list_(agent: Client, args: tuple[str, ...], kind: str, filter: str, format: str) -> None:
+def list_(agent: HTTPClient, args: tuple[str, ...], kind: str, filter: str, format: str) -> None:
     """Lists the names of the entries of a kind, one per line.
 
     $ lictor config list -kind=service-defaults
@@ -215,7 +216,7 @@ def list_(agent: Client, args: tuple[str, ...], kind: str, filter: str, format: 
 @flag("-cas", BOOL, "Delete only if the entry is still at -modify-index.")
 @flag("-modify-index", UINT, "The ModifyIndex that -cas expects.", default=0)
 def delete(
-    agent: Client,
+    agent: HTTPClient,
     args: tuple[str, ...],
     kind: str,
     name: str,

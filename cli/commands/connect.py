@@ -4,14 +4,15 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from lictor.cli.api.client import Client
 from lictor.cli.api.intentions import all_intentions, between, find, refuse_duplicate, write
 from lictor.cli.api.settings import Http
 from lictor.cli.console.documents import as_json, parse_either
-from lictor.cli.console.errors import Failure, Refused, error_prefix, parsing_response
+from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.flags import BOOL, INT, TEXT, flag
 from lictor.cli.console.formats import format_flag, read_text_file, to_json, wants_json
 from lictor.cli.console.terminal import echo, echo_data
+from lictor.client.errors import Refused, parsing_response
+from lictor.client.http.blocking import HTTPClient
 
 from .base import Group
 from .connect_envoy import envoy
@@ -61,7 +62,7 @@ ca = Group(
 
 @ca.command("get-config", http=Http.SERVER, summary="Print the CA configuration")
 @format_flag
-def get_config(agent: Client, args: tuple[str, ...], format: str) -> None:
+def get_config(agent: HTTPClient, args: tuple[str, ...], format: str) -> None:
     """Prints the certificate authority's configuration, as JSON.
 
     $ lictor connect ca get-config > ca.json
@@ -80,7 +81,7 @@ def get_config(agent: Client, args: tuple[str, ...], format: str) -> None:
 @flag("-config-file", TEXT, "A file with the new configuration, in JSON or HCL.", default="")
 @flag("-force-without-cross-signing", BOOL, "Rotate even if the old root cannot cross-sign.")
 def set_config(
-    agent: Client,
+    agent: HTTPClient,
     args: tuple[str, ...],
     config_file: str,
     force_without_cross_signing: bool,
@@ -114,7 +115,7 @@ def set_config(
 @flag("-protocol", TEXT, "The listener's protocol: tcp, http, http2 or grpc.", default="tcp")
 @flag("-host", TEXT, "Route only requests for this host. May be repeated.", multiple=True)
 def expose(
-    agent: Client,
+    agent: HTTPClient,
     args: tuple[str, ...],
     ingress_gateway: str,
     service: str,
@@ -149,7 +150,7 @@ def expose(
     _allow(agent, ingress_gateway, service)
 
 
-def _gateway(agent: Client, name: str) -> tuple[dict[str, Any], int]:
+def _gateway(agent: HTTPClient, name: str) -> tuple[dict[str, Any], int]:
     """The gateway's config entry, or a new one, and the index for check-and-set."""
     try:
         with error_prefix("Error fetching existing ingress gateway configuration"):
@@ -184,7 +185,7 @@ def _add(
     listeners.append({"Port": port, "Protocol": protocol, "Services": [exposed]})
 
 
-def _allow(agent: Client, source: str, destination: str) -> None:
+def _allow(agent: HTTPClient, source: str, destination: str) -> None:
     intention = between(source, destination, action="allow", meta={}, description="")
     with error_prefix("Error creating intention"):
         there = all_intentions(agent)

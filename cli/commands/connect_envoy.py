@@ -11,15 +11,16 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from lictor.cli.api.client import Client
 from lictor.cli.api.grpc_address import GRPCAddress, grpc_address, grpc_flags
 from lictor.cli.api.settings import Http
-from lictor.cli.console.errors import Failure, Refused, error_prefix
+from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.flags import BOOL, DURATION, INT, PAIR, TEXT, Flag
 from lictor.cli.console.formats import read_file
 from lictor.cli.console.terminal import echo, echo_data
 from lictor.cli.daemon.envoy import exec_envoy, find_binary, has_ipv6, unnamed_file, version_of
 from lictor.cli.daemon.host_env import interface_addresses
+from lictor.client.errors import Refused
+from lictor.client.http.blocking import HTTPClient
 from lictor.connect.proxycfg.snapshot import Address
 from lictor.connect.xds.bootstrap import AgentTLS, Options, bind_address, bootstrap, parse_address
 from lictor.connect.xds.bootstrap_tls import PEMFile, Store, TLSFiles, can_poll
@@ -38,7 +39,7 @@ GATEWAY_PORT: Final = 8443
 NOT_FOUND: Final = 404
 
 
-def _run(agent: Client, args: tuple[str, ...], **values: Any) -> None:
+def _run(agent: HTTPClient, args: tuple[str, ...], **values: Any) -> None:
     """Runs Envoy as the sidecar of a service or as a gateway.
 
     It builds a bootstrap that points Envoy at the agent's gRPC port, and runs
@@ -87,7 +88,7 @@ def _warn_if_untested(version: str) -> None:
         echo(f"==> Envoy {version} was not tested with Lictor; tested: {tested}", err=True)
 
 
-def _options(agent: Client, kind: str, values: Mapping[str, Any]) -> Options:
+def _options(agent: HTTPClient, kind: str, values: Mapping[str, Any]) -> Options:
     admin = bind_address("-admin-bind", values["admin_bind"])
     grpc = grpc_address(agent, values)
     proxy_id = registered_proxy_id(agent, values)
@@ -121,7 +122,7 @@ def _options(agent: Client, kind: str, values: Mapping[str, Any]) -> Options:
     )
 
 
-def _registration(agent: Client, proxy_id: str) -> tuple[dict[str, Any], dict[str, Any]]:
+def _registration(agent: HTTPClient, proxy_id: str) -> tuple[dict[str, Any], dict[str, Any]]:
     """The proxy's registration, and its ``Config`` merged over that of ``proxy-defaults``."""
     with error_prefix("==> failed fetch proxy config from local agent"):
         found = agent.get(f"/v1/agent/service/{proxy_id}").decode(dict[str, Any])
@@ -136,7 +137,7 @@ def _registration(agent: Client, proxy_id: str) -> tuple[dict[str, Any], dict[st
     return found, (defaults.get("Config") or {}) | ((found.get("Proxy") or {}).get("Config") or {})
 
 
-def _agent_tls(agent: Client, grpc: GRPCAddress) -> AgentTLS | None:
+def _agent_tls(agent: HTTPClient, grpc: GRPCAddress) -> AgentTLS | None:
     if not grpc.ca_files:
         return None
     settings = agent.settings
@@ -216,7 +217,9 @@ def _address(what: str, text: str) -> Address:
     return Address(host="" if text.startswith(":") else found.host, port=found.port)
 
 
-def _register_gateway(agent: Client, kind: str, proxy_id: str, values: Mapping[str, Any]) -> str:
+def _register_gateway(
+    agent: HTTPClient, kind: str, proxy_id: str, values: Mapping[str, Any]
+) -> str:
     """Register the gateway with the agent; return its ID."""
     name, lan = values["service"] or kind, _address("-address", values["address"])
     tagged = {"lan": lan} if lan.host else {}
@@ -257,7 +260,7 @@ def _shown(addresses: Mapping[str, Address]) -> dict[str, Any]:
     return {name: {"Address": each.host, "Port": each.port} for name, each in addresses.items()}
 
 
-def _registered_gateway(agent: Client, kind: str, name: str) -> str:
+def _registered_gateway(agent: HTTPClient, kind: str, name: str) -> str:
     """The ID of the agent's only gateway of ``kind``, or of the one called ``name``."""
     with error_prefix("==> Error looking up the gateway"):
         services = agent.get("/v1/agent/services").decode(dict[str, dict[str, Any]])

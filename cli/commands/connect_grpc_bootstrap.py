@@ -7,16 +7,18 @@ import time
 from pathlib import Path
 from typing import Any, Final
 
-from lictor.cli.api.client import Client
 from lictor.cli.api.grpc_address import grpc_address, grpc_flags
 from lictor.cli.api.settings import Http
-from lictor.cli.console.errors import AgentError, Failure, error_prefix, open_error
+from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.files import saving
 from lictor.cli.console.flags import BOOL, TEXT, Flag
 from lictor.cli.console.terminal import echo, echo_data
+from lictor.client.errors import AgentError
+from lictor.client.http.blocking import HTTPClient
 from lictor.connect.proxycfg.agent_responses import CARoots, LeafCert
 from lictor.connect.xds.client import CERTIFICATE_PROVIDER, IDENTITY_KEY, PROXYLESS_KEY, TOKEN_KEY
 from lictor.connect.xds.resources.base import BadSetting
+from lictor.runtime.go_compat import open_error
 
 from .base import Command, limit_arguments
 
@@ -26,7 +28,7 @@ ROOTS_FILE: Final = "roots.pem"
 POLL_INTERVAL: Final = 2.0
 
 
-def _run(agent: Client, args: tuple[str, ...], **values: Any) -> None:
+def _run(agent: HTTPClient, args: tuple[str, ...], **values: Any) -> None:
     """Prints the bootstrap with which a gRPC client can dial xds:///SERVICE.
 
     The client then balances and fails over by itself, in plaintext, among the
@@ -67,7 +69,7 @@ def _run(agent: Client, args: tuple[str, ...], **values: Any) -> None:
             echo(f"Error renewing the certificates, retrying: {error}", err=True)
 
 
-def _bootstrap(agent: Client, values: dict[str, Any], directory: Path | None) -> dict[str, Any]:
+def _bootstrap(agent: HTTPClient, values: dict[str, Any], directory: Path | None) -> dict[str, Any]:
     grpc, settings = grpc_address(agent, values), agent.settings
     credentials: dict[str, Any] = {"type": "insecure"}
     if len(grpc.ca_files) > 1:
@@ -110,7 +112,7 @@ def _bootstrap(agent: Client, values: dict[str, Any], directory: Path | None) ->
     return document
 
 
-def _save_certificates(agent: Client, service: str, directory: Path) -> None:
+def _save_certificates(agent: HTTPClient, service: str, directory: Path) -> None:
     """Write the roots and the leaf of ``service``. Raises AgentError and Failure."""
     leaf = agent.get(f"/v1/agent/connect/ca/leaf/{service}").decode(LeafCert)
     roots = agent.get("/v1/agent/connect/ca/roots").decode(CARoots).roots or ()

@@ -6,7 +6,6 @@ import os
 from collections.abc import Mapping
 from typing import Any, Final
 
-from lictor.cli.api.client import Client
 from lictor.cli.api.settings import Http
 from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.flags import BOOL, DURATION, TEXT, UINT, Flag, Kind
@@ -15,6 +14,7 @@ from lictor.cli.console.terminal import echo
 from lictor.cli.daemon import proxy_launch
 from lictor.cli.daemon.logs import LEVELS
 from lictor.cli.daemon.proxy_options import Plan, Registration
+from lictor.client.http.blocking import HTTPClient
 from lictor.connect.proxycfg.snapshot import Address
 from lictor.connect.proxycfg.spec import ANY_ADDRESS, LOOPBACK, QUERY, ProxySpec, UpstreamSpec
 from lictor.connect.proxycfg.watcher import FAIL_CLOSED_AFTER
@@ -52,7 +52,7 @@ def _upstream(text: str) -> UpstreamSpec:
 UPSTREAM: Final = Kind("value", _upstream)
 
 
-def _run(agent: Client, args: tuple[str, ...], **values: Any) -> int:
+def _run(agent: HTTPClient, args: tuple[str, ...], **values: Any) -> int:
     """Runs a mesh proxy, which provides mutual TLS and enforces intentions.
 
     As a sidecar, it takes its configuration from its service registration and
@@ -81,7 +81,7 @@ def _run(agent: Client, args: tuple[str, ...], **values: Any) -> int:
     return proxy_launch.exec_proxy(agent, plan)
 
 
-def plan_of(agent: Client, values: Mapping[str, Any]) -> Plan:
+def plan_of(agent: HTTPClient, values: Mapping[str, Any]) -> Plan:
     """Build the proxy's options from the flag ``values``, and print them as Consul does.
 
     Raises:
@@ -107,7 +107,7 @@ def plan_of(agent: Client, values: Mapping[str, Any]) -> Plan:
     )
 
 
-def registered_proxy_id(agent: Client, values: Mapping[str, Any]) -> str:
+def registered_proxy_id(agent: HTTPClient, values: Mapping[str, Any]) -> str:
     """The ID of the proxy's registration; empty if flags configure the proxy."""
     if proxy_id := values["proxy_id"] or _variable("PROXY_ID"):
         return str(proxy_id)
@@ -119,7 +119,7 @@ def _variable(name: str) -> str:
     return os.environ.get(f"CONNECT_{name}", "")
 
 
-def _sidecar_for(agent: Client, service_id: str) -> str:
+def _sidecar_for(agent: HTTPClient, service_id: str) -> str:
     with error_prefix("==> Error preparing configuration"):
         services = agent.get("/v1/agent/services").decode(dict[str, dict[str, Any]])
     found = sorted(

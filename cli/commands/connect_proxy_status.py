@@ -6,12 +6,12 @@ from collections.abc import Iterator
 
 import msgspec
 
-from lictor.cli.api.client import Client
 from lictor.cli.api.settings import Http
 from lictor.cli.console.columns import columns
 from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.formats import format_flag, to_json, wants_json
 from lictor.cli.console.terminal import echo, echo_block, echo_data
+from lictor.client.http.blocking import HTTPClient
 from lictor.connect.telemetry import StreamStatus
 from lictor.connect.xds.resource import SERVICES
 from lictor.connect.xds.status import CLOSED, REJECTED
@@ -29,7 +29,7 @@ COLUMNS = sorted(SERVICES.values(), key=lambda name: name == "RTDS")
     summary="Show what each Envoy accepted or rejected",
 )
 @format_flag
-def proxy_status(agent: Client, args: tuple[str, ...], format: str) -> int:
+def proxy_status(agent: HTTPClient, args: tuple[str, ...], format: str) -> int:
     """Lists the xDS streams of an agent, with the state of each resource type.
 
     Below the table it says what a proxy rejected, which settings could not be

@@ -9,12 +9,12 @@ from typing import Any, Final
 
 import msgspec
 
-from lictor.cli.api.client import Client
 from lictor.cli.api.settings import Http
 from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.flags import TEXT, Flag, Kind
 from lictor.cli.console.platforms import require_linux
 from lictor.cli.console.terminal import echo
+from lictor.client.http.blocking import HTTPClient
 from lictor.connect.proxycfg import agent_responses as api
 from lictor.connect.proxycfg.redirect_rules import HOOKS, Redirection, restore_input
 from lictor.connect.proxycfg.settings import merged, number, of_proxy, text
@@ -63,7 +63,7 @@ ADDRESS: Final = Kind("string", lambda value: ip_address(_unscoped(value)))
 NETWORK: Final = Kind("value", lambda value: ip_network(_unscoped(value), strict=False))
 
 
-def _run(agent: Client, args: tuple[str, ...], **values: Any) -> int:
+def _run(agent: HTTPClient, args: tuple[str, ...], **values: Any) -> int:
     """Redirects all TCP traffic of a network namespace through its transparent proxy.
 
     It needs Linux, iptables and CAP_NET_ADMIN. Without -netns it changes the
@@ -106,7 +106,7 @@ def _run(agent: Client, args: tuple[str, ...], **values: Any) -> int:
     return 0
 
 
-def _ports_of(agent: Client, proxy_id: str, node: str) -> tuple[int, int, list[int]]:
+def _ports_of(agent: HTTPClient, proxy_id: str, node: str) -> tuple[int, int, list[int]]:
     """The inbound port, the outbound port and the ports outside the mesh of a registration."""
     registration = _registration(agent, proxy_id, node)
     proxy = registration.proxy
@@ -128,7 +128,7 @@ def _ports_of(agent: Client, proxy_id: str, node: str) -> tuple[int, int, list[i
     )
 
 
-def _registration(agent: Client, proxy_id: str, node: str) -> api.AgentService:
+def _registration(agent: HTTPClient, proxy_id: str, node: str) -> api.AgentService:
     if not node:
         return agent.get(f"/v1/agent/service/{proxy_id}").decode(api.AgentService)
     listed = agent.get(f"/v1/catalog/node-services/{node}").value() or {}
@@ -138,7 +138,7 @@ def _registration(agent: Client, proxy_id: str, node: str) -> api.AgentService:
     raise Failure(f"proxy service with ID {proxy_id} is not registered on node {node}")
 
 
-def _entry(agent: Client, kind: str, name: str) -> dict[str, Any]:
+def _entry(agent: HTTPClient, kind: str, name: str) -> dict[str, Any]:
     entries = agent.get(f"/v1/config/{kind}").decode(list[dict[str, Any]])
     return next((each for each in entries if each["Name"].lower() == name.lower()), {})
 

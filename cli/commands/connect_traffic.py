@@ -9,13 +9,13 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from lictor.cli.api.client import Client
 from lictor.cli.api.settings import Http
 from lictor.cli.console.columns import columns
 from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.flags import TEXT, flag
 from lictor.cli.console.formats import format_flag, to_json, wants_json
 from lictor.cli.console.terminal import echo, echo_block, echo_data, escape, is_terminal
+from lictor.client.http.blocking import HTTPClient
 from lictor.connect.latency import Range, summed
 from lictor.connect.telemetry import Edge, success_rate, with_percentiles
 
@@ -47,7 +47,7 @@ class Traffic(msgspec.Struct, frozen=True, rename="pascal"):
 
 @command("edges", usage="[options] [SERVICE]", http=Http.SERVER, summary="Show who calls whom")
 @format_flag
-def edges(agent: Client, args: tuple[str, ...], format: str) -> None:
+def edges(agent: HTTPClient, args: tuple[str, ...], format: str) -> None:
     """Shows the traffic of the last minute for each pair of services, or for those of SERVICE.
 
     For tcp, a request is a connection and its latency is the time to connect.
@@ -64,7 +64,7 @@ def edges(agent: Client, args: tuple[str, ...], format: str) -> None:
 
 @command("stat", usage="[options] [SERVICE]", http=Http.SERVER, summary="Show traffic by service")
 @format_flag
-def stat(agent: Client, args: tuple[str, ...], format: str) -> None:
+def stat(agent: HTTPClient, args: tuple[str, ...], format: str) -> None:
     """Shows the traffic that each service, or SERVICE, received in the last minute.
 
     A request succeeds unless it is denied, gets a 5xx status or gets no response.
@@ -84,7 +84,7 @@ def stat(agent: Client, args: tuple[str, ...], format: str) -> None:
 
 @command("top", usage="[options] [SERVICE]", http=Http.SERVER, summary="Watch traffic live")
 @flag("-sort", TEXT, "Order by rate, success or latency.", default="rate")
-def top(agent: Client, args: tuple[str, ...], sort: str) -> None:
+def top(agent: HTTPClient, args: tuple[str, ...], sort: str) -> None:
     """Shows the busiest pairs of services and keeps the table current, until Ctrl-C.
 
     If the output is not a terminal, it prints the table once.
@@ -137,7 +137,7 @@ def _sum(group: Sequence[Edge]) -> Edge:
     return with_percentiles(edge)
 
 
-def _read(agent: Client, args: tuple[str, ...], *, index: str = "") -> tuple[Traffic, str]:
+def _read(agent: HTTPClient, args: tuple[str, ...], *, index: str = "") -> tuple[Traffic, str]:
     limit_arguments(args, 1)
     query = {"service": args[0] if args else None, "index": index or None}
     with error_prefix("Error reading traffic"):

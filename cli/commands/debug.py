@@ -14,15 +14,19 @@ from typing import Final
 
 import msgspec
 
-from lictor.cli.api.client import Client, Query, decode
 from lictor.cli.api.settings import Http
-from lictor.cli.console.errors import AgentError, Failure, Refused, error_prefix, go_error
+from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.files import saving, sync_tree
 from lictor.cli.console.flags import BOOL, DURATION, TEXT, flag
 from lictor.cli.console.formats import to_json
 from lictor.cli.console.terminal import echo, echo_error
+from lictor.client.core.response import decode
+from lictor.client.errors import AgentError, Refused
+from lictor.client.http.blocking import HTTPClient
+from lictor.client.http.messages import Query
 from lictor.registry.compat import durations
 from lictor.runtime.directories import make_directory
+from lictor.runtime.go_compat import go_error
 
 from .base import command
 
@@ -67,7 +71,7 @@ class Self(msgspec.Struct, frozen=True, rename="pascal"):
 @flag("-archive", BOOL, "Pack everything into one .tar.gz.", default=True)
 @flag("-since", DURATION, "Capture once, now, and do not wait for -duration.", default=0.0)
 def debug(
-    agent: Client,
+    agent: HTTPClient,
     args: tuple[str, ...],
     duration: float,
     interval: float,
@@ -126,7 +130,7 @@ def debug(
     echo(f"    Saved debug {'archive' if archive else 'directory'}: {shown}")
 
 
-def _check(agent: Client, duration: float, interval: float, targets: list[str]) -> str:
+def _check(agent: HTTPClient, duration: float, interval: float, targets: list[str]) -> str:
     """Validate the capture and return the agent's version. Raises Failure."""
     failing = "==> Capture validation failed"
     try:
@@ -158,7 +162,7 @@ def _index(version: str, duration: float, interval: float, targets: list[str]) -
     return to_json(facts, indent="\t").encode()
 
 
-def _capture_static(agent: Client, directory: Path, targets: list[str]) -> None:
+def _capture_static(agent: HTTPClient, directory: Path, targets: list[str]) -> None:
     for target in targets:
         if target in STATIC:
             path, _, query = STATIC[target].partition("?")
@@ -166,7 +170,7 @@ def _capture_static(agent: Client, directory: Path, targets: list[str]) -> None:
             _capture(agent, path, directory / f"{target}.json", wan)
 
 
-def _capture_once(agent: Client, path: Path, targets: list[str]) -> None:
+def _capture_once(agent: HTTPClient, path: Path, targets: list[str]) -> None:
     if METRICS in targets:
         _capture(agent, "/v1/agent/metrics", path / "metrics.json")
     if PROFILES in targets:
@@ -175,7 +179,7 @@ def _capture_once(agent: Client, path: Path, targets: list[str]) -> None:
 
 
 def _capture_periodically(
-    agent: Client, directory: Path, targets: list[str], *, duration: float, interval: float
+    agent: HTTPClient, directory: Path, targets: list[str], *, duration: float, interval: float
 ) -> None:
     echo(f"==> Beginning capture interval {_now():%Y-%m-%d %H:%M:%S.%f} +0000 UTC (0)")
     for count in range(1, int(duration // interval) + 1):
@@ -191,7 +195,7 @@ def _capture_periodically(
 
 
 @contextmanager
-def _sampling(agent: Client, path: Path, interval: float, *, enabled: bool) -> Iterator[None]:
+def _sampling(agent: HTTPClient, path: Path, interval: float, *, enabled: bool) -> Iterator[None]:
     """Sample the CPU profile during the block, which lasts ``interval`` seconds."""
 
     def take(profile: str, name: str) -> None:
@@ -211,7 +215,7 @@ def _sampling(agent: Client, path: Path, interval: float, *, enabled: bool) -> I
         thread.join()
 
 
-def _capture(agent: Client, path: str, destination: Path, query: Query | None = None) -> None:
+def _capture(agent: HTTPClient, path: str, destination: Path, query: Query | None = None) -> None:
     """Save one response. An error status is reported, and the capture continues."""
     try:
         body = agent.get(path, query).body
@@ -227,7 +231,7 @@ def _capture(agent: Client, path: str, destination: Path, query: Query | None = 
 
 
 @contextmanager
-def _following_log(agent: Client, path: Path, *, enabled: bool) -> Iterator[None]:
+def _following_log(agent: HTTPClient, path: Path, *, enabled: bool) -> Iterator[None]:
     """Copy the agent's log to ``path`` while the block runs."""
     ended = threading.Event()
     writing = threading.Lock()

@@ -12,7 +12,6 @@ from typing import Final
 
 import click
 
-from lictor.cli.api.settings import PREFIXES
 from lictor.cli.console.errors import Failure
 from lictor.cli.console.flags import BOOL, SWITCH, TEXT, flag
 from lictor.cli.console.platforms import require_linux
@@ -33,6 +32,7 @@ from lictor.cli.demo.mesh_tour import MeshTour
 from lictor.cli.demo.narrator import say
 from lictor.cli.demo.plot import require_matplotlib
 from lictor.cli.demo.topology import APPS, LOOPBACK, MEMBERS, App
+from lictor.client.http.settings import PREFIXES
 from lictor.runtime.system import SystemClock
 
 from .base import command, limit_arguments

@@ -6,13 +6,13 @@ from typing import Final
 
 import msgspec
 
-from lictor.cli.api.client import Client
 from lictor.cli.api.settings import Http
 from lictor.cli.console.columns import columns
 from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.flags import BOOL, UINT, flag
 from lictor.cli.console.formats import format_flag, to_json, wants_json
 from lictor.cli.console.terminal import echo_block, echo_data, escape
+from lictor.client.http.blocking import HTTPClient
 
 from .base import Group
 
@@ -103,7 +103,7 @@ dns = Group(
 @flag("-tcp", BOOL, "Explain the response over TCP instead of UDP.")
 @flag("-bufsize", UINT, "The client's EDNS buffer size; 0 for a client without EDNS.", default=0)
 @format_flag
-def explain(agent: Client, args: tuple[str, ...], tcp: bool, bufsize: int, format: str) -> int:
+def explain(agent: HTTPClient, args: tuple[str, ...], tcp: bool, bufsize: int, format: str) -> int:
     """Prints the agent's response to a DNS query, and the reasons for it.
 
     Lists every instance considered, and whether it is in the answer or why it is

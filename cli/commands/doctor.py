@@ -8,11 +8,11 @@ from typing import Final
 
 import msgspec
 
-from lictor.cli.api.client import Client
 from lictor.cli.api.settings import Http
-from lictor.cli.console.errors import AgentError
 from lictor.cli.console.formats import format_flag, to_json, wants_json
 from lictor.cli.console.terminal import echo, echo_data, echo_styled
+from lictor.client.errors import AgentError
+from lictor.client.http.blocking import HTTPClient
 
 from .base import command, limit_arguments
 
@@ -53,7 +53,7 @@ class Diagnosis(msgspec.Struct, frozen=True, rename="pascal"):
 
 @command("doctor", http=Http.SERVER)
 @format_flag
-def doctor(agent: Client, args: tuple[str, ...], format: str) -> int:
+def doctor(agent: HTTPClient, args: tuple[str, ...], format: str) -> int:
     """Checks the servers, agents, certificates, services and proxies of a datacenter.
 
     Each finding has a stable code, its cause and a fix. A check that the token
@@ -78,7 +78,7 @@ def doctor(agent: Client, args: tuple[str, ...], format: str) -> int:
     return EXIT_ERROR if "error" in statuses else EXIT_WARNING if "warning" in statuses else 0
 
 
-def _diagnose(agent: Client) -> Diagnosis:
+def _diagnose(agent: HTTPClient) -> Diagnosis:
     try:
         return agent.get(DOCTOR).decode(Diagnosis)
     except AgentError as error:

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import msgspec
 
-from lictor.cli.api.client import Client
 from lictor.cli.api.settings import Http
 from lictor.cli.console.errors import Failure, UsageError, error_prefix
 from lictor.cli.console.flags import TEXT, flag
 from lictor.cli.console.formats import format_flag, to_json, wants_json
 from lictor.cli.console.regexps import compile_pattern
 from lictor.cli.console.terminal import echo, echo_data
+from lictor.client.http.blocking import HTTPClient
 
 from .base import command
 
@@ -41,7 +41,13 @@ def filter_query(node: str, service: str, tag: str) -> dict[str, str | None]:
 @flag("-tag", TEXT, "Only for nodes whose -service has a tag that matches this regexp.", default="")
 @format_flag
 def event(
-    agent: Client, args: tuple[str, ...], name: str, node: str, service: str, tag: str, format: str
+    agent: HTTPClient,
+    args: tuple[str, ...],
+    name: str,
+    node: str,
+    service: str,
+    tag: str,
+    format: str,
 ) -> None:
     """Fires a user event, which gossip spreads through the cluster.
 

@@ -6,16 +6,18 @@ import socket
 from contextlib import suppress
 from typing import Final
 
-from lictor.cli.api.client import Client
 from lictor.cli.api.settings import Http
-from lictor.cli.api.transport import endpoint_from
-from lictor.cli.console.errors import AgentError, Failure, Unreachable, go_error
+from lictor.cli.console.errors import Failure
 from lictor.cli.console.flags import INT, TEXT, flag
 from lictor.cli.console.signals import until_interrupted
 from lictor.cli.console.terminal import echo
 from lictor.cli.demo.cluster import wait_until
 from lictor.cli.demo.example_service import ExampleService, Sidecar
 from lictor.cli.demo.topology import LOOPBACK
+from lictor.client.errors import AgentError, Unreachable
+from lictor.client.http.blocking import HTTPClient
+from lictor.client.http.endpoint import endpoint_from
+from lictor.runtime.go_compat import go_error
 
 from .base import command, limit_arguments
 
@@ -30,7 +32,7 @@ AGENT_TIMEOUT: Final = 60.0
 @flag("-sidecar-port", INT, "Also register a sidecar proxy that listens on this port.", default=0)
 @flag("-upstream", TEXT, "A service to call on each request, as name:local-port.", default="")
 def example(
-    agent: Client,
+    agent: HTTPClient,
     args: tuple[str, ...],
     name: str,
     id: str,
@@ -78,7 +80,7 @@ def example(
                 agent.put(f"/v1/agent/service/deregister/{service.identity}")
 
 
-def address_towards(agent: Client) -> str:
+def address_towards(agent: HTTPClient) -> str:
     """This host's source address towards the agent. Raises Failure if there is no route."""
     endpoint = endpoint_from(agent.settings)
     with socket.socket(type=socket.SOCK_DGRAM) as one:
@@ -90,7 +92,7 @@ def address_towards(agent: Client) -> str:
         return str(one.getsockname()[0])
 
 
-def _register(agent: Client, definition: dict[str, object]) -> None:
+def _register(agent: HTTPClient, definition: dict[str, object]) -> None:
     """Register a service once the agent is reachable. Raises Failure on a timeout."""
 
     def registered() -> bool:

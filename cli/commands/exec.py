@@ -16,23 +16,16 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-from lictor.cli.api.client import Client, Identity
 from lictor.cli.api.sessions import session
 from lictor.cli.api.settings import Http
-from lictor.cli.console.errors import (
-    AgentError,
-    Failure,
-    Refused,
-    Silent,
-    UsageError,
-    error_prefix,
-    parsing_response,
-)
+from lictor.cli.console.errors import Failure, Silent, UsageError, error_prefix
 from lictor.cli.console.flags import BOOL, DURATION, TEXT, flag
 from lictor.cli.console.formats import read_data
 from lictor.cli.console.signals import termination_interrupts
 from lictor.cli.console.terminal import as_text, echo, echo_block, escape
 from lictor.cli.console.verbose import VerboseOutput
+from lictor.client.errors import AgentError, Refused, parsing_response
+from lictor.client.http.blocking import HTTPClient, Identity
 
 from .base import command
 from .event import FiredEvent, filter_query
@@ -94,7 +87,7 @@ Update: TypeAlias = Report | str | AgentError
 @flag("-wait-repl", DURATION, "The time to let the job replicate to all servers.", default=0.2)
 @flag("-verbose", BOOL, "Print progress messages.")
 def exec(  # noqa: A001  (the command's name)
-    agent: Client,
+    agent: HTTPClient,
     args: tuple[str, ...],
     node: str,
     service: str,
@@ -159,7 +152,7 @@ def _job(args: tuple[str, ...], *, shell: bool, wait: float) -> Job:
 
 
 def _binding(
-    agent: Client, identity: Identity, progress: VerboseOutput
+    agent: HTTPClient, identity: Identity, progress: VerboseOutput
 ) -> tuple[str, dict[str, object]]:
     """The session's name and, for another datacenter, the server node to bind it to.
 
@@ -183,7 +176,7 @@ def _binding(
     return name, {"Node": node, "NodeChecks": []}
 
 
-def _upload(agent: Client, key: str, held: str, job: Job) -> None:
+def _upload(agent: HTTPClient, key: str, held: str, job: Job) -> None:
     with error_prefix("Failed to create job file"):
         if not agent.put(f"/v1/kv/{key}", {"acquire": held}, body=job).decode(bool):
             raise AgentError(f"failed to acquire key {key}")
@@ -192,7 +185,7 @@ def _upload(agent: Client, key: str, held: str, job: Job) -> None:
 # -- answers --------------------------------------------------------------------------------------
 
 
-def _follow(agent: Client, prefix: str, *, wait: float, progress: VerboseOutput) -> int:
+def _follow(agent: HTTPClient, prefix: str, *, wait: float, progress: VerboseOutput) -> int:
     """Print reports until none arrives for ``wait`` seconds, then a summary."""
     updates: queue.SimpleQueue[Update] = queue.SimpleQueue()
     threading.Thread(target=_listen, args=(agent, prefix, wait, updates), daemon=True).start()
@@ -240,7 +233,9 @@ def _prefixed(report: Report) -> str:
     return "\n".join(f"    {escape(report.node)}: {line}" for line in lines).rstrip()
 
 
-def _listen(agent: Client, prefix: str, wait: float, updates: queue.SimpleQueue[Update]) -> None:
+def _listen(
+    agent: HTTPClient, prefix: str, wait: float, updates: queue.SimpleQueue[Update]
+) -> None:
     """Queue every new key under ``prefix``, until a request fails."""
     seen = {f"{prefix}job"}
     index: str | None = None
@@ -263,7 +258,7 @@ def _listen(agent: Client, prefix: str, wait: float, updates: queue.SimpleQueue[
                 updates.put(_read(agent, prefix, key))
 
 
-def _read(agent: Client, prefix: str, key: str) -> Update:
+def _read(agent: HTTPClient, prefix: str, key: str) -> Update:
     name = key.removeprefix(prefix)
     found = re.fullmatch(r"(.+?)/(?:(ack|exit)|(out)/.+)", name)
     if found is None:

@@ -7,14 +7,16 @@ from typing import Any, Final
 
 import msgspec
 
-from lictor.cli.api.client import Client, Response
 from lictor.cli.api.settings import Http
 from lictor.cli.console.columns import columns
 from lictor.cli.console.diff import diff_lines, echo_diff
-from lictor.cli.console.errors import Failure, Refused, error_prefix
+from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.flags import BOOL, TEXT, UINT, flag
 from lictor.cli.console.formats import format_flag, to_json, wants_json
 from lictor.cli.console.terminal import as_text, echo, echo_block, echo_data, echo_styled
+from lictor.client.core.response import Response
+from lictor.client.errors import Refused
+from lictor.client.http.blocking import HTTPClient
 
 from .base import command, limit_arguments
 
@@ -98,7 +100,7 @@ _recurse_flag: Final = flag("-recurse", BOOL, "KEY is a prefix.")
 
 @command("history", usage="[options] KEY", http=Http.SERVER, summary="List a key's revisions")
 @_limit_flag
-def key_history(agent: Client, args: tuple[str, ...], limit: int, format: str) -> None:
+def key_history(agent: HTTPClient, args: tuple[str, ...], limit: int, format: str) -> None:
     """Lists who changed a key, when, and to what. The index works for -to and -from.
 
     $ lictor kv history app/config
@@ -111,7 +113,7 @@ def key_history(agent: Client, args: tuple[str, ...], limit: int, format: str) -
     "timeline", usage="[options] [PREFIX]", http=Http.SERVER, summary="List a folder's changes"
 )
 @_limit_flag
-def key_timeline(agent: Client, args: tuple[str, ...], limit: int, format: str) -> None:
+def key_timeline(agent: HTTPClient, args: tuple[str, ...], limit: int, format: str) -> None:
     """Lists who changed which key below a prefix, and when, without the values.
 
     $ lictor kv timeline app/
@@ -121,7 +123,7 @@ def key_timeline(agent: Client, args: tuple[str, ...], limit: int, format: str) 
 
 @command("deleted", usage="[options] [PREFIX]", http=Http.SERVER, summary="List deleted keys")
 @_limit_flag
-def key_deleted(agent: Client, args: tuple[str, ...], limit: int, format: str) -> None:
+def key_deleted(agent: HTTPClient, args: tuple[str, ...], limit: int, format: str) -> None:
     """Lists the deleted keys below a prefix. "kv rollback -to=PreviousIndex" restores one.
 
     $ lictor kv deleted app/
@@ -133,7 +135,9 @@ def key_deleted(agent: Client, args: tuple[str, ...], limit: int, format: str) -
 @_from_flag
 @_recurse_flag
 @format_flag
-def key_diff(agent: Client, args: tuple[str, ...], recurse: bool, format: str, from_: str) -> None:
+def key_diff(
+    agent: HTTPClient, args: tuple[str, ...], recurse: bool, format: str, from_: str
+) -> None:
     """Prints the last change of a key, or all that changed since -from.
 
     $ lictor kv diff app/config
@@ -153,7 +157,12 @@ def key_diff(agent: Client, args: tuple[str, ...], recurse: bool, format: str, f
 @_rollback_flags
 @_recurse_flag
 def key_rollback(
-    agent: Client, args: tuple[str, ...], to: str, dry_run: bool, modify_index: int, recurse: bool
+    agent: HTTPClient,
+    args: tuple[str, ...],
+    to: str,
+    dry_run: bool,
+    modify_index: int,
+    recurse: bool,
 ) -> None:
     """Gives a key, or all keys below a prefix, the values that they had at -to.
 
@@ -187,7 +196,7 @@ def key_rollback(
 
 @command("purge", usage="[options] KEY", http=Http.SERVER, summary="Erase a key's past values")
 @_recurse_flag
-def key_purge(agent: Client, args: tuple[str, ...], recurse: bool) -> None:
+def key_purge(agent: HTTPClient, args: tuple[str, ...], recurse: bool) -> None:
     """Erases every past value of a key, and within a minute from the servers' disks.
 
     The current value stays, so overwrite or delete a leaked secret first. Saved
@@ -210,7 +219,7 @@ def key_purge(agent: Client, args: tuple[str, ...], recurse: bool) -> None:
 @_entry_flags
 @_limit_flag
 def entry_history(
-    agent: Client, args: tuple[str, ...], kind: str, name: str, limit: int, format: str
+    agent: HTTPClient, args: tuple[str, ...], kind: str, name: str, limit: int, format: str
 ) -> None:
     """Lists who changed a configuration entry, and when.
 
@@ -225,7 +234,7 @@ def entry_history(
 @_from_flag
 @format_flag
 def entry_diff(
-    agent: Client, args: tuple[str, ...], kind: str, name: str, format: str, from_: str
+    agent: HTTPClient, args: tuple[str, ...], kind: str, name: str, format: str, from_: str
 ) -> None:
     """Prints the last change of a configuration entry, or all that changed since -from.
 
@@ -244,7 +253,7 @@ def entry_diff(
 @_entry_flags
 @_rollback_flags
 def entry_rollback(
-    agent: Client,
+    agent: HTTPClient,
     args: tuple[str, ...],
     kind: str,
     name: str,
@@ -289,7 +298,7 @@ def entry_rollback(
 
 @command("purge", http=Http.SERVER, summary="Erase an entry's past revisions")
 @_entry_flags
-def entry_purge(agent: Client, args: tuple[str, ...], kind: str, name: str) -> None:
+def entry_purge(agent: HTTPClient, args: tuple[str, ...], kind: str, name: str) -> None:
     """Erases every past revision of an entry, and within a minute from the servers' disks.
 
     The current entry stays, so replace or delete a leaked key first. Saved snapshots
@@ -315,7 +324,7 @@ def entry_purge(agent: Client, args: tuple[str, ...], kind: str, name: str) -> N
     summary="List a service's health changes",
 )
 @_limit_flag
-def timeline(agent: Client, args: tuple[str, ...], limit: int, format: str) -> None:
+def timeline(agent: HTTPClient, args: tuple[str, ...], limit: int, format: str) -> None:
     """Lists each change of status of a service's checks, and of those of its nodes.
 
     $ lictor catalog timeline web
@@ -366,12 +375,12 @@ def _not_written(count: int, index: str) -> str:
     return f"Dry run. To apply exactly this, replace -dry-run by -modify-index={index}."
 
 
-def _revisions(agent: Client, path: str, limit: int) -> Response:
+def _revisions(agent: HTTPClient, path: str, limit: int) -> Response:
     with error_prefix("Error reading the history"):
         return agent.get(f"{HISTORY}/{path}", {"limit": str(limit)})
 
 
-def _before_last(agent: Client, path: str) -> str:
+def _before_last(agent: HTTPClient, path: str) -> str:
     """The index before the last change."""
     with error_prefix("Error reading the history"):
         found = _revisions(agent, path, 1).decode(list[Revision])
@@ -398,7 +407,7 @@ def _print_revisions(response: Response, *, as_json: bool) -> None:
 
 
 def _print_events(
-    agent: Client, route: str, args: tuple[str, ...], limit: int, *, as_json: bool
+    agent: HTTPClient, route: str, args: tuple[str, ...], limit: int, *, as_json: bool
 ) -> None:
     path = f"{HISTORY}/{route}/{_key(args or ('',), recurse=True)}"
     changes: list[dict[str, int | str]] = []
@@ -423,7 +432,7 @@ def _short(text: str) -> str:
     return text if len(text) <= MAX_SHOWN else f"{text[: MAX_SHOWN - 3]}..."
 
 
-def _plan(agent: Client, key: str, to: str, *, recurse: bool) -> tuple[Response, RollbackPlan]:
+def _plan(agent: HTTPClient, key: str, to: str, *, recurse: bool) -> tuple[Response, RollbackPlan]:
     with error_prefix("Error reading the history"):
         response = agent.get(f"{ROLLBACK}/{key}", {"to": to} | _recursing(recurse=recurse))
         plan = response.decode(RollbackPlan)
@@ -432,7 +441,7 @@ def _plan(agent: Client, key: str, to: str, *, recurse: bool) -> tuple[Response,
         return response, plan
 
 
-def _is_folder(agent: Client, key: str) -> bool:
+def _is_folder(agent: HTTPClient, key: str) -> bool:
     try:
         agent.get(f"/v1/kv/{key.rstrip('/')}/", {"keys": "", "separator": "/"})
     except Refused as refused:
@@ -455,7 +464,7 @@ def _print_change(change: KeyChange, old: Key | None, new: Key | None) -> None:
         echo(f"  flags {old.flags} -> {new.flags}")
 
 
-def _read_entry(agent: Client, path: str, at: str = "") -> dict[str, Any] | None:
+def _read_entry(agent: HTTPClient, path: str, at: str = "") -> dict[str, Any] | None:
     with error_prefix("Error reading the config entry"):
         try:
             return agent.get(f"/v1/{path}", {"at": at or None}).decode(dict[str, Any])

@@ -7,7 +7,6 @@ from typing import Final
 
 import msgspec
 
-from lictor.cli.api.client import Client
 from lictor.cli.api.intentions import (
     INTENTIONS,
     Intention,
@@ -21,17 +20,12 @@ from lictor.cli.api.intentions import (
 from lictor.cli.api.settings import Http
 from lictor.cli.console.columns import columns
 from lictor.cli.console.documents import as_struct, parse_json
-from lictor.cli.console.errors import (
-    AgentError,
-    Failure,
-    Refused,
-    Silent,
-    error_prefix,
-    parsing_response,
-)
+from lictor.cli.console.errors import Failure, Silent, error_prefix
 from lictor.cli.console.flags import BOOL, PAIR, TEXT, flag
 from lictor.cli.console.formats import format_flag, read_text_file, to_json, wants_json
 from lictor.cli.console.terminal import echo, echo_block, echo_data
+from lictor.client.errors import AgentError, Refused, parsing_response
+from lictor.client.http.blocking import HTTPClient
 
 from .base import Group
 from .intention_plan import plan
@@ -96,7 +90,7 @@ intention.add_command(plan)
 @flag("-description", TEXT, "A description of the intention.", default="")
 @flag("-replace", BOOL, "Replace an existing intention between the two services.")
 def create(
-    agent: Client,
+    agent: HTTPClient,
     args: tuple[str, ...],
     allow: bool,
     deny: bool,
@@ -148,7 +142,7 @@ def create(
     _warn_of_denies(agent, intentions)
 
 
-def _warn_of_denies(agent: Client, intentions: list[Intention]) -> None:
+def _warn_of_denies(agent: HTTPClient, intentions: list[Intention]) -> None:
     for service in dict.fromkeys(one.destination for one in intentions if one.action == "deny"):
         from lictor.cli.api import entry_warnings  # here, so that the other commands start faster
 
@@ -168,7 +162,7 @@ def _from_file(path: str) -> Intention:
         raise Failure(f"Error: {path}: {error}") from error
 
 
-def _look_up(agent: Client, source: str, destination: str) -> Intention:
+def _look_up(agent: HTTPClient, source: str, destination: str) -> Intention:
     intention = between(source, destination, action="", meta={}, description="")
     with error_prefix("Error"):
         found = find(all_intentions(agent), intention)
@@ -183,7 +177,7 @@ def _look_up(agent: Client, source: str, destination: str) -> Intention:
     "get", usage="[options] SRC DST, or ID", http=Http.SERVER, summary="Show an intention"
 )
 @format_flag
-def get(agent: Client, args: tuple[str, ...], format: str) -> None:
+def get(agent: HTTPClient, args: tuple[str, ...], format: str) -> None:
     """Prints the intention between two services, or the one with an ID.
 
     $ lictor intention get web db
@@ -235,7 +229,7 @@ def _weekday_form(instant: str) -> str:
     summary="Check whether a connection is allowed",
 )
 @format_flag
-def check(agent: Client, args: tuple[str, ...], format: str) -> int:
+def check(agent: HTTPClient, args: tuple[str, ...], format: str) -> int:
     """Checks whether SRC may connect to DST.
 
     Prints Allowed and exits 0, or prints Denied and exits 1. Exits 2 on an error.
@@ -266,7 +260,7 @@ def check(agent: Client, args: tuple[str, ...], format: str) -> int:
 @flag("-header", TEXT, "A header of the request, name:value. May be repeated.", multiple=True)
 @format_flag
 def explain(
-    agent: Client,
+    agent: HTTPClient,
     args: tuple[str, ...],
     path: str,
     method: str,
@@ -325,7 +319,7 @@ def explain(
 @flag("-source", BOOL, "Intentions that have NAME as source.")
 @format_flag
 def match(
-    agent: Client, args: tuple[str, ...], destination: bool, source: bool, format: str
+    agent: HTTPClient, args: tuple[str, ...], destination: bool, source: bool, format: str
 ) -> None:
     """Lists the intentions that apply to a service, in evaluation order.
 
@@ -352,7 +346,7 @@ def match(
 
 @intention.command("list", http=Http.SERVER, summary="List all intentions")
 @format_flag
-def list_(agent: Client, args: tuple[str, ...], format: str) -> None:
+def list_(agent: HTTPClient, args: tuple[str, ...], format: str) -> None:
     """Lists all intentions, highest precedence first. Exits 2 if there are none.
 
     $ lictor intention list
@@ -377,7 +371,7 @@ def list_(agent: Client, args: tuple[str, ...], format: str) -> None:
 @intention.command(
     "delete", usage="[options] SRC DST, or ID", http=Http.SERVER, summary="Delete an intention"
 )
-def delete(agent: Client, args: tuple[str, ...]) -> None:
+def delete(agent: HTTPClient, args: tuple[str, ...]) -> None:
     """Deletes the intention between two services, or the one with an ID.
 
     $ lictor intention delete web db

@@ -8,13 +8,14 @@ from typing import Any, Final
 
 import msgspec
 
-from lictor.cli.api.client import Client
 from lictor.cli.api.settings import Http
 from lictor.cli.console.documents import parse_entries
-from lictor.cli.console.errors import Failure, error_prefix, parsing_response
+from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.flags import TEXT, flag
 from lictor.cli.console.formats import format_flag, read_text_file, to_json, wants_json
 from lictor.cli.console.terminal import echo, echo_data
+from lictor.client.errors import parsing_response
+from lictor.client.http.blocking import HTTPClient
 
 from .base import command
 
@@ -97,7 +98,7 @@ class Plan(msgspec.Struct, frozen=True, rename="pascal"):
 )
 @flag("-since", TEXT, "Only flows seen within this time, such as 24h.", default="")
 @format_flag
-def plan(agent: Client, args: tuple[str, ...], since: str, format: str) -> int:
+def plan(agent: HTTPClient, args: tuple[str, ...], since: str, format: str) -> int:
     """Evaluates draft intentions against the traffic that proxies have seen. Writes nothing.
 
     FILE holds service-intentions entries in HCL or JSON, as for config write: one

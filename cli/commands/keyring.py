@@ -8,12 +8,12 @@ from typing import Final
 
 import msgspec
 
-from lictor.cli.api.client import Client
 from lictor.cli.api.settings import Http
 from lictor.cli.console.errors import Failure, UsageError, error_prefix
 from lictor.cli.console.flags import BOOL, INT, TEXT, flag
 from lictor.cli.console.formats import format_flag, to_json, wants_json
 from lictor.cli.console.terminal import echo, echo_data
+from lictor.client.http.blocking import HTTPClient
 
 from .base import command
 
@@ -60,7 +60,7 @@ def keygen(args: tuple[str, ...]) -> None:
 @flag("-relay-factor", INT, "Relay each member's response through this many others.", default=0)
 @format_flag
 def keyring(
-    agent: Client,
+    agent: HTTPClient,
     args: tuple[str, ...],
     install: str,
     use: str,
@@ -113,7 +113,7 @@ def keyring(
         agent.request(method, "/v1/operator/keyring", query, body={"Key": key})
 
 
-def _list(agent: Client, query: dict[str, str | None], *, primary: bool, as_json: bool) -> None:
+def _list(agent: HTTPClient, query: dict[str, str | None], *, primary: bool, as_json: bool) -> None:
     if not as_json:
         echo(f"==> Gathering installed {'primary ' if primary else ''}encryption keys...")
     with error_prefix("error"):

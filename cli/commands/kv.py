@@ -7,13 +7,15 @@ from base64 import b64decode, b64encode
 
 import msgspec
 
-from lictor.cli.api.client import Client, decode
 from lictor.cli.api.settings import Http
-from lictor.cli.console.errors import AgentError, Failure, Refused, error_prefix
+from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.flags import BOOL, TEXT, UINT, flag
 from lictor.cli.console.formats import format_flag, read_data, read_text, to_json, wants_json
 from lictor.cli.console.progress import progress
 from lictor.cli.console.terminal import as_text, echo, echo_data, escape, is_terminal
+from lictor.client.core.response import decode
+from lictor.client.errors import AgentError, Refused
+from lictor.client.http.blocking import HTTPClient
 
 from . import history
 from .base import Group, limit_arguments
@@ -75,7 +77,7 @@ class Exported(msgspec.Struct, frozen=True):
 @flag("-separator", TEXT, 'The separator for -keys; "" lists full key names.', default="/")
 @format_flag
 def get(
-    agent: Client,
+    agent: HTTPClient,
     args: tuple[str, ...],
     base64: bool,
     detailed: bool,
@@ -137,7 +139,7 @@ def _row_value(entry: Entry, *, base64: bool) -> bytes:
     return escape(as_text(value)).encode() if is_terminal() else value
 
 
-def _read(agent: Client, key: str, query: dict[str, str]) -> bytes | None:
+def _read(agent: HTTPClient, key: str, query: dict[str, str]) -> bytes | None:
     """The response body; None for a 404."""
     try:
         return agent.get(f"/v1/kv/{key}", query).body
@@ -172,7 +174,7 @@ def _details(entry: Entry, *, base64: bool) -> bytes:
 @flag("-release", BOOL, "Release the lock of -session on the key while writing.")
 @flag("-session", TEXT, "The session ID for -acquire or -release.", default="")
 def put(
-    agent: Client,
+    agent: HTTPClient,
     args: tuple[str, ...],
     acquire: bool,
     base64: bool,
@@ -246,7 +248,7 @@ def _decoded(data: bytes, *, failing: str) -> bytes:
 @flag("-modify-index", UINT, "The ModifyIndex that -cas expects.")
 @flag("-recurse", BOOL, "Delete every key that starts with the prefix.")
 def delete(
-    agent: Client, args: tuple[str, ...], cas: bool, modify_index: int | None, recurse: bool
+    agent: HTTPClient, args: tuple[str, ...], cas: bool, modify_index: int | None, recurse: bool
 ) -> None:
     """Deletes a key. Deleting a missing key is not an error.
 
@@ -278,7 +280,7 @@ def delete(
 
 @kv.command("export", usage="[options] [PREFIX]", http=Http.SERVER, summary="Export keys as JSON")
 @format_flag
-def export(agent: Client, args: tuple[str, ...], format: str) -> None:
+def export(agent: HTTPClient, args: tuple[str, ...], format: str) -> None:
     """Prints every key under a prefix as JSON for "lictor kv import".
 
     $ lictor kv export vault/ > vault.json
@@ -297,7 +299,7 @@ def export(agent: Client, args: tuple[str, ...], format: str) -> None:
 
 @kv.command("import", usage="[options] [DATA]", http=Http.SERVER, summary="Import keys from JSON")
 @flag("-prefix", TEXT, "Prepend this prefix to every key.", default="")
-def import_(agent: Client, args: tuple[str, ...], prefix: str) -> None:
+def import_(agent: HTTPClient, args: tuple[str, ...], prefix: str) -> None:
     """Writes the keys that "lictor kv export" printed.
 
     DATA may be the JSON itself, @path for a file, or - for stdin.

@@ -6,17 +6,18 @@ import subprocess
 import threading
 from typing import Final
 
-from lictor.cli.api.client import Client
-from lictor.cli.api.lease import TIMING
 from lictor.cli.api.locks import Exclusion, Lock, Semaphore
 from lictor.cli.api.sessions import Session, lock_options, session
 from lictor.cli.api.settings import Http
-from lictor.cli.console.errors import AgentError, Failure, error_prefix
+from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.flags import BOOL, DURATION, INT, TEXT, flag
 from lictor.cli.console.signals import SignalHandler, termination_interrupts
 from lictor.cli.console.subprocess_runner import CannotStart, Subprocess
 from lictor.cli.console.terminal import echo, echo_error
 from lictor.cli.console.verbose import VerboseOutput
+from lictor.client.core.lease import TIMING
+from lictor.client.errors import AgentError
+from lictor.client.http.blocking import HTTPClient
 from lictor.runtime.watchdog import now
 
 from .base import command
@@ -36,7 +37,7 @@ HELD: Final = {"CONSUL_LOCK_HELD": "true", "LICTOR_LOCK_HELD": "true"}
 @flag("-timeout", DURATION, "How long to wait for the lock; 0 waits forever.", default=0.0)
 @flag("-verbose", BOOL, "Print progress messages.")
 def lock(
-    agent: Client,
+    agent: HTTPClient,
     args: tuple[str, ...],
     child_exit_code: bool,
     monitor_retry: int,

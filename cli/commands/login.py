@@ -6,12 +6,13 @@ from pathlib import Path
 
 import msgspec
 
-from lictor.cli.api.client import Client
 from lictor.cli.api.settings import Http
-from lictor.cli.console.errors import Failure, error_prefix, go_error, open_error
+from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.files import saving
 from lictor.cli.console.flags import PAIR, TEXT, flag
-from lictor.registry.compat.text import NotText, decode_text
+from lictor.client.http.blocking import HTTPClient
+from lictor.runtime.go_compat import go_error, open_error
+from lictor.runtime.text import NotText, decode_text
 
 from .base import command
 
@@ -29,7 +30,7 @@ class Token(msgspec.Struct, frozen=True, rename="pascal"):
 @flag("-meta", PAIR, "Token metadata, as key=value. May be repeated.", multiple=True)
 @flag("-type", TEXT, "The type of the auth method.", default="")
 def login(
-    agent: Client,
+    agent: HTTPClient,
     args: tuple[str, ...],
     method: str,
     bearer_token_file: str,
@@ -70,7 +71,7 @@ def login(
 
 
 @command("logout", http=Http.SERVER)
-def logout(agent: Client, args: tuple[str, ...]) -> None:
+def logout(agent: HTTPClient, args: tuple[str, ...]) -> None:
     """Destroys the request's own token, which "lictor login" must have created.
 
     $ lictor logout -token-file=token

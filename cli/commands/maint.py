@@ -6,12 +6,12 @@ from typing import Final
 
 import msgspec
 
-from lictor.cli.api.client import Client
 from lictor.cli.api.settings import Http
 from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.flags import BOOL, TEXT, flag
 from lictor.cli.console.formats import format_flag, to_json, wants_json
 from lictor.cli.console.terminal import echo, echo_data
+from lictor.client.http.blocking import HTTPClient
 
 from .base import command
 
@@ -36,7 +36,7 @@ class Check(msgspec.Struct, frozen=True, rename="pascal"):
 )
 @format_flag
 def maint(
-    agent: Client,
+    agent: HTTPClient,
     args: tuple[str, ...],
     enable: bool,
     disable: bool,
@@ -76,7 +76,7 @@ def maint(
     echo(f"{kind.capitalize()} maintenance is now {'en' if enable else 'dis'}abled{behind}")
 
 
-def _list(agent: Client, *, as_json: bool) -> None:
+def _list(agent: HTTPClient, *, as_json: bool) -> None:
     with error_prefix("Error querying Consul agent"):
         name = agent.identity().node_name
     with error_prefix("Error querying agent checks"):

@@ -6,7 +6,6 @@ from typing import Final
 
 import msgspec
 
-from lictor.cli.api.client import Client
 from lictor.cli.api.settings import Http
 from lictor.cli.console.columns import columns
 from lictor.cli.console.errors import Failure, Silent, error_prefix
@@ -14,6 +13,7 @@ from lictor.cli.console.flags import BOOL, TEXT, flag
 from lictor.cli.console.formats import format_flag, to_json, wants_json
 from lictor.cli.console.regexps import compile_pattern
 from lictor.cli.console.terminal import echo, echo_block, echo_data, escape
+from lictor.client.http.blocking import HTTPClient
 
 from .base import command
 
@@ -71,7 +71,7 @@ class Self(msgspec.Struct, frozen=True, rename="pascal"):
 @flag("-wan", BOOL, "List the servers of all datacenters instead.")
 @format_flag
 def members(
-    agent: Client,
+    agent: HTTPClient,
     args: tuple[str, ...],
     detailed: bool,
     filter: str,
@@ -132,7 +132,7 @@ def _tags(one: Member) -> str:
 
 @command("info", http=Http.CLIENT)
 @format_flag
-def info(agent: Client, args: tuple[str, ...], format: str) -> None:
+def info(agent: HTTPClient, args: tuple[str, ...], format: str) -> None:
     """Prints the agent's runtime statistics: its role, gossip, and on a server Raft's indexes.
 
     $ lictor info

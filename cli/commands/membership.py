@@ -2,18 +2,19 @@
 
 from __future__ import annotations
 
-from lictor.cli.api.client import Client
 from lictor.cli.api.settings import Http
-from lictor.cli.console.errors import AgentError, Failure, UsageError, error_prefix
+from lictor.cli.console.errors import Failure, UsageError, error_prefix
 from lictor.cli.console.flags import BOOL, flag
 from lictor.cli.console.terminal import echo, echo_error
+from lictor.client.errors import AgentError
+from lictor.client.http.blocking import HTTPClient
 
 from .base import command
 
 
 @command("join", usage="[options] ADDRESS...", http=Http.CLIENT)
 @flag("-wan", BOOL, "Join the servers of another datacenter instead.")
-def join(agent: Client, args: tuple[str, ...], wan: bool) -> None:
+def join(agent: HTTPClient, args: tuple[str, ...], wan: bool) -> None:
     """Joins the agent to a cluster, given the addresses of one or more members.
 
     One reachable member is enough.
@@ -35,7 +36,7 @@ def join(agent: Client, args: tuple[str, ...], wan: bool) -> None:
 
 
 @command("leave", http=Http.CLIENT)
-def leave(agent: Client, args: tuple[str, ...]) -> None:
+def leave(agent: HTTPClient, args: tuple[str, ...]) -> None:
     """Gracefully leaves the cluster and stops the agent. It is marked left, not failed.
 
     $ lictor leave
@@ -50,7 +51,7 @@ def leave(agent: Client, args: tuple[str, ...]) -> None:
 @command("force-leave", usage="[options] NAME", http=Http.CLIENT)
 @flag("-prune", BOOL, "Remove the member from the member list entirely.")
 @flag("-wan", BOOL, "Look for the member in the WAN pool.")
-def force_leave(agent: Client, args: tuple[str, ...], prune: bool, wan: bool) -> None:
+def force_leave(agent: HTTPClient, args: tuple[str, ...], prune: bool, wan: bool) -> None:
     """Marks a failed member as left.
 
     Use it for a member that will never return; a live member soon rejoins.
@@ -65,7 +66,7 @@ def force_leave(agent: Client, args: tuple[str, ...], prune: bool, wan: bool) ->
 
 
 @command("reload", http=Http.CLIENT)
-def reload(agent: Client, args: tuple[str, ...]) -> None:
+def reload(agent: HTTPClient, args: tuple[str, ...]) -> None:
     """Reloads the agent's configuration files.
 
     If they cannot be loaded, the old configuration stays in effect.

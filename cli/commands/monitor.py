@@ -5,12 +5,12 @@ from __future__ import annotations
 import codecs
 from typing import Final
 
-from lictor.cli.api.client import Client
 from lictor.cli.api.settings import Http
 from lictor.cli.console.errors import error_prefix
 from lictor.cli.console.flags import BOOL, TEXT, flag
 from lictor.cli.console.signals import until_interrupted
 from lictor.cli.console.terminal import echo, echo_block
+from lictor.client.http.blocking import HTTPClient
 
 from .base import command
 
@@ -20,7 +20,7 @@ CHUNK_BYTES: Final = 64 << 10
 @command("monitor", http=Http.CLIENT)
 @flag("-log-level", TEXT, "The least severe level to show.", default="INFO")
 @flag("-log-json", BOOL, "Print one JSON object per line.")
-def monitor(agent: Client, args: tuple[str, ...], log_level: str, log_json: bool) -> None:
+def monitor(agent: HTTPClient, args: tuple[str, ...], log_level: str, log_json: bool) -> None:
     """Streams the agent's log until interrupted.
 
     The level applies to this stream only; the agent's own log level is unchanged.

@@ -6,13 +6,13 @@ from collections import Counter
 
 import msgspec
 
-from lictor.cli.api.client import Client
 from lictor.cli.api.settings import Http
 from lictor.cli.console.columns import columns
 from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.flags import LONG_DURATION, LONG_UINT, SWITCH, TEXT, VALUE, flag
 from lictor.cli.console.formats import format_flag, to_json, wants_json
 from lictor.cli.console.terminal import echo, echo_block, echo_data, escape
+from lictor.client.http.blocking import HTTPClient
 from lictor.registry.compat import durations
 from lictor.registry.model.operator import AgentCallers
 from lictor.registry.model.responses import Usage
@@ -90,7 +90,7 @@ class Configuration(msgspec.Struct, frozen=True, rename="pascal"):
 
 @raft.command("list-peers", http=Http.SERVER, summary="List the servers in Raft's configuration")
 @format_flag
-def list_peers(agent: Client, args: tuple[str, ...], format: str) -> None:
+def list_peers(agent: HTTPClient, args: tuple[str, ...], format: str) -> None:
     """Lists the servers in the Raft configuration, and shows which is the leader.
 
     $ lictor operator raft list-peers
@@ -123,7 +123,7 @@ def list_peers(agent: Client, args: tuple[str, ...], format: str) -> None:
 @raft.command("remove-peer", http=Http.SERVER, summary="Remove a server from Raft's configuration")
 @flag("-address", TEXT, "The address of the server: host:port.", default="")
 @flag("-id", TEXT, "The ID of the server.", default="")
-def remove_peer(agent: Client, args: tuple[str, ...], address: str, id: str) -> None:
+def remove_peer(agent: HTTPClient, args: tuple[str, ...], address: str, id: str) -> None:
     """Removes a server from Raft's configuration.
 
     Use it for a dead server that was not removed automatically. For a healthy
@@ -144,7 +144,7 @@ def remove_peer(agent: Client, args: tuple[str, ...], address: str, id: str) -> 
 
 @raft.command("transfer-leader", http=Http.SERVER, summary="Transfer leadership to another server")
 @flag("-id", TEXT, "The ID of the new leader; by default the most up to date server.", default="")
-def transfer_leader(agent: Client, args: tuple[str, ...], id: str) -> None:
+def transfer_leader(agent: HTTPClient, args: tuple[str, ...], id: str) -> None:
     """Transfers Raft leadership to another server, without an outage.
 
     $ lictor operator raft transfer-leader
@@ -174,7 +174,7 @@ CONFIGURATION = "/v1/operator/autopilot/configuration"
 
 @autopilot.command("get-config", http=Http.SERVER, summary="Show the configuration")
 @format_flag
-def get_config(agent: Client, args: tuple[str, ...], format: str) -> None:
+def get_config(agent: HTTPClient, args: tuple[str, ...], format: str) -> None:
     """Prints autopilot's configuration.
 
     $ lictor operator autopilot get-config
@@ -209,7 +209,7 @@ def _word(value: bool) -> str:
 @flag("-redundancy-zone-tag", VALUE, "The node metadata key that names redundancy zones.")
 @flag("-disable-upgrade-migration", SWITCH, "Disable migration to newer servers.", default=...)
 @flag("-upgrade-version-tag", VALUE, "The node metadata key that holds the upgrade version.")
-def set_config(agent: Client, args: tuple[str, ...], **given: object) -> None:
+def set_config(agent: HTTPClient, args: tuple[str, ...], **given: object) -> None:
     """Updates autopilot's configuration. Omitted settings keep their values.
 
     $ lictor operator autopilot set-config -server-stabilization-time=30s
@@ -259,7 +259,7 @@ class State(msgspec.Struct, frozen=True, rename="pascal"):
 
 @autopilot.command("state", http=Http.SERVER, summary="Show the health of the servers")
 @format_flag
-def show_state(agent: Client, args: tuple[str, ...], format: str) -> None:
+def show_state(agent: HTTPClient, args: tuple[str, ...], format: str) -> None:
     """Prints autopilot's view of the servers: health, voters and failure tolerance.
 
     $ lictor operator autopilot state
@@ -317,7 +317,7 @@ class Usages(msgspec.Struct, frozen=True, rename="pascal"):
 @flag("-all-datacenters", SWITCH, "Count all datacenters together.")
 @format_flag
 def count_instances(
-    agent: Client,
+    agent: HTTPClient,
     args: tuple[str, ...],
     billable: bool,
     connect: bool,
@@ -365,7 +365,7 @@ class Top(msgspec.Struct, frozen=True, rename="pascal"):
 @operator.command("top", http=Http.SERVER, summary="List the costliest callers")
 @flag("-rows", LONG_UINT, "How many rows to show.", default=20)
 @format_flag
-def top(agent: Client, args: tuple[str, ...], rows: int, format: str) -> None:
+def top(agent: HTTPClient, args: tuple[str, ...], rows: int, format: str) -> None:
     """Lists the callers that have cost most in the last 30 to 60 seconds.
 
     It covers every server and the agent that is asked. A caller is a token's

@@ -12,16 +12,17 @@ from urllib.parse import quote
 
 import msgspec
 
-from lictor.cli.api.client import Client
 from lictor.cli.api.settings import Http
 from lictor.cli.console.columns import columns
 from lictor.cli.console.diff import diff_lines, echo_diff
-from lictor.cli.console.errors import Failure, error_prefix, open_error
+from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.files import saving
 from lictor.cli.console.flags import BOOL, TEXT, flag
 from lictor.cli.console.formats import format_flag, read_text_file, to_json, wants_json
 from lictor.cli.console.terminal import echo, echo_block, echo_data, echo_styled
+from lictor.client.http.blocking import HTTPClient
 from lictor.registry.model.federation import FederationStatus
+from lictor.runtime.go_compat import open_error
 
 from .base import Group, limit_arguments
 
@@ -45,7 +46,7 @@ federation = Group(
 
 @federation.command("status", http=Http.SERVER, summary="Show the status of replication")
 @format_flag
-def show_status(agent: Client, args: tuple[str, ...], format: str) -> int:
+def show_status(agent: HTTPClient, args: tuple[str, ...], format: str) -> int:
     """Prints the state of each stream that the datacenter replicates.
 
     Exits 0 in the primary and if every stream is replicating, 2 if one is not,
@@ -132,7 +133,7 @@ class Plan(msgspec.Struct, frozen=True, rename="pascal"):
 @flag("-backup", TEXT, "The folder for the backup; join-DIGEST by default.", default="")
 @format_flag
 def join(
-    agent: Client,
+    agent: HTTPClient,
     args: tuple[str, ...],
     dry_run: bool,
     yes: bool,
@@ -207,7 +208,7 @@ def _ask(plan: Plan) -> None:
         raise Failure("Nothing was changed. To join without being asked, use -digest or -yes.")
 
 
-def _back_up(agent: Client, plan: Plan, folder: Path) -> None:
+def _back_up(agent: HTTPClient, plan: Plan, folder: Path) -> None:
     """Save a snapshot, and each replaced record in the form that the API takes."""
     from .snapshot import save_verified
 

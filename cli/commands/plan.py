@@ -17,17 +17,18 @@ from lictor.cli.api.apply.live_state import in_datacenter
 from lictor.cli.api.apply.masking import mask_for
 from lictor.cli.api.apply.ownership import Mode
 from lictor.cli.api.apply.writer import Stale, Writer
-from lictor.cli.api.client import Client
 from lictor.cli.api.settings import Http
 from lictor.cli.console.diff import diff_lines, echo_diff
-from lictor.cli.console.errors import Failure, error_prefix, open_error
+from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.flags import BOOL, TEXT, flag
 from lictor.cli.console.formats import format_flag, read_text, to_json, wants_json
 from lictor.cli.console.terminal import echo, echo_data, echo_styled
+from lictor.client.http.blocking import HTTPClient
 from lictor.connect.discovery.config_entries import INTENTIONS
-from lictor.registry.compat.text import split_encoding
 from lictor.registry.limits.input_limits import DRAFT_ENTRIES
 from lictor.registry.model.apply import KV
+from lictor.runtime.go_compat import open_error
+from lictor.runtime.text import split_encoding
 
 from .base import command
 from .intention_plan import PLAN, Plan
@@ -76,7 +77,7 @@ def _options(flags: dict[str, Any]) -> tuple[Mode, Layout]:
 @flag("-hide-values", BOOL, "Name the changes without their diffs.")
 @format_flag
 def plan(
-    agent: Client, args: tuple[str, ...], out: str, hide_values: bool, format: str, **flags: Any
+    agent: HTTPClient, args: tuple[str, ...], out: str, hide_values: bool, format: str, **flags: Any
 ) -> int:
     """Prints how the cluster differs from DIR, and which recorded traffic that would break.
 
@@ -123,7 +124,7 @@ def plan(
 @command("apply", usage="[options] DIR", http=Http.SERVER)
 @_common_flags
 @flag("-plan", TEXT, "Apply this saved plan, with the flags that it was made with.", default="")
-def apply(agent: Client, args: tuple[str, ...], plan: str, **flags: Any) -> None:
+def apply(agent: HTTPClient, args: tuple[str, ...], plan: str, **flags: Any) -> None:
     """Writes the keys and config entries of DIR that differ from the cluster's.
 
     It writes nothing if a change would fail, or with -plan if DIR or the cluster
@@ -150,7 +151,7 @@ def apply(agent: Client, args: tuple[str, ...], plan: str, **flags: Any) -> None
 
 
 def _compare(
-    agent: Client,
+    agent: HTTPClient,
     args: tuple[str, ...],
     mode: Mode,
     flags: Layout,
@@ -194,7 +195,7 @@ def _saved_plan(path: str, mode: Mode, flags: Layout) -> SavedPlan:
     return saved
 
 
-def _traffic(agent: Client, changes: Sequence[Change]) -> Any:
+def _traffic(agent: HTTPClient, changes: Sequence[Change]) -> Any:
     """The response of ``intention plan``; ``None`` if no intentions change."""
     changed = [change for change in changes if change.item.kind == INTENTIONS]
     if not changed:

@@ -6,12 +6,13 @@ import math
 
 import msgspec
 
-from lictor.cli.api.client import Client
 from lictor.cli.api.settings import Http
-from lictor.cli.console.errors import Failure, UsageError, error_prefix, parsing_response
+from lictor.cli.console.errors import Failure, UsageError, error_prefix
 from lictor.cli.console.flags import BOOL, flag
 from lictor.cli.console.formats import format_flag, to_json, wants_json
 from lictor.cli.console.terminal import echo, echo_data
+from lictor.client.errors import parsing_response
+from lictor.client.http.blocking import HTTPClient
 
 from .base import command
 
@@ -52,7 +53,7 @@ class Area(msgspec.Struct, frozen=True, rename="pascal"):
 @command("rtt", usage="[options] NODE1 [NODE2]", http=Http.CLIENT)
 @flag("-wan", BOOL, "The nodes are servers of any datacenter, named NODE.DATACENTER.")
 @format_flag
-def rtt(agent: Client, args: tuple[str, ...], wan: bool, format: str) -> None:
+def rtt(agent: HTTPClient, args: tuple[str, ...], wan: bool, format: str) -> None:
     """Estimates the round trip time between two nodes.
 
     The estimate comes from network coordinates; no packet is sent between the
@@ -89,13 +90,13 @@ def rtt(agent: Client, args: tuple[str, ...], wan: bool, format: str) -> None:
     echo(f"Estimated {first} <-> {second} rtt: {distance_ms:.3f} ms (using {source} coordinates)")
 
 
-def _local(agent: Client) -> dict[str, Coordinate]:
+def _local(agent: HTTPClient) -> dict[str, Coordinate]:
     with error_prefix("Error getting coordinates"):
         placed = agent.get("/v1/coordinate/nodes").decode(list[NodeCoordinate])
     return {one.node: one.coord for one in placed}
 
 
-def _wide(agent: Client) -> dict[str, Coordinate]:
+def _wide(agent: HTTPClient) -> dict[str, Coordinate]:
     with error_prefix("Error getting coordinates"):
         areas = agent.get("/v1/coordinate/datacenters").decode(list[Area])
     return {

@@ -4,14 +4,15 @@ from __future__ import annotations
 
 from typing import Any
 
-from lictor.cli.api.client import Client
 from lictor.cli.api.service_files import read_definitions
 from lictor.cli.api.settings import Http
 from lictor.cli.console.columns import columns
-from lictor.cli.console.errors import Failure, error_prefix, parsing_response
+from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.flags import INT, PAIR, TEXT, flag
 from lictor.cli.console.formats import format_flag, to_json, wants_json
 from lictor.cli.console.terminal import echo, echo_block, echo_data
+from lictor.client.errors import parsing_response
+from lictor.client.http.blocking import HTTPClient
 from lictor.registry.compat.unsupported import PEERING
 
 from .base import Group
@@ -42,7 +43,7 @@ services = Group(
 @flag("-kind", TEXT, "The service kind, such as connect-proxy; empty for a plain one.", default="")
 @flag("-tagged-address", PAIR, "An address, as tag=host:port. May be repeated.", multiple=True)
 def register(
-    agent: Client,
+    agent: HTTPClient,
     args: tuple[str, ...],
     name: str,
     id: str,
@@ -104,7 +105,7 @@ def _host_and_port(text: str) -> dict[str, Any]:
     "deregister", usage="[options] [FILE...]", http=Http.CLIENT, summary="Deregister services"
 )
 @flag("-id", TEXT, "The ID of the instance to deregister.", default="")
-def deregister(agent: Client, args: tuple[str, ...], id: str) -> None:
+def deregister(agent: HTTPClient, args: tuple[str, ...], id: str) -> None:
     """Deregisters services from the local agent: one by its ID, or those defined in files.
 
     $ lictor services deregister -id=web
@@ -124,7 +125,7 @@ def deregister(agent: Client, args: tuple[str, ...], id: str) -> None:
 
 @services.command("exported-services", http=Http.SERVER, summary="List the exported services")
 @format_flag
-def exported_services(agent: Client, args: tuple[str, ...], format: str) -> None:
+def exported_services(agent: HTTPClient, args: tuple[str, ...], format: str) -> None:
     """Lists the services in the exported-services entry.
 
     No peer receives them, because cluster peering is not built.

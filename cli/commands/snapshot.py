@@ -9,24 +9,19 @@ from typing import TYPE_CHECKING, BinaryIO, Final
 
 from msgspec import to_builtins
 
-from lictor.cli.api.client import KNOWN_LEADER, Client, Response, Upload
 from lictor.cli.api.settings import Http
 from lictor.cli.console.columns import columns
-from lictor.cli.console.errors import (
-    AgentError,
-    Failure,
-    Refused,
-    Unreachable,
-    error_prefix,
-    go_error,
-    open_error,
-)
+from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.files import saving
 from lictor.cli.console.flags import BOOL, DURATION, INT, TEXT, UINT, flag
 from lictor.cli.console.formats import format_flag, to_json, wants_json
 from lictor.cli.console.progress import progress
 from lictor.cli.console.terminal import echo, echo_block, echo_data
+from lictor.client.core.response import KNOWN_LEADER, Response
+from lictor.client.errors import AgentError, Refused, Unreachable
+from lictor.client.http.blocking import HTTPClient, Upload
 from lictor.registry.snapshots.archive import Damaged, Meta, is_consul_archive, verify
+from lictor.runtime.go_compat import go_error, open_error
 
 from .base import Group, limit_arguments
 
@@ -53,7 +48,7 @@ snapshot = Group(
 @snapshot.command(
     "save", usage="[options] FILE", http=Http.SERVER, summary="Save a snapshot to a file"
 )
-def save(agent: Client, args: tuple[str, ...]) -> None:
+def save(agent: HTTPClient, args: tuple[str, ...]) -> None:
     """Saves a snapshot of the cluster state to a file, and verifies it.
 
     The file contains secrets, so only its owner may read it. It is written
@@ -73,7 +68,7 @@ def save(agent: Client, args: tuple[str, ...]) -> None:
 @flag("-max-failures", INT, "Release the lock after this many failures in a row.", default=3)
 @flag("-prefix", TEXT, "The file name prefix, before the timestamp.", default="consul")
 def snapshot_agent(
-    agent: Client,
+    agent: HTTPClient,
     args: tuple[str, ...],
     interval: float,
     retain: int,
@@ -110,7 +105,7 @@ def snapshot_agent(
         backups.run(agent, lock_key, max_failures=max_failures)
 
 
-def save_verified(agent: Client, path: str) -> int:
+def save_verified(agent: HTTPClient, path: str) -> int:
     """Save to ``path``, verify what was saved, and return its index."""
     try:
         with saving(Path(path), label="unverified") as file:
@@ -140,7 +135,7 @@ def _only(args: tuple[str, ...]) -> str:
     return args[0]
 
 
-def _download(agent: Client, file: BinaryIO) -> None:
+def _download(agent: HTTPClient, file: BinaryIO) -> None:
     with (
         progress("Saving", None, in_bytes=True) as advance,
         agent.open("GET", "/v1/snapshot", timeout=TRANSFER_TIMEOUT) as answer,
@@ -160,7 +155,7 @@ def _download(agent: Client, file: BinaryIO) -> None:
 )
 @flag("-dry-run", BOOL, "Report what a restore would leave out or refuse, and change nothing.")
 @flag("-accept-loss", BOOL, "Import a Consul snapshot even if its losses could widen access.")
-def restore(agent: Client, args: tuple[str, ...], dry_run: bool, accept_loss: bool) -> None:
+def restore(agent: HTTPClient, args: tuple[str, ...], dry_run: bool, accept_loss: bool) -> None:
     """Replaces the cluster state with a snapshot. Writes made since it was saved are lost.
 
     $ lictor snapshot restore backup.snap
@@ -197,7 +192,7 @@ def restore(agent: Client, args: tuple[str, ...], dry_run: bool, accept_loss: bo
         echo(f"Skipped unsupported data: {answer.left_out}", err=True)
 
 
-def _is_lictor(agent: Client) -> bool:
+def _is_lictor(agent: HTTPClient) -> bool:
     """Whether the agent is known to be Lictor's, and not Consul's, which needs no import."""
     try:
         agent.get("/v1/lictor/version")
@@ -208,7 +203,7 @@ def _is_lictor(agent: Client) -> bool:
     return True
 
 
-def _dry_run(agent: Client, content: bytes, query: dict[str, str]) -> Response:
+def _dry_run(agent: HTTPClient, content: bytes, query: dict[str, str]) -> Response:
     """The report of a restore. It has its own route, as an older agent ignores a parameter."""
     try:
         return _upload(agent, "/v1/lictor/snapshot/dry-run", content, query, label="Checking")
@@ -222,7 +217,7 @@ def _dry_run(agent: Client, content: bytes, query: dict[str, str]) -> Response:
 
 
 def _upload(
-    agent: Client, path: str, content: bytes, query: dict[str, str], *, label: str
+    agent: HTTPClient, path: str, content: bytes, query: dict[str, str], *, label: str
 ) -> Response:
     with progress(label, len(content), in_bytes=True) as advance:
         body = Upload(content, advance)

@@ -8,13 +8,14 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from lictor.cli.api.client import Client
-from lictor.cli.api.lease import TIMING
 from lictor.cli.api.locks import Lock
 from lictor.cli.api.sessions import Session, lock_options, session
-from lictor.cli.console.errors import AgentError, Failure
+from lictor.cli.console.errors import Failure
 from lictor.cli.console.signals import until_interrupted
 from lictor.cli.console.terminal import echo, echo_error
+from lictor.client.core.lease import TIMING
+from lictor.client.errors import AgentError
+from lictor.client.http.blocking import HTTPClient
 from lictor.registry.snapshots.schedule import Schedule, file_name, made_at
 
 RETRY: Final = 60.0
@@ -47,7 +48,7 @@ class SnapshotRunner:
             for _, old in own[: -self._schedule.retain]:
                 old.unlink(missing_ok=True)
 
-    def run(self, agent: Client, lock_key: str, *, max_failures: int) -> None:
+    def run(self, agent: HTTPClient, lock_key: str, *, max_failures: int) -> None:
         """Wait for the lock and save snapshots while holding it, until interrupted.
 
         After ``max_failures`` consecutive failures the lock is released for another runner.

@@ -10,10 +10,11 @@ from itertools import count
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from lictor.cli.console.errors import Failure, go_error, open_error
+from lictor.cli.console.errors import Failure
 from lictor.cli.console.files import saving
 from lictor.cli.console.flags import BOOL, INT, TEXT, VALUE, flag
 from lictor.cli.console.terminal import echo, echo_block
+from lictor.runtime.go_compat import go_error, open_error
 
 from .base import Group
 

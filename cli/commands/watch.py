@@ -8,16 +8,17 @@ from datetime import datetime
 from typing import Any, Final
 
 from lictor.cli.api.change_stream import follow_changes
-from lictor.cli.api.client import Client
 from lictor.cli.api.settings import Http
 from lictor.cli.api.watch_loop import Watcher
 from lictor.cli.api.watch_plans import AGENT_SERVICE, PLANS, Parameters, view_of
 from lictor.cli.console.errors import Failure, UsageError, error_prefix
-from lictor.cli.console.flags import BOOL, TEXT, flag, parse_bool
+from lictor.cli.console.flags import BOOL, TEXT, flag
 from lictor.cli.console.formats import to_json
 from lictor.cli.console.signals import SignalHandler, termination_interrupts
 from lictor.cli.console.subprocess_runner import Subprocess
 from lictor.cli.console.terminal import echo, echo_data
+from lictor.client.http.blocking import HTTPClient
+from lictor.runtime.go_compat import parse_bool
 
 from .base import command
 
@@ -42,7 +43,7 @@ TYPES: Final = tuple(kind for kind in PLANS if kind not in ELSEWHERE)
 @flag("-after", TEXT, "With -delta: begin after this index, not with the whole state.", default="")
 @flag("-shell", BOOL, "Run CHILD through $SHELL, or /bin/sh if it is unset.", default=True)
 def watch(
-    agent: Client,
+    agent: HTTPClient,
     args: tuple[str, ...],
     type: str,
     shell: bool,
@@ -96,7 +97,7 @@ def _selector(kind: str, given: dict[str, Any]) -> dict[str, str]:
 
 
 def _watch_delta(
-    agent: Client, words: tuple[str, ...], selector: dict[str, str], after: str, *, shell: bool
+    agent: HTTPClient, words: tuple[str, ...], selector: dict[str, str], after: str, *, shell: bool
 ) -> None:
     with suppress(KeyboardInterrupt), termination_interrupts() as interrupts:
         for index, event in follow_changes(agent, selector, after, on_error=_log_error):

@@ -7,7 +7,9 @@ import threading
 from pathlib import PurePath
 from typing import Final
 
-from .errors import Failure, go_error
+from lictor.runtime.go_compat import go_error
+
+from .errors import Failure
 from .terminal import echo_block, echo_error
 
 TRACEBACK: Final = "LICTOR_TRACEBACK"

@@ -9,8 +9,8 @@ from typing import Any, Final, NoReturn, TypeVar
 
 import msgspec
 
-from lictor.registry.compat.text import json_hint
 from lictor.registry.compat.unsupported import feature_of
+from lictor.runtime.text import json_hint
 
 T = TypeVar("T")
 StructT = TypeVar("StructT", bound=msgspec.Struct)

@@ -15,27 +15,16 @@ from typing import Any, Final, Generic, TypeVar
 import click
 
 from lictor.registry.compat import durations
+from lictor.runtime.go_compat import parse_bool
 
 from .errors import BadFlag
 
 F = TypeVar("F", bound=Callable[..., Any])
 T = TypeVar("T")
 
-TRUE: Final = frozenset({"1", "t", "T", "TRUE", "true", "True"})
-FALSE: Final = frozenset({"0", "f", "F", "FALSE", "false", "False"})
-
 _DIGITS = re.compile(
     r"[+-]?(0[xX](_?[0-9a-fA-F])+|0[oO]?(_?[0-7])*|0[bB](_?[01])+|[1-9](_?[0-9])*)"
 )
-
-
-def parse_bool(text: str) -> bool:
-    """Parse one of Go's twelve boolean spellings. Raises ValueError."""
-    if text in TRUE:
-        return True
-    if text in FALSE:
-        return False
-    raise ValueError(f'strconv.ParseBool: parsing "{text}": invalid syntax')
 
 
 def parse_uint(text: str) -> int:

@@ -8,9 +8,10 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, BinaryIO, Final, TypeVar
 
-from lictor.registry.compat.text import NotText, decode_text
+from lictor.runtime.go_compat import go_error, open_error
+from lictor.runtime.text import NotText, decode_text
 
-from .errors import Failure, go_error, open_error
+from .errors import Failure
 from .flags import TEXT, flag
 
 F = TypeVar("F", bound=Callable[..., Any])

@@ -10,10 +10,11 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from typing import Final
 
+from lictor.runtime.go_compat import go_error
 from lictor.runtime.supervision import GRACE, Supervision
 from lictor.runtime.watchdog import NEVER, POLL, now
 
-from .errors import Failure, go_error
+from .errors import Failure
 
 WAIT_INTERVAL: Final = 0.1
 """Seconds per wait. An unbounded wait would miss a signal delivered just before it, or to another

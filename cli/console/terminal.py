@@ -104,7 +104,9 @@ def _write(content: str | bytes, *, err: bool = False) -> None:
         stream.flush()
     except OSError as error:
         if not err:  # a stderr failure cannot be reported; the exit code remains
-            from .errors import Failure, go_error  # loads click
+            from lictor.runtime.go_compat import go_error
+
+            from .errors import Failure
 
             raise Failure(f"Error writing to stdout: {go_error(error)}") from error
 

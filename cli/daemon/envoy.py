@@ -15,7 +15,8 @@ from importlib import metadata
 from pathlib import Path
 from typing import Final, NoReturn
 
-from lictor.cli.console.errors import Failure, go_error
+from lictor.cli.console.errors import Failure
+from lictor.runtime.go_compat import go_error
 
 from . import envoy_parent
 

@@ -14,7 +14,6 @@ import structlog
 import uvloop
 
 from lictor import __version__
-from lictor.cli.console.errors import open_error
 from lictor.cli.console.signals import unblock_reloads
 from lictor.cli.console.terminal import echo_error
 from lictor.raft.errors import StorageError
@@ -22,6 +21,7 @@ from lictor.registry.config import AgentConfig
 from lictor.registry.errors import RegistryError
 from lictor.registry.server.server import Server
 from lictor.runtime.conditions import COLLECTOR
+from lictor.runtime.go_compat import open_error
 from lictor.runtime.interfaces import Runtime
 from lictor.runtime.system import SystemDisk, system_runtime
 from lictor.runtime.tasks import TaskSet

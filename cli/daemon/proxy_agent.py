@@ -6,9 +6,8 @@ import asyncio
 import ssl
 from contextlib import closing
 from typing import Final, TypeAlias
-from urllib.parse import quote, urlencode
 
-from lictor.cli.api.http_messages import OK, Message, request_head
+from lictor.client.http.messages import OK, Message, request_head, request_target
 from lictor.connect.proxycfg.agent_api import (
     FILTERED,
     MAX_RESPONSE,
@@ -41,11 +40,11 @@ class HttpAgent:
         self._address = address
         self._idle: list[Connection] = []
         self._tls: tuple[ssl.SSLContext | None, str] = (None, "")
-        if address.tls is not None:  # these load much of the CLI
-            from lictor.cli.api.settings import Settings
-            from lictor.cli.api.transport import endpoint_from
+        if address.tls is not None:  # a plain connection needs neither
+            from lictor.client.http.endpoint import endpoint_from
+            from lictor.client.http.settings import ConnectionSettings
 
-            endpoint = endpoint_from(Settings(**address.tls))
+            endpoint = endpoint_from(ConnectionSettings(**address.tls))
             self._tls = (endpoint.context, endpoint.server_name)
 
     async def request(
@@ -58,8 +57,7 @@ class HttpAgent:
             "Content-Length": str(len(body)),
         }
         stale = {"stale": ""} if address.stale and method == "GET" else {}
-        encoded = urlencode(sorted({**address.query, **stale, **query}.items()))
-        target = address.target_prefix + quote(path) + (f"?{encoded}" if encoded else "")
+        target = address.target_prefix + request_target(path, {**address.query, **stale, **query})
         try:
             async with asyncio.timeout(timeout):
                 response = await self._exchange(request_head(method, target, headers) + body)

@@ -8,8 +8,8 @@ from typing import Final, NoReturn
 
 import msgspec
 
-from lictor.cli.api.client import Client
 from lictor.cli.console.terminal import finish_streams
+from lictor.client.http.blocking import HTTPClient
 from lictor.runtime.linux.memfd import memory_file
 
 from .proxy_options import AgentAddress, Plan
@@ -17,8 +17,8 @@ from .proxy_options import AgentAddress, Plan
 SECRETS: Final = frozenset({"CONSUL_HTTP_TOKEN", "CONSUL_HTTP_AUTH"})
 
 
-def agent_address(client: Client) -> AgentAddress:
-    """How ``client`` reaches its agent. Raises BadSettings."""
+def agent_address(client: HTTPClient) -> AgentAddress:
+    """How ``client`` reaches its agent. Raises BadConnectionSettings."""
     endpoint, settings = client.endpoint, client.settings
     common = {"dc": settings.datacenter, "ns": settings.namespace, "partition": settings.partition}
     return AgentAddress(
@@ -34,7 +34,7 @@ def agent_address(client: Client) -> AgentAddress:
     )
 
 
-def exec_proxy(client: Client, plan: Plan) -> NoReturn:
+def exec_proxy(client: HTTPClient, plan: Plan) -> NoReturn:
     """Become the proxy. Its options, which include the token, go through an in-memory file."""
     fd = memory_file("options")
     os.write(fd, msgspec.json.encode((agent_address(client), plan)))

@@ -24,17 +24,18 @@ from urllib.parse import unquote_to_bytes, urlsplit
 import msgspec
 import structlog
 
-from lictor.cli.api.client import Client
-from lictor.cli.api.http_proxy import is_loopback
-from lictor.cli.api.settings import Settings
 from lictor.cli.api.watch_loop import Watcher
 from lictor.cli.api.watch_plans import View, view_of
-from lictor.cli.console.errors import Failure, go_error
+from lictor.cli.console.errors import Failure
 from lictor.cli.console.formats import to_json
+from lictor.client.http.blocking import HTTPClient
+from lictor.client.http.proxy import is_loopback
+from lictor.client.http.settings import ConnectionSettings
 from lictor.registry.agent.checks.result import Tail
 from lictor.registry.compat import durations
 from lictor.registry.config import AgentConfig, InvalidConfig, Listen
 from lictor.registry.config.debug import without_secrets
+from lictor.runtime.go_compat import go_error
 from lictor.runtime.supervision import Supervision
 from lictor.runtime.tls_context import client_context
 
@@ -57,7 +58,7 @@ class Watch:
 
     view: View
     handle: Handle
-    agent: Settings
+    agent: ConnectionSettings
     """The connection settings for its queries."""
     name: str = ""
     """Its type and target, for the log."""
@@ -76,7 +77,7 @@ def watches_of(
     if not (http or https):
         raise InvalidConfig("watch plans require an HTTP or HTTPS endpoint")
     tls = config.tls.https
-    itself = Settings(
+    itself = ConnectionSettings(
         address=_reachable((http or https)[0]).text,
         ssl=not http,
         verify=False,  # the agent connects to itself
@@ -115,7 +116,7 @@ def _follow(watch: Watch, ended: threading.Event) -> None:
         if not ended.is_set():
             log.error("watch failed", watch=watch.name, reason=text)
 
-    watcher = Watcher(Client(watch.agent), watch.view, on_error=on_error, ended=ended)
+    watcher = Watcher(HTTPClient(watch.agent), watch.view, on_error=on_error, ended=ended)
     while True:
         index, value = watcher.next()
         if ended.is_set():
@@ -218,7 +219,7 @@ class Post:
 # -- parsing --------------------------------------------------------------------------------------
 
 
-def _watch(definition: Mapping[str, Any], agent: Settings) -> Watch:
+def _watch(definition: Mapping[str, Any], agent: ConnectionSettings) -> Watch:
     rest = {name.lower(): value for name, value in definition.items()}
     name = " ".join(str(rest[key]) for key in _NAMING_KEYS if rest.get(key))
     try:

@@ -16,9 +16,10 @@ from typing import Final
 
 import msgspec
 
-from lictor.cli.api.client import Client
-from lictor.cli.api.settings import Settings
-from lictor.cli.console.errors import AgentError, Failure
+from lictor.cli.console.errors import Failure
+from lictor.client.errors import AgentError
+from lictor.client.http.blocking import HTTPClient
+from lictor.client.http.settings import ConnectionSettings
 
 from .cluster import DemoCluster, wait_until
 from .example_service import ExampleService, Sidecar
@@ -50,7 +51,7 @@ class DemoContext:
         """Every sidecar, by its instance's ID; empty without the mesh."""
         self.dns = cluster.published.dns
         self.address = f"{LOOPBACK}:{cluster.published.http}"
-        self.client = Client(Settings(address=self.address))
+        self.client = HTTPClient(ConnectionSettings(address=self.address))
         self.program = _program()
         self._steps = 0
 
@@ -67,9 +68,11 @@ class DemoContext:
         """The body that registers an instance."""
         return self.services[app.identity].definition(sidecar=self.sidecars.get(app.identity))
 
-    def client_of(self, member: str) -> Client:
+    def client_of(self, member: str) -> HTTPClient:
         """A client of one member's own agent."""
-        return Client(Settings(address=f"{LOOPBACK}:{self.cluster.ports[member].http}"))
+        return HTTPClient(
+            ConnectionSettings(address=f"{LOOPBACK}:{self.cluster.ports[member].http}")
+        )
 
     def url(self, service: ExampleService) -> str:
         """The base URL of an instance."""
@@ -82,7 +85,7 @@ class DemoContext:
             expected.setdefault(one.name, set()).add(one.identity)
         return all(self.resolves_to(name, those) for name, those in expected.items())
 
-    def has_leader(self, client: Client) -> bool:
+    def has_leader(self, client: HTTPClient) -> bool:
         """Whether an agent responds and knows a leader."""
         self.cluster.check()
         try:

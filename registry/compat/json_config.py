@@ -7,8 +7,7 @@ from collections.abc import Callable
 from typing import Any
 
 from lictor.registry.errors import RegistryError
-
-from .text import json_hint
+from lictor.runtime.text import json_hint
 
 
 class MalformedJSON(RegistryError):

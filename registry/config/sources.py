@@ -8,8 +8,8 @@ from typing import Any, Final
 
 from lictor.registry import hcl
 from lictor.registry.compat.json_config import MalformedJSON, parse_json
-from lictor.registry.compat.text import NotText, decode_text
 from lictor.registry.errors import InvalidConfig
+from lictor.runtime.text import NotText, decode_text
 
 from .agent import AgentConfig
 from .decode import decode

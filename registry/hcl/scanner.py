@@ -7,9 +7,9 @@ from bisect import bisect_right
 from functools import cached_property
 from typing import Final, NamedTuple
 
-from lictor.registry.compat.text import hint
 from lictor.registry.errors import RegistryError
 from lictor.registry.limits.input_limits import Limit
+from lictor.runtime.text import hint
 
 
 class MalformedHCL(RegistryError):

@@ -28,8 +28,8 @@ from acceptance import processes
 from acceptance.processes import MESH
 from lictor.cli import main
 from lictor.cli.api import locks, watch_loop
-from lictor.cli.api.transport import Endpoint
 from lictor.cli.commands import debug
+from lictor.client.http.endpoint import Endpoint
 
 pytestmark = pytest.mark.slow
 
@@ -269,10 +269,7 @@ class Wire:
     def __init__(self, answer):
         self._answer, self._sent, self._response = answer, b"", None
 
-    def __enter__(self):
-        return self
-
-    def __exit__(self, *_):
+    def close(self):
         """Nothing is open."""
 
     def sendall(self, data):

@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from support.mesh.worker_io import MemoryIO
 
 from lictor.cli.api import tls as cli_tls
-from lictor.cli.api.settings import Settings
+from lictor.client.http.settings import ConnectionSettings
 from lictor.connect.ca import authority, certificates, spiffe
 from lictor.connect.proxy.tls import contexts as mesh
 from lictor.connect.proxycfg.snapshot import Leaf
@@ -102,7 +102,7 @@ def test_server_names_are_checked_below_an_intermediate(agent):
 @ISSUERS
 def test_clients_trust_only_what_their_intermediate_issued(anchor, issuer, trusted):
     for client in (
-        cli_tls.client_context(Settings(address=NAME, **anchor)),
+        cli_tls.client_context(ConnectionSettings(address=NAME, **anchor)),
         client_context(ca_pem=pem_of(OURS)),
     ):
         assert verifies(client, peer(ssl.PROTOCOL_TLS_SERVER, issuer)) == trusted

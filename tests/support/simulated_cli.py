@@ -11,9 +11,10 @@ import threading
 from queue import SimpleQueue
 from typing import NamedTuple
 
-from lictor.cli.api.client import Client, Response
-from lictor.cli.console.errors import Refused, Unreachable
 from lictor.cli.main import run
+from lictor.client.core.response import Response
+from lictor.client.errors import Refused, Unreachable
+from lictor.client.http.blocking import HTTPClient
 
 TIMEOUT = 60.0
 
@@ -39,7 +40,7 @@ class SimulatedCLI:
                 raise Refused(answer[0], answer[1].decode())
             return Response(answer[1], {})
 
-        monkeypatch.setattr(Client, "request", request)
+        monkeypatch.setattr(HTTPClient, "request", request)
 
     async def __call__(self, cluster, *arguments, at="s0", token="", through=None):
         """Run a command. ``through(send, method, target)`` may delay, answer or drop a request.

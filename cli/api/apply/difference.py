@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace
 
-from lictor.cli.api.client import Client
 from lictor.cli.console.errors import Failure
+from lictor.client.http.blocking import HTTPClient
 from lictor.registry.model.apply import WriteProblem
 
 from .changes import Change, changes_between
@@ -36,7 +36,7 @@ class Difference:
     """
 
     def __init__(
-        self, agent: Client, folder: Folder, name: str, mode: Mode, warn: Callable[[str], None]
+        self, agent: HTTPClient, folder: Folder, name: str, mode: Mode, warn: Callable[[str], None]
     ) -> None:
         desired, explicit = folder.items, folder.layout.name
         origin = origin_of(folder.path, folder.layout.key_prefix)
@@ -144,7 +144,7 @@ class Difference:
         raise Failure("Error: the folder cannot be applied, and nothing was written", *lines)
 
 
-def _released(agent: Client, shared: dict[str, list[Claim]]) -> Sequence[Inventory]:
+def _released(agent: HTTPClient, shared: dict[str, list[Claim]]) -> Sequence[Inventory]:
     claims = (claim for each in shared.values() for claim in each)
     names = sorted({claim.inventory for claim in claims if not claim.datacenter} - {""})
     return [

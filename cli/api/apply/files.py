@@ -9,8 +9,9 @@ from typing import Final
 
 from pathspec import GitIgnoreSpec
 
-from lictor.cli.console.errors import Failure, open_error
+from lictor.cli.console.errors import Failure
 from lictor.cli.console.formats import read_text
+from lictor.runtime.go_compat import open_error
 
 from .layout import SETTINGS_FILE
 

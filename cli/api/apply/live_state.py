@@ -9,9 +9,10 @@ from typing import Any, Final
 
 import msgspec
 
-from lictor.cli.api.client import Client
-from lictor.cli.console.errors import Failure, Refused, error_prefix
+from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.formats import to_json
+from lictor.client.errors import Refused
+from lictor.client.http.blocking import HTTPClient
 from lictor.registry.errors import RegistryError
 from lictor.registry.limits import input_limits
 from lictor.registry.model.apply import INVENTORY_PREFIX, KV, decode_inventory
@@ -40,12 +41,12 @@ class _Transaction(msgspec.Struct, frozen=True, rename="pascal"):
     results: tuple[_Result, ...] | None = None
 
 
-def in_datacenter(agent: Client, datacenter: str) -> Client:
+def in_datacenter(agent: HTTPClient, datacenter: str) -> HTTPClient:
     """A client for ``datacenter``; if that is empty, for the agent's own."""
-    return Client(msgspec.structs.replace(agent.settings, datacenter=datacenter))
+    return HTTPClient(msgspec.structs.replace(agent.settings, datacenter=datacenter))
 
 
-def read_items(agent: Client, ids: Collection[str]) -> dict[str, Item]:
+def read_items(agent: HTTPClient, ids: Collection[str]) -> dict[str, Item]:
     """Those of the items with these IDs that exist, and that the token may read."""
     keys = sorted(id_.removeprefix(f"{KV}/") for id_ in ids if id_.startswith(f"{KV}/"))
     entries = _read_entries(agent, ids)
@@ -57,25 +58,25 @@ def read_items(agent: Client, ids: Collection[str]) -> dict[str, Item]:
     return entries | {item.id: item for item in _read_keys(agent, keys)}
 
 
-def list_entries(agent: Client, kind: str) -> list[dict[str, Any]]:
+def list_entries(agent: HTTPClient, kind: str) -> list[dict[str, Any]]:
     """The entries of a kind that the token may read."""
     with error_prefix(f"Error listing {kind} entries"):
         return agent.get(f"/v1/config/{kind}").decode(list[dict[str, Any]])
 
 
-def _read_entries(agent: Client, ids: Collection[str]) -> dict[str, Item]:
+def _read_entries(agent: HTTPClient, ids: Collection[str]) -> dict[str, Item]:
     kinds = sorted({id_.partition("/")[0] for id_ in entry_ids(ids)})
     found = (_live_entry(kind, each) for kind in kinds for each in list_entries(agent, kind))
     return {item.id: item for item in found if item.id in ids}
 
 
-def _read_keys(agent: Client, keys: Sequence[str]) -> Iterator[Item]:
+def _read_keys(agent: HTTPClient, keys: Sequence[str]) -> Iterator[Item]:
     for start in range(0, len(keys), BATCH):
         steps = [{"KV": {"Verb": "get-or-empty", "Key": k}} for k in keys[start : start + BATCH]]
         yield from _read(agent, steps)
 
 
-def _results(agent: Client, steps: Sequence[object]) -> tuple[_Result, ...]:
+def _results(agent: HTTPClient, steps: Sequence[object]) -> tuple[_Result, ...]:
     try:
         return agent.put("/v1/txn", body=steps).decode(_Transaction).results or ()
     except Refused as error:
@@ -85,7 +86,7 @@ def _results(agent: Client, steps: Sequence[object]) -> tuple[_Result, ...]:
     return _results(agent, steps[:half]) + _results(agent, steps[half:])
 
 
-def _read(agent: Client, steps: Sequence[object]) -> Iterator[Item]:
+def _read(agent: HTTPClient, steps: Sequence[object]) -> Iterator[Item]:
     with error_prefix("Error reading keys"):
         results = _results(agent, steps)
     for key in (result.kv for result in results if result.kv.modify_index):
@@ -105,7 +106,7 @@ def _live_entry(kind: str, document: dict[str, Any]) -> Item:
     )
 
 
-def read_inventories(agent: Client, names: Sequence[str]) -> list[Inventory]:
+def read_inventories(agent: HTTPClient, names: Sequence[str]) -> list[Inventory]:
     """The inventories of these names; an empty one for each that does not exist."""
     found = {}
     for key in _read_keys(agent, [INVENTORY_PREFIX + name for name in names]):
@@ -116,7 +117,7 @@ def read_inventories(agent: Client, names: Sequence[str]) -> list[Inventory]:
     return [found.get(INVENTORY_PREFIX + name) or Inventory(name) for name in names]
 
 
-def readable_inventories(agent: Client) -> Iterator[Inventory]:
+def readable_inventories(agent: HTTPClient) -> Iterator[Inventory]:
     """Every inventory that the token may read."""
     for key in _read(agent, [{"KV": {"Verb": "get-tree", "Key": INVENTORY_PREFIX}}]):
         try:

@@ -12,8 +12,9 @@ from typing import Final
 
 import msgspec
 
-from lictor.cli.api.client import Client
-from lictor.cli.console.errors import AgentError, Failure, Refused, error_prefix
+from lictor.cli.console.errors import Failure, error_prefix
+from lictor.client.errors import AgentError, Refused
+from lictor.client.http.blocking import HTTPClient
 from lictor.registry.config_entries.kinds import KINDS
 from lictor.registry.config_entries.validation import kind_of, read_entry
 from lictor.registry.errors import RegistryError
@@ -60,7 +61,7 @@ class _Self(msgspec.Struct, frozen=True, rename="pascal"):
 class Servers:
     """The checks of one plan. ``warn`` is told what could not be checked."""
 
-    def __init__(self, agent: Client, warn: Callable[[str], None]) -> None:
+    def __init__(self, agent: HTTPClient, warn: Callable[[str], None]) -> None:
         self._agent = agent
         self._warn = warn
         self.max_txn_bytes = input_limits.TXN_BODY.maximum
@@ -180,7 +181,7 @@ class Servers:
         return _dry_run_here(home, changes)
 
 
-def _probe(agent: Client) -> _Claims | None:
+def _probe(agent: HTTPClient) -> _Claims | None:
     """A datacenter's place in its federation; ``None`` if the agent or the server is too old."""
     try:
         return agent.post(CLAIMS, body={}).decode(_Claims)
@@ -190,13 +191,13 @@ def _probe(agent: Client) -> _Claims | None:
         raise
 
 
-def _claims_in(agent: Client, ids: Sequence[str], own: str) -> Iterator[_Claims]:
+def _claims_in(agent: HTTPClient, ids: Sequence[str], own: str) -> Iterator[_Claims]:
     for start in range(0, len(ids), CHUNK):
         body = {"Items": ids[start : start + CHUNK], "Inventory": own}
         yield agent.post(CLAIMS, body=body).decode(_Claims)
 
 
-def _dry_run_here(agent: Client, changes: Sequence[Change]) -> DryRun:
+def _dry_run_here(agent: HTTPClient, changes: Sequence[Change]) -> DryRun:
     from lictor.registry.state.dry_run import dry_run  # the whole state store
     from lictor.registry.state.store import State
 

@@ -14,8 +14,9 @@ from http import HTTPStatus
 
 import msgspec
 
-from lictor.cli.api.client import Client
-from lictor.cli.console.errors import Failure, Refused, error_prefix
+from lictor.cli.console.errors import Failure, error_prefix
+from lictor.client.errors import Refused
+from lictor.client.http.blocking import HTTPClient
 from lictor.registry.model.apply import INVENTORY_PREFIX, KV, WriteStep
 
 from .changes import Change, Item, entry_item
@@ -34,7 +35,7 @@ class Stale(Failure):
 class Writer:
     """Writes ``found``, and tells ``report`` of each write."""
 
-    def __init__(self, agent: Client, found: Difference, report: Callable[[str], None]) -> None:
+    def __init__(self, agent: HTTPClient, found: Difference, report: Callable[[str], None]) -> None:
         self._agent = agent
         self._found = found
         self._report = report

@@ -5,14 +5,16 @@ from __future__ import annotations
 from functools import partial
 from typing import Any, Final
 
-from lictor.cli.api.client import Client, Response
 from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import Group
 from lictor.cli.console.documents import parse_json
-from lictor.cli.console.errors import Failure, UsageError, error_prefix, parsing_response
+from lictor.cli.console.errors import Failure, UsageError, error_prefix
 from lictor.cli.console.flags import BOOL, DURATION, TEXT, flag
 from lictor.cli.console.formats import read_text
 from lictor.cli.console.terminal import echo
+from lictor.client.core.response import Response
+from lictor.client.errors import parsing_response
+from lictor.client.http.blocking import HTTPClient
 from lictor.registry.compat import durations
 
 from . import output
@@ -99,7 +101,7 @@ def _words(given: dict[str, Any]) -> Object:
 @flag("-type", TEXT, "The type of the auth method: jwt or kubernetes.", default="")
 @_config_flags
 @print_flags
-def create(agent: Client, args: tuple[str, ...], meta: bool, format: str, **given: Any) -> None:
+def create(agent: HTTPClient, args: tuple[str, ...], meta: bool, format: str, **given: Any) -> None:
     """Creates an auth method.
 
     $ lictor acl auth-method create -type=jwt -name=ci -config=@jwt.json -max-token-ttl=1h
@@ -125,7 +127,7 @@ def create(agent: Client, args: tuple[str, ...], meta: bool, format: str, **give
 @group.command("read", http=Http.SERVER, summary="Show an auth method")
 @flag("-name", TEXT, "The name of the auth method.", default="")
 @print_flags
-def read(agent: Client, args: tuple[str, ...], name: str, meta: bool, format: str) -> None:
+def read(agent: HTTPClient, args: tuple[str, ...], name: str, meta: bool, format: str) -> None:
     """Prints an auth method with its configuration.
 
     $ lictor acl auth-method read -name=ci
@@ -135,14 +137,14 @@ def read(agent: Client, args: tuple[str, ...], name: str, meta: bool, format: st
     show(_read(agent, name), format, partial(output.method, meta=meta))
 
 
-def _read(agent: Client, name: str) -> Response:
+def _read(agent: HTTPClient, name: str) -> Response:
     missing = f'Auth method not found with name "{name}"'
     return fetch(agent, f"/v1/acl/auth-method/{name}", f'auth method "{name}"', missing)
 
 
 @group.command("list", http=Http.SERVER, summary="List all auth methods")
 @print_flags
-def list_(agent: Client, args: tuple[str, ...], meta: bool, format: str) -> None:
+def list_(agent: HTTPClient, args: tuple[str, ...], meta: bool, format: str) -> None:
     """Lists all auth methods, without their configuration.
 
     $ lictor acl auth-method list
@@ -159,7 +161,7 @@ def list_(agent: Client, args: tuple[str, ...], meta: bool, format: str) -> None
 @flag("-no-merge", BOOL, "Clear the omitted fields instead of keeping their values.")
 @_config_flags
 @print_flags
-def update(agent: Client, args: tuple[str, ...], meta: bool, format: str, **given: Any) -> None:
+def update(agent: HTTPClient, args: tuple[str, ...], meta: bool, format: str, **given: Any) -> None:
     """Updates an auth method. Omitted fields keep their values unless -no-merge is set.
 
     $ lictor acl auth-method update -name=ci -max-token-ttl=30m
@@ -183,7 +185,7 @@ def update(agent: Client, args: tuple[str, ...], meta: bool, format: str, **give
 
 @group.command("delete", http=Http.SERVER, summary="Delete an auth method")
 @flag("-name", TEXT, "The name of the auth method.", default="")
-def delete(agent: Client, args: tuple[str, ...], name: str) -> None:
+def delete(agent: HTTPClient, args: tuple[str, ...], name: str) -> None:
     """Deletes an auth method, its binding rules, and every token it created.
 
     $ lictor acl auth-method delete -name=ci

@@ -5,12 +5,13 @@ from __future__ import annotations
 from functools import partial
 from typing import Any, Final
 
-from lictor.cli.api.client import Client, Response
 from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import Group
 from lictor.cli.console.errors import Failure, UsageError, error_prefix
 from lictor.cli.console.flags import BOOL, TEXT, VALUE, flag
 from lictor.cli.console.terminal import echo
+from lictor.client.core.response import Response
+from lictor.client.http.blocking import HTTPClient
 
 from . import output
 from .grants import print_flags
@@ -43,7 +44,7 @@ BIND_VARS: Final = "A variable of the templated policy, as name=value. May be re
 @flag("-selector", TEXT, "An expression that the login's identity must match.", default="")
 @flag("-description", TEXT, "A description of the rule.", default="")
 @print_flags
-def create(agent: Client, args: tuple[str, ...], meta: bool, format: str, **given: Any) -> None:
+def create(agent: HTTPClient, args: tuple[str, ...], meta: bool, format: str, **given: Any) -> None:
     """Creates a binding rule.
 
     $ lictor acl binding-rule create -method=k8s -bind-name='${serviceaccount.name}'
@@ -70,7 +71,7 @@ def _words(given: dict[str, Any]) -> Object:
 @group.command("read", http=Http.SERVER, summary="Show a binding rule")
 @flag("-id", TEXT, "The ID, or a unique prefix of it.", default="")
 @print_flags
-def read(agent: Client, args: tuple[str, ...], id: str, meta: bool, format: str) -> None:
+def read(agent: HTTPClient, args: tuple[str, ...], id: str, meta: bool, format: str) -> None:
     """Prints a binding rule.
 
     $ lictor acl binding-rule read -id=4f3b
@@ -81,7 +82,7 @@ def read(agent: Client, args: tuple[str, ...], id: str, meta: bool, format: str)
     show(answer, format, partial(output.binding_rule, meta=meta))
 
 
-def _read(agent: Client, identity: str) -> Response:
+def _read(agent: HTTPClient, identity: str) -> Response:
     missing = f'Binding rule not found with ID "{identity}"'
     return fetch(agent, f"/v1/acl/binding-rule/{identity}", f'binding rule "{identity}"', missing)
 
@@ -89,7 +90,7 @@ def _read(agent: Client, identity: str) -> Response:
 @group.command("list", http=Http.SERVER, summary="List all binding rules")
 @flag("-method", TEXT, "List only the rules of this auth method.", default="")
 @print_flags
-def list_(agent: Client, args: tuple[str, ...], method: str, meta: bool, format: str) -> None:
+def list_(agent: HTTPClient, args: tuple[str, ...], method: str, meta: bool, format: str) -> None:
     """Lists all binding rules.
 
     $ lictor acl binding-rule list -method=ci
@@ -108,7 +109,7 @@ def list_(agent: Client, args: tuple[str, ...], method: str, meta: bool, format:
 @flag("-description", TEXT, "A description of the rule.", default="")
 @flag("-no-merge", BOOL, "Clear the omitted fields instead of keeping their values.")
 @print_flags
-def update(agent: Client, args: tuple[str, ...], meta: bool, format: str, **given: Any) -> None:
+def update(agent: HTTPClient, args: tuple[str, ...], meta: bool, format: str, **given: Any) -> None:
     """Updates a binding rule. Omitted fields keep their values unless -no-merge is set.
 
     $ lictor acl binding-rule update -id=4f3b -bind-name=deployer
@@ -131,7 +132,7 @@ def update(agent: Client, args: tuple[str, ...], meta: bool, format: str, **give
 
 @group.command("delete", http=Http.SERVER, summary="Delete a binding rule")
 @flag("-id", TEXT, "The ID, or a unique prefix of it.", default="")
-def delete(agent: Client, args: tuple[str, ...], id: str) -> None:
+def delete(agent: HTTPClient, args: tuple[str, ...], id: str) -> None:
     """Deletes a binding rule. Existing tokens keep what it granted.
 
     $ lictor acl binding-rule delete -id=4f3b

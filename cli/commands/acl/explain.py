@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from lictor.cli.api.client import Client
 from lictor.cli.api.settings import Http
-from lictor.cli.console.errors import Failure, error_prefix, parsing_response
+from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.flags import TEXT, flag
 from lictor.cli.console.formats import format_flag, to_json, wants_json
 from lictor.cli.console.terminal import echo, echo_data
+from lictor.client.errors import parsing_response
+from lictor.client.http.blocking import HTTPClient
 
 from .group import acl
 from .lookup import find_token
@@ -22,7 +23,7 @@ from .output import Object
 )
 @flag("-id", TEXT, "The accessor ID of the token to explain, or a unique prefix.", default="")
 @format_flag
-def explain(agent: Client, args: tuple[str, ...], id: str, format: str) -> None:
+def explain(agent: HTTPClient, args: tuple[str, ...], id: str, format: str) -> None:
     """Prints whether a token allows ACCESS to the RESOURCE called NAME, and by which rule.
 
     The token is the request's own unless -id is given. ACCESS is read, list or

@@ -6,10 +6,10 @@ from collections.abc import Callable
 from functools import wraps
 from typing import Any, TypeVar, cast
 
-from lictor.cli.api.client import Client
 from lictor.cli.console.errors import Failure
 from lictor.cli.console.flags import BOOL, TEXT, VALUE, flag
 from lictor.cli.console.formats import format_flag, wants_json
+from lictor.client.http.blocking import HTTPClient
 
 from .lookup import (
     POLICY,
@@ -104,7 +104,7 @@ def print_flags(function: F) -> F:
     return flag("-meta", BOOL, "Also show hash and Raft indexes.")(format_flag(cast("F", checked)))
 
 
-def granted(agent: Client, given: dict[str, Any]) -> Object:
+def granted(agent: HTTPClient, given: dict[str, Any]) -> Object:
     """The grants given by the flags, under the API's field names; empty lists for omitted kinds.
 
     Templated policies are left out unless they are given, so that an update keeps them.

@@ -5,8 +5,10 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from lictor.cli.api.client import Client, Response
-from lictor.cli.console.errors import AgentError, Failure, Refused, error_prefix, parsing_response
+from lictor.cli.console.errors import Failure, error_prefix
+from lictor.client.core.response import Response
+from lictor.client.errors import AgentError, Refused, parsing_response
+from lictor.client.http.blocking import HTTPClient
 
 from .output import Object
 
@@ -25,7 +27,7 @@ class ObjectKind:
     short: str = ""
     """A shorter noun for errors about ID prefixes."""
 
-    def by_id(self, agent: Client, start: str) -> str:
+    def by_id(self, agent: HTTPClient, start: str) -> str:
         """The full ID that begins with ``start``. Raises AgentError unless exactly one does."""
         if len(start) == ID_LENGTH:
             return start
@@ -38,7 +40,7 @@ class ObjectKind:
             raise AgentError(f"Partial {noun} ID is not unique")
         return str(found.pop())
 
-    def by_name(self, agent: Client, name: str) -> str:
+    def by_name(self, agent: HTTPClient, name: str) -> str:
         """The ID of the object called ``name``. Raises AgentError if there is none."""
         with parsing_response():
             for one in self._all(agent):
@@ -46,12 +48,14 @@ class ObjectKind:
                     return str(one["ID"])
         raise AgentError(f"No such {self.noun} with name {name}")
 
-    def chosen(self, agent: Client, identity: str, name: str = "") -> str:
+    def chosen(self, agent: HTTPClient, identity: str, name: str = "") -> str:
         """The ID selected by ``-id`` or ``-name``. Raises Failure if there is no such object."""
         with error_prefix(f"Error determining {self.noun} ID"):
             return self.by_id(agent, identity) if identity else self.by_name(agent, name)
 
-    def links(self, agent: Client, ids: tuple[str, ...], names: tuple[str, ...]) -> list[Object]:
+    def links(
+        self, agent: HTTPClient, ids: tuple[str, ...], names: tuple[str, ...]
+    ) -> list[Object]:
         """Links by name, which the server resolves, and by ID. Raises Failure for a bad ID."""
         links: list[Object] = [{"Name": name} for name in names]
         for start in ids:
@@ -60,7 +64,7 @@ class ObjectKind:
                 links.append({"ID": self.by_id(agent, start)})
         return links
 
-    def _all(self, agent: Client) -> list[Object]:
+    def _all(self, agent: HTTPClient) -> list[Object]:
         return agent.get(self.path).decode(list[Object])
 
 
@@ -70,12 +74,12 @@ TOKEN: Final = ObjectKind("token", "/v1/acl/tokens", key="AccessorID")
 BINDING_RULE: Final = ObjectKind("binding rule", "/v1/acl/binding-rules", short="rule")
 
 
-def find_token(agent: Client, identity: str) -> str:
+def find_token(agent: HTTPClient, identity: str) -> str:
     """The accessor ID selected by ``-id``. Raises Failure if there is no such token."""
     return ANONYMOUS if identity == "anonymous" else TOKEN.chosen(agent, identity)
 
 
-def fetch(agent: Client, path: str, label: str, missing: str) -> Response:
+def fetch(agent: HTTPClient, path: str, label: str, missing: str) -> Response:
     """GET one ACL object. Raises Failure, with the message ``missing`` for a 404."""
     try:
         return agent.get(path)

@@ -9,10 +9,10 @@ from base64 import b64decode
 from collections.abc import Callable, Iterable
 from typing import Any, Final, TypeAlias
 
-from lictor.cli.api.client import Response
-from lictor.cli.console.errors import parsing_response
 from lictor.cli.console.formats import to_json, wants_json
 from lictor.cli.console.terminal import echo_block, echo_data, escape
+from lictor.client.core.response import Response
+from lictor.client.errors import parsing_response
 
 Object: TypeAlias = dict[str, Any]
 Layout: TypeAlias = Callable[..., str]

@@ -5,13 +5,13 @@ from __future__ import annotations
 from functools import partial
 from typing import Any, Final
 
-from lictor.cli.api.client import Client
 from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import Group
 from lictor.cli.console.errors import Failure, UsageError, error_prefix
 from lictor.cli.console.flags import BOOL, TEXT, VALUE, flag
 from lictor.cli.console.formats import read_text
 from lictor.cli.console.terminal import echo
+from lictor.client.http.blocking import HTTPClient
 
 from . import output
 from .grants import print_flags
@@ -48,7 +48,7 @@ def _rules(text: str) -> str:
 @flag("-rules", TEXT, "The rules: their text, @path for a file, or - for stdin.", default="")
 @flag("-valid-datacenter", VALUE, "Limit it to this datacenter. May be repeated.", multiple=True)
 @print_flags
-def create(agent: Client, args: tuple[str, ...], meta: bool, format: str, **given: Any) -> None:
+def create(agent: HTTPClient, args: tuple[str, ...], meta: bool, format: str, **given: Any) -> None:
     """Creates a policy.
 
     $ lictor acl policy create -name=web-read -rules='service "web" { policy = "read" }'
@@ -71,7 +71,9 @@ def create(agent: Client, args: tuple[str, ...], meta: bool, format: str, **give
 @flag("-id", TEXT, "The ID, or a unique prefix of it.", default="")
 @flag("-name", TEXT, "The name of the policy.", default="")
 @print_flags
-def read(agent: Client, args: tuple[str, ...], id: str, name: str, meta: bool, format: str) -> None:
+def read(
+    agent: HTTPClient, args: tuple[str, ...], id: str, name: str, meta: bool, format: str
+) -> None:
     """Prints a policy with its rules.
 
     $ lictor acl policy read -name=web-read
@@ -86,7 +88,7 @@ def read(agent: Client, args: tuple[str, ...], id: str, name: str, meta: bool, f
 
 @group.command("list", http=Http.SERVER, summary="List all policies")
 @print_flags
-def list_(agent: Client, args: tuple[str, ...], meta: bool, format: str) -> None:
+def list_(agent: HTTPClient, args: tuple[str, ...], meta: bool, format: str) -> None:
     """Lists all policies, without their rules.
 
     $ lictor acl policy list
@@ -104,7 +106,7 @@ def list_(agent: Client, args: tuple[str, ...], meta: bool, format: str) -> None
 @flag("-valid-datacenter", VALUE, "Limit it to this datacenter. May be repeated.", multiple=True)
 @flag("-no-merge", BOOL, "Clear the omitted fields instead of keeping their values.")
 @print_flags
-def update(agent: Client, args: tuple[str, ...], meta: bool, format: str, **given: Any) -> None:
+def update(agent: HTTPClient, args: tuple[str, ...], meta: bool, format: str, **given: Any) -> None:
     """Updates a policy. Omitted fields keep their values unless -no-merge is set.
 
     $ lictor acl policy update -name=deploy -rules=@deploy.hcl
@@ -130,7 +132,7 @@ def update(agent: Client, args: tuple[str, ...], meta: bool, format: str, **give
 @group.command("delete", http=Http.SERVER, summary="Delete a policy")
 @flag("-id", TEXT, "The ID, or a unique prefix of it.", default="")
 @flag("-name", TEXT, "The name of the policy.", default="")
-def delete(agent: Client, args: tuple[str, ...], id: str, name: str) -> None:
+def delete(agent: HTTPClient, args: tuple[str, ...], id: str, name: str) -> None:
     """Deletes a policy. Linked tokens and roles lose it.
 
     $ lictor acl policy delete -name=web-read

@@ -5,12 +5,13 @@ from __future__ import annotations
 from functools import partial
 from typing import Any, Final
 
-from lictor.cli.api.client import Client, Response
 from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import Group
 from lictor.cli.console.errors import Failure, UsageError, error_prefix
 from lictor.cli.console.flags import BOOL, TEXT, flag
 from lictor.cli.console.terminal import echo
+from lictor.client.core.response import Response
+from lictor.client.http.blocking import HTTPClient
 
 from . import output
 from .grants import (
@@ -43,7 +44,7 @@ group: Final = Group(
 @flag("-description", TEXT, "A description of the role.", default="")
 @grant_flags
 @print_flags
-def create(agent: Client, args: tuple[str, ...], meta: bool, format: str, **given: Any) -> None:
+def create(agent: HTTPClient, args: tuple[str, ...], meta: bool, format: str, **given: Any) -> None:
     """Creates a role. It needs at least one policy or identity.
 
     $ lictor acl role create -name=deployer -policy-name=deploy -service-identity=web
@@ -66,7 +67,7 @@ def create(agent: Client, args: tuple[str, ...], meta: bool, format: str, **give
     show(answer, format, partial(output.role, meta=meta))
 
 
-def _granted(agent: Client, given: dict[str, Any]) -> Object:
+def _granted(agent: HTTPClient, given: dict[str, Any]) -> Object:
     """The grants given by the flags; a role cannot link roles."""
     return {kind: grants for kind, grants in granted(agent, given).items() if kind != "Roles"}
 
@@ -75,7 +76,9 @@ def _granted(agent: Client, given: dict[str, Any]) -> Object:
 @flag("-id", TEXT, "The ID, or a unique prefix of it.", default="")
 @flag("-name", TEXT, "The name of the role.", default="")
 @print_flags
-def read(agent: Client, args: tuple[str, ...], id: str, name: str, meta: bool, format: str) -> None:
+def read(
+    agent: HTTPClient, args: tuple[str, ...], id: str, name: str, meta: bool, format: str
+) -> None:
     """Prints a role.
 
     $ lictor acl role read -name=deployer
@@ -90,14 +93,14 @@ def read(agent: Client, args: tuple[str, ...], id: str, name: str, meta: bool, f
     show(answer, format, partial(output.role, meta=meta))
 
 
-def _read(agent: Client, identity: str) -> Response:
+def _read(agent: HTTPClient, identity: str) -> Response:
     missing = f'Role not found with ID "{identity}"'
     return fetch(agent, f"/v1/acl/role/{identity}", f'role "{identity}"', missing)
 
 
 @group.command("list", http=Http.SERVER, summary="List all roles")
 @print_flags
-def list_(agent: Client, args: tuple[str, ...], meta: bool, format: str) -> None:
+def list_(agent: HTTPClient, args: tuple[str, ...], meta: bool, format: str) -> None:
     """Lists all roles.
 
     $ lictor acl role list
@@ -115,7 +118,7 @@ def list_(agent: Client, args: tuple[str, ...], meta: bool, format: str) -> None
 @templated_update_flags
 @grant_flags
 @print_flags
-def update(agent: Client, args: tuple[str, ...], meta: bool, format: str, **given: Any) -> None:
+def update(agent: HTTPClient, args: tuple[str, ...], meta: bool, format: str, **given: Any) -> None:
     """Updates a role. Policies and identities are added to its own unless -no-merge is set.
 
     $ lictor acl role update -id=7a2f -policy-name=kv-write
@@ -140,7 +143,7 @@ def update(agent: Client, args: tuple[str, ...], meta: bool, format: str, **give
 @group.command("delete", http=Http.SERVER, summary="Delete a role")
 @flag("-id", TEXT, "The ID, or a unique prefix of it.", default="")
 @flag("-name", TEXT, "The name of the role.", default="")
-def delete(agent: Client, args: tuple[str, ...], id: str, name: str) -> None:
+def delete(agent: HTTPClient, args: tuple[str, ...], id: str, name: str) -> None:
     """Deletes a role. Linked tokens lose it.
 
     $ lictor acl role delete -name=deployer

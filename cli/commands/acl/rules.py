@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import msgspec
 
-from lictor.cli.api.client import Client
 from lictor.cli.api.settings import Http
-from lictor.cli.console.errors import AgentError, Failure
+from lictor.cli.console.errors import Failure
 from lictor.cli.console.flags import BOOL, flag
 from lictor.cli.console.formats import read_text
 from lictor.cli.console.terminal import echo_data
+from lictor.client.errors import AgentError
+from lictor.client.http.blocking import HTTPClient
 from lictor.registry.errors import Refused
 
 from .group import acl
@@ -26,7 +27,7 @@ from .output import Object
 @flag("-token-accessor", BOOL, "TRANSLATE is the accessor ID of a legacy token.")
 @flag("-token-secret", BOOL, "TRANSLATE is the secret ID of a legacy token.")
 def translate_rules(
-    agent: Client,
+    agent: HTTPClient,
     args: tuple[str, ...],
     token_accessor: bool,
     token_secret: bool,
@@ -59,10 +60,10 @@ def translate_rules(
         raise Failure(f"Error translating rules: {error}") from error
 
 
-def _rules_of(agent: Client, identity: str, *, is_secret: bool) -> str:
+def _rules_of(agent: HTTPClient, identity: str, *, is_secret: bool) -> str:
     """The rules of a legacy token. A secret ID authenticates its own lookup."""
     whole = TOKEN.by_id(agent, identity)
     if is_secret:
-        agent = Client(msgspec.structs.replace(agent.settings, token=whole, token_file=""))
+        agent = HTTPClient(msgspec.structs.replace(agent.settings, token=whole, token_file=""))
         whole = "self"
     return str(agent.get(f"/v1/acl/token/{whole}").decode(Object).get("Rules") or "")

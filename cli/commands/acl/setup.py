@@ -5,11 +5,11 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from lictor.cli.api.client import Client
 from lictor.cli.api.settings import Http
 from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.formats import format_flag, wants_json
 from lictor.cli.console.terminal import echo
+from lictor.client.http.blocking import HTTPClient
 
 from . import output
 from .group import acl
@@ -29,7 +29,7 @@ AGENT_TOKENS: Final = {
 
 @acl.command("bootstrap", http=Http.SERVER, summary="Create the initial management token")
 @format_flag
-def bootstrap(agent: Client, args: tuple[str, ...], format: str) -> None:
+def bootstrap(agent: HTTPClient, args: tuple[str, ...], format: str) -> None:
     """Creates the cluster's initial management token, which has full access. Works only once.
 
     $ lictor acl bootstrap
@@ -46,7 +46,7 @@ def bootstrap(agent: Client, args: tuple[str, ...], format: str) -> None:
     http=Http.CLIENT,
     summary="Set one of the agent's tokens",
 )
-def set_agent_token(agent: Client, args: tuple[str, ...]) -> None:
+def set_agent_token(agent: HTTPClient, args: tuple[str, ...]) -> None:
     """Sets a token that the agent uses.
 
     TYPE is default (for requests without a token), agent (for the agent's own

@@ -6,13 +6,13 @@ from collections.abc import Iterable
 from functools import partial
 from typing import Final
 
-from lictor.cli.api.client import Client
 from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import Group
 from lictor.cli.console.documents import parse_either
 from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.flags import BOOL, TEXT, VALUE, flag
 from lictor.cli.console.formats import format_flag, read_text_file
+from lictor.client.http.blocking import HTTPClient
 
 from . import output
 from .group import acl
@@ -34,7 +34,7 @@ group: Final = Group(
 
 @group.command("list", http=Http.SERVER, summary="List all templated policies")
 @format_flag
-def list_(agent: Client, args: tuple[str, ...], format: str) -> None:
+def list_(agent: HTTPClient, args: tuple[str, ...], format: str) -> None:
     """Lists the names of all templated policies.
 
     $ lictor acl templated-policy list
@@ -48,7 +48,7 @@ def list_(agent: Client, args: tuple[str, ...], format: str) -> None:
 @flag("-name", TEXT, "The name of the templated policy.", default="")
 @flag("-meta", BOOL, "Also show the schema of its variables and its rules.")
 @format_flag
-def read(agent: Client, args: tuple[str, ...], name: str, meta: bool, format: str) -> None:
+def read(agent: HTTPClient, args: tuple[str, ...], name: str, meta: bool, format: str) -> None:
     """Prints a templated policy.
 
     $ lictor acl templated-policy read -name=builtin/service
@@ -66,7 +66,12 @@ def read(agent: Client, args: tuple[str, ...], name: str, meta: bool, format: st
 @flag("-var", VALUE, "A variable, as name:value. May be repeated.", multiple=True)
 @format_flag
 def preview(
-    agent: Client, args: tuple[str, ...], name: str, file: str, var: tuple[str, ...], format: str
+    agent: HTTPClient,
+    args: tuple[str, ...],
+    name: str,
+    file: str,
+    var: tuple[str, ...],
+    format: str,
 ) -> None:
     """Prints the policy that a templated policy renders to.
 

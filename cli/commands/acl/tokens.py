@@ -5,12 +5,12 @@ from __future__ import annotations
 from functools import partial
 from typing import Any, Final
 
-from lictor.cli.api.client import Client
 from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import Group
 from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.flags import BOOL, DURATION, TEXT, flag
 from lictor.cli.console.terminal import echo
+from lictor.client.http.blocking import HTTPClient
 from lictor.registry.compat import durations
 
 from . import output
@@ -67,7 +67,7 @@ MERGED: Final = {
 @role_flags
 @grant_flags
 @print_flags
-def create(agent: Client, args: tuple[str, ...], meta: bool, format: str, **given: Any) -> None:
+def create(agent: HTTPClient, args: tuple[str, ...], meta: bool, format: str, **given: Any) -> None:
     """Creates a token. It needs at least one policy, role or identity.
 
     $ lictor acl token create -description="web's sidecars" -service-identity=web
@@ -99,7 +99,7 @@ def create(agent: Client, args: tuple[str, ...], meta: bool, format: str, **give
 @flag("-expanded", BOOL, "Also print the rules of its policies, roles and identities.")
 @print_flags
 def read(
-    agent: Client,
+    agent: HTTPClient,
     args: tuple[str, ...],
     id: str,
     accessor_id: str,
@@ -130,7 +130,7 @@ def read(
 
 @group.command("list", http=Http.SERVER, summary="List all tokens")
 @print_flags
-def list_(agent: Client, args: tuple[str, ...], meta: bool, format: str) -> None:
+def list_(agent: HTTPClient, args: tuple[str, ...], meta: bool, format: str) -> None:
     """Lists all tokens. Only -format=json has their secrets, and only for acl:write.
 
     $ lictor acl token list
@@ -158,7 +158,7 @@ def list_(agent: Client, args: tuple[str, ...], meta: bool, format: str) -> None
 @role_flags
 @grant_flags
 @print_flags
-def update(agent: Client, args: tuple[str, ...], meta: bool, format: str, **given: Any) -> None:
+def update(agent: HTTPClient, args: tuple[str, ...], meta: bool, format: str, **given: Any) -> None:
     """Updates a token. Policies, roles and identities are replaced unless merged or appended.
 
     $ lictor acl token update -id=986193 -append-policy-name=deploy
@@ -186,7 +186,7 @@ def update(agent: Client, args: tuple[str, ...], meta: bool, format: str, **give
 @flag("-accessor-id", TEXT, "An alias of -id.", default="")
 @flag("-description", TEXT, "A description of the clone; by default the original's.", default="")
 @print_flags
-def clone(agent: Client, args: tuple[str, ...], meta: bool, format: str, **given: str) -> None:
+def clone(agent: HTTPClient, args: tuple[str, ...], meta: bool, format: str, **given: str) -> None:
     """Creates a token with the same policies, roles and identities as another.
 
     $ lictor acl token clone -id=986193 -description="second CI"
@@ -204,7 +204,7 @@ def clone(agent: Client, args: tuple[str, ...], meta: bool, format: str, **given
 @group.command("delete", http=Http.SERVER, summary="Delete a token")
 @flag("-id", TEXT, "The accessor ID, or a unique prefix of it.", default="")
 @flag("-accessor-id", TEXT, "An alias of -id.", default="")
-def delete(agent: Client, args: tuple[str, ...], id: str, accessor_id: str) -> None:
+def delete(agent: HTTPClient, args: tuple[str, ...], id: str, accessor_id: str) -> None:
     """Deletes a token. Requests that still use it are rejected.
 
     $ lictor acl token delete -id=986193

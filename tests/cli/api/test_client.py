@@ -6,15 +6,17 @@ from pathlib import Path
 import pytest
 import trustme
 
-from lictor.cli.api import client as client_module
-from lictor.cli.api.client import Client
-from lictor.cli.api.http_messages import Message
-from lictor.cli.api.settings import Settings, settings_from
-from lictor.cli.console.errors import AgentError, BadSettings, Refused, Unreachable
+from lictor.cli.api.settings import settings_from
+from lictor.cli.console.errors import Failure, error_prefix
+from lictor.client.errors import AgentError, Refused, Unreachable
+from lictor.client.http import base as client_module
+from lictor.client.http.blocking import HTTPClient
+from lictor.client.http.messages import Message
+from lictor.client.http.settings import ConnectionSettings
 
 
 def client(address, **more):
-    return Client(Settings(address=address, **more))
+    return HTTPClient(ConnectionSettings(address=address, **more))
 
 
 def test_our_variables_win_over_consuls():
@@ -144,8 +146,8 @@ def test_a_connection_error_uses_gos_wording(address, complaint):
     ],
 )
 def test_invalid_settings_are_reported(settings, complaint):
-    with pytest.raises(BadSettings) as caught:
-        Client(Settings(**settings)).get("/v1/x")
+    with pytest.raises(Failure) as caught, error_prefix("Error"):
+        HTTPClient(ConnectionSettings(**{"address": "127.0.0.1:1"} | settings)).get("/")
     assert caught.value.message == f"Error connecting to Consul agent: {complaint}"
 
 

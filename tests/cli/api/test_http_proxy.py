@@ -8,12 +8,12 @@ from contextlib import closing
 import pytest
 import trustme
 
-from lictor.cli.api.client import Client
-from lictor.cli.api.http_proxy import HTTPProxy, proxy_for
-from lictor.cli.api.settings import Settings
-from lictor.cli.console.errors import BadSettings, Unreachable
 from lictor.cli.daemon.proxy_agent import HttpAgent
 from lictor.cli.daemon.proxy_launch import agent_address
+from lictor.client.errors import BadConnectionSettings, Unreachable
+from lictor.client.http.blocking import HTTPClient
+from lictor.client.http.proxy import HTTPProxy, proxy_for
+from lictor.client.http.settings import ConnectionSettings
 
 OURS = {"http_proxy": "http://me:s%40fe@proxy:3128", "HTTPS_PROXY": "proxy"}
 
@@ -72,15 +72,19 @@ def test_no_proxy_hosts_bypass_the_proxy(exceptions, host, is_direct):
     ],
 )
 def test_an_unsupported_proxy_is_reported_without_its_credentials(environment, expected):
-    with pytest.raises(BadSettings, match=expected) as caught:
+    with pytest.raises(BadConnectionSettings, match=expected) as caught:
         proxy_for("http", "a", 80, environment)
-    assert "secret" not in str(caught.value.message)
+    assert "secret" not in str(caught.value)
 
 
 def test_a_remote_agent_is_reached_through_the_proxy(agent, monkeypatch):
     monkeypatch.setenv("http_proxy", f"http://me:safe@{agent.address}")
     agent.answers["GET http://agent.invalid:8500/v1/x"] = "found"
-    found = Client(Settings(address="agent.invalid:8500")).get("/v1/x", {"a": "b"}).value()
+    found = (
+        HTTPClient(ConnectionSettings(address="agent.invalid:8500"))
+        .get("/v1/x", {"a": "b"})
+        .value()
+    )
     assert found == "found"
     (headers,) = agent.headers.values()
     assert headers["Host"] == "agent.invalid:8500"
@@ -90,7 +94,7 @@ def test_a_remote_agent_is_reached_through_the_proxy(agent, monkeypatch):
 async def test_a_sidecar_reaches_a_remote_agent_through_the_proxy(agent, monkeypatch):
     monkeypatch.setenv("http_proxy", f"http://me:s%40fe@{agent.address}")
     agent.answers["GET http://agent.invalid:8500/v1/x"] = "found"
-    client = Client(Settings(address="agent.invalid:8500"))
+    client = HTTPClient(ConnectionSettings(address="agent.invalid:8500"))
     with closing(HttpAgent(agent_address(client))) as sidecar:
         reply = await sidecar.request("GET", "/v1/x", {}, timeout=10)
     assert reply.decode(str) == "found"
@@ -134,15 +138,17 @@ def tunnel(monkeypatch):
 
 def test_tls_goes_through_a_tunnel(tunnel):
     received = tunnel(b"HTTP/1.1 200 Connection established\r\n\r\n")
-    settings = Settings(address="https://agent.invalid:8501", ca_file=tunnel.authority)
-    assert Client(settings).get("/v1/x").value() == 1
+    settings = ConnectionSettings(address="https://agent.invalid:8501", ca_file=tunnel.authority)
+    assert HTTPClient(settings).get("/v1/x").value() == 1
     assert received[0] == b"CONNECT agent.invalid:8501 HTTP/1.1\r\nHost: agent.invalid:8501\r\n\r\n"
     assert received[1].startswith(b"GET /v1/x HTTP/1.1\r\n")
 
 
 async def test_a_sidecar_goes_through_a_tunnel_as_well(tunnel):
     received = tunnel(b"HTTP/1.1 200 Connection established\r\n\r\n")
-    client = Client(Settings(address="https://agent.invalid:8501", ca_file=tunnel.authority))
+    client = HTTPClient(
+        ConnectionSettings(address="https://agent.invalid:8501", ca_file=tunnel.authority)
+    )
     with closing(HttpAgent(agent_address(client))) as sidecar:
         reply = await sidecar.request("GET", "/v1/x", {}, timeout=10)
     assert reply.decode(int) == 1
@@ -152,10 +158,10 @@ async def test_a_sidecar_goes_through_a_tunnel_as_well(tunnel):
 def test_a_tunnel_may_be_refused(tunnel):
     tunnel(b"HTTP/1.1 407 Proxy Authentication Required\r\n\r\n")
     with pytest.raises(Unreachable, match=r"roxy Authentication Required$"):
-        Client(Settings(address="https://agent.invalid:8501")).get("/v1/x")
+        HTTPClient(ConnectionSettings(address="https://agent.invalid:8501")).get("/v1/x")
 
 
 def test_an_unreachable_proxy_is_named_in_the_error(monkeypatch):
     monkeypatch.setenv("http_proxy", "127.0.0.1:1")
     with pytest.raises(Unreachable, match=r"proxyconnect tcp: dial tcp 127\.0\.0\.1:1: connect: "):
-        Client(Settings(address="agent.invalid:8500")).get("/v1/x")
+        HTTPClient(ConnectionSettings(address="agent.invalid:8500")).get("/v1/x")

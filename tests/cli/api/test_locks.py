@@ -5,10 +5,11 @@ from base64 import b64encode
 import pytest
 
 from lictor.cli.api import locks
-from lictor.cli.api.client import Client
 from lictor.cli.api.locks import LOCK_FLAGS, SEMAPHORE_FLAGS, Conflict, Lock, Semaphore
-from lictor.cli.api.settings import Settings
-from lictor.cli.console.errors import Failure, Unreachable
+from lictor.cli.console.errors import Failure
+from lictor.client.errors import Unreachable
+from lictor.client.http.blocking import HTTPClient
+from lictor.client.http.settings import ConnectionSettings
 
 SELF = {"Config": {}}
 
@@ -46,12 +47,14 @@ def never():
 
 @pytest.fixture
 def lock(agent):
-    return Lock(Client(Settings(address=agent.address)), "/p/", "me", retries=2)
+    return Lock(HTTPClient(ConnectionSettings(address=agent.address)), "/p/", "me", retries=2)
 
 
 @pytest.fixture
 def semaphore(agent):
-    return Semaphore(Client(Settings(address=agent.address)), "p", "me", retries=0, limit=2)
+    return Semaphore(
+        HTTPClient(ConnectionSettings(address=agent.address)), "p", "me", retries=0, limit=2
+    )
 
 
 @pytest.fixture
@@ -129,14 +132,14 @@ def test_repeated_server_errors_lose_the_lock(agent, lock, reply, status):
 def test_an_agent_restart_does_not_lose_the_lock(agent, lock, indexed, monkeypatch):
     asked = []
 
-    class Restarted(Client):
+    class Restarted(HTTPClient):
         def get(self, path, query=None, **more):
             asked.append(query["index"])
             if len(asked) == 2:
                 raise Unreachable("connection refused")
             return super().get(path, query, **more)
 
-    monkeypatch.setattr(lock, "_agent", Restarted(Settings(address=agent.address)))
+    monkeypatch.setattr(lock, "_agent", Restarted(ConnectionSettings(address=agent.address)))
     held = indexed([lock_entry("me")])
     agent.answers["GET /v1/kv/p/.lock"] = [held, held, indexed([lock_entry("other")])]
     lock.wait_for_loss()
@@ -144,7 +147,7 @@ def test_an_agent_restart_does_not_lose_the_lock(agent, lock, indexed, monkeypat
 
 
 def test_a_long_agent_outage_loses_the_lock(lock, monkeypatch):
-    monkeypatch.setattr(lock, "_agent", Client(Settings(address="127.0.0.1:1")))
+    monkeypatch.setattr(lock, "_agent", HTTPClient(ConnectionSettings(address="127.0.0.1:1")))
     lock.wait_for_loss()
 
 
@@ -196,7 +199,9 @@ def test_a_dead_holder_keeps_its_slot_during_its_lock_delay(agent, semaphore, ne
 
 
 def test_a_holder_never_reads_stale(agent):
-    lock = Lock(Client(Settings(address=agent.address, stale=True)), "p", "me", retries=0)
+    lock = Lock(
+        HTTPClient(ConnectionSettings(address=agent.address, stale=True)), "p", "me", retries=0
+    )
     lock.wait_for_loss()
     assert agent.requests == ["GET /v1/kv/p/.lock?consistent="]
 

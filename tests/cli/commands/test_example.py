@@ -10,21 +10,21 @@ import urllib.request
 
 import pytest
 
-from lictor.cli.api.client import Client
-from lictor.cli.api.settings import Settings
 from lictor.cli.commands.example import address_towards
 from lictor.cli.console.errors import Failure
+from lictor.client.http.blocking import HTTPClient
+from lictor.client.http.settings import ConnectionSettings
 
 pytestmark = pytest.mark.acceptance
 
 
 def test_the_address_of_a_service_is_the_one_that_its_agent_reaches():
-    assert address_towards(Client(Settings(address="127.0.0.1:8500"))) == "127.0.0.1"
+    assert address_towards(HTTPClient(ConnectionSettings(address="127.0.0.1:8500"))) == "127.0.0.1"
 
 
 def test_an_unresolvable_agent_is_reported():
     with pytest.raises(Failure, match="Error finding a route to nobody"):
-        address_towards(Client(Settings(address="nobody.invalid:8500")))
+        address_towards(HTTPClient(ConnectionSettings(address="nobody.invalid:8500")))
 
 
 @pytest.mark.slow

@@ -8,9 +8,9 @@ import msgspec
 import pytest
 from structlog.testing import capture_logs
 
-from lictor.cli.api.settings import Settings
 from lictor.cli.daemon.watch_handlers import watches_of
 from lictor.cli.demo.example_service import ExampleService, serving
+from lictor.client.http.settings import ConnectionSettings
 from lictor.registry.config import InvalidConfig, Listen
 from lictor.registry.config.agent import AgentConfig
 from lictor.registry.config.security import TLSHTTPS, TLSConfig
@@ -86,9 +86,9 @@ def test_an_agent_queries_itself_with_its_certificate_over_https():
     tls = TLSConfig(https=TLSHTTPS(cert_file="a.pem", key_file="a-key.pem"))
     nodes = {"type": "nodes", **RUN}
     (plain,) = watches(nodes, https=[Listen("::", 8501)], tls=tls)
-    assert plain.agent == Settings(address="127.0.0.1:8500", verify=False)
+    assert plain.agent == ConnectionSettings(address="127.0.0.1:8500", verify=False)
     (secured,) = watches(nodes, http=(), https=[Listen("::", 8501)], tls=tls)
-    assert secured.agent == Settings(
+    assert secured.agent == ConnectionSettings(
         address="[::1]:8501", ssl=True, verify=False, client_cert="a.pem", client_key="a-key.pem"
     )
     with pytest.raises(InvalidConfig, match="require an HTTP or HTTPS endpoint"):

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from lictor.cli.api.lease import TIMING, Lease
+from lictor.client.core.lease import TIMING, Lease
 from lictor.registry.server.leader.session_leases import LEASE_FACTOR, SessionLeases
 
 STEP = TIMING.retry

@@ -7,11 +7,12 @@ import socket
 from typing import TYPE_CHECKING, Final
 from urllib.parse import quote
 
-from lictor.cli.console.errors import BadSettings, go_error
+from lictor.client.errors import BadConnectionSettings
+from lictor.runtime.go_compat import go_error
 
-from .http_messages import request_head
-from .http_proxy import HTTPProxy, proxy_for
-from .settings import Settings
+from .messages import request_head
+from .proxy import HTTPProxy, proxy_for
+from .settings import ConnectionSettings
 
 if TYPE_CHECKING:
     import ssl
@@ -146,11 +147,11 @@ def _open_tunnel(connected: socket.socket, authority: str, proxy: HTTPProxy) -> 
         raise DialFailed(reason or f"unknown status code {code}")
 
 
-def endpoint_from(settings: Settings) -> Endpoint:
+def endpoint_from(settings: ConnectionSettings) -> Endpoint:
     """The endpoint that ``settings`` name.
 
     Raises:
-        BadSettings: the scheme is unknown, or a certificate cannot be read.
+        BadConnectionSettings: the scheme is unknown, or a certificate cannot be read.
     """
     scheme, separator, rest = settings.address.partition("://")
     if not separator:
@@ -160,12 +161,12 @@ def endpoint_from(settings: Settings) -> Endpoint:
             "http", "localhost", PLAIN_PORT, url=f"http://{quote(rest, safe='')}", path=rest
         )
     if scheme not in {"http", "https"}:
-        raise BadSettings(f"Unknown protocol scheme: {scheme}")
+        raise BadConnectionSettings(f"Unknown protocol scheme: {scheme}")
     if settings.ssl:
         scheme = "https"
     authority = rest.rstrip("/")
     if any(each <= " " or each == "\x7f" for each in authority):
-        raise BadSettings(f'parse "{scheme}://{authority}": invalid host name')
+        raise BadConnectionSettings(f'parse "{scheme}://{authority}": invalid host name')
     host, port = _split(authority, TLS_PORT if scheme == "https" else PLAIN_PORT)
     endpoint = Endpoint(scheme, host, port, url=f"{scheme}://{authority}")
     # Like Consul, load the certificates even for plain HTTP, so that the errors match.
@@ -184,5 +185,5 @@ def _split(authority: str, default_port: int) -> tuple[str, int]:
     if not colon or authority.endswith("]"):
         return authority.strip("[]"), default_port
     if not port.isdecimal() or int(port) > 65535:
-        raise BadSettings(f'parse "{authority}": invalid port ":{port}" after host')
+        raise BadConnectionSettings(f'parse "{authority}": invalid port ":{port}" after host')
     return host.strip("[]"), int(port)

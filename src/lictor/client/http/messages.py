@@ -5,10 +5,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Final
+from collections.abc import Mapping, Sequence
+from typing import Final, TypeAlias
+from urllib.parse import quote, urlencode
 
 import httptools
+
+Query: TypeAlias = Mapping[str, str | Sequence[str] | None]
+"""Parameters of a request. A sequence repeats its name; None leaves it out."""
 
 OK: Final = 200
 MAX_HEAD_BYTES: Final = 1 << 20
@@ -16,6 +20,15 @@ MAX_HEAD_BYTES: Final = 1 << 20
 
 class BadResponse(ConnectionError):
     """The response is malformed or incomplete."""
+
+
+def request_target(path: str, query: Query) -> str:
+    """The escaped path and query. Bytes of an argument that are not UTF-8 are sent unchanged."""
+    pairs = sorted((name, value) for name, value in query.items() if value is not None)
+    encoded = urlencode(pairs, doseq=True, errors="surrogateescape")
+    # the characters that Go leaves alone in a path
+    escaped = quote(path, safe="/$&+,:;=@-_.~", errors="surrogateescape")
+    return f"{escaped}?{encoded}" if encoded else escaped
 
 
 def request_head(method: str, target: str, headers: Mapping[str, str]) -> bytes:

@@ -5,14 +5,15 @@ from __future__ import annotations
 import ssl
 from pathlib import Path
 
-from lictor.cli.console.errors import BadSettings, go_error, open_error
+from lictor.client.errors import BadConnectionSettings
+from lictor.runtime.go_compat import go_error, open_error
 from lictor.runtime.tls_context import add_trust_anchors, new_context
 
-from .settings import Settings
+from .settings import ConnectionSettings
 
 
-def client_context(settings: Settings) -> ssl.SSLContext:
-    """The context that ``settings`` describe. Raises BadSettings."""
+def client_context(settings: ConnectionSettings) -> ssl.SSLContext:
+    """The context that ``settings`` describe. Raises BadConnectionSettings."""
     context = new_context(ssl.PROTOCOL_TLS_CLIENT, verify=settings.verify)
     if settings.verify and not (settings.ca_file or settings.ca_path):
         context.load_default_certs()
@@ -20,14 +21,16 @@ def client_context(settings: Settings) -> ssl.SSLContext:
         if location:
             _load_authorities(context, location, kind)
     if bool(settings.client_cert) != bool(settings.client_key):
-        raise BadSettings("both client cert and client key must be provided")
+        raise BadConnectionSettings("both client cert and client key must be provided")
     if settings.client_cert:
         for path in (settings.client_cert, settings.client_key):
             _read(path)
         try:
             context.load_cert_chain(settings.client_cert, settings.client_key)
         except (ssl.SSLError, OSError) as error:
-            raise BadSettings(f"tls: failed to load the client certificate: {error}") from error
+            raise BadConnectionSettings(
+                f"tls: failed to load the client certificate: {error}"
+            ) from error
     return context
 
 
@@ -38,18 +41,22 @@ def _load_authorities(context: ssl.SSLContext, location: str, kind: str) -> None
         try:
             content = one.read_bytes()
         except OSError as error:
-            raise BadSettings(f"Error loading CA {kind}: {open_error(error, str(one))}") from error
+            raise BadConnectionSettings(
+                f"Error loading CA {kind}: {open_error(error, str(one))}"
+            ) from error
         try:
             add_trust_anchors(context, content)
         except (OSError, ValueError) as error:
-            raise BadSettings(f"Error loading CA {kind}: Couldn't parse PEM in: {one}") from error
+            raise BadConnectionSettings(
+                f"Error loading CA {kind}: Couldn't parse PEM in: {one}"
+            ) from error
 
 
 def _read(path: str) -> None:
     try:
         Path(path).read_bytes()
     except OSError as error:
-        raise BadSettings(open_error(error, path)) from error
+        raise BadConnectionSettings(open_error(error, path)) from error
 
 
 def handshake_message(error: OSError) -> str:

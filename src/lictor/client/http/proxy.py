@@ -16,7 +16,7 @@ from ipaddress import ip_address, ip_network
 from typing import Final, NamedTuple
 from urllib.parse import SplitResult, unquote, urlsplit
 
-from lictor.cli.console.errors import BadSettings
+from lictor.client.errors import BadConnectionSettings
 
 PORTS: Final = {"http": 80, "https": 443}
 
@@ -36,14 +36,14 @@ def proxy_for(
     """The proxy to use for ``host``, or ``None``.
 
     Raises:
-        BadSettings: the proxy address is invalid or unsupported.
+        BadConnectionSettings: the proxy address is invalid or unsupported.
     """
     name = f"{scheme}_proxy"
     named = environment.get(name.upper()) or environment.get(name)
     if not named or is_loopback(host) or _is_excepted(host, port, _exceptions(environment)):
         return None
     if scheme == "http" and environment.get("REQUEST_METHOD"):
-        raise BadSettings("refusing to use HTTP_PROXY value in CGI environment")
+        raise BadConnectionSettings("refusing to use HTTP_PROXY value in CGI environment")
     return _parse(named)
 
 
@@ -52,9 +52,11 @@ def _parse(named: str) -> HTTPProxy:
         url = urlsplit(named if "://" in named else f"http://{named}")
         port = url.port or PORTS["http"]
     except ValueError as error:
-        raise BadSettings(f'invalid proxy address "{_without_secrets(named)}": {error}') from error
+        raise BadConnectionSettings(
+            f'invalid proxy address "{_without_secrets(named)}": {error}'
+        ) from error
     if url.scheme != "http" or not url.hostname:
-        raise BadSettings(f'unsupported proxy address "{_without_secrets(named)}"')
+        raise BadConnectionSettings(f'unsupported proxy address "{_without_secrets(named)}"')
     return HTTPProxy(url.hostname, port, _authorization(url))
 
 

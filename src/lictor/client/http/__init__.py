@@ -1,0 +1,1 @@
+"""HTTP to an agent: connection settings, and one transport for threads and one for asyncio."""

@@ -1,0 +1,96 @@
+"""What the two transports share: the endpoint, and the target, headers and body of a request."""
+
+from __future__ import annotations
+
+from base64 import b64encode
+from functools import cached_property
+from typing import Final
+
+import msgspec
+
+from lictor.client.errors import AgentError, BadConnectionSettings, Refused, refusal
+from lictor.runtime.go_compat import go_error
+
+from .endpoint import Endpoint, endpoint_from
+from .messages import BadResponse, Query, request_target
+from .settings import ConnectionSettings
+
+MAX_ANSWER_BYTES: Final = 256 << 20
+MAX_ERROR_BYTES: Final = 64 << 10
+CONNECT_TIMEOUT: Final = 30.0
+"""Seconds. Source: the dialer of Go's default transport."""
+ANSWER_TIMEOUT: Final = 120.0
+"""The default read timeout, in seconds."""
+NOT_UTF8: Final = "the request has text that is not valid UTF-8"
+
+
+class BaseHTTPClient:
+    """Builds the requests to the agent that ``settings`` name."""
+
+    def __init__(self, settings: ConnectionSettings, *, user_agent: str = "lictor-cli") -> None:
+        self.settings = settings
+        self._user_agent = user_agent
+
+    @cached_property
+    def endpoint(self) -> Endpoint:
+        """The agent's endpoint. Raises BadConnectionSettings for a bad address or certificate."""
+        return endpoint_from(self.settings)
+
+    @cached_property
+    def headers(self) -> dict[str, str]:
+        """The headers of every request."""
+        headers = {"User-Agent": self._user_agent, "Host": self.endpoint.host_header}
+        if token := self.settings.read_token():
+            if not (token.isascii() and token.isprintable()):
+                raise BadConnectionSettings("the token has characters that a header cannot carry")
+            headers["X-Consul-Token"] = token
+        if self.settings.basic_auth:
+            credentials = b64encode(
+                self.settings.basic_auth.encode(errors="surrogateescape")
+            ).decode()
+            headers["Authorization"] = f"Basic {credentials}"
+        return headers
+
+    def target(self, method: str, path: str, query: Query | None) -> str:
+        """The request target for ``path`` and ``query``, plus the parameters from the settings."""
+        common = {
+            "dc": self.settings.datacenter or None,
+            "ns": self.settings.namespace or None,
+            "partition": self.settings.partition or None,
+            "stale": "" if self.settings.stale and method == "GET" else None,
+        }
+        try:
+            return request_target(path, common | dict(query or {}))
+        except UnicodeEncodeError as error:
+            raise AgentError(NOT_UTF8) from error
+
+    def _where(self, method: str, target: str) -> str:
+        return f'{method.capitalize()} "{self.endpoint.url}{target}"'
+
+    def _refusal(self, status: int, body: bytes, headers: dict[str, str]) -> Refused:
+        if status == 403 and self.settings.token_file:  # it may have a new token by now
+            vars(self).pop("headers", None)
+        return refusal(status, body[:MAX_ERROR_BYTES].decode(errors="replace"), headers)
+
+
+def encoded(body: object) -> bytes:
+    """Bytes as they are, anything else as JSON."""
+    try:
+        return body if isinstance(body, bytes) else msgspec.json.encode(body)
+    except UnicodeEncodeError as error:
+        raise AgentError(NOT_UTF8) from error
+
+
+def require_size(content: bytearray) -> None:
+    """Raise AgentError if a response has grown too large."""
+    if len(content) > MAX_ANSWER_BYTES:
+        raise AgentError(f"The answer is longer than {MAX_ANSWER_BYTES} bytes")
+
+
+def reason_of(error: OSError) -> str:
+    """``error`` in the wording of Go's HTTP client."""
+    if isinstance(error, BadResponse):
+        return str(error)
+    return (
+        "i/o timeout" if isinstance(error, TimeoutError) and not error.strerror else go_error(error)
+    )

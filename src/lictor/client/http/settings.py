@@ -1,0 +1,111 @@
+"""How to reach an agent: from arguments first, then from the environment.
+
+Each variable is read as ``LICTOR_<NAME>`` and, if that is empty, as ``CONSUL_<NAME>``.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import Any, Final
+
+import msgspec
+from typing_extensions import override
+
+from lictor.client.errors import BadConnectionSettings
+from lictor.runtime.go_compat import open_error, parse_bool
+from lictor.runtime.text import NotText, decode_text
+
+DEFAULT_ADDRESS: Final = "127.0.0.1:8500"
+
+PREFIXES: Final = ("LICTOR_", "CONSUL_")
+"""Environment variable prefixes, in order of precedence."""
+
+VARIABLES: Final = {
+    "address": "HTTP_ADDR",
+    "ca_file": "CACERT",
+    "ca_path": "CAPATH",
+    "client_cert": "CLIENT_CERT",
+    "client_key": "CLIENT_KEY",
+    "server_name": "TLS_SERVER_NAME",
+    "token": "HTTP_TOKEN",
+    "token_file": "HTTP_TOKEN_FILE",
+    "basic_auth": "HTTP_AUTH",
+    "namespace": "NAMESPACE",
+    "partition": "PARTITION",
+}
+SWITCHES: Final = {"ssl": "HTTP_SSL", "verify": "HTTP_SSL_VERIFY"}
+"""The variables of text and of boolean fields."""
+
+
+class ConnectionSettings(msgspec.Struct, frozen=True, kw_only=True):
+    """How to reach an agent. Values are as given; no file has been opened yet."""
+
+    address: str = DEFAULT_ADDRESS
+    ssl: bool = False
+    verify: bool = True
+    ca_file: str = ""
+    ca_path: str = ""
+    client_cert: str = ""
+    client_key: str = ""
+    server_name: str = ""
+    token: str = ""
+    token_file: str = ""
+    basic_auth: str = ""
+    namespace: str = ""
+    partition: str = ""
+    datacenter: str = ""
+    stale: bool = False
+
+    @override
+    def __repr__(self) -> str:
+        return f"ConnectionSettings(address={self.address!r}, ...)"  # no secrets
+
+    def read_token(self) -> str:
+        """The token to send, preferably from ``token_file``. Raises BadConnectionSettings."""
+        if not self.token_file:
+            return self.token
+        try:
+            content = decode_text(Path(self.token_file).read_bytes())
+        except NotText as error:
+            raise BadConnectionSettings(
+                f"Error loading token file: {self.token_file}: {error}"
+            ) from error
+        except OSError as error:
+            reason = open_error(error, self.token_file)
+            raise BadConnectionSettings(f"Error loading token file: {reason}") from error
+        return content.strip() or self.token
+
+
+def variable(name: str, environment: Mapping[str, str] | None = None) -> str:
+    """The environment variable ``name`` under our prefix or Consul's; empty when neither is set."""
+    source = os.environ if environment is None else environment
+    return next(filter(None, (source.get(prefix + name) for prefix in PREFIXES)), "")
+
+
+def with_environment(
+    given: Mapping[str, object],
+    environment: Mapping[str, str] | None = None,
+    *,
+    warn: Callable[[str], None] | None = None,
+) -> ConnectionSettings:
+    """The fields in ``given`` that are not ``None``, and the rest from the environment.
+
+    Raises:
+        BadConnectionSettings: a boolean variable has another value, and there is no ``warn``.
+    """
+    fields: dict[str, Any] = {}
+    for field, name in VARIABLES.items():
+        if text := variable(name, environment):
+            fields[field] = text
+    for field, name in SWITCHES.items():
+        try:
+            if text := variable(name, environment):
+                fields[field] = parse_bool(text)
+        except ValueError as error:
+            if warn is None:
+                raise BadConnectionSettings(f"could not parse CONSUL_{name}: {error}") from error
+            warn(f"could not parse CONSUL_{name}: {error}")
+    fields |= {field: value for field, value in given.items() if value is not None}
+    return ConnectionSettings(**fields)

@@ -1,0 +1,28 @@
+"""Go's wording of system errors, and its booleans. Scripts written for Consul depend on both."""
+
+from __future__ import annotations
+
+from typing import Final
+
+TRUE: Final = frozenset({"1", "t", "T", "TRUE", "true", "True"})
+FALSE: Final = frozenset({"0", "f", "F", "FALSE", "false", "False"})
+
+
+def parse_bool(text: str) -> bool:
+    """Parse one of Go's twelve boolean spellings. Raises ValueError."""
+    if text in TRUE:
+        return True
+    if text in FALSE:
+        return False
+    raise ValueError(f'strconv.ParseBool: parsing "{text}": invalid syntax')
+
+
+def go_error(error: OSError) -> str:
+    """``error`` in Go's wording: ``no such file or directory``."""
+    reason = error.strerror or str(error)
+    return reason[:1].lower() + reason[1:]
+
+
+def open_error(error: OSError, path: str) -> str:
+    """``error`` as Go prints a failed open: ``open /nope: no such file or directory``."""
+    return f"open {path}: {go_error(error)}"
