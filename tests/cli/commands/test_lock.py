@@ -14,7 +14,7 @@ pytestmark = [pytest.mark.acceptance, pytest.mark.slow]
 SHORT_LEASE = """
 from lictor.cli.commands import lock
 from lictor.cli import main
-from lictor.cli.api.lease import Timing
+from lictor.client.core.lease import Timing
 lock.TIMING = Timing(ttl=1.0, renew_after=0.1, retry=0.05, watchdog_delay=0.1, grace=0.1)
 lock.Lock.wait_for_loss = lock.Semaphore.wait_for_loss = lambda _: lock.threading.Event().wait()
 main.main()
