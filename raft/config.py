@@ -66,6 +66,8 @@ class RaftConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
     """The duration of the leader lease, as a fraction of the minimum election timeout."""
     boot_delay: bool = True
     """Grant no vote for one election timeout after the start. Only tests turn this off."""
+    log_stalls: bool = True
+    """Warn when the event loop is late. Off inside a test, whose own work delays the loop."""
     read_timeout: float = 5.0
     """A linearizable read fails after this long without a quorum."""
     max_entry_bytes: int = MIB + MIB // 2

@@ -221,6 +221,16 @@ class Node:
             await self.hand_over()
             await self._started.close()
 
+    async def halt(self) -> None:
+        """Stop at once, as in a crash: leadership is not handed over. Call :meth:`close` next."""
+        self._is_closed = True
+        await self._driver.stop()
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether :meth:`close` or :meth:`halt` was called."""
+        return self._is_closed
+
     async def bootstrap(self, configuration: Configuration) -> None:
         """Bootstrap a cluster. Every voter must be given the same ``configuration``.
 
@@ -232,6 +242,11 @@ class Node:
         await self._driver.bootstrap(configuration)
 
     # -- leadership ------------------------------------------------------------------------------
+
+    def campaign(self) -> None:
+        """Start an election without waiting for the election timeout."""
+        self._driver.core.campaign()
+        self._driver.wakeup.set()
 
     def on_leadership(self, callback: Callable[[bool], None]) -> None:
         """Call ``callback`` with the new value whenever :attr:`is_leader` changes."""

@@ -77,7 +77,8 @@ class Ticker:
             self._metrics.tick_late_seconds.observe(max(0.0, now - due))
             if now - due > late:
                 self._metrics.late_ticks.inc()
-                log.warning("event loop stalled", seconds=round(now - due, 3))
+                if self._config.log_stalls:
+                    log.warning("event loop stalled", seconds=round(now - due, 3))
             self.count_quiet(now)
             self._core().miss_ticks(int(max(0.0, now - due) / interval))
             self._counted = now

@@ -147,7 +147,8 @@ class LeaderLoop:
             self._tasks.start(self._snapshots.abandon_unfinished())
             self._tasks.start(self._bootstrap())
         else:
-            log.warning("lost leadership", term=self._node.term)
+            report = log.info if self._node.is_closed else log.warning
+            report("lost leadership", term=self._node.term)
             for routine in self._routines:
                 self._tasks.start(routine.step_down())
 
