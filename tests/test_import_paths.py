@@ -90,7 +90,10 @@ RELEASED = {
     "lictor.runtime.interfaces": """
         Clock Disk Listener Network Pinned Prompter Replacement Runtime uuid4
     """,
-    "lictor.testing": "TestAgent background_agent",
+    "lictor.testing": """
+        START_TIMEOUT TestAgent TestCluster TestServer background_agent cluster dev_config
+        running_agent
+    """,
 }
 """Names by module. Add to it; never remove from it."""
 

@@ -228,6 +228,11 @@ class RunningAgent:
                 await self.server.hand_over()
             await self.cluster.close(leave=True)
 
+    @property
+    def gossip(self) -> Cluster | None:
+        """:attr:`cluster`, once its pool has started. A sole voter leads and writes before that."""
+        return self.cluster if self.cluster is not None and self.cluster.pool.is_started else None
+
     def servers(self) -> list[ServerInfo]:
         """The live servers, according to gossip."""
         return self.cluster.servers() if self.cluster is not None else []

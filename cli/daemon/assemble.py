@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -18,6 +18,7 @@ from prometheus_client import CollectorRegistry
 
 from lictor.dns.metrics import DNSMetrics
 from lictor.dns.server import DNSServer
+from lictor.raft.config import RaftConfig
 from lictor.raft.storage.interfaces import Storage
 from lictor.raft.storage.memory import MemoryStorage
 from lictor.raft.storage.sqlite import SqliteStorage
@@ -39,7 +40,7 @@ from lictor.registry.server.server import Server
 from lictor.registry.telemetry.caller_metrics import CallerMetrics
 from lictor.registry.telemetry.collector import Telemetry
 from lictor.registry.telemetry.read_metrics import ReadMetrics
-from lictor.runtime.conditions import COLLECTOR
+from lictor.runtime.conditions import COLLECTOR, CURRENT
 from lictor.runtime.descriptors import Priority
 from lictor.runtime.interfaces import Listener, Runtime, uuid4
 
@@ -79,12 +80,16 @@ async def start_agent(
     stop: Callable[[], None] = lambda: None,
     give_up: Callable[[], None] = lambda: None,
     read_config: Callable[[], AgentConfig] | None = None,
+    tune: Callable[[RaftConfig], RaftConfig] = lambda raft: raft,
+    embedded: bool = False,
+    joined: Callable[[RunningAgent], Awaitable[None]] | None = None,
 ) -> RunningAgent:
     """Start an agent; it is serving when this returns.
 
     ``stop`` is called when it is asked to leave, ``give_up`` when its join retries are exhausted,
-    and
-    ``read_config`` on a reload; without that, a reload keeps the current configuration.
+    and ``read_config`` on a reload; without that, a reload keeps the current configuration.
+    ``tune`` adjusts Raft's settings. An ``embedded`` agent leaves structlog's configuration alone.
+    ``joined`` is awaited when Raft and gossip run, before the first sync and the API's listeners.
 
     Raises:
         InvalidConfig: the configuration is invalid or unsupported.
@@ -139,7 +144,8 @@ async def start_agent(
                 port=port,
                 node_id=node_id,
                 tokens=tokens,
-                gossip=lambda: running.cluster,
+                gossip=lambda: running.gossip,
+                tune=tune,
             )
         running: RunningAgent = _assemble_agent(
             config,
@@ -160,13 +166,18 @@ async def start_agent(
         if rpc is not None:
             await rpc.close()
         raise
-    return await _started(running, give_up, log_storage)
+    CURRENT.set(running.host.reporter.conditions)
+    if not embedded:
+        COLLECTOR.install()
+    return await _started(running, give_up, log_storage, joined)
 
 
 async def _started(
-    running: RunningAgent, give_up: Callable[[], None], storage: Storage | None = None
+    running: RunningAgent,
+    give_up: Callable[[], None],
+    storage: Storage | None,
+    joined: Callable[[RunningAgent], Awaitable[None]] | None,
 ) -> RunningAgent:
-    COLLECTOR.begin(running.host.reporter.conditions)
     try:
         if isinstance(running.server, Server):
             if storage is not None:
@@ -174,6 +185,8 @@ async def _started(
             await running.server.start()
             running.port.open_rpc(running.server)
         await running.join(give_up)
+        if joined is not None:
+            await joined(running)
         if running.auto_encrypt is not None:
             await running.auto_encrypt.start()
         await running.host.begin()

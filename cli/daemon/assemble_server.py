@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from prometheus_client import CollectorRegistry
 
+from lictor.raft.config import RaftConfig
 from lictor.raft.node.node import Node
 from lictor.raft.storage.interfaces import Storage
 from lictor.registry.acl.auth.http_client import RealHTTPClient
@@ -59,6 +61,7 @@ def assemble_server(
     node_id: str,
     tokens: AgentTokens | None,
     gossip: GossipSource,
+    tune: Callable[[RaftConfig], RaftConfig],
 ) -> Server:
     """Build the server and its collaborators."""
 
@@ -66,7 +69,7 @@ def assemble_server(
         return await server.write(command, origin)  # leader routines use the one write path too
 
     machine = FSM()
-    tuning = raft_config(config, node_id)
+    tuning = tune(raft_config(config, node_id))
     transport = port.transport(tuning.address)
     raft = Node(
         config=tuning,

@@ -71,14 +71,10 @@ class Logs:
         self._level = _weight(level)
 
         def render(logger: _Log, method: str, event: MutableMapping[str, Any]) -> str:
-            at = datetime.fromtimestamp(wall(), UTC)
-            weight = LEVELS[_NAMES.get(method, "ERROR")]
-            for min_level, as_json, follow in tuple(self._followers.values()):
-                if weight >= min_level:
-                    follow(_shown(logger, method, event, at, json=as_json))
-            if weight < self._level:
+            line = self._publish(logger, method, event, wall(), self._level, json=json)
+            if not line:
                 raise structlog.DropEvent
-            return _shown(logger, method, event, at, json=json)
+            return line
 
         structlog.configure(
             processors=[
@@ -92,6 +88,30 @@ class Logs:
         self._is_configured = True
         self._open()
 
+    def publish(
+        self, name: str, method: str, event: MutableMapping[str, Any], *, at: float, level: str
+    ) -> str:
+        """Send an embedded agent's event to followers; return its line, empty below ``level``."""
+        logger = _Log(name, write_stdout)
+        return self._publish(logger, method, event, at, _weight(level), json=False)
+
+    def _publish(
+        self,
+        logger: _Log,
+        method: str,
+        event: MutableMapping[str, Any],
+        wall: float,
+        level: int,
+        *,
+        json: bool,
+    ) -> str:
+        at = datetime.fromtimestamp(wall, UTC)
+        weight = LEVELS[_NAMES.get(method, "ERROR")]
+        for min_level, as_json, follow in tuple(self._followers.values()):
+            if weight >= min_level:
+                follow(_shown(logger, method, event, at, json=as_json))
+        return _shown(logger, method, event, at, json=json) if weight >= level else ""
+
     def show_from(self, level: str) -> None:
         """Set the minimum level of the output.
 
@@ -101,8 +121,7 @@ class Logs:
             ValueError: there is no such level.
         """
         self._level = _weight(level)
-        if self._is_configured:
-            self._open()
+        self._open()
 
     def follow(self, level: str, write: Callable[[str], None], *, json: bool) -> Callable[[], None]:
         """Stream lines at ``level`` or above to ``write``; return a function that stops it.
@@ -124,6 +143,8 @@ class Logs:
 
     def _open(self) -> None:
         """Filter at the lowest level that any output needs; lower levels cost almost nothing."""
+        if not self._is_configured:
+            return  # structlog belongs to the program that embeds Lictor
         lowest = min([self._level, *(min_level for min_level, _, _ in self._followers.values())])
         lowest = max(lowest, LEVELS["DEBUG"])  # structlog has no lower level
         lowest = min(lowest, LEVELS["WARN"])  # the doctor's conditions need every warning

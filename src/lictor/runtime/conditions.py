@@ -169,9 +169,8 @@ class _Collector:
             found.note(str(event.get("event")), event, is_error=method != "warning")
         return event
 
-    def begin(self, conditions: Conditions) -> None:
-        """Collect the lines of this task, and of all that it starts, in ``conditions``."""
-        CURRENT.set(conditions)
+    def install(self) -> None:
+        """Become structlog's first processor."""
         processors = structlog.get_config()["processors"]
         if self not in processors:
             structlog.configure(processors=[self, *processors])
