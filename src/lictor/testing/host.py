@@ -8,13 +8,14 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from concurrent.futures import FIRST_COMPLETED, Future, wait
 from contextlib import ExitStack, closing, suppress
 from contextvars import Context
 from dataclasses import replace
 from functools import partial
-from typing import Any, Final, TypeVar
+from inspect import CORO_CREATED, getcoroutinestate
+from typing import Any, Final, TypeVar, cast
 
 from lictor.cli.daemon.agent import RunningAgent
 from lictor.cli.daemon.assemble import start_agent
@@ -84,6 +85,7 @@ class Run:
         self._stop = asyncio.Event()
         self._context = Context()
         self._calls = TaskSet()
+        self._life: asyncio.Task[Any] | None = None
         self._is_killed = False
         self._thawed = threading.Event()
         self._thawed.set()
@@ -194,7 +196,13 @@ class Run:
     # -- in the server's thread --------------------------------------------------------------------
 
     def _crash(self) -> None:
+        if self._log.is_muted:
+            return
         self._log.is_muted = True
+        self._loop.set_exception_handler(lambda *_: None)  # results that a crash leaves unread
+        for task in asyncio.all_tasks() - {self._life}:  # so that none reacts to the broken streams
+            if getcoroutinestate(cast("Coroutine[Any, Any, Any]", task.get_coro())) != CORO_CREATED:
+                task.cancel()  # one that has not begun may own an accepted socket
         self._network.go_down()
         self._may_serve.set()
         self._stop.set()
@@ -208,7 +216,7 @@ class Run:
                 disk = cleanup.enter_context(closing(SystemDisk()))
                 runner = cleanup.enter_context(asyncio.Runner(loop_factory=lambda: self._loop))
                 runner.run(self._live(disk), context=self._context)
-        except Exception as error:  # noqa: BLE001 - raised in the test's thread
+        except BaseException as error:  # noqa: BLE001 - raised in the test's thread
             self._ended.set_exception(error)
         else:
             self._ended.set_result(None)
@@ -218,6 +226,7 @@ class Run:
         await self._may_serve.wait()
 
     async def _live(self, disk: SystemDisk) -> None:
+        self._life = asyncio.current_task()
         runtime = replace(system_runtime(batched_udp=False), disk=disk, network=self._network)
         try:
             agent = await start_agent(
