@@ -2,22 +2,19 @@
 
 from __future__ import annotations
 
-from http import HTTPStatus
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 import aiohttp
 from aiohttp import web
 from aiohttp.client_proto import ResponseHandler
-from multidict import CIMultiDict
 from typing_extensions import override
 
-from lictor.connect.proxy.http.inbound import DENIED, OVER_LIMIT
-from lictor.connect.proxy.policy.rbac import Admission
-from lictor.connect.proxy.policy.retries import RATE_LIMITED
 from lictor.runtime.interfaces import Listener
 from lictor.runtime.tls_context import HTTP1, client_context
 
 from .errors import MeshFailure
+from .hosts import service_of
+from .http_requests import refusal
 from .mesh import Mesh
 from .tls import Unwelcome
 
@@ -25,8 +22,6 @@ if TYPE_CHECKING:
     from aiohttp.client import ClientTimeout
     from aiohttp.client_reqrep import ClientRequest
     from aiohttp.tracing import Trace
-
-DOMAIN: Final = ".mesh"
 
 
 class MeshConnector(aiohttp.TCPConnector):
@@ -47,10 +42,10 @@ class MeshConnector(aiohttp.TCPConnector):
     async def _create_connection(
         self, req: ClientRequest, traces: list[Trace], timeout: ClientTimeout
     ) -> ResponseHandler:
-        host = req.url.host or ""
-        if not host.endswith(DOMAIN):
+        name = service_of(req.url.host or "")
+        if name is None:
             return await super()._create_connection(req, traces, timeout)
-        service, _, datacenter = host.removesuffix(DOMAIN).partition(".")
+        service, datacenter = name
         timeout_option = {"timeout": timeout.sock_connect} if timeout.sock_connect else {}
         try:
             _, protocol = await self._mesh.open(
@@ -59,17 +54,6 @@ class MeshConnector(aiohttp.TCPConnector):
         except MeshFailure as error:
             raise aiohttp.ClientConnectorError(req.connection_key, error) from error
         return protocol
-
-
-def _refusal(admission: Admission) -> web.Response:
-    """The response of a sidecar to a request that is not allowed."""
-    status = admission.status
-    if admission.location:
-        return web.Response(status=status, headers={"Location": admission.location})
-    if status == HTTPStatus.TOO_MANY_REQUESTS:
-        return web.Response(status=status, text=OVER_LIMIT, headers={RATE_LIMITED: "true"})
-    text = DENIED if status == HTTPStatus.FORBIDDEN else admission.reason
-    return web.Response(status=status, text=text)
 
 
 async def _close_if_ambiguous(request: web.Request, response: web.StreamResponse) -> None:
@@ -94,16 +78,15 @@ async def serve_app(mesh: Mesh, app: web.Application, host: str, port: int) -> L
         if transport is None:
             raise Unwelcome("the connection has ended")
         stream = transport.get_extra_info("ssl_object")
-        headers = mesh.kept_headers(request.headers)
-        admission = mesh.permit(stream, request.method, request.raw_path, CIMultiDict(headers))
-        if not admission.allowed:
-            return _refusal(admission)
-        if admission.tokens is not None:
-            headers = admission.tokens.forwarded(headers)
-        if admission.tokens is not None or len(headers) != len(request.headers):
-            request = request.clone(headers=headers)
-        response: web.StreamResponse = await handler(request)
-        return response
+        headers = tuple(request.headers.items())
+        with mesh.authorizing(stream, request.method, request.raw_path, headers) as decision:
+            if not decision.admission.allowed:
+                status, fields, text = refusal(decision.admission)
+                return web.Response(status=status, headers=fields, text=text or None)
+            if decision.headers != headers:
+                request = request.clone(headers=decision.headers)
+            response: web.StreamResponse = await handler(request)
+            return response
 
     app.middlewares.insert(0, authorize)
     app.on_response_prepare.append(_close_if_ambiguous)

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import errno
+from collections.abc import Iterator
+from contextlib import contextmanager
 
 from lictor.connect.errors import ConnectError
 
@@ -32,3 +34,13 @@ class NotReached(MeshFailure):
     """No endpoint that was tried was reachable and had the expected identity."""
 
     number = errno.ECONNREFUSED
+
+
+@contextmanager
+def missing_extra(extra: str, user: str) -> Iterator[None]:
+    """Turn a failed import in the block into one that names the ``extra`` that ``user`` needs."""
+    try:
+        yield
+    except ModuleNotFoundError as error:
+        advice = f"{user} needs {error.name}: pip install 'lictor[{extra}]'"
+        raise ModuleNotFoundError(advice, name=error.name) from error

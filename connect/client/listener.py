@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import ssl
-from collections.abc import Awaitable, Callable, Mapping
-from typing import TypeAlias
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import dataclass
+from functools import partial
+from typing import Final, TypeAlias
 from weakref import WeakKeyDictionary
 
 import structlog
@@ -13,20 +16,9 @@ from prometheus_client.registry import CollectorRegistry
 
 from lictor.connect.ca.spiffe import ServiceIdentity
 from lictor.connect.discovery.config_entries import RequestNormalization
-from lictor.connect.discovery.request_normalization import (
-    Rejection,
-    filter_headers,
-    normalize,
-    without_identity,
-)
-from lictor.connect.intentions import paths
+from lictor.connect.discovery.request_normalization import Headers, filter_headers, without_identity
 from lictor.connect.intentions.flows import TCP, Flows
-from lictor.connect.intentions.permissions import (
-    AMBIGUOUS,
-    AMBIGUOUS_FIELD,
-    AMBIGUOUS_VALUE,
-    Request,
-)
+from lictor.connect.intentions.permissions import Request
 from lictor.connect.proxy.policy.rbac import Admission
 from lictor.connect.proxycfg.snapshot import HTTP
 from lictor.runtime.admission import AdmissionControl
@@ -34,6 +26,8 @@ from lictor.runtime.interfaces import Listener
 from lictor.runtime.rejections import Rejections
 
 from .dialer import READ_LIMIT
+from .http_requests import Decision, Received, decide
+from .response_audit import ResponseAudit
 from .state import MeshState
 from .streams import Incoming
 from .tls import AuthorizedStream, Unwelcome, authorized, authorizing_context
@@ -44,14 +38,35 @@ Handler: TypeAlias = Callable[
     [asyncio.StreamReader, asyncio.StreamWriter, ServiceIdentity], Awaitable[None]
 ]
 
+NO_PERMIT: Final = "the application answers requests without calling permit; see serve_asgi"
+
+
+@dataclass
+class _PermitUse:
+    """What the application behind one TLS context has shown about its use of ``permit``."""
+
+    has_called: bool = False
+    has_skipped: bool = False
+    """It has answered a request successfully without a call."""
+
+    @property
+    def is_absent(self) -> bool:
+        return self.has_skipped and not self.has_called
+
+    def called(self) -> None:
+        self.has_called = True
+
 
 class MeshListener:
     """Accepts connections from other services."""
 
     def __init__(self, state: MeshState) -> None:
         self._state = state
-        self._authorized: WeakKeyDictionary[AuthorizedStream, bool] = WeakKeyDictionary()
-        """The authorized streams, and whether each is also authorized per request."""
+        self._authorized: WeakKeyDictionary[AuthorizedStream, _PermitUse | None] = (
+            WeakKeyDictionary()
+        )
+        """The authorized streams; ``None`` for one that is not authorized per request."""
+        self._open_requests: dict[object, tuple[AuthorizedStream, Received]] = {}
         self._listeners: list[Listener] = []
         self.flows = Flows()
         """Inbound flows that were not reported yet."""
@@ -117,18 +132,24 @@ class MeshListener:
 
         With ``requests`` the framework must call :meth:`permit` for each HTTP request. Services
         whose intention has only HTTP permissions may then connect; without it they are denied.
+        A response to such a service without a call is not sent: the connection is revoked. Once
+        the framework has served a request and has never called, they are denied at the handshake.
         """
         state = self._state
+        use = _PermitUse() if requests else None
 
         def verify(stream: AuthorizedStream) -> ServiceIdentity:
             identity = state.identity_in(stream)
-            admission = self._admission(identity.service, requests=requests)
+            admission = self._admission(identity.service, use)
             if not (requests and admission.allowed):  # else its requests are counted
                 self._note(identity.service, admission, HTTP if requests else TCP)
             if not admission.allowed:
                 log.info("connection denied", source=identity.service, reason=admission.reason)
                 raise Unwelcome(admission.reason)
-            self._authorized[stream] = requests
+            self._authorized[stream] = use
+            if use is not None:
+                stream.audit, stream.on_permit = ResponseAudit(), use.called
+                stream.on_unpermitted = partial(self._unpermitted, use)
             return identity
 
         return authorizing_context(ssl.PROTOCOL_TLS_SERVER, lambda: state.contexts.server, verify)
@@ -142,7 +163,7 @@ class MeshListener:
         its query is read only for a JWT, whose claims the result has. If permissions match on
         paths, an ambiguous path is denied, and so is one whose segments are changed by
         normalization, because the framework routes by the raw path. Ambiguous headers are denied
-        likewise, and so are those that permissions match on but :meth:`filter_headers` drops. An
+        likewise, and so are those that permissions match on but :meth:`kept_headers` drops. An
         allowed request counts against the service's rate limits.
 
         A request that is not allowed should be answered with the ``status`` of the result.
@@ -150,45 +171,37 @@ class MeshListener:
         Raises:
             Unwelcome: it is not a mesh stream.
         """
-        source, state = _peer(stream).service, self._state
+        received = self._received(stream, method, path, tuple(headers.items()))  # every value
+        if audit := authorized(stream).audit:
+            audit.permitted()
+        return self._decide(received).admission
+
+    @contextmanager
+    def authorizing(
+        self, stream: object, method: str, target: str, headers: Headers
+    ) -> Iterator[Decision]:
+        """:meth:`permit` for an adapter, which does this for every request of ``stream``.
+
+        The block handles the request, with the headers of the decision. If new intentions deny the
+        request meanwhile, the connection is revoked.
+        """
+        received = self._received(stream, method, target, self._kept(headers))
+        connection, key = authorized(stream), object()
+        connection.audit = None
+        decision = self._decide(received)
+        if decision.admission.allowed:
+            self._open_requests[key] = connection, received
         try:
-            sent = paths.read(path, method=method, lenient=True)
-        except paths.BadTarget as error:
-            return Admission(allowed=False, reason=str(error))
-        given = without_identity(tuple(headers.items()))  # a multidict yields every value
-        result = normalize(self._normalization(), method, given, sent)
-        if isinstance(result, Rejection):
-            reason, location = result
-            status = 307 if location else 400
-            return Admission(allowed=False, reason=reason, status=status, location=location)
-        filtered, target = result
-        rbac, rewritten = state.rbac, target.as_written != sent.as_written
-        if (target.ambiguous or target.moved or rewritten) and rbac.matches_on_path(source):
-            return Admission(allowed=False, reason=AMBIGUOUS)
-        dropped = {name.lower().replace("_", "-") for name, _ in set(given) - set(filtered)}
-        inspection, clock = rbac.inspection(source), state.runtime.clock
-        if not dropped.isdisjoint(inspection.fields):
-            return Admission(allowed=False, reason=AMBIGUOUS_FIELD)
-        hosts = [value for name, value in filtered if name.lower() == "host"]
-        if sent.authority and "host" in inspection.compared and hosts != [sent.authority]:
-            return Admission(allowed=False, reason=AMBIGUOUS_VALUE)
-        tokens = rbac.jwt.tokens(target.text, filtered, now=clock.wall()) if rbac.jwt else None
-        seen = tokens.inspected(filtered, inspection.fields) if tokens else filtered
-        if why := inspection.refusal(seen):
-            return Admission(allowed=False, reason=why)
-        request = Request(method=method, path=target.text, headers=seen)
-        admission = rbac.permit(source, request, tokens)
-        self._note(source, admission, HTTP, request)
-        if admission.allowed and (why := state.limiter.refusal(request, clock.now())):
-            return Admission(allowed=False, reason=why, verdict=admission.verdict, status=429)
-        return admission
+            yield decision
+        finally:
+            self._open_requests.pop(key, None)
 
     def kept_headers(self, headers: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
         """The headers of a request that the application may see.
 
         A caller's ``x-forwarded-client-cert`` is dropped, and what the ``mesh`` entry drops.
         """
-        return filter_headers(self._normalization(), without_identity(tuple(headers.items())))
+        return self._kept(tuple(headers.items()))
 
     def peer_of(self, connection: asyncio.StreamWriter | asyncio.BaseTransport) -> ServiceIdentity:
         """The identity of the peer.
@@ -211,21 +224,59 @@ class MeshListener:
     def _normalization(self) -> RequestNormalization | None:
         return self._state.snapshot.mesh.http.incoming.request_normalization
 
-    def _admission(self, source: str, *, requests: bool) -> Admission:
+    def _kept(self, headers: Headers) -> Headers:
+        return filter_headers(self._normalization(), without_identity(headers))
+
+    def _received(self, stream: object, method: str, target: str, headers: Headers) -> Received:
+        source = _peer(stream).service
+        authorized(stream).on_permit()
+        return Received(source, method, target, headers, self._state.runtime.clock.wall())
+
+    def _decide(self, received: Received) -> Decision:
+        """Authorize a new request, and count it."""
+        state = self._state
+        decision = decide(state.rbac, self._normalization(), received)
+        admission, request = decision.admission, decision.request
+        if request is None:
+            return decision
+        self._note(received.source, admission, HTTP, request)
+        if admission.allowed and (why := state.limiter.refusal(request, state.runtime.clock.now())):
+            limited = Admission(allowed=False, reason=why, verdict=admission.verdict, status=429)
+            return Decision(limited)
+        return decision
+
+    def _admission(self, source: str, use: _PermitUse | None) -> Admission:
         rbac = self._state.rbac
-        return rbac.admit_http(source) if requests else rbac.admit(source)
+        return rbac.admit(source) if use is None or use.is_absent else rbac.admit_http(source)
+
+    def _unpermitted(self, use: _PermitUse, stream: AuthorizedStream, status: int) -> None:
+        """Withhold a response without a ``permit``, unless its caller may send any request."""
+        if 0 < status < 400 and not use.has_skipped:
+            use.has_skipped = True
+            log.error("request not authorized", reason=NO_PERMIT)
+            self._reauthorize()
+        verdict = self._state.rbac.admit(_peer(stream).service).verdict
+        if not stream.revoked and (verdict is None or not verdict.allowed):
+            self._revoke(stream, NO_PERMIT)
 
     def _reauthorize(self) -> None:
-        """Revoke connections that are no longer allowed; a stale policy revokes none."""
-        if self._state.rbac.policy.closed:
+        """Revoke connections and requests that are no longer allowed; a stale policy, none."""
+        rbac = self._state.rbac
+        if rbac.policy.closed:
             return
-        for stream, requests in list(self._authorized.items()):
-            source = _peer(stream).service
-            admission = self._admission(source, requests=requests)
+        for stream, use in list(self._authorized.items()):
+            admission = self._admission(_peer(stream).service, use)
             if not admission.allowed:
-                log.info("connection revoked", source=source, reason=admission.reason)
-                del self._authorized[stream]
-                stream.revoke(admission.reason)
+                self._revoke(stream, admission.reason)
+        for stream, received in list(self._open_requests.values()):
+            admission = decide(rbac, self._normalization(), received).admission
+            if not (admission.allowed or stream.revoked) and admission.status == 403:
+                self._revoke(stream, admission.reason)
+
+    def _revoke(self, stream: AuthorizedStream, reason: str) -> None:
+        log.info("connection revoked", source=_peer(stream).service, reason=reason)
+        self._authorized.pop(stream, None)
+        stream.revoke(reason)
 
     def _note(
         self, source: str, admission: Admission, protocol: str, request: Request | None = None

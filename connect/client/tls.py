@@ -21,6 +21,8 @@ from lictor.connect.errors import ConnectError
 from lictor.connect.proxy.tls.alpn import check_hello
 from lictor.runtime.tls_context import new_context
 
+from .response_audit import ResponseAudit
+
 
 class Unwelcome(ssl.SSLError, ConnectError):
     """The peer has the wrong identity or is not authorized; the message says why."""
@@ -46,6 +48,12 @@ class AuthorizedStream(ssl.SSLObject):
     """The reason for revocation; empty if not revoked."""
     cut: Callable[[], None] = staticmethod(lambda: None)
     """Closes the underlying transport, if the stream's creator set it."""
+    audit: ResponseAudit | None = None
+    """Set if the application must call ``permit`` for each request."""
+    on_permit: Callable[[], None] = staticmethod(lambda: None)
+    """Called when it does."""
+    on_unpermitted: Callable[[AuthorizedStream, int], None]
+    """Called with the status before a response without a ``permit`` is sent; it may revoke."""
 
     @override
     def do_handshake(self) -> None:
@@ -69,12 +77,18 @@ class AuthorizedStream(ssl.SSLObject):
     def read(self, len: int = 1024, buffer: Any = None) -> Any:
         """Read from the peer; raises :class:`Unwelcome` once revoked."""
         self._check()
-        return super().read(len, buffer)
+        content = super().read(len, buffer)
+        if self.audit is not None:
+            self.audit.read()
+        return content
 
     @override
     def write(self, data: Any) -> int:
         """Write to the peer; raises :class:`Unwelcome` once revoked."""
         self._check()
+        if self.audit is not None and (status := self.audit.unpermitted(data)) is not None:
+            self.on_unpermitted(self, status)
+            self._check()
         return super().write(data)
 
     def _check(self) -> None:

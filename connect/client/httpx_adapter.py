@@ -1,0 +1,190 @@
+"""httpx integration: a transport that dials services with mutual TLS."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterable, AsyncIterator, Iterable, Iterator
+from contextlib import contextmanager
+from typing import Any, Final
+
+import httpcore
+import httpx
+from typing_extensions import override
+
+from lictor.runtime.tls_context import HTTP1, client_context
+
+from .dialer import CONNECT_TIMEOUT
+from .errors import MeshFailure
+from .hosts import service_of
+from .mesh import Mesh
+
+LIMITS: Final = httpx.Limits(max_connections=100, max_keepalive_connections=20)
+"""Source: httpx's default."""
+
+_TIMER_RESOLUTION: Final = 0.002
+"""uvloop rounds its timers to milliseconds."""
+
+_ERRORS: Final[dict[type[Exception], type[httpx.TransportError]]] = {
+    httpcore.ConnectTimeout: httpx.ConnectTimeout,
+    httpcore.ReadTimeout: httpx.ReadTimeout,
+    httpcore.WriteTimeout: httpx.WriteTimeout,
+    httpcore.PoolTimeout: httpx.PoolTimeout,
+    httpcore.ConnectError: httpx.ConnectError,
+    httpcore.ReadError: httpx.ReadError,
+    httpcore.WriteError: httpx.WriteError,
+    httpcore.LocalProtocolError: httpx.LocalProtocolError,
+    httpcore.RemoteProtocolError: httpx.RemoteProtocolError,
+}
+
+
+class MeshTransport(httpx.AsyncBaseTransport):
+    """Sends ``http://api.mesh/...`` to an instance of ``api``, and other hosts to ``outside``.
+
+    ``http://api.dc2.mesh/`` selects datacenter ``dc2``. The port is ignored, and the connection
+    uses mutual TLS whether the scheme is ``http`` or ``https``. A denied connection looks like one
+    that the service closed. ``limits`` bound the pool. ``outside`` is closed with this transport.
+    """
+
+    def __init__(
+        self,
+        mesh: Mesh,
+        *,
+        limits: httpx.Limits = LIMITS,
+        outside: httpx.AsyncBaseTransport | None = None,
+    ) -> None:
+        self._limits = limits
+        self._outside = outside
+        self._pool = httpcore.AsyncConnectionPool(
+            max_connections=limits.max_connections,
+            max_keepalive_connections=limits.max_keepalive_connections,
+            keepalive_expiry=limits.keepalive_expiry,
+            network_backend=_Backend(mesh),
+        )
+
+    @override
+    async def handle_async_request(self, request: httpx.Request) -> httpx.Response:
+        """Send ``request``; the body of the response is streamed."""
+        url = request.url
+        if service_of(url.host) is None:
+            if self._outside is None:  # not earlier, because loading the system's CAs is slow
+                context = client_context(protocols=HTTP1)
+                self._outside = httpx.AsyncHTTPTransport(verify=context, limits=self._limits)
+            return await self._outside.handle_async_request(request)
+        if url.scheme not in {"http", "https"}:
+            raise httpx.UnsupportedProtocol(f"the mesh has no scheme {url.scheme}://")
+        assert isinstance(request.stream, httpx.AsyncByteStream)
+        sent = httpcore.Request(
+            request.method,
+            httpcore.URL(scheme=b"http", host=url.raw_host, target=url.raw_path),
+            headers=request.headers.raw,
+            content=request.stream,
+            extensions=request.extensions,
+        )
+        with _httpx_errors():
+            response = await self._pool.handle_async_request(sent)
+        return httpx.Response(
+            response.status,
+            headers=response.headers,
+            stream=_Body(response),
+            extensions=response.extensions,
+        )
+
+    @override
+    async def aclose(self) -> None:
+        """Close all connections."""
+        await self._pool.aclose()
+        if self._outside is not None:
+            await self._outside.aclose()
+
+
+@contextmanager
+def _httpx_errors() -> Iterator[None]:
+    try:
+        yield
+    except tuple(_ERRORS) as error:
+        kind = next(ours for theirs, ours in _ERRORS.items() if isinstance(error, theirs))
+        raise kind(str(error)) from error
+
+
+class _Body(httpx.AsyncByteStream):
+    def __init__(self, response: httpcore.Response) -> None:
+        self._response = response
+
+    @override
+    async def __aiter__(self) -> AsyncIterator[bytes]:
+        assert isinstance(self._response.stream, AsyncIterable)
+        with _httpx_errors():
+            async for chunk in self._response.stream:
+                yield chunk
+
+    @override
+    async def aclose(self) -> None:
+        await self._response.aclose()
+
+
+class _Backend(httpcore.AsyncNetworkBackend):
+    def __init__(self, mesh: Mesh) -> None:
+        self._mesh = mesh
+
+    @override
+    async def connect_tcp(
+        self,
+        host: str,
+        port: int,
+        timeout: float | None = None,
+        local_address: str | None = None,
+        socket_options: Iterable[Any] | None = None,
+    ) -> httpcore.AsyncNetworkStream:
+        name = service_of(host)
+        assert name is not None
+        service, datacenter = name
+        limit = CONNECT_TIMEOUT if timeout is None else timeout
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + limit
+        try:
+            return _Stream(*await self._mesh.dial(service, datacenter=datacenter, timeout=limit))
+        except MeshFailure as error:
+            is_late = loop.time() >= deadline - _TIMER_RESOLUTION
+            kind = httpcore.ConnectTimeout if is_late else httpcore.ConnectError
+            raise kind(error.strerror) from error
+
+
+class _Stream(httpcore.AsyncNetworkStream):
+    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        self._reader = reader
+        self._writer = writer
+
+    @override
+    async def read(self, max_bytes: int, timeout: float | None = None) -> bytes:
+        try:
+            async with asyncio.timeout(timeout):
+                return await self._reader.read(max_bytes)
+        except TimeoutError as error:
+            raise httpcore.ReadTimeout(f"no data for {timeout} s") from error
+        except OSError as error:
+            raise httpcore.ReadError(str(error)) from error
+
+    @override
+    async def write(self, buffer: bytes, timeout: float | None = None) -> None:
+        try:
+            async with asyncio.timeout(timeout):
+                self._writer.write(buffer)
+                await self._writer.drain()
+        except TimeoutError as error:
+            raise httpcore.WriteTimeout(f"the service read nothing for {timeout} s") from error
+        except OSError as error:
+            raise httpcore.WriteError(str(error)) from error
+
+    @override
+    async def aclose(self) -> None:
+        transport = self._writer.transport
+        if transport.get_write_buffer_size():  # close would wait for a peer that does not read
+            transport.abort()
+        self._writer.close()
+
+    @override
+    def get_extra_info(self, info: str) -> Any:
+        if info == "is_readable":  # the pool asks whether the peer has closed an idle connection
+            return self._writer.is_closing() or self._reader.at_eof()
+        names = {"client_addr": "sockname", "server_addr": "peername"}
+        return self._writer.get_extra_info(names.get(info, info))
