@@ -11,9 +11,10 @@ import httpcore
 import httpx
 from typing_extensions import override
 
+from lictor.runtime.interfaces import Clock
 from lictor.runtime.tls_context import HTTP1, client_context
 
-from .dialer import CONNECT_TIMEOUT
+from .dialer import CONNECT_TIMEOUT, READ_LIMIT
 from .errors import MeshFailure
 from .hosts import service_of
 from .mesh import Mesh
@@ -139,52 +140,94 @@ class _Backend(httpcore.AsyncNetworkBackend):
         assert name is not None
         service, datacenter = name
         limit = CONNECT_TIMEOUT if timeout is None else timeout
-        loop = asyncio.get_running_loop()
-        deadline = loop.time() + limit
+        clock = self._mesh.runtime.clock
+        deadline = clock.now() + limit
         try:
-            return _Stream(*await self._mesh.dial(service, datacenter=datacenter, timeout=limit))
+            _, stream = await self._mesh.open(
+                lambda: _Stream(clock), service, datacenter=datacenter, timeout=limit
+            )
         except MeshFailure as error:
-            is_late = loop.time() >= deadline - _TIMER_RESOLUTION
+            is_late = clock.now() >= deadline - _TIMER_RESOLUTION
             kind = httpcore.ConnectTimeout if is_late else httpcore.ConnectError
             raise kind(error.strerror) from error
+        return stream
 
 
-class _Stream(httpcore.AsyncNetworkStream):
-    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self._reader = reader
-        self._writer = writer
+class _Stream(asyncio.Protocol, httpcore.AsyncNetworkStream):
+    """A connection: a protocol to asyncio, and a stream to httpcore."""
+
+    _transport: asyncio.Transport
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._received = bytearray()
+        self._has_ended = False
+        self._error: Exception | None = None
+        self._readable = asyncio.Event()
+        """Set while there are bytes, and once the connection has ended."""
+        self._writable = asyncio.Event()
+        self._writable.set()
+
+    @override
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        assert isinstance(transport, asyncio.Transport)
+        self._transport = transport
+
+    @override
+    def data_received(self, data: bytes) -> None:
+        self._received += data
+        self._readable.set()
+        if len(self._received) > READ_LIMIT:
+            self._transport.pause_reading()
+
+    @override
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._has_ended, self._error = True, exc
+        self._readable.set()
+        self._writable.set()
+
+    @override
+    def pause_writing(self) -> None:
+        self._writable.clear()
+
+    @override
+    def resume_writing(self) -> None:
+        self._writable.set()
 
     @override
     async def read(self, max_bytes: int, timeout: float | None = None) -> bytes:
-        try:
-            async with asyncio.timeout(timeout):
-                return await self._reader.read(max_bytes)
-        except TimeoutError as error:
-            raise httpcore.ReadTimeout(f"no data for {timeout} s") from error
-        except OSError as error:
-            raise httpcore.ReadError(str(error)) from error
+        if not await self._wait(self._readable, timeout):
+            raise httpcore.ReadTimeout(f"no data for {timeout} s")
+        if not self._received and self._error is not None:
+            raise httpcore.ReadError(str(self._error)) from self._error
+        content = bytes(self._received[:max_bytes])
+        del self._received[:max_bytes]
+        if not (self._received or self._has_ended):
+            self._readable.clear()
+            self._transport.resume_reading()
+        return content
 
     @override
     async def write(self, buffer: bytes, timeout: float | None = None) -> None:
-        try:
-            async with asyncio.timeout(timeout):
-                self._writer.write(buffer)
-                await self._writer.drain()
-        except TimeoutError as error:
-            raise httpcore.WriteTimeout(f"the service read nothing for {timeout} s") from error
-        except OSError as error:
-            raise httpcore.WriteError(str(error)) from error
+        if self._transport.is_closing():
+            raise httpcore.WriteError("the service has closed the connection") from self._error
+        self._transport.write(buffer)
+        if not await self._wait(self._writable, timeout):
+            raise httpcore.WriteTimeout(f"the service read nothing for {timeout} s")
 
     @override
     async def aclose(self) -> None:
-        transport = self._writer.transport
-        if transport.get_write_buffer_size():  # close would wait for a peer that does not read
-            transport.abort()
-        self._writer.close()
+        if self._transport.get_write_buffer_size():  # close would wait for the peer to read
+            self._transport.abort()
+        self._transport.close()
 
     @override
     def get_extra_info(self, info: str) -> Any:
         if info == "is_readable":  # the pool asks whether the peer has closed an idle connection
-            return self._writer.is_closing() or self._reader.at_eof()
+            return self._readable.is_set() or self._transport.is_closing()
         names = {"client_addr": "sockname", "server_addr": "peername"}
-        return self._writer.get_extra_info(names.get(info, info))
+        return self._transport.get_extra_info(names.get(info, info))
+
+    async def _wait(self, event: asyncio.Event, timeout: float | None) -> bool:
+        until = None if timeout is None else self._clock.now() + timeout
+        return event.is_set() or await self._clock.wait(event, until=until)

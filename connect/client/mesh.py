@@ -58,6 +58,7 @@ class Mesh(Dialer, MeshListener):
         )
         Dialer.__init__(self, state)
         MeshListener.__init__(self, state)
+        self.runtime = runtime
         self._agent = agent
         self._tasks: list[asyncio.Task[None]] = []
         self._endings = AsyncExitStack()
