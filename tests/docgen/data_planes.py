@@ -23,9 +23,25 @@ listeners, the proxy's upstreams have no endpoints either.
 |---|---|---|---|---|"""
 
 
+TAIL = """
+## Native services
+
+A [Python service under `serve_asgi`](python-mesh.md) is a further column of the conformance tests,
+behind a built-in caller, for the settings that decide whether a request is served.
+
+| where | setting | ASGI | note |
+|---|---|---|---|
+| `service-intentions` | `Action`, `Permissions`, `JWT` | yes | under path permissions, a path with `.`, `..` or `//` is denied |
+| `service-defaults` | `RateLimits` | yes | per process |
+| `mesh` | `TLS`, `RequestNormalization` | yes |  |
+| `mesh` | `SanitizeXForwardedClientCert` | always | the caller is in the scope |
+| defaults | `builtin/ext-authz` | no, and fails closed |  |
+"""  # noqa: E501
+
+
 def page():
     rows = (
         f"| {each.where} | {each.name} | {each.built_in.value} | {each.envoy.value} | {each.note} |"
         for each in SETTINGS
     )
-    return "\n".join([HEAD, *rows, ""])
+    return "\n".join([HEAD, *rows, TAIL])

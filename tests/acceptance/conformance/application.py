@@ -31,6 +31,8 @@ class Seen:
     """By lower-case name."""
     body: str
     trailers: dict[str, str]
+    caller: str = ""
+    """The identity in an ASGI scope."""
 
 
 class _Handler(BaseHTTPRequestHandler):

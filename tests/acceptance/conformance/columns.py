@@ -4,12 +4,14 @@ from functools import partial
 
 from .gateways import ApiGateway, IngressGateway, MeshGateways, TerminatingGateway
 from .mesh import BUILT_IN, ENVOY, Mesh
+from .native import AsgiServices
 
 COLUMNS = {
     "built-in>built-in": partial(Mesh, caller=BUILT_IN, callee=BUILT_IN),
     "envoy>envoy": partial(Mesh, caller=ENVOY, callee=ENVOY),
     "built-in>envoy": partial(Mesh, caller=BUILT_IN, callee=ENVOY),
     "envoy>built-in": partial(Mesh, caller=ENVOY, callee=BUILT_IN),
+    "built-in>asgi": AsgiServices,
     "api-gateway": ApiGateway,
     "ingress-gateway": IngressGateway,
     "terminating-gateway": TerminatingGateway,

@@ -31,7 +31,7 @@ def pytest_itemcollected(item):
 
 def pytest_collection_modifyitems(items):
     def is_exempt(item):
-        return (found := cell(item)) and coverage.reason(coverage.EXEMPT, *found)
+        return (found := cell(item)) and not coverage.exists(*found)
 
     items[:] = [item for item in items if not is_exempt(item)]
 

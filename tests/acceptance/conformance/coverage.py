@@ -9,6 +9,26 @@ TERMINATING, MESH = "terminating-gateway", "mesh-gateway"
 GATEWAYS = {API, INGRESS, TERMINATING, MESH}
 WITH_ENVOY_CALLEE = {"envoy>envoy", "built-in>envoy", *GATEWAYS}
 
+ASGI = "built-in>asgi"
+
+AUTHORIZATION = {
+    "the_target_arrives_as_it_was_written",
+    "path_permissions_match_the_normalized_path",
+    "the_mesh_entry_normalizes_requests",
+    "the_callers_identity_is_forwarded_unless_sanitized",
+    "a_rate_limit_holds_for_the_whole_instance",
+    "a_required_authorizer_is_never_bypassed",
+    "a_jwt_is_required_from_under_load_and_explained",
+    "a_valid_token_passes_while_its_requirement_comes_and_goes",
+    "a_jwt_of_the_whole_entry_follows_a_remote_key_set",
+    "the_mesh_entry_sets_tls_versions_and_cipher_suites",
+    "a_restart_of_an_agent_costs_nothing",
+    "an_intention_for_another_caller_costs_nothing",
+    "a_deny_ends_the_denied_streams_and_no_others",
+}
+ONLY = {ASGI: AUTHORIZATION}
+"""The columns that have only some rows. A native callee has no proxy for the others to test."""
+
 BALANCING = {
     "a_hash_keeps_a_key_on_one_instance",
     "a_hash_of_the_source_address",
@@ -115,6 +135,10 @@ GATE = {
     "built-in>envoy": BETWEEN_PROXIES | UNDER_LOAD,
     "envoy>built-in": BETWEEN_PROXIES | UNDER_LOAD,
     API: BETWEEN_PROXIES | {"routes_match_on_every_attribute"},
+    ASGI: {
+        "path_permissions_match_the_normalized_path",
+        "the_callers_identity_is_forwarded_unless_sanitized",
+    },
     INGRESS: set(),
     TERMINATING: BETWEEN_PROXIES | {"a_generated_cookie_keeps_a_client_on_its_instance"},
     MESH: set(),
@@ -127,6 +151,11 @@ WHOLE_IN_GATE = {"built-in>built-in", "envoy>envoy"}
 def reason(table, column, names):
     """The reason that ``table`` has for the row with these ``names``; empty if it has none."""
     return next((why for why, columns, rows in table if column in columns and names & rows), "")
+
+
+def exists(column, names):
+    """Whether the table has this cell."""
+    return not reason(EXEMPT, column, names) and bool(names & ONLY.get(column, names))
 
 
 def is_in_gate(column, names, *, is_routine):

@@ -22,7 +22,7 @@ STAFF = {"Providers": [{"Name": "staff"}]}
 
 
 def public_port(mesh, instance="v1"):
-    return mesh.agent.get(f"/v1/agent/service/{instance}-sidecar-proxy")["Port"]
+    return mesh.agent.get(f"/v1/agent/service/{mesh.endpoint_of(instance)}")["Port"]
 
 
 def bearer(token):

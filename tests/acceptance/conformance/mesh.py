@@ -28,7 +28,7 @@ from acceptance.sidecars import ALWAYS_PASSING
 
 from .application import Instance, Seen
 
-BUILT_IN, ENVOY = "built-in", "envoy"
+BUILT_IN, ENVOY, ASGI = "built-in", "envoy", "asgi"
 IN_A_ROW = 12
 """New connections that are likely to meet every worker."""
 SUBSETS = {name: {"Filter": f"Service.Meta.version == {name}"} for name in ("v1", "v2")}

@@ -9,7 +9,7 @@ from support.polling import wait_for, wait_for_more
 from acceptance.processes import free_port
 from acceptance.sidecars import dial, read_all
 
-from .mesh import BUILT_IN, SUBSETS
+from .mesh import ASGI, BUILT_IN, SUBSETS
 
 
 def match(destination, **http):
@@ -41,7 +41,10 @@ def test_path_permissions_match_the_normalized_path(mesh):
     for subset in ("v1", "v2"):
         mesh.route(ServiceSubset=subset)
         mesh.until("it is denied", lambda: mesh.ask("/x/../%61dmin").status == 403)
-        assert mesh.ask("/x/../y").seen.target == "/y"
+        if mesh.callee is ASGI:  # a native service refuses a path whose segments would move
+            assert mesh.ask("/x/../y").status == 403
+        else:
+            assert mesh.ask("/x/../y").seen.target == "/y"
     mesh.reset()
     mesh.until("it is allowed", lambda: mesh.ask("/admin").status == 200)
 
@@ -353,7 +356,11 @@ def test_the_mesh_entry_normalizes_requests(mesh):
 
 def test_the_callers_identity_is_forwarded_unless_sanitized(mesh):
     name = "x-forwarded-client-cert"
-    assert "/svc/web" in mesh.ask().seen.headers[name][-1]
+    if mesh.callee is ASGI:  # which has it in the scope
+        seen = mesh.ask("/", {name: "URI=x"}).seen
+        assert (seen.caller.endswith("/svc/web"), name in seen.headers) == (True, False)
+    else:
+        assert "/svc/web" in mesh.ask().seen.headers[name][-1]
     mesh.write("mesh", "mesh", HTTP={"SanitizeXForwardedClientCert": True})
     mesh.until("it is gone", lambda: name not in mesh.ask("/", {name: "URI=x"}).seen.headers)
 
