@@ -10,60 +10,82 @@ import gc
 import importlib
 import sys
 import threading
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 import click
 
 from .commands.base import Command, Group
 from .console.crashes import report, report_thread
-from .console.errors import BadFlag, Failure, UsageError, error_prefix
+from .console.errors import BadFlag, Failure, UnknownFlag, UsageError, error_prefix
 from .console.terminal import echo, echo_block, echo_error, finish_streams, prepare_streams
 
-COMMANDS: Final[dict[str, tuple[str, str]]] = {
-    "acl": ("acl", "Manage ACL tokens, policies, roles and auth methods"),
-    "agent": ("agent", "Run a Lictor agent"),
-    "apply": ("plan", "Write the keys and config entries of a folder"),
-    "audit": ("audit", "List, export and verify the audit log"),
-    "catalog": ("catalog", "List the datacenters, nodes and services in the catalog"),
-    "config": ("config", "Manage configuration entries"),
-    "connect": ("connect", "Run sidecar proxies and manage the service mesh CA and gateways"),
-    "debug": ("debug", "Capture a debug archive from an agent"),
-    "demo": ("demo", "Start a local demo cluster and give a tour of it"),
-    "dns": ("dns", "Explain the response to a DNS query"),
-    "doctor": ("doctor", "Check a cluster and say how to fix what is wrong"),
-    "event": ("event", "Fire a user event"),
-    "example": ("example", "Run an example HTTP service that registers itself"),
-    "exec": ("exec", "Run a command on many nodes"),
-    "force-leave": ("membership", "Force a failed member into the left state"),
-    "info": ("members", "Show the agent's runtime statistics"),
-    "intention": ("intention", "Manage intentions, which allow or deny service connections"),
-    "join": ("membership", "Join the agent to a cluster"),
-    "keygen": ("keyring", "Generate a gossip encryption key"),
-    "keyring": ("keyring", "Manage the gossip encryption keys"),
-    "kv": ("kv", "Read and write the key-value store"),
-    "leave": ("membership", "Gracefully leave the cluster and stop the agent"),
-    "lock": ("lock", "Run a command while holding a lock"),
-    "login": ("login", "Exchange a bearer token for an ACL token"),
-    "logout": ("login", "Destroy an ACL token created by login"),
-    "maint": ("maint", "Control node or service maintenance mode"),
-    "members": ("members", "List the members of the cluster"),
-    "monitor": ("monitor", "Stream the agent's log"),
-    "operator": ("operator", "Manage Raft peers, autopilot and federation"),
-    "peering": ("not_built", "Not available: cluster peering is not built"),
-    "plan": ("plan", "Show how the cluster differs from a folder"),
-    "reload": ("membership", "Reload the agent's configuration"),
-    "resource": ("not_built", "Not available: generic resources are not built"),
-    "rtt": ("rtt", "Estimate the round trip time between two nodes"),
-    "services": ("services", "Register and deregister services with the agent"),
-    "snapshot": ("snapshot", "Save, restore and inspect snapshots of the cluster state"),
-    "tls": ("tls", "Create a CA and certificates for agent TLS"),
-    "troubleshoot": ("troubleshoot", "Check ports, and the upstreams of an Envoy sidecar"),
-    "validate": ("validate", "Check configuration files without starting an agent"),
-    "version": ("version", "Print the version"),
-    "watch": ("watch", "Run a command when cluster data changes"),
+TASKS: Final[dict[str, dict[str, tuple[str, str]]]] = {
+    "Get started": {
+        "demo": ("demo", "Start a local demo cluster and give a tour of it"),
+        "example": ("example", "Run an example HTTP service that registers itself"),
+        "agent": ("agent", "Run a Lictor agent"),
+        "validate": ("validate", "Check configuration files without starting an agent"),
+        "version": ("version", "Print the version"),
+    },
+    "Discover services": {
+        "catalog": ("catalog", "List the datacenters, nodes and services in the catalog"),
+        "services": ("services", "Register and deregister services with the agent"),
+        "dns": ("dns", "Explain the response to a DNS query"),
+        "maint": ("maint", "Control node or service maintenance mode"),
+        "rtt": ("rtt", "Estimate the round trip time between two nodes"),
+    },
+    "Store configuration": {
+        "kv": ("kv", "Read and write the key-value store"),
+        "plan": ("plan", "Show how the cluster differs from a folder"),
+        "apply": ("plan", "Write the keys and config entries of a folder"),
+        "watch": ("watch", "Run a command when cluster data changes"),
+    },
+    "Coordinate processes": {
+        "lock": ("lock", "Run a command while holding a lock"),
+        "event": ("event", "Fire a user event"),
+        "exec": ("exec", "Run a command on many nodes"),
+    },
+    "Run the service mesh": {
+        "connect": ("connect", "Run sidecar proxies and manage the service mesh CA and gateways"),
+        "intention": ("intention", "Manage intentions, which allow or deny service connections"),
+        "config": ("config", "Manage configuration entries"),
+    },
+    "Secure a cluster": {
+        "acl": ("acl", "Manage ACL tokens, policies, roles and auth methods"),
+        "login": ("login", "Exchange a bearer token for an ACL token"),
+        "logout": ("login", "Destroy an ACL token created by login"),
+        "tls": ("tls", "Create a CA and certificates for agent TLS"),
+        "keygen": ("keyring", "Generate a gossip encryption key"),
+        "keyring": ("keyring", "Manage the gossip encryption keys"),
+        "audit": ("audit", "List, export and verify the audit log"),
+    },
+    "Operate a cluster": {
+        "members": ("members", "List the members of the cluster"),
+        "join": ("membership", "Join the agent to a cluster"),
+        "leave": ("membership", "Gracefully leave the cluster and stop the agent"),
+        "force-leave": ("membership", "Force a failed member into the left state"),
+        "reload": ("membership", "Reload the agent's configuration"),
+        "operator": ("operator", "Manage Raft peers, autopilot and federation"),
+        "snapshot": ("snapshot", "Save, restore and inspect snapshots of the cluster state"),
+    },
+    "Find a fault": {
+        "doctor": ("doctor", "Check a cluster and say how to fix what is wrong"),
+        "monitor": ("monitor", "Stream the agent's log"),
+        "info": ("members", "Show the agent's runtime statistics"),
+        "troubleshoot": ("troubleshoot", "Check ports, and the upstreams of an Envoy sidecar"),
+        "debug": ("debug", "Capture a debug archive from an agent"),
+    },
 }
-"""Every top-level command: its module in ``commands``, and its line in the help."""
+"""The top-level commands under their headings in the help: module in ``commands``, and summary."""
+
+NOT_BUILT: Final = {
+    "peering": ("not_built", "Not available: cluster peering is not built"),
+    "resource": ("not_built", "Not available: generic resources are not built"),
+}
+"""Consul's commands that only say why they are missing. The help does not list them."""
+
+COMMANDS: Final = {name: row for rows in (*TASKS.values(), NOT_BUILT) for name, row in rows.items()}
 
 HELP: Final = frozenset({"-h", "-help", "--help"})
 VERSION: Final = frozenset({"-v", "-version", "--version"})
@@ -104,8 +126,7 @@ def run(arguments: Sequence[str]) -> int:
                 "",
             )
         if not known:
-            echo_block(_usage(), err=not wants_help)
-            return 0 if wants_help else EXIT_UNKNOWN_COMMAND
+            return _show_commands(words, wants_help=wants_help)
         return _run_command(words, wants_help=wants_help)
     except Failure as failure:
         if failure.message:
@@ -135,6 +156,16 @@ def load(name: str) -> click.Command:
     return found
 
 
+def _show_commands(words: Sequence[str], *, wants_help: bool) -> int:
+    """List the commands, since ``words`` name none."""
+    echo_block(_usage(), err=not wants_help)
+    if wants_help:
+        return 0
+    if words:
+        _suggest(words[0], COMMANDS.keys() - NOT_BUILT.keys(), prefix="lictor ")
+    return EXIT_UNKNOWN_COMMAND
+
+
 def _run_command(words: Sequence[str], *, wants_help: bool) -> int:
     """Resolve the subcommand, then run it or show its help."""
     found = load(words[0])
@@ -147,7 +178,11 @@ def _run_command(words: Sequence[str], *, wants_help: bool) -> int:
     if wants_help or isinstance(found, Group):
         # A group needs a known subcommand.
         echo_block(found.get_help(context), err=not wants_help)
-        return 0 if wants_help else 1
+        if wants_help:
+            return 0
+        if rest and isinstance(found, Group):
+            _suggest(rest[0], found.listed(), prefix=f"{context.command_path} ")
+        return 1
     return _invoke(found, context, rest)
 
 
@@ -163,6 +198,8 @@ def _invoke(found: click.Command, context: click.Context, rest: list[str]) -> in
         echo(mistake.message, err=True)
         if isinstance(found, Command):
             echo_block(found.flag_error_help(), err=True)
+            if isinstance(mistake, UnknownFlag):
+                _suggest(mistake.word, (one.word for one in found.flags), prefix="-")
         return mistake.code
     except UsageError as misuse:
         if misuse.message:
@@ -188,18 +225,22 @@ def _leading_flags(options: Sequence[str]) -> list[str]:
     return list(options)
 
 
+def _suggest(typed: str, known: Iterable[str], *, prefix: str) -> None:
+    """Name what ``typed`` may stand for. This comes last, where a long help cannot hide it."""
+    from .console.typos import closest
+
+    if matches := closest(typed, known):
+        choices = " or ".join(f'"{prefix}{match}"' for match in matches)
+        echo("", f"Did you mean {choices}?", err=True)
+
+
 def _usage() -> str:
     width = max(map(len, COMMANDS))
-    lines = [f"    {name:<{width}}    {summary}" for name, (_, summary) in sorted(COMMANDS.items())]
-    return "\n".join(
-        [
-            "Usage: lictor [--version] [--help] <command> [<args>]",
-            "",
-            "Available commands are:",
-            *lines,
-            "",
-        ]
-    )
+    lines = ["Usage: lictor [--version] [--help] <command> [<args>]", "", "Available commands are:"]
+    for task, rows in TASKS.items():
+        lines += ["", f"  {task}"]
+        lines += [f"    {name:<{width}}    {summary}" for name, (_, summary) in rows.items()]
+    return "\n".join([*lines, "", 'Run "lictor <command> -h" for its flags and examples.'])
 
 
 if __name__ == "__main__":

@@ -73,8 +73,8 @@ class Command(click.Command):
         """The full help text of this command."""
         parts = [f"Usage: {ctx.command_path} {self.usage}", _indent_help(self.text)]
         for title, flags in (
-            ("HTTP API Options", [one for one in self.flags if one.http]),
             ("Command Options", [one for one in self.flags if not one.http]),
+            ("HTTP API Options", [one for one in self.flags if one.http]),
         ):
             if flags:
                 parts += [title, "\n\n".join(_describe(one) for one in _sorted(flags))]
@@ -104,14 +104,18 @@ class Group(click.Group):
         if parent is not None:
             parent.add_command(self)
 
+    def listed(self) -> dict[str, click.Command]:
+        """The subcommands that the help shows, by name."""
+        return {name: one for name, one in sorted(self.commands.items()) if not one.hidden}
+
     @override
     def get_help(self, ctx: click.Context) -> str:
         """The help of this group, with a line for each subcommand."""
-        width = max((len(name) for name in self.commands), default=0)
+        listed = self.listed()
+        width = max(map(len, listed), default=0)
         lines = [
             f"    {name:<{width}}    {getattr(command, 'summary', '')}".rstrip()
-            for name, command in sorted(self.commands.items())
-            if not command.hidden
+            for name, command in listed.items()
         ]
         return "\n\n".join(
             [

@@ -12,17 +12,17 @@ from .base import Command
 
 
 class NotBuilt(Command):
-    """A command that fails with the reason of a missing feature."""
+    """A command that fails with the reason of a missing feature. No help lists it."""
 
     def __init__(self, name: str, feature: unsupported.Feature) -> None:
         text = f"Not available: {feature.reason}"
-        super().__init__(name, usage="...", summary=text, help=f"{text}.")
-        self._reason = feature.reason
+        super().__init__(name, usage="...", summary=text, help=f"{text}.", hidden=True)
+        self.reason = feature.reason
 
     @override
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Fail before any flag is looked at."""
-        raise Failure(f"Error: {ctx.command_path}: {self._reason}")
+        raise Failure(f"Error: {ctx.command_path}: {self.reason}")
 
 
 peering = NotBuilt("peering", unsupported.PEERING)

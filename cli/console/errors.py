@@ -52,6 +52,14 @@ class BadFlag(Failure):
     """A flag cannot be parsed; the list of flags is printed after the message."""
 
 
+class UnknownFlag(BadFlag):
+    """The command has no flag ``word``."""
+
+    def __init__(self, word: str) -> None:
+        super().__init__(f"flag provided but not defined: -{word}")
+        self.word = word
+
+
 @contextmanager
 def error_prefix(prefix: str, *, code: int = 1) -> Iterator[None]:
     """Turn an :class:`AgentError` inside the block into ``<prefix>: <error>``."""

@@ -17,7 +17,7 @@ import click
 from lictor.registry.compat import durations
 from lictor.runtime.go_compat import parse_bool
 
-from .errors import BadFlag
+from .errors import BadFlag, UnknownFlag
 
 F = TypeVar("F", bound=Callable[..., Any])
 T = TypeVar("T")
@@ -207,7 +207,7 @@ def _flag_and_text(known: dict[str, Flag], argument: str, rest: list[str]) -> tu
     if not word or word.startswith("-"):
         raise BadFlag(f"bad flag syntax: {argument}")
     if word not in known:
-        raise BadFlag(f"flag provided but not defined: -{word}")
+        raise UnknownFlag(word)
     one = known[word]
     if equals:
         return one, text
@@ -219,9 +219,9 @@ def _flag_and_text(known: dict[str, Flag], argument: str, rest: list[str]) -> tu
 
 
 def go_dump(flags: Iterable[Flag]) -> str:
-    """The flag list that Go prints after a flag error."""
+    """The flag list that Go prints after a flag error, with the connection flags last."""
     lines = ["Usage:"]
-    for one in sorted(flags, key=lambda one: one.word):
+    for one in sorted(flags, key=lambda one: (one.http, one.word)):
         lines.append(f"  -{one.word} {one.kind.name}".rstrip())
         lines.append(f"    \t{one.text}")
     return "\n".join(lines)

@@ -72,6 +72,44 @@ def test_an_unknown_flag_lists_the_valid_flags(lictor):
     assert "  -separator string" in lines
 
 
+def test_help_lists_every_command_that_works_once(lictor):
+    listed = [line.split()[0] for line in lictor("-h").stdout.splitlines() if line[:4] == " " * 4]
+    working = [name for name in main.COMMANDS if not isinstance(main.load(name), NotBuilt)]
+    assert sorted(listed) == sorted(working)
+    assert "\n    export " not in lictor("services", "-h").stdout
+
+
+@pytest.mark.parametrize("last", ["-h", "-bogus"])
+def test_own_flags_come_before_connection_flags(lictor, last):
+    outcome = lictor("kv", "get", last)
+    shown = outcome.stdout + outcome.stderr
+    assert shown.index("\n  -separator") < shown.index("\n  -ca-file")
+
+
+@pytest.mark.parametrize(
+    ("line", "code", "suggested"),
+    [
+        ("memebrs", 127, ["lictor members"]),
+        ("intentions list", 127, ["lictor intention"]),
+        ("KV get a", 127, ["lictor kv"]),
+        ("log", 127, ["lictor login", "lictor logout"]),
+        ("kv gte a", 1, ["lictor kv get"]),
+        ("acl token craete", 1, ["lictor acl token create"]),
+        ("kv get --recursive a", 1, ["-recurse"]),
+        ("members -http_addr=x", 1, ["-http-addr"]),
+        ("agent -conf=x", 1, ["-config-dir", "-config-file", "-config-format"]),
+        ("xyzzy", 127, []),
+        ("peerin", 127, []),
+        ("kv xyzzy", 1, []),
+        ("kv get -xyzzy", 1, []),
+    ],
+)
+def test_a_typo_gets_a_suggestion(lictor, line, code, suggested):
+    outcome = lictor(*line.split())
+    assert (outcome.code, outcome.stdout) == (code, "")
+    assert outcome.stderr.partition("Did you mean")[2].split('"')[1::2] == suggested
+
+
 def leaves(command, path):
     if isinstance(command, click.Group):
         for name, inner in command.commands.items():
@@ -123,6 +161,7 @@ def test_a_read_imports_only_what_it_needs():
         "import sys; from lictor.cli.main import run;"
         "run(['kv', 'get', '-http-addr=127.0.0.1:1', 'x']);"
         "heavy = {'rich', 'hcl2', 'lark', 'aiohttp', 'asyncio', 'cryptography', 'dataclasses',"
+        "'difflib',"
         "'encodings.idna', 'lictor.registry.model', 'lictor.registry.config', 'structlog'};"
         "print(sorted(heavy & set(sys.modules)))"
     )
@@ -135,4 +174,4 @@ def test_a_missing_command_module_is_an_error(lictor, monkeypatch):
     outcome = lictor("absent")
     assert outcome.code == 1
     assert "No module named 'lictor.cli.commands.absent'" in outcome.stderr
-    assert "absent" in lictor("-help").stdout
+    assert lictor("-help").code == 0

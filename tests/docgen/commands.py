@@ -6,7 +6,8 @@ import textwrap
 
 from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import Group
-from lictor.cli.main import COMMANDS, load
+from lictor.cli.commands.not_built import NotBuilt
+from lictor.cli.main import COMMANDS, TASKS, load
 
 HEAD = """\
 # Command line
@@ -36,28 +37,41 @@ CONNECTION = {
 
 
 def page():
-    index = ["| command | purpose |", "|---|---|"]
+    index = ["| task | command | purpose |", "|---|---|---|"]
     index += [
-        f"| [`{name}`](#lictor-{name}) | {_cell(summary)} |"
-        for name, (_, summary) in sorted(COMMANDS.items())
+        f"| {'' if row else task} | [`{name}`](#lictor-{name}) | {_cell(summary)} |"
+        for task, rows in TASKS.items()
+        for row, (name, (_, summary)) in enumerate(rows.items())
     ]
     connection = Http.CLIENT.flags()
     words = {flag.word for flag in connection}
     query = [flag for flag in Http.SERVER.flags() if flag.word not in words]
     parts = [HEAD.rstrip(), "\n".join(index)]
     parts += ["## Connection flags", _table(connection), "## Query flags", _table(query)]
+    missing = []
     for name in sorted(COMMANDS):
-        parts += _section(f"lictor {name}", load(name), "##")
+        command = load(name)
+        missing += _not_built(f"lictor {name}", command)
+        if not command.hidden:
+            parts += _section(f"lictor {name}", command, "##")
+    parts += ["## Consul's commands that are not built", "\n".join(missing)]
     return "\n\n".join(parts) + "\n"
+
+
+def _not_built(path, command):
+    if isinstance(command, NotBuilt):
+        yield f"- `{path}`: {command.reason}."
+    elif isinstance(command, Group):
+        for name, inner in sorted(command.commands.items()):
+            yield from _not_built(f"{path} {name}", inner)
 
 
 def _section(path, command, level):
     yield f"{level} {path}"
     if isinstance(command, Group):
         yield from _paragraphs(command.text)
-        for name, inner in sorted(command.commands.items()):
-            if not inner.hidden:
-                yield from _section(f"{path} {name}", inner, "###")
+        for name, inner in command.listed().items():
+            yield from _section(f"{path} {name}", inner, "###")
         return
     yield f"`{path} {command.usage}".rstrip() + "`"
     yield from _paragraphs(command.text)
