@@ -9,6 +9,7 @@ from functools import lru_cache, partial
 
 from prometheus_client.registry import CollectorRegistry
 
+from lictor import __version__
 from lictor.registry.agent.accessors import Accessors
 from lictor.registry.agent.acl_cache import ACLCache
 from lictor.registry.agent.audit_reporter import AuditReporter
@@ -17,7 +18,6 @@ from lictor.registry.agent.facade import AgentFacade
 from lictor.registry.agent.tokens import AgentTokens
 from lictor.registry.backend.interface import Backend
 from lictor.registry.http.api.table import GROUPS
-from lictor.registry.http.api.version import own_version
 from lictor.registry.http.docs.openapi import document
 from lictor.registry.http.routing.interfaces import (
     DNSExplainer,
@@ -105,7 +105,7 @@ class HTTPServer:
             intervals=Intervals(runtime.clock.now()),
             process=process,
             names=names,
-            openapi=lru_cache(lambda: document(self.router.rows, version=own_version())),
+            openapi=lru_cache(lambda: document(self.router.rows, version=__version__)),
             cache=self.cache,
             workers=self.workers,
             tokens=tokens,
