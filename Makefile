@@ -15,7 +15,7 @@ unexport PYTHONPATH
 # With this set, every agent that a test starts would recompile all modules, doubling its startup time.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help demo site test quick compose-test lint docs bench bench-proxy beside soak incidents lock clean
+.PHONY: help demo site test quick compose-test lint docs docs-site bench bench-proxy beside soak incidents lock clean
 .DEFAULT_GOAL := help
 
 help:  ## Show this list
@@ -45,6 +45,10 @@ lint: $(STAMP)  ## Check format, lint, types and imports only
 
 docs: $(STAMP)  ## Regenerate the reference pages: commands, configuration, HTTP API, metrics
 	PYTHONPATH=tests $(BIN)/python -m docgen
+
+docs-site: $(STAMP)  ## Build the manual as a site in build/site; `.venv/bin/mkdocs serve` then shows it
+	@$(BIN)/pip install --quiet --disable-pip-version-check -c requirements.lock -e '.[docs]'
+	NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build
 
 bench: $(STAMP)  ## Run all benchmarks, compared with a real Consul; fails on a missed target (ARGS=--quick)
 	@tests/acceptance/get_peers.sh || true
@@ -93,7 +97,7 @@ beside: $(STAMP)  ## Compare Lictor with a real Consul on generated API requests
 lock: $(STAMP)  ## Regenerate requirements.lock with the newest compatible versions
 	rm -rf $(VENV)-lock
 	$(PYTHON) -m venv $(VENV)-lock
-	$(VENV)-lock/bin/pip install --quiet -e '.[image,dev,bench,bench-proxy,soak]'
+	$(VENV)-lock/bin/pip install --quiet -e '.[image,dev,docs,bench,bench-proxy,soak]'
 	$(VENV)-lock/bin/pip freeze --all --exclude pip --exclude-editable --exclude lictor | grep -v '^#' > requirements.lock
 	rm -rf $(VENV)-lock
 

@@ -33,8 +33,11 @@ from prometheus_client.parser import text_string_to_metric_families
 from support.markdown import FENCE, ROOT, blocks
 from support.polling import attempts
 
+from lictor import __version__
 from lictor.cli.main import run
+from lictor.registry.model.format_version import FORMAT_VERSION
 
+MKDOCS = ROOT / "mkdocs.yml"
 PAGES = sorted([ROOT / "README.md", *(ROOT / "docs").rglob("*.md")])
 
 TIMEOUT = 10.0
@@ -220,9 +223,9 @@ def anchors(page: Path) -> set[str]:
 
 
 def test_links_lead_to_existing_pages_and_headings():
-    known = {page: anchors(page) for page in [*PAGES, ROOT / "CONTRIBUTING.md"]}
+    known = {page: anchors(page) for page in [*PAGES, *ROOT.glob("*.md")]}
     broken = []
-    for page in [*PAGES, ROOT / "CHANGES.md", ROOT / "CONTRIBUTING.md"]:
+    for page in known:
         for path, anchor in re.findall(r"\]\(([^):#\s]*)(?:#([^)\s]+))?\)", page.read_text()):
             target = (page.parent / path).resolve() if path else page
             if not target.exists() or (anchor and anchor not in known[target]):
@@ -230,9 +233,19 @@ def test_links_lead_to_existing_pages_and_headings():
     assert broken == []
 
 
-def test_the_readme_lists_every_page():
-    table = (ROOT / "README.md").read_text().split("## Documentation")[1]
-    assert [page.name for page in ROOT.glob("docs/*.md") if f"({titled(page)})" not in table] == []
+def test_every_page_is_in_the_navigation():
+    listed = set(re.findall(r"[\w/.-]+\.md", str(yaml.safe_load(MKDOCS.read_text())["nav"])))
+    decisions = re.findall(r"\]\((.*)\)", (ROOT / "docs/decisions/index.md").read_text())
+    listed.update(f"decisions/{name}" for name in decisions)
+    pages = {page.relative_to(ROOT / "docs").as_posix() for page in ROOT.glob("docs/**/*.md")}
+    assert pages - listed == set(), "add a line to `nav` in mkdocs.yml, or to decisions/index.md"
+
+
+def test_the_changes_and_the_formats_have_this_version():
+    assert (
+        re.findall(r"^## (\S+)", (ROOT / "CHANGES.md").read_text(), re.MULTILINE)[0] == __version__
+    )
+    assert f"| {__version__} | {FORMAT_VERSION} |" in (ROOT / "docs/formats.md").read_text()
 
 
 @pytest.mark.slow
