@@ -30,9 +30,9 @@ markdown_extensions:
 
 nav:
   - Home: index.md
-#  - Tutorials:
-#      - tutorials/discovery.md
-#      - tutorials/mesh.md
+  - Tutorials:
+      - tutorials/discovery.md
+      - tutorials/mesh.md
   - How-to guides:
       - Run a cluster:
           - production.md

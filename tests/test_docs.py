@@ -1,9 +1,9 @@
 """The examples in README.md and docs/ work, links resolve, and generated pages are current.
 
-In a console block, a line that starts with ``$`` is a command (a backslash continues it). The other
-lines are its output, in which ``...`` matches anything. Blocks run in order against one shared
-agent; the ACL page has its own. Commands that cannot run here (``make``, ``docker compose``,
-daemons) are only checked for valid targets and flags.
+In a console block, a line that starts with ``$`` is a command. The other lines are its output, in
+which ``...`` matches anything. An ``hcl`` block that begins with ``# NAME.hcl`` is saved as that
+file. Blocks run in order against one shared agent; the ACL page has its own. Commands that cannot
+run here (``make``, ``docker compose``, daemons) are only checked for valid targets and flags.
 """
 
 from __future__ import annotations
@@ -19,7 +19,6 @@ import time
 import urllib.request
 from collections.abc import Iterator
 from contextlib import suppress
-from dataclasses import dataclass
 from functools import cache
 from itertools import takewhile
 from pathlib import Path
@@ -30,8 +29,9 @@ from acceptance import programs
 from acceptance.processes import MESH, Agent, lictor_command, new_agent
 from docgen import GENERATED, metrics
 from prometheus_client.parser import text_string_to_metric_families
-from support.markdown import FENCE, ROOT, blocks
+from support.markdown import FENCE, ROOT, Command, blocks, commands, matches, steps
 from support.polling import attempts
+from support.shell_path import path_with_programs
 
 from lictor import __version__
 from lictor.cli.main import run
@@ -42,29 +42,6 @@ PAGES = sorted([ROOT / "README.md", *(ROOT / "docs").rglob("*.md")])
 
 TIMEOUT = 10.0
 """Seconds to wait for the documented output: the catalog is updated after the agent."""
-
-
-@dataclass(frozen=True)
-class Command:
-    """One command of a page and its documented output."""
-
-    text: str
-    output: str
-    line: int
-
-
-def commands(page: Path) -> Iterator[Command]:
-    for first, block in blocks(page, "console"):
-        assert block.startswith("$ "), f"{page.name}:{first}: no command"
-        number = first
-        for part in re.split(r"^\$ ", block, flags=re.MULTILINE)[1:]:
-            text, rest = [], part.splitlines()
-            while rest:
-                text.append(rest.pop(0))
-                if not text[-1].endswith("\\"):
-                    break
-            yield Command("\n".join(text), "\n".join(rest), number)
-            number += part.count("\n")
 
 
 def titled(page: Path) -> str:
@@ -78,7 +55,11 @@ def with_requirements(page: Path) -> object:
     return pytest.param(page, marks=[getattr(pytest.mark, f"needs_{name}") for name in names])
 
 
-WITH_COMMANDS = [with_requirements(page) for page in PAGES if any(blocks(page, "console"))]
+WITH_COMMANDS = [
+    with_requirements(page)
+    for page in PAGES
+    if any(blocks(page, "console")) and page.parent.name != "tutorials"
+]  # those start their own agents, and have their own tests
 WITH_PYTHON = [
     page for page in PAGES if any(blocks(page, "python")) and page.name != "raft.md"
 ]  # that one asks for ports and is run by test_docs_raft.py
@@ -115,25 +96,11 @@ def guarded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Agent]:
 
 @pytest.fixture(scope="module")
 def path_with_lictor(tmp_path_factory: pytest.TempPathFactory) -> str:
-    """A PATH on which ``lictor`` is this checkout's, and ``dig`` may be a fetched one."""
-    directory = tmp_path_factory.mktemp("bin")
-    scripts = {"lictor": lictor_command()}
-    if dig := programs.find("dig"):
-        libraries = programs.environment(dig).get("LD_LIBRARY_PATH", "")
-        scripts["dig"] = ["env", f"LD_LIBRARY_PATH={libraries}", dig]
-    for name, command in scripts.items():
-        (directory / name).write_text(f'#!/bin/sh\nexec {shlex.join(command)} "$@"\n')
-        (directory / name).chmod(0o755)
-    return f"{directory}{os.pathsep}{os.environ['PATH']}"
+    return path_with_programs(tmp_path_factory.mktemp("bin"))
 
 
 def with_ports(text: str, agent: Agent) -> str:
     return text.replace("8500", str(agent.ports.http)).replace("8600", str(agent.ports.dns))
-
-
-def matches(actual: str, expected: str) -> bool:
-    pattern = ".*".join(re.escape(part) for part in expected.strip().split("..."))
-    return re.fullmatch(pattern, actual.strip(), re.DOTALL) is not None
 
 
 @pytest.mark.acceptance
@@ -146,7 +113,7 @@ def test_console_blocks(page, request, path_with_lictor, tmp_path):
         "PYTHONSAFEPATH": "1",
         "CONSUL_HTTP_ADDR": agent.address,
     }
-    for command in commands(page):
+    for command in steps(page, tmp_path):
         if check_without_running(command, page):
             continue
         deadline = time.monotonic() + TIMEOUT  # noqa: TID251
