@@ -24,6 +24,7 @@ TASKS: Final[dict[str, dict[str, tuple[str, str]]]] = {
     "Get started": {
         "demo": ("demo", "Start a local demo cluster and give a tour of it"),
         "example": ("example", "Run an example HTTP service that registers itself"),
+        "init": ("init.command", "Write the files of a secured cluster, and create its tokens"),
         "agent": ("agent", "Run a Lictor agent"),
         "validate": ("validate", "Check configuration files without starting an agent"),
         "version": ("version", "Print the version"),

@@ -44,6 +44,7 @@ class Command(click.Command):
         params: list[click.Parameter] | None = None,
         help: str | None = None,
         hidden: bool = False,
+        interspersed: bool = False,
     ) -> None:
         super().__init__(
             name, callback=callback, params=params, hidden=hidden, add_help_option=False
@@ -51,13 +52,15 @@ class Command(click.Command):
         self.usage = usage
         self.summary = summary
         self.http = http
+        self.interspersed = interspersed
+        """Whether flags may also follow the arguments."""
         self.flags = [*(one for one in self.params if isinstance(one, Flag)), *http.flags()]
         self.text = help or (callback.__doc__ if callback else "") or ""
 
     @override
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Parse ``args`` into the callback's parameters. Raises BadFlag."""
-        values, words = parse(self.flags, args)
+        values, words = parse(self.flags, args, interspersed=self.interspersed)
         own = {one.variable for one in self.flags if not one.http}
         ctx.params = {name: value for name, value in values.items() if name in own} | {
             "args": words
@@ -127,14 +130,25 @@ class Group(click.Group):
 
 
 def command(
-    name: str, *, usage: str = "[options]", summary: str = "", http: Http = Http.NONE
+    name: str,
+    *,
+    usage: str = "[options]",
+    summary: str = "",
+    http: Http = Http.NONE,
+    interspersed: bool = False,
 ) -> Callable[[Callable[..., Any]], Command]:
     """Decorator for a command outside any group."""
 
     def make(function: Callable[..., Any]) -> Command:
         params = list(reversed(function.__dict__.pop("__click_params__", [])))
         return Command(
-            name, usage=usage, summary=summary, http=http, callback=function, params=params
+            name,
+            usage=usage,
+            summary=summary,
+            http=http,
+            callback=function,
+            params=params,
+            interspersed=interspersed,
         )
 
     return make

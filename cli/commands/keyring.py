@@ -46,8 +46,13 @@ def keygen(args: tuple[str, ...]) -> None:
 
     $ lictor keygen
     """
+    echo(new_key())
+
+
+def new_key() -> str:
+    """A random gossip key, in base64."""
     # secrets, not a Runtime's rng: a key must never come from a seed
-    echo(b64encode(secrets.token_bytes(KEY_BYTES)).decode())
+    return b64encode(secrets.token_bytes(KEY_BYTES)).decode()
 
 
 @command("keyring", http=Http.CLIENT)

@@ -13,6 +13,7 @@ from datetime import datetime, timedelta
 from typing import Final, TypeAlias
 
 from cryptography import x509
+from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.asymmetric.types import CertificatePublicKeyTypes
@@ -80,14 +81,22 @@ def make_authority(
     return _pair(builder.sign(key, hashes.SHA256()), key)
 
 
-def issue(authority: Pair, spec: CertificateSpec, *, days: int, now: datetime) -> Pair:
-    """A certificate signed by ``authority``, valid for ``days``.
+def issue(
+    authority: Pair,
+    spec: CertificateSpec,
+    *,
+    days: int,
+    now: datetime,
+    key_pem: bytes | None = None,
+) -> Pair:
+    """A certificate signed by ``authority``, valid for ``days``, for ``key_pem`` or a new key.
 
     Raises:
-        CannotIssue: the CA cannot be parsed, does not match its key, or is not a CA.
+        CannotIssue: the CA cannot be parsed, does not match its key, or is not a CA; or
+            ``key_pem`` is unusable.
     """
     issuer, issuer_key = _read(authority)
-    key = ec.generate_private_key(ec.SECP256R1())
+    key = ec.generate_private_key(ec.SECP256R1()) if key_pem is None else _read_key(key_pem, "its")
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, spec.names[0])])
     serial = x509.random_serial_number()
     builder = _builder(name, issuer.subject, key.public_key(), serial, days=days, now=now)
@@ -104,17 +113,32 @@ def issue(authority: Pair, spec: CertificateSpec, *, days: int, now: datetime) -
     return _pair(builder.sign(issuer_key, hashes.SHA256()), key)
 
 
+def expiry_under(authority: bytes, certificate: bytes) -> datetime | None:
+    """When ``certificate`` expires; ``None`` unless the CA ``authority`` has signed it."""
+    try:
+        issued = x509.load_pem_x509_certificate(certificate)
+        issued.verify_directly_issued_by(x509.load_pem_x509_certificate(authority))
+    except (ValueError, TypeError, InvalidSignature):
+        return None
+    return issued.not_valid_after_utc
+
+
+def _read_key(pem: bytes, whose: str) -> ec.EllipticCurvePrivateKey:
+    try:
+        key = serialization.load_pem_private_key(pem, password=None)
+    except (ValueError, TypeError) as error:
+        raise CannotIssue(f"Failed to parse {whose} key: {error}") from error
+    if not isinstance(key, ec.EllipticCurvePrivateKey):
+        raise CannotIssue(f"{whose[0].upper()}{whose[1:]} key is not an elliptic curve key")
+    return key
+
+
 def _read(authority: Pair) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey]:
     try:
         certificate = x509.load_pem_x509_certificate(authority.certificate)
     except ValueError as error:
         raise CannotIssue(f"Failed to parse the CA's certificate: {error}") from error
-    try:
-        key = serialization.load_pem_private_key(authority.key, password=None)
-    except (ValueError, TypeError) as error:
-        raise CannotIssue(f"Failed to parse the CA's key: {error}") from error
-    if not isinstance(key, ec.EllipticCurvePrivateKey):
-        raise CannotIssue("The CA's key is not an elliptic curve key")
+    key = _read_key(authority.key, "the CA's")
     if _der(key.public_key()) != _der(certificate.public_key()):
         raise CannotIssue("The CA's key does not belong to its certificate")
     try:

@@ -178,9 +178,11 @@ def flag(
 
 
 def parse(
-    flags: Iterable[Flag], arguments: Sequence[str]
+    flags: Iterable[Flag], arguments: Sequence[str], *, interspersed: bool = False
 ) -> tuple[dict[str, object], tuple[str, ...]]:
     """Split ``arguments`` into flag values, by parameter name, and positional arguments.
+
+    With ``interspersed``, only ``--`` ends the flags.
 
     Raises:
         BadFlag: an unknown flag, a missing value, or one of the wrong type.
@@ -189,16 +191,20 @@ def parse(
     single = {one.variable: one.fallback for one in known.values() if not one.multiple}
     many: dict[str, list[object]] = {one.variable: [] for one in known.values() if one.multiple}
     rest = list(arguments)
-    while rest and len(rest[0]) > 1 and rest[0].startswith("-"):
+    words: list[str] = []
+    while rest and (interspersed or not words):
         argument = rest.pop(0)
         if argument == "--":
             break
+        if argument == "-" or not argument.startswith("-"):
+            words.append(argument)
+            continue
         one, text = _flag_and_text(known, argument, rest)
         if one.multiple:
             many[one.variable].append(one.read(text))
         else:
             single[one.variable] = one.read(text)
-    return single | {name: tuple(values) for name, values in many.items()}, tuple(rest)
+    return single | {name: tuple(values) for name, values in many.items()}, (*words, *rest)
 
 
 def _flag_and_text(known: dict[str, Flag], argument: str, rest: list[str]) -> tuple[Flag, str]:

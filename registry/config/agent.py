@@ -129,6 +129,13 @@ class AgentConfig(Section, frozen=True):
         ),
     ] = 0
     version: Annotated[str, Key("The Consul version reported to clients.")] = COMPATIBLE_VERSION
+    file_relative_paths: Annotated[
+        bool,
+        Key(
+            "In this file, `data_dir`, `log_file`, `pid_file` and the paths under `tls` are "
+            "relative to its directory, not to the working directory."
+        ),
+    ] = False
     pid_file: Annotated[str, Key("Write the process id here.")] = ""
     disable_host_node_id: Annotated[
         bool, ignored("A node ID is never derived from the host.", unless=(True,))

@@ -15,10 +15,20 @@ from .agent import AgentConfig
 from .decode import decode
 from .definitions import CHECK, SERVICE
 from .ignored_settings import no_effect
-from .legacy import LEGACY, put, take
+from .legacy import LEGACY, lookup, put, take
 from .schema import Kind, ListOf, MapOf, Shape, shape_of
 
 FORMATS: Final = ("hcl", "json")
+
+_PATHS: Final = (
+    *("data_dir", "log_file", "pid_file"),
+    *(
+        f"tls.{interface}.{name}"
+        for interface in ("defaults", "internal_rpc", "https", "grpc")
+        for name in ("ca_file", "ca_path", "cert_file", "key_file")
+    ),
+)
+"""The settings that ``file_relative_paths`` applies to."""
 
 
 def _file_shape() -> Shape:
@@ -75,8 +85,19 @@ def collect(
                     "or config format must be set"
                 )
                 continue
-            found.append(parse(content, source=name, kind=kind, warn=warn))
+            settings = parse(content, source=name, kind=kind, warn=warn)
+            if settings.get("file_relative_paths"):
+                _anchor(settings, Path(name).absolute().parent)
+            found.append(settings)
     return found
+
+
+def _anchor(settings: dict[str, Any], directory: Path) -> None:
+    """Resolves the relative paths of one file against ``directory``."""
+    for setting in _PATHS:
+        if value := lookup(settings, setting):
+            slash = "/" if value.endswith("/") else ""  # which makes log_file a directory
+            put(settings, setting, f"{directory / value}{slash}")
 
 
 def path_format(name: str) -> str | None:

@@ -1,0 +1,1 @@
+"""``lictor init``: a folder for each host of a secured cluster, and its tokens."""

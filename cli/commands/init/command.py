@@ -1,0 +1,196 @@
+"""``lictor init``: its flags, and what it prints."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator, Sequence
+from datetime import UTC, datetime
+from pathlib import Path
+from random import SystemRandom
+from typing import TYPE_CHECKING
+
+from lictor.cli.commands.base import command, limit_arguments
+from lictor.cli.commands.keyring import new_key
+from lictor.cli.console.errors import Failure, UsageError
+from lictor.cli.console.flags import BOOL, DURATION, TEXT, flag, text_named
+from lictor.cli.console.terminal import echo
+
+from .inventory import Host, Inventory, new_inventory, parse_host, with_hosts
+
+if TYPE_CHECKING:
+    from .directory import Directory
+    from .plan import Plan
+
+HOST = text_named("name=address")
+
+
+@command("init", usage="DIR [options]", interspersed=True)
+@flag("-server", HOST, "A server, and its IP address or host name. May be repeated.", multiple=True)
+@flag("-client", HOST, "A client agent, likewise. May be repeated.", multiple=True)
+@flag(
+    "-datacenter",
+    TEXT,
+    "The datacenter of these hosts; by default dc1, or the first one in DIR. Later ones are"
+    " federated with the first.",
+    default="",
+)
+@flag("-renew", BOOL, "Renew all certificates, not only those that expire within 90 days.")
+@flag("-finish", BOOL, "Create the tokens in the running cluster, and check each new agent.")
+@flag(
+    "-timeout",
+    DURATION,
+    "With -finish, how long to wait for a leader, and then for the agents.",
+    default=30.0,
+)
+def init(
+    args: tuple[str, ...],
+    server: tuple[str, ...],
+    client: tuple[str, ...],
+    datacenter: str,
+    renew: bool,
+    finish: bool,
+    timeout: float,
+) -> None:
+    """Writes a folder for each host of a secured cluster.
+
+    The agents get verified TLS, a gossip key, default deny, the mesh and the UI.
+    Copy DIR/NAME to its host, and run `lictor agent -config-dir` on it. Then run
+    -finish. Run it again to add hosts or a datacenter, or to renew certificates:
+    it overwrites no secret and no file that you have edited.
+
+    $ lictor init cluster -server s1=10.0.0.1 -server s2=10.0.0.2 -server s3=10.0.0.3
+    $ lictor init cluster -client app=app.example.com
+    $ lictor init -finish cluster
+    $ lictor init cluster -datacenter dc2 -server t1=10.1.0.1
+
+    On one machine, use the addresses 127.0.0.1, 127.0.0.2 and so on.
+    """
+    from .directory import Directory  # loads OpenSSL, which -h does not need
+
+    if not args or not args[0]:
+        raise UsageError("Error: the directory is missing")
+    limit_arguments(args, 1, prefix="Error: ")
+    if finish and (server or client or datacenter or renew):
+        raise Failure("Error: -finish takes no hosts and no -renew; run it once the agents run")
+    if datacenter and not (server or client):
+        raise Failure("Error: -datacenter needs a -server or a -client")
+    if timeout <= 0:
+        raise Failure("Error: -timeout must be positive")
+    directory = Directory(Path(args[0]))
+    try:
+        with directory.locked():
+            if finish:
+                _finish(directory, timeout)
+            else:
+                _write(directory, server, client, datacenter.lower(), renew=renew)
+    except OSError as error:
+        raise Failure(f"Error: {error.filename or args[0]}: {error.strerror}") from error
+
+
+def _write(
+    directory: Directory,
+    servers: Sequence[str],
+    clients: Sequence[str],
+    datacenter: str,
+    *,
+    renew: bool,
+) -> None:
+    from .plan import plan
+
+    rng = SystemRandom()
+    before = directory.inventory() or new_inventory(
+        datacenter or "dc1", gossip_key=new_key(), rng=rng
+    )
+    specs = [
+        parse_host(text, datacenter=datacenter or before.primary, is_server=is_server)
+        for texts, is_server in ((servers, True), (clients, False))
+        for text in texts
+    ]
+    after = with_hosts(before, specs, rng)
+    added = [host for host in after.hosts if host not in before.hosts]
+    for host in added:
+        directory.require_unused(directory.path / host.name)
+    planned = plan(
+        after,
+        directory=directory.path.resolve(),
+        read=directory.read,
+        named={spec.name for spec in specs},
+        renew=renew,
+        now=datetime.now(UTC),
+    )
+    directory.write(planned.files)
+    echo(*_changes(directory.path, added, planned), *planned.notes, *_cautions(after, added))
+    echo(*_next_steps(directory.path, after, added, planned))
+
+
+def _finish(directory: Directory, timeout: float) -> None:
+    from .finish import finish
+    from .plan import METRICS, OPERATOR
+
+    if (inventory := directory.inventory()) is None:
+        raise Failure(f"Error: {directory.path} has no cluster; write one with -server first")
+    finish(directory, inventory, timeout=timeout)
+    environment = str(directory.path / OPERATOR)
+    if "/" not in environment:  # a shell would search PATH for it
+        environment = f"./{environment}"
+    echo(
+        f"The cluster is ready. Prometheus scrapes it with {directory.path / METRICS}.",
+        "",
+        "Next:",
+        f"  . {shlex.quote(environment)}",
+        "  lictor doctor",
+    )
+
+
+def _changes(directory: Path, added: Sequence[Host], planned: Plan) -> Iterator[str]:
+    for host in added:
+        yield f"Wrote {directory / host.name}: {host.role} at {host.address} in {host.datacenter}"
+    new = {host.name for host in added}
+    for file in planned.files:
+        if file.path.partition("/")[0] not in new:
+            yield f"{'Updated' if file.replaces else 'Wrote'} {directory / file.path}"
+    if not planned.files:
+        yield f"Nothing to write in {directory}"
+
+
+def _cautions(inventory: Inventory, added: Sequence[Host]) -> Iterator[str]:
+    for datacenter in {host.datacenter for host in added if host.is_server}:
+        if (count := len(inventory.servers(datacenter))) % 2 == 0:
+            yield (
+                f"{datacenter} has {count} servers, which tolerate no more failures than "
+                f"{count - 1}. Three or five are usual."
+            )
+    if by_name := [host.name for host in added if host.ip is None]:
+        yield (
+            f"{', '.join(by_name)}: an agent that is given by host name binds its host's private "
+            "IPv4 address. For another, edit bind_addr in its agent.hcl."
+        )
+
+
+def _next_steps(
+    directory: Path, inventory: Inventory, added: Sequence[Host], planned: Plan
+) -> Iterator[str]:
+    pending = [host for host in inventory.hosts if host.name not in inventory.finished.hosts]
+    is_local = inventory.hosts[0].is_loopback
+    updated = [file.path for file in planned.files if file.replaces and "/" in file.path]
+    if pending or updated:
+        yield from ("", "Next:")
+    if any(path.endswith(".hcl") for path in updated) and not is_local:
+        yield "  Copy each updated cluster.hcl to its host. An agent reads it at its next start."
+    if any(path.endswith(".pem") for path in updated):
+        copy = "Run" if is_local else "Copy each updated tls folder to its host, and run"
+        yield f"  {copy} `lictor reload` for that agent, or send it SIGHUP."
+    if not pending:
+        return
+    if is_local:
+        yield "  Start the agents. Each keeps its data in data/ of its folder."
+        for host in pending:
+            yield f"    lictor agent -config-dir {shlex.quote(str(directory / host.name))} &"
+    else:
+        yield f"  Copy these folders to their hosts: {', '.join(host.name for host in pending)}."
+        yield "  Start each agent as the owner of its folder. It keeps its data in data/ there."
+        yield "    lictor agent -config-dir FOLDER"
+    yield "  Then, here:"
+    yield f"    lictor init -finish {shlex.quote(str(directory))}"
+    if len(added) == len(inventory.hosts):
+        yield f"  Keep {directory} private, and back it up: it has the CA's key and all tokens."

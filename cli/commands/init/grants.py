@@ -1,0 +1,37 @@
+"""The tokens of a cluster, each with the least permissions for its job. Sans-IO."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, Final
+
+from .inventory import Inventory, Token
+
+METRICS_POLICY: Final = "lictor-metrics"
+REPLICATION_POLICY: Final = "lictor-replication"
+POLICIES: Final = {
+    METRICS_POLICY: 'agent_prefix "" { policy = "read" }',
+    REPLICATION_POLICY: 'acl = "write"',
+}
+"""Rules by policy name."""
+
+
+def tokens(inventory: Inventory) -> Iterator[dict[str, Any]]:
+    """The body of ``PUT /v1/acl/token`` for each token."""
+    yield _body(inventory.metrics, "Metrics", Policies=[{"Name": METRICS_POLICY}])
+    for datacenter, token in inventory.replication.items():
+        yield _body(token, f"Replication to {datacenter}", Policies=[{"Name": REPLICATION_POLICY}])
+    for host in inventory.hosts:
+        node = {"NodeName": host.name, "Datacenter": host.datacenter}
+        yield _body(host.agent, f"Agent {host.name}", NodeIdentities=[node])
+        dns = {"TemplateName": "builtin/dns"}
+        yield _body(host.dns, f"DNS of {host.name}", TemplatedPolicies=[dns])
+
+
+def _body(token: Token, description: str, **links: object) -> dict[str, Any]:
+    return {
+        "AccessorID": token.accessor,
+        "SecretID": token.secret,
+        "Description": f"{description} (lictor init)",
+        **links,
+    }
