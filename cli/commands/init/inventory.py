@@ -160,8 +160,10 @@ def with_hosts(inventory: Inventory, specs: Sequence[HostSpec], rng: Random) -> 
         named.add(key)
         fields = msgspec.structs.astuple(spec)
         if (known := hosts.get(key)) is None:
-            tokens = {kind: _new_token(rng) for kind in ("agent", "dns", "recovery")}
-            hosts[key] = Host(**msgspec.structs.asdict(spec), **tokens)
+            agent, dns, recovery = (_new_token(rng) for _ in range(3))
+            hosts[key] = Host(
+                **msgspec.structs.asdict(spec), agent=agent, dns=dns, recovery=recovery
+            )
         elif msgspec.structs.astuple(known)[: len(fields)] != fields:
             raise Failure(
                 f"Error: the name {spec.name} is taken by the {known.role} {known.name} "
