@@ -1,90 +1,61 @@
-"""Sessions that a command holds and renews while it runs. ``lease.py`` explains the timing."""
+"""A session that a command holds, and the locks on it: the client's core, run in threads."""
 
 from __future__ import annotations
 
 import threading
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager, suppress
-from typing import Final
+from contextlib import closing, contextmanager
+from typing import TypeVar
 
-import msgspec
-
-from lictor.client.core.lease import TIMING, Lease, Timing
-from lictor.client.errors import AgentError, Refused
+from lictor.client.core.lease import TIMING, Timing
+from lictor.client.core.locks import Exclusion
+from lictor.client.core.sessions import RenewedSession
+from lictor.client.core.steps import Steps
 from lictor.client.http.blocking import HTTPClient
+from lictor.client.threads import ThreadDriver
 from lictor.runtime.watchdog import now
 
-DESTROY_TIMEOUT: Final = 3.0
-"""Seconds. A session that cannot be destroyed expires."""
-
-
-class Identified(msgspec.Struct, frozen=True, rename="pascal"):
-    """The session ID in a create or renew response."""
-
-    id: str = msgspec.field(name="ID")
+T = TypeVar("T")
 
 
 class Session:
     """A session and its lease on the local clock. Thread-safe."""
 
-    def __init__(self, agent: HTTPClient, identity: str, timing: Timing, *, sent: float) -> None:
-        self.id = identity
-        self._agent = agent
+    def __init__(self, driver: ThreadDriver, renewed: RenewedSession, timing: Timing) -> None:
+        self.id = renewed.id
+        self._driver = driver
+        self._renewed = renewed
         self._timing = timing
-        self._lease = Lease(timing, sent=sent)
-        self._changed = threading.Condition()
 
     @property
     def expires(self) -> float:
         """The instant from which nothing may rely on the session."""
-        return self._lease.expires
+        return self._renewed.lease.expires
 
     def is_lost(self) -> bool:
         """Whether the session may be gone. After :meth:`begin_use` that is final."""
-        with self._changed:
-            return self._lease.is_lost(now())
+        return self._renewed.lease.is_lost(now())
+
+    def run(self, steps: Steps[T]) -> T:
+        """The result of an operation of a lock. Raises AgentError."""
+        return self._driver.run(steps)
 
     def begin_use(self) -> None:
-        """Wait for a recent renewal, because the response to an acquisition may be long delayed.
+        """Wait for a recent renewal. Raises AgentError."""
+        self.run(self._renewed.begin_use(until=now() + self._timing.ttl))
 
-        Raises:
-            AgentError: no renewal is confirmed.
-        """
-        lease = self._lease
-        with self._changed:
-            self._changed.wait_for(
-                lambda: lease.revoked or lease.begin_use(now()), self._timing.ttl
-            )
-            if not lease.begin_use(now()):
-                raise AgentError("the session could not be renewed")
+    def monitor(self, exclusion: Exclusion, *, retries: int) -> threading.Event:
+        """An event that is set when ``exclusion`` is lost, or if its monitor ends otherwise."""
+        lost = threading.Event()
 
-    def keep_renewed(self, ended: threading.Event) -> None:
-        """Renew until ``ended``. Each attempt has its own thread, so a hung one delays no other."""
-        while not ended.wait(self._timing.retry) and not self._lease.revoked:
-            if self._lease.is_due(now()):
-                threading.Thread(target=self._renew, daemon=True).start()
+        def watch() -> Steps[None]:
+            try:
+                yield from exclusion.wait_for_loss(retries=retries)
+            finally:
+                lost.set()
 
-    def _renew(self) -> None:
-        sent = now()
-        try:
-            path = f"/v1/session/renew/{self.id}"
-            answer = self._agent.request("PUT", path, timeout=self._timing.ttl / 2)
-            renewed = answer.decode(list[Identified])
-        except AgentError as error:  # the lease expires unless a later attempt succeeds
-            if isinstance(error, Refused) and error.status == 404:
-                with self._changed:
-                    self._lease.revoked = True
-                    self._changed.notify_all()
-            return
-        if Identified(self.id) in renewed:
-            with self._changed:
-                self._lease.confirm(sent=sent, now=now())
-                self._changed.notify_all()
-
-
-def lock_options(timing: Timing) -> dict[str, object]:
-    """The session options that let a lock holder stop in time; see ``lease.py``."""
-    return {"Checks": [], "NodeChecks": [], "LockDelay": f"{timing.lock_delay:g}s"}
+        self._driver.follow(watch)
+        return lost
 
 
 @contextmanager
@@ -104,18 +75,11 @@ def session(
     Raises:
         AgentError: it cannot be created.
     """
-    body = {"Name": name, "TTL": f"{timing.ttl:g}s", **(more or {})}
+    fields = {"Name": name, **(more or {})}
     if behavior != "release":  # the default
-        body["Behavior"] = behavior
-    sent = now()
-    identity = agent.put("/v1/session/create", body=body).decode(Identified).id
-    held = Session(agent, identity, timing, sent=sent)
-    ended = threading.Event()
-    threading.Thread(target=held.keep_renewed, args=(ended,), daemon=True).start()
-    try:
-        yield held
-    finally:
-        ended.set()
-        # If the agent is unreachable, the session expires by its TTL.
-        with suppress(AgentError):
-            agent.request("PUT", f"/v1/session/destroy/{identity}", timeout=DESTROY_TIMEOUT)
+        fields["Behavior"] = behavior
+    with (
+        closing(ThreadDriver(agent)) as driver,
+        driver.hold(RenewedSession(fields, timing)) as renewed,
+    ):
+        yield Session(driver, renewed, timing)

@@ -1,4 +1,4 @@
-"""The blocking query loop of a watch."""
+"""The loop of a watch, with the retries and messages of Consul's."""
 
 from __future__ import annotations
 
@@ -6,13 +6,15 @@ import threading
 from collections.abc import Callable
 from typing import Any, Final
 
-from lictor.client.errors import AgentError, Refused, parsing_response
+from lictor.client.core.requests import Read
+from lictor.client.core.response import Response
+from lictor.client.core.watch import BlockingQuery
+from lictor.client.errors import AgentError, Refused
 from lictor.client.http.blocking import HTTPClient
+from lictor.client.threads import ThreadGroup
 
-from .locks import POLL_TIMEOUT
 from .watch_plans import View
 
-MAX_INDEX_DIGITS: Final = 20
 RETRY: Final = 5.0
 MAX_RETRY: Final = 180.0
 """Seconds. The n-th consecutive failure waits n squared times :data:`RETRY`."""
@@ -32,13 +34,12 @@ class Watcher:
         on_error: Callable[[str], None],
         ended: threading.Event | None = None,
     ) -> None:
-        self._agent = agent
+        self._group = ThreadGroup(agent)
         self._view = view
         self._on_error = on_error
         self._ended = ended or threading.Event()
-        self._since = ""
-        """The index or hash of the last response; empty if there is none."""
-        self._last: Any = ...
+        read = Read(view.path, self._parse, view.query, self._is_key)
+        self._query = BlockingQuery(read, wait=None, by_hash=view.by_hash)
 
     def next(self) -> tuple[str, Any]:
         """Wait for the next change; the first call returns at once.
@@ -49,7 +50,7 @@ class Watcher:
         failures = 0
         while not self._ended.is_set():
             try:
-                since, value = self._poll()
+                is_new = self._group.run(self._query.poll())
             except AgentError as error:
                 failures += 1
                 delay = min(RETRY * failures**2, MAX_RETRY)
@@ -59,39 +60,16 @@ class Watcher:
                 pause(delay, self._ended)
                 continue
             failures = 0
-            if since == self._since:
-                continue
-            # An index that went backwards means that the state was replaced: start over.
-            was_reset = not self._view.by_hash and int(since) < int(self._since or 0)
-            self._since = "" if was_reset else since
-            if value != self._last:
-                self._last = value
-                return ("0" if self._view.by_hash else since), value
+            if is_new:
+                return ("0" if self._view.by_hash else self._query.index), self._query.value
         return "0", None
+
+    def _parse(self, answer: Response) -> Any:
+        return None if self._is_key and answer.body == b"null" else self._view.shape(answer.body)
 
     @property
     def _is_key(self) -> bool:
         return self._view.path.startswith("/v1/kv/")
-
-    def _poll(self) -> tuple[str, Any]:
-        view = self._view
-        query = {**view.query, "hash" if view.by_hash else "index": self._since or None}
-        try:
-            answer = self._agent.get(view.path, query, timeout=POLL_TIMEOUT)
-        except Refused as refused:
-            if refused.status != 404 or not self._is_key:
-                raise
-            since, value = refused.index, None
-        else:
-            since = answer.content_hash if view.by_hash else answer.index
-            with parsing_response():
-                value = view.shape(answer.body)
-        if since in {"", "0"}:
-            # Without an index every query would return at once, in a busy loop.
-            raise AgentError("The answer has no index to watch from")
-        if not view.by_hash and not (since.isdecimal() and len(since) <= MAX_INDEX_DIGITS):
-            raise AgentError("Unexpected answer: its index is not a number")
-        return since, value
 
 
 def pause(duration: float, ended: threading.Event) -> None:

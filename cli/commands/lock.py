@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import subprocess
 import threading
+from math import inf
 from typing import Final
 
-from lictor.cli.api.locks import Exclusion, Lock, Semaphore
-from lictor.cli.api.sessions import Session, lock_options, session
+from lictor.cli.api.sessions import Session, session
 from lictor.cli.api.settings import Http
 from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.flags import BOOL, DURATION, INT, TEXT, flag
@@ -16,7 +16,10 @@ from lictor.cli.console.subprocess_runner import CannotStart, Subprocess
 from lictor.cli.console.terminal import echo, echo_error
 from lictor.cli.console.verbose import VerboseOutput
 from lictor.client.core.lease import TIMING
-from lictor.client.errors import AgentError
+from lictor.client.core.locks import Exclusion, Lock, Semaphore
+from lictor.client.core.sessions import lock_options
+from lictor.client.core.steps import limited
+from lictor.client.errors import AgentError, Unreachable
 from lictor.client.http.blocking import HTTPClient
 from lictor.runtime.watchdog import now
 
@@ -24,6 +27,8 @@ from .base import command
 
 CHILD_FAILED: Final = 2
 """The exit code of ``-child-exit-code``."""
+REQUEST_GRACE: Final = 0.5
+"""Seconds that a request may take beyond ``-timeout``."""
 HELD: Final = {"CONSUL_LOCK_HELD": "true", "LICTOR_LOCK_HELD": "true"}
 
 
@@ -78,17 +83,17 @@ def lock(
         session(agent, label, behavior=behavior, more=lock_options(TIMING), timing=TIMING) as held,
     ):
         if n == 1:
-            exclusion: Exclusion = Lock(agent, prefix, held.id, retries=monitor_retry)
+            exclusion: Exclusion = Lock(prefix, held.id)
             progress.log(f"Setting up lock at path: {exclusion.key}")
         else:
-            exclusion = Semaphore(agent, prefix, held.id, retries=monitor_retry, limit=n)
+            exclusion = Semaphore(prefix, held.id, limit=n)
             progress.log(f"Setting up semaphore (limit {n}) at prefix: {exclusion.prefix}")
         progress.log("Attempting lock acquisition")
-        _acquire(exclusion, timeout)
+        _acquire(exclusion, held, timeout)
         held.begin_use()
         # After an exception nothing is released: destroying the session starts the lock delay.
         failed = not _run(
-            exclusion,
+            held.monitor(exclusion, retries=monitor_retry),
             held,
             words,
             shell=shell,
@@ -97,7 +102,7 @@ def lock(
             interrupts=interrupts,
         )
         expired = now() >= held.expires
-        is_back = _release(exclusion, progress)
+        is_back = _release(exclusion, held, progress)
         if expired:
             raise Failure(f"Lock lost: its session could not be renewed for {TIMING.ttl:g}s")
     if not is_back:
@@ -105,38 +110,26 @@ def lock(
     return CHILD_FAILED if failed and child_exit_code else 0
 
 
-def _acquire(exclusion: Exclusion, timeout: float) -> None:
+def _acquire(exclusion: Exclusion, held: Session, timeout: float) -> None:
     """Acquire ``exclusion``, or give up after ``timeout`` seconds (0: never).
 
     Raises:
         Failure: the timeout expired.
         AgentError: the acquisition failed.
     """
-    cancelled, done = threading.Event(), threading.Event()
-    faults: list[Exception] = []
-
-    def acquire() -> None:
-        try:
-            exclusion.acquire(cancelled)
-        except Exception as error:  # noqa: BLE001  (raised below: a failure must not read as success)
-            faults.append(error)
-        finally:
-            done.set()
-
-    threading.Thread(target=acquire, daemon=True).start()
+    until = now() + (timeout or inf)
     try:
-        in_time = done.wait(min(timeout, threading.TIMEOUT_MAX) or None)
-    finally:
-        cancelled.set()
-    if faults:
-        raise faults[0]
-    if not in_time:
-        # The thread may still acquire the lock; destroying the session releases it.
-        raise Failure("Shutdown triggered or timeout during lock acquisition")
+        if held.run(limited(exclusion.acquire(until), until=until, grace=REQUEST_GRACE)):
+            return
+    except Unreachable:
+        if now() < until:
+            raise
+    # An unanswered request may still acquire the lock; destroying the session releases it.
+    raise Failure("Shutdown triggered or timeout during lock acquisition")
 
 
 def _run(
-    exclusion: Exclusion,
+    lost: threading.Event,
     held: Session,
     words: tuple[str, ...],
     *,
@@ -146,7 +139,6 @@ def _run(
     interrupts: SignalHandler,
 ) -> bool:
     """Run the child until it exits or the lock is lost; return whether it succeeded."""
-    lost = exclusion.monitor()
     child: Subprocess | None = None
     reason = ""
     try:
@@ -189,15 +181,15 @@ def _run(
     return fault is None or bool(reason)  # a child that we stopped has not failed
 
 
-def _release(exclusion: Exclusion, progress: VerboseOutput) -> bool:
+def _release(exclusion: Exclusion, held: Session, progress: VerboseOutput) -> bool:
     """Release ``exclusion`` and delete its key if unused; return whether neither failed."""
     try:
-        exclusion.release()
+        held.run(exclusion.release())
     except AgentError as error:
         echo_error(f"Lock release failed: {error}")
         return False
     try:
-        removed = exclusion.clean_up()
+        removed = held.run(exclusion.clean_up())
     except AgentError as error:
         echo_error(f"Lock cleanup failed: {error}")
         return False

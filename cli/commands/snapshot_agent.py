@@ -8,12 +8,13 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from lictor.cli.api.locks import Lock
-from lictor.cli.api.sessions import Session, lock_options, session
+from lictor.cli.api.sessions import Session, session
 from lictor.cli.console.errors import Failure
 from lictor.cli.console.signals import until_interrupted
 from lictor.cli.console.terminal import echo, echo_error
 from lictor.client.core.lease import TIMING
+from lictor.client.core.locks import Lock
+from lictor.client.core.sessions import lock_options
 from lictor.client.errors import AgentError
 from lictor.client.http.blocking import HTTPClient
 from lictor.registry.snapshots.schedule import Schedule, file_name, made_at
@@ -59,7 +60,7 @@ class SnapshotRunner:
                     with session(
                         agent, SESSION_NAME, behavior="release", more=lock_options(TIMING)
                     ) as held:
-                        lock = Lock(agent, lock_key, held.id, retries=LOCK_RETRIES)
+                        lock = Lock(lock_key, held.id)
                         self._lead(lock, held, max_failures)
                 except AgentError as error:
                     echo_error(f"Lock not held: {error}")
@@ -67,10 +68,10 @@ class SnapshotRunner:
 
     def _lead(self, lock: Lock, held: Session, max_failures: int) -> None:
         echo(f"Waiting for the lock at {lock.key}")
-        lock.acquire(threading.Event())
+        held.run(lock.acquire())
         held.begin_use()
         echo("Lock held, saving snapshots")
-        lost = lock.monitor()
+        lost = held.monitor(lock, retries=LOCK_RETRIES)
         failures = 0
         try:
             while not (lost.is_set() or held.is_lost()) and failures < max(1, max_failures):
@@ -83,4 +84,4 @@ class SnapshotRunner:
                 interval = self._schedule.interval
                 lost.wait(min(RETRY, interval) if failures else interval)
         finally:
-            lock.release()
+            held.run(lock.release())

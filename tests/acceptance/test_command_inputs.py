@@ -27,8 +27,9 @@ from support.soak import SOAK, sample
 from acceptance import processes
 from acceptance.processes import MESH
 from lictor.cli import main
-from lictor.cli.api import locks, watch_loop
+from lictor.cli.api import sessions, watch_loop
 from lictor.cli.commands import debug
+from lictor.client.core import locks
 from lictor.client.http.endpoint import Endpoint
 
 pytestmark = pytest.mark.slow
@@ -299,7 +300,7 @@ def run(words, answer, stdout=None):
         patch.setattr(locks, "RETRY", 0.0)
         patch.setattr(debug, "pause", lambda _: None)
         patch.setattr(watch_loop, "pause", give_up)
-        patch.setattr(locks.Exclusion, "monitor", lambda _: threading.Event())
+        patch.setattr(sessions.Session, "monitor", lambda *_, retries: threading.Event())
         patch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO()))
         patch.setenv("LICTOR_HTTP_TOKEN", TOKEN)
         patch.setenv("LICTOR_HTTP_ADDR", CLOSED_ADDRESS)

@@ -10,7 +10,7 @@ from typing import Any, Final, TypeVar
 
 import structlog
 
-from lictor.registry.errors import Gone, RegistryError
+from lictor.registry.errors import Gone, Refused, RegistryError, Unavailable
 from lictor.registry.http.routing import audited, datacenter
 from lictor.registry.http.routing.errors import StatusError, status_of
 from lictor.registry.http.routing.outcomes import Reply
@@ -150,6 +150,9 @@ def _failure(route: Route, error: RegistryError) -> Reply:
         headers = index_headers(0, known_leader=False, last_contact=0.0)
     if isinstance(error, Gone):
         headers["X-Lictor-Oldest-Index"] = str(error.oldest)
+    is_500 = status_of(error) == HTTPStatus.INTERNAL_SERVER_ERROR  # it does not tell these apart
+    if is_500 and route.method != "GET" and isinstance(error, Refused | Unavailable):
+        headers["X-Lictor-Outcome"] = "refused" if isinstance(error, Refused) else "unknown"
     if status_of(error) == HTTPStatus.TOO_MANY_REQUESTS:
         headers["Retry-After"] = str(retry_after(error))
     text = str(error)[:MAX_ERROR].encode("utf-8", "surrogateescape")

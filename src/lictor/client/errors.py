@@ -16,6 +16,9 @@ NO_LEADER: Final = ("No cluster leader", "No known Consul servers")
 class ClientError(Exception):
     """Base class of the errors of this package."""
 
+    is_transient = False
+    """Whether the same request may succeed later, with nothing changed by the caller."""
+
     @override
     def __reduce__(self) -> tuple[Any, ...]:
         """Copy without ``__init__``, so that a process pool can pass the error to its parent."""
@@ -45,9 +48,6 @@ class LockTimeout(ClientError, TimeoutError):
 
 class AgentError(ClientError):
     """A request to the agent failed."""
-
-    is_transient = False
-    """Whether the same request may succeed later, with nothing changed by the caller."""
 
 
 class Unreachable(AgentError):
@@ -89,7 +89,7 @@ class Refused(AgentError):
         self.body = body
         self.headers = headers or {}
         """By lower-case name."""
-        self.is_transient = status >= 500 or status == 429
+        self.is_transient = status == 429 or (status >= 500 and type(self) is not InvalidRequest)
 
     @property
     def index(self) -> str:
@@ -102,7 +102,7 @@ class Refused(AgentError):
 
 
 class InvalidRequest(Refused):
-    """The request is malformed or too large."""
+    """The request is malformed or too large, or a rule rejects the write."""
 
 
 class PermissionDenied(Refused):

@@ -4,12 +4,14 @@ from base64 import b64encode
 
 import pytest
 
-from lictor.cli.api import locks
-from lictor.cli.api.locks import LOCK_FLAGS, SEMAPHORE_FLAGS, Conflict, Lock, Semaphore
+from lictor.cli.api.sessions import Session
 from lictor.cli.console.errors import Failure
-from lictor.client.errors import Unreachable
+from lictor.client.core import locks
+from lictor.client.core.locks import LOCK_FLAGS, SEMAPHORE_FLAGS, Lock, Semaphore
+from lictor.client.errors import LockConflict, Unreachable
 from lictor.client.http.blocking import HTTPClient
 from lictor.client.http.settings import ConnectionSettings
+from lictor.client.threads import ThreadGroup
 
 SELF = {"Config": {}}
 
@@ -40,21 +42,29 @@ def _no_retry_delay(monkeypatch):
     monkeypatch.setattr(locks, "MONITOR_RETRY", 0.0)
 
 
-@pytest.fixture
-def never():
-    return threading.Event()
+class Driven:
+    """Runs each operation of a lock or a semaphore against an agent."""
+
+    def __init__(self, exclusion, http):
+        self._exclusion, self.http = exclusion, http
+
+    def __getattr__(self, name):
+        steps = getattr(self._exclusion, name)
+        return lambda *given, **named: ThreadGroup(self.http).run(steps(*given, **named))
+
+
+def http(address, **more):
+    return HTTPClient(ConnectionSettings(address=address, **more))
 
 
 @pytest.fixture
 def lock(agent):
-    return Lock(HTTPClient(ConnectionSettings(address=agent.address)), "/p/", "me", retries=2)
+    return Driven(Lock("/p/", "me"), http(agent.address))
 
 
 @pytest.fixture
 def semaphore(agent):
-    return Semaphore(
-        HTTPClient(ConnectionSettings(address=agent.address)), "p", "me", retries=0, limit=2
-    )
+    return Driven(Semaphore("p", "me", limit=2), http(agent.address))
 
 
 @pytest.fixture
@@ -65,67 +75,69 @@ def indexed(reply):
     )
 
 
-def test_a_free_lock_is_acquired(agent, lock, never):
+def test_a_free_lock_is_acquired(agent, lock):
     agent.answers["PUT /v1/kv/p/.lock"] = True
-    assert lock.acquire(never)
+    assert lock.acquire()
     assert agent.requests == [
-        "GET /v1/kv/p/.lock?wait=15000ms",
+        "GET /v1/kv/p/.lock",
         f"PUT /v1/kv/p/.lock?acquire=me&flags={LOCK_FLAGS}",
     ]
 
 
-def test_a_held_lock_is_waited_for(agent, lock, never, indexed):
+def test_a_held_lock_is_waited_for(agent, lock, indexed):
     agent.answers["GET /v1/kv/p/.lock"] = [
         indexed([lock_entry("other")]),
         indexed([lock_entry(None)], 6),
     ]
     agent.answers["PUT /v1/kv/p/.lock"] = True
-    assert lock.acquire(never)
+    assert lock.acquire()
     assert agent.requests[1] == "GET /v1/kv/p/.lock?index=5&wait=15000ms"
 
 
-def test_a_lock_that_is_ours_already_is_held(agent, lock, never):
+def test_a_lock_that_is_ours_already_is_held(agent, lock):
     agent.answers["GET /v1/kv/p/.lock"] = [[lock_entry("me")]]
-    assert lock.acquire(never)
+    assert lock.acquire()
 
 
 def test_a_lock_delay_is_waited_out(agent, lock, monkeypatch):
     monkeypatch.setattr(locks, "RETRY", 0.0)
     agent.answers |= {"PUT /v1/kv/p/.lock": [False, True]}
-    assert lock.acquire(threading.Event())
+    assert lock.acquire()
     assert len([one for one in agent.requests if one.startswith("PUT")]) == 2
 
 
-def test_a_key_that_is_not_a_lock_is_a_conflict(agent, lock, semaphore, never):
+def test_a_key_that_is_not_a_lock_is_a_conflict(agent, lock, semaphore):
     agent.answers["GET /v1/kv/p/.lock"] = [[lock_entry(None, flags=0)]]
-    with pytest.raises(Conflict, match="Existing key does not match lock use"):
-        lock.acquire(never)
+    with pytest.raises(LockConflict, match="Existing key does not match lock use"):
+        lock.acquire()
     agent.answers |= {"GET /v1/kv/p": [[lock_entry(None)]], "PUT /v1/kv/p/me": True}
-    with pytest.raises(Conflict, match="Existing key does not match semaphore use"):
-        semaphore.acquire(never)
+    with pytest.raises(LockConflict, match="Existing key does not match semaphore use"):
+        semaphore.acquire()
 
 
-def test_waiting_ends_when_it_is_cancelled(lock, semaphore, agent):
-    cancelled = threading.Event()
-    cancelled.set()
-    agent.answers["PUT /v1/kv/p/me"] = True
-    assert not lock.acquire(cancelled)
-    assert not semaphore.acquire(cancelled)
+def test_waiting_ends_at_the_deadline(lock, semaphore, agent, indexed):
+    agent.answers |= {
+        "PUT /v1/kv/p/me": True,
+        "GET /v1/kv/p/.lock": indexed([lock_entry("other")]),
+        "GET /v1/kv/p": indexed(holders("a", "b")),
+    }
+    assert not lock.acquire(until=0)
+    assert not semaphore.acquire(until=0)
 
 
 def test_a_lost_lock_is_detected(agent, lock, indexed, reply):
     fault = reply(500, b"No cluster leader")
     held = indexed([lock_entry("me")])
     agent.answers["GET /v1/kv/p/.lock"] = [held, fault, fault, held, indexed([lock_entry("other")])]
-    lock.wait_for_loss()
+    lock.wait_for_loss(retries=2)
     assert len(agent.requests) == 5
-    assert agent.requests[1] == "GET /v1/kv/p/.lock?consistent=&index=5"
+    assert agent.requests[1] == "GET /v1/kv/p/.lock?consistent=&index=5&wait=15000ms"
 
 
 @pytest.mark.parametrize("status", [403, 500])
 def test_repeated_server_errors_lose_the_lock(agent, lock, reply, status):
     agent.answers["GET /v1/kv/p/.lock"] = reply(status, b"no")
-    lock.wait_for_loss()
+    lock.wait_for_loss(retries=2)
     assert len(agent.requests) == (1 if status == 403 else 3)
 
 
@@ -133,22 +145,22 @@ def test_an_agent_restart_does_not_lose_the_lock(agent, lock, indexed, monkeypat
     asked = []
 
     class Restarted(HTTPClient):
-        def get(self, path, query=None, **more):
+        def request(self, method, path, query=None, **more):
             asked.append(query["index"])
             if len(asked) == 2:
                 raise Unreachable("connection refused")
-            return super().get(path, query, **more)
+            return super().request(method, path, query, **more)
 
-    monkeypatch.setattr(lock, "_agent", Restarted(ConnectionSettings(address=agent.address)))
+    monkeypatch.setattr(lock, "http", Restarted(ConnectionSettings(address=agent.address)))
     held = indexed([lock_entry("me")])
     agent.answers["GET /v1/kv/p/.lock"] = [held, held, indexed([lock_entry("other")])]
-    lock.wait_for_loss()
+    lock.wait_for_loss(retries=2)
     assert asked == [None, "5", None, "5"]
 
 
 def test_a_long_agent_outage_loses_the_lock(lock, monkeypatch):
-    monkeypatch.setattr(lock, "_agent", HTTPClient(ConnectionSettings(address="127.0.0.1:1")))
-    lock.wait_for_loss()
+    monkeypatch.setattr(lock, "http", HTTPClient(ConnectionSettings(address="127.0.0.1:1")))
+    lock.wait_for_loss(retries=2)
 
 
 def test_a_lock_is_removed_unless_it_is_held_again(agent, lock):
@@ -161,16 +173,14 @@ def test_a_lock_is_removed_unless_it_is_held_again(agent, lock):
     assert not lock.clean_up()
 
 
-def test_the_first_semaphore_holder_creates_the_holder_list(agent, semaphore, never):
+def test_the_first_semaphore_holder_creates_the_holder_list(agent, semaphore):
     agent.answers |= {"PUT /v1/kv/p/me": True, "PUT /v1/kv/p/.lock": True}
-    assert semaphore.acquire(never)
+    assert semaphore.acquire()
     request = f"PUT /v1/kv/p/.lock?cas=0&flags={SEMAPHORE_FLAGS}"
     assert json.loads(agent.bodies[request]) == {"Limit": 2, "Holders": {"me": True}}
 
 
-def test_a_full_semaphore_is_waited_for_and_dead_holders_do_not_count(
-    agent, semaphore, never, indexed
-):
+def test_a_full_semaphore_is_waited_for_and_dead_holders_do_not_count(agent, semaphore, indexed):
     dead = holders("a", "b")[:-1]
     agent.answers |= {
         "PUT /v1/kv/p/me": True,
@@ -179,12 +189,12 @@ def test_a_full_semaphore_is_waited_for_and_dead_holders_do_not_count(
         "PUT /v1/kv/p/.lock": [False, True],
         "GET /v1/kv/p": [indexed(holders("a", "b")), indexed(dead), indexed(holders("a"))],
     }
-    assert semaphore.acquire(never)
+    assert semaphore.acquire()
     assert "GET /v1/kv/p?index=5&recurse=&wait=15000ms" in agent.requests
     assert written_holders(agent) == {"Limit": 2, "Holders": {"a": True, "me": True}}
 
 
-def test_a_dead_holder_keeps_its_slot_during_its_lock_delay(agent, semaphore, never, monkeypatch):
+def test_a_dead_holder_keeps_its_slot_during_its_lock_delay(agent, semaphore, monkeypatch):
     monkeypatch.setattr(locks, "RETRY", 0.0)
     agent.answers |= {
         "PUT /v1/kv/p/me": True,
@@ -193,23 +203,21 @@ def test_a_dead_holder_keeps_its_slot_during_its_lock_delay(agent, semaphore, ne
         "DELETE /v1/kv/p/b": True,
         "PUT /v1/kv/p/.lock": True,
     }
-    assert semaphore.acquire(never)
+    assert semaphore.acquire()
     written = [one.partition("?")[0] for one in agent.requests if one.startswith("PUT")]
     assert written == ["PUT /v1/kv/p/me", *["PUT /v1/kv/p/b"] * 3, "PUT /v1/kv/p/.lock"]
 
 
 def test_a_holder_never_reads_stale(agent):
-    lock = Lock(
-        HTTPClient(ConnectionSettings(address=agent.address, stale=True)), "p", "me", retries=0
-    )
-    lock.wait_for_loss()
+    lock = Driven(Lock("p", "me"), http(agent.address, stale=True))
+    lock.wait_for_loss(retries=2)
     assert agent.requests == ["GET /v1/kv/p/.lock?consistent="]
 
 
-def test_a_different_semaphore_limit_is_a_conflict(agent, semaphore, never):
+def test_a_different_semaphore_limit_is_a_conflict(agent, semaphore):
     agent.answers |= {"PUT /v1/kv/p/me": True, "GET /v1/kv/p": [holders("a", limit=3)]}
-    with pytest.raises(Conflict, match=r"semaphore limit conflict \(lock: 3, local: 2\)"):
-        semaphore.acquire(never)
+    with pytest.raises(LockConflict, match=r"semaphore limit conflict \(lock: 3, local: 2\)"):
+        semaphore.acquire()
 
 
 @pytest.mark.parametrize(
@@ -236,7 +244,7 @@ class TestCommand:
             "PUT /v1/session/create": {"ID": "me"},
             "PUT /v1/session/destroy/me": True,
             "PUT /v1/kv/p/.lock": True,
-            "GET /v1/kv/p/.lock?wait=15000ms": [reply(404, b""), [lock_entry(None)]],
+            "GET /v1/kv/p/.lock": [reply(404, b""), [lock_entry(None)]],
             "DELETE /v1/kv/p/.lock?cas=9": True,
             # the monitor's query fails at once, which counts as a loss
             "GET /v1/kv/p/.lock?consistent=": [lock_entry("me")],
@@ -244,10 +252,7 @@ class TestCommand:
 
     @pytest.fixture(autouse=True)
     def held_for_ever(self, monkeypatch):
-        forever = threading.Event()
-        monkeypatch.setattr(Lock, "wait_for_loss", lambda _: forever.wait())
-        yield
-        forever.set()
+        monkeypatch.setattr(Session, "monitor", lambda *_, retries: threading.Event())
 
     def test_the_child_runs_with_the_lock_held(self, lictor, agent):
         outcome = lictor("lock", "-verbose", "p", "echo $CONSUL_LOCK_HELD")

@@ -16,7 +16,7 @@ from lictor.cli.commands import lock
 from lictor.cli import main
 from lictor.client.core.lease import Timing
 lock.TIMING = Timing(ttl=1.0, renew_after=0.1, retry=0.05, watchdog_delay=0.1, grace=0.1)
-lock.Lock.wait_for_loss = lock.Semaphore.wait_for_loss = lambda _: lock.threading.Event().wait()
+lock.Session.monitor = lambda *_, retries: lock.threading.Event()
 main.main()
 """
 STUBBORN = "trap '' TERM; (setsid sleep 100 &); env -i sleep 100 & echo held; wait"

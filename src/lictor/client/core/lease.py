@@ -59,8 +59,12 @@ class Lease:
 
     def confirm(self, *, sent: float, now: float) -> None:
         """The renewal sent at ``sent`` was confirmed. It does not revive a lease lost in use."""
-        if not (self._in_use and self.is_lost(now)):
+        if not self.is_over(now):
             self._confirmed = max(self._confirmed, sent)
+
+    def is_over(self, now: float) -> bool:
+        """Whether no renewal can help any more."""
+        return self.revoked or (self._in_use and self.is_lost(now))
 
     def is_due(self, now: float) -> bool:
         """Whether a renewal should be sent."""

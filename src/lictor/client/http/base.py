@@ -51,6 +51,10 @@ class BaseHTTPClient:
             headers["Authorization"] = f"Basic {credentials}"
         return headers
 
+    def check_settings(self) -> None:
+        """Read the files that the settings name. Raises BadConnectionSettings."""
+        _ = self.headers
+
     def target(self, method: str, path: str, query: Query | None) -> str:
         """The request target for ``path`` and ``query``, plus the parameters from the settings."""
         common = {

@@ -1,0 +1,132 @@
+"""Reads of the catalog and of health."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Literal
+
+from msgspec import field
+
+from .api import API, Mode, operation, watching
+from .records import HealthCheck, Instance, Node, Record, Status
+from .requests import Read, as_records, get, required, switch
+from .response import Response
+from .steps import Steps
+
+
+class _Weights(Record, frozen=True):
+    passing: int = 1
+    warning: int = 1
+
+
+class _Service(Record, frozen=True):
+    id: str = field(name="ID")
+    service: str
+    address: str = ""
+    port: int = 0
+    tags: tuple[str, ...] = ()
+    meta: Mapping[str, str] = {}
+    weights: _Weights = _Weights()
+
+
+class _Row(Record, frozen=True):
+    node: Node
+    service: _Service
+    checks: tuple[HealthCheck, ...] = ()
+
+
+_rows = as_records(list[_Row])
+
+
+def _instance(row: _Row) -> Instance:
+    service, others = row.service, {check.status for check in row.checks} - {"passing"}
+    status: Status = "critical" if others - {"warning"} else "warning" if others else "passing"
+    weights = {"passing": service.weights.passing, "warning": service.weights.warning}
+    return Instance(
+        id=service.id,
+        name=service.service,
+        address=service.address or row.node.address,
+        port=service.port,
+        tags=service.tags,
+        meta=service.meta,
+        status=status,
+        weight=weights.get(status, 0),
+        node=row.node,
+        checks=row.checks,
+    )
+
+
+def _instances(response: Response) -> list[Instance]:
+    return [_instance(row) for row in _rows(response)]
+
+
+def as_tags(tags: Sequence[str]) -> tuple[str, ...]:
+    """``tags``, of which a single string is one and not its letters."""
+    return (tags,) if isinstance(tags, str) else tuple(tags)
+
+
+def read_instances(
+    service: str, tags: Sequence[str], where: str, datacenter: str, *, passing: bool
+) -> Read[list[Instance]]:
+    """The read of a service's instances."""
+    query = {"passing": switch(passing), "tag": as_tags(tags), "filter": where or None}
+    if datacenter:
+        query["dc"] = datacenter
+    return Read(f"/v1/health/service/{required(service, 'service')}", _instances, query)
+
+
+def _services(response: Response) -> dict[str, tuple[str, ...]]:
+    # Consul's tags come in any order, which a watch would take for a change.
+    found = response.decode(dict[str, list[str] | None])
+    return {name: tuple(sorted(tags or ())) for name, tags in found.items()}
+
+
+SERVICES = Read("/v1/catalog/services", _services)
+
+
+class Catalog(API[Mode]):
+    """Datacenters, nodes and the names of services."""
+
+    @operation
+    def datacenters(self) -> Steps[list[str]]:
+        """List the datacenters, nearest first."""
+        return get(Read("/v1/catalog/datacenters", as_records(list[str])))
+
+    @operation
+    def nodes(self, *, where: str = "") -> Steps[list[Node]]:
+        """List the nodes that match the filter expression ``where``."""
+        return get(Read("/v1/catalog/nodes", as_records(list[Node]), {"filter": where or None}))
+
+    @operation
+    def services(self) -> Steps[dict[str, tuple[str, ...]]]:
+        """List the services, each with the tags of its instances."""
+        return get(SERVICES)
+
+    @watching
+    def watch_services(self) -> Read[dict[str, tuple[str, ...]]]:
+        """Watch what :meth:`services` returns."""
+        return SERVICES
+
+
+class Health(API[Mode]):
+    """Instances and checks, whatever their status."""
+
+    @operation
+    def service(
+        self, service: str, *, tags: Sequence[str] = (), where: str = "", datacenter: str = ""
+    ) -> Steps[list[Instance]]:
+        """List the instances that have all ``tags`` and match the filter expression ``where``."""
+        return get(read_instances(service, tags, where, datacenter, passing=False))
+
+    @operation
+    def checks(self, status: Status | Literal["any"] = "any") -> Steps[list[HealthCheck]]:
+        """List the checks that have ``status``."""
+        path = f"/v1/health/state/{required(status, 'status')}"
+        return get(Read(path, as_records(list[HealthCheck])))
+
+    @watching
+    def watch(
+        self, service: str, *, tags: Sequence[str] = (), where: str = "", datacenter: str = ""
+    ) -> Read[list[Instance]]:
+        """Watch what :meth:`service` returns."""
+        return read_instances(service, tags, where, datacenter, passing=False)

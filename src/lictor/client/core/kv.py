@@ -1,0 +1,191 @@
+"""Keys and transactions."""
+
+from __future__ import annotations
+
+from datetime import datetime
+from typing import Any, Self, TypeAlias
+
+import msgspec
+
+from lictor.client.errors import Refused, TransactionFailed, parsing_response
+
+from .api import API, Mode, operation, watching
+from .records import Entry
+from .requests import Read, as_records, convert, get, optional, required, write
+from .response import Response, decode
+from .steps import Steps
+
+Moment: TypeAlias = int | datetime
+"""An index, or a time with its zone."""
+Entries: TypeAlias = list[Entry]
+Names: TypeAlias = list[str]
+
+
+def key_path(key: str) -> str:
+    """``key`` without the leading slash, which no key has. Raises ValueError if it is empty."""
+    return required(required(key, "key").removeprefix("/"), "key")
+
+
+def as_bytes(value: bytes | str) -> bytes:
+    """``value`` as it is stored."""
+    if isinstance(value, str):
+        return value.encode()
+    if not isinstance(value, bytes | bytearray | memoryview):
+        raise TypeError(f"a value must be bytes or str, not {type(value).__name__}")
+    return bytes(value)
+
+
+def moment(at: Moment | None) -> str | None:
+    """``at`` as a parameter. Raises ValueError for a time without a zone."""
+    if not isinstance(at, datetime):
+        return optional(at)
+    if at.utcoffset() is None:
+        raise ValueError("a time needs a time zone")
+    return at.isoformat()
+
+
+_entries = as_records(list[Entry])
+
+
+def _entry(response: Response) -> Entry | None:
+    return next(iter(_entries(response)), None)
+
+
+def read_key(key: str, at: Moment | None = None) -> Read[Entry | None]:
+    """The read of one key."""
+    return Read(f"/v1/kv/{key_path(key)}", _entry, {"at": moment(at)}, may_be_missing=True)
+
+
+def read_prefix(prefix: str, at: Moment | None = None) -> Read[Entries]:
+    """The read of the keys that begin with ``prefix``."""
+    query = {"recurse": "", "at": moment(at)}
+    return Read(f"/v1/kv/{prefix.removeprefix('/')}", _entries, query, may_be_missing=True)
+
+
+class Op(msgspec.Struct, frozen=True, rename="pascal", omit_defaults=True):
+    """An operation of :meth:`KV.transaction`. Make one with a class method."""
+
+    verb: str
+    key: str
+    value: bytes = b""
+    flags: int = 0
+    index: int = 0
+    session: str = ""
+
+    @classmethod
+    def get(cls, key: str) -> Self:
+        """Read a key, which must exist."""
+        return cls("get", key_path(key))
+
+    @classmethod
+    def put(cls, key: str, value: bytes | str, *, flags: int = 0, cas: int | None = None) -> Self:
+        """Write a key; with ``cas``, it must have that modify index, or for 0 not exist."""
+        return cls("set" if cas is None else "cas", key_path(key), as_bytes(value), flags, cas or 0)
+
+    @classmethod
+    def delete(cls, key: str, *, cas: int | None = None) -> Self:
+        """Delete a key; with ``cas``, it must have that modify index."""
+        return cls("delete" if cas is None else "delete-cas", key_path(key), index=cas or 0)
+
+    @classmethod
+    def delete_prefix(cls, prefix: str) -> Self:
+        """Delete the keys that begin with ``prefix``, which must not be empty."""
+        return cls("delete-tree", key_path(prefix))
+
+    @classmethod
+    def check_index(cls, key: str, index: int) -> Self:
+        """Require that a key has the modify index ``index``."""
+        return cls("check-index", key_path(key), index=index)
+
+    @classmethod
+    def check_missing(cls, key: str) -> Self:
+        """Require that a key does not exist."""
+        return cls("check-not-exists", key_path(key))
+
+    @classmethod
+    def check_session(cls, key: str, session: str) -> Self:
+        """Require that ``session`` holds the lock on a key."""
+        return cls("check-session", key_path(key), session=required(session, "session"))
+
+
+class KV(API[Mode]):
+    """Keys. A prefix is any beginning of a key, so ``app`` also matches ``apple``."""
+
+    @operation
+    def get(self, key: str, *, at: Moment | None = None) -> Steps[Entry | None]:
+        """Read a key, now or ``at`` a moment in the history; ``None`` if it does not exist."""
+        return get(read_key(key, at))
+
+    @operation
+    def list(self, prefix: str = "", *, at: Moment | None = None) -> Steps[Entries]:
+        """Read the keys below ``prefix`` that the token may read, in order."""
+        return get(read_prefix(prefix, at))
+
+    @operation
+    def keys(self, prefix: str = "", *, separator: str = "") -> Steps[Names]:
+        """List the names below ``prefix``, each up to the next ``separator``."""
+        query = {"keys": "", "separator": separator or None}
+        path = f"/v1/kv/{prefix.removeprefix('/')}"
+        return get(Read(path, as_records(list[str]), query, may_be_missing=True))
+
+    @operation
+    def put(
+        self,
+        key: str,
+        value: bytes | str,
+        *,
+        flags: int = 0,
+        cas: int | None = None,
+        acquire: str | None = None,
+        release: str | None = None,
+    ) -> Steps[bool]:
+        """Write a key. Return False if a condition did not hold.
+
+        With ``cas`` it must have that modify index, or for 0 not exist. ``acquire`` and ``release``
+        name a session that takes or gives up the key's lock.
+        """
+        query = {"flags": optional(flags or None), "cas": optional(cas)}
+        query |= {"acquire": acquire, "release": release}
+        response = yield from write("PUT", f"/v1/kv/{key_path(key)}", query, as_bytes(value))
+        return response.decode(bool)
+
+    @operation
+    def delete(self, key: str, *, cas: int | None = None) -> Steps[bool]:
+        """Delete a key. Return False if ``cas`` is not its modify index."""
+        response = yield from write("DELETE", f"/v1/kv/{key_path(key)}", {"cas": optional(cas)})
+        return response.decode(bool)
+
+    @operation
+    def delete_prefix(self, prefix: str) -> Steps[None]:
+        """Delete the keys that begin with ``prefix``, which must not be empty."""
+        yield from write("DELETE", f"/v1/kv/{key_path(prefix)}", {"recurse": ""})
+
+    @operation
+    def transaction(self, *operations: Op) -> Steps[Entries]:
+        """Apply all operations or none. Raises TransactionFailed.
+
+        Returns an entry for each operation but the deletes and ``check_missing``. Only those of
+        ``Op.get`` have a value.
+        """
+        if not all(isinstance(each, Op) for each in operations):
+            raise TypeError("each operation must be an Op")
+        try:
+            response = yield from write("PUT", "/v1/txn", body=[{"KV": op} for op in operations])
+        except Refused as error:
+            if error.status != 409:
+                raise
+            with parsing_response():
+                errors = decode(error.body.encode(), dict[str, Any])["Errors"]
+                raise TransactionFailed({it["OpIndex"]: it["What"] for it in errors}) from None
+        with parsing_response():
+            return convert([each["KV"] for each in response.value()["Results"] or ()], list[Entry])
+
+    @watching
+    def watch(self, key: str) -> Read[Entry | None]:
+        """Watch what :meth:`get` returns."""
+        return read_key(key)
+
+    @watching
+    def watch_prefix(self, prefix: str) -> Read[Entries]:
+        """Watch what :meth:`list` returns."""
+        return read_prefix(prefix)

@@ -1,0 +1,142 @@
+"""Intentions and config entries."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any, Final, Literal, TypeAlias
+
+from .api import API, Mode, operation, watching
+from .kv import Moment, moment
+from .records import ConfigEntry, Intention, config_entry
+from .requests import Read, as_records, get, optional, required, write
+from .response import Response
+from .steps import Steps
+
+INTENTIONS: Final = "/v1/connect/intentions"
+
+IntentionList: TypeAlias = list[Intention]
+EntryList: TypeAlias = list[ConfigEntry]
+
+_ALL: Final = Read(INTENTIONS, as_records(list[Intention]))
+_matches = as_records(dict[str, list[Intention]])
+
+
+def _pair(source: str, destination: str) -> dict[str, str]:
+    return {
+        "source": required(source, "source"),
+        "destination": required(destination, "destination"),
+    }
+
+
+class Intentions(API[Mode]):
+    """Which services may call which. ``*`` stands for every service."""
+
+    @operation
+    def list(self) -> Steps[IntentionList]:
+        """List the intentions, in order of precedence."""
+        return get(_ALL)
+
+    @operation
+    def get(self, source: str, destination: str) -> Steps[Intention | None]:
+        """Read the intention with exactly these names; ``None`` if there is none."""
+        query = {"by": "destination", "name": _pair(source, destination)["destination"]}
+        found = yield from get(Read(f"{INTENTIONS}/match", _matches, query))
+        names = (source.lower(), destination.lower())
+        candidates = found.get(destination, ())
+        return next(
+            (c for c in candidates if (c.source.lower(), c.destination.lower()) == names), None
+        )
+
+    @operation
+    def put(
+        self,
+        source: str,
+        destination: str,
+        action: Literal["allow", "deny"] | None = None,
+        *,
+        permissions: Sequence[Mapping[str, Any]] = (),
+        description: str = "",
+    ) -> Steps[None]:
+        """Create or replace an intention, with an ``action`` or with HTTP ``permissions``."""
+        if bool(action) == bool(permissions):
+            raise ValueError("an intention needs either an action or permissions")
+        body = {
+            "Action": "" if action is None else action,
+            "Permissions": permissions,
+            "Description": description,
+        }
+        yield from write("PUT", f"{INTENTIONS}/exact", _pair(source, destination), body)
+
+    @operation
+    def delete(self, source: str, destination: str) -> Steps[None]:
+        """Delete the intention with exactly these names, if there is one."""
+        yield from write("DELETE", f"{INTENTIONS}/exact", _pair(source, destination))
+
+    @operation
+    def allows(self, source: str, destination: str) -> Steps[bool]:
+        """Whether ``source`` may connect. An intention with HTTP permissions counts as a deny."""
+
+        def parse(response: Response) -> bool:
+            return response.value()["Allowed"] is True
+
+        return get(Read(f"{INTENTIONS}/check", parse, _pair(source, destination)))
+
+    @watching
+    def watch(self) -> Read[IntentionList]:
+        """Watch what :meth:`list` returns."""
+        return _ALL
+
+
+def entry_path(kind: str, name: str) -> str:
+    """``kind/name``."""
+    return f"{required(kind, 'kind')}/{required(name, 'name')}"
+
+
+def read_entry(kind: str, name: str, at: Moment | None = None) -> Read[ConfigEntry | None]:
+    """The read of one config entry."""
+
+    def parse(response: Response) -> ConfigEntry | None:
+        fields = response.decode(dict[str, Any] | None)  # type: ignore[arg-type]  # a union
+        return None if fields is None else config_entry(fields)
+
+    path = f"/v1/config/{entry_path(kind, name)}"
+    return Read(path, parse, {"at": moment(at)}, may_be_missing=True)
+
+
+def _read_entries(kind: str) -> Read[EntryList]:
+    def parse(response: Response) -> EntryList:
+        return [config_entry(fields) for fields in response.value() or ()]
+
+    return Read(f"/v1/config/{required(kind, 'kind')}", parse)
+
+
+class ConfigEntries(API[Mode]):
+    """Config entries, with the fields of the HTTP API."""
+
+    @operation
+    def get(self, kind: str, name: str, *, at: Moment | None = None) -> Steps[ConfigEntry | None]:
+        """Read an entry, now or ``at`` a moment in the history; ``None`` if it does not exist."""
+        return get(read_entry(kind, name, at))
+
+    @operation
+    def list(self, kind: str) -> Steps[EntryList]:
+        """List the entries of a kind."""
+        return get(_read_entries(kind))
+
+    @operation
+    def put(self, fields: Mapping[str, Any], *, cas: int | None = None) -> Steps[bool]:
+        """Write an entry. Return False if ``cas`` is not its modify index, or 0 and it exists."""
+        response = yield from write("PUT", "/v1/config", {"cas": optional(cas)}, dict(fields))
+        return response.decode(bool)
+
+    @operation
+    def delete(self, kind: str, name: str, *, cas: int | None = None) -> Steps[bool]:
+        """Delete an entry. Return False if ``cas`` is not its modify index."""
+        path = f"/v1/config/{entry_path(kind, name)}"
+        response = yield from write("DELETE", path, {"cas": optional(cas)})
+        return response.value() is not False
+
+    @watching
+    def watch(self, kind: str) -> Read[EntryList]:
+        """Watch what :meth:`list` returns."""
+        return _read_entries(kind)

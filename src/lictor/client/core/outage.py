@@ -1,0 +1,44 @@
+"""Backoff and logging for work that outlasts a failing agent."""
+
+from __future__ import annotations
+
+from math import inf
+from typing import Final
+
+from lictor.runtime.backoff import Backoff
+
+from .steps import Sleep, Steps, jittered
+
+FIRST_RETRY: Final = 0.1
+MAX_RETRY: Final = 2.0
+"""Seconds."""
+
+
+def log(level: str, message: str, *arguments: object, exc_info: bool = False) -> None:
+    """Write to the standard logger ``lictor.client``. No command needs it, and it loads slowly."""
+    import logging
+
+    getattr(logging.getLogger("lictor.client"), level)(message, *arguments, exc_info=exc_info)
+
+
+class Outage:
+    """The failures in a row of the work named ``what``. Each kind of error is logged once."""
+
+    def __init__(self, what: str) -> None:
+        self._what = what
+        self._backoff = Backoff(FIRST_RETRY, MAX_RETRY)
+        self._kinds: set[type[Exception]] = set()
+
+    def pause(self, error: Exception, *, at_most: float = inf) -> Steps[None]:
+        """Count ``error``, and wait for the next attempt."""
+        if type(error) not in self._kinds:
+            self._kinds.add(type(error))
+            log("warning", "%s failed, and is retried: %s", self._what, error)
+        yield Sleep(max(min((yield from jittered(self._backoff.next())), at_most), 0))
+
+    def end(self) -> None:
+        """An attempt succeeded."""
+        if self._kinds:
+            log("info", "%s recovered", self._what)
+            self._kinds.clear()
+            self._backoff.reset()

@@ -1,0 +1,220 @@
+"""Services that are registered with the agent, and kept registered and passing."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+import msgspec
+
+from lictor.client.errors import AgentError, ClientError, NotFound, OutcomeUnknown, Refused
+
+from .api import API, Mode, operation
+from .catalog import as_tags
+from .outage import Outage, log
+from .records import Status
+from .requests import duration, required, write
+from .steps import Request, Sleep, Spawn, Steps
+
+REGISTER: Final = "/v1/agent/service/register"
+CONFIRM_INTERVAL: Final = 3.0
+"""The most seconds between two heartbeats, and so until a forgotten service is back."""
+TIMEOUT: Final = 10.0
+"""Seconds. A registration may wait 7 s for a leader."""
+MIN_DEREGISTER_AFTER: Final = 60.0
+"""Seconds. Agents do not remove a critical service sooner."""
+UNKNOWN_CHECK: Final = ("does not have associated TTL", "Unknown check")
+"""Phrases of the 500 with which Consul 1.8 answers for a check that it does not have."""
+
+
+class Check(msgspec.Struct, frozen=True, kw_only=True):
+    """A check that the agent runs every ``interval`` seconds. It has exactly one target."""
+
+    http: str = ""
+    """A URL that must answer 2xx."""
+    tcp: str = ""
+    """A ``host:port`` that must accept a connection."""
+    grpc: str = ""
+    """A ``host:port`` with the gRPC health service."""
+    name: str = ""
+    interval: float = 10.0
+    timeout: float = 5.0
+
+    def __post_init__(self) -> None:
+        if sum(map(bool, (self.http, self.tcp, self.grpc))) != 1:
+            raise ValueError("a check needs exactly one of http, tcp and grpc")
+
+
+CheckLike = Check | Mapping[str, Any]
+"""A mapping is a check's definition as the HTTP API takes it."""
+
+
+def _check_definition(check: CheckLike) -> Mapping[str, Any]:
+    if not isinstance(check, Check):
+        return dict(check)
+    texts = {"Name": check.name, "HTTP": check.http, "TCP": check.tcp, "GRPC": check.grpc}
+    return {name: text for name, text in texts.items() if text} | {
+        "Interval": duration(check.interval, "interval"),
+        "Timeout": duration(check.timeout, "timeout"),
+    }
+
+
+def service_definition(
+    name: str,
+    *,
+    port: int,
+    address: str = "",
+    service_id: str = "",
+    tags: Sequence[str] = (),
+    meta: Mapping[str, str] | None = None,
+    checks: Sequence[CheckLike] = (),
+) -> dict[str, Any]:
+    """The body of a registration. Its default ID tells apart the instances on one node."""
+    if type(port) is not int or not 0 <= port <= 65535:
+        raise ValueError(f"port must be a number from 0 to 65535, not {port!r}")
+    parts = (required(name, "name"), address, str(port or ""))
+    return {
+        "ID": service_id or "-".join(filter(None, parts)),
+        "Name": name,
+        "Address": address,
+        "Port": port,
+        "Tags": as_tags(tags),
+        "Meta": dict(meta or {}),
+        "Checks": [_check_definition(check) for check in checks],
+    }
+
+
+class Registration(msgspec.Struct, frozen=True):
+    """A service that the client keeps registered."""
+
+    id: str
+    name: str
+
+
+class KeptRegistration:
+    """The resource behind :meth:`Client.register`.
+
+    With a ``ttl`` it adds a TTL check and keeps that passing. If the process dies, the check fails,
+    and the agent later removes the service.
+    """
+
+    def __init__(self, definition: Mapping[str, Any], *, ttl: float | None) -> None:
+        self._id: str = definition["ID"]
+        self._definition = dict(definition)
+        self._check = ""
+        self._interval = CONFIRM_INTERVAL
+        self._may_exist = False
+        if ttl is not None:
+            if not ttl >= 0.1:
+                raise ValueError(f"ttl must be at least 0.1 seconds, not {ttl!r}")
+            self._check, self._interval = f"service:{self._id}:ttl", min(ttl / 3, CONFIRM_INTERVAL)
+            heartbeat = {
+                "CheckID": self._check,
+                "Name": "Process is alive",
+                "TTL": duration(ttl, "ttl"),
+                "Status": "passing",
+                "DeregisterCriticalServiceAfter": duration(max(ttl, MIN_DEREGISTER_AFTER), "ttl"),
+            }
+            self._definition["Checks"] = [*definition.get("Checks", ()), heartbeat]
+
+    def open(self) -> Steps[Registration]:
+        """Register the service. Raises AgentError."""
+        self._may_exist = True
+        try:
+            yield from self._register()
+        except AgentError as error:
+            self._may_exist = isinstance(error, OutcomeUnknown)
+            raise
+        yield Spawn(self._maintain())
+        return Registration(self._id, self._definition["Name"])
+
+    def close(self) -> Steps[None]:
+        """Deregister it. A failure is logged: the block's own result matters more."""
+        if not self._may_exist:
+            return
+        try:
+            yield from write("PUT", f"/v1/agent/service/deregister/{self._id}", timeout=TIMEOUT)
+        except NotFound:
+            return
+        except ClientError as error:
+            log("warning", "deregistration of %s failed: %s", self._id, error)
+
+    def _register(self) -> Steps[None]:
+        yield from write("PUT", REGISTER, body=self._definition, timeout=TIMEOUT)
+        if self._check:  # an agent keeps the status of a check that it already has
+            yield from write("PUT", f"/v1/agent/check/pass/{self._check}", timeout=TIMEOUT)
+
+    def _maintain(self) -> Steps[None]:
+        outage = Outage(f"heartbeat of {self._id}")
+        while True:
+            try:
+                if not (yield from self._confirm()):
+                    yield from self._register()
+                    log("info", "registered %s again: the agent had lost it", self._id)
+            except ClientError as error:
+                yield from outage.pause(error, at_most=self._interval)
+            else:
+                outage.end()
+                yield Sleep(self._interval)
+
+    def _confirm(self) -> Steps[bool]:
+        """Send a heartbeat; return whether the agent still has the service."""
+        timeout = max(self._interval, 1.0)
+        try:
+            if self._check:
+                yield Request("PUT", f"/v1/agent/check/pass/{self._check}", timeout=timeout)
+            else:
+                yield Request("GET", f"/v1/agent/service/{self._id}", timeout=timeout)
+        except Refused as error:
+            if error.status != 404 and not any(each in error.body for each in UNKNOWN_CHECK):
+                raise
+            return False
+        return True
+
+
+class Agent(API[Mode]):
+    """The agent's own services and checks. Nothing here is maintained or undone by the client."""
+
+    @operation
+    def register(
+        self,
+        name: str,
+        *,
+        port: int = 0,
+        address: str = "",
+        service_id: str = "",
+        tags: Sequence[str] = (),
+        meta: Mapping[str, str] | None = None,
+        checks: Sequence[CheckLike] = (),
+    ) -> Steps[str]:
+        """Register or replace a service, which outlives this process; return its ID."""
+        definition = service_definition(
+            name,
+            port=port,
+            address=address,
+            service_id=service_id,
+            tags=tags,
+            meta=meta,
+            checks=checks,
+        )
+        yield from write("PUT", REGISTER, body=definition)
+        return str(definition["ID"])
+
+    @operation
+    def deregister(self, service_id: str) -> Steps[None]:
+        """Remove a service and its checks."""
+        yield from write(
+            "PUT", f"/v1/agent/service/deregister/{required(service_id, 'service_id')}"
+        )
+
+    @operation
+    def maintenance(self, service_id: str, *, enable: bool, reason: str = "") -> Steps[None]:
+        """Take a service out of discovery, or put it back."""
+        path = f"/v1/agent/service/maintenance/{required(service_id, 'service_id')}"
+        yield from write("PUT", path, {"enable": str(enable).lower(), "reason": reason or None})
+
+    @operation
+    def update_check(self, check_id: str, status: Status, *, output: str = "") -> Steps[None]:
+        """Set the status of a TTL check."""
+        path = f"/v1/agent/check/update/{required(check_id, 'check_id')}"
+        yield from write("PUT", path, body={"Status": status, "Output": output})

@@ -1,0 +1,155 @@
+"""Builds a model from the keys below a prefix. Pure.
+
+``db/pool`` is the field ``pool`` of the field ``db``. A value is offered to the model as typed, so
+``010`` stays text in a ``str`` field. If the model rejects it, it is offered without surrounding
+white space, as JSON, and as bytes.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
+from dataclasses import is_dataclass
+from typing import Any, Final, TypeAlias, TypeVar
+
+import msgspec
+
+from lictor.client.errors import InvalidSettings
+
+T = TypeVar("T")
+Path: TypeAlias = tuple[str, ...]
+Tree: TypeAlias = dict[str, Any]
+
+_LOCATION: Final = re.compile(r" - at (?:`key` in )?`\$(.*)`$", re.DOTALL)
+_FIELD: Final = re.compile(r"^Object (?:missing required|contains unknown) field `(.*?)`")
+_ANY_KEY: Final = "[...]"
+"""How msgspec names a key of a mapping."""
+
+
+class _Rejected(Exception):
+    def __init__(self, path: Path, reason: str) -> None:
+        self.path = path
+        self.reason = reason
+
+
+def require_model(model: object) -> None:
+    """Raise TypeError unless :func:`build` can make a ``model``."""
+    if not isinstance(model, type) or not (
+        is_dataclass(model) or issubclass(model, msgspec.Struct) or hasattr(model, "model_validate")
+    ):
+        raise TypeError(f"not a dataclass, a msgspec Struct or a pydantic model: {model!r}")
+
+
+def build(model: type[T], prefix: str, values: Mapping[str, bytes]) -> T:
+    """A ``model`` from ``values``, by key without ``prefix``. Raises InvalidSettings."""
+    readings = {
+        tuple(key.split("/")): _readings(value)
+        for key, value in values.items()
+        if key and not key.endswith("/")  # such a key only marks a folder
+    }
+    for path in readings:
+        for length in range(1, len(path)):
+            if path[:length] in readings:
+                raise InvalidSettings(prefix + "/".join(path[:length]), "it also has keys below it")
+    chosen = {path: next(each) for path, each in readings.items()}
+    validate: Callable[[type[T], Tree], T] = (
+        _pydantic if hasattr(model, "model_validate") else _msgspec
+    )
+    reasons: dict[Path, str] = {}
+    while True:
+        try:
+            return validate(model, _tree(chosen))
+        except _Rejected as rejected:
+            at = rejected.path
+            path = next((at[:n] for n in range(len(at), 0, -1) if at[:n] in readings), at)
+            if path not in reasons or not isinstance(chosen.get(path), str | bytes):
+                inside = f" at {'.'.join(at[len(path) :])}" if at != path else ""
+                reasons[path] = rejected.reason + inside
+            if (reading := next(readings.get(path, iter(())), None)) is None:
+                raise InvalidSettings(prefix + "/".join(path), reasons[path]) from None
+            chosen[path] = reading
+
+
+def _readings(value: bytes) -> Iterator[object]:
+    with suppress(UnicodeDecodeError):
+        text = value.decode("utf-8-sig")
+        yield text
+        if text != text.strip():
+            yield text.strip()
+        if text.lstrip().startswith(("[", "{")):
+            with suppress(msgspec.DecodeError, RecursionError):
+                yield msgspec.json.decode(text)
+    yield value
+
+
+def _tree(chosen: Mapping[Path, object]) -> Tree:
+    tree: Tree = {}
+    for (*folders, name), value in chosen.items():
+        folder = tree
+        for each in folders:
+            folder = folder.setdefault(each, {})
+        folder[name] = value
+    return tree
+
+
+def _pydantic(model: Any, tree: Tree) -> Any:
+    try:
+        return model.model_validate(tree)
+    except ValueError as error:  # its text has the value, which may be a secret
+        if not hasattr(error, "errors"):
+            raise
+        first = error.errors()[0]
+        raise _Rejected(tuple(map(str, first["loc"])), first["msg"]) from None
+
+
+def _msgspec(model: type[T], tree: Tree) -> T:
+    def convert(candidate: Tree) -> T:
+        return msgspec.convert(
+            candidate, model, strict=False, str_keys=True, builtin_types=(bytes,), dec_hook=_path
+        )
+
+    def fails_alike(candidate: Tree) -> bool:
+        try:
+            convert(candidate)
+        except msgspec.ValidationError as other:
+            return str(other) == message
+        return False
+
+    try:
+        return convert(tree)
+    except msgspec.ValidationError as error:
+        message = str(error)
+    location = _LOCATION.search(message)
+    reason = message[: location.start()] if location else message
+    path: Path = ()
+    folder: object = tree
+    for part in re.findall(r"\[[^]]*\]|[^.[]+", location[1] if location else ""):
+        name = part.strip("[]")
+        if part == _ANY_KEY and isinstance(folder, dict):
+            name = _culprit(folder, lambda: fails_alike(tree))
+        path, folder = (*path, name), folder.get(name) if isinstance(folder, dict) else None
+    field = _FIELD.match(reason)
+    raise _Rejected((*path, field[1]) if field else path, reason)
+
+
+def _culprit(folder: Tree, fails_alike: Callable[[], bool]) -> str:
+    """The item of a mapping that is enough to cause the error."""
+    items = dict(folder)
+    try:
+        for name, value in items.items():
+            folder.clear()
+            folder[name] = value
+            if fails_alike():
+                return name
+        return ""
+    finally:
+        folder.clear()
+        folder.update(items)
+
+
+def _path(kind: type, value: object) -> object:
+    """Make the types that msgspec leaves to us, and that settings often have."""
+    if isinstance(value, str) and kind.__module__.partition(".")[0] in {"pathlib", "ipaddress"}:
+        return kind(value)
+    raise TypeError(f"a field of type {kind.__name__} cannot be made from a key")

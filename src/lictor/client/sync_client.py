@@ -1,0 +1,120 @@
+"""The client for threads."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import AbstractContextManager
+from os import PathLike
+from typing import Final, Self, TypeVar, Unpack
+
+from .core.api import Sync
+from .core.client import BaseClient
+from .core.lease import TIMING
+from .core.live_settings import LiveSettings, SettingsFollower
+from .core.lock_holder import HeldLock, LockHolder
+from .core.registration import CheckLike, KeptRegistration, Registration, service_definition
+from .http.blocking import HTTPClient
+from .options import TIMEOUT, USER_AGENT, Options, connection_settings
+from .threads import LostEvent, ThreadDriver
+
+T = TypeVar("T")
+
+MAX_IDLE: Final = 16
+"""Keep-alive connections. An agent accepts 200 from one address."""
+
+
+class Client(BaseClient[Sync]):
+    """A client of the agent at ``address``. It is safe across threads and after ``fork``.
+
+    ``address`` is ``host:port``, an ``http://`` or ``https://`` URL, or ``unix:///path``. It and
+    the ``options`` default to the ``LICTOR_*`` and ``CONSUL_*`` variables. ``timeout`` is in
+    seconds.
+
+    Raises:
+        BadConnectionSettings: the address is invalid, or a file cannot be read.
+    """
+
+    def __init__(
+        self, address: str | None = None, *, timeout: float = TIMEOUT, **options: Unpack[Options]
+    ) -> None:
+        settings = connection_settings(address, options, timeout)
+        self.http = HTTPClient(settings, max_idle=MAX_IDLE, user_agent=USER_AGENT)
+        """For the routes that have no method here."""
+        self.http.check_settings()
+        self._threads = ThreadDriver(self.http, timeout)
+        super().__init__(self._threads)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Release locks, deregister services, end watches and settings, and close connections."""
+        self._threads.close()
+
+    def register(
+        self,
+        name: str,
+        *,
+        port: int = 0,
+        address: str = "",
+        ttl: float | None = 10.0,
+        service_id: str = "",
+        tags: Sequence[str] = (),
+        meta: Mapping[str, str] | None = None,
+        checks: Sequence[CheckLike] = (),
+    ) -> AbstractContextManager[Registration]:
+        """Keep a service registered during a ``with`` block, also if the agent forgets it.
+
+        A check of ``ttl`` seconds is kept passing while this process lives. ``address`` defaults to
+        the node's.
+        """
+        definition = service_definition(
+            name,
+            port=port,
+            address=address,
+            service_id=service_id,
+            tags=tags,
+            meta=meta,
+            checks=checks,
+        )
+        return self._threads.hold(KeptRegistration(definition, ttl=ttl))
+
+    def lock(
+        self, name: str, *, timeout: float | None = None, ttl: float = TIMING.ttl
+    ) -> AbstractContextManager[HeldLock[threading.Event]]:
+        """Hold a lock during a ``with`` block. It excludes ``lictor lock NAME``, and itself.
+
+        The holder gives up after ``ttl`` seconds without a renewal.
+
+        Raises:
+            LockTimeout: a ``TimeoutError``, after ``timeout`` seconds; 0 makes one attempt.
+        """
+        return self._threads.hold(LockHolder(name, timeout=timeout, ttl=ttl, event=LostEvent))
+
+    def settings(
+        self,
+        prefix: str,
+        model: type[T],
+        *,
+        cache: str | PathLike[str] | None = None,
+        on_change: Callable[[T], object] | None = None,
+        on_error: Callable[[Exception], object] | None = None,
+    ) -> LiveSettings[T]:
+        """Load the keys below ``prefix`` into ``model``, and follow them.
+
+        ``model`` is a dataclass, a msgspec Struct or a pydantic model. The file ``cache`` keeps the
+        last good values, for a start while the cluster is down. Callbacks run in another thread.
+
+        Raises:
+            InvalidSettings: a value is bad or missing, and there is no cache to start from.
+        """
+        follower = SettingsFollower(
+            prefix, model, cache=cache, on_change=on_change, on_error=on_error
+        )
+        self._threads.run(follower.start())
+        follower.stop_with(self._threads.follow(follower.follow))
+        return follower.settings

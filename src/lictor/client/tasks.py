@@ -1,0 +1,237 @@
+"""The driver of ``AsyncClient``: what is spawned gets a task."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import weakref
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, closing
+from random import SystemRandom
+from typing import Any, Final, Generic, Literal, Protocol, Self, TypeVar
+
+from typing_extensions import override
+
+from lictor.runtime.watchdog import now
+
+from .core.outage import log
+from .core.response import Response
+from .core.steps import Ask, Blocking, Effect, Request, Resource, Sleep, Spawn, Steps
+from .core.watch import BlockingQuery
+from .errors import ClientClosed
+from .http.messages import Query
+
+T = TypeVar("T")
+
+_RANDOM: Final = SystemRandom()
+
+
+class Transport(Protocol):
+    """What the driver needs of ``AsyncHTTPClient``."""
+
+    async def request(
+        self, method: str, path: str, query: Query | None, *, body: object, timeout: float
+    ) -> Response:
+        """Send one request. Raises AgentError."""
+
+
+class AsyncLostEvent(asyncio.Event):
+    """An event that is also set as soon as ``is_lost`` holds, even if the loop was blocked."""
+
+    def __init__(self, is_lost: Callable[[float], bool]) -> None:
+        super().__init__()
+        self._is_lost = is_lost
+
+    @override
+    def is_set(self) -> bool:
+        if not super().is_set() and self._is_lost(now()):
+            self.set()
+        return super().is_set()
+
+    @override
+    async def wait(self) -> Literal[True]:
+        return self.is_set() or await super().wait()
+
+
+class TaskGroup:
+    """Steps that run until they are cancelled together."""
+
+    def __init__(self, http: Transport, timeout: float) -> None:
+        self._http = http
+        self._timeout = timeout
+        self._tasks: set[asyncio.Task[Any]] = set()
+        self._pid = os.getpid()
+        self.is_cancelled = False
+
+    async def run(self, steps: Steps[T]) -> T:
+        """Run ``steps`` in this task."""
+        resume: Callable[[Any], Effect] = steps.send
+        result: object = None
+        with closing(steps):
+            while True:
+                try:
+                    effect = resume(result)
+                except StopIteration as done:
+                    value: T = done.value
+                    return value
+                try:
+                    resume, result = steps.send, await self._perform(effect)
+                except Exception as error:  # noqa: BLE001  (it is raised inside ``steps``)
+                    resume, result = steps.throw, error
+
+    def start(self, steps: Steps[T]) -> asyncio.Task[T]:
+        """Run ``steps`` in a new task, whose result the caller takes."""
+        task = asyncio.create_task(self.run(steps), name="lictor-client")
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        if self.is_cancelled:
+            task.cancel()
+        return task
+
+    def spawn(self, steps: Steps[None]) -> None:
+        """Run ``steps`` in the background."""
+        self.start(steps).add_done_callback(_report)
+
+    @property
+    def is_inherited(self) -> bool:
+        """Whether it belongs to a parent process."""
+        return self._pid != os.getpid()
+
+    def cancel(self) -> None:
+        """End all tasks, from any thread."""
+        self.is_cancelled = True
+        for task in () if self.is_inherited else self._tasks.copy():
+            if not task.get_loop().is_closed():
+                task.get_loop().call_soon_threadsafe(task.cancel)
+
+    async def close(self) -> None:
+        """End all tasks, and wait for those of this loop."""
+        self.cancel()
+        loop = asyncio.get_running_loop()
+        own = [task for task in self._tasks if task.get_loop() is loop]
+        if own and not self.is_inherited:
+            await asyncio.wait(own)
+
+    async def _perform(self, effect: Effect) -> object:
+        match effect:
+            case Request(method, path, query, body, timeout):
+                return await self._http.request(
+                    method, path, query, body=body, timeout=timeout or self._timeout
+                )
+            case Sleep(seconds):
+                await asyncio.sleep(seconds)
+            case Spawn(steps):
+                self.spawn(steps)
+            case Blocking(function):
+                return await asyncio.to_thread(function)
+            case Ask():
+                return now() if effect is Ask.NOW else _RANDOM.random()
+        return None
+
+
+def _report(task: asyncio.Task[None]) -> None:
+    if not task.cancelled() and (error := task.exception()):
+        log("error", "background work of the client ended: %r", error)
+
+
+class TaskDriver:
+    """Runs the steps of one client, and ends them when it is closed."""
+
+    def __init__(self, http: Transport, timeout: float) -> None:
+        self._http = http
+        self._timeout = timeout
+        self._is_closed = False
+        self._groups: weakref.WeakSet[TaskGroup] = weakref.WeakSet()
+        self._resources: dict[TaskGroup, Resource[object]] = {}
+        self._followers: set[TaskGroup] = set()
+        """The loop has only weak references to tasks."""
+
+    def group(self) -> TaskGroup:
+        """A new group, which :meth:`close` cancels. Raises ClientClosed."""
+        self._require_open()
+        self._groups.add(group := TaskGroup(self._http, self._timeout))
+        return group
+
+    async def run(self, steps: Steps[T]) -> T:
+        """The result of ``steps``, which spawn nothing."""
+        self._require_open()
+        return await TaskGroup(self._http, self._timeout).run(steps)
+
+    def watch(self, query: BlockingQuery[T]) -> TaskWatch[T]:
+        """An iterator over the results of ``query``."""
+        return TaskWatch(self.group(), query)
+
+    @asynccontextmanager
+    async def hold(self, resource: Resource[T]) -> AsyncIterator[T]:
+        """Hold ``resource`` until the block ends or the client is closed."""
+        group = self.group()
+        self._resources[group] = resource
+        try:
+            opening = group.start(resource.open())
+            await asyncio.wait([opening])
+            if opening.cancelled():
+                raise ClientClosed("the client was closed")
+            yield opening.result()
+        finally:
+            await self._release(group)
+
+    def follow(self, steps: Callable[[], Steps[None]]) -> Callable[[], None]:
+        """Run ``steps`` in the background; return what stops that."""
+
+        def stop() -> None:
+            self._followers.discard(group)
+            group.cancel()
+
+        self._followers.add(group := self.group())
+        group.spawn(steps())
+        return stop
+
+    async def close(self) -> None:
+        """Give up what is held, last first, and end watches and tasks."""
+        self._is_closed = True
+        for group in reversed(self._resources.copy()):
+            await self._release(group)
+        for group in list(self._groups):
+            await group.close()
+        self._followers.clear()
+
+    async def _release(self, group: TaskGroup) -> None:
+        if (resource := self._resources.pop(group, None)) and not group.is_inherited:
+            await group.close()
+            await TaskGroup(self._http, self._timeout).run(resource.close())
+
+    def _require_open(self) -> None:
+        if self._is_closed:
+            raise ClientClosed("the client is closed")
+
+
+class TaskWatch(Generic[T]):
+    """See ``AsyncWatch``. A query outlives a cancelled wait for it, so no result is lost."""
+
+    def __init__(self, group: TaskGroup, query: BlockingQuery[T]) -> None:
+        self._group = group
+        self._query = query
+        self._pending: asyncio.Task[T] | None = None
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> T:
+        if self._group.is_cancelled:
+            raise StopAsyncIteration
+        self._pending = pending = self._pending or self._group.start(self._query.next())
+        await asyncio.wait([pending])
+        self._pending = None
+        if pending.cancelled():
+            raise StopAsyncIteration
+        return pending.result()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self._group.close()
+
+    def close(self) -> None:
+        """End the iteration."""
+        self._group.cancel()
