@@ -189,10 +189,10 @@ class TaskDriver:
     async def close(self) -> None:
         """Give up what is held, last first, and end watches and tasks."""
         self._is_closed = True
+        for group in list(self._groups):  # first, or a waiter would get a lock that is released
+            await group.close()
         for group in reversed(self._resources.copy()):
             await self._release(group)
-        for group in list(self._groups):
-            await group.close()
         self._followers.clear()
 
     async def _release(self, group: TaskGroup) -> None:

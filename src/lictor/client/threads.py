@@ -216,10 +216,10 @@ class ThreadDriver:
             self._is_closed = True
             groups = list(self._groups)
         self._followers.clear()
+        for group in groups:  # first, or a waiter would get a lock that is released below
+            group.cancel()
         for group in reversed(self._resources.copy()):
             self._release(group)
-        for group in groups:
-            group.cancel()
         self._http.close()
 
     def _release(self, group: ThreadGroup) -> None:

@@ -308,8 +308,8 @@ class TestCommand:
         outcome = lictor("lock", "p", "echo started")
         assert (outcome.code, outcome.stdout) == (1, "")
 
-    def test_giving_up_destroys_the_session(self, lictor, agent, monkeypatch):
-        monkeypatch.setattr(Lock, "acquire", lambda _, cancelled: cancelled.wait())
+    def test_giving_up_destroys_the_session(self, lictor, agent):
+        agent.answers["GET /v1/kv/p/.lock"] = [[lock_entry("other")]]
         outcome = lictor("lock", "-timeout=1ms", "p", "echo no")
         assert (outcome.code, outcome.stdout) == (1, "")
         assert outcome.stderr == "Shutdown triggered or timeout during lock acquisition\n"

@@ -62,6 +62,9 @@ class Driver(Protocol):
     def watch(self, query: BlockingQuery[Any]) -> Any:
         """A ``Watch`` or an ``AsyncWatch``."""
 
+    def follow(self, steps: Callable[[], Steps[None]]) -> Callable[[], None]:
+        """Run ``steps`` in the background; return what stops that."""
+
 
 class API(Generic[Mode]):
     """A group of operations."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from .api import API, Driver, Mode, operation, watching
+from .balancer import Balancer
 from .catalog import Catalog, Health, read_instances
 from .history import History
 from .kv import KV
@@ -24,6 +25,7 @@ class BaseClient(API[Mode]):
         self.kv: KV[Mode] = KV(driver)
         self.catalog: Catalog[Mode] = Catalog(driver)
         self.health: Health[Mode] = Health(driver)
+        self.balancer: Balancer[Mode] = Balancer(driver)
         self.agent: Agent[Mode] = Agent(driver)
         self.sessions: Sessions[Mode] = Sessions(driver)
         self.intentions: Intentions[Mode] = Intentions(driver)

@@ -52,7 +52,7 @@ class Intentions(API[Mode]):
         self,
         source: str,
         destination: str,
-        action: Literal["allow", "deny"] | None = None,
+        action: Literal["allow", "deny", ""] = "",
         *,
         permissions: Sequence[Mapping[str, Any]] = (),
         description: str = "",
@@ -60,11 +60,7 @@ class Intentions(API[Mode]):
         """Create or replace an intention, with an ``action`` or with HTTP ``permissions``."""
         if bool(action) == bool(permissions):
             raise ValueError("an intention needs either an action or permissions")
-        body = {
-            "Action": "" if action is None else action,
-            "Permissions": permissions,
-            "Description": description,
-        }
+        body = {"Action": action, "Permissions": permissions, "Description": description}
         yield from write("PUT", f"{INTENTIONS}/exact", _pair(source, destination), body)
 
     @operation
@@ -96,7 +92,7 @@ def read_entry(kind: str, name: str, at: Moment | None = None) -> Read[ConfigEnt
     """The read of one config entry."""
 
     def parse(response: Response) -> ConfigEntry | None:
-        fields = response.decode(dict[str, Any] | None)  # type: ignore[arg-type]  # a union
+        fields = response.value()
         return None if fields is None else config_entry(fields)
 
     path = f"/v1/config/{entry_path(kind, name)}"

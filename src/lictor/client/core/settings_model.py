@@ -14,6 +14,7 @@ from dataclasses import is_dataclass
 from typing import Any, Final, TypeAlias, TypeVar
 
 import msgspec
+from msgspec import inspect
 
 from lictor.client.errors import InvalidSettings
 
@@ -43,19 +44,20 @@ def require_model(model: object) -> None:
 
 def build(model: type[T], prefix: str, values: Mapping[str, bytes]) -> T:
     """A ``model`` from ``values``, by key without ``prefix``. Raises InvalidSettings."""
+    is_pydantic = hasattr(model, "model_validate")
+    fields = None if is_pydantic else inspect.type_info(model)
+    paths = {tuple(key.split("/")): value for key, value in values.items()}
     readings = {
-        tuple(key.split("/")): _readings(value)
-        for key, value in values.items()
-        if key and not key.endswith("/")  # such a key only marks a folder
+        path: iter([value]) if _takes_bytes(fields, path) else _readings(value)
+        for path, value in paths.items()
+        if path[-1]  # otherwise the key only marks a folder
     }
     for path in readings:
         for length in range(1, len(path)):
             if path[:length] in readings:
                 raise InvalidSettings(prefix + "/".join(path[:length]), "it also has keys below it")
     chosen = {path: next(each) for path, each in readings.items()}
-    validate: Callable[[type[T], Tree], T] = (
-        _pydantic if hasattr(model, "model_validate") else _msgspec
-    )
+    validate: Callable[[type[T], Tree], T] = _pydantic if is_pydantic else _msgspec
     reasons: dict[Path, str] = {}
     while True:
         try:
@@ -69,6 +71,22 @@ def build(model: type[T], prefix: str, values: Mapping[str, bytes]) -> T:
             if (reading := next(readings.get(path, iter(())), None)) is None:
                 raise InvalidSettings(prefix + "/".join(path), reasons[path]) from None
             chosen[path] = reading
+
+
+def _takes_bytes(kind: inspect.Type | None, path: Path) -> bool:
+    """Whether the field at ``path`` is of bytes, for which msgspec would read text as base64."""
+    match kind:
+        case inspect.UnionType():
+            return any(_takes_bytes(each, path) for each in kind.types)
+        case inspect.Metadata():
+            return _takes_bytes(kind.type, path)
+        case inspect.DictType() if path:
+            return _takes_bytes(kind.value_type, path[1:])
+        case inspect.StructType() | inspect.DataclassType() if path:
+            named = (each for each in kind.fields if each.encode_name == path[0])
+            return any(_takes_bytes(each.type, path[1:]) for each in named)
+        case _:
+            return isinstance(kind, inspect.BytesType | inspect.ByteArrayType)
 
 
 def _readings(value: bytes) -> Iterator[object]:
@@ -105,9 +123,7 @@ def _pydantic(model: Any, tree: Tree) -> Any:
 
 def _msgspec(model: type[T], tree: Tree) -> T:
     def convert(candidate: Tree) -> T:
-        return msgspec.convert(
-            candidate, model, strict=False, str_keys=True, builtin_types=(bytes,), dec_hook=_path
-        )
+        return msgspec.convert(candidate, model, strict=False, dec_hook=_path)
 
     def fails_alike(candidate: Tree) -> bool:
         try:

@@ -1,0 +1,107 @@
+"""Load balancing over the healthy instances of services, from watches."""
+
+from __future__ import annotations
+
+from bisect import bisect
+from collections.abc import Callable
+from itertools import accumulate, count
+from math import inf
+from typing import Final, NamedTuple
+
+from lictor.client.errors import ClientError
+
+from .api import API, Driver, Mode, operation
+from .catalog import read_instances
+from .outage import Outage
+from .records import Instance
+from .steps import Ask, Steps
+from .watch import BlockingQuery
+
+MAX_ATTEMPTS: Final = 3
+"""Instances that an HTTP client tries for one request."""
+MAX_WATCHED: Final = 64
+"""Each watch is a connection to the agent, which accepts 200 from one address."""
+GOLDEN: Final = 0.6180339887498949
+"""Its multiples spread evenly over the unit interval, however few there are."""
+
+
+class Target(NamedTuple):
+    """The instances that a host name stands for."""
+
+    service: str
+    tag: str = ""
+    datacenter: str = ""
+
+
+def target_of(host: str, domain: str) -> Target | None:
+    """The target of ``[tag.]name.service[.datacenter].domain``; ``None`` for any other name."""
+    name, suffix = host.lower().removesuffix("."), f".{domain.lower().strip('.')}"
+    match name.removesuffix(suffix).split(".") if name.endswith(suffix) else ():
+        case [*tag, service, "service"] if service:
+            return Target(service, ".".join(tag))
+        case [*tag, service, "service", datacenter] if service:
+            return Target(service, ".".join(tag), datacenter)
+    return None
+
+
+def rotated(instances: list[Instance], turn: int) -> list[Instance]:
+    """``instances``, beginning with the one whose turn it is by weight."""
+    weights = [max(each.weight, 1) for each in instances]
+    if len(set(weights)) > 1:
+        first = bisect(list(accumulate(weights)), turn * GOLDEN % 1 * sum(weights))
+    else:
+        first = turn % max(len(instances), 1)
+    return instances[first:] + instances[:first]
+
+
+class _Watched:
+    def __init__(self, target: Target, *, first_turn: int) -> None:
+        tags = [target.tag] if target.tag else []
+        self.query = BlockingQuery(
+            read_instances(target.service, tags, "", target.datacenter, passing=True)
+        )
+        self.turns = count(first_turn)
+        self.used: float = inf
+        self.stop: Callable[[], None] = lambda: None
+        self._outage = Outage(f"watch of the service {target.service}")
+
+    def follow(self) -> Steps[None]:
+        while True:
+            try:
+                yield from self.query.next()
+                self._outage.end()
+            except ClientError as error:
+                yield from self._outage.pause(error)
+
+
+class Balancer(API[Mode]):
+    """Chooses instances without a request. While the agent fails, it uses the last that it knew."""
+
+    def __init__(self, driver: Driver) -> None:
+        super().__init__(driver)
+        self._watched: dict[Target, _Watched] = {}
+        self._uses = count()
+
+    @operation
+    def choose(self, service: str, *, tag: str = "", datacenter: str = "") -> Steps[list[Instance]]:
+        """The passing instances in the order in which to try them: weighted round robin.
+
+        The first call for a service asks the agent, and starts a watch that ends with the client.
+        """
+        target = Target(service, tag, datacenter)
+        if (watched := self._watched.get(target)) is None:
+            # Processes that start together must not all begin with one instance.
+            fresh = _Watched(target, first_turn=int((yield Ask.RANDOM) * 2**16))
+            yield from fresh.query.poll()
+            if (watched := self._watched.setdefault(target, fresh)) is fresh:
+                fresh.stop = self._driver.follow(fresh.follow)
+                self._evict()
+        watched.used = next(self._uses)
+        return rotated(watched.query.value, next(watched.turns))
+
+    def _evict(self) -> None:
+        watched = self._watched.copy()
+        if len(watched) > MAX_WATCHED:
+            oldest = min(watched, key=lambda target: watched[target].used)
+            if evicted := self._watched.pop(oldest, None):
+                evicted.stop()

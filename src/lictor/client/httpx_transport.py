@@ -1,0 +1,117 @@
+"""Service discovery for httpx, which is the extra ``httpx``."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from typing import TYPE_CHECKING, Final
+
+from typing_extensions import override
+
+from .core.balancer import MAX_ATTEMPTS, target_of
+from .core.records import Instance
+from .errors import ClientError
+
+try:
+    import httpx
+except ModuleNotFoundError as error:
+    raise ModuleNotFoundError("httpx is not installed: install the extra lictor[httpx]") from error
+
+if TYPE_CHECKING:
+    from .async_client import AsyncClient
+    from .sync_client import Client
+
+NOT_SENT: Final = (httpx.ConnectError, httpx.ConnectTimeout)
+"""Only after these may another instance get the request."""
+
+
+class DiscoveryTransport(httpx.BaseTransport):
+    """Sends each request for ``[tag.]name.service[.datacenter].consul`` to a passing instance.
+
+    It tries the next if it cannot connect. ``transport`` does the sending, also to other hosts.
+    """
+
+    def __init__(
+        self,
+        client: Client,
+        *,
+        domain: str = "consul",
+        transport: httpx.BaseTransport | None = None,
+    ) -> None:
+        self._client = client
+        self._domain = domain
+        self._transport = transport or httpx.HTTPTransport()
+
+    @override
+    def handle_request(self, request: httpx.Request) -> httpx.Response:
+        if target := target_of(request.url.host, self._domain):
+            with _looking_up(request):
+                instances = self._client.balancer.choose(
+                    target.service, tag=target.tag, datacenter=target.datacenter
+                )
+            *attempts, request = _attempts(request, instances)
+            for attempt in attempts:
+                with suppress(*NOT_SENT):
+                    return self._transport.handle_request(attempt)
+        return self._transport.handle_request(request)
+
+    @override
+    def close(self) -> None:
+        self._transport.close()
+
+
+class AsyncDiscoveryTransport(httpx.AsyncBaseTransport):
+    """:class:`DiscoveryTransport` for ``httpx.AsyncClient``."""
+
+    def __init__(
+        self,
+        client: AsyncClient,
+        *,
+        domain: str = "consul",
+        transport: httpx.AsyncBaseTransport | None = None,
+    ) -> None:
+        self._client = client
+        self._domain = domain
+        self._transport = transport or httpx.AsyncHTTPTransport()
+
+    @override
+    async def handle_async_request(self, request: httpx.Request) -> httpx.Response:
+        if target := target_of(request.url.host, self._domain):
+            with _looking_up(request):
+                instances = await self._client.balancer.choose(
+                    target.service, tag=target.tag, datacenter=target.datacenter
+                )
+            *attempts, request = _attempts(request, instances)
+            for attempt in attempts:
+                with suppress(*NOT_SENT):
+                    return await self._transport.handle_async_request(attempt)
+        return await self._transport.handle_async_request(request)
+
+    @override
+    async def aclose(self) -> None:
+        await self._transport.aclose()
+
+
+@contextmanager
+def _looking_up(request: httpx.Request) -> Iterator[None]:
+    try:
+        yield
+    except ClientError as error:
+        raise httpx.ConnectError(f"cannot look up {request.url.host}: {error}") from error
+
+
+def _attempts(request: httpx.Request, instances: list[Instance]) -> list[httpx.Request]:
+    """``request`` for each instance to try. Its ``Host``, and the name that TLS verifies, stay."""
+    url = request.url
+    if not instances:
+        raise httpx.ConnectError(f"cannot look up {url.host}: no passing instance")
+    return [
+        httpx.Request(
+            request.method,
+            url.copy_with(host=instance.address, port=instance.port or url.port),
+            headers=request.headers,
+            stream=request.stream,
+            extensions={"sni_hostname": url.host, **request.extensions},
+        )
+        for instance in instances[:MAX_ATTEMPTS]
+    ]

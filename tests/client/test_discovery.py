@@ -1,0 +1,131 @@
+"""aiohttp and httpx reach services by name."""
+
+import asyncio
+from collections import Counter
+from contextlib import AsyncExitStack
+
+import aiohttp
+import httpx
+import pytest
+from aiohttp import web
+from aiohttp.test_utils import RawTestServer
+from msgspec.structs import replace
+
+from lictor.client import AsyncClient, Client, Instance, Node
+from lictor.client.aiohttp_resolver import ServiceResolver
+from lictor.client.core import balancer
+from lictor.client.core.balancer import Target, rotated, target_of
+from lictor.client.httpx_transport import AsyncDiscoveryTransport, DiscoveryTransport
+
+URL = "http://web.service.consul/path"
+
+
+@pytest.mark.parametrize(
+    ("host", "target"),
+    [
+        ("WEB.service.consul.", Target("web")),
+        ("v1.2.web.service.consul", Target("web", "v1.2")),
+        ("web.service.dc2.consul", Target("web", "", "dc2")),
+        ("service.service.consul", Target("service")),
+        ("service.consul", None),
+        ("a.node.consul", None),
+        ("web.service.notconsul", None),
+    ],
+)
+def test_a_host_name_is_read_as_dns_reads_it(host, target):
+    assert target_of(host, "consul") == target
+
+
+def test_instances_come_first_by_their_weights():
+    texts = dict.fromkeys(("id", "name", "address"), "") | {"status": "passing", "node": Node("n")}
+    one = Instance(**texts, port=1, tags=(), meta={}, weight=90, checks=())
+    instances = [one, replace(one, port=2, weight=10)]
+    firsts = Counter(rotated(instances, turn)[0].port for turn in range(100))
+    assert 89 <= firsts[1] <= 91
+
+
+@pytest.fixture
+async def c(lictor_agent):
+    async with AsyncClient(lictor_agent.address) as client:
+        yield client
+
+
+@pytest.fixture(params=["aiohttp", "httpx", "async httpx"])
+async def post(request, c, lictor_agent):
+    """Sends a request, and returns the text of the response."""
+    async with AsyncExitStack() as stack:
+        if request.param == "aiohttp":
+            connector = ServiceResolver(c).connector()
+            session = await stack.enter_async_context(aiohttp.ClientSession(connector=connector))
+
+            async def send(url):
+                return await (await session.post(url, data=b"body")).text()
+
+        elif request.param == "httpx":
+            transport = DiscoveryTransport(stack.enter_context(Client(lictor_agent.address)))
+            session = stack.enter_context(httpx.Client(transport=transport))
+
+            async def send(url):
+                return (await asyncio.to_thread(session.post, url, content=b"body")).text
+
+        else:
+            transport = AsyncDiscoveryTransport(c)
+            session = await stack.enter_async_context(httpx.AsyncClient(transport=transport))
+
+            async def send(url):
+                return (await session.post(url, content=b"body")).text
+
+        yield send
+
+
+@pytest.fixture
+async def start(c):
+    """Starts and registers an instance that answers with its name and what it received."""
+    async with AsyncExitStack() as stack:
+
+        async def instance(name, **more):
+            async def answer(request):
+                return web.Response(text=f"{name} {request.url} {await request.text()}")
+
+            server = await stack.enter_async_context(RawTestServer(answer))
+            await c.agent.register("web", port=server.port, service_id=name, tags=name, **more)
+            return server
+
+        yield instance
+
+
+async def names(post, url=URL):
+    return Counter([(await post(url)).split()[0] for _ in range(6)])
+
+
+async def until(read, expected):
+    for _ in range(1000):
+        if await read() == expected:
+            return
+        await asyncio.sleep(0.01)
+    pytest.fail(f"never {expected}")
+
+
+@pytest.mark.slow
+async def test_requests_are_balanced_over_the_instances_that_are_healthy(c, start, post):
+    a, b = await start("a"), await start("b", address="localhost")
+    assert await names(post) == {"a": 3, "b": 3}
+    tagged = "http://b.web.service.consul/?q=1"
+    assert await post(tagged) == f"b {tagged} body"
+    assert (await post(a.make_url("/").human_repr())).startswith("a ")
+    await c.agent.maintenance("a", enable=True)
+    await until(lambda: names(post), {"b": 6})
+    await start("c")
+    await until(lambda: names(post), {"b": 3, "c": 3})
+    await b.close()  # it is still listed as healthy
+    assert await names(post) == {"c": 6}
+    with pytest.raises((aiohttp.ClientConnectorError, httpx.ConnectError), match="no passing"):
+        await post("http://db.service.consul/")
+
+
+@pytest.mark.slow
+async def test_the_least_recently_used_watch_ends(c, monkeypatch):
+    monkeypatch.setattr(balancer, "MAX_WATCHED", 2)
+    for service in "abac":
+        await c.balancer.choose(service)
+    assert [target.service for target in c.balancer._watched] == ["a", "c"]
