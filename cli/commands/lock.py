@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import subprocess
 import threading
+from contextlib import suppress
 from math import inf
 from typing import Final
 
@@ -19,7 +20,7 @@ from lictor.client.core.lease import TIMING
 from lictor.client.core.locks import Exclusion, Lock, Semaphore
 from lictor.client.core.sessions import lock_options
 from lictor.client.core.steps import limited
-from lictor.client.errors import AgentError, Unreachable
+from lictor.client.errors import AgentError, PermissionDenied, Unreachable
 from lictor.client.http.blocking import HTTPClient
 from lictor.runtime.watchdog import now
 
@@ -71,8 +72,8 @@ def lock(
     if n <= 0:
         raise Failure("Lock holder limit must be positive")
     prefix, words = args[0], args[1:]
-    with error_prefix("Error querying Consul agent"):
-        agent.get("/v1/agent/self")
+    with error_prefix("Error querying Consul agent"), suppress(PermissionDenied):
+        agent.get("/v1/agent/self")  # only whether it answers, so agent:read is not needed
     label = name or f"Consul lock for '{' '.join(words)}' at '{prefix}'"
     progress = VerboseOutput(verbose)
     stdin = None if pass_stdin else subprocess.DEVNULL

@@ -17,6 +17,7 @@ from lictor.cli.console.formats import to_json
 from lictor.cli.console.signals import SignalHandler, termination_interrupts
 from lictor.cli.console.subprocess_runner import Subprocess
 from lictor.cli.console.terminal import echo, echo_data
+from lictor.client.errors import PermissionDenied
 from lictor.client.http.blocking import HTTPClient
 from lictor.runtime.go_compat import parse_bool
 
@@ -73,8 +74,8 @@ def watch(
     if type in ELSEWHERE:
         raise Failure(f"Type {type} is not supported in the CLI tool")
     view = view_of(type, _parameters(given))
-    with error_prefix("Error querying Consul agent"):
-        agent.get("/v1/agent/self")
+    with error_prefix("Error querying Consul agent"), suppress(PermissionDenied):
+        agent.get("/v1/agent/self")  # only whether it answers, so agent:read is not needed
     watcher = Watcher(agent, view, on_error=_log_error)
     if not args:
         _, value = watcher.next()
