@@ -1,77 +1,86 @@
-"""An aiohttp client for the local agent's HTTP API."""
+"""Adapters between ``lictor.client`` and the agent interface of the mesh's watches."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any, Final
-from urllib.parse import quote, urlencode
+from urllib.parse import unquote, urlsplit
 
 import aiohttp
 
+from lictor.client import errors
+from lictor.client.core.response import INDEX, Response
+from lictor.client.http import messages
+from lictor.client.http.aio import AsyncHTTPClient
+from lictor.client.http.base import encoded
+from lictor.client.http.settings import ConnectionSettings
+from lictor.client.options import USER_AGENT
 from lictor.connect.proxycfg.agent_api import (
     MAX_RESPONSE,
+    Agent,
+    AgentFailure,
     AgentRefusal,
     AgentUnreachable,
     Query,
     Reply,
 )
-from lictor.runtime.http_client import read_body
-
-OK: Final = 200
 
 
-async def ask(
-    session: aiohttp.ClientSession,
-    method: str,
-    url: str,
-    *,
-    headers: Mapping[str, str],
-    body: bytes,
-    timeout: float,
-    **more: Any,
-) -> Reply:
-    """Send one request to an agent; ``more`` is passed to aiohttp.
+class ClientAgent:
+    """The agent that ``http`` reaches, with ``prefix`` before each path."""
 
-    Raises:
-        AgentUnreachable: no response within ``timeout`` seconds, or an oversized one.
-        AgentRefusal: the status was not 200.
-    """
-    try:
-        async with session.request(
-            method,
-            url,
-            data=body or None,
-            headers={**headers, "Accept-Encoding": "identity"},
-            timeout=aiohttp.ClientTimeout(total=timeout),
-            allow_redirects=False,
-            **more,
-        ) as response:
-            content = await read_body(response, MAX_RESPONSE)
-    except (TimeoutError, aiohttp.ClientError, OSError) as error:
-        raise AgentUnreachable(str(error) or type(error).__name__) from error
-    index = response.headers.get("X-Consul-Index", "")
-    if response.status != OK:
-        raise AgentRefusal(response.status, content.decode(errors="replace"), index)
-    return Reply(
-        content,
-        index,
-        response.headers.get("X-Consul-ContentHash", ""),
-    )
-
-
-class HTTPAgent:
-    """The agent at ``address`` (such as ``http://127.0.0.1:8500``); the caller owns ``session``."""
-
-    def __init__(self, session: aiohttp.ClientSession, address: str, *, token: str = "") -> None:
-        self._session = session
-        self._address = address.rstrip("/")
-        self._headers = {"X-Consul-Token": token} if token else {}
+    def __init__(self, http: AsyncHTTPClient, prefix: str = "") -> None:
+        self._http = http
+        self._prefix = prefix
 
     async def request(
         self, method: str, path: str, query: Query, *, body: bytes = b"", timeout: float
     ) -> Reply:
         """See :class:`~lictor.connect.proxycfg.agent_api.Agent`."""
-        url = self._address + quote(path) + (f"?{urlencode(query)}" if query else "")
-        return await ask(
-            self._session, method, url, headers=self._headers, body=body, timeout=timeout
+        try:
+            response = await self._http.request(
+                method, self._prefix + path, query, body=body, timeout=timeout
+            )
+        except errors.Refused as error:
+            raise AgentRefusal(error.status, error.body, error.headers.get(INDEX, "")) from error
+        except errors.ClientError as error:
+            raise AgentUnreachable(str(error)) from error
+        if len(response.body) > MAX_RESPONSE:
+            raise AgentUnreachable(f"the response is larger than {MAX_RESPONSE} bytes")
+        return Reply(response.body, response.headers.get(INDEX, ""), response.content_hash)
+
+
+class HTTPAgent(ClientAgent):
+    """The agent at ``address`` (such as ``http://127.0.0.1:8500``); the caller owns ``session``."""
+
+    def __init__(self, session: aiohttp.ClientSession, address: str, *, token: str = "") -> None:
+        url = urlsplit(address if "://" in address else f"http://{address}")
+        user, _, host = url.netloc.rpartition("@")
+        settings = ConnectionSettings(
+            address=f"{url.scheme}://{host}", token=token, basic_auth=unquote(user)
         )
+        http = AsyncHTTPClient(settings, user_agent=USER_AGENT, session=session)
+        http.endpoint.proxy = None  # the session has its own, if any
+        super().__init__(http, unquote(url.path).rstrip("/"))
+
+
+class AgentTransport:
+    """``agent`` as the transport of the client's operations."""
+
+    def __init__(self, agent: Agent) -> None:
+        self._agent = agent
+
+    async def request(
+        self, method: str, path: str, query: messages.Query | None, *, body: object, timeout: float
+    ) -> Response:
+        """See :class:`lictor.client.tasks.Transport`; parameters are not repeated."""
+        given = {name: str(value) for name, value in (query or {}).items() if value is not None}
+        try:
+            reply = await self._agent.request(
+                method, path, given, body=encoded(body), timeout=timeout
+            )
+        except AgentFailure as failure:
+            if isinstance(original := failure.__cause__, errors.ClientError):
+                raise original from None
+            if isinstance(failure, AgentRefusal):
+                raise errors.refusal(failure.status, str(failure), {}) from failure
+            raise errors.Unreachable(str(failure)) from failure
+        return Response(reply.body, {INDEX: reply.index})

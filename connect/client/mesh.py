@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
-from functools import partial
 from typing import Final, Self
 
 import aiohttp
-import msgspec
-import structlog
 
+from lictor.client import AsyncClient, ClientError
+from lictor.client.core.registration import CheckLike, KeptRegistration, service_definition
+from lictor.client.tasks import TaskDriver
 from lictor.connect.proxy.parent.flow_reporter import report_flows, report_once
-from lictor.connect.proxycfg.agent_api import Agent, AgentFailure
+from lictor.connect.proxycfg.agent_api import Agent
 from lictor.connect.proxycfg.snapshot import Bounds
 from lictor.connect.proxycfg.watcher import FAIL_CLOSED_AFTER, Status
 from lictor.runtime.interfaces import Runtime
@@ -21,13 +21,11 @@ from lictor.runtime.system import system_runtime
 from lictor.runtime.tasks import cancel_and_wait
 from lictor.runtime.tls_context import HTTP1, client_context
 
-from .agent import HTTPAgent
+from .agent import AgentTransport, ClientAgent, HTTPAgent
 from .dialer import Dialer
 from .errors import MeshFailure
 from .listener import MeshListener
 from .state import MeshState
-
-log = structlog.get_logger("mesh")
 
 STARTUP_TIMEOUT: Final = 10.0
 """Seconds to wait for the first leaf certificate and roots."""
@@ -60,6 +58,8 @@ class Mesh(Dialer, MeshListener):
         MeshListener.__init__(self, state)
         self.runtime = runtime
         self._agent = agent
+        self._client = TaskDriver(AgentTransport(agent), STARTUP_TIMEOUT)
+        self._registrations: dict[int, AsyncExitStack] = {}
         self._tasks: list[asyncio.Task[None]] = []
         self._endings = AsyncExitStack()
 
@@ -89,37 +89,46 @@ class Mesh(Dialer, MeshListener):
     async def _stop(self) -> None:
         await cancel_and_wait(*self._tasks)
 
-    async def register(self, port: int, *, address: str = "") -> None:
+    async def register(
+        self,
+        port: int,
+        *,
+        address: str = "",
+        ttl: float | None = None,
+        checks: Sequence[CheckLike] = (),
+        tags: Sequence[str] = (),
+        meta: Mapping[str, str] | None = None,
+    ) -> None:
         """Register as a Connect-native service at ``port`` of ``address`` (default: the node's).
 
-        It is deregistered when the block ends. For checks, tags or metadata, use a service
-        definition with ``Connect { Native = true }`` instead.
+        It is registered again if the agent forgets it, and deregistered when the block ends. With
+        ``ttl`` it has a check that is kept passing, and fails that many seconds after the process
+        dies or its event loop blocks. The agent runs the ``checks``.
 
         Raises:
             MeshFailure: the agent refused, or did not answer.
+            ValueError: an argument is invalid.
         """
-        id_ = f"{self._state.service}-native-{port}"
-        definition = {
-            "ID": id_,
-            "Name": self._state.service,
-            "Address": address,
-            "Port": port,
-            "Connect": {"Native": True},
-        }
-        await self._put("/v1/agent/service/register", msgspec.json.encode(definition))
-        self.on_close(partial(self._deregister, id_))
-
-    async def _deregister(self, id_: str) -> None:
+        name = self._state.service
+        definition = service_definition(
+            name,
+            port=port,
+            address=address,
+            service_id=f"{name}-native-{port}",
+            tags=tags,
+            meta=meta,
+            checks=checks,
+        )
+        kept = KeptRegistration(definition | {"Connect": {"Native": True}}, ttl=ttl)
+        if earlier := self._registrations.pop(port, None):  # or it would restore its definition
+            await earlier.aclose()
+        held = AsyncExitStack()
         try:
-            await self._put(f"/v1/agent/service/deregister/{id_}")
-        except MeshFailure as error:
-            log.warning("deregistration failed", service=id_, error=str(error))
-
-    async def _put(self, path: str, body: bytes = b"") -> None:
-        try:
-            await self._agent.request("PUT", path, {}, body=body, timeout=STARTUP_TIMEOUT)
-        except AgentFailure as failure:
-            raise MeshFailure(f"{path}: {failure}") from failure
+            await held.enter_async_context(self._client.hold(kept))
+        except ClientError as error:
+            raise MeshFailure(f"registration of {name}: {error}") from error
+        self._registrations[port] = held
+        self.on_close(held.aclose)
 
     def on_close(self, end: Callable[[], Awaitable[None]]) -> None:
         """Await ``end`` when the block ends, before the listeners close; last added runs first."""
@@ -141,18 +150,28 @@ class Mesh(Dialer, MeshListener):
 
 @asynccontextmanager
 async def join(
-    service: str, agent: str = "http://127.0.0.1:8500", *, token: str = ""
+    service: str, agent: str | AsyncClient | None = None, *, token: str = ""
 ) -> AsyncIterator[Mesh]:
-    """Join the mesh as ``service`` through the ``agent`` at that URL.
+    """Join the mesh as ``service``; the token needs ``service:write`` on it.
 
-    ``token`` needs ``service:write`` on the service.
+    ``agent`` is the agent's URL, or a client with its own token and TLS settings, which stays
+    open. By default the ``LICTOR_*`` and ``CONSUL_*`` variables say how to reach it.
 
     Raises:
         NotReady: the agent did not supply our identity within ten seconds.
+        BadConnectionSettings: the address, a token file or a certificate is invalid.
     """
-    connector = aiohttp.TCPConnector(limit=0, ssl=client_context(protocols=HTTP1))
-    async with (
-        aiohttp.ClientSession(connector=connector) as session,
-        Mesh(HTTPAgent(session, agent, token=token), service, runtime=system_runtime()) as mesh,
-    ):
-        yield mesh
+    async with AsyncExitStack() as stack:
+        reached: Agent
+        if isinstance(agent, str):
+            connector = aiohttp.TCPConnector(limit=0, ssl=client_context(protocols=HTTP1))
+            session = await stack.enter_async_context(aiohttp.ClientSession(connector=connector))
+            reached = HTTPAgent(session, agent, token=token)
+        elif agent is None:
+            client = await stack.enter_async_context(AsyncClient(token=token or None))
+            reached = ClientAgent(client.http)
+        elif token:
+            raise ValueError("a client has its own token")
+        else:
+            reached = ClientAgent(agent.http)
+        yield await stack.enter_async_context(Mesh(reached, service, runtime=system_runtime()))

@@ -7,6 +7,7 @@ from contextlib import asynccontextmanager
 
 import aiohttp
 import pytest
+from acceptance.processes import free_port
 from aiohttp import web
 
 from lictor.connect.client import HTTPAgent
@@ -15,14 +16,14 @@ from lictor.connect.proxycfg.agent_api import AgentRefusal, AgentUnreachable
 
 
 @asynccontextmanager
-async def send_request(answer, **options):
+async def send_request(answer, form="http://{}", **options):
     """A client of an agent that answers so."""
     app = web.Application()
     app.router.add_route("*", "/{path:.*}", answer)
     runner = web.AppRunner(app, shutdown_timeout=0.1)
     await runner.setup()
     await web.TCPSite(runner, "127.0.0.1", 0).start()
-    address = f"http://127.0.0.1:{runner.addresses[0][1]}"
+    address = form.format(f"127.0.0.1:{runner.addresses[0][1]}")
     async with aiohttp.ClientSession() as session:
         yield HTTPAgent(session, address, **options)
     await runner.cleanup()
@@ -65,6 +66,16 @@ async def test_agent_errors_are_distinguished(monkeypatch):
             await agent.request("GET", "/elsewhere", {}, timeout=5.0)
         with pytest.raises(AgentUnreachable, match="larger than 1000 bytes"):
             await agent.request("GET", "/long", {}, timeout=5.0)
-        unreachable = HTTPAgent(agent._session, "http://127.0.0.1:1")
+    async with aiohttp.ClientSession() as session:
+        unreachable = HTTPAgent(session, f"http://127.0.0.1:{free_port()}")
         with pytest.raises(AgentUnreachable):
             await unreachable.request("GET", "/", {}, timeout=5.0)
+
+
+async def test_an_address_may_have_a_path_and_a_password():
+    async def mirror(request):
+        return web.Response(text=f"{request.path} {request.headers['Authorization']}")
+
+    async with send_request(mirror, form="http://a:b@{}/consul/") as agent:
+        reply = await agent.request("GET", "/v1/x", {}, timeout=5.0)
+    assert reply.body == b"/consul/v1/x Basic YTpi"

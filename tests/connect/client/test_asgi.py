@@ -16,7 +16,7 @@ import pytest
 import uvicorn
 from support.jwt_issuer import Issuer
 from support.mesh.agent import MATCH
-from support.mesh.native_services import Authority, agent_of, health_path, instance, rule
+from support.mesh.native_services import Authority, agent_of, health_path, instance, leaf_path, rule
 
 from lictor.connect.client import Mesh, MeshConnector, MeshTransport, Unwelcome, caller, serve_asgi
 from lictor.runtime.system import system_runtime
@@ -233,6 +233,18 @@ async def test_a_later_deny_ends_websockets_and_streams(authority, deny):
                 await anext(chunks)
         scene.app.lines.put_nowait(None)
     assert [caller(scope).service for scope in scene.app.scopes] == ["web", "web"]
+
+
+async def test_a_new_connection_gets_the_new_leaf(authority):
+    async def certificate():
+        response = await scene.client.get("/", headers={"Connection": "close"})
+        return response.extensions["network_stream"].get_extra_info("ssl_object").getpeercert(True)
+
+    async with served(authority, ALLOWED) as scene:
+        before, state = await certificate(), scene.api._state
+        scene.agent.set(leaf_path("api"), authority.leaf("api"))
+        assert await state._next(state.runtime.clock.now() + 10)
+        assert await certificate() != before
 
 
 async def test_open_requests_finish_before_the_lifespan_ends(authority):
