@@ -17,6 +17,7 @@ import msgspec
 import structlog
 
 from lictor.cli.console.terminal import escape, escape_block
+from lictor.runtime.debug_log import DEBUG_LOG
 
 LEVELS: Final = {
     "TRACE": 5, "DEBUG": 10, "INFO": 20, "WARN": 30, "ERR": 40, "ERROR": 40,
@@ -143,9 +144,10 @@ class Logs:
 
     def _open(self) -> None:
         """Filter at the lowest level that any output needs; lower levels cost almost nothing."""
+        lowest = min([self._level, *(min_level for min_level, _, _ in self._followers.values())])
+        DEBUG_LOG.is_read = lowest <= LEVELS["DEBUG"]
         if not self._is_configured:
             return  # structlog belongs to the program that embeds Lictor
-        lowest = min([self._level, *(min_level for min_level, _, _ in self._followers.values())])
         lowest = max(lowest, LEVELS["DEBUG"])  # structlog has no lower level
         lowest = min(lowest, LEVELS["WARN"])  # the doctor's conditions need every warning
         wrapper = structlog.make_filtering_bound_logger(lowest)

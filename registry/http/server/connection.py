@@ -20,6 +20,7 @@ from typing_extensions import override
 from lictor.registry.errors import RegistryError
 from lictor.registry.http.routing.interfaces import HTTPConfig
 from lictor.registry.http.routing.response import LARGE, Dates, Wire
+from lictor.runtime.debug_log import DEBUG_LOG
 
 from .batch import Batch
 from .encode import Streamed, rejection
@@ -27,6 +28,7 @@ from .exchange import Pending, Work, abandon, finished
 from .headers import BadRequest
 from .limits import ConnectionLimiter
 from .parser import Body, Message, RequestParser
+from .request_log import log_request
 
 log = structlog.get_logger("http")
 
@@ -60,9 +62,9 @@ class Connection(asyncio.Protocol):
     """One client connection. ``handle`` responds to a request, or starts to."""
 
     __slots__ = (
-        "_address", "_batch", "_clock", "_drained", "_eof", "_full_since", "_handle", "_limiter",
-        "_linger", "_parser", "_probed", "_probing", "_reading", "_request", "_scheduled",
-        "_streaming", "_then", "_transport", "_used_at", "_waiting", "head_since",
+        "_address", "_batch", "_began", "_clock", "_drained", "_eof", "_full_since", "_handle",
+        "_limiter", "_linger", "_parser", "_peer", "_probed", "_probing", "_reading", "_request",
+        "_scheduled", "_streaming", "_then", "_transport", "_used_at", "_waiting", "head_since",
     )  # fmt: skip
 
     def __init__(
@@ -79,6 +81,9 @@ class Connection(asyncio.Protocol):
         self._clock = limiter.clock
         self._parser = RequestParser(max_head)
         self._address = ""
+        self._peer: object = None
+        self._began = 0.0
+        """When the head of the current request was parsed."""
         self._transport: asyncio.Transport | None = None
         """``None`` before the connection is made, after it is lost, and if it was not admitted."""
         self._request: Message | None = None
@@ -111,7 +116,7 @@ class Connection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         # a cast, since uvloop's transports are not instances of asyncio.Transport
         made = cast(asyncio.Transport, transport)
-        peer = transport.get_extra_info("peername")
+        self._peer = peer = transport.get_extra_info("peername")
         self._address = str(peer[0]) if peer else ""
         if not self._limiter.admit(self, self._address):
             made.abort()
@@ -125,6 +130,8 @@ class Connection(asyncio.Protocol):
             return
         self._transport = None
         self._limiter.unregister(self, self._address)
+        if self._waiting is not None:
+            self._log(self._request, 200 if self._streaming else 0)
         self._abandon_request()
         if self._linger is not None:
             self._linger.cancel()
@@ -194,6 +201,7 @@ class Connection(asyncio.Protocol):
                 self.head_since = now
             return False
         self._request, self._used_at, self.head_since = request, now, None
+        self._began = now
         if (body := request.body) is not None:
             if parser.buffer:
                 parser.read_body(body)
@@ -279,6 +287,8 @@ class Connection(asyncio.Protocol):
             transport, request = self._transport, self._request
             if transport is not None and request is not None and not transport.is_closing():
                 self._respond(transport, request, work)
+            else:
+                self._log(request, 0)
             return
         if isinstance(work, Streamed):
             work = Pending(asyncio.ensure_future(self._stream(work)), self._streamed)
@@ -295,6 +305,7 @@ class Connection(asyncio.Protocol):
         self._used_at = self._clock.now()
         try:
             if future.cancelled():
+                self._log(self._request, 0)
                 self.abort()
             elif (work := then(future)) is not None:  # a stream has sent itself
                 self._proceed(work)
@@ -321,6 +332,8 @@ class Connection(asyncio.Protocol):
             self._batch.write(transport, b"".join((start, date, wire.tail, end, content)))
         else:
             transport.write(b"".join((start, date, wire.tail, end, content)))
+        if DEBUG_LOG.is_read:
+            self._log(request, wire.status)
         self._request = None
         if not (stays and is_read):
             self._answered(transport, request, stays=stays)
@@ -363,6 +376,7 @@ class Connection(asyncio.Protocol):
     def _streamed(self, done: asyncio.Future[bool]) -> None:
         stays, transport, request = done.result(), self._transport, self._request
         self._streaming = False
+        self._log(request, 200)
         if transport is not None and request is not None and not transport.is_closing():
             self._answered(transport, request, stays=stays)
 
@@ -382,8 +396,20 @@ class Connection(asyncio.Protocol):
         """Refuse malformed input. A request that is answered already gets no second response."""
         if self._waiting is not None or self.body_since is None:
             transport.write(self._unsent(rejection(status, _dates.line(self._clock.wall()))))
+            self._log(self._request, status)
         self._abandon_request()
         self._end(transport, LINGER_TIMEOUT)
+
+    def _log(self, request: Message | None, status: int) -> None:
+        """Log the end of ``request`` or, without one, of a head that could not be parsed."""
+        if not DEBUG_LOG.is_read:
+            return
+        now = self._clock.now()
+        if request is None:
+            (method, target), began = self._parser.refused_line(), self.head_since or now
+        else:
+            method, target, began = request.method, request.target, self._began
+        log_request(method, target, status=status, peer=self._peer, seconds=now - began)
 
     def _end(self, transport: asyncio.Transport, linger: float) -> None:
         """Close. With unread input that would reset the connection, so discard it for a while."""

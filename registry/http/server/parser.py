@@ -30,6 +30,7 @@ _HEAD: Final = re.compile(
 )
 """As in Go, any method and a target with non-ASCII bytes, which httptools would refuse."""
 
+_LINE_START: Final = re.compile(rb"(%b) (%b)" % (_METHOD, _TARGET))
 _HEAD_START: Final = re.compile(_METHOD + rb"(?: [^\n]* HTTP/| [^\n]*+\Z|\Z)")
 _HEAD_END: Final = re.compile(rb"\n\r?\n")
 _LINE_END: Final = re.compile(rb"\r?\n")
@@ -115,10 +116,10 @@ class RequestParser:
             return None
         method, target, minor, lines = found.groups()
         end = found.end()
-        del buffer[:end]
         if end > self._max_head:
             raise BadRequest(431)
         head = (parse_short_headers if end <= MAX_REMEMBERED else parse_headers)(minor, lines)
+        del buffer[:end]
         text = target.decode() if target.isascii() else quote(target, safe=_ASCII)
         if head.length == 0:
             return Message(method.decode(), text, head, remote, None)
@@ -128,6 +129,11 @@ class RequestParser:
             self._chunked = (HttpRequestParser(chunks), chunks)
             self._chunked[0].feed_data(b"PUT / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n")
         return Message(method.decode(), text, head, remote, Body())
+
+    def refused_line(self) -> tuple[str, str]:
+        """The method and target of the head that was just refused; empty if it has none."""
+        found = _LINE_START.match(self.buffer)
+        return (found[1].decode(), quote(found[2], safe=_ASCII)) if found else ("", "")
 
     def read_body(self, body: Body) -> None:
         """Parse some of the buffer as the rest of the incomplete ``body``.

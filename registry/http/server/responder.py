@@ -24,6 +24,7 @@ from lictor.registry.queries.answer import Answer
 from .encode import ResponseEncoder, Streamed
 from .exchange import Exchange, Pending, Work, finished
 from .metrics import HTTPMetrics
+from .request_log import redacted
 
 T = TypeVar("T")
 
@@ -130,8 +131,8 @@ class Responder:
             return self.reply(exchange, _failure(exchange.route, error))
         if isinstance(error, UnicodeEncodeError):  # names in the Raft log must be text
             return self.reply(exchange, Reply(400, b"names must be valid UTF-8"))
-        request = exchange.request
-        log.error("request failed", method=request.method, path=request.path, exc_info=error)
+        path = redacted(exchange.sent.target).partition("?")[0]
+        log.error("request failed", method=exchange.sent.method, path=path, exc_info=error)
         return self.reply(exchange, Reply(500, b"internal error"))
 
 
