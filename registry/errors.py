@@ -40,6 +40,10 @@ class NoToken(PermissionDenied):
     """The ACL token does not exist, or no longer exists."""
 
 
+class NotBootstrapped(NoToken):
+    """No token exists yet; an operator must bootstrap ACLs. Over RPC it is a ``NoToken``."""
+
+
 class NoLeader(RegistryError):
     """No server can accept writes or guarantee fresh reads now; the caller may retry."""
 

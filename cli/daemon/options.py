@@ -70,10 +70,11 @@ def rules(config: AgentConfig) -> PrefixFilter:
 
 
 def names(config: AgentConfig) -> MetricNames:
-    """Metric naming. As in Consul, exported metrics include the host name."""
+    """Metric naming. Gauges include the host name; in Consul 1.8 only if they are exported."""
     telemetry = config.telemetry
     leave = telemetry.prometheus_retention_time > 0 or sinks(config)
-    host = platform.node() if leave and not telemetry.disable_hostname else ""
+    has_host = leave or config.api_compatibility == "1.22"
+    host = platform.node() if has_host and not telemetry.disable_hostname else ""
     return MetricNames(prefix=telemetry.metrics_prefix, host=host, rules=rules(config))
 
 
@@ -129,6 +130,7 @@ def http_config(config: AgentConfig, node_id: str, metrics: MetricNames) -> HTTP
         node_id=node_id,
         data_dir="" if config.dev else config.data_dir,
         version=config.version,
+        api_compatibility=config.api_compatibility,
         server=config.server,
         pretty=config.dev,
         ui=config.ui_config.enabled,

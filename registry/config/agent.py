@@ -259,6 +259,10 @@ class AgentConfig(Section, frozen=True):
     dns_config: DNSConfig = DNSConfig()
     recursors: Annotated[tuple[str, ...], Key("DNS servers for other zones.", reload=True)] = ()
     http_config: HTTPConfig = HTTPConfig()
+    api_compatibility: Annotated[
+        str,
+        Key("`1.22` gives [today's Consul's answers](deviations.md#api_compatibility) over HTTP."),
+    ] = "1.8"
     ui_config: UIConfig = UIConfig()
     enable_debug: Annotated[bool, Key("Serve pprof.", default="false; true in dev mode")] = False
     disable_http_unprintable_char_filter: Annotated[

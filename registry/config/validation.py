@@ -101,6 +101,8 @@ def _cidrs(config: AgentConfig) -> Iterator[str]:
         yield multierror([f"allow_write_http_from: invalid cidr: {network}" for network in wrong])
     if not _PATH_PREFIX.fullmatch(prefix := config.http_config.path_prefix):
         yield f"http_config.path_prefix: {prefix!r} is not of the form /name, or starts with /v1"
+    if config.api_compatibility not in {"1.8", "1.22"}:
+        yield f'api_compatibility cannot be "{config.api_compatibility}". Must be "1.8" or "1.22"'
     for origin in config.http_config.trusted_origins:
         if not _ORIGIN.fullmatch(origin):
             yield f"http_config.trusted_origins: {origin!r} is not of the form scheme://host[:port]"

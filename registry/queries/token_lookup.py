@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple, TypeVar
 
-from lictor.registry.errors import MustWait, NoToken, PermissionDenied
+from lictor.registry.errors import MustWait, NotBootstrapped, NoToken, PermissionDenied
 from lictor.registry.model.acl import ACLPolicy, ACLRole, ACLToken, secret_digest
 from lictor.registry.state.remote_tokens import OUTAGE, RemoteToken, RemoteTokens, topic_of
 from lictor.registry.state.replication import follows
@@ -119,7 +119,7 @@ def find_token(view: View, secret: str) -> Found:
     if token is not None and not has_expired(state, token):
         return Found(token)
     if token is not None or (remote := remote_tokens(state)) is None:
-        raise NoToken(NOT_FOUND)
+        raise (NoToken if state.bootstrap.rows else NotBootstrapped)(NOT_FOUND)
     cached = _cached(view, remote, secret, digest)
     return Found(_remote_token(state, remote, cached, digest), cached)
 

@@ -214,6 +214,7 @@ NEWER = {
 NEWER_GROUPS = ("limits.request_limits", "locality", "peering", "raft_logstore", "rpc.", "tls.",
                 "ui_config", "xds")  # fmt: skip
 OURS = (
+    "api_compatibility",
     "http_config.path_prefix",
     "http_config.trusted_origins",
     "connect.flows.",

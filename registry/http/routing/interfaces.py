@@ -70,6 +70,8 @@ class HTTPConfig(msgspec.Struct, frozen=True, kw_only=True):
     """Where scratch files go; empty for the system's temporary directory."""
     version: str = COMPATIBLE_VERSION
     """The Consul version reported to clients."""
+    api_compatibility: str = "1.8"
+    """The Consul version whose answers are given where 1.8 and 1.22 differ."""
     server: bool = True
     """Whether this agent is a server."""
     pretty: bool = False

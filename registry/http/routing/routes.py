@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Final, Literal, TypeAlias, TypedDict, TypeVar,
 import msgspec
 
 from lictor.registry.acl.authorizer import Resource
+from lictor.registry.errors import RegistryError
 
 from .parameters import COMMON, Parameter
 from .response_types import response_types
@@ -120,6 +121,8 @@ class Route:
     """Whether Consul's handler checks the method itself, which affects errors."""
     rpc_prefix: bool = False
     """Whether a Consul client agent forwards it by RPC, so that errors get the RPC prefix."""
+    reword: Callable[[RegistryError], RegistryError] | None = None
+    """Replaces an error before it is sent."""
 
     @property
     def summary(self) -> str:
@@ -246,8 +249,13 @@ class Match(msgspec.Struct, frozen=True):
 class Router:
     """Finds the endpoint of a cleaned, decoded path."""
 
-    def __init__(self, tables: Iterable[RouteTable]) -> None:
+    def __init__(
+        self, tables: Iterable[RouteTable], adapt: Callable[[Route], Route | None] | None = None
+    ) -> None:
+        """``adapt`` replaces each route, or drops it."""
         self.rows = [row for table in tables for row in table.rows]
+        if adapt is not None:
+            self.rows = [row for row in map(adapt, self.rows) if row is not None]
         self._exact: dict[str, Endpoint] = {}
         self._subtrees: dict[str, Endpoint] = {}
         self._suffixed: dict[str, dict[str, Endpoint]] = {}

@@ -126,6 +126,8 @@ class Responder:
         """The error response. An unexpected error is logged, and is a 500 without details."""
         if isinstance(error, RegistryError):
             _drop_frames(error)
+            if exchange.route.reword is not None:
+                error = exchange.route.reword(error)
             if not self._config.server:
                 error = datacenter.refusal(error, exchange.route)
             return self.reply(exchange, _failure(exchange.route, error))

@@ -17,6 +17,7 @@ from lictor.registry.agent.cache import Cache
 from lictor.registry.agent.facade import AgentFacade
 from lictor.registry.agent.tokens import AgentTokens
 from lictor.registry.backend.interface import Backend
+from lictor.registry.http.api.compatibility import adapted
 from lictor.registry.http.api.table import GROUPS
 from lictor.registry.http.docs.openapi import document
 from lictor.registry.http.routing.interfaces import (
@@ -80,7 +81,7 @@ class HTTPServer:
             limiter=limiter,
             max_entries=MAX_ENTRIES if config.answer_lane else 0,
         )
-        self.router = Router(groups)
+        self.router = Router(groups, adapted if config.api_compatibility == "1.22" else None)
         self.connection_limiter = ConnectionLimiter(
             runtime.clock, max_per_client=config.max_connections_per_client
         )

@@ -75,6 +75,7 @@ def test_every_setting_is_read_into_the_field_of_its_name():
         "dns_config.recursor_strategy": '"random"',
         "encrypt": '"AAAA"',
         "version": '"1.9.0"',
+        "api_compatibility": '"1.22"',
         "default_intention_policy": '"deny"',
         "serf_lan_allowed_cidrs": '["10.0.0.0/8"]',
         "serf_wan_allowed_cidrs": '["10.0.0.0/8"]',

@@ -85,7 +85,7 @@ async def written(
 ) -> Reply[T]:
     """Propose ``command``, then read the record back with ``question`` and return it."""
     key = await request.server.write(command, request.origin)
-    read = partial(_read_back, request, question(str(key)))
+    read = partial(stored_record, request, question(str(key)))
     try:
         found = await retry_overloaded(read, request.context.runtime.clock, tries=READ_TRIES)
     except Overloaded as error:  # a 429 would imply that nothing was written
@@ -95,8 +95,8 @@ async def written(
     return Reply.of(show(found))
 
 
-async def _read_back(request: Request, question: Question) -> Any:
-    """A record that was just written; from the primary datacenter if it is not replicated yet."""
+async def stored_record(request: Request, question: Question) -> Any:
+    """The record that ``question`` reads; from the primary if it is not replicated yet."""
     found, config = (await request.server.read(question)).value, request.config
     is_global = isinstance(question, ReadPolicy | ReadRole | ReadToken)
     if found is None and is_global and config.primary_datacenter not in {"", config.datacenter}:
