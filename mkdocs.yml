@@ -57,6 +57,8 @@ nav:
           - locks.md
       - Service mesh:
           - connect.md
+          - intentions.md
+          - mesh-ca.md
           - traffic.md
           - envoy.md
           - gateways.md
@@ -80,9 +82,11 @@ nav:
       - CHANGES.md
   - Design:
       - architecture.md
+      - proxy-design.md
       - security.md
       - bench.md
       - bench-sidecars.md
+      - measurements.md
       - raft-faults.md
       - decisions/index.md
       - Project:

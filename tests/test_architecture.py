@@ -32,7 +32,7 @@ RUNTIMES = {
 }
 """What implements a runtime: the real one, and the simulated one, whose loop keeps virtual time.
 
-Proxy workers have their own I/O interface: see "Design of the proxy" in docs/connect.md.
+Proxy workers have their own I/O interface: see docs/proxy-design.md.
 """
 
 ENTRY_POINTS = re.compile(r"cli/.*|registry/run\.py")

@@ -156,22 +156,14 @@ def conditions(plan: Plan) -> str:
     )
 
 
-DOCUMENT = """\
-# Benchmarks
-
-`make bench` starts a Lictor agent and Consul 1.8.7, loads the same data into both, and measures
-them in alternating rounds while the other is paused. It ends with scale tests: 20,000 blocking
-queries, 20,000 instances, 5,000 checks and 100 agents.
-
-The load generator shares the CPUs with the server. For a small response it needs about as much CPU
-time as Lictor does. "Ceiling" is the rate that it reaches against a server that only sends Lictor's
-response, and the ratio of that to Consul's rate; it shows how much of a shortfall is Lictor's. The
-last column is each server's own CPU time per request.
-
-{table}
-
-{conditions}
-"""
+def results(lines: list[report.Line], plan: Plan) -> str:
+    """For docs/bench.md. Its DNS figures come from ``bench.dns``."""
+    shown = [line for line in lines if line.row.kind != "dns"]
+    ceilings = [f"{line.row.name}: {most}" for line in shown if (most := report.most(line))]
+    parts = [report.as_markdown(shown), conditions(plan)]
+    if ceilings:
+        parts.append(f"The load generator's ceiling: {'; '.join(ceilings)}.")
+    return "\n\n".join(parts)
 
 
 def parse(arguments: list[str]) -> argparse.Namespace:
@@ -230,10 +222,8 @@ def main(arguments: list[str]) -> int:
         outcome = {"conditions": conditions(plan), "lines": lines}
         options.json.write_bytes(msgspec.json.format(msgspec.json.encode(outcome)) + b"\n")
     if options.write_docs:
-        document = DOCUMENT.format(table=report.as_markdown(lines), conditions=conditions(plan))
         page = processes.REPOSITORY / "docs" / "bench.md"
-        _, heading, others = page.read_text().partition("\n## ")  # what other benchmarks found
-        page.write_text(document + heading + others)
+        page.write_text(report.with_results(page.read_text(), results(lines, plan)))
     return 1 if unfinished or any(line.verdict() == "short" for line in lines) else 0
 
 

@@ -87,11 +87,13 @@ class Traffic(NamedTuple):
 
 ROWS = (
     Traffic("GET of a random key", 2, "return get(key())"),
-    Traffic("the same through the client agent", 1.5, "return get(key())", "client"),
-    Traffic("the same over HTTPS, at the server", None, "return get(key())", "https"),
+    Traffic("GET of a random key, at the client agent", 1.5, "return get(key())", "client"),
+    Traffic("GET of a random key, HTTPS", None, "return get(key())", "https"),
     Traffic("health of a random service, new X-Request-Id", 5, TRACED.format("")),
-    Traffic("the same with a connection each", 2, TRACED.format("Connection: close\\r\\n")),
-    Traffic("the same over HTTPS, keep-alive", None, TRACED.format(""), "https"),
+    Traffic(
+        "health of a random service, a connection each", 2, TRACED.format("Connection: close\\r\\n")
+    ),
+    Traffic("health of a random service, HTTPS", None, TRACED.format(""), "https"),
     Traffic("health with a new filter", 1.5, FILTERED),
     Traffic("check update and health read, in turn", 2, IN_TURN),
     Traffic(
@@ -101,7 +103,7 @@ ROWS = (
         "client",
     ),
     Traffic("DNS, absent names, none twice", 2, via="dns"),
-    Traffic("kv get, runs", None, via="command"),
+    Traffic("runs of the command kv get", None, via="command"),
     Traffic("health repeated, at the server", None, "return get(health())"),
     Traffic("health repeated, at the client agent", None, "return get(health())", "client"),
 )

@@ -22,12 +22,12 @@ from statistics import median
 import msgspec
 from acceptance import processes
 
-from bench import envoy, tools
+from bench import envoy, report, tools
 from bench.pairs import Side, backend, envoys, running, sidecars
 
-DIRECT, OURS, THEIRS, ENVOY = "no proxy", "lictor", "Consul 1.8.7", "Envoy"
-OURS_HTTP, ENVOY_HTTP = "lictor, HTTP", "Envoy, HTTP"
-OURS_REWRITING = "lictor, HTTP with a rewrite"
+DIRECT, OURS, THEIRS, ENVOY = "no proxy", "Lictor", "Consul 1.8.7", "Envoy"
+OURS_HTTP, ENVOY_HTTP = "Lictor, HTTP", "Envoy, HTTP"
+OURS_REWRITING = "Lictor, HTTP with a rewrite"
 REWRITES = [
     {"Match": {"HTTP": {"PathPrefix": prefix}}, "Destination": {"PrefixRewrite": rewrite}}
     for prefix, rewrite in (("/bulk", "/bulk/v2"), ("/", "/v2/"))
@@ -94,9 +94,12 @@ def wrk(port: int, seconds: float, *, connections: int, close: bool = False) -> 
 RATES: list[tuple[Column, Callable[[int, float], float]]] = [
     (Column("1 stream", "MB/s", 1.0), lambda port, s: bulk(port, s, connections=1)),
     (Column("16 streams", "MB/s", 1.0), lambda port, s: bulk(port, s, connections=16)),
-    (Column("64 kept", "requests/s", 1.0), lambda port, s: wrk(port, s, connections=64).rate),
     (
-        Column("new, 16 at once", "connections/s", 1.0),
+        Column("64 keep-alive connections", "requests/s", 1.0),
+        lambda port, s: wrk(port, s, connections=64).rate,
+    ),
+    (
+        Column("new connections, 16 at once", "per second", 1.0),
         lambda port, s: wrk(port, s, connections=16, close=True).rate,
     ),
 ]  # fmt: skip
@@ -162,7 +165,9 @@ def memories(sides: dict[str, Side]) -> list[Column]:
             sides={name: side.memory() for name, side in proxies.items()},
         ),
         Column(
-            f"for {IDLE} idle", "MB", sides={name: idle(side) for name, side in proxies.items()}
+            f"{IDLE} idle connections",
+            "MB",
+            sides={name: idle(side) for name, side in proxies.items()},
         ),
     ]
 
@@ -172,40 +177,29 @@ def _medians(runs: dict[str, list[float]]) -> dict[str, float]:
 
 
 def table(columns: Sequence[Column]) -> str:
-    """The outcomes for people: a line for each side, then how ours compares."""
-    heads = [f"{column.name}, {column.unit}" for column in columns]
-    lines = [f"|  | {' | '.join(heads)} |", "|---|" + "---:|" * len(columns)]
-    for side in columns[0].sides:
-        cells = (_number(column.sides.get(side)) for column in columns)
-        lines.append(f"| {side} | {' | '.join(cells)} |")
-    for side, other in (
-        (OURS, THEIRS),
-        (OURS, ENVOY),
-        (OURS_HTTP, ENVOY_HTTP),
-        (OURS_REWRITING, OURS_HTTP),
-    ):
-        if other in columns[0].sides and side in columns[0].sides:
-            cells = (_times(column.ratio(other, side)) for column in columns)
-            lines.append(f"| {side} : {other} | {' | '.join(cells)} |")
-    lines += [
-        "",
-        "Processor time of both proxies, in microseconds for each MB, request, connection:",
+    """A row for each measurement and a column for each side; then the same for CPU time."""
+    sides = list(columns[0].sides)
+    proxies = [side for side in sides if side != DIRECT]
+    figures = [
+        [f"{column.name}, {column.unit}", *(_number(column.sides.get(side)) for side in sides)]
+        for column in columns
     ]
-    lines += ["", f"|  | {' | '.join(column.name for column in columns if column.cpu)} |"]
-    lines += ["|---|" + "---:|" * sum(bool(column.cpu) for column in columns)]
-    for side in columns[0].sides:
-        if side != DIRECT:
-            cells = (_number(column.cpu[side]) for column in columns if column.cpu)
-            lines.append(f"| {side} | {' | '.join(cells)} |")
-    return "\n".join(lines)
+    costs = [
+        [column.name, *(_number(column.cpu[side]) for side in proxies)]
+        for column in columns
+        if column.cpu
+    ]
+    return "\n\n".join(
+        [
+            report.markdown([["", *sides], *figures], {0}),
+            "CPU time of both proxies, in µs for each MB, request or connection:",
+            report.markdown([["", *proxies], *costs], {0}),
+        ]
+    )
 
 
 def _number(value: float | None) -> str:
     return "" if value is None else f"{value:,.0f}"
-
-
-def _times(ratio: float | None) -> str:
-    return "" if ratio is None else f"{ratio:.2f}x"
 
 
 def missed(columns: Sequence[Column]) -> list[str]:
@@ -236,40 +230,6 @@ def verdicts(columns: Sequence[Column]) -> str:
             result = "missed" if column.name in misses else "met"
             lines.append(f"| {column.name}, {column.unit} | {target} | {ratio:.2f}x | {result} |")
     return "\n".join(lines)
-
-
-def document(columns: Sequence[Column], *, rounds: int, seconds: float) -> str:
-    """The page of the documentation."""
-    method = f"medians of {rounds} rounds of {seconds:g} s, each side in turn"
-    return DOCUMENT.format(table=table(columns), verdicts=verdicts(columns), method=method)
-
-
-DOCUMENT = """\
-# Sidecar benchmarks
-
-`make bench-proxy` puts two sidecars between a client and a server on one machine: client, proxy,
-mutual TLS, proxy, server. Lictor's and Consul's proxies are configured by their agents. Envoy has
-a static configuration and one worker thread. Lictor uses its default number of workers, which is
-one. In the "HTTP" rows the proxies parse requests, which Consul's proxy cannot do.
-"64 kept" means 64 keep-alive connections. "With a rewrite" adds a router whose route has a
-`PrefixRewrite`; it must keep 85% of the request rate.
-
-{table}
-
-"Memory" is the proportional set size (PSS) of all processes of an idle pair.
-
-{verdicts}
-
-The client and the server share the CPUs with the proxies.
-The figures are {method}.
-
-When other processes compete for the CPUs, compare processor time rather than rates. Consul's
-proxies have more threads and get a larger share: beside two busy processes, Lictor's rate on 64
-keep-alive connections was 0.80x of Consul's, at about the same processor time.
-
-After a burst of 2,000 connections, a worker retains 7 to 10 MB,
-mostly in Python's allocator. Later bursts reuse that memory.
-"""
 
 
 def build(stack: ExitStack, directory: Path, *more: str) -> dict[str, Side]:
@@ -316,8 +276,9 @@ def main() -> None:
     if given.json is not None:
         given.json.write_bytes(msgspec.json.encode(columns))
     if given.write_docs:
-        page = document(columns, rounds=given.rounds, seconds=given.seconds)
-        (processes.REPOSITORY / "docs" / "bench-sidecars.md").write_text(page)
+        page = processes.REPOSITORY / "docs" / "bench-sidecars.md"
+        method = f"Medians of {given.rounds} rounds of {given.seconds:g} s, each side in turn."
+        page.write_text(report.with_results(page.read_text(), f"{table(columns)}\n\n{method}"))
     if THEIRS not in columns[0].sides:
         sys.exit("Consul is not installed, so the targets were not checked")
     sys.exit(f"missed: {'; '.join(missed(columns))}" if missed(columns) else 0)

@@ -14,6 +14,8 @@ from bench.rows import Row
 
 CEILING = "ceiling"
 """The side that is no server, but the most that the load generator takes."""
+RESULTS_BEGIN, RESULTS_END = "<!-- written by the benchmark -->", "<!-- end -->"
+"""They enclose the part of a page that ``--write-docs`` replaces."""
 
 
 class Line(msgspec.Struct, frozen=True):
@@ -162,8 +164,30 @@ def as_text(lines: list[Line]) -> str:
 
 
 def as_markdown(lines: list[Line]) -> str:
-    """For docs/bench.md."""
-    return markdown(table(lines), WORDS)
+    """For docs/bench.md: a table of the loads and one of the other figures, without targets."""
+    return page_tables(table(lines)[1:])
+
+
+def page_tables(rows: list[list[str]]) -> str:
+    """As :func:`as_markdown`, from the rows of :func:`table`."""
+    loads = [["", "Lictor", "Consul", "ratio", "p50, ms", "p99, ms", "CPU, µs"]]
+    figures = [["", "Lictor", "Consul", "ratio"]]
+    for name, ours, our_p50, our_p99, theirs, their_p50, their_p99, ratio, *_, cost in rows:
+        row = [name, ours, theirs, ratio]
+        if our_p50 or cost:
+            latencies = [(our_p50, their_p50), (our_p99, their_p99)]
+            row += [" : ".join(pair).replace(" ms", "") if pair[0] else "" for pair in latencies]
+            loads.append([*row, cost.partition(" us")[0]])
+        else:
+            figures.append(row)
+    return "\n\n".join(markdown(each, {0}) for each in (loads, figures) if len(each) > 1)
+
+
+def with_results(page: str, results: str) -> str:
+    """``page`` with ``results`` between its two markers."""
+    before, rest = page.split(RESULTS_BEGIN)
+    _, after = rest.split(RESULTS_END)
+    return f"{before}{RESULTS_BEGIN}\n\n{results}\n\n{RESULTS_END}{after}"
 
 
 def markdown(rows: list[list[str]], words: set[int]) -> str:

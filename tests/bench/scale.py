@@ -87,17 +87,25 @@ BENCHMARKS = (
         figures=(
             figure("registrations", "", both("registrations")),
             figure("memory of an instance", "B", both("bytes_per_instance")),
-            figure("health among many instances", "", reads("health of all services in turn")),
-            figure("such a read, p50", "s", reads("health of all services in turn", P50)),
-            figure("such a read, p99", "s", reads("health of all services in turn", P99)),
-            figure("catalog services among many", "", reads("catalog services")),
+            figure("health, among 20,000 instances", "", reads("health of all services in turn")),
+            figure(
+                "health, among 20,000 instances: p50",
+                "s",
+                reads("health of all services in turn", P50),
+            ),
+            figure(
+                "health, among 20,000 instances: p99",
+                "s",
+                reads("health of all services in turn", P99),
+            ),
+            figure("catalog services, with 20,000 instances", "", reads("catalog services")),
         ),
     ),
     Benchmark(
         module="bench.checks",
         quick=("--checks", "500", "--seconds", "5"),
         figures=(
-            figure("the loop's lateness under checks, p99", "s", ours("slow"), at_most=LATE),
+            figure("event loop delay with 5,000 checks, p99", "s", ours("slow"), at_most=LATE),
             figure("processor time of the checks", "share", ours("cpu")),
         ),
     ),
@@ -111,8 +119,8 @@ BENCHMARKS = (
                 ours("idle_cpu"),
                 at_most=fleet.MAX_IDLE_CPU,
             ),
-            figure("memory of an agent in a crowd", "B", ours("bytes_per_agent")),
-            figure("the end of many agents seen by all", "s", ours("all_seen")),
+            figure("memory per agent, with 100 in one process", "B", ours("bytes_per_agent")),
+            figure("until 20 failed agents of 100 are detected", "s", ours("all_seen")),
         ),
     ),
 )

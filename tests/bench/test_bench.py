@@ -9,6 +9,7 @@ from collections.abc import Callable
 
 import pytest
 from acceptance.processes import ProcessFailed
+from support.markdown import ROOT
 
 from bench import dns, failover, load, proxy, report, rows, scale, tools, turns
 from bench.fleet_load import client, flood
@@ -147,9 +148,9 @@ def test_scale_benchmarks_are_rows_of_the_table():
     assert cells["registrations"][1:8:3] == ["500/s", "1,000/s", "0.50x"]
     assert cells["memory of an instance"][7] == "4.00x"
     assert cells["processor time of an idle agent"][1] == "0.14% of a core"
-    assert cells["the loop's lateness under checks, p99"][1] == "15.00 ms"
-    assert cells["such a read, p99"][1] == "200.00 ms"
-    assert cells["health among many instances"][7:10] == ["0.50x", "", "-"]
+    assert cells["event loop delay with 5,000 checks, p99"][1] == "15.00 ms"
+    assert cells["health, among 20,000 instances: p99"][1] == "200.00 ms"
+    assert cells["health, among 20,000 instances"][7:10] == ["0.50x", "", "-"]
 
 
 def test_scale_benchmarks_are_chosen_by_the_names_of_their_rows():
@@ -301,9 +302,8 @@ def test_the_sidecar_verdict_is_relative_to_consul():
     memory = proxy.Column("memory", "MB", sides={proxy.OURS: 40.0, proxy.THEIRS: 20.0})
     assert proxy.missed([rate, memory]) == ["1 stream"]
     lines = proxy.table([rate, memory]).splitlines()
-    assert "| no proxy | 900 |  |" in lines
-    assert "| lictor : Consul 1.8.7 | 1.00x | 2.00x |" in lines
-    assert lines[-1] == "| Consul 1.8.7 | 7 |"
+    assert lines[2:4] == ["| 1 stream, MB/s | 900 | 300 | 301 |", "| memory, MB |  | 40 | 20 |"]
+    assert lines[-1] == "| 1 stream | 7 | 7 |"
 
 
 def test_an_answer_that_dnsperf_overlooked_is_not_counted_as_lost():
@@ -314,3 +314,13 @@ def test_an_answer_that_dnsperf_overlooked_is_not_counted_as_lost():
         "Warning: received a response with an unexpected (maybe timed out) id: 9\n"
     )
     assert tools.read_dnsperf(quiet, "> NOERROR a A 0.001").errors == 1
+
+
+@pytest.mark.parametrize("name", ["bench.md", "bench-sidecars.md"])
+def test_new_results_replace_only_the_old_ones_in_a_page(name):
+    page = (ROOT / "docs" / name).read_text()
+    results = report.as_markdown([line(1.5, 300, 200), line(80e6, 70e6, None, "memory")])
+    written = report.with_results(page, results)
+    assert results in written
+    assert written.startswith(page.partition(report.RESULTS_BEGIN)[0])
+    assert written.endswith(page.partition(report.RESULTS_END)[2])

@@ -1,11 +1,12 @@
 """Generators of the reference pages in ``docs/``. ``make docs`` runs all of them."""
 
-from . import commands, configuration, data_planes, http_api, metrics
+from . import bench_chart, commands, configuration, data_planes, http_api, metrics
 
 GENERATED = {
     "cli.md": commands.page,
     "configuration.md": configuration.page,
     "data-planes.md": data_planes.page,
     "http-api.md": http_api.page,
+    "images/bench.svg": bench_chart.image,
     "metrics.md": metrics.page,
 }

@@ -55,9 +55,9 @@ def test_every_metric_has_the_prefix_and_a_help_text():
 
 
 def test_every_metric_is_in_the_documentation():
-    page = Path(__file__).parents[3].joinpath("docs", "connect.md").read_text()
+    page = Path(__file__).parents[3].joinpath("docs", "metrics.md").read_text()
     for name in METRICS:
-        assert f"`{name}" in page or f"`{name.removeprefix('lictor_proxy')}" in page, name
+        assert f"`{name}" in page, name
 
 
 def test_prometheus_reads_what_is_written():
