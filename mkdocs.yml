@@ -67,6 +67,7 @@ nav:
           - jwt.md
           - vault.md
       - Python:
+          - python.md
           - python-mesh.md
           - python-testing.md
           - raft.md
@@ -74,6 +75,7 @@ nav:
       - cli.md
       - configuration.md
       - http-api.md
+      - python-reference.md
       - metrics.md
       - limits.md
       - data-planes.md

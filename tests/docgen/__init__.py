@@ -1,6 +1,6 @@
 """Generators of the reference pages in ``docs/``. ``make docs`` runs all of them."""
 
-from . import bench_chart, commands, configuration, data_planes, http_api, metrics
+from . import bench_chart, commands, configuration, data_planes, http_api, metrics, python_client
 
 GENERATED = {
     "cli.md": commands.page,
@@ -9,4 +9,5 @@ GENERATED = {
     "http-api.md": http_api.page,
     "images/bench.svg": bench_chart.image,
     "metrics.md": metrics.page,
+    "python-reference.md": python_client.page,
 }

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from math import isfinite
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
@@ -104,6 +105,8 @@ def as_records(shape: type[T], *, empty: object = ()) -> Callable[[Response], T]
     """A parser for ``shape``, to which a null field is an absent one and ``null`` is ``empty``."""
 
     def parse(response: Response) -> T:
+        with suppress(ValueError, RecursionError):  # most responses have no null
+            return msgspec.json.decode(response.body, type=shape)
         value = response.value()
         return convert(empty if value is None else value, shape)
 

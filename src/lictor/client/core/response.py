@@ -29,7 +29,7 @@ class Response:
     """A 200 response from an agent."""
 
     def __init__(self, body: bytes, headers: Mapping[str, str]) -> None:
-        """``headers`` have lower-case names, because proxies may change their case."""
+        """``headers`` are looked up in lower case, because proxies may change their case."""
         self.body = body
         self.headers = headers
 

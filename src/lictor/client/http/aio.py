@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+from functools import cached_property
 from typing import Any, Final
 
 import aiohttp
@@ -68,38 +69,38 @@ class AsyncHTTPClient(BaseHTTPClient):
             Refused: the status was not 200.
         """
         target, content, endpoint = self.target(method, path, query), encoded(body), self.endpoint
-        origin = (
-            "http://localhost" if endpoint.path else endpoint.url.replace("//:", "//localhost:")
-        )
         if method != "GET":  # let the loop see that the agent has closed an idle connection
             await asyncio.sleep(0)
             await asyncio.sleep(0)
+        limits = aiohttp.ClientTimeout(timeout, sock_connect=min(CONNECT_TIMEOUT, timeout * 0.9))
         try:
-            async with (
-                asyncio.timeout(timeout),
-                self._session().request(
-                    method,
-                    URL(origin + target, encoded=True),
-                    data=content or None,
-                    headers=self.headers | endpoint.proxy_headers | {"Accept-Encoding": "identity"},
-                    allow_redirects=False,
-                    timeout=aiohttp.ClientTimeout(connect=min(CONNECT_TIMEOUT, timeout * 0.9)),
-                    **self._options(method),
-                ) as response,
-            ):
+            async with self._session().request(
+                method,
+                URL(self._origin + target, encoded=True),
+                data=content or None,
+                headers=self.headers | endpoint.proxy_headers | {"Accept-Encoding": "identity"},
+                allow_redirects=False,
+                timeout=limits,
+                **self._options(method),
+            ) as response:
                 received = bytearray()
-                async for chunk in response.content.iter_any():
-                    received += chunk
+                while not response.content.at_eof():
+                    received += await response.content.readany()
                     require_size(received)
         except (aiohttp.ClientError, OSError) as error:
             unsent = (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError)
             reason = reason_of(error) if isinstance(error, OSError) else str(error)
             message = f"{self._where(method, target)}: {reason}"
             raise Unreachable(message, sent=not isinstance(error, unsent)) from error
-        headers = {name.lower(): value for name, value in response.headers.items()}
         if response.status != OK:
+            headers = {name.lower(): value for name, value in response.headers.items()}
             raise self._refusal(response.status, bytes(received), headers)
-        return Response(bytes(received), headers)
+        return Response(bytes(received), response.headers)
+
+    @cached_property
+    def _origin(self) -> str:
+        endpoint = self.endpoint
+        return "http://localhost" if endpoint.path else endpoint.url.replace("//:", "//localhost:")
 
     def _options(self, method: str) -> dict[str, Any]:
         endpoint = self.endpoint

@@ -30,6 +30,12 @@ class BaseHTTPClient:
     def __init__(self, settings: ConnectionSettings, *, user_agent: str = "lictor-cli") -> None:
         self.settings = settings
         self._user_agent = user_agent
+        scope = {
+            "dc": settings.datacenter,
+            "ns": settings.namespace,
+            "partition": settings.partition,
+        }
+        self._common = {name: value for name, value in scope.items() if value}
 
     @cached_property
     def endpoint(self) -> Endpoint:
@@ -57,14 +63,13 @@ class BaseHTTPClient:
 
     def target(self, method: str, path: str, query: Query | None) -> str:
         """The request target for ``path`` and ``query``, plus the parameters from the settings."""
-        common = {
-            "dc": self.settings.datacenter or None,
-            "ns": self.settings.namespace or None,
-            "partition": self.settings.partition or None,
-            "stale": "" if self.settings.stale and method == "GET" else None,
-        }
+        common = (
+            self._common | {"stale": ""}
+            if self.settings.stale and method == "GET"
+            else self._common
+        )
         try:
-            return request_target(path, common | dict(query or {}))
+            return request_target(path, {**common, **(query or {})})
         except UnicodeEncodeError as error:
             raise AgentError(NOT_UTF8) from error
 

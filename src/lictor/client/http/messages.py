@@ -24,8 +24,8 @@ class BadResponse(ConnectionError):
 
 def request_target(path: str, query: Query) -> str:
     """The escaped path and query. Bytes of an argument that are not UTF-8 are sent unchanged."""
-    pairs = sorted((name, value) for name, value in query.items() if value is not None)
-    encoded = urlencode(pairs, doseq=True, errors="surrogateescape")
+    pairs = sorted([(name, value) for name, value in query.items() if value is not None])
+    encoded = urlencode(pairs, doseq=True, errors="surrogateescape") if pairs else ""
     # the characters that Go leaves alone in a path
     escaped = quote(path, safe="/$&+,:;=@-_.~", errors="surrogateescape")
     return f"{escaped}?{encoded}" if encoded else escaped
