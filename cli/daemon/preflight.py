@@ -35,7 +35,7 @@ def check_settings(config: AgentConfig) -> None:
     for query in filter(None, map(parse_query, (*config.retry_join, *config.retry_join_wan))):
         if find_spec(PROVIDERS[query.provider].module) is None:
             name = query.provider
-            raise InvalidConfig(f"provider={name} needs an extra: pip install 'lictor[{name}]'")
+            raise InvalidConfig(f"provider={name} needs the extra lictor[{name}]")
     recursors(config)
     sinks(config)
     if config.server:

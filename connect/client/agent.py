@@ -45,7 +45,8 @@ class ClientAgent:
             raise AgentUnreachable(str(error)) from error
         if len(response.body) > MAX_RESPONSE:
             raise AgentUnreachable(f"the response is larger than {MAX_RESPONSE} bytes")
-        return Reply(response.body, response.headers.get(INDEX, ""), response.content_hash)
+        index = response.headers.get(INDEX, "")
+        return Reply(response.body, index, response.content_hash, response.is_filtered)
 
 
 class HTTPAgent(ClientAgent):

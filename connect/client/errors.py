@@ -42,5 +42,5 @@ def missing_extra(extra: str, user: str) -> Iterator[None]:
     try:
         yield
     except ModuleNotFoundError as error:
-        advice = f"{user} needs {error.name}: pip install 'lictor[{extra}]'"
+        advice = f"{user} needs {error.name}: install the extra lictor[{extra}]"
         raise ModuleNotFoundError(advice, name=error.name) from error
