@@ -16,6 +16,7 @@ import shlex
 import subprocess
 import sys
 import time
+import tomllib
 import urllib.request
 from collections.abc import Iterator
 from contextlib import suppress
@@ -339,7 +340,13 @@ def test_the_compose_file_is_valid():
     subprocess.run(command, cwd=ROOT, check=True, timeout=60)
 
 
-def test_every_test_that_the_security_page_names_exists():
-    named = re.findall(r"`(tests/[\w/]+\.py)::(\w+)`", (ROOT / "docs/security.md").read_text())
-    assert len(named) > 20
-    assert [each for each in named if f"def {each[1]}(" not in (ROOT / each[0]).read_text()] == []
+def test_every_security_promise_has_a_test():
+    page = re.sub(r"\[([^\]]*)\]\([^)]*\)", r"\1", (ROOT / "docs/security.md").read_text())
+    promises = re.findall(
+        r"^\| (?!promise )([^|]+) \|", page[page.index("| promise") :], re.MULTILINE
+    )
+    tests = tomllib.loads((ROOT / "tests/security_promises.toml").read_text())
+    assert [each for each in promises if not each.startswith(tuple(tests))] == []
+    assert len(tests) == len(promises)
+    for file, name in (test.split("::") for named in tests.values() for test in named):
+        assert f"def {name}(" in (ROOT / "tests" / file).read_text()

@@ -11,7 +11,6 @@ import pytest
 from soak.mutants import ROOT, SEEDS, TESTS, broken_sources, table
 from soak.mutations import MUTANTS
 
-PAGE = ROOT / "docs" / "raft-faults.md"
 TESTS_OF_A_FILE = re.compile(r"^(?:async )?def (test_\w+)", re.MULTILINE)
 
 
@@ -55,6 +54,5 @@ def test_the_replaced_text_must_occur_exactly_once():
         broken_sources(type(MUTANTS[0])(name="x", edits=(("no such line", ""),)))
 
 
-def test_the_docs_have_the_mutation_table():
-    """``PYTHONPATH=tests python -m soak.mutants --table`` prints it."""
-    assert table() in PAGE.read_text()
+def test_the_table_has_a_row_for_each_mutation():
+    assert len(table().splitlines()) == len(MUTANTS) + 2

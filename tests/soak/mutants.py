@@ -5,7 +5,7 @@
     PYTHONPATH=tests python -m soak.mutants --find NAME  # who notices it?
 
 Each fault lives in a fork that has not loaded our code yet, so that nothing is copied or compiled
-twice. ``docs/raft-faults.md`` says who notices what; ``--table`` prints it.
+twice. ``--table`` prints who notices what.
 """
 
 from __future__ import annotations

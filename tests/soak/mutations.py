@@ -1,7 +1,7 @@
 """Mutations: bugs that Raft implementations have had, as edits to our source.
 
 Each is applied to a copy, and a test must detect it. The replaced text occurs exactly once in
-``raft/`` and the runtime. The table in ``docs/raft-faults.md`` is generated from this one.
+``raft/`` and the runtime.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Request limits are documented, are named in their errors, and admit realistic inputs."""
+"""Request limits are named in their errors, and admit realistic inputs."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import gzip
 import json
 import re
 from dataclasses import replace
-from pathlib import Path
 from urllib.parse import quote, unquote_to_bytes
 
 import aiohttp
@@ -25,8 +24,6 @@ from lictor.registry.limits import input_limits
 from lictor.runtime.system import system_runtime
 from lictor.testing import running_agent
 
-DOCS = Path(__file__).resolve().parents[3] / "docs" / "limits.md"
-LIMITS = [each for each in vars(input_limits).values() if isinstance(each, input_limits.Limit)]
 ROUTES = {f"{row.method} {row.path}": row for group in GROUPS for row in group.rows}
 NODE = {"Node": "n", "Address": "192.0.2.1"}
 RULE = 'key "k{}" {{ policy = "read" }}\n'
@@ -44,12 +41,6 @@ def sources(amount, name="db"):
 async def send(agent, request, body=None, **headers):
     payload = body if isinstance(body, bytes | None) else json.dumps(body).encode()
     return await agent.request(*request.split(" "), payload, headers=headers)
-
-
-def test_the_table_in_the_docs_has_every_limit():
-    rows = dict(re.findall(r"^\| ([^|]+) \| ([^|]+) \|", DOCS.read_text(), re.MULTILINE))
-    expected = {limit.what: f"{limit.maximum:,} {limit.unit}" for limit in LIMITS}
-    assert {what: rows.get(what) for what in expected} == expected
 
 
 CHECKS = [{"CheckID": name} for name in names(1025)]

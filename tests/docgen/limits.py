@@ -1,0 +1,45 @@
+"""The figures in the tables of docs/limits.md. The rest of that page is written by hand."""
+
+import re
+
+from support.markdown import ROOT
+
+from lictor.dns import aliases, server, truncation, wire
+from lictor.registry.limits import input_limits
+from lictor.registry.limits.input_limits import KIB, MIB, Limit
+
+DNS = {
+    "DNS: EDNS options": f"{wire.MAX_OPTIONS}",
+    "DNS: compression pointers in one name": f"{wire.MAX_POINTERS}",
+    "DNS: TCP connections": (
+        f"{server.MAX_CONNECTIONS:,}; {server.MAX_CONNECTIONS_PER_CLIENT} per address"
+    ),
+    "DNS: queries waiting for a server or recursor": (
+        f"{server.MAX_WAITING:,}; {server.MAX_PIPELINED} per connection"
+    ),
+    "DNS: answers of one reply": (
+        f"{truncation.MAX_TCP_ANSWERS:,}; {truncation.MAX_TCP_SRV_ANSWERS:,} SRV records"
+    ),
+    "DNS: aliases to services or prepared queries that one reply follows": (
+        f"{aliases.MAX_LISTED_ALIASES}, in chains of {aliases.MAX_CHAIN}"
+    ),
+}
+
+
+def amount(limit: Limit) -> str:
+    if limit.unit == "bytes":
+        if limit.maximum % MIB == 0:
+            return f"{limit.maximum // MIB} MiB"
+        if limit.maximum % KIB == 0:
+            return f"{limit.maximum // KIB:,} KiB"
+    return f"{limit.maximum:,} {limit.unit}"
+
+
+def page() -> str:
+    text = (ROOT / "docs" / "limits.md").read_text(encoding="utf-8")
+    declared = (each for each in vars(input_limits).values() if isinstance(each, Limit))
+    for name, figure in ({each.what: amount(each) for each in declared} | DNS).items():
+        row = rf"^\| {re.escape(name)} \|[^|]*\|"
+        text, found = re.subn(row, f"| {name} | {figure} |", text, flags=re.MULTILINE)
+        assert found == 1, f"docs/limits.md needs one row for: {name}"
+    return text
