@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from threading import Event
@@ -12,6 +12,7 @@ from typing import Any, Final, TypeVar
 import msgspec
 from msgspec.structs import replace
 
+from lictor.cli.commands.doctor import DOCTOR, Diagnosis
 from lictor.cli.console.errors import Failure
 from lictor.cli.console.terminal import echo
 from lictor.client.errors import AgentError, NotFound, PermissionDenied
@@ -29,6 +30,9 @@ RETRY_INTERVAL: Final = 0.25
 REQUEST_TIMEOUT: Final = 10.0
 """Above an agent's 7 s wait for a leader, so that its own error is reported."""
 MAX_PARALLEL: Final = 32
+
+REPORTED: Final = frozenset({"agent-not-syncing", "dns-not-answering"})
+"""The doctor's checks that pass once the agents have reported that their tokens work."""
 
 
 class _TokenInfo(msgspec.Struct, frozen=True, rename="pascal"):
@@ -51,12 +55,18 @@ def finish(directory: Directory, inventory: Inventory, *, timeout: float) -> Non
             *str(error).splitlines(),
             "Start the servers, and run this command again.",
         ) from error
-    if problems := run.activate_hosts(monotonic() + timeout):
+    deadline, pending = monotonic() + timeout, run.pending()
+    if problems := run.activate_hosts(pending, deadline):
         raise Failure(
             f"Error: not finished: {', '.join(problems)}",
             *(f"  {name}: {problem}" for name, problem in problems.items()),
             "Start these agents, and run this command again. Their folders stay as they are.",
         )
+    for datacenter in dict.fromkeys(host.datacenter for host in pending):
+        try:
+            run.retry(partial(run.require_reports, datacenter), deadline)
+        except AgentError as error:  # it may be about an older agent, and the tokens are done
+            echo(f"See `lictor doctor -datacenter {datacenter}`: {error}", err=True)
 
 
 class _Run:
@@ -64,6 +74,8 @@ class _Run:
         self._directory = directory
         self._inventory = inventory
         self._interrupted = Event()
+        self._server: HTTPClient | None = None
+        """The one that created the tokens."""
 
     def retry(self, attempt: Callable[[float], T], deadline: float) -> T:
         """Call ``attempt`` with a request timeout until it works. Raises its last AgentError."""
@@ -78,17 +90,29 @@ class _Run:
         """Create the missing tokens through the first server that can. Raises AgentError."""
         problems = []
         for server in self._inventory.servers(self._inventory.primary):
+            self._server = self._client(server, self._inventory.management)
             try:
-                self._create_tokens_at(self._client(server, self._inventory.management), timeout)
+                self._create_tokens_at(self._server, timeout)
             except AgentError as error:
                 problems.append(f"  {server.name}: {error}")
             else:
                 return
         raise AgentError("\n".join(problems))
 
-    def activate_hosts(self, deadline: float) -> dict[str, str]:
-        """Activate the unfinished hosts; returns the problem of each that failed, by name."""
-        hosts = [it for it in self._inventory.hosts if it.name not in self._progress.hosts]
+    def pending(self) -> list[Host]:
+        """The hosts that no run has finished."""
+        return [host for host in self._inventory.hosts if host.name not in self._progress.hosts]
+
+    def require_reports(self, datacenter: str, timeout: float) -> None:
+        """Raise AgentError until the doctor sees that every agent syncs and resolves names."""
+        assert self._server is not None
+        response = self._server.get(DOCTOR, {"dc": datacenter}, timeout=timeout)
+        for check in response.decode(Diagnosis).checks:
+            if check.code in REPORTED and check.status != "ok":
+                raise AgentError(f"{check.code} does not pass yet")
+
+    def activate_hosts(self, hosts: Sequence[Host], deadline: float) -> dict[str, str]:
+        """Activate ``hosts``; returns the problem of each that failed, by name."""
         problems = {}
         with ThreadPoolExecutor(MAX_PARALLEL) as pool:
             results = [
@@ -103,9 +127,10 @@ class _Run:
                     else:
                         self._record(hosts=(*self._progress.hosts, host.name))
                         echo(f"{host.name} is ready")
-            finally:
+            except BaseException:
                 self._interrupted.set()
                 pool.shutdown(cancel_futures=True)
+                raise
         return problems
 
     def _create_tokens_at(self, server: HTTPClient, timeout: float) -> None:

@@ -77,6 +77,7 @@ def plan(
     named: Collection[str],
     renew: bool,
     now: datetime,
+    days: int = CERTIFICATE_DAYS,
 ) -> Plan:
     """What to write into ``directory``, which is absolute.
 
@@ -87,13 +88,14 @@ def plan(
         named: The hosts on the command line.
         renew: Whether to renew the certificates that are not due, too.
         now: The time, in UTC.
+        days: How long a new certificate is valid.
 
     Raises:
         Failure: a certificate is needed and cannot be issued.
     """
-    planner = _Planner(inventory, read, now)
+    planner = _Planner(inventory, read, now, days)
     if (stored := read(INVENTORY)) is None:
-        authority = tls_certs.make_authority(days=CA_DAYS, now=now - CLOCK_SKEW)
+        authority = tls_certs.make_authority(days=max(CA_DAYS, days), now=now - CLOCK_SKEW)
         planner.write(CA_KEY, authority.key, SECRET)
         planner.write(CA, authority.certificate, PUBLIC)
     if stored is None or msgspec.json.decode(stored, type=Inventory) != inventory:
@@ -109,12 +111,13 @@ def plan(
 
 class _Planner:
     def __init__(
-        self, inventory: Inventory, read: Callable[[str], bytes | None], now: datetime
+        self, inventory: Inventory, read: Callable[[str], bytes | None], now: datetime, days: int
     ) -> None:
         self.plan = Plan()
         self._inventory = inventory
         self._read = read
         self._now = now
+        self._days = days
         self._planned: dict[str, bytes] = {}
 
     def write(self, path: str, content: bytes, mode: int) -> None:
@@ -183,7 +186,7 @@ class _Planner:
             pair = tls_certs.issue(
                 authority,
                 spec,
-                days=CERTIFICATE_DAYS,
+                days=self._days,
                 now=self._now - CLOCK_SKEW,
                 key_pem=self._content(key_path),
             )

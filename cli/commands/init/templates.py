@@ -63,6 +63,9 @@ acl {{
   enable_token_persistence = true
 {replication}}}
 
+# The HTTP API answers as today's Consul does.
+api_compatibility = "1.22"
+
 connect {{ enabled = true }}
 ui_config {{ enabled = true }}
 telemetry {{
