@@ -33,6 +33,7 @@ nav:
   - Tutorials:
       - tutorials/discovery.md
       - tutorials/mesh.md
+      - tutorials/production.md
   - How-to guides:
       - Run a cluster:
           - production.md

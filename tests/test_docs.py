@@ -35,6 +35,7 @@ from support.polling import attempts
 from support.shell_path import path_with_programs
 
 from lictor import __version__
+from lictor.cli.daemon.host_env import load_on_host
 from lictor.cli.main import run
 from lictor.registry.model.format_version import FORMAT_VERSION
 
@@ -231,10 +232,18 @@ def test_the_paths_in_the_architecture_page_exist():
 
 
 @pytest.mark.slow
-def test_the_production_example_is_a_valid_configuration(tmp_path):
-    ((_, text),) = blocks(ROOT / "docs/production.md", "hcl")
-    (tmp_path / "agent.hcl").write_text(text.replace("/var/lib/lictor", str(tmp_path)))
-    assert run(["validate", str(tmp_path)]) == 0
+def test_the_systemd_steps_move_the_data_of_a_folder_from_init(tmp_path):
+    (steps,) = (
+        text for _, text in blocks(ROOT / "docs/production.md", "sh") if "systemctl" in text
+    )
+    assert run(["init", str(tmp_path / "cluster"), "-server=s1=10.0.0.1"]) == 0
+    (tmp_path / "cluster/s1/data/raft").mkdir(parents=True)
+    (tmp_path / "cluster/s1").rename(tmp_path / "lictor")
+    script = re.sub(r"(?m)^(useradd|chown|cp|systemctl) .*", "", steps)
+    script = re.sub(r"/(etc|var)(/lib)?/lictor", rf"{tmp_path}/\1", script)
+    subprocess.run(["sh", "-ec", script], cwd=tmp_path, check=True, timeout=30)
+    assert run(["validate", str(tmp_path / "etc")]) == 0
+    assert Path(load_on_host(paths=[tmp_path / "etc"]).config.data_dir, "raft").is_dir()
 
 
 MISNAMED_METRICS = {

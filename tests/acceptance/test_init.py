@@ -1,0 +1,124 @@
+"""Clusters from ``lictor init`` on hosts in network namespaces, run by a user who is not root."""
+
+import json
+import re
+import shlex
+
+import pytest
+from support.hosts import NOBODY, hosts
+from support.markdown import ROOT, blocks, commands, matches
+from support.polling import attempts
+
+from acceptance.processes import consul_binary
+
+pytestmark = [pytest.mark.slow, pytest.mark.needs_iproute2, pytest.mark.needs_root]
+
+TUTORIAL = ROOT / "docs/tutorials/production.md"
+ADDRESSES = {"s1": "10.0.0.1", "s2": "10.0.0.2", "s3": "10.0.0.3", "app": "10.0.0.4"}
+CLEAN = "...\n... ok"
+
+
+def until(shell, text, expected):
+    """Repeat a command that only reads, until it succeeds with the expected output."""
+    output = ""
+    try:
+        for _ in attempts(text, seconds=60, interval=0.3):
+            code, output = shell.run(text)
+            if code == 0 and matches(output, expected):
+                return
+    except TimeoutError as error:
+        error.add_note(output)
+        raise
+
+
+def start(shell, *names):
+    for name in names:
+        shell.check(f"lictor agent -config-dir c/{name} >> {name}.log 2>&1 &")
+
+
+def test_the_tutorial_has_at_most_five_different_commands():
+    text = "\n".join(command.text for command in commands(TUTORIAL))
+    used = set(re.findall(r"(?<![\w/:])(?<!-dir )lictor ([a-z]+(?: -finish| token \w+)?)", text))
+    assert {"init", "init -finish", "agent", "doctor"} <= used
+    assert len(used) <= 5
+
+
+@pytest.mark.needs_dig
+@pytest.mark.needs_curl
+def test_the_production_tutorial_works_word_for_word():
+    with hosts(ADDRESSES) as shell:
+        for command in commands(TUTORIAL):
+            if re.search(r"\b(dig|curl|doctor)\b", command.text):
+                until(shell, command.text, command.output)
+            else:
+                output = shell.check(command.text)
+                assert matches(output, command.output), f"$ {command.text}\n{output}"
+        for name in ADDRESSES:
+            assert (shell.root / name / "lictor/data/node-id").stat().st_uid == NOBODY
+            assert (shell.root / name / "lictor.log").read_text().count("dns listener started") == 2
+        management = shell.check("printenv CONSUL_HTTP_TOKEN").strip()
+        assert shell.run(f"ssh app grep -r {management} .") == (1, "")
+        for port in (8500, 8502, 8600):  # 7: the connection was refused
+            assert shell.run(f"curl -s http://10.0.0.4:{port}/")[0] == 7
+        assert shell.check("ssh app curl -s 127.0.0.1:8500/v1/catalog/services").strip() == "{}"
+        status = "curl -s --cacert cluster/ca.pem -o /dev/null -w '%{http_code}'"
+        assert shell.check(f"{status} https://10.0.0.1:8501/ui/") == "200"
+        assert "403" in shell.run("lictor kv put -token-file cluster/metrics.token a 1")[1]
+
+
+def test_finish_continues_where_it_stopped_and_repeats_nothing():
+    with hosts({}) as shell:
+        shell.check("lictor init c -server s1=127.0.0.1 -client a=127.0.0.2 -client b=127.0.0.3")
+        code, output = shell.run("lictor init -finish c -timeout 100ms")
+        assert (code, "127.0.0.1:8501" in output) == (1, True)
+        start(shell, "s1", "a")
+        shell.check(". c/operator.env; cp -p c/init.json unfinished.json")
+        until(shell, "lictor members", "...127.0.0.2:8301...")
+        code, output = shell.run("lictor init -finish c -timeout 2s")
+        assert (code, "127.0.0.3:8501" in output, "127.0.0.2" in output) == (1, True, False)
+        tokens = shell.check("lictor acl token list")
+        start(shell, "b")
+        shell.check("cp -p unfinished.json c/init.json")  # as if it had recorded nothing
+        shell.check("lictor init c -finish")
+        assert shell.check("lictor acl token list") == tokens
+        assert "b " in shell.check("lictor catalog nodes")
+        shell.check("lictor doctor")
+        revoked = json.loads((shell.home / "c/init.json").read_text())["metrics"]["accessor"]
+        shell.check(f"lictor acl token delete -id {revoked}; lictor init -finish c")
+        assert revoked not in shell.check("lictor acl token list")
+
+
+@pytest.mark.soak
+@pytest.mark.needs_consul
+def test_a_cluster_on_one_machine_grows_renews_and_is_rebuilt():
+    with hosts({}) as shell:
+        ((_, steps),) = blocks(TUTORIAL, "sh")
+        shell.check(f"set -e\n{steps}set +e\nln -s local c")
+        assert shell.check(f"{shlex.quote(str(consul_binary()))} members").count("alive") == 4
+        shell.check("lictor init c -server s4=127.0.0.5 -server s5=127.0.0.6")
+        shell.check("lictor init c -datacenter dc2 -server t1=127.0.1.1 -client d1=127.0.1.2")
+        start(shell, "s4", "s5", "t1", "d1")
+        shell.check("lictor init -finish c -timeout 60s")
+        until(shell, "lictor operator raft list-peers | grep -c true", "5")
+        until(shell, "lictor doctor", CLEAN)
+        until(shell, "lictor doctor -datacenter dc2", "...")
+        served = "openssl s_client -connect 127.0.0.1:8501 2>&1 | openssl x509"
+        shell.check("lictor init c -renew && lictor reload")
+        until(shell, served, (shell.home / "c/s1/tls/cert.pem").read_text())
+        shell.close()
+        shell.check("rm -r c/*/data")
+        start(shell, "s1", "s2", "s3", "s4", "s5", "app", "t1", "d1")
+        shell.check("lictor init -finish c -timeout 90s")
+        until(shell, "lictor doctor", CLEAN)
+
+
+@pytest.mark.soak
+@pytest.mark.needs_ipv6
+def test_a_cluster_with_ipv6_addresses():
+    with hosts({"s1": "fd00::1", "app": "fd00::2"}) as shell:
+        shell.check("lictor init c -server s1=fd00::1 -client 'app=[fd00::2]'")
+        for name in ("s1", "app"):
+            shell.check(f"scp -r c/{name} {name}:c")
+            shell.check(f"ssh {name} 'lictor agent -config-dir c > agent.log 2>&1 &'")
+        shell.check("lictor init -finish c && . c/operator.env && lictor doctor")
+        until(shell, "ssh app dig @127.0.0.1 -p 8600 +short s1.node.consul AAAA", "fd00::1")
