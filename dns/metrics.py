@@ -8,6 +8,9 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 from prometheus_client.registry import Collector, CollectorRegistry
 from typing_extensions import override
 
+from lictor.runtime.histogram import Buckets
+from lictor.runtime.histogram_family import FineHistogram
+
 from .backend import DNSBackend
 from .response_cache import ResponseCache
 
@@ -28,6 +31,8 @@ class DNSMetrics(Collector):
     def __init__(self, registry: CollectorRegistry) -> None:
         self.resolved: dict[int, int] = dict.fromkeys(RCODES, 0)
         """Replies by rcode, excluding response cache hits."""
+        self.seconds = (Buckets(), Buckets())
+        """The durations of other queries, and of PTR queries."""
         self.relayed = 0
         self.unresolved = 0
         """Queries that every recursor failed, or that were shed because too many were pending."""
@@ -46,6 +51,12 @@ class DNSMetrics(Collector):
         for rcode, count in self.resolved.items():
             replies.add_metric([RCODES[rcode]], count)
         yield replies
+        durations = FineHistogram(
+            "lictor_dns_query_seconds",
+            "Time to answer a query from the registry or the response cache: ptr, or domain.",
+            ["kind"],
+        )
+        yield durations.add(self.seconds[0], "domain").add(self.seconds[1], "ptr")
         yield CounterMetricFamily(
             "lictor_dns_fast_lane_hits",
             "Response cache hits.",

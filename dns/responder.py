@@ -25,7 +25,7 @@ from .explanation import Evidence, explain
 from .metrics import DNSMetrics
 from .negative_cache import Listing
 from .options import DNSOptions
-from .records import AAAA, CNAME, A, Record
+from .records import AAAA, CNAME, PTR, A, Record
 from .recursors import Recursors
 from .reply import Reply
 from .resolver import Resolver
@@ -68,8 +68,8 @@ class Responder:
         self._metrics = metrics
         self._resolver = Resolver(zone, options, recurses=bool(recursors))
         wall, may_repeat = runtime.clock.wall, self._source.may_repeat
-        self.udp = ResponseCache(runtime.rng, wall, may_repeat)
-        self.tcp = ResponseCache(runtime.rng, wall, may_repeat)
+        self.udp = ResponseCache(runtime.rng, wall, may_repeat, seconds=metrics.seconds)
+        self.tcp = ResponseCache(runtime.rng, wall, may_repeat, seconds=metrics.seconds)
         self._listings: dict[Question, Listing] = {}
         metrics.caches = (self.udp, self.tcp)
         metrics.source = self._source
@@ -92,6 +92,7 @@ class Responder:
 
         Called after a response cache miss.
         """
+        began = self._runtime.clock.now()
         query = wire.parse_query(packet)
         if isinstance(query, wire.Rejected):
             return self._reject(query)
@@ -113,12 +114,17 @@ class Responder:
             reply = self._resolver.resolve(query, context)
         except NeedsFetch as needs:
             needs.__traceback__ = None  # or its frames would live until a garbage collection
-            return self._respond_later(packet, query, shuffler, needs, tcp=tcp, client=client)
+            return self._respond_later(
+                packet, query, shuffler, needs, began=began, tcp=tcp, client=client
+            )
         except Exception as error:  # noqa: BLE001 - logged, and answered with wire.SERVFAIL
             reply = _failed(error)
         if self._recursors and (reply.outside or reply.missing):
-            return self._respond_later(packet, query, shuffler, None, tcp=tcp, client=client)
+            return self._respond_later(
+                packet, query, shuffler, None, began=began, tcp=tcp, client=client
+            )
         encoded = self._finish(packet, query, reply, shuffler, tcp=tcp)
+        self._metrics.seconds[query.qtype == PTR].observe(self._runtime.clock.now() - began)
         if (listing := self._due_listing(packet, encoded, reply, tcp=tcp)) is None:
             return encoded
         with suppress(NeedsFetch, RegistryError):  # the read below tries again
@@ -179,6 +185,7 @@ class Responder:
         shuffler: Shuffler,
         needs: NeedsFetch | None,
         *,
+        began: float,
         tcp: bool,
         client: str,
     ) -> bytes:
@@ -202,6 +209,8 @@ class Responder:
                 too_long = not tcp and len(upstream) > udp_size(query)
                 return wire.truncated_reply(upstream, query) if too_long else upstream
         encoded = self._finish(packet, query, reply, shuffler, tcp=tcp)
+        if query.qtype == PTR or not reply.outside:  # else it waited for a recursor
+            self._metrics.seconds[query.qtype == PTR].observe(self._runtime.clock.now() - began)
         listing = self._due_listing(packet, encoded, reply, tcp=tcp)
         return encoded if listing is None else await self._load(listing, encoded)
 
@@ -250,6 +259,7 @@ class Responder:
             shuffler=shuffler,
             ring=self._ring(query, reply, listed, encoded[2:], shuffler),
             folds=folds,
+            is_ptr=query.qtype == PTR,
         )
         return encoded
 

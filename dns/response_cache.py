@@ -19,6 +19,7 @@ from random import Random
 from typing import Final, TypeAlias
 
 from lictor.registry.queries.answer import Answer
+from lictor.runtime.histogram import Buckets
 
 from .negative_cache import NegativeCache
 from .shuffle import TURNS_BYTES, Ring, Shuffler, orders_to_cache, turns
@@ -47,7 +48,9 @@ def fold(key: bytes) -> tuple[bytes, bytes, bytes] | None:
 class CachedResponse:
     """One cached reply in several record orders, without ids."""
 
-    __slots__ = ("answers", "cost", "desired_orders", "second", "shuffler", "turns", "wires")
+    __slots__ = (
+        "answers", "cost", "desired_orders", "is_ptr", "second", "shuffler", "turns", "wires",
+    )  # fmt: skip
 
     def __init__(
         self, answers: tuple[Answer, ...], second: int, desired_orders: int, shuffler: Shuffler
@@ -62,6 +65,7 @@ class CachedResponse:
         self.turns: Iterator[bytes] | None = None
         """The replies to serve once all orders exist. They are rebuilt when it is exhausted."""
         self.cost = 0
+        self.is_ptr = False
 
 
 class ResponseCache:
@@ -75,8 +79,11 @@ class ResponseCache:
         *,
         max_entries: int = MAX_ENTRIES,
         max_bytes: int = MAX_BYTES,
+        seconds: tuple[Buckets, Buckets] | None = None,
     ) -> None:
         self.hits = 0
+        self.seconds = seconds or (Buckets(), Buckets())
+        """The durations of other hits and of PTR hits. Each counts as the mean of its batch."""
         self.negative = NegativeCache()
         self._random = rng.random
         self._rng = rng
@@ -104,8 +111,9 @@ class ResponseCache:
         found: list[bytes | None] = []
         get, used = self._entries.get, self._entries.move_to_end
         may_answer = self._may_answer()
-        now = int(self._wall())
-        missed = 0
+        began = self._wall()
+        now = int(began)
+        missed = ptr_hits = 0
         for key in keys:
             folded = None
             entry = get(key)
@@ -132,8 +140,19 @@ class ResponseCache:
                 end = NAME_OFFSET + len(folded[1])
                 wire = wire[:NAME_OFFSET] + key[NAME_OFFSET:end] + wire[end:]
             found.append(wire)
-        self.hits += len(keys) - missed
+            if entry.is_ptr:
+                ptr_hits += 1
+        if hits := len(keys) - missed:
+            self._count(hits, ptr_hits, (self._wall() - began) / len(keys))
         return found
+
+    def _count(self, hits: int, ptr_hits: int, seconds: float) -> None:
+        self.hits += hits
+        if seconds < 0:  # the clock was set back
+            seconds = 0.0
+        self.seconds[0].observe(seconds, hits - ptr_hits)
+        if ptr_hits:
+            self.seconds[1].observe(seconds, ptr_hits)
 
     def shuffler(self, key: bytes) -> Shuffler:
         """The shuffler for the next reply to ``key``: the entry's, or a new one."""
@@ -157,6 +176,7 @@ class ResponseCache:
         shuffler: Shuffler,
         ring: Ring | None = None,
         folds: bool = False,
+        is_ptr: bool = False,
     ) -> None:
         """Cache ``wire``, a reply without its id in the order that ``shuffler`` gave.
 
@@ -174,6 +194,7 @@ class ResponseCache:
             entry = CachedResponse(
                 tuple(answers), second, orders_to_cache(instances, len(wire)), shuffler
             )
+            entry.is_ptr = is_ptr
             self._entries[cache_key] = entry
             self._charge(entry, _OVERHEAD + len(key))
         if entry.turns is not None:

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from uuid import UUID
 
 import msgspec
-from prometheus_client import CollectorRegistry
+from prometheus_client import CollectorRegistry, ProcessCollector
 
 from lictor.dns.metrics import DNSMetrics
 from lictor.dns.server import DNSServer
@@ -303,6 +303,7 @@ def _assemble_agent(
     )
     if tokens is not None:
         tokens.listeners.append(lambda _: dns.forget())
+    ProcessCollector(registry=port.metrics)
     CallerMetrics(port.metrics, http.workers)
     ReadMetrics(
         port.metrics,

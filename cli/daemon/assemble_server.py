@@ -36,6 +36,7 @@ from lictor.registry.server.reconcile import Member
 from lictor.registry.server.replica import Replica
 from lictor.registry.server.server import Server
 from lictor.registry.snapshots.service import Snapshots
+from lictor.registry.telemetry.server_metrics import ServerMetrics
 from lictor.runtime.interfaces import Runtime
 
 from .options import (
@@ -197,6 +198,7 @@ def assemble_server(
             },
         ),
     )
+    ServerMetrics(port.metrics, runtime.clock, replica=replica, leader=leader)
     port.open_raft(transport)
     return server
 

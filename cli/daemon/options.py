@@ -75,7 +75,12 @@ def names(config: AgentConfig) -> MetricNames:
     leave = telemetry.prometheus_retention_time > 0 or sinks(config)
     has_host = leave or config.api_compatibility == "1.22"
     host = platform.node() if has_host and not telemetry.disable_hostname else ""
-    return MetricNames(prefix=telemetry.metrics_prefix, host=host, rules=rules(config))
+    return MetricNames(
+        prefix=telemetry.metrics_prefix,
+        host=host,
+        rules=rules(config),
+        labels={"node": config.node_name, "datacenter": config.datacenter},
+    )
 
 
 def sinks(config: AgentConfig) -> tuple[Sink, ...]:

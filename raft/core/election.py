@@ -50,6 +50,8 @@ class Election:
         """Ticks for which a lease from before the restart may rely on this member."""
         self.is_dismissed = False
         """Whether a leader replied that this member is not in its cluster."""
+        self.started = 0
+        """Elections started since the driver last took this count. A pre-vote starts one."""
         self._votes: dict[int, bool] = {}
         """Vote replies in this term."""
         self._pre_votes: dict[int, bool] = {}
@@ -103,6 +105,7 @@ class Election:
         core = self._core
         if core.role is Role.LEADER or not self.is_promotable or self._change_is_unapplied():
             return
+        self.started += role is Role.PRE_CANDIDATE or core.role is not Role.PRE_CANDIDATE
         if role is Role.PRE_CANDIDATE:
             self._pre_votes = {}
             core.leader = None

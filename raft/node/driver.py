@@ -46,6 +46,7 @@ from .disk_space import DiskSpace
 from .eraser import Eraser
 from .freshness import Freshness
 from .futures import ApplyWaiters, Proposals, Reads
+from .leader_timings import LeaderTimings
 from .leadership import LeadershipState
 from .log_writer import FULL_RETRY, LogWriter
 from .metrics import RaftMetrics
@@ -108,6 +109,7 @@ class Driver:
         self._transport = transport
         self._leader_state = leader_state
         self._metrics = metrics
+        self._timings = LeaderTimings(metrics)
         self._failed = failed
         self._loop = loop = asyncio.get_running_loop()
         self.core = core
@@ -301,6 +303,8 @@ class Driver:
         for _ in range(min(len(self._inbox), STEP_AT_ONCE)):  # N4
             message = self._inbox.popleft()
             core.step(message)
+            if core.leadership is not None:
+                self._timings.heard[message.sender] = now
             if (commit := core.reported_commit(message)) is not None:
                 self.freshness.observe(commit, applied=self.applier.index, now=now)
         if core.conflict and not self.closing:
@@ -309,6 +313,9 @@ class Driver:
         if self._inbox:
             self.wakeup.set()
         if self._ticker.take():
+            if core.leadership is not None:
+                voters = (each for each in core.configuration.all_voters if each != core.id)
+                self._timings.sample_contact(voters, now=now)
             core.tick()
             self._run_periodic_tasks(now)
         self._follow_leadership()
@@ -320,6 +327,9 @@ class Driver:
         self._follow_lease(now)
 
     def _take_outputs(self) -> None:
+        if (election := self.core.election).started:
+            self._metrics.elections += election.started
+            election.started = 0
         if messages := self.core.take_messages():
             self._outbox.add(messages)
         self._send()
@@ -331,6 +341,8 @@ class Driver:
             return
         appended = self.proposals.append(self.core, self._config.max_append_entries)
         self._metrics.proposals += appended
+        if appended:
+            self._timings.batches.append((self.core.log.last_index, appended, self._clock.now()))
 
     def _follow_lease(self, now: float) -> None:
         leadership = self.core.leadership
@@ -342,6 +354,7 @@ class Driver:
             self._has_led = True
         elif self._has_led or self.proposals:
             self._has_led = False
+            self._timings.end()
             self._leader_state.end(self.core.term)
             if self.proposals:
                 self._abort(OutcomeUnknown("leadership lost while committing log"))
@@ -426,6 +439,8 @@ class Driver:
         if entries and entries[0].index <= done:
             entries = entries[done + 1 - entries[0].index :]
         if entries:
+            if self._timings.batches:
+                self._timings.committed(self.core.log.committed, now=self._clock.now())
             await self.applier.apply(self.core, entries)
             self._maybe_snapshot()
 

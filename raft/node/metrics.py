@@ -10,6 +10,7 @@ from prometheus_client.registry import Collector
 from typing_extensions import override
 
 from lictor.runtime.histogram import Buckets, cumulated
+from lictor.runtime.histogram_family import FineHistogram
 
 _SECONDS = (0.0002, 0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.5, 1.0, 5.0)
 _ENTRIES = (1, 4, 16, 64, 256, 1024, 4096)
@@ -56,7 +57,10 @@ class RaftMetrics(Collector):
         )
         self.proposals = 0
         self.applied = 0
-        self.write_seconds = Buckets(_SECONDS)
+        self.elections = 0
+        self.commit_seconds = Buckets()
+        self.contact_seconds = Buckets()
+        self.write_seconds = Buckets()
         self.write_entries = Buckets(_ENTRIES)
         registry.register(self)
         self.snapshots = Counter(
@@ -86,9 +90,21 @@ class RaftMetrics(Collector):
         yield CounterMetricFamily(
             "lictor_raft_applied_entries", "Entries applied.", value=self.applied
         )
-        yield _family(
+        yield CounterMetricFamily(
+            "lictor_raft_elections",
+            "Elections that this member started, including those that ended with the pre-vote.",
+            value=self.elections,
+        )
+        yield FineHistogram(
+            "lictor_raft_commit_seconds", "Time from appending a command to its commit."
+        ).add(self.commit_seconds)
+        yield FineHistogram(
+            "lictor_raft_follower_contact_seconds",
+            "Time since the leader last heard from a voter, sampled for each before a heartbeat.",
+        ).add(self.contact_seconds)
+        yield FineHistogram(
             "lictor_raft_write_seconds",
             "Time to write and sync one batch of log entries.",
-            self.write_seconds,
-        )
+            bounds=_SECONDS,
+        ).add(self.write_seconds)
         yield _family("lictor_raft_write_entries", "Entries in one write.", self.write_entries)

@@ -12,6 +12,7 @@ from lictor.registry.state.remote_tokens import RemoteTokens
 from lictor.registry.state.store import State
 from lictor.registry.state.table import Topic
 from lictor.registry.state.weights import LOOP_RECORDS
+from lictor.runtime.histogram import Stopwatch
 
 from .apply import apply, apply_in_order
 
@@ -24,6 +25,11 @@ class FSM:
         self.answers = AnswerCache(self.state)
         self._listeners: list[Callable[[set[Topic]], None]] = []
         self._remote_tokens: RemoteTokens | None = None
+        self._resolve_timer: Stopwatch | None = None
+
+    def time_resolutions(self, timer: Stopwatch) -> None:
+        """Have ``timer`` time the resolution of tokens in this state and its successors."""
+        self.state.resolve_timer = self._resolve_timer = timer
 
     def use_remote_tokens(self, tokens: RemoteTokens) -> None:
         """Have queries find ``tokens`` in this state, and in each that replaces it."""
@@ -116,6 +122,7 @@ class FSM:
 
     def _replaced(self) -> None:
         self.state.remote_tokens = self._remote_tokens
+        self.state.resolve_timer = self._resolve_timer
         self.answers.reset(self.state)
         for listener in self._listeners:
             listener(set())

@@ -18,6 +18,7 @@ from .addresses import Address
 from .effects import Dropped, ExchangeStates, PingByStream, SendPacket
 from .errors import MalformedMessage, MembershipError, RefusedByPeer
 from .events import Event, Member, MemberStatus
+from .measures import Duration, Occurrence, Queue
 from .messages import Ack, ErrorReply, Ping, PushPull
 from .metrics import MembershipMetrics
 from .packets import PacketCodec
@@ -53,6 +54,9 @@ STEPS_PER_FLUSH: Final = 64
 PORT_ATTEMPTS: Final = 16
 """Ports tried until one is free for both UDP and TCP."""
 
+SAMPLE_INTERVAL: Final = 1.0
+"""The minimum seconds between two samples of the queues' lengths."""
+
 
 class Driver:
     """Runs one agent from :meth:`open` to :meth:`close`."""
@@ -76,6 +80,8 @@ class Driver:
         self._events = events
         self._settled = settled
         self._metrics = metrics
+        self._measured = metrics.measured(pool)
+        self._sample_due = 0.0
         self._serf: Serf
         self._running = False
         self._transports: dict[bool, asyncio.DatagramTransport] = {}
@@ -156,8 +162,20 @@ class Driver:
             self._changed.clear()
             self._sleeping_until = self._serf.next_deadline()
             await clock.wait(self._changed, until=self._sleeping_until)
-            self._serf.advance(now=clock.now())
+            serf, now = self._serf, clock.now()
+            self._sample_queues(now)
+            rounds = serf.swim.gossip_rounds
+            serf.advance(now=now)
             self.flush()
+            if serf.swim.gossip_rounds != rounds:
+                self._measured[Duration.GOSSIP].observe(clock.now() - now)
+
+    def _sample_queues(self, now: float) -> None:
+        if now >= self._sample_due:
+            self._sample_due = now + SAMPLE_INTERVAL
+            self._measured[Queue.INTENT].observe(len(self._serf.intent_queue))
+            self._measured[Queue.EVENT].observe(len(self._serf.event_queue))
+            self._measured[Queue.QUERY].observe(len(self._serf.query_queue))
 
     # -- effects -------------------------------------------------------------------------------
 
@@ -175,6 +193,10 @@ class Driver:
             self._settled()
         finally:
             self._flushing = False
+        measured = self._serf.swim.outbox.measured
+        while measured:
+            measure, amount = measured.popleft()
+            self._measured[measure].observe(amount)
         deadline = self._serf.next_deadline()
         sleeping = self._sleeping_until
         if deadline is not None and (sleeping is None or deadline < sleeping):
@@ -281,8 +303,12 @@ class Driver:
             OSError: it is unreachable, or timed out.
             MembershipError: it refused, or its response is malformed.
         """
-        view = await self._work.result(to[0], self._sealed_view(join=join))
-        await self._work.result(to[0], self._merge(await self._push_pull(to, view)))
+        began = self._runtime.clock.now()
+        try:
+            view = await self._work.result(to[0], self._sealed_view(join=join))
+            await self._work.result(to[0], self._merge(await self._push_pull(to, view)))
+        finally:
+            self._measured[Duration.PUSH_PULL].observe(self._runtime.clock.now() - began)
 
     async def pull(self, to: Address) -> list[Member]:
         """The live members that ``to`` knows. Neither side merges; raises as :meth:`exchange`."""
@@ -340,8 +366,9 @@ class Driver:
             *to,
             timeout=timeout,
         )
+        self._measured[Occurrence.TCP_CONNECT].observe(1)
         try:
-            stream.write(stream_prefix(self._codec) + sealed)
+            self._write(stream, stream_prefix(self._codec) + sealed)
             await clock.wait(stream.finished, until=deadline)
             return stream.result()
         finally:
@@ -350,7 +377,12 @@ class Driver:
             else:
                 transport.abort()
 
+    def _write(self, stream: StreamConnection, content: bytes) -> None:
+        self._metrics.stream_bytes.labels(self._pool).inc(len(content))
+        stream.write(content)
+
     def _accept(self) -> asyncio.BaseProtocol:
+        self._measured[Occurrence.TCP_ACCEPT].observe(1)
         stream = StreamConnection(StreamReader(self._codec, accepted=True), self._work, self._grew)
         if not self._running:
             stream.abort()
@@ -382,7 +414,7 @@ class Driver:
             self._metrics.streams.labels(self._pool, "served").inc()
         except MalformedMessage as error:
             self.count_dropped(error.reason)
-            stream.write(seal_stream(self._codec, ErrorReply(error.reason)))
+            self._write(stream, seal_stream(self._codec, ErrorReply(error.reason)))
         except MembershipError as error:
             log.warning("push-pull rejected", error=str(error))
         except OSError as error:
@@ -397,9 +429,9 @@ class Driver:
         match message := stream.result():
             case Ping():
                 if message.node in ("", self._serf.name):
-                    stream.write(seal_stream(self._codec, Ack(message.seq_no)))
+                    self._write(stream, seal_stream(self._codec, Ack(message.seq_no)))
             case PushPull():
-                stream.write((yield from self._sealed_view(join=message.join)))
+                self._write(stream, (yield from self._sealed_view(join=message.join)))
                 for _ in self._merge(message):
                     yield
                     if stream.is_aborted:  # evicted: its message must be released

@@ -14,6 +14,7 @@ from . import addresses, suspicion
 from .addresses import Address
 from .config import PoolConfig
 from .errors import MalformedMessage
+from .measures import Occurrence
 from .messages import Alive, Dead, State, Suspect
 from .outbox import Outbox
 from .peers import Peer, Peers
@@ -110,6 +111,7 @@ class MemberStates:
         if peer.state is not State.ALIVE:
             peer.state, peer.changed = State.ALIVE, now
         self._outbox.broadcast(peer.name, alive)
+        self._outbox.note(Occurrence.ALIVE)
         if was_gone:
             self._delegate.joined(peer, now=now)
         elif changed:
@@ -149,6 +151,7 @@ class MemberStates:
             self._refute(suspect.incarnation)
             return
         self._outbox.broadcast(peer.name, suspect)
+        self._outbox.note(Occurrence.SUSPECT)
         peer.incarnation = suspect.incarnation
         peer.state, peer.changed = State.SUSPECT, now
         config, members = self._config, len(self._peers)
@@ -168,6 +171,8 @@ class MemberStates:
             peer.timer.cancel()
 
         def give_up(now: float) -> None:
+            if peer.suspicion is not None and not peer.suspicion.is_confirmed:
+                self._outbox.note(Occurrence.DEGRADED_TIMEOUT)
             self.dead(Dead(peer.incarnation, peer.name, self._own.name), now)
 
         peer.timer = self._timers.at(peer.suspicion.deadline(), give_up)
@@ -182,6 +187,7 @@ class MemberStates:
             return
         peer.forget_suspicion()
         self._outbox.broadcast(peer.name, dead)
+        self._outbox.note(Occurrence.DEAD)
         peer.incarnation = dead.incarnation
         peer.state = State.LEFT if dead.from_node == dead.node else State.DEAD
         peer.changed = now

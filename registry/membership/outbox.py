@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable
 
 from .addresses import Address
 from .broadcasts import Broadcasts, Done
 from .effects import Effect, SendPacket
+from .measures import Measure
 from .messages import Gossip, encode
 from .packets import COMPOUND_ENTRY, COMPOUND_HEADER, compound
 from .peers import Peer
+
+MAX_MEASURED = 4096
+"""Far more than arise between two flushes of a driver."""
 
 More = Callable[[int, int], list[bytes]]
 """Returns the delegate's broadcasts, given the overhead per message and the total space."""
@@ -26,6 +31,12 @@ class Outbox:
         self._more = more
         self._wake = wake
         self.effects: list[Effect] = []
+        self.measured: deque[tuple[Measure, float]] = deque(maxlen=MAX_MEASURED)
+        """What has happened, with its amount, until the driver takes it for the metrics."""
+
+    def note(self, measure: Measure, amount: float = 1.0) -> None:
+        """Report a measurement to the driver."""
+        self.measured.append((measure, amount))
 
     def take(self) -> list[Effect]:
         """The effects since this was last called."""

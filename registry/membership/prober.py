@@ -13,6 +13,7 @@ from .addresses import Address
 from .awareness import Awareness
 from .config import PoolConfig
 from .effects import Dropped, PingByStream
+from .measures import Duration, Occurrence
 from .messages import Ack, IndirectPing, Nack, Ping, State, Suspect
 from .outbox import Outbox
 from .peers import Peer, Peers
@@ -96,6 +97,8 @@ class Prober:
             deadline=now + self.awareness.stretch(self._config.probe_interval),
         )
         self._current = probe
+        if self.awareness.score:
+            self._outbox.note(Occurrence.DEGRADED_PROBE)
         ping = self._ping(probe.seq_no, peer.name)
         if peer.state is State.SUSPECT:
             # send the suspicion along, so that it can refute at once
@@ -151,25 +154,27 @@ class Prober:
         if probe is not self._current:
             return
         self._current = None
+        self._outbox.note(Duration.PROBE, now - probe.sent)
         # missing nacks suggest that the fault is local
         missing = probe.awaited_nacks - probe.nacks if probe.awaited_nacks else 1
         self.awareness.change(max(0, missing))
         self._suspect(Suspect(probe.incarnation, probe.name, self._own.name), now)
 
-    def _succeed(self) -> None:
+    def _succeed(self, probe: Probe, now: float) -> None:
+        self._outbox.note(Duration.PROBE, now - probe.sent)
         self._current = None
         self.awareness.change(-1)
 
-    def answered_by_stream(self, seq_no: int) -> None:
+    def answered_by_stream(self, seq_no: int, *, now: float) -> None:
         """Handle the ack of the TCP fallback ping for probe ``seq_no``."""
         if self._current is not None and self._current.seq_no == seq_no:
-            self._succeed()
+            self._succeed(self._current, now)
 
     def receive_ack(self, ack: Ack, *, now: float) -> None:
         """Handle the ack of a local or a relayed probe."""
         probe = self._current
         if probe is not None and probe.seq_no == ack.seq_no:
-            self._succeed()
+            self._succeed(probe, now)
             if not probe.indirect:
                 self._acked(probe.name, now - probe.sent, ack.payload)
             return

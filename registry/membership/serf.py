@@ -28,6 +28,7 @@ from .events import Event, Member, MemberStatus, NameConflict, QueryReceived, Us
 from .keyring import OVERHEAD, Keyring
 from .keyring_queries import answer_internal, has_changed_keys
 from .lamport import LamportClock
+from .measures import Duration, Occurrence, Size
 from .member_state import MAX_META, MAX_NAME
 from .messages import Kind, PushPull
 from .packets import CHECKSUM_SIZE
@@ -248,6 +249,7 @@ class Serf:
         self._now = now
         if len(content) > MAX_MESSAGE:
             raise MalformedMessage("oversized", "a user message")
+        self.swim.outbox.note(Size.RECEIVED, len(content))
         if content[:1] == bytes((SerfKind.RELAY,)):
             self._relay(content)
             return
@@ -340,6 +342,8 @@ class Serf:
                 some = queue.take(overhead=overhead, limit=space)
                 space -= sum(map(len, some)) + overhead * len(some)
                 taken += some
+        for message in taken:
+            self.swim.outbox.note(Size.SENT, len(message) - 1)  # without SWIM's type
         return taken
 
     def has_broadcasts(self) -> bool:
@@ -354,10 +358,13 @@ class Serf:
         """Update the coordinates from an ack."""
         if not self._config.coordinates or not payload:
             return
+        before = self.distances.own
         try:
             self.distances.learn(name, rtt, payload)
         except MalformedMessage as error:
             self._drop(error.reason)
+        else:
+            self.swim.outbox.note(Duration.ADJUSTMENT, before.distance(self.distances.own))
 
     def local_state(self, *, join: bool) -> bytes:
         """Serf's part of a push-pull."""
@@ -484,6 +491,7 @@ class Serf:
         entry = (event.name, event.payload)
         if not self._seen_events.take(event.ltime, entry, newest=self.event_clock.time):
             return False  # F1
+        self.swim.outbox.note(Occurrence.USER_EVENT)
         self._events.append(UserEvent(event.ltime, event.name, event.payload, event.coalesce))
         return True
 

@@ -40,9 +40,14 @@ class Suspicion:
         """Members that confirmed the suspicion, besides the first accuser."""
         return len(self._accusers) - 1
 
+    @property
+    def is_confirmed(self) -> bool:
+        """Whether it has all the confirmations that it awaits."""
+        return self.confirmations >= self._awaited
+
     def confirm(self, accuser: str) -> bool:
         """Record a confirmation; return whether it counted."""
-        if self.confirmations >= self._awaited or accuser in self._accusers:
+        if self.is_confirmed or accuser in self._accusers:
             return False
         self._accusers.add(accuser)
         return True

@@ -112,6 +112,7 @@ class Swim:
         self._gossip_timer: Timer | None = None
         self._now = 0.0
         self._incarnation = 0
+        self.gossip_rounds = 0
         queue = Broadcasts(
             mult=config.retransmit_mult,
             members=self.peers.__len__,
@@ -176,6 +177,7 @@ class Swim:
 
     def _gossip(self, now: float) -> None:
         self._gossip_timer = None
+        self.gossip_rounds += 1
         audible_from = now - self._config.gossip_to_the_dead_time
         targets = self.peers.choose(
             self._config.gossip_nodes, lambda peer: not peer.gone or peer.changed >= audible_from
@@ -245,7 +247,7 @@ class Swim:
     def answered_by_stream(self, seq_no: int, *, now: float) -> None:
         """Handle the ack of a TCP fallback ping."""
         self._now = now
-        self.prober.answered_by_stream(seq_no)
+        self.prober.answered_by_stream(seq_no, now=now)
 
     # -- push-pull -----------------------------------------------------------------------------
 

@@ -6,6 +6,7 @@ does not raise their index, which is that of the data alone.
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from functools import lru_cache
 from typing import Any, Final
 
@@ -119,10 +120,11 @@ def resolve(view: View, secret: str, settings: ACLSettings) -> Granted:
     known = _resolutions.get(secret)
     if known is None or not known.holds(view.state, settings):
         _resolutions.pop(secret, None)
-        own = View(view.state)
+        own, timer = View(view.state), view.state.resolve_timer
         try:
-            found = find_token(own, secret) if secret else _anonymous(own)
-            granted = granted_to(own, found, settings)
+            with timer.running() if timer else nullcontext():
+                found = find_token(own, secret) if secret else _anonymous(own)
+                granted = granted_to(own, found, settings)
         except PrimaryDown as down:
             if not down.allows:
                 raise

@@ -24,6 +24,8 @@ from lictor.registry.state.store import State
 from lictor.registry.state.weights import check_trees, reads_trees
 from lictor.runtime.interfaces import Runtime
 
+from .write_timings import WriteTimings
+
 T = TypeVar("T")
 
 ProposalHook: TypeAlias = Callable[
@@ -58,6 +60,7 @@ class Replica:
         self._time = 0
         self._time_taken_at = 0.0
         """When :meth:`_log_time` last ran."""
+        self.timings = WriteTimings(runtime.clock.now)
         self.on_propose: ProposalHook | None = None
 
     async def close(self) -> None:
@@ -112,6 +115,7 @@ class Replica:
             raise Overloaded(str(error)) from error
         except EntryTooLarge as error:
             raise TooLarge(str(error)) from error
+        self.timings.start(command, applied, self._time_taken_at)
         hook = self.on_propose
         return applied if hook is None else hook(self.machine.state, command, applied)
 

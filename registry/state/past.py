@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterable, Iterator, Mapping
+from collections.abc import Collection, Hashable, Iterable, Iterator, Mapping
 from copy import copy
 from heapq import merge
 from itertools import groupby
@@ -112,7 +112,7 @@ class PastTable(Table[R], Generic[R]):
         return len(list(self.by(index, entry)))
 
     @override
-    def entries(self, index: str) -> Iterable[Hashable]:
+    def entries(self, index: str) -> Collection[Hashable]:
         entries_of = self._live.public_indexes[index]
         return {entry for row in metered(self.rows.values()) for entry in entries_of(row)}
 

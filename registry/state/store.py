@@ -49,6 +49,7 @@ from lictor.registry.model.records import (
     destination_key,
 )
 from lictor.registry.model.replication import Cursor, PrimaryIdentity, StagedPart
+from lictor.runtime.histogram import Stopwatch
 
 from .applied import Change
 from .audit_log import AuditLog
@@ -287,6 +288,8 @@ class State:
         self.audit = AuditLog()
         self.remote_tokens: RemoteTokens | None = None
         """Only in a secondary datacenter. It is not replicated, so no command may read it."""
+        self.resolve_timer: Stopwatch | None = None
+        """Times the resolution of tokens on a server. It is not replicated either."""
 
     @property
     def tables(self) -> tuple[Table[Any], ...]:

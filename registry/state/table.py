@@ -183,7 +183,7 @@ class Table(Generic[R]):
         """How many records one entry of a secondary index has."""
         return len(self._entries[index].get(entry, ()))
 
-    def entries(self, index: str) -> Iterable[Hashable]:
+    def entries(self, index: str) -> Collection[Hashable]:
         """The entries of a secondary index that hold a record now."""
         return self._entries[index].keys()
 

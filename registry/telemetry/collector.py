@@ -8,52 +8,18 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from math import inf, isnan
+from math import isnan
 from typing import Final, NamedTuple
 
 from prometheus_client import Metric
-from prometheus_client.core import GaugeMetricFamily
-from prometheus_client.registry import Collector, CollectorRegistry
-from typing_extensions import override
+from prometheus_client.registry import CollectorRegistry
 
-CONSUL_NAMES: Final = {
-    "lictor_raft_applied_index": "raft.applied_index",
-    "lictor_raft_last_index": "raft.last_index",
-    "lictor_autopilot_healthy": "autopilot.healthy",
-    "lictor_autopilot_failure_tolerance": "autopilot.failure_tolerance",
-    "lictor_registry_watches": "rpc.queries_blocking",
-    "lictor_registry_cache_entries": "cache.entries_count",
-    "lictor_connect_root_lifetime_seconds": "mesh.active-root-ca.expiry",
-    "lictor_connect_intermediate_lifetime_seconds": "mesh.active-signing-ca.expiry",
-}
-"""Consul's names for our unlabelled gauges. Source: observed on 1.8; ``mesh.*`` are newer."""
+from lictor.runtime.histogram_family import FineHistogram
 
-CONSUL_STREAMS: Final = {
-    (ours, stream): tuple(f"leader.replication.{kind}.{theirs}" for kind in kinds)
-    for ours, theirs in (
-        ("lictor_replication_healthy", "status"),
-        ("lictor_replication_index", "index"),
-    )
-    for stream, kinds in (
-        ("acl", ("acl-policies", "acl-roles")),
-        ("tokens", ("acl-tokens",)),
-        ("mesh", ("config-entries",)),
-    )
-}
-"""Consul's names for our gauges, by their ``stream`` label. Consul 1.8 has none of them."""
+from .consul_names import ALIASES, JSON_COUNTERS, Alias
 
-CONSUL_COUNTERS: Final = {
-    ("lictor_dns_fast_lane_hits_total", ""): "dns.domain_query",
-    ("lictor_dns_replies_total", ""): "dns.domain_query",
-    ("lictor_dns_stale_total", ""): "dns.stale_queries",
-    ("lictor_membership_flaps_total", ""): "serf.member.flap",
-    ("lictor_raft_leadership_changes_total", "gained"): "raft.state.leader",
-    ("lictor_raft_proposals_total", ""): "raft.apply",
-}
-"""Consul's names for the sums of our counters, optionally for one ``change`` label."""
-
-CONSUL_TIMERS: Final = {"lictor_raft_write_seconds": "raft.leader.dispatchLog"}
-"""Consul's names for our histograms of seconds, which it reports in milliseconds."""
+_PROCESS: Final = "process_"
+"""As in Consul, these metrics are only for Prometheus, and no filter drops them."""
 
 _GROWING: Final = frozenset({"counter", "histogram", "summary"})
 
@@ -85,10 +51,17 @@ class MetricNames:
     """The configured metric prefix, host name and filter."""
 
     def __init__(
-        self, *, prefix: str = "consul", host: str = "", rules: PrefixFilter = ALLOW_ALL
+        self,
+        *,
+        prefix: str = "consul",
+        host: str = "",
+        rules: PrefixFilter = ALLOW_ALL,
+        labels: Mapping[str, str] | None = None,
     ) -> None:
-        self._prefix = prefix
-        self._gauges = f"{prefix}.{host}." if host else f"{prefix}."
+        """``labels`` has the agent's ``node`` and ``datacenter``."""
+        self._prefix = f"{prefix}." if prefix else ""
+        self._gauges = f"{self._prefix}{host}." if host else self._prefix
+        self._labels = labels or {}
         self.rules = rules
         """A reload replaces them."""
 
@@ -98,7 +71,11 @@ class MetricNames:
 
     def counter(self, name: str) -> str:
         """The full name of a Consul-compatible counter or timer."""
-        return f"{self._prefix}.{name}"
+        return self._prefix + name
+
+    def labels(self, alias: Alias) -> dict[str, str]:
+        """The labels that ``alias`` takes from the configuration."""
+        return {name: value for name, value in self._labels.items() if name == alias.label}
 
 
 class Sample(NamedTuple):
@@ -109,6 +86,10 @@ class Sample(NamedTuple):
     labels: Mapping[str, str] = {}
     cumulative: bool = False
     """Whether it is cumulative since the start of the process."""
+    buckets: Mapping[float, float] | None = None
+    """Only for a timer, whose ``value`` is its sum; see :class:`Cumulative`."""
+    rate: float | None = None
+    """Only for one value of a timer: the share of its values that are sent."""
 
 
 class Cumulative(NamedTuple):
@@ -118,27 +99,109 @@ class Cumulative(NamedTuple):
     labels: Mapping[str, str]
     times: float
     total: float
-    buckets: Mapping[float, float] = {}
-    """The cumulative count for each upper bound; empty for a counter."""
+    buckets: Mapping[float, float] | None = None
+    """A histogram's count in each bucket, by upper bound; they do not include each other."""
 
 
 def _counted(metric: Metric) -> Iterator[Cumulative]:
     """One for each set of labels. Of a histogram the buckets come before its count and sum."""
     buckets: dict[float, float] = {}
+    times = 0.0
     for name, labels, value, *_ in metric.samples:
         if metric.type == "counter" and name.endswith("_total"):
             yield Cumulative(name, labels, value, value)
         elif metric.type == "histogram" and name.endswith("_bucket"):
-            buckets[float(labels["le"])] = value
+            buckets[float(labels["le"])], times = value - times, value
         elif metric.type == "histogram" and name.endswith("_sum"):
-            yield Cumulative(metric.name, labels, buckets[inf], value, buckets)
-            buckets = {}
+            if isinstance(metric, FineHistogram):
+                buckets = metric.fine[tuple(labels.values())]
+            yield Cumulative(metric.name, labels, times, value, buckets)
+            buckets, times = {}, 0.0
 
 
-def _consul_names(gauge: str, labels: Mapping[str, str]) -> tuple[str, ...]:
-    if labels:
-        return CONSUL_STREAMS.get((gauge, labels.get("stream", "")), ())
-    return (CONSUL_NAMES[gauge],) if gauge in CONSUL_NAMES else ()
+def _merged(
+    name: str, labels: Mapping[str, str], parts: list[Cumulative], of: Metric
+) -> Cumulative:
+    """The sum of the series ``parts``, in Consul's unit."""
+    scale = 1000 if of.name.endswith("_seconds") else 1
+    buckets: defaultdict[float, float] = defaultdict(float)
+    for part in parts:
+        for bound, count in (part.buckets or {}).items():
+            buckets[bound * scale] += count
+    times, total = sum(part.times for part in parts), sum(part.total for part in parts)
+    return Cumulative(
+        name, labels, times, total * scale, buckets if of.type == "histogram" else None
+    )
+
+
+class Collection:
+    """The metrics at one moment, as far as they pass the filter."""
+
+    def __init__(
+        self, metrics: Iterable[Metric], runtime: Mapping[str, float], names: MetricNames
+    ) -> None:
+        self._all = {metric.name: metric for metric in metrics}
+        self._runtime = runtime
+        self._names = names
+        self._keep = names.rules.keep
+
+    def process(self) -> list[Metric]:
+        """The standard metrics of a process."""
+        return [metric for name, metric in self._all.items() if name.startswith(_PROCESS)]
+
+    def native(self) -> list[Metric]:
+        """The native metrics."""
+        kept = (metric for name, metric in self._all.items() if self._keep(name))
+        return [metric for metric in kept if not metric.name.startswith(_PROCESS)]
+
+    def _aliases(self, *types: str) -> Iterator[tuple[Alias, Metric]]:
+        for alias in ALIASES:
+            source = self._all.get(alias.source.removesuffix("_total"))
+            if source is not None and source.type in types:
+                yield alias, source
+
+    def consul_gauges(self) -> list[Sample]:
+        """The gauges under Consul's names. An unknown value is NaN."""
+        names, found = self._names, []
+        for alias, source in self._aliases("gauge"):
+            if values := [one.value for one in source.samples if alias.matches(one.labels)]:
+                found.append(Sample(names.gauge(alias.name), max(values), names.labels(alias)))
+        found += (Sample(names.gauge(f"runtime.{name}"), it) for name, it in self._runtime.items())
+        return [one for one in found if self._keep(one.name)]
+
+    def consul_counted(self) -> list[Cumulative]:
+        """The counters and timers under Consul's names; they exist before their first event."""
+        found = []
+        for alias, source in self._aliases("counter", "histogram"):
+            groups: dict[tuple[str, ...], list[Cumulative]] = {} if alias.keeps else {(): []}
+            for one in _counted(source):
+                if alias.matches(one.labels):
+                    groups.setdefault(tuple(one.labels[it] for it in alias.keeps), []).append(one)
+            for values, parts in groups.items():
+                labels = self._names.labels(alias) | dict(zip(alias.keeps, values, strict=True))
+                found.append(_merged(self._names.counter(alias.name), labels, parts, source))
+        return [one for one in found if self._keep(one.name)]
+
+    def counted(self) -> Iterator[Cumulative]:
+        """The counters and histograms of the JSON format, under native and Consul's names."""
+        for metric in self.native():
+            yield from _counted(metric)
+        yield from self.consul_counted()
+        for name, sources in JSON_COUNTERS.items():
+            found = (self._all.get(source.removesuffix("_total")) for source in sources)
+            total = sum(one.total for metric in found if metric for one in _counted(metric))
+            if self._keep(full_name := self._names.counter(name)):
+                yield Cumulative(full_name, {}, total, total)
+
+    def samples(self) -> Iterator[Sample]:
+        """Everything for a sink; a native histogram yields its sum and its count."""
+        yield from (one for one in self.consul_gauges() if not isnan(one.value))
+        for one in self.consul_counted():
+            yield Sample(one.name, one.total, one.labels, cumulative=True, buckets=one.buckets)
+        for metric in self.native():
+            for name, labels, value, *_ in metric.samples:
+                if not isnan(value) and not name.endswith(("_bucket", "_created")):
+                    yield Sample(name, value, labels, cumulative=metric.type in _GROWING)
 
 
 class Telemetry:
@@ -154,67 +217,10 @@ class Telemetry:
         self._process = process
         self.names = names
 
-    def native(self) -> Iterator[Metric]:
-        """The native metrics that pass the filter."""
-        keep = self.names.rules.keep
-        return (metric for metric in self._registry.collect() if keep(metric.name))
-
-    def consul_gauges(self) -> Iterator[tuple[str, float]]:
-        """Name and value of the Consul-compatible gauges that pass the filter."""
-        names = self.names
-        found = (
-            (names.gauge(name), sample.value)
-            for metric in self._registry.collect()
-            for sample in metric.samples
-            for name in _consul_names(sample.name, sample.labels)
-        )
-        process = ((names.gauge(f"runtime.{name}"), fact) for name, fact in self._process().items())
-        for each in (found, process):
-            yield from ((name, value) for name, value in each if names.rules.keep(name))
-
-    def counted(self) -> Iterator[Cumulative]:
-        """The counters and histograms that pass the filter, under native and Consul's names."""
-        keep = self.names.rules.keep
-        everything: list[Cumulative] = []
-        for metric in self._registry.collect():
-            found = list(_counted(metric))
-            everything += found
-            if keep(metric.name):
-                yield from found
-        yield from (one for one in self._renamed(everything) if keep(one.name))
-
-    def _renamed(self, ours: Iterable[Cumulative]) -> Iterator[Cumulative]:
-        sums: defaultdict[str, float] = defaultdict(float)
-        for one in ours:
-            if name := CONSUL_COUNTERS.get((one.name, one.labels.get("change", ""))):
-                sums[name] += one.total
-            elif name := CONSUL_TIMERS.get(one.name):
-                buckets = {bound * 1000: count for bound, count in one.buckets.items()}
-                yield Cumulative(self.names.counter(name), {}, one.times, one.total * 1000, buckets)
-        for name, total in sums.items():
-            yield Cumulative(self.names.counter(name), {}, total, total)
+    def collect(self) -> Collection:
+        """Read every metric once."""
+        return Collection(self._registry.collect(), self._process(), self.names)
 
     def measured(self) -> Iterator[Sample]:
-        """Every sample; a histogram yields its sum and its count."""
-        for name, value in self.consul_gauges():
-            if not isnan(value):
-                yield Sample(name, value)
-        for metric in self.native():
-            for name, labels, value, *_ in metric.samples:
-                if not isnan(value) and not name.endswith(("_bucket", "_created")):
-                    yield Sample(name, value, labels, cumulative=metric.type in _GROWING)
-
-
-class PrometheusCollector(Collector):
-    """The Prometheus collector for ``telemetry``; Prometheus names cannot have dots."""
-
-    def __init__(self, telemetry: Telemetry) -> None:
-        self._telemetry = telemetry
-
-    @override
-    def collect(self) -> Iterable[Metric]:
-        """The native metrics, and the Consul-compatible gauges."""
-        yield from self._telemetry.native()
-        for name, value in self._telemetry.consul_gauges():
-            plain = name.replace(".", "_").replace("-", "_")
-            yield GaugeMetricFamily(plain, name, value)
+        """See :meth:`Collection.samples`."""
+        return self.collect().samples()

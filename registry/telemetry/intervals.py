@@ -1,4 +1,4 @@
-"""Per-interval deltas of counters and histograms, for Consul's JSON metrics format.
+"""Per-interval deltas of counters and histograms, for Consul's JSON and its quantiles.
 
 There is no background task: the first read after an interval's end closes it. An interval thus
 lasts until it is read, and its rate covers all of that time.
@@ -6,14 +6,15 @@ lasts until it is read, and its rate covers all of that time.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Iterable, Mapping
-from math import inf
 from typing import NamedTuple, TypeAlias
 
 from .collector import Cumulative
+from .distribution import Distribution
 from .sinks import INTERVAL
 
-Key: TypeAlias = tuple[str, tuple[tuple[str, str], ...]]
+Key: TypeAlias = tuple[str, bool, tuple[tuple[str, str], ...]]
 
 
 class Delta(NamedTuple):
@@ -28,7 +29,8 @@ class Delta(NamedTuple):
     """``total`` per second."""
     minimum: float
     maximum: float
-    """With ``minimum``, the bounds of a histogram's values, estimated from its buckets."""
+    stddev: float
+    """Like the two before, estimated from a histogram's buckets."""
 
 
 class Intervals:
@@ -38,13 +40,27 @@ class Intervals:
         self._since = began
         self._before: dict[Key, Cumulative] = {}
         self._closed: list[Delta] | None = None
+        self._scrapes: deque[tuple[float, dict[Key, Cumulative]]] = deque([(began, {})])
+        """The timers at earlier calls of :meth:`recent`, half an interval apart or more."""
+
+    def recent(self, timers: list[Cumulative], *, now: float) -> list[Distribution]:
+        """The values of each of ``timers`` since the last call that is at least an interval ago.
+
+        So a scraper sees all that happened since its last visit, and not only Consul's 10 seconds.
+        """
+        scrapes = self._scrapes
+        while len(scrapes) > 1 and now - scrapes[1][0] >= INTERVAL:
+            scrapes.popleft()
+        if now - scrapes[-1][0] >= INTERVAL / 2:
+            scrapes.append((now, {_key(one): one for one in timers}))
+        return [_added(one, scrapes[0][1].get(_key(one))) for one in timers]
 
     def last(self, counted: Iterable[Cumulative], *, now: float) -> list[Delta]:
         """The deltas of the last interval, given the totals ``counted`` at ``now``."""
         is_over = now // INTERVAL != self._since // INTERVAL
         if self._closed is not None and not is_over:
             return self._closed
-        totals = {(one.name, tuple(one.labels.items())): one for one in counted}
+        totals = {_key(one): one for one in counted}
         seconds = max(now - self._since, INTERVAL)
         found = (_grown(one, self._before.get(key), seconds) for key, one in totals.items())
         grown = [one for one in found if one is not None]
@@ -53,17 +69,24 @@ class Intervals:
         return grown
 
 
+def _key(one: Cumulative) -> Key:
+    return one.name, one.buckets is None, tuple(one.labels.items())
+
+
+def _added(now: Cumulative, before: Cumulative | None) -> Distribution:
+    old, old_total = (before.buckets, before.total) if before else (None, 0.0)
+    return Distribution(now.buckets or {}, old or {}, now.total - old_total)
+
+
 def _grown(now: Cumulative, before: Cumulative | None, seconds: float) -> Delta | None:
     times = int(now.times - (before.times if before else 0))
     if times <= 0:
         return None
     total = now.total - (before.total if before else 0)
-    minimum = maximum = total / times
-    if now.buckets and times > 1:
-        old = before.buckets if before else {}
-        added = {bound: count - old.get(bound, 0) for bound, count in now.buckets.items()}
-        minimum = max((bound for bound, count in added.items() if not count), default=0.0)
-        maximum = min(total, *(bound for bound, count in added.items() if count == times), inf)
+    spread = (total / times, total / times, 0.0)
+    if now.buckets is not None:
+        values = _added(now, before)
+        spread = (values.quantile(0), values.quantile(1), values.stddev())
     return Delta(
-        now.name, now.labels, bool(now.buckets), times, total, total / seconds, minimum, maximum
+        now.name, now.labels, now.buckets is not None, times, total, total / seconds, *spread
     )

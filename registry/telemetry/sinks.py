@@ -1,7 +1,7 @@
 """Pushes metrics to the configured statsd, DogStatsD and statsite sinks.
 
-Every ten seconds each sink gets the gauge values and the counter deltas. Consul sends each event as
-it happens; the sums are the same.
+Every ten seconds each sink gets the gauge values, the counter deltas and a sample of each timer's
+values. Consul sends each event as it happens; the sums are the same.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ import structlog
 from lictor.runtime.interfaces import Runtime
 
 from .collector import Sample
+from .distribution import Distribution
 
 log = structlog.get_logger("telemetry")
 
@@ -27,6 +28,9 @@ CONNECT_TIMEOUT: Final = 5.0
 
 PACKET: Final = 1400
 """Bytes in a datagram at most, as Consul has it."""
+
+MAX_TIMINGS: Final = 100
+"""Values of one timer in an interval. If it has more, these are sent with a sample rate."""
 
 STATSD_PORT: Final = 8125
 
@@ -67,6 +71,8 @@ class Sink(NamedTuple):
     def line(self, one: Sample) -> str:
         """The statsd line for ``one``."""
         kind = "c" if one.cumulative else "g"
+        if one.rate is not None:
+            kind = "ms" if one.rate == 1 else f"ms|@{one.rate:.9f}"
         if self.tags is None:
             name = ".".join((one.name, *one.labels.values()))
             return f"{_SEPARATORS.sub('_', name)}:{one.value:f}|{kind}"
@@ -95,19 +101,27 @@ class CounterDeltas:
     """Converts cumulative counters to deltas since the previous call."""
 
     def __init__(self) -> None:
-        self._previous: Mapping[tuple[str, tuple[str, ...]], float] = {}
+        self._previous: Mapping[tuple[str, tuple[str, ...]], Sample] = {}
 
     def since(self, measured: Iterable[Sample]) -> list[Sample]:
         """``measured`` with deltas in place of totals; unchanged counters are omitted."""
         found: list[Sample] = []
-        counts: dict[tuple[str, tuple[str, ...]], float] = {}
+        counts: dict[tuple[str, tuple[str, ...]], Sample] = {}
         for one in measured:
             if not one.cumulative:
                 found.append(one)
                 continue
             key = one.name, tuple(one.labels.values())
-            counts[key] = one.value
-            if grown := one.value - self._previous.get(key, 0.0):
+            counts[key] = one
+            before = self._previous.get(key) or Sample(one.name, 0.0)
+            grown = one.value - before.value
+            if one.buckets is not None:
+                added = Distribution(one.buckets, before.buckets or {}, grown)
+                sent = added.spread(MAX_TIMINGS)
+                found += (
+                    Sample(one.name, it, one.labels, rate=len(sent) / added.times) for it in sent
+                )
+            elif grown:
                 found.append(one._replace(value=grown))
         self._previous = counts
         return found

@@ -3,7 +3,7 @@
 #
 #   Consul 1.8.7 (MPL-2.0)               from Debian 11 or Ubuntu 22.04; CONSUL_ORACLE names another binary
 #   DNS resolvers, dig, HAProxy, Serf    from this system's release
-#   promtool                             likewise
+#   Prometheus, promtool                 likewise
 #   Terraform, Docker Compose            from conda-forge, if micromamba is installed
 #
 # Packages come from the mirror that apt already uses, through a private apt state, and are unpacked in

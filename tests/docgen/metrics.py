@@ -13,12 +13,7 @@ from prometheus_client import CollectorRegistry
 from support.markdown import ROOT
 
 from lictor.connect.proxy import stats
-from lictor.registry.telemetry.collector import (
-    CONSUL_COUNTERS,
-    CONSUL_NAMES,
-    CONSUL_STREAMS,
-    CONSUL_TIMERS,
-)
+from lictor.registry.telemetry.consul_names import ALIASES
 from lictor.runtime.rejections import Rejections
 
 HEAD = """\
@@ -41,12 +36,23 @@ components that it runs. See [what to alert on](production.md#monitoring).
 CONSUL = """\
 ## Consul's names
 
-These metrics are also exported under Consul's names, after `telemetry.metrics_prefix`, together
-with the `runtime.*` gauges. Gauge names include the host name if Prometheus or a sink is enabled,
-unless `telemetry.disable_hostname` is set. Prometheus gets only the gauges, with `_` for `.`.
+These are computed from the metrics above, for dashboards and alerts that were written for Consul.
+Every format has them, together with the `runtime.*` gauges; Prometheus also gets `process_*` on
+Linux. [Moving from Consul](migrating.md#monitoring) says which are missing or differ in meaning.
 
-| metric | Consul's name |
-|---|---|"""
+- Names begin with `telemetry.metrics_prefix`. In a gauge's name the host name follows, if
+  Prometheus or a sink is enabled and `telemetry.disable_hostname` is not set. `prefix_filter`
+  matches this whole name. Prometheus gets it with `_` for `.` and `-`, and without `_total`.
+- Timers are in milliseconds. Prometheus gets summaries, JSON has them in `Samples`, and a sink gets
+  up to 100 values of each every ten seconds, with a sample rate.
+- Counts and sums are exact. Quantiles, minimum and maximum come from buckets that are at most 17 %
+  apart. Quantiles cover the time since the last scrape that is at least ten seconds ago, and are
+  NaN if nothing happened in it.
+- Series exist from the start and do not expire. Gossip's are the sum of both pools, and
+  `memberlist.health.score` is the worse of the two.
+
+| Consul's name | type | labels | computed from |
+|---|---|---|---|"""
 
 COMPONENTS = {
     "autopilot": "Autopilot",
@@ -142,15 +148,15 @@ def page():
             labels = ", ".join(f"`{label}`" for label in each.labels)
             lines.append(f"| `{each.name}` | {each.kind} | {labels} | {each.help} |")
         lines.append("")
-    counters = {
-        name + (f'{{change="{change}"}}' if change else ""): alias
-        for (name, change), alias in CONSUL_COUNTERS.items()
-    }
-    streams = {
-        f'{name}{{stream="{stream}"}}': "`, `".join(names)
-        for (name, stream), names in CONSUL_STREAMS.items()
-    }
-    aliases = sorted((CONSUL_NAMES | counters | streams | CONSUL_TIMERS).items())
-    return "\n".join(
-        [*lines, CONSUL, *(f"| `{name}` | `{alias}` |" for name, alias in aliases), ""]
-    )
+    kinds = {each.name: each.kind for each in declared()}
+    lines.append(CONSUL)
+    for alias in sorted(ALIASES, key=lambda alias: alias.name):
+        kind = kinds[alias.source]
+        if kind == "histogram":
+            kind = "timer" if alias.source.endswith("_seconds") else "sample"
+        labels = ", ".join(f"`{label}`" for label in (alias.label, *alias.keeps) if label)
+        where = "".join(
+            f", `{label}` " + ", ".join(values) for label, values in alias.where.items()
+        )
+        lines.append(f"| `{alias.name}` | {kind} | {labels} | `{alias.source}`{where} |")
+    return "\n".join([*lines, ""])

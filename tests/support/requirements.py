@@ -86,6 +86,7 @@ REQUIREMENTS = {
     "unbound": fetched("unbound", "unbound"),
     "haproxy": fetched("haproxy", "haproxy"),
     "serf": fetched("serf", "serf"),
+    "prometheus": fetched("prometheus", "prometheus"),
     "promtool": fetched("promtool", "prometheus"),
     "terraform": Requirement(
         lambda: programs.find("terraform"), f"install Terraform, or micromamba and {GET_PEERS}"

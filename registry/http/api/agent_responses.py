@@ -58,7 +58,7 @@ class SampledValue(Record, frozen=True, kw_only=True):
     min: msgspec.Raw
     max: msgspec.Raw
     mean: msgspec.Raw
-    stddev: int
+    stddev: msgspec.Raw
     labels: dict[str, str]
 
 

@@ -6,16 +6,15 @@ from datetime import UTC, datetime
 from math import isfinite
 from typing import Final
 
-from prometheus_client import CollectorRegistry, generate_latest
-
 from lictor.registry.compat.encoding import encode_json, indent_json
 from lictor.registry.compat.json_encode import go_float
 from lictor.registry.http.routing.errors import StatusError
 from lictor.registry.http.routing.outcomes import JSON, Reply, Stream, Text
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
-from lictor.registry.telemetry.collector import PrometheusCollector, Telemetry
+from lictor.registry.telemetry.collector import Collection, Telemetry
 from lictor.registry.telemetry.intervals import Delta
+from lictor.registry.telemetry.prometheus import exposition
 
 from .agent_acl import require_agent
 from .agent_responses import Gauge, Metrics, SampledValue
@@ -41,9 +40,9 @@ def read_metrics(request: Request) -> Reply[Metrics | Text]:
             raise StatusError(
                 415, "Prometheus is not enabled since its retention time is not positive"
             )
-        exposed = CollectorRegistry()
-        exposed.register(PrometheusCollector(_telemetry(request)))
-        return Reply(200, generate_latest(exposed), PROMETHEUS)
+        context = request.context
+        text = exposition(_collect(request), context.intervals, now=context.runtime.clock.now())
+        return Reply(200, text, PROMETHEUS)
     return Reply.of(_now(request))
 
 
@@ -72,14 +71,14 @@ class Repeated:
         """Nothing to release."""
 
 
-def _telemetry(request: Request) -> Telemetry:
+def _collect(request: Request) -> Collection:
     context = request.context
     process = context.process.runtime_facts if context.process else dict
-    return Telemetry(context.metrics, process, request.config.metrics)
+    return Telemetry(context.metrics, process, request.config.metrics).collect()
 
 
 def _now(request: Request) -> Metrics:
-    telemetry = _telemetry(request)
+    telemetry = _collect(request)
     ours = (
         Gauge(name=sample.name, value=go_float(sample.value), labels=sample.labels)
         for metric in telemetry.native()
@@ -88,9 +87,9 @@ def _now(request: Request) -> Metrics:
         if isfinite(sample.value)  # unknown values are not finite, which JSON cannot encode
     )
     theirs = (
-        Gauge(name=name, value=go_float(value), labels={})
-        for name, value in telemetry.consul_gauges()
-        if isfinite(value)
+        Gauge(name=one.name, value=go_float(one.value), labels=dict(one.labels))
+        for one in telemetry.consul_gauges()
+        if isfinite(one.value)
     )
     clock = request.context.runtime.clock
     grown = request.context.intervals.last(telemetry.counted(), now=clock.now())
@@ -113,6 +112,6 @@ def _sampled(one: Delta) -> SampledValue:
         min=go_float(one.minimum),
         max=go_float(one.maximum),
         mean=go_float(one.total / one.times),
-        stddev=0,
+        stddev=go_float(one.stddev),
         labels=dict(one.labels),
     )

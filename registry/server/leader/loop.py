@@ -255,6 +255,11 @@ class LeaderLoop:
         )
 
     @property
+    def session_leases(self) -> int:
+        """The sessions whose TTL this server tracks; none on a follower."""
+        return self._sessions.active
+
+    @property
     def streams(self) -> list[StreamHealth]:
         """What this server replicates from the primary datacenter; nothing on a follower."""
         if self.replicator is None or not self._node.is_leader:

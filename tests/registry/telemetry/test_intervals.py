@@ -15,7 +15,10 @@ class Process:
         self._intervals = Intervals(100.0)
 
     def at(self, now):
-        return {one.name: one for one in self._intervals.last(self._telemetry.counted(), now=now)}
+        return {
+            one.name: one
+            for one in self._intervals.last(self._telemetry.collect().counted(), now=now)
+        }
 
 
 def test_each_event_is_in_one_interval_which_lasts_until_it_is_read():
@@ -27,15 +30,15 @@ def test_each_event_is_in_one_interval_which_lasts_until_it_is_read():
     assert process.at(110.0)["a_total"].rate == 0.5
     counter.inc(40)
     assert process.at(119.0)["a_total"].times == 5
-    assert process.at(150.0)["a_total"][3:] == (40, 40.0, 1.0, 1.0, 1.0)
+    assert process.at(150.0)["a_total"][3:] == (40, 40.0, 1.0, 1.0, 1.0, 0.0)
     assert process.at(160.0) == {}
 
 
 @pytest.mark.parametrize(
     ("seconds", "minimum", "maximum"),
-    [([3], 3e3, 3e3), ([3, 3, 3], 2e3, 4e3), ([0.5, 9], 0, 9.5e3)],
+    [([3], 3e3, 3e3), ([3, 3, 3], 3e3, 3e3), ([0.5, 9], 1e3, 8.5e3)],
 )
-def test_a_distribution_is_bounded_by_its_buckets_and_is_in_milliseconds_for_consul(
+def test_a_distribution_is_estimated_from_its_buckets_and_is_in_milliseconds_for_consul(
     seconds, minimum, maximum
 ):
     process = Process(host="vm")
