@@ -40,16 +40,17 @@ These are computed from the metrics above, for dashboards and alerts that were w
 Every format has them, together with the `runtime.*` gauges; Prometheus also gets `process_*` on
 Linux. [Moving from Consul](migrating.md#monitoring) says which are missing or differ in meaning.
 
-- Names begin with `telemetry.metrics_prefix`. In a gauge's name the host name follows, if
-  Prometheus or a sink is enabled and `telemetry.disable_hostname` is not set. `prefix_filter`
-  matches this whole name. Prometheus gets it with `_` for `.` and `-`, and without `_total`.
+- Names begin with `telemetry.metrics_prefix`. In a gauge's name the host name follows, unless
+  `telemetry.disable_hostname` is set, or `api_compatibility` is not `1.22` and neither Prometheus
+  nor a sink is enabled. `prefix_filter` matches this whole name. Prometheus gets it with `_` for
+  `.` and `-`, and without `_total`.
 - Timers are in milliseconds. Prometheus gets summaries, JSON has them in `Samples`, and a sink gets
   up to 100 values of each every ten seconds, with a sample rate.
 - Counts and sums are exact. Quantiles, minimum and maximum come from buckets that are at most 17 %
   apart. Quantiles cover the time since the last scrape that is at least ten seconds ago, and are
   NaN if nothing happened in it.
-- Series exist from the start and do not expire. Gossip's are the sum of both pools, and
-  `memberlist.health.score` is the worse of the two.
+- Counters and timers exist from the start, except `rpc.rate_limit.exceeded`, and do not expire.
+  Gossip's are the sum of both pools, and `memberlist.health.score` is the worse of the two.
 
 | Consul's name | type | labels | computed from |
 |---|---|---|---|"""
