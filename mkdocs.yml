@@ -18,7 +18,7 @@ validation:
 theme:
   name: material
   font: false  # the theme would load them from another host
-  features: [navigation.tabs, navigation.sections, navigation.footer, search.highlight, content.code.copy]
+  features: [navigation.tabs, navigation.sections, navigation.footer, search.highlight]
   palette:
     - {media: "(prefers-color-scheme: light)", scheme: default, primary: blue grey}
     - {media: "(prefers-color-scheme: dark)", scheme: slate, primary: blue grey}
@@ -26,6 +26,7 @@ theme:
 markdown_extensions:
   - pymdownx.highlight
   - pymdownx.superfences
+  - sane_lists
   - toc: {permalink: true, toc_depth: 3}
 
 nav:

@@ -1,8 +1,9 @@
-"""The example of docs/raft.md runs as it stands there."""
+"""The example of docs/raft.md works."""
 
 from __future__ import annotations
 
 import asyncio
+import runpy
 
 import pytest
 from acceptance.processes import free_port
@@ -11,14 +12,17 @@ from support.markdown import ROOT, blocks
 from lictor.raft.simulation.world import World
 
 PAGE = ROOT / "docs" / "raft.md"
+EXAMPLE = ROOT / "examples" / "raft_dictionary.py"
 
 
 @pytest.fixture(scope="module")
 def example():
-    ((_, source),) = blocks(PAGE, "python")
-    names = {"__name__": "example"}
-    exec(compile(source, str(PAGE), "exec"), names)
-    return names
+    return runpy.run_path(str(EXAMPLE))
+
+
+def test_the_page_quotes_the_example():
+    ((_, quoted),) = blocks(PAGE, "python")
+    assert quoted in EXAMPLE.read_text()
 
 
 @pytest.mark.slow

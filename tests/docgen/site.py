@@ -14,6 +14,9 @@ FENCE_OR_LINK = re.compile(
     r"^```.*?^```$|\[(?P<text>[^\[\]]*)\]\((?P<path>[^):#\s]+)(?P<anchor>#[^)\s]+)?\)",
     re.MULTILINE | re.DOTALL,
 )
+CODE_OR_PLACEHOLDER = re.compile(
+    r"^```.*?^```$|`[^`]*`|<(?P<name>(?!br>)[\w-]+)>", re.MULTILINE | re.DOTALL
+)
 
 
 def on_config(config):
@@ -41,4 +44,8 @@ def on_page_markdown(markdown, page, **_):
         path = os.path.relpath(target, (DOCS / page.file.src_uri).parent)
         return f"[{match['text']}]({path}{match['anchor'] or ''})"
 
-    return FENCE_OR_LINK.sub(relink, markdown)
+    def escape(match):
+        """A placeholder such as ``<node>`` would vanish as an HTML tag."""
+        return f"&lt;{match['name']}&gt;" if match["name"] else match[0]
+
+    return CODE_OR_PLACEHOLDER.sub(escape, FENCE_OR_LINK.sub(relink, markdown))
