@@ -19,6 +19,7 @@ from lictor.connect.discovery.route_rules import (
     modifier_problems,
 )
 from lictor.connect.discovery.traffic_entries import (
+    HeaderModifiers,
     RouteDestination,
 )
 
@@ -64,7 +65,7 @@ def _check_listener(listener: IngressListener, *, tls: bool) -> None:
     services = listener.services or ()
     if not services:
         refuse(f"No service declared for listener with port {listener.port}")
-    if len(services) > 1 and listener.protocol != "http":
+    if len(services) > 1 and listener.protocol == "tcp":
         refuse(f"Multiple services per listener are only supported for protocol = 'http' {where}")
     for service in services:
         if problem := _listener_service_problem(service, listener.protocol):
@@ -134,7 +135,8 @@ def _ingress_service_problems(
     yield from modifier_problems(changes)
     if not all(each.isprintable() for each in (service.name, *(service.hosts or ()))):
         yield "Name and Hosts must not contain a control character"
-    if protocol == "tcp" and changes != RouteDestination():
+    modifiers = (service.request_headers, service.response_headers)
+    if protocol == "tcp" and any(each not in (None, HeaderModifiers()) for each in modifiers):
         yield "RequestHeaders and ResponseHeaders are not supported for the tcp protocol"
     if service.passive_health_check:
         yield from passive_problems(service.passive_health_check)

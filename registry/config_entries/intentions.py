@@ -16,6 +16,7 @@ from lictor.connect.intentions.permissions import METHODS, HTTPPermission, Permi
 from lictor.registry.model.records import ServiceIntentions, SourceIntention
 
 from .bodies import IntentionsBody, SourceBody
+from .empty_blocks import without_empty_blocks
 from .jwt import check_requirement
 from .kind import Kind, ReadRule
 from .problems import refuse
@@ -104,7 +105,7 @@ def check_permissions(
             f"{where}.Permissions cannot be specified on intentions with wildcarded destinations"
         )
     checked = []
-    for position, permission in enumerate(permissions):
+    for position, permission in enumerate(without_empty_blocks(permissions)):
         here = f"{where}.Permissions[{position}]"
         if permission.action not in ACTIONS:
             refuse(f"{here}.Action must be set to 'allow' or 'deny'")

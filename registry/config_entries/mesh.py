@@ -47,15 +47,15 @@ def check_mesh(entry: Mesh) -> Mesh:
     return msgspec.structs.replace(
         entry,
         name="mesh",
-        tls=_plain(settings.tls),
-        http=_plain(settings.http),
-        peering=_plain(settings.peering),
+        tls=None if entry.tls is None else _plain(settings.tls),
+        http=None if entry.http is None else _plain(settings.http),
+        peering=None if entry.peering is None else _plain(settings.peering),
     )
 
 
-def _plain(block: msgspec.Struct) -> dict[str, Any] | None:
+def _plain(block: msgspec.Struct) -> dict[str, Any]:
     """A block of the mesh entry as it is stored: with Consul's spelling of its keys."""
-    return msgspec.json.decode(msgspec.json.encode(block), type=dict[str, Any]) or None
+    return msgspec.json.decode(msgspec.json.encode(block), type=dict[str, Any])
 
 
 def _mesh_problems(settings: MeshSettings) -> Iterator[str]:

@@ -61,11 +61,7 @@ def _normal_route(route: Route) -> Route:
     match = msgspec.structs.replace(
         route.match, http=msgspec.structs.replace(http, methods=methods)
     )
-    destination = route.destination
-    if destination is not None and not destination.namespace:
-        # a quirk of Consul 1.8: only routes with methods get it
-        destination = msgspec.structs.replace(destination, namespace="default")
-    return msgspec.structs.replace(route, match=match, destination=destination)
+    return msgspec.structs.replace(route, match=match)
 
 
 def _route_problems(route: Route) -> Iterator[str]:

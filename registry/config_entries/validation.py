@@ -20,6 +20,7 @@ from lictor.registry.errors import InvalidRequest, Refused
 from lictor.registry.model.records import AnyConfigEntry, ServiceIntentions
 
 from .bodies import IntentionsBody
+from .empty_blocks import without_empty_blocks
 from .kinds import KINDS
 
 INDEXES: Final = frozenset({"createindex", "modifyindex", "hash"})
@@ -70,7 +71,7 @@ def read_entry(kind: str, document: Mapping[str, Any]) -> AnyConfigEntry:
         InvalidRequest: the kind is unknown, or the document cannot be decoded.
         Refused: the entry is invalid.
     """
-    entry = decode_entry(kind, document)
+    entry = without_empty_blocks(decode_entry(kind, document))
     if not isinstance(entry, ServiceSplitter) or entry.splits:  # missing splits are reported first
         check_meta(entry.meta)
     checked = KINDS[kind].check(msgspec.structs.replace(entry, meta=entry.meta or None))

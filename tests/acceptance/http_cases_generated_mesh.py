@@ -115,11 +115,11 @@ def _ingress(rng: Random) -> dict[str, Any]:
         return {"Name": rng.choice(OTHERS), **_some(rng, {"Hosts": hosts, "Namespace": ["x"]})}
 
     def listener(rng: Random) -> dict[str, Any]:
-        return {
-            "Port": rng.choice([8080, 8081, 0]),
-            "Protocol": rng.choice(PROTOCOLS),
-            "Services": _few(rng, served, maximum=2),
-        }
+        port, protocol = rng.choice([8080, 8081, 0]), rng.choice(PROTOCOLS)
+        services = _few(rng, served, maximum=2)
+        if protocol in {"http2", "grpc"}:  # only later versions of Consul take several
+            services = services[:1]
+        return {"Port": port, "Protocol": protocol, "Services": services}
 
     return {
         "Kind": "ingress-gateway",

@@ -193,7 +193,7 @@ async def test_virtual_ips_are_shown_and_assigned(user):
     path, ips = "/internal/service-virtual-ip", ["10.96.0.7"]
     assert not (await user.put(path, {"ServiceName": "none", "ManualVIPs": ips}))["Found"]
     await user.put(path, {"ServiceName": "db", "ManualVIPs": ips})
-    assert await user.put(path, {"ServiceName": "web", "ManualVIPs": ips}) == {
+    assert await user.put(path, {"Service": "web", "ManualVIPs": ips}) == {
         "Found": True,
         "UnassignedFrom": [{"ServiceName": {"Name": "db"}, "Peer": ""}],
     }

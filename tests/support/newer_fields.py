@@ -22,6 +22,7 @@ NEWER_FIELDS = (
     ({"ReplicationType"}, {"LastErrorMessage"}),
     ({"NodeName", "Revision", "Server"}, {"PrimaryDatacenter", "BuildDate"}),
     ({"LeafCertTTL", "RotationPeriod"}, {"RootCertTTL"}),
+    ({"ProtocolVersion", "Voter"}, {"LastIndex"}),
     ({"StartNode"}, {"Default", "AutoVirtualIPs", "ManualVirtualIPs"}),
     ({"Subset", "SNI"}, {"ConnectTimeout"}),
 )
@@ -40,6 +41,15 @@ def _as_listed(item):
     return {key: value for key, value in item.items() if key not in newer}
 
 
+def _without_default_namespace(route):
+    """Consul 1.8 gives the destination of a route with methods a namespace; later ones do not."""
+    has_methods = "Methods" in ((route.get("Match") or {}).get("HTTP") or {})
+    if not has_methods or (route.get("Destination") or {}).get("Namespace") != "default":
+        return route
+    rest = {key: item for key, item in route["Destination"].items() if key != "Namespace"}
+    return route | {"Destination": rest}
+
+
 def as_in_1_8(value):
     """The JSON ``value`` without newer fields, and without the details of denials."""
     if isinstance(value, list):
@@ -48,5 +58,7 @@ def as_in_1_8(value):
         return VERSIONS.get(value) or without_denial_details(value)
     if not isinstance(value, dict):
         return value
+    if "Destination" in value and isinstance(value.get("Match"), dict):
+        value = _without_default_namespace(value)
     newer = {name for marks, names in NEWER_FIELDS if marks <= value.keys() for name in names}
     return {key: as_in_1_8(item) for key, item in value.items() if key not in newer}

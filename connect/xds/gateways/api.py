@@ -40,7 +40,7 @@ from .instance import CLOSE, NO_ADDRESS, Gateway, for_names, gateway_of, listene
 from .watcher import Inputs
 
 HTTP_ROUTES: Final = Question(f"/v1/config/{HTTP_ROUTE}", (("durations", "text"),))
-TCP_ROUTES: Final = Question(f"/v1/config/{TCP_ROUTE}")
+TCP_ROUTES: Final = Question(f"/v1/config/{TCP_ROUTE}", (("durations", "text"),))
 JWT_PROVIDERS: Final = Question("/v1/config/jwt-provider", (("durations", "text"),))
 
 

@@ -4,10 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
+from functools import partial
 from typing import Any, Final, TypedDict, cast
-
-from msgspec import Raw
-from msgspec.structs import replace
 
 from lictor.connect.discovery.chain import Chain, Overrides
 from lictor.connect.discovery.config_entries import (
@@ -17,7 +15,6 @@ from lictor.connect.discovery.config_entries import (
     AnyEntry,
     ProxyDefaults,
 )
-from lictor.connect.discovery.traffic_entries import ServiceResolver
 from lictor.connect.records import GoDuration, MeshGateway, Record
 from lictor.registry.compat import durations, json_decode
 from lictor.registry.compat.encoding import encode_json
@@ -51,11 +48,10 @@ from lictor.registry.model.questions import CompileChain, ListConfigEntries, Rea
 from lictor.registry.model.records import AnyConfigEntry, ServiceIntentions
 from lictor.registry.queries.answer import Answer
 
-from . import entry_durations
+from . import entry_durations, entry_json
 from .connect import require_connect
 from .lists import caseless
 
-RESOLVER: Final = KIND_OF[ServiceResolver]
 PROXY_DEFAULTS: Final = KIND_OF[ProxyDefaults]
 MODES: Final = frozenset({"", "none", "local", "remote"})
 
@@ -136,12 +132,13 @@ def read_entries(request: Request) -> Ask[AnyConfigEntry | list[AnyConfigEntry]]
     if kind and kind not in KINDS:
         raise Refused(f"invalid config entry kind: {kind}")
     as_text = entry_durations.wants_text(request)
+    printed = partial(entry_json.printed, for_lictor=as_text)
 
     def present_all(answer: Answer) -> Reply[list[AnyConfigEntry]]:
         entries = _shown(answer, as_text=as_text)
-        if entries is answer.value and kind not in {"", RESOLVER}:
+        if entries is answer.value and kind and kind not in entry_json.RESHAPED:
             return Reply(200, answer.body, JSON)
-        return Reply(200, encode_json([_printed(entry) for entry in entries]), JSON)
+        return Reply(200, encode_json(list(map(printed, entries))), JSON)
 
     if not slash:
         return Ask(ListConfigEntries(kind), present_all)
@@ -150,7 +147,7 @@ def read_entries(request: Request) -> Ask[AnyConfigEntry | list[AnyConfigEntry]]
         if answer.value is None:
             missing = f"Config entry not found for {quoted(kind)} / {quoted(name)}"
             return Reply(404, missing.encode())
-        return Reply(200, encode_json(_printed(_shown(answer, as_text=as_text))), JSON)
+        return Reply(200, encode_json(printed(_shown(answer, as_text=as_text))), JSON)
 
     return Ask(ReadConfigEntry(kind, name), present)
 
@@ -160,14 +157,6 @@ def _shown(answer: Answer, *, as_text: bool) -> Any:
     if as_text or not entry_durations.has_any(answer.body):
         return answer.value
     return entry_durations.with_numbers(answer.value)
-
-
-def _printed(entry: AnyConfigEntry) -> object:
-    """``entry`` in Consul's field order, where a resolver's timeout precedes its kind."""
-    if not isinstance(entry, ServiceResolver) or not entry.connect_timeout:
-        return entry
-    rest = encode_json(replace(entry, connect_timeout=GoDuration("")))
-    return Raw(b'{"ConnectTimeout":' + encode_json(entry.connect_timeout) + b"," + rest[1:])
 
 
 @route("DELETE", "/v1/config/{entry}", acl="service:write", query=("cas", "dc"))

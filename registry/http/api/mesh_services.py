@@ -74,7 +74,9 @@ async def list_exported_services(request: Request) -> Reply[list[ResolvedExport]
 class ManualVirtualIPsBody(Record, frozen=True, kw_only=True):
     """The body of ``/v1/internal/service-virtual-ip``."""
 
+    service: str = ""
     service_name: str = ""
+    """Instead of ``Service``, which the Go client sends."""
     manual_vips: tuple[str, ...] = msgspec.field(name="ManualVIPs", default=())
 
 
@@ -101,8 +103,11 @@ def assign_virtual_ips(request: Request) -> Propose[AssignedVirtualIPs]:
     request.require("mesh", "", "write")
     body = request.decode(ManualVirtualIPsBody)
     check_datacenter(request.query, request.config.datacenter)
-    if not body.service_name:
-        raise bad_request("Missing ServiceName")
+    service = body.service or body.service_name
+    if not service:
+        raise bad_request("Missing Service")
+    if body.service_name not in {"", service}:
+        raise bad_request("Service and ServiceName differ")
     if len(body.manual_vips) > MAX_MANUAL_IPS:
         raise bad_request(f"A service can have at most {MAX_MANUAL_IPS} ManualVIPs")
     addresses = tuple(sorted({_manual_ip(text) for text in body.manual_vips}))
@@ -112,7 +117,7 @@ def assign_virtual_ips(request: Request) -> Propose[AssignedVirtualIPs]:
         unassigned = [FormerOwner(ServiceName={"Name": name}, Peer="") for name in names]
         return Reply.of({"Found": former_owners is not None, "UnassignedFrom": unassigned})
 
-    return Propose(SetManualVirtualIPs(body.service_name.lower(), addresses), present)
+    return Propose(SetManualVirtualIPs(service.lower(), addresses), present)
 
 
 def _manual_ip(text: str) -> str:

@@ -274,15 +274,23 @@ def _with_checks(view: View, rows: Iterable[ServiceInstance]) -> list[CheckServi
 
 @query(acl=acl.address_owner)
 def find_address(view: View, question: q.FindAddress) -> q.AddressOwner | None:
-    """See :class:`~.questions.FindAddress`."""
+    """See :class:`~.questions.FindAddress`. A main address wins over any tagged one."""
     address = ip_address(question.address)
+    tagged: q.AddressOwner | None = None
     for node in metered(list_nodes(view, q.ListNodes())):
         if _is_address(node.address, address):
             return q.AddressOwner(node.name)
+        others = set((node.tagged_addresses or {}).values()) - {node.address}
+        if tagged is None and any(_is_address(each, address) for each in others):
+            tagged = q.AddressOwner(node.name)
     for row in metered(view.all(view.state.services)):
-        if _is_address(row.service.address, address):
-            return q.AddressOwner(row.node, row.service.name)
-    return None
+        service = row.service
+        if _is_address(service.address, address):
+            return q.AddressOwner(row.node, service.name)
+        others = {each.address for each in (service.tagged_addresses or {}).values()}
+        if tagged is None and any(_is_address(one, address) for one in others - {service.address}):
+            tagged = q.AddressOwner(row.node, service.name)
+    return tagged
 
 
 def _is_address(text: str, address: object) -> bool:

@@ -217,13 +217,16 @@ def hashed(**fields):
         (balancer(Policy="ring_hash", RingHashConfig={"MinimumRingSize": -1}), "MinimumRingSize"),
         (hashed(Field="cookie", FieldValue="a;b"), "not a valid cookie name"),
         (balancer(Policy="x"), "not a supported load balancing policy"),
-        (balancer(Policy="random", RingHashConfig={}), "incompatible load balancing policy"),
+        (balancer(Policy="random", RingHashConfig={"MinimumRingSize": 1}), "incompatible load"),
         (balancer(Policy="random", HashPolicies=[{"SourceIP": True}]), "non-hash-based"),
         (hashed(Field="x", FieldValue="y"), "not a supported field"),
         (hashed(Field="header"), "without a FieldValue"),
         (hashed(Field="header", FieldValue="x", SourceIP=True), "cannot hash both"),
         (hashed(), "one of Field or SourceIP is required"),
-        (hashed(Field="header", FieldValue="x", CookieConfig={}), "CookieConfig provided"),
+        (
+            hashed(Field="header", FieldValue="x", CookieConfig={"Path": "/"}),
+            "CookieConfig provided",
+        ),
         (
             hashed(Field="cookie", FieldValue="x", CookieConfig={"Session": True, "TTL": "1s"}),
             "session cookie cannot have",

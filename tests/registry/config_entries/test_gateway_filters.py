@@ -22,7 +22,7 @@ def gateway(*listeners):
 @pytest.mark.parametrize(
     ("name", "value"),
     [
-        ("JWT", {}),
+        ("JWT", {"Providers": [{}]}),
         ("URLRewrite", {"Hostname": "*.test"}),
         ("URLRewrite", {"Hostname": "a.test\n"}),
         ("RequestRedirect", {}),

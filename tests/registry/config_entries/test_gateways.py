@@ -45,7 +45,7 @@ def ingress(**service):
         ("http-route", rule(Matches=[{"Path": {"Value": "/a"}}]), "Path.Match"),
         ("http-route", rule(Matches=[{"Query": [{"Match": "suffix", "Name": "a"}]}]), "Query"),
         ("http-route", rule(Filters={"Headers": [{"Set": {"a": "\n"}}]}), r"Headers\[0\].Set"),
-        ("http-route", rule(Filters={"JWT": {"Providers": []}}), "JWT"),
+        ("http-route", rule(Filters={"JWT": {"Providers": [{}]}}), "JWT"),
         ("http-route", rule(Filters={"RetryFilter": {"RetryOn": ["x"]}}), "RetryOn"),
         ("tcp-route", {"Services": [{"Name": "a"}, {"Name": "b"}]}, "only one service"),
         ("inline-certificate", {"Certificate": "x", "PrivateKey": "y"}, "Certificate"),
