@@ -6,6 +6,7 @@ NEWER_HEADERS = {
     "X-Consul-Default-Acl-Policy",
     "X-Consul-Query-Backend",
     "X-Consul-Results-Filtered-By-Acls",
+    "X-Lictor-Outcome",
 }
 
 VERSIONS = {"1.22.0": "1.8.7", "1.22.0:": "1.8.7:"}

@@ -102,7 +102,7 @@ async def read_raft_configuration(request: Request) -> Reply[RaftConfiguration]:
     if not stale:  # only the leader knows them
         with suppress(RegistryError):
             health: HealthReport = await request.server.operate(ReadHealth())
-            indexes = {server.id: server.last_index for server in health.servers}
+            indexes = {server.id: server.last_index for server in health.servers or ()}
     servers = (recast(one, RaftServer, last_index=indexes.get(one.id, 0)) for one in peers.servers)
     return Reply.of(RaftConfiguration(servers=tuple(servers), index=peers.index))
 
