@@ -11,6 +11,7 @@ from formats.agents import GOSSIP_KEY, HOSTS, MANAGEMENT, agents, send, tables, 
 from formats.samples import FIXTURES
 from formats.values import differences
 from lictor.registry.acl.authorizer import READ_ONLY
+from lictor.registry.http.api.intentions.responses import go_time
 
 VERSIONS = sorted(path.name for path in FIXTURES.glob("v*/"))
 
@@ -49,11 +50,21 @@ def assert_has_every_row(server, version):
     assert list(differences(released, found)) == []
 
 
+def with_times_as_text(value):
+    """A released response, with the times of intentions as clients can decode them."""
+    if isinstance(value, list):
+        return list(map(with_times_as_text, value))
+    if not isinstance(value, dict):
+        return value
+    times = {key for key in ("LegacyCreateTime", "LegacyUpdateTime") if type(value.get(key)) is int}
+    return {key: (go_time if key in times else with_times_as_text)(it) for key, it in value.items()}
+
+
 def assert_responds_as_released(agent, responses, token):
     for path, released in responses.items():
         found = send(agent, "GET", path, token=token).json()
         found = without_added_policy(found, released)
-        assert list(differences(released, found, path)) == []
+        assert list(differences(with_times_as_text(released), found, path)) == []
 
 
 def test_the_snapshot_archive_has_every_row_of_every_table(version):

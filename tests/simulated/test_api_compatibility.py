@@ -182,6 +182,9 @@ async def test_bodies(cluster, version):
     ]
     assert [("Meta" in each, each["Description"]) for each in shown] == [(is_old, ',"Meta":{}')] * 5
 
+    (server,) = (await call("GET /operator/raft/configuration"))["Servers"]
+    assert bool(server.get("LastIndex")) != is_old
+
     authority = await call("GET /connect/ca/configuration")
     assert ("RotationPeriod" in authority["Config"]) == is_old
     authority["Config"] |= {"RotationPeriod": "2160h", "LeafCertTTL": "48h"}

@@ -140,12 +140,6 @@ async def test_the_times_of_an_intention_are_text_in_its_entry(user):
 
 
 @as_user()
-async def test_the_raft_configuration_has_each_servers_last_index(user):
-    (server,) = (await user.get("/operator/raft/configuration"))["Servers"]
-    assert server["LastIndex"] > 0
-
-
-@as_user()
 async def test_a_tagged_address_has_a_reverse_name_unless_it_is_another_ones_main_address(user):
     await user.put("/agent/token/dns", {"Token": ROOT})
     tagged = {"lan_ipv6": "fd00::7", "wan": "10.1.1.9"}

@@ -4,6 +4,7 @@ Each rule names the questions that it covers and what our reply must then be.
 """
 
 import re
+from ipaddress import ip_address
 from struct import unpack_from
 
 from lictor.dns.names import from_text, texts
@@ -15,6 +16,8 @@ NOERROR, FORMERR, SERVFAIL, NXDOMAIN, NOTIMP, REFUSED = range(6)
 
 KIND = "(service|node|connect|ingress|virtual|query|addr)"
 DOMAIN = r"(consul|corp\.example|test\.example)"
+TAGGED = ip_address("2001:db8::88").reverse_pointer
+"""The reverse name of an address that the fixture has only as a tagged one."""
 NON_TERMINAL = re.compile(
     rf"((_[^.]*\.)?({KIND}\.)?|(b\.web|dot\.[^.]+)\.service\.|(node|dot)\.node\.|dotted\.query\.)"
     rf"(dc1\.)?{DOMAIN}"
@@ -83,6 +86,8 @@ def is_intended(packet, their_wire, our_wire):
     if not ours.answers_only(name, qtype):
         return False
     if text.rpartition(".")[2] == "arpa":
+        if text == TAGGED and qtype in (12, ANY):
+            return [it[4][:6] for it in ours.own(name)] == [b"\x05tasvc"]
         return not ours.answers and (theirs.rcode == SERVFAIL or qtype not in (12, ANY))
     return _in_zone(name, text, qtype, theirs, ours)
 

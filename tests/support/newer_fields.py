@@ -23,7 +23,6 @@ NEWER_FIELDS = (
     ({"ReplicationType"}, {"LastErrorMessage"}),
     ({"NodeName", "Revision", "Server"}, {"PrimaryDatacenter", "BuildDate"}),
     ({"LeafCertTTL", "RotationPeriod"}, {"RootCertTTL"}),
-    ({"ProtocolVersion", "Voter"}, {"LastIndex"}),
     ({"StartNode"}, {"Default", "AutoVirtualIPs", "ManualVirtualIPs"}),
     ({"Subset", "SNI"}, {"ConnectTimeout"}),
 )

@@ -43,6 +43,7 @@ from lictor.registry.limits.budget import spend
 from lictor.registry.limits.input_limits import KIB
 from lictor.registry.model import questions as q
 from lictor.registry.model.commands import Command
+from lictor.registry.model.operator import HealthReport, ReadHealth
 from lictor.registry.queries.answer import Answer
 
 from . import entry_durations
@@ -261,6 +262,24 @@ def _authorize(handler: Handler, request: Request) -> Awaitable[Outcome]:
     return _edited(_without_disabled_acls, partial(_limited, MAX_AGENT_BODY, handler), request)
 
 
+async def _raft_configuration(handler: Handler, request: Request) -> Outcome:
+    """Add each server's ``LastIndex``, which takes a second call; 0 if it is not known."""
+    outcome = await _outcome(handler, request)
+    indexes: dict[str, int] = {}
+    if request.read_options.mode != "stale":  # only the leader knows them
+        with suppress(RegistryError):
+            health: HealthReport = await request.server.operate(ReadHealth())
+            indexes = {server.id: server.last_index for server in health.servers or ()}
+
+    def with_indexes(body: bytes) -> bytes:
+        shown = msgspec.json.decode(body)
+        for server in shown["Servers"]:
+            server["LastIndex"] = indexes.get(server["ID"], 0)
+        return encode_json(shown, sort=False)
+
+    return await _edited(with_indexes, lambda _: outcome, request)
+
+
 def _chain(handler: Handler, request: Request) -> Outcome | Awaitable[Outcome]:
     """Our own proxies keep their names, which are in their metrics and in their status."""
     if entry_durations.wants_text(request):
@@ -351,5 +370,6 @@ CHANGES: Final[dict[str, Change]] = {
     "GET /v1/connect/intentions/exact": _intentions,
     "GET /v1/connect/intentions/match": _intentions,
     "GET /v1/connect/ca/configuration": partial(_edited, _without_rotation_period),
+    "GET /v1/operator/raft/configuration": _raft_configuration,
 }
 """By method and path, without the path's ``{name}``."""

@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
 from typing import TypedDict
 
-from lictor.connect.records import recast
 from lictor.registry.cluster.autopilot import DEFAULTS
 from lictor.registry.compat import durations
 from lictor.registry.compat.encoding import encode_json
 from lictor.registry.compat.json_decode import ReadableDuration, Uint
 from lictor.registry.compat.url import BadNumber
-from lictor.registry.errors import Refused, RegistryError
+from lictor.registry.errors import Refused
 from lictor.registry.http.routing.errors import bad_request
 from lictor.registry.http.routing.options import check_datacenter
 from lictor.registry.http.routing.outcomes import Ask, Empty, Propose, Reply
@@ -21,7 +19,6 @@ from lictor.registry.model.commands import SetAutopilot
 from lictor.registry.model.operator import (
     HealthReport,
     ListPeers,
-    Peer,
     Peers,
     ReadHealth,
     ReadState,
@@ -75,36 +72,15 @@ class AutopilotConfiguration(Record, frozen=True, kw_only=True):
     modify_index: int
 
 
-class RaftServer(Peer, frozen=True, kw_only=True):
-    """A member of Raft's configuration in a response."""
-
-    last_index: int
-    """As autopilot last saw it; 0 if that is not known."""
-
-
-class RaftConfiguration(Record, frozen=True, kw_only=True):
-    """Raft's configuration in a response."""
-
-    servers: tuple[RaftServer, ...]
-    index: int
-
-
 @route(
     "GET", "/v1/operator/raft/configuration", acl="operator:read", reads_options=True,
     rate_limited=False,
 )  # fmt: skip
-async def read_raft_configuration(request: Request) -> Reply[RaftConfiguration]:
+async def read_raft_configuration(request: Request) -> Reply[Peers]:
     """Read the Raft configuration from the leader, or with ``?stale`` from this server."""
     stale = request.read_options.mode == "stale"
     check_datacenter(request.query, request.config.datacenter)
-    peers: Peers = await request.server.operate(ListPeers(stale=stale))
-    indexes: dict[str, int] = {}
-    if not stale:  # only the leader knows them
-        with suppress(RegistryError):
-            health: HealthReport = await request.server.operate(ReadHealth())
-            indexes = {server.id: server.last_index for server in health.servers or ()}
-    servers = (recast(one, RaftServer, last_index=indexes.get(one.id, 0)) for one in peers.servers)
-    return Reply.of(RaftConfiguration(servers=tuple(servers), index=peers.index))
+    return Reply.of(await request.server.operate(ListPeers(stale=stale)))
 
 
 @route(
