@@ -208,6 +208,7 @@ def test_a_config_entry_is_written_read_and_deleted(c, web):
     found = c.config.get("service-defaults", web)
     assert found in c.config.list("service-defaults")
     assert c.config.put({**found.fields, "Protocol": "tcp"}, cas=found.modify_index)
+    assert not c.config.delete("service-defaults", web, cas=found.modify_index)
     assert c.config.delete("service-defaults", web)
     assert c.config.get("service-defaults", web) is None
     with pytest.raises(lc.InvalidRequest) as refused:
@@ -276,6 +277,7 @@ def test_what_the_token_may_not_do_is_denied_and_not_retried(c):
     for denied in (
         lambda: c.kv.get("bank/lock"),
         lambda: c.kv.put("bank/a", ""),
+        lambda: c.kv.transaction(Op.put("bank/a", "")),
         lambda: next(c.kv.watch("bank/lock")),
         lambda: c.lock("bank/job").__enter__(),
         lambda: c.register("bank-x").__enter__(),
@@ -283,3 +285,14 @@ def test_what_the_token_may_not_do_is_denied_and_not_retried(c):
     ):
         with pytest.raises(lc.PermissionDenied):
             denied()
+
+
+def test_a_watch_with_a_bad_filter_is_not_retried(c, web):
+    with c.register(web), pytest.raises(lc.InvalidRequest):
+        next(c.watch_instances(web, where="=="))
+
+
+@pytest.mark.needs_consul
+def test_consul_does_not_answer_a_read_of_the_past_with_the_present(consul, connect):
+    with pytest.raises(lc.NotFound):
+        connect(consul.address).kv.get("a", at=1)

@@ -1,5 +1,6 @@
 """Both clients while servers crash, freeze and are cut off."""
 
+import asyncio
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -174,3 +175,21 @@ def test_settings_start_from_their_file_while_the_cluster_is_down(connect, tmp_p
         with pytest.raises(ValueError, match=r"app\.conf"):
             c.settings("app", Pool, cache=tmp_path / "app.conf")
         c.close()
+
+
+async def test_a_task_that_is_cancelled_again_and_again_gives_up_what_it_holds(lictor_agent):
+    async def hold():
+        async with lc.AsyncClient(lictor_agent.address) as c, c.lock("job"), c.register("web"):
+            holding.set()
+            await asyncio.Event().wait()
+
+    holding = asyncio.Event()
+    task = asyncio.create_task(hold())
+    await holding.wait()
+    for _ in range(1000):
+        if task.cancel():
+            await asyncio.sleep(0)
+    if rest := asyncio.all_tasks() - {asyncio.current_task()}:
+        await asyncio.wait(rest, timeout=10)
+    async with lc.AsyncClient(lictor_agent.address) as other, other.lock("job", timeout=0):
+        assert await other.instances("web") == []

@@ -3,6 +3,7 @@
 from dataclasses import dataclass, field, make_dataclass
 from datetime import timedelta
 from pathlib import Path
+from typing import Literal
 
 import msgspec
 import pydantic
@@ -15,6 +16,9 @@ MAKERS = {
     "dataclass": lambda kind: make_dataclass("Model", [("x", kind)]),
     "struct": lambda kind: msgspec.defstruct("Model", [("x", kind)]),
     "pydantic": lambda kind: pydantic.create_model("Model", x=(kind, ...)),
+    "pydantic dataclass": lambda kind: pydantic.dataclasses.dataclass(
+        type("Model", (), {"__annotations__": {"x": kind}})
+    ),
 }
 
 
@@ -36,6 +40,11 @@ def model(request):
         (str, {"x": b""}, ""),
         (bytes, {"x": b"aGk="}, b"aGk="),
         (bytes, {"x": b"\xff"}, b"\xff"),
+        (int | None, {"x": b"null"}, None),
+        (Literal[1, 2], {"x": b"2"}, 2),
+        (bool, {"x": b"off"}, False),
+        (timedelta, {"x": b"1m0.5s"}, timedelta(seconds=60.5)),
+        (timedelta, {"x": b"30"}, timedelta(seconds=30)),
         (Path, {"x": b"/a"}, Path("/a")),
         (timedelta, {"x": b"PT2S"}, timedelta(seconds=2)),
         (list[int], {"x": b"[1, 2]"}, [1, 2]),
@@ -52,6 +61,9 @@ def test_a_value_is_read_as_the_type_of_its_field(model, kind, values, expected)
     [
         (int, {"x": b"hunter2"}, "app/x"),
         (int, {"x": b""}, "app/x"),
+        (int, {"x": b"yes"}, "app/x"),
+        (int, {"x": b"true"}, "app/x"),
+        (int, {"x": b"30s"}, "app/x"),
         (int, {}, "app/x"),
         (int, {"x": b"1", "x/y": b"2"}, "app/x"),
         (int, {"x/y": b"2"}, "app/x"),
@@ -84,8 +96,16 @@ def test_a_model_checks_its_fields_together():
         high: int = field(default=5)
 
         def __post_init__(self):
-            if self.low > self.high:
-                raise ValueError("low is above high")
+            assert self.low <= self.high, "low is above high"
 
     with pytest.raises(InvalidSettings, match="low is above high"):
         build(Range, "app/", {"low": b"9"})
+
+
+def test_the_constraints_of_a_pydantic_dataclass_hold():
+    @pydantic.dataclasses.dataclass
+    class Pool:
+        size: int = pydantic.Field(1, gt=0)
+
+    with pytest.raises(InvalidSettings):
+        build(Pool, "", {"size": b"-1"})

@@ -3,12 +3,14 @@
 import copy
 import socketserver
 import threading
+from dataclasses import dataclass
 
 import pytest
 
 from lictor import client as lc
 
 DROP = None
+INDEX = "X-Consul-Index: 1"
 
 
 def http(body, status=200, *headers):
@@ -123,8 +125,8 @@ def test_a_watch_starts_over_when_the_index_goes_back_or_a_query_fails(agent, co
 
 def test_a_key_is_sent_as_it_is_over_a_unix_socket(unix_agent, connect):
     unix_agent.answers += [http("true")]
-    connect(f"unix://{unix_agent.server_address}", datacenter="dc2").kv.put("/a/../b//c%2F", "")
-    assert unix_agent.requests[0][0] == "PUT /v1/kv/a/../b//c%252F?dc=dc2"
+    connect(f"unix://{unix_agent.server_address}", datacenter="dc2").kv.put("/a/.b/c%2F", "")
+    assert unix_agent.requests[0][0] == "PUT /v1/kv/a/.b/c%252F?dc=dc2"
 
 
 def test_an_argument_wins_over_every_variable(agent, connect, monkeypatch, tmp_path):
@@ -150,6 +152,10 @@ def test_an_argument_wins_over_every_variable(agent, connect, monkeypatch, tmp_p
         lambda c: c.kv.put("a", 10),
         lambda c: c.kv.put("", ""),
         lambda c: c.kv.delete_prefix("/"),
+        lambda c: c.kv.get("a//b"),
+        lambda c: c.kv.list("a/../"),
+        lambda c: c.kv.transaction(lc.Op.put("a//b", "")),
+        lambda c: c.lock("a//b"),
         lambda c: c.kv.transaction([]),
         lambda c: c.instances(""),
         lambda c: c.lock("/"),
@@ -178,3 +184,22 @@ def test_a_switch_that_is_no_boolean_is_not_taken_for_off(connect, monkeypatch):
     monkeypatch.setenv("CONSUL_HTTP_SSL", "yes")
     with pytest.raises(lc.BadConnectionSettings):
         connect()
+
+
+@dataclass
+class Secure:
+    tls: bool = False
+
+
+@pytest.mark.parametrize(
+    "answers",
+    [
+        [http('[{"Key": "app/a"}]', 200, INDEX, "X-Consul-Results-Filtered-By-ACLs: true")],
+        [http("", 404, INDEX), http("Permission denied", 403)],
+    ],
+)
+def test_a_hidden_key_does_not_get_its_default(agent, connect, tmp_path, answers):
+    agent.answers += answers
+    with pytest.raises(lc.PermissionDenied):
+        connect(agent.address).settings("app", Secure, cache=tmp_path / "cache")
+    assert not (tmp_path / "cache").exists()

@@ -42,6 +42,10 @@ class AsyncClient(BaseClient[Async]):
 
     async def close(self) -> None:
         """Release locks, deregister services, end watches and settings, and close connections."""
+        self._closing = asyncio.create_task(self._close())  # it goes on if we are cancelled
+        await asyncio.shield(self._closing)
+
+    async def _close(self) -> None:
         try:
             await self._tasks.close()
         finally:

@@ -11,6 +11,8 @@ from typing_extensions import override
 
 NO_LEADER: Final = ("No cluster leader", "No known Consul servers")
 """Phrases of a 500 that the agent sends before any server has accepted the request."""
+INVALID: Final = ("Failed to create boolean expression evaluator", "UUID must be 36 characters")
+"""Phrases of a 500 for a malformed read."""
 
 
 class ClientError(Exception):
@@ -34,7 +36,7 @@ class ClientClosed(ClientError, RuntimeError):
 
 
 class InvalidSettings(ClientError, ValueError):
-    """A key's value does not fit the model of :meth:`Client.settings`, or is missing."""
+    """The value of ``key`` is missing, or does not fit the model, for ``reason``."""
 
     def __init__(self, key: str, reason: str) -> None:
         super().__init__(f"{key}: {reason}")
@@ -72,7 +74,7 @@ class LockConflict(AgentError):
 
 
 class TransactionFailed(AgentError):
-    """An operation of a transaction failed, and none was applied."""
+    """Operations of a transaction failed, and none was applied. ``errors`` has the reasons."""
 
     def __init__(self, errors: Mapping[int, str]) -> None:
         super().__init__("; ".join(f"operation {at}: {why}" for at, why in errors.items()))
@@ -81,7 +83,7 @@ class TransactionFailed(AgentError):
 
 
 class Refused(AgentError):
-    """The agent responded with a status other than 200."""
+    """The agent responded with a ``status`` other than 200, and the text ``body``."""
 
     def __init__(self, status: int, body: str, headers: Mapping[str, str] | None = None) -> None:
         super().__init__(f"Unexpected response code: {status} ({body})")
@@ -140,6 +142,8 @@ def refusal(status: int, body: str, headers: Mapping[str, str]) -> Refused:
     """The error of its kind for a response."""
     if status == 500 and body.endswith(NO_LEADER):
         return NoLeader(status, body, headers)
+    if status == 500 and any(phrase in body for phrase in INVALID):
+        return InvalidRequest(status, body, headers)
     return _BY_STATUS.get(status, Refused)(status, body, headers)
 
 

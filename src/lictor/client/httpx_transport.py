@@ -47,7 +47,10 @@ class DiscoveryTransport(httpx.BaseTransport):
         if target := target_of(request.url.host, self._domain):
             with _looking_up(request):
                 instances = self._client.balancer.choose(
-                    target.service, tag=target.tag, datacenter=target.datacenter
+                    target.service,
+                    tag=target.tag,
+                    datacenter=target.datacenter,
+                    timeout=_timeout(request),
                 )
             *attempts, request = _attempts(request, instances)
             for attempt in attempts:
@@ -79,7 +82,10 @@ class AsyncDiscoveryTransport(httpx.AsyncBaseTransport):
         if target := target_of(request.url.host, self._domain):
             with _looking_up(request):
                 instances = await self._client.balancer.choose(
-                    target.service, tag=target.tag, datacenter=target.datacenter
+                    target.service,
+                    tag=target.tag,
+                    datacenter=target.datacenter,
+                    timeout=_timeout(request),
                 )
             *attempts, request = _attempts(request, instances)
             for attempt in attempts:
@@ -90,6 +96,12 @@ class AsyncDiscoveryTransport(httpx.AsyncBaseTransport):
     @override
     async def aclose(self) -> None:
         await self._transport.aclose()
+
+
+def _timeout(request: httpx.Request) -> float | None:
+    """The first lookup of a service counts as connecting."""
+    seconds: float | None = request.extensions.get("timeout", {}).get("connect")
+    return seconds
 
 
 @contextmanager

@@ -88,7 +88,7 @@ class Client(BaseClient[Sync]):
     ) -> AbstractContextManager[HeldLock[threading.Event]]:
         """Hold a lock during a ``with`` block. It excludes ``lictor lock NAME``, and itself.
 
-        The holder gives up after ``ttl`` seconds without a renewal.
+        The holder gives up after ``ttl`` seconds without a renewal; ``ttl`` is at most 40.
 
         Raises:
             LockTimeout: a ``TimeoutError``, after ``timeout`` seconds; 0 makes one attempt.

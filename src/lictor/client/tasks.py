@@ -145,6 +145,7 @@ class TaskDriver:
         self._resources: dict[TaskGroup, Resource[object]] = {}
         self._followers: set[TaskGroup] = set()
         """The loop has only weak references to tasks."""
+        self._releases: set[asyncio.Task[None]] = set()
 
     def group(self) -> TaskGroup:
         """A new group, which :meth:`close` cancels. Raises ClientClosed."""
@@ -194,11 +195,21 @@ class TaskDriver:
         for group in reversed(self._resources.copy()):
             await self._release(group)
         self._followers.clear()
+        loop = asyncio.get_running_loop()
+        if releases := [task for task in self._releases if task.get_loop() is loop]:
+            await asyncio.wait(releases)
 
     async def _release(self, group: TaskGroup) -> None:
-        if (resource := self._resources.pop(group, None)) and not group.is_inherited:
+        """Give up what ``group`` holds, even if the caller is cancelled again, as anyio does."""
+
+        async def release(resource: Resource[object]) -> None:
             await group.close()
             await TaskGroup(self._http, self._timeout).run(resource.close())
+
+        if (resource := self._resources.pop(group, None)) and not group.is_inherited:
+            self._releases.add(task := asyncio.create_task(release(resource)))
+            task.add_done_callback(self._releases.discard)
+            await asyncio.shield(task)
 
     def _require_open(self) -> None:
         if self._is_closed:

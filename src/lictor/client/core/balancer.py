@@ -83,16 +83,19 @@ class Balancer(API[Mode]):
         self._uses = count()
 
     @operation
-    def choose(self, service: str, *, tag: str = "", datacenter: str = "") -> Steps[list[Instance]]:
+    def choose(
+        self, service: str, *, tag: str = "", datacenter: str = "", timeout: float | None = None
+    ) -> Steps[list[Instance]]:
         """The passing instances in the order in which to try them: weighted round robin.
 
-        The first call for a service asks the agent, and starts a watch that ends with the client.
+        The first call for a service asks the agent, for at most ``timeout`` seconds, and starts a
+        watch that ends with the client.
         """
         target = Target(service, tag, datacenter)
         if (watched := self._watched.get(target)) is None:
             # Processes that start together must not all begin with one instance.
             fresh = _Watched(target, first_turn=int((yield Ask.RANDOM) * 2**16))
-            yield from fresh.query.poll()
+            yield from fresh.query.poll(timeout)
             if (watched := self._watched.setdefault(target, fresh)) is fresh:
                 fresh.stop = self._driver.follow(fresh.follow)
                 self._evict()

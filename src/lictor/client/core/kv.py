@@ -2,18 +2,23 @@
 
 from __future__ import annotations
 
+import re
 from datetime import datetime
-from typing import Any, Self, TypeAlias
+from typing import Any, Final, Self, TypeAlias, TypeVar
 
 import msgspec
 
-from lictor.client.errors import Refused, TransactionFailed, parsing_response
+from lictor.client.errors import PermissionDenied, Refused, TransactionFailed, parsing_response
 
 from .api import API, Mode, operation, watching
 from .records import Entry
 from .requests import Read, as_records, convert, get, optional, required, write
 from .response import Response, decode
-from .steps import Steps
+from .steps import Request, Steps
+
+T = TypeVar("T")
+
+_UNROUTABLE: Final = re.compile(r"//|/\.\.?(/|$)|\n")
 
 Moment: TypeAlias = int | datetime
 """An index, or a time with its zone."""
@@ -21,9 +26,30 @@ Entries: TypeAlias = list[Entry]
 Names: TypeAlias = list[str]
 
 
-def key_path(key: str) -> str:
+def key_name(key: str) -> str:
     """``key`` without the leading slash, which no key has. Raises ValueError if it is empty."""
     return required(required(key, "key").removeprefix("/"), "key")
+
+
+def key_path(key: str) -> str:
+    """:func:`key_name` for a URL. Raises ValueError for one that an agent would not route."""
+    name = key_name(key)
+    if _UNROUTABLE.search(f"/{name}"):
+        raise ValueError(f"a key cannot have '//', a line break, or '.' or '..' as a part: {key!r}")
+    return name
+
+
+def _prefix_path(prefix: str) -> str:
+    return f"/v1/kv/{'' if prefix in {'', '/'} else key_path(prefix)}"
+
+
+def get_at(read: Read[T], at: Moment | None) -> Steps[T]:
+    """The result of ``read``, now or ``at`` a moment in the history."""
+    if at is None:
+        return (yield from get(read))
+    query = {**(read.query or {}), "at": moment(at)}
+    yield Request("GET", "/v1/lictor/history")  # Consul would ignore ?at, and answer for today
+    return (yield from get(read._replace(query=query)))
 
 
 def as_bytes(value: bytes | str) -> bytes:
@@ -51,15 +77,14 @@ def _entry(response: Response) -> Entry | None:
     return next(iter(_entries(response)), None)
 
 
-def read_key(key: str, at: Moment | None = None) -> Read[Entry | None]:
+def read_key(key: str) -> Read[Entry | None]:
     """The read of one key."""
-    return Read(f"/v1/kv/{key_path(key)}", _entry, {"at": moment(at)}, may_be_missing=True)
+    return Read(f"/v1/kv/{key_path(key)}", _entry, may_be_missing=True)
 
 
-def read_prefix(prefix: str, at: Moment | None = None) -> Read[Entries]:
+def read_prefix(prefix: str) -> Read[Entries]:
     """The read of the keys that begin with ``prefix``."""
-    query = {"recurse": "", "at": moment(at)}
-    return Read(f"/v1/kv/{prefix.removeprefix('/')}", _entries, query, may_be_missing=True)
+    return Read(_prefix_path(prefix), _entries, {"recurse": ""}, may_be_missing=True)
 
 
 class Op(msgspec.Struct, frozen=True, rename="pascal", omit_defaults=True):
@@ -75,7 +100,7 @@ class Op(msgspec.Struct, frozen=True, rename="pascal", omit_defaults=True):
     @classmethod
     def get(cls, key: str) -> Self:
         """Read a key, which must exist."""
-        return cls("get", key_path(key))
+        return cls("get", key_name(key))
 
     @classmethod
     def put(cls, key: str, value: bytes | str, *, flags: int = 0, cas: int | None = None) -> Self:
@@ -85,27 +110,27 @@ class Op(msgspec.Struct, frozen=True, rename="pascal", omit_defaults=True):
     @classmethod
     def delete(cls, key: str, *, cas: int | None = None) -> Self:
         """Delete a key; with ``cas``, it must have that modify index."""
-        return cls("delete" if cas is None else "delete-cas", key_path(key), index=cas or 0)
+        return cls("delete" if cas is None else "delete-cas", key_name(key), index=cas or 0)
 
     @classmethod
     def delete_prefix(cls, prefix: str) -> Self:
         """Delete the keys that begin with ``prefix``, which must not be empty."""
-        return cls("delete-tree", key_path(prefix))
+        return cls("delete-tree", key_name(prefix))
 
     @classmethod
     def check_index(cls, key: str, index: int) -> Self:
         """Require that a key has the modify index ``index``."""
-        return cls("check-index", key_path(key), index=index)
+        return cls("check-index", key_name(key), index=index)
 
     @classmethod
     def check_missing(cls, key: str) -> Self:
         """Require that a key does not exist."""
-        return cls("check-not-exists", key_path(key))
+        return cls("check-not-exists", key_name(key))
 
     @classmethod
     def check_session(cls, key: str, session: str) -> Self:
         """Require that ``session`` holds the lock on a key."""
-        return cls("check-session", key_path(key), session=required(session, "session"))
+        return cls("check-session", key_name(key), session=required(session, "session"))
 
 
 class KV(API[Mode]):
@@ -114,18 +139,18 @@ class KV(API[Mode]):
     @operation
     def get(self, key: str, *, at: Moment | None = None) -> Steps[Entry | None]:
         """Read a key, now or ``at`` a moment in the history; ``None`` if it does not exist."""
-        return get(read_key(key, at))
+        return get_at(read_key(key), at)
 
     @operation
     def list(self, prefix: str = "", *, at: Moment | None = None) -> Steps[Entries]:
         """Read the keys below ``prefix`` that the token may read, in order."""
-        return get(read_prefix(prefix, at))
+        return get_at(read_prefix(prefix), at)
 
     @operation
     def keys(self, prefix: str = "", *, separator: str = "") -> Steps[Names]:
         """List the names below ``prefix``, each up to the next ``separator``."""
         query = {"keys": "", "separator": separator or None}
-        path = f"/v1/kv/{prefix.removeprefix('/')}"
+        path = _prefix_path(prefix)
         return get(Read(path, as_records(list[str]), query, may_be_missing=True))
 
     @operation
@@ -176,7 +201,10 @@ class KV(API[Mode]):
                 raise
             with parsing_response():
                 errors = decode(error.body.encode(), dict[str, Any])["Errors"]
-                raise TransactionFailed({it["OpIndex"]: it["What"] for it in errors}) from None
+                reasons = {each["OpIndex"]: str(each["What"]) for each in errors}
+            if denials := [why for why in reasons.values() if why.startswith("Permission denied")]:
+                raise PermissionDenied(error.status, denials[0], error.headers) from None
+            raise TransactionFailed(reasons) from None
         with parsing_response():
             return convert([each["KV"] for each in response.value()["Results"] or ()], list[Entry])
 

@@ -11,9 +11,9 @@ from typing import Final, Generic, Self, TypeVar
 from lictor.client import settings_cache
 from lictor.client.errors import ClientError, InvalidSettings, PermissionDenied
 
-from .kv import read_prefix
+from .kv import read_key, read_prefix
 from .outage import Outage, log
-from .requests import Read
+from .requests import Read, fetch
 from .response import Response
 from .settings_model import build, require_model
 from .steps import Blocking, Sleep, Steps
@@ -91,7 +91,7 @@ class SettingsFollower(Generic[T]):
         if self._cache is not None:
             cached = yield Blocking(partial(settings_cache.load, self._cache, self._prefix))
         try:
-            yield from self._query.poll(None if cached is None else CACHED_START_TIMEOUT)
+            yield from self._poll(None if cached is None else CACHED_START_TIMEOUT)
             self._apply(self._query.value)
         except ClientError as error:
             if cached is None or not (error.is_transient or isinstance(error, InvalidSettings)):
@@ -109,7 +109,7 @@ class SettingsFollower(Generic[T]):
         outage = Outage(f"watch of the settings {self._prefix}")
         while True:
             try:
-                yield from self._query.poll()
+                yield from self._poll()
             except ClientError as error:
                 self._query.reset()
                 self._report(error, is_logged=True)
@@ -119,10 +119,16 @@ class SettingsFollower(Generic[T]):
             yield from self._update(self._query.value)
             yield Sleep(MIN_INTERVAL)
 
+    def _poll(self, timeout: float | None = None) -> Steps[None]:
+        yield from self._query.poll(timeout)
+        if self._prefix and not self._query.value:
+            # The anonymous token is not told that a list was filtered, but one key is refused.
+            yield from fetch(read_key(self._prefix), timeout=timeout)
+
     def _values(self, response: Response) -> Mapping[str, bytes]:
         entries = self._entries.parse(response)
-        if response.is_filtered and not entries:  # defaults would silently take their place
-            reason = f"Permission denied: the token may read no key below {self._prefix}"
+        if response.is_filtered:  # defaults would silently take their place
+            reason = f"Permission denied: the token may not read every key below {self._prefix}"
             raise PermissionDenied(403, reason)
         return {entry.key.removeprefix(self._prefix): entry.value for entry in entries}
 
@@ -137,7 +143,7 @@ class SettingsFollower(Generic[T]):
             return
         try:
             self._apply(values)
-        except Exception as error:  # noqa: BLE001  (the model's own code may raise anything)
+        except InvalidSettings as error:
             self._report(error)
             return
         settings.error = None

@@ -13,6 +13,7 @@ from typing import Final, Generic, Protocol, TypeVar
 
 from lictor.client.errors import AgentError, ClientError, LockTimeout, Refused
 
+from .kv import key_path
 from .lease import TIMING, Timing
 from .locks import Lock
 from .outage import Outage, log
@@ -74,7 +75,7 @@ class LockHolder(Generic[E]):
     ) -> None:
         if timeout is not None and not timeout >= 0:
             raise ValueError(f"timeout must be None or at least 0, not {timeout!r}")
-        self._prefix = required(required(prefix, "name").strip("/"), "name")
+        self._prefix = key_path(required(prefix, "name").strip("/"))
         self._timeout = inf if timeout is None else timeout
         self._timing = timing_for(ttl)
         self._event = event

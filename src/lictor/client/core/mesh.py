@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final, Literal, TypeAlias
 
 from .api import API, Mode, operation, watching
-from .kv import Moment, moment
+from .kv import Moment, get_at
 from .records import ConfigEntry, Intention, config_entry
 from .requests import Read, as_records, get, optional, required, write
 from .response import Response
@@ -88,7 +88,7 @@ def entry_path(kind: str, name: str) -> str:
     return f"{required(kind, 'kind')}/{required(name, 'name')}"
 
 
-def read_entry(kind: str, name: str, at: Moment | None = None) -> Read[ConfigEntry | None]:
+def read_entry(kind: str, name: str) -> Read[ConfigEntry | None]:
     """The read of one config entry."""
 
     def parse(response: Response) -> ConfigEntry | None:
@@ -96,7 +96,7 @@ def read_entry(kind: str, name: str, at: Moment | None = None) -> Read[ConfigEnt
         return None if fields is None else config_entry(fields)
 
     path = f"/v1/config/{entry_path(kind, name)}"
-    return Read(path, parse, {"at": moment(at)}, may_be_missing=True)
+    return Read(path, parse, may_be_missing=True)
 
 
 def _read_entries(kind: str) -> Read[EntryList]:
@@ -112,7 +112,7 @@ class ConfigEntries(API[Mode]):
     @operation
     def get(self, kind: str, name: str, *, at: Moment | None = None) -> Steps[ConfigEntry | None]:
         """Read an entry, now or ``at`` a moment in the history; ``None`` if it does not exist."""
-        return get(read_entry(kind, name, at))
+        return get_at(read_entry(kind, name), at)
 
     @operation
     def list(self, kind: str) -> Steps[EntryList]:
@@ -129,6 +129,10 @@ class ConfigEntries(API[Mode]):
     def delete(self, kind: str, name: str, *, cas: int | None = None) -> Steps[bool]:
         """Delete an entry. Return False if ``cas`` is not its modify index."""
         path = f"/v1/config/{entry_path(kind, name)}"
+        if cas is not None:  # Consul before 1.11 ignores it
+            current = yield from get(read_entry(kind, name))
+            if current is not None and current.modify_index != cas:
+                return False
         response = yield from write("DELETE", path, {"cas": optional(cas)})
         return response.value() is not False
 

@@ -2,7 +2,7 @@
 
 ``db/pool`` is the field ``pool`` of the field ``db``. A value is offered to the model as typed, so
 ``010`` stays text in a ``str`` field. If the model rejects it, it is offered without surrounding
-white space, as JSON, and as bytes.
+white space, as a boolean, a duration or JSON, and as bytes.
 """
 
 from __future__ import annotations
@@ -11,7 +11,8 @@ import re
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import is_dataclass
-from typing import Any, Final, TypeAlias, TypeVar
+from datetime import timedelta
+from typing import Any, Final, TypeAlias, TypeVar, get_origin
 
 import msgspec
 from msgspec import inspect
@@ -24,6 +25,17 @@ Tree: TypeAlias = dict[str, Any]
 
 _LOCATION: Final = re.compile(r" - at (?:`key` in )?`\$(.*)`$", re.DOTALL)
 _FIELD: Final = re.compile(r"^Object (?:missing required|contains unknown) field `(.*?)`")
+_BOOLEANS: Final = dict.fromkeys(("true", "yes", "on"), True) | dict.fromkeys(
+    ("false", "no", "off"), False
+)
+_UNITS: Final = {
+    "ms": timedelta(milliseconds=1),
+    "s": timedelta(seconds=1),
+    "m": timedelta(minutes=1),
+    "h": timedelta(hours=1),
+}
+_DURATION_PART: Final = re.compile(r"([0-9]+(?:\.[0-9]+)?)(ms|s|m|h)")
+_DURATION: Final = re.compile(f"(?:{_DURATION_PART.pattern})+")
 _ANY_KEY: Final = "[...]"
 """How msgspec names a key of a mapping."""
 
@@ -36,19 +48,27 @@ class _Rejected(Exception):
 
 def require_model(model: object) -> None:
     """Raise TypeError unless :func:`build` can make a ``model``."""
-    if not isinstance(model, type) or not (
-        is_dataclass(model) or issubclass(model, msgspec.Struct) or hasattr(model, "model_validate")
+    kind = get_origin(model) or model
+    if not isinstance(kind, type) or not (
+        is_dataclass(kind) or issubclass(kind, msgspec.Struct) or _is_pydantic(kind)
     ):
         raise TypeError(f"not a dataclass, a msgspec Struct or a pydantic model: {model!r}")
 
 
+def _is_pydantic(model: object) -> bool:
+    """Also true of pydantic's dataclasses, whose constraints msgspec would skip."""
+    return hasattr(model, "__pydantic_validator__")
+
+
 def build(model: type[T], prefix: str, values: Mapping[str, bytes]) -> T:
     """A ``model`` from ``values``, by key without ``prefix``. Raises InvalidSettings."""
-    is_pydantic = hasattr(model, "model_validate")
+    is_pydantic = _is_pydantic(model)
     fields = None if is_pydantic else inspect.type_info(model)
     paths = {tuple(key.split("/")): value for key, value in values.items()}
     readings = {
-        path: iter([value]) if _takes_bytes(fields, path) else _readings(value)
+        path: iter([value])
+        if _takes_bytes(fields, path)
+        else _readings(value, booleans=not is_pydantic)
         for path, value in paths.items()
         if path[-1]  # otherwise the key only marks a folder
     }
@@ -65,12 +85,14 @@ def build(model: type[T], prefix: str, values: Mapping[str, bytes]) -> T:
         except _Rejected as rejected:
             at = rejected.path
             path = next((at[:n] for n in range(len(at), 0, -1) if at[:n] in readings), at)
-            if path not in reasons or not isinstance(chosen.get(path), str | bytes):
+            if path not in reasons or isinstance(chosen.get(path), list | dict):
                 inside = f" at {'.'.join(at[len(path) :])}" if at != path else ""
                 reasons[path] = rejected.reason + inside
-            if (reading := next(readings.get(path, iter(())), None)) is None:
+            if (reading := next(readings.get(path, iter(())), ...)) is ...:
                 raise InvalidSettings(prefix + "/".join(path), reasons[path]) from None
             chosen[path] = reading
+        except Exception as error:  # the model's own checks may raise anything
+            raise InvalidSettings(prefix, f"the model raised {error!r}") from error
 
 
 def _takes_bytes(kind: inspect.Type | None, path: Path) -> bool:
@@ -89,15 +111,22 @@ def _takes_bytes(kind: inspect.Type | None, path: Path) -> bool:
             return isinstance(kind, inspect.BytesType | inspect.ByteArrayType)
 
 
-def _readings(value: bytes) -> Iterator[object]:
+def _readings(value: bytes, *, booleans: bool) -> Iterator[object]:
+    """Pydantic knows the words for ``booleans`` itself, and would take one for a number."""
     with suppress(UnicodeDecodeError):
         text = value.decode("utf-8-sig")
         yield text
-        if text != text.strip():
-            yield text.strip()
-        if text.lstrip().startswith(("[", "{")):
-            with suppress(msgspec.DecodeError, RecursionError):
-                yield msgspec.json.decode(text)
+        if (word := text.strip()) != text:
+            yield word
+        if word.lower() in _BOOLEANS:
+            yield from [_BOOLEANS[word.lower()]] if booleans else ()
+        elif _DURATION.fullmatch(word):
+            with suppress(OverflowError):
+                parts = _DURATION_PART.findall(word)
+                yield sum((float(count) * _UNITS[unit] for count, unit in parts), timedelta())
+        else:
+            with suppress(ValueError, RecursionError):
+                yield msgspec.json.decode(word)
     yield value
 
 
@@ -111,14 +140,21 @@ def _tree(chosen: Mapping[Path, object]) -> Tree:
     return tree
 
 
-def _pydantic(model: Any, tree: Tree) -> Any:
+def _pydantic(model: type[T], tree: Tree) -> T:
+    import pydantic  # the model has loaded it
+
     try:
-        return model.model_validate(tree)
-    except ValueError as error:  # its text has the value, which may be a secret
-        if not hasattr(error, "errors"):
-            raise
+        return pydantic.TypeAdapter(model).validate_python(tree)
+    except pydantic.ValidationError as error:  # its text has the value, which may be a secret
         first = error.errors()[0]
-        raise _Rejected(tuple(map(str, first["loc"])), first["msg"]) from None
+    path: Path = ()
+    folder: object = tree
+    names = [str(each) for each in first["loc"]]
+    for position, name in enumerate(names, 1):
+        # It also names the member of a union, which is no key.
+        if not isinstance(folder, dict) or name in folder or position == len(names):
+            path, folder = (*path, name), folder.get(name) if isinstance(folder, dict) else None
+    raise _Rejected(path, first["msg"])
 
 
 def _msgspec(model: type[T], tree: Tree) -> T:
