@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
+from weakref import WeakKeyDictionary, WeakSet
 
 import aiohttp
 from aiohttp import web
@@ -12,6 +13,7 @@ from typing_extensions import override
 from lictor.runtime.interfaces import Listener
 from lictor.runtime.tls_context import HTTP1, client_context
 
+from .dialer import CONNECT_TIMEOUT, Choice
 from .errors import MeshFailure
 from .hosts import service_of
 from .http_requests import refusal
@@ -21,6 +23,7 @@ from .tls import Unwelcome
 if TYPE_CHECKING:
     from aiohttp.client import ClientTimeout
     from aiohttp.client_reqrep import ClientRequest
+    from aiohttp.connector import Connection
     from aiohttp.tracing import Trace
 
 
@@ -37,6 +40,23 @@ class MeshConnector(aiohttp.TCPConnector):
             more["ssl"] = client_context(protocols=HTTP1)  # for https:// outside the mesh
         super().__init__(**more)
         self._mesh = mesh
+        self._choices: WeakKeyDictionary[ResponseHandler, Choice] = WeakKeyDictionary()
+        self._unused: WeakSet[ResponseHandler] = WeakSet()
+
+    @override
+    async def connect(
+        self, req: ClientRequest, traces: list[Trace], timeout: ClientTimeout
+    ) -> Connection:
+        """A connection; pooled ones to instances that are no longer selected are closed."""
+        while True:
+            connection = await super().connect(req, traces, timeout)
+            protocol = connection.protocol
+            if protocol is None or protocol not in self._choices:
+                return connection
+            if protocol in self._unused or self._mesh.is_selected(self._choices[protocol]):
+                self._unused.discard(protocol)
+                return connection
+            connection.close()
 
     @override
     async def _create_connection(
@@ -45,15 +65,19 @@ class MeshConnector(aiohttp.TCPConnector):
         name = service_of(req.url.host or "")
         if name is None:
             return await super()._create_connection(req, traces, timeout)
-        service, datacenter = name
-        timeout_option = {"timeout": timeout.sock_connect} if timeout.sock_connect else {}
+
+        async def attempt(choice: Choice) -> ResponseHandler:
+            protocol = self._factory()
+            await self._mesh.connect(choice, protocol)
+            self._choices[protocol] = choice
+            self._unused.add(protocol)
+            return protocol
+
+        limit = timeout.sock_connect or CONNECT_TIMEOUT
         try:
-            _, protocol = await self._mesh.open(
-                self._factory, service, datacenter=datacenter, **timeout_option
-            )
+            return await self._mesh.attempt_host(name, attempt, limit)
         except MeshFailure as error:
             raise aiohttp.ClientConnectorError(req.connection_key, error) from error
-        return protocol
 
 
 async def _close_if_ambiguous(request: web.Request, response: web.StreamResponse) -> None:

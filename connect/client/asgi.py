@@ -51,7 +51,10 @@ async def serve_asgi(
         ImportError: the extra ``asgi`` is not installed.
         RuntimeError: the application's startup failed.
         OSError: the port cannot be bound.
+        TypeError: ``app`` is not callable.
     """
+    if not callable(app):
+        raise TypeError(f"app must be an ASGI application, not {type(app).__name__}")
     with missing_extra("asgi", "serve_asgi"):
         from .uvicorn_server import EmbeddedServer
 

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import ssl
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 from typing import Final, TypeVar
+from urllib.parse import unquote
 
 from lictor.connect.ca.spiffe import ServiceIdentity
 from lictor.connect.proxy.policy.upstream import EndpointSelector, Key
@@ -14,10 +16,11 @@ from lictor.connect.proxycfg.snapshot import Endpoint
 from lictor.runtime.tls import Failed, describe_tls_error, open_secured
 
 from .errors import NoEndpoint, NotReached
-from .state import MeshState
+from .state import MeshState, Name
 from .streams import Outgoing
 from .tls import AuthorizedStream, Unwelcome, authorizing_context
 
+T = TypeVar("T")
 ProtocolT = TypeVar("ProtocolT", bound=asyncio.BaseProtocol)
 
 ATTEMPTS: Final = 3
@@ -26,6 +29,26 @@ CONNECT_TIMEOUT: Final = 10.0
 """The default connect timeout in seconds."""
 READ_LIMIT: Final = 64 * 1024
 """Bytes that a reader buffers before it applies backpressure."""
+
+
+@dataclass(frozen=True)
+class Choice:
+    """An endpoint of the upstream ``name``, which ``way`` has counted as in use."""
+
+    name: Name
+    way: EndpointSelector
+    endpoint: Endpoint
+    timeout: float
+    """Seconds for connecting to it."""
+
+    @property
+    def is_listed(self) -> bool:
+        """Whether it is still a healthy instance."""
+        return self.endpoint.key in self.way.endpoints
+
+
+class NotConnected(Exception):
+    """An attempt has sent nothing, so another endpoint may be tried."""
 
 
 class Dialer:
@@ -71,9 +94,42 @@ class Dialer:
         timeout: float = CONNECT_TIMEOUT,
     ) -> tuple[asyncio.Transport, ProtocolT]:
         """:meth:`dial` for protocols: ``factory`` is called for each endpoint that is tried."""
+
+        async def attempt(choice: Choice) -> tuple[asyncio.Transport, ProtocolT]:
+            protocol = factory()
+            return await self.connect(choice, protocol), protocol
+
+        return await self._attempt((service, datacenter), attempt, timeout)
+
+    async def attempt_host(
+        self, name: Name, attempt: Callable[[Choice], Awaitable[T]], timeout: float
+    ) -> T:
+        """For adapters: run ``attempt`` for endpoints of the lower-case ``name``, like ``dial``.
+
+        It raises :class:`NotConnected` to get another endpoint, and ends each choice's use.
+        """
+        (host, datacenter), spellings = name, self._state.spellings
         clock = self._state.runtime.clock
         until = clock.now() + timeout
-        way = await self._state.selector_for((service, datacenter), until)
+        service = await spellings.of(host, datacenter, timeout)
+        try:
+            return await self._attempt((service, datacenter), attempt, until - clock.now())
+        except NotReached:
+            left = until - clock.now()
+            if left <= 0 or (spelled := await spellings.of(host, datacenter, left)) == service:
+                raise
+        return await self._attempt((spelled, datacenter), attempt, until - clock.now())
+
+    def is_selected(self, choice: Choice) -> bool:
+        """For adapters: whether the endpoint of ``choice`` could be chosen now."""
+        return self._state.is_selected(choice.name, choice.endpoint.key)
+
+    async def _attempt(
+        self, name: Name, attempt: Callable[[Choice], Awaitable[T]], timeout: float
+    ) -> T:
+        clock = self._state.runtime.clock
+        until = clock.now() + timeout
+        way = await self._state.selector_for(name, until)
         tried: set[Key] = set()
         last = ""
         while len(tried) < ATTEMPTS and (left := until - clock.now()) > 0:
@@ -81,16 +137,13 @@ class Dialer:
             if endpoint is None:
                 break
             tried.add(endpoint.key)
-            protocol = factory()
             try:
-                stream = await self._try(way, endpoint, protocol, min(left, way.timeout))
-            except OSError as error:
-                last = f"{endpoint.host}:{endpoint.port}: {describe_tls_error(error)}"
-            else:
-                return stream, protocol
+                return await attempt(Choice(name, way, endpoint, min(left, way.timeout)))
+            except NotConnected as error:
+                last = f"{endpoint.host}:{endpoint.port}: {error}"
         if last:
-            raise NotReached(f"{service} was not reached: {last}")
-        raise NoEndpoint(f"{service} has no healthy instance in the mesh")
+            raise NotReached(f"{name[0]} was not reached: {last}")
+        raise NoEndpoint(f"{name[0]} has no healthy instance in the mesh")
 
     def client_context(self, service: str, *, datacenter: str = "") -> ssl.SSLContext:
         """An asyncio TLS context for other frameworks that accepts only ``service`` as the peer.
@@ -112,21 +165,19 @@ class Dialer:
 
         return authorizing_context(ssl.PROTOCOL_TLS_CLIENT, lambda: state.contexts.client, verify)
 
-    async def _try(
-        self,
-        way: EndpointSelector,
-        endpoint: Endpoint,
-        protocol: asyncio.BaseProtocol,
-        timeout: float,
-    ) -> Outgoing:
-        """Connect to ``endpoint``, which ``way`` has already counted as in use."""
-        clock = self._state.runtime.clock
+    async def connect(self, choice: Choice, protocol: asyncio.BaseProtocol) -> Outgoing:
+        """For adapters: connect; the use of ``choice`` ends with the attempt or the connection.
+
+        Raises:
+            NotConnected: the endpoint is unreachable, or has another identity.
+        """
+        clock, way, endpoint = self._state.runtime.clock, choice.way, choice.endpoint
         began = clock.now()
         try:
-            stream = await self._connect(endpoint, protocol, timeout)
+            stream = await self.secure(endpoint, protocol, choice.timeout)
         except OSError as error:
             way.failed(endpoint, describe_tls_error(error))
-            raise
+            raise NotConnected(describe_tls_error(error)) from error
         except asyncio.CancelledError:
             way.left(endpoint, None)
             raise
@@ -135,13 +186,15 @@ class Dialer:
         stream.on_end(lambda: way.left(endpoint, latency))
         return stream
 
-    async def _connect(
+    async def secure(
         self, endpoint: Endpoint, protocol: asyncio.BaseProtocol, timeout: float
     ) -> Outgoing:
+        """For adapters: a verified connection, which no selector counts. Raises OSError."""
         state = self._state
 
         def verify(stream: AuthorizedStream) -> ServiceIdentity:
             identity = state.identity_in(stream)
+            state.spellings.saw(unquote(endpoint.identity.rpartition("/")[2]), identity.service)
             try:
                 expect(identity, endpoint)
             except BadPeer as error:

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterable, AsyncIterator, Iterable, Iterator
+from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable, Iterator
 from contextlib import contextmanager
+from contextvars import ContextVar
+from functools import partial
 from typing import Any, Final
 
 import httpcore
@@ -12,9 +14,10 @@ import httpx
 from typing_extensions import override
 
 from lictor.runtime.interfaces import Clock
+from lictor.runtime.tls import describe_tls_error
 from lictor.runtime.tls_context import HTTP1, client_context
 
-from .dialer import CONNECT_TIMEOUT, READ_LIMIT
+from .dialer import CONNECT_TIMEOUT, READ_LIMIT, Choice, NotConnected
 from .errors import MeshFailure
 from .hosts import service_of
 from .mesh import Mesh
@@ -24,6 +27,9 @@ LIMITS: Final = httpx.Limits(max_connections=100, max_keepalive_connections=20)
 
 _TIMER_RESOLUTION: Final = 0.002
 """uvloop rounds its timers to milliseconds."""
+
+_CHOICE: Final[ContextVar[Choice]] = ContextVar("choice")
+"""That of the request being sent: the pool connects in the request's task."""
 
 _ERRORS: Final[dict[type[Exception], type[httpx.TransportError]]] = {
     httpcore.ConnectTimeout: httpx.ConnectTimeout,
@@ -44,6 +50,7 @@ class MeshTransport(httpx.AsyncBaseTransport):
     ``http://api.dc2.mesh/`` selects datacenter ``dc2``. The port is ignored, and the connection
     uses mutual TLS whether the scheme is ``http`` or ``https``. A denied connection looks like one
     that the service closed. ``limits`` bound the pool. ``outside`` is closed with this transport.
+    An instance is chosen for each request.
     """
 
     def __init__(
@@ -53,6 +60,7 @@ class MeshTransport(httpx.AsyncBaseTransport):
         limits: httpx.Limits = LIMITS,
         outside: httpx.AsyncBaseTransport | None = None,
     ) -> None:
+        self._mesh = mesh
         self._limits = limits
         self._outside = outside
         self._pool = httpcore.AsyncConnectionPool(
@@ -66,27 +74,53 @@ class MeshTransport(httpx.AsyncBaseTransport):
     async def handle_async_request(self, request: httpx.Request) -> httpx.Response:
         """Send ``request``; the body of the response is streamed."""
         url = request.url
-        if service_of(url.host) is None:
+        if (name := service_of(url.host)) is None:
             if self._outside is None:  # not earlier, because loading the system's CAs is slow
                 context = client_context(protocols=HTTP1)
                 self._outside = httpx.AsyncHTTPTransport(verify=context, limits=self._limits)
             return await self._outside.handle_async_request(request)
         if url.scheme not in {"http", "https"}:
             raise httpx.UnsupportedProtocol(f"the mesh has no scheme {url.scheme}://")
+        timeout = request.extensions.get("timeout", {}).get("connect")
+        limit = CONNECT_TIMEOUT if timeout is None else timeout
+        clock = self._mesh.runtime.clock
+        deadline = clock.now() + limit
+        try:
+            return await self._mesh.attempt_host(name, partial(self._send, request), limit)
+        except MeshFailure as error:
+            is_late = clock.now() >= deadline - _TIMER_RESOLUTION
+            kind = httpx.ConnectTimeout if is_late else httpx.ConnectError
+            raise kind(str(error.strerror)) from error
+
+    async def _send(self, request: httpx.Request, choice: Choice) -> httpx.Response:
+        """Send ``request`` to ``choice``, which is in use until the response is closed."""
         assert isinstance(request.stream, httpx.AsyncByteStream)
+        way, endpoint, clock = choice.way, choice.endpoint, self._mesh.runtime.clock
+        origin = ascii((endpoint.key, endpoint.identity)).encode()  # the pool's key
         sent = httpcore.Request(
             request.method,
-            httpcore.URL(scheme=b"http", host=url.raw_host, target=url.raw_path),
+            httpcore.URL(scheme=b"http", host=origin, target=request.url.raw_path),
             headers=request.headers.raw,
             content=request.stream,
             extensions=request.extensions,
         )
-        with _httpx_errors():
-            response = await self._pool.handle_async_request(sent)
+        began, token = clock.now(), _CHOICE.set(choice)
+        try:
+            with _httpx_errors():
+                response = await self._pool.handle_async_request(sent)
+        except NotConnected as error:
+            way.failed(endpoint, str(error))
+            raise
+        except BaseException:
+            way.left(endpoint, None)
+            raise
+        finally:
+            _CHOICE.reset(token)
+        way.ready(endpoint)
         return httpx.Response(
             response.status,
             headers=response.headers,
-            stream=_Body(response),
+            stream=_Body(response, partial(way.left, endpoint, clock.now() - began)),
             extensions=response.extensions,
         )
 
@@ -108,8 +142,9 @@ def _httpx_errors() -> Iterator[None]:
 
 
 class _Body(httpx.AsyncByteStream):
-    def __init__(self, response: httpcore.Response) -> None:
+    def __init__(self, response: httpcore.Response, on_close: Callable[[], None]) -> None:
         self._response = response
+        self._on_close = on_close
 
     @override
     async def __aiter__(self) -> AsyncIterator[bytes]:
@@ -120,6 +155,8 @@ class _Body(httpx.AsyncByteStream):
 
     @override
     async def aclose(self) -> None:
+        on_close, self._on_close = self._on_close, lambda: None
+        on_close()
         await self._response.aclose()
 
 
@@ -136,20 +173,14 @@ class _Backend(httpcore.AsyncNetworkBackend):
         local_address: str | None = None,
         socket_options: Iterable[Any] | None = None,
     ) -> httpcore.AsyncNetworkStream:
-        name = service_of(host)
-        assert name is not None
-        service, datacenter = name
-        limit = CONNECT_TIMEOUT if timeout is None else timeout
-        clock = self._mesh.runtime.clock
-        deadline = clock.now() + limit
+        choice = _CHOICE.get()
+        if not choice.is_listed:  # the request has waited for the pool
+            raise NotConnected("it is no longer a healthy instance")
+        stream = _Stream(self._mesh.runtime.clock, choice)
         try:
-            _, stream = await self._mesh.open(
-                lambda: _Stream(clock), service, datacenter=datacenter, timeout=limit
-            )
-        except MeshFailure as error:
-            is_late = clock.now() >= deadline - _TIMER_RESOLUTION
-            kind = httpcore.ConnectTimeout if is_late else httpcore.ConnectError
-            raise kind(error.strerror) from error
+            await self._mesh.secure(choice.endpoint, stream, choice.timeout)
+        except OSError as error:
+            raise NotConnected(describe_tls_error(error)) from error
         return stream
 
 
@@ -158,7 +189,8 @@ class _Stream(asyncio.Protocol, httpcore.AsyncNetworkStream):
 
     _transport: asyncio.Transport
 
-    def __init__(self, clock: Clock) -> None:
+    def __init__(self, clock: Clock, choice: Choice) -> None:
+        self._choice = choice
         self._clock = clock
         self._received = bytearray()
         self._has_ended = False
@@ -223,8 +255,9 @@ class _Stream(asyncio.Protocol, httpcore.AsyncNetworkStream):
 
     @override
     def get_extra_info(self, info: str) -> Any:
-        if info == "is_readable":  # the pool asks whether the peer has closed an idle connection
-            return self._readable.is_set() or self._transport.is_closing()
+        if info == "is_readable":  # the pool asks whether an idle connection is of no more use
+            has_ended = self._readable.is_set() or self._transport.is_closing()
+            return has_ended or not self._choice.is_listed
         names = {"client_addr": "sockname", "server_addr": "peername"}
         return self._transport.get_extra_info(names.get(info, info))
 

@@ -11,7 +11,6 @@ from functools import partial
 from typing import Final, TypeAlias
 from weakref import WeakKeyDictionary
 
-import structlog
 from prometheus_client.registry import CollectorRegistry
 
 from lictor.connect.ca.spiffe import ServiceIdentity
@@ -23,6 +22,7 @@ from lictor.connect.proxy.policy.rbac import Admission
 from lictor.connect.proxycfg.snapshot import HTTP
 from lictor.runtime.admission import AdmissionControl
 from lictor.runtime.interfaces import Listener
+from lictor.runtime.library_log import LibraryLog
 from lictor.runtime.rejections import Rejections
 
 from .dialer import READ_LIMIT
@@ -32,7 +32,7 @@ from .state import MeshState
 from .streams import Incoming
 from .tls import AuthorizedStream, Unwelcome, authorized, authorizing_context
 
-log = structlog.get_logger("mesh")
+log = LibraryLog("mesh", fallback="lictor.mesh")
 
 Handler: TypeAlias = Callable[
     [asyncio.StreamReader, asyncio.StreamWriter, ServiceIdentity], Awaitable[None]

@@ -11,6 +11,9 @@ import aiohttp
 
 from lictor.client import AsyncClient, ClientError
 from lictor.client.core.registration import CheckLike, KeptRegistration, service_definition
+from lictor.client.http.aio import AsyncHTTPClient
+from lictor.client.http.settings import ConnectionSettings
+from lictor.client.options import USER_AGENT
 from lictor.client.tasks import TaskDriver
 from lictor.connect.proxy.parent.flow_reporter import report_flows, report_once
 from lictor.connect.proxycfg.agent_api import Agent
@@ -22,6 +25,7 @@ from lictor.runtime.tasks import cancel_and_wait
 from lictor.runtime.tls_context import HTTP1, client_context
 
 from .agent import AgentTransport, ClientAgent, HTTPAgent
+from .cleanup import complete
 from .dialer import Dialer
 from .errors import MeshFailure
 from .listener import MeshListener
@@ -67,7 +71,7 @@ class Mesh(Dialer, MeshListener):
         """Start watching the agent and wait for our identity.
 
         Raises:
-            NotReady: it did not arrive within ten seconds.
+            NotReady: the token is denied, or it did not arrive within ten seconds.
         """
         clock = self._state.runtime.clock
         reporting = report_flows(self._agent, clock, self.flows)
@@ -77,14 +81,17 @@ class Mesh(Dialer, MeshListener):
         try:
             await self._state.ready(clock.now() + STARTUP_TIMEOUT)
         except BaseException:
-            await self._endings.aclose()
+            await complete(self._endings.aclose())
             raise
         self._endings.push_async_callback(report_once, self._agent, self.flows)
         self._endings.push_async_callback(self.take_no_more)
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        await self._endings.aclose()
+        for held in self._registrations.values():  # first, so that callers turn away
+            self.on_close(held.aclose)
+        self._registrations.clear()
+        await complete(self._endings.aclose())
 
     async def _stop(self) -> None:
         await cancel_and_wait(*self._tasks)
@@ -128,7 +135,6 @@ class Mesh(Dialer, MeshListener):
         except ClientError as error:
             raise MeshFailure(f"registration of {name}: {error}") from error
         self._registrations[port] = held
-        self.on_close(held.aclose)
 
     def on_close(self, end: Callable[[], Awaitable[None]]) -> None:
         """Await ``end`` when the block ends, before the listeners close; last added runs first."""
@@ -158,12 +164,18 @@ async def join(
     open. By default the ``LICTOR_*`` and ``CONSUL_*`` variables say how to reach it.
 
     Raises:
-        NotReady: the agent did not supply our identity within ten seconds.
+        NotReady: the token is denied, or the agent did not supply our identity within ten seconds.
         BadConnectionSettings: the address, a token file or a certificate is invalid.
     """
-    async with AsyncExitStack() as stack:
+    stack = AsyncExitStack()
+    try:
         reached: Agent
-        if isinstance(agent, str):
+        if isinstance(agent, str) and agent.startswith("unix://"):
+            settings = ConnectionSettings(address=agent, token=token)
+            http = AsyncHTTPClient(settings, user_agent=USER_AGENT)
+            stack.push_async_callback(http.close)
+            reached = ClientAgent(http)
+        elif isinstance(agent, str):
             connector = aiohttp.TCPConnector(limit=0, ssl=client_context(protocols=HTTP1))
             session = await stack.enter_async_context(aiohttp.ClientSession(connector=connector))
             reached = HTTPAgent(session, agent, token=token)
@@ -175,3 +187,5 @@ async def join(
         else:
             reached = ClientAgent(agent.http)
         yield await stack.enter_async_context(Mesh(reached, service, runtime=system_runtime()))
+    finally:
+        await complete(stack.aclose())

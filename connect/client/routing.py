@@ -24,9 +24,16 @@ def failover_orders(upstream: Upstream) -> Iterator[tuple[str, ...]]:
     if upstream.chain is None:
         yield upstream.order
         return
-    for node in upstream.chain.nodes.values():
+    chain = upstream.chain
+    pending = [chain.start_node]
+    while pending:
+        node = chain.nodes[pending.pop()]
         if node.resolver is not None:
             yield node.resolver.targets
+        elif node.routes:
+            pending.append(node.routes[-1].next_node)
+        else:
+            pending += [split.next_node for split in node.splits if split.weight]
 
 
 def _end(chain: Chain, rng: Random) -> ChainResolver:

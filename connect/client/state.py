@@ -12,14 +12,13 @@ from collections.abc import Callable
 from typing import Final, TypeAlias
 
 import msgspec
-import structlog
 
 from lictor.connect.ca.spiffe import ServiceIdentity
 from lictor.connect.discovery.config_entries import InstanceRateLimits
 from lictor.connect.proxy.io import epoll
 from lictor.connect.proxy.policy.rate_limit import RateLimiter
 from lictor.connect.proxy.policy.rbac import RBACFilter
-from lictor.connect.proxy.policy.upstream import EndpointSelector
+from lictor.connect.proxy.policy.upstream import EndpointSelector, Key
 from lictor.connect.proxy.tls.contexts import (
     BadCredentials,
     BadPeer,
@@ -28,18 +27,20 @@ from lictor.connect.proxy.tls.contexts import (
     identity_of,
     tls_inputs,
 )
-from lictor.connect.proxycfg.agent_api import Agent, AgentFailure
+from lictor.connect.proxycfg.agent_api import Agent, AgentFailure, AgentRefusal
 from lictor.connect.proxycfg.snapshot import Address, Bounds, Policy, Snapshot, Upstream
 from lictor.connect.proxycfg.spec import ProxySpec, UpstreamSpec
 from lictor.connect.proxycfg.watcher import ConfigWatcher, Status
 from lictor.registry.acl.auth.provider_keys import load_key_set
 from lictor.runtime.interfaces import Runtime
+from lictor.runtime.library_log import LibraryLog
 
 from .errors import NotReady
 from .routing import failover_order, failover_orders
+from .spellings import Spellings
 from .tls import AuthorizedStream, Unwelcome
 
-log = structlog.get_logger("mesh")
+log = LibraryLog("mesh", fallback="lictor.mesh")
 
 Name: TypeAlias = tuple[str, str]
 """A service and its datacenter (empty: local)."""
@@ -51,6 +52,7 @@ MAX_WATCHED: Final = 64
 
 Each needs two or more connections to the agent, which accepts 200 per address.
 """
+_LEAF: Final = "/v1/agent/connect/ca/leaf/"
 NO_ADDRESS: Final = Address(host="", port=0)
 
 
@@ -77,6 +79,9 @@ class MeshState:
         self._selectors: dict[Name, dict[tuple[str, ...], EndpointSelector]] = {}
         self._contexts: Contexts | None = None
         self._snapshot: Snapshot | None = None
+        self.spellings = Spellings(agent)
+        self._denial: AgentRefusal | None = None
+        """The agent's 403 for our leaf."""
         self._changed = asyncio.Event()
         self._feed = ConfigWatcher(
             agent,
@@ -86,7 +91,7 @@ class MeshState:
             self._take,
             bounds=bounds,
             fail_closed_after=fail_closed_after,
-            on_status=_log_watch,
+            on_status=self._on_watch,
             load_keys=lambda provider: load_key_set(provider, runtime.disk),
         )
 
@@ -107,9 +112,12 @@ class MeshState:
         """Wait for the leaf certificate and the roots.
 
         Raises:
-            NotReady: they did not arrive by ``until``; the message lists the failing requests.
+            NotReady: the token is denied, or they did not arrive by ``until``.
         """
         while self._contexts is None:
+            if self._denial is not None:
+                why = f"the token needs service:write on {self.service}: {self._denial}"
+                raise NotReady(why) from self._denial
             if not await self._next(until):
                 failing = self.status().failing.items()
                 why = "; ".join(f"{path}: {failure}" for path, failure in failing)
@@ -172,6 +180,18 @@ class MeshState:
             )
         return selectors[order]
 
+    def is_selected(self, name: Name, key: Key) -> bool:
+        """Whether a new connection to the upstream could go to the endpoint ``key``."""
+        if name in self._followed:
+            self._followed.move_to_end(name)
+        for way in self._selectors.get(name, {}).values():
+            usable = way.detector.usable(now=self.runtime.clock.now()).keys
+            if key in usable and key in way.endpoints:
+                priority = way.endpoints[key].priority
+                if not priority or all(way.endpoints[each].priority >= priority for each in usable):
+                    return True
+        return False
+
     # -- internals ---------------------------------------------------------------------------------
 
     def _follow(self, name: Name) -> None:
@@ -220,6 +240,15 @@ class MeshState:
                 del selectors[order]
             for order, way in selectors.items():
                 way.update(msgspec.structs.replace(upstream, order=order))
+        self._wake()
+
+    def _on_watch(self, what: str, failure: AgentFailure | None) -> None:
+        _log_watch(what, failure)
+        if what.startswith(_LEAF) and isinstance(failure, AgentRefusal) and failure.status == 403:
+            self._denial = failure
+            self._wake()
+
+    def _wake(self) -> None:
         changed, self._changed = self._changed, asyncio.Event()
         changed.set()
 

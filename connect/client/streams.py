@@ -7,7 +7,6 @@ import ssl
 from collections.abc import Callable
 from typing import cast
 
-import structlog
 from typing_extensions import override
 
 from lictor.runtime.admission import AdmissionControl, AdmittedConnection
@@ -15,8 +14,6 @@ from lictor.runtime.rejections import Reason
 from lictor.runtime.tls import Failed, SecureStream, describe_tls_error
 
 from .tls import Unwelcome, Verify, authorized
-
-log = structlog.get_logger("mesh")
 
 
 class Incoming(SecureStream):

@@ -11,7 +11,6 @@ from random import Random
 from typing import Any, Final
 
 import msgspec
-import structlog
 
 from lictor.connect.ca.spiffe import ServiceIdentity
 from lictor.connect.discovery.config_entries import MeshSettings
@@ -20,6 +19,7 @@ from lictor.connect.intentions.jwt_config import JWTProvider
 from lictor.connect.intentions.match import providers_in
 from lictor.registry.compat import mapstructure
 from lictor.runtime.interfaces import Clock, uuid4
+from lictor.runtime.library_log import LibraryLog
 
 from . import agent_responses as api
 from . import external
@@ -63,7 +63,7 @@ MESH: Final = Question("/v1/config/mesh/mesh", optional=True)
 ROOTS: Final = Question("/v1/agent/connect/ca/roots")
 
 
-log = structlog.get_logger("proxy")
+log = LibraryLog("proxy", fallback="lictor.mesh")
 
 
 class Status(msgspec.Struct, frozen=True, kw_only=True):

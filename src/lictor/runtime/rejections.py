@@ -10,13 +10,13 @@ from __future__ import annotations
 from enum import StrEnum
 from typing import Final, NamedTuple
 
-import structlog
 from prometheus_client import CollectorRegistry, Counter
 
 from .interfaces import Clock
+from .library_log import LibraryLog
 from .lru import LRUMap
 
-log = structlog.get_logger("raft")
+log = LibraryLog("raft", fallback="lictor.mesh")
 
 PAUSE: Final = 10.0
 LINES: Final = 10

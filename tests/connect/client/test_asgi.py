@@ -248,9 +248,16 @@ async def test_a_new_connection_gets_the_new_leaf(authority):
 
 
 async def test_open_requests_finish_before_the_lifespan_ends(authority):
+    closing = asyncio.Event()
+
+    async def note():
+        closing.set()
+
     async with served(authority, ALLOWED) as scene:
+        scene.api.on_close(note)
         async with scene.client.stream("GET", "/stream") as response:
             leaving = asyncio.create_task(scene.api.__aexit__())
+            await closing.wait()  # asyncio leaks a socket that it accepts while its server closes
             while await is_reached(scene):  # noqa: ASYNC110 - there is no event
                 await asyncio.sleep(0.01)
             scene.app.lines.put_nowait(b"last")
@@ -331,7 +338,7 @@ try:
 except ImportError as error:
     print(error)
 try:
-    asyncio.run(serve_asgi(None, None, "127.0.0.1", 0))
+    asyncio.run(serve_asgi(None, print, "127.0.0.1", 0))
 except ImportError as error:
     print(error)
 """

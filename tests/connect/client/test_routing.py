@@ -28,7 +28,7 @@ def test_splits_are_drawn_by_their_weight():
     drawn = Counter(failover_order(split, rng)[0] for _ in range(1000))
     assert set(drawn) == {"a.default.dc1", "b.default.dc1"}
     assert 850 < drawn["a.default.dc1"] < 950
-    assert len(list(failover_orders(split))) == 3
+    assert {order[0] for order in failover_orders(split)} == set(drawn)
 
 
 def test_a_connection_takes_a_routers_last_route():
