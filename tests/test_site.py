@@ -49,7 +49,7 @@ async def test_a_request_without_a_token_sees_and_changes_nothing(site):
 async def test_only_the_set_up_token_is_a_management_token(site):
     tokens = await site.api("s0").get("/v1/acl/tokens")
     policies = [link["Name"] for each in tokens for link in each.get("Policies") or ()]
-    assert sorted(policies) == ["bank", "global-management", "operator", "shop"]
+    assert sorted(policies) == ["bank", "global-management", "lictor-metrics", "operator", "shop"]
     assert len(set(site.tokens.values())) == len(site.tokens) == len(tokens) - 1  # anonymous
 
 

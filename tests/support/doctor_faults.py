@@ -200,7 +200,11 @@ async def a_dns_token_reads_one_team(site):
 
 @fault
 async def a_client_loses_its_tokens_in_a_restart(site):
-    site.overrides["c1"] = {"acl.enable_token_persistence": False}
+    site.overrides["c1"] = {
+        "acl.enable_token_persistence": False,
+        "acl.tokens.agent": "",
+        "acl.tokens.dns": "",
+    }
     await site.restart("c1")
     yield "agent-not-syncing", "c1", "agent token"
     await until_named(site, "dns-not-answering", "c1", at="c1")

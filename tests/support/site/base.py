@@ -6,14 +6,13 @@ import functools
 import json
 from abc import ABC, abstractmethod
 
-import trustme
-
+from lictor.cli.commands.init import grants as init_grants
 from lictor.connect.ca import certificates
-from lictor.runtime.interfaces import uuid4
 from support.network_client import fetch, resolve
 from support.polling import eventually
 
 from . import layout
+from .folders import Folders
 from .load import Load
 
 FIRST_KEY = "shop/first"
@@ -68,8 +67,11 @@ class Site(ABC):
         self.clients = clients
         self.names = (*servers, *clients)
         self.gossip_key = base64.b64encode(rng.randbytes(32)).decode()
-        self.tokens = {"management": uuid4(rng)}
-        """Secrets by holder: ``operator``, a team, an agent, ``<agent>-dns``, a service."""
+        self.folders = Folders(self.gossip_key, rng)
+        self.folders.add(servers=servers, clients=clients)
+        self.tokens = {"management": self.folders.inventory.management.secret}
+        """Secrets by holder: ``operator``, ``metrics``, a team, an agent, ``<agent>-dns``,
+        a service."""
         self.overrides = {name: {} for name in self.names}
         """Further settings of each agent, by dotted name. They apply from its next start."""
         self.load = Load(self)
@@ -178,40 +180,28 @@ class Site(ABC):
     def settings(self, name):
         """The settings of an agent, except addresses, paths and TLS."""
         seeds = [self.address(server, "serf_lan") for server in self.servers]
-        settings = layout.AGENT_SETTINGS | {
-            "encrypt": self.gossip_key,
-            "retry_join": [f"{host}:{port}" for host, port in seeds],
-        }
-        if name in self.servers:
-            settings |= layout.SERVER_SETTINGS | {
-                "server": True,
-                "bootstrap_expect": len(self.servers),
-                "acl.tokens.initial_management": self.tokens["management"],
-            }
+        settings = {k: v for k, v in self._from_init(name).items() if not k.startswith("tls.")}
+        settings |= layout.AGENT_SETTINGS
+        settings["retry_join"] = [f"{host}:{port}" for host, port in seeds]
+        if settings["server"]:
+            settings |= layout.SERVER_SETTINGS
         return settings | self.overrides[name]
 
     def write_certificates(self, name, directory):
         """Write an agent's PEM files; return the settings for verified TLS with them."""
         directory.mkdir(parents=True, exist_ok=True)
-        settings = self.settings(name)
-        role = "server" if settings.get("server") else "client"
-        domain = f"{role}.{settings.get('datacenter', 'dc1')}.consul"
-        issued = self.authority.issue_cert(domain, "localhost", "127.0.0.1")
-        pems = {
-            "ca": self.authority.cert_pem,
-            "cert": issued.cert_chain_pems[0],
-            "key": issued.private_key_pem,
-        }
-        paths = {f"tls.defaults.{kind}_file": str(directory / f"{kind}.pem") for kind in pems}
-        for kind, pem in pems.items():
+        settings = {k: v for k, v in self._from_init(name).items() if k.startswith("tls.")}
+        for kind in ("ca", "cert", "key"):
             if not (path := directory / f"{kind}.pem").exists():  # a restart keeps them
-                write_private(path, pem.bytes())
-        return layout.TLS_SETTINGS | paths
+                write_private(path, self.folders.files[f"{name}/tls/{kind}.pem"])
+            settings[f"tls.defaults.{kind}_file"] = str(path)
+        return settings
 
-    @functools.cached_property
-    def authority(self):
-        """The CA of the agents' own certificates."""
-        return trustme.CA()
+    def _from_init(self, name):
+        """The settings in its folder. An agent that a test has added becomes a client agent."""
+        if name not in self.folders:
+            self.folders.add(clients=[name])
+        return self.folders.settings(name)
 
     async def build(self):
         """All steps, from empty data directories to a busy site."""
@@ -241,11 +231,27 @@ class Site(ABC):
         api = self.api(await self.leader(), "management")
         for name, rules in layout.policies().items():
             await api.put("/v1/acl/policy", {"Name": name, "Rules": rules})
-        for holder, grants in layout.token_grants(self.names).items():
+        for holder, grants in layout.token_grants().items():
             token = await api.put("/v1/acl/token", {"Description": holder, **grants})
             self.tokens[holder] = token["SecretID"]
+        await self.finish_init()
         for name in self.names:
             await self.set_agent_tokens(name)
+
+    async def finish_init(self):
+        """Create the missing tokens of the folders, as ``lictor init -finish`` does."""
+        api, inventory = self.api(self.servers[0], "management"), self.folders.inventory
+        for body in init_grants.tokens(inventory):
+            if body["SecretID"] not in self.tokens.values():
+                for name in (link["Name"] for link in body.get("Policies", ())):
+                    policy = {"Name": name, "Rules": init_grants.POLICIES[name]}
+                    await api.put("/v1/acl/policy", policy)
+                await api.put("/v1/acl/token", body)
+        self.tokens["metrics"] = inventory.metrics.secret
+        for token in inventory.replication.values():
+            self.tokens["replication"] = token.secret
+        for host in inventory.hosts:
+            self.tokens |= {host.name: host.agent.secret, f"{host.name}-dns": host.dns.secret}
 
     async def set_agent_tokens(self, name):
         """Give an agent its tokens, which it stores in its data directory."""

@@ -37,13 +37,8 @@ WORKLOADS = (
     Workload("bank-api", "bank", "c0", has_envoy=True, caller="bank-web"),
 )
 
-AGENT_SETTINGS = {
-    "acl.enabled": True,
-    "acl.default_policy": "deny",
-    "acl.enable_token_persistence": True,
-    "connect.enabled": True,
-    "retry_interval": "1s",
-}
+AGENT_SETTINGS = {"retry_interval": "1s"}
+"""These and those of servers come on top of what ``lictor init`` writes."""
 
 SERVER_SETTINGS = {
     "autopilot.server_stabilization_time": "1s",
@@ -53,12 +48,6 @@ SERVER_SETTINGS = {
     "history.max_bytes": 64 << 10,
     "history.warn_below": "0s",  # it is that short on purpose
     "history.audit_max_bytes": 32 << 10,
-}
-
-TLS_SETTINGS = {
-    "tls.defaults.verify_outgoing": True,
-    "tls.internal_rpc.verify_incoming": True,
-    "tls.internal_rpc.verify_server_hostname": True,
 }
 
 OPERATOR_RULES = """
@@ -92,15 +81,12 @@ def policies():
     return {"operator": OPERATOR_RULES} | {team: team_rules(team) for team in TEAMS}
 
 
-def token_grants(agents):
-    """What each token is linked to, by the name of its holder."""
+def token_grants():
+    """What each token is linked to, by the name of its holder; the agents' come from ``init``."""
     services = [*(each.name for each in WORKLOADS), FLAPPING]
     gateway = {"TemplateName": "builtin/api-gateway", "TemplateVariables": {"Name": GATEWAY}}
-    dns = {"TemplateName": "builtin/dns"}
     return {
         **{name: {"Policies": [{"Name": name}]} for name in policies()},
-        **{name: {"NodeIdentities": [{"NodeName": name, "Datacenter": "dc1"}]} for name in agents},
-        **{f"{name}-dns": {"TemplatedPolicies": [dns]} for name in agents},
         **{name: {"ServiceIdentities": [{"ServiceName": name}]} for name in services},
         GATEWAY: {"TemplatedPolicies": [gateway]},
     }

@@ -8,8 +8,6 @@ from functools import partial
 
 from acceptance import processes
 
-from . import layout
-
 DATACENTER = "dc2"
 SERVER = "t0"
 CLIENT = "d0"
@@ -19,29 +17,20 @@ async def add(site, settings=None):
     """Start it, unless it exists, and wait until it has the primary's tokens and trust domain."""
     if SERVER in site.agents:
         return
-    primary = site.api(site.servers[0], "management")
-    await primary.put("/v1/acl/policy", {"Name": "replication", "Rules": 'acl = "write"'})
-    replication = await site.grant("replication", Policies=[{"Name": "replication"}])
+    site.folders.add(servers=[SERVER], clients=[CLIENT], datacenter=DATACENTER)
+    await site.finish_init()
     for name in (SERVER, CLIENT):
         agent = processes.lictor(site.directory / name, name=name)
         agent.is_server = name == SERVER
         site.add_agent(agent)
-        node = {"NodeName": name, "Datacenter": DATACENTER}
         site.overrides[name] = {
-            "datacenter": DATACENTER,
-            "primary_datacenter": "dc1",
             "retry_join": ["{}:{}".format(*site.address(SERVER, "serf_lan"))],
-            "acl.enable_token_replication": True,
-            "acl.tokens.agent": await site.grant(name, NodeIdentities=[node]),
             **(settings or {}),
         }
     site.overrides[CLIENT]["ports.grpc_tls"] = site.port(f"{CLIENT} grpc")
-    site.overrides[SERVER] |= layout.SERVER_SETTINGS | {
-        "server": True,
-        "bootstrap_expect": 1,
-        "retry_join_wan": ["{}:{}".format(*site.address(one, "serf_wan")) for one in site.servers],
-        "acl.tokens.replication": replication,
-    }
+    site.overrides[SERVER]["retry_join_wan"] = [
+        "{}:{}".format(*site.address(one, "serf_wan")) for one in site.servers
+    ]
     for name in (SERVER, CLIENT):
         await site.launch(name)
     await site.until(partial(_is_ready, site))
