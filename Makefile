@@ -33,7 +33,7 @@ test: $(STAMP)  ## Run all checks: format, lint, types, imports and tests (GROUP
 quick: $(STAMP)  ## Run the pure and simulated tests, without the slow ones
 	$(BIN)/pytest -q -n logical --dist loadfile --timeout 120 -m "not acceptance and not slow" --ignore tests/acceptance
 
-compose-test: $(STAMP)  ## Test docker-compose.yml with container kills, address changes and the profile dc2 (needs Docker or root)
+compose-test: $(STAMP)  ## Test both compose files with container kills, address changes and the profile dc2 (needs Docker or root)
 	@PYTHONPATH=tests $(BIN)/python -m containers $(ARGS)
 
 lint: $(STAMP)  ## Check format, lint, types and imports only

@@ -345,8 +345,9 @@ def test_containers_run_commands_with_flags_they_have():
 
 @pytest.mark.acceptance
 @pytest.mark.needs_compose
-def test_the_compose_file_is_valid():
-    command = [*programs.compose(), "--profile", "dc2", "config", "--quiet"]
+@pytest.mark.parametrize("file", ["docker-compose.yml", "docker-compose.secure.yml"])
+def test_the_compose_file_is_valid(file):
+    command = [*programs.compose(), "--file", file, "--profile", "*", "config", "--quiet"]
     subprocess.run(command, cwd=ROOT, check=True, timeout=60)
 
 

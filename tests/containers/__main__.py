@@ -11,26 +11,35 @@ import tempfile
 from pathlib import Path
 
 from containers import engine, image
+from containers.secured import SecuredStory
 from containers.shell import CommandFailed, Steps
-from containers.story import StoryFailed, play
+from containers.story import Story, StoryFailed, play
 
 FAILED = 1
 NO_ENGINE = 3
+
+STORIES = {"plain": Story, "secured": SecuredStory}
 
 
 def main() -> int:
     """Find or make an engine, and play."""
     parser = argparse.ArgumentParser(prog="containers", description=__doc__)
     parser.add_argument("--own", action="store_true", help="an engine of our own in any case")
+    parser.add_argument("--only", choices=STORIES, help="one of the two compose files")
     parser.add_argument("--within", type=Path, help=argparse.SUPPRESS)
     arguments = parser.parse_args()
     steps = Steps()
+
+    def play_all(build_arguments: dict[str, str]) -> None:
+        for name in [arguments.only] if arguments.only else STORIES:
+            play(STORIES[name], build_arguments, steps)
+
     try:
         if arguments.within:
             with engine.started(arguments.within, steps):
-                play(image.brought_along(steps), steps)
+                play_all(image.brought_along(steps))
         elif not arguments.own and engine.runs():
-            play(image.from_anywhere(steps), steps)
+            play_all(image.from_anywhere(steps))
         elif missing := engine.missing():
             print("No container engine: no docker daemon answers, and none can be started here:")
             print("\n".join(f"  - {one}" for one in missing))
@@ -39,7 +48,7 @@ def main() -> int:
             # what comes from outside is fetched first: the engine of our own reaches nothing
             image.fetch(steps)
             with tempfile.TemporaryDirectory(prefix="lictor-compose-") as directory:
-                return engine.isolated(["--within", directory])
+                return engine.isolated([*sys.argv[1:], "--within", directory])
     except (CommandFailed, StoryFailed, TimeoutError) as failure:
         print(f"FAILED: {failure}")
         return FAILED

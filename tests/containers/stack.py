@@ -1,4 +1,4 @@
-"""The cluster of docker-compose.yml, as its containers."""
+"""The cluster of a compose file, as its containers."""
 
 from __future__ import annotations
 
@@ -32,12 +32,12 @@ class Stack:
     ``directory`` gets a file that says which addresses the network has.
     """
 
-    def __init__(self, compose: Sequence[str], directory: Path) -> None:
+    def __init__(self, compose: Sequence[str], directory: Path, file: str) -> None:
         self._network = directory / "network.json"
         self._compose = [
             *compose,
             *("--project-name", PROJECT, "--project-directory", str(REPOSITORY)),
-            *("--file", str(REPOSITORY / "docker-compose.yml"), "--file", str(self._network)),
+            *("--file", str(REPOSITORY / file), "--file", str(self._network)),
         ]
         self._containers: dict[str, str] = {}
         self.use_addresses(FIRST_NET)
@@ -96,6 +96,14 @@ class Stack:
             stdin=stdin,
             seconds=ASK_SECONDS,
         )
+
+    def execute(self, agent: str, *words: str) -> str:
+        """The output of a program in an agent's container."""
+        return run("docker", "exec", self._container(agent), *words, seconds=ASK_SECONDS)
+
+    def as_operator(self, *words: str) -> str:
+        """The output of a program in the secured cluster's container ``operator``."""
+        return self._call("run", "--rm", "-T", "operator", *words, seconds=ASK_SECONDS)
 
     def states(self) -> dict[str, str]:
         """Every container's health check, or its state where it does not run."""

@@ -33,20 +33,20 @@ class StoryFailed(Exception):
     """Something that must hold did not."""
 
 
-def play(build_arguments: Mapping[str, str], steps: Steps) -> None:
-    """The whole story. Containers, network and volumes are gone when it returns or raises."""
+def play(story: type[Story], build_arguments: Mapping[str, str], steps: Steps) -> None:
+    """A whole story. Containers, network and volumes are gone when it returns or raises."""
     compose = compose_command()
     if not compose:
         raise StoryFailed("neither `docker compose` nor `docker-compose` is installed")
     with tempfile.TemporaryDirectory(prefix="lictor-compose-") as directory:
-        stack = Stack(compose, Path(directory))
-        with steps("The image"):
+        stack = Stack(compose, Path(directory), story.FILE)
+        with steps(f"The image of {story.FILE}"):
             stack.build(build_arguments)
         try:
-            Story(stack, steps).play()
+            story(stack, steps).play()
         except BaseException:
-            for agent in (*SERVERS, DC2_SERVER):
-                print(stack.log(agent))
+            for service in sorted(stack.services()):
+                print(stack.log(service))
             raise
         finally:
             with steps("Everything removed"):
@@ -55,6 +55,8 @@ def play(build_arguments: Mapping[str, str], steps: Steps) -> None:
 
 class Story:
     """The steps, in order. ``written`` has every key whose write was acknowledged."""
+
+    FILE = "docker-compose.yml"
 
     def __init__(self, stack: Stack, steps: Steps) -> None:
         self.stack = stack
