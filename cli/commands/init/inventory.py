@@ -167,9 +167,14 @@ def with_hosts(inventory: Inventory, specs: Sequence[HostSpec], rng: Random) -> 
         elif msgspec.structs.astuple(known)[: len(fields)] != fields:
             raise Failure(
                 f"Error: the name {spec.name} is taken by the {known.role} {known.name} "
-                f"at {known.address} in {known.datacenter}"
+                f"at {known.address} in {known.datacenter}",
+                "To replace that host, first delete its folder and its entry in init.json.",
             )
-    grown = replace(inventory, hosts=tuple(hosts.values()))
+    present = {host.name for host in inventory.hosts}  # the user may have deleted one
+    done = tuple(name for name in inventory.finished.hosts if name in present)
+    grown = replace(
+        inventory, hosts=tuple(hosts.values()), finished=replace(inventory.finished, hosts=done)
+    )
     _check_addresses(grown.hosts)
     replication = dict(inventory.replication)
     for datacenter in dict.fromkeys([grown.primary, *(host.datacenter for host in grown.hosts)]):

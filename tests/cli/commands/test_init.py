@@ -246,3 +246,14 @@ def test_a_missing_ca_key_is_never_replaced(cluster):
     assert init(cluster) == 0
     assert init(cluster, "-client", "new=10.0.0.9") == init(cluster, "-renew") == 1
     assert contents(cluster) == before
+
+
+def test_a_host_that_was_deleted_by_hand_can_be_added_with_another_address(cluster):
+    stored = json.loads((cluster / "init.json").read_text())
+    stored["hosts"] = [host for host in stored["hosts"] if host["name"] != "s3"]
+    stored["finished"]["hosts"] = ["s1", "s3"]
+    (cluster / "init.json").write_text(json.dumps(stored))
+    shutil.rmtree(cluster / "s3")
+    assert init(cluster, "-server", "s3=10.0.0.9") == 0
+    assert config_of(cluster / "app").retry_join == ("10.0.0.1", "10.0.0.2", "10.0.0.9")
+    assert Directory(cluster).inventory().finished.hosts == ("s1",)
