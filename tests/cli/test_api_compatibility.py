@@ -67,3 +67,11 @@ def test_the_client_registers_a_service_again_that_the_agent_lost():
     with lc.Client() as client, client.register("web", port=1, ttl=0.3) as registration:
         client.agent.deregister(registration.id)
         wait_for("the service", lambda: client.instances("web"))
+
+
+@pytest.mark.usefixtures("lictor")
+def test_the_client_deregisters_an_unknown_service_unless_it_is_denied():
+    with lc.Client() as client:
+        client.agent.deregister("unknown")
+    with lc.Client(token=UNKNOWN) as client, pytest.raises(lc.PermissionDenied):
+        client.agent.deregister("unknown")

@@ -23,6 +23,7 @@ TIMEOUT: Final = 10.0
 """Seconds. A registration may wait 7 s for a leader."""
 MIN_DEREGISTER_AFTER: Final = 60.0
 """Seconds. Agents do not remove a critical service sooner."""
+UNKNOWN_SERVICE: Final = "Unknown service"
 UNKNOWN_CHECK: Final = ("does not have associated TTL", "Unknown check")
 """Phrases of the 500 with which Consul 1.8 answers for a check that it does not have."""
 
@@ -133,9 +134,7 @@ class KeptRegistration:
         if not self._may_exist:
             return
         try:
-            yield from write("PUT", f"/v1/agent/service/deregister/{self._id}", timeout=TIMEOUT)
-        except NotFound:
-            return
+            yield from _deregister(self._id, timeout=TIMEOUT)
         except ClientError as error:
             log("warning", "deregistration of %s failed: %s", self._id, error)
 
@@ -202,10 +201,8 @@ class Agent(API[Mode]):
 
     @operation
     def deregister(self, service_id: str) -> Steps[None]:
-        """Remove a service and its checks."""
-        yield from write(
-            "PUT", f"/v1/agent/service/deregister/{required(service_id, 'service_id')}"
-        )
+        """Remove a service and its checks, if the agent has it."""
+        yield from _deregister(required(service_id, "service_id"))
 
     @operation
     def maintenance(self, service_id: str, *, enable: bool, reason: str = "") -> Steps[None]:
@@ -218,3 +215,14 @@ class Agent(API[Mode]):
         """Set the status of a TTL check."""
         path = f"/v1/agent/check/update/{required(check_id, 'check_id')}"
         yield from write("PUT", path, body={"Status": status, "Output": output})
+
+
+def _deregister(service_id: str, timeout: float | None = None) -> Steps[None]:
+    """An unknown ID is no error, whether the agent answers 200, 404 or, with ACLs, 500."""
+    try:
+        yield from write("PUT", f"/v1/agent/service/deregister/{service_id}", timeout=timeout)
+    except NotFound:
+        return
+    except Refused as error:
+        if UNKNOWN_SERVICE not in error.body:
+            raise
