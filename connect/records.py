@@ -16,6 +16,12 @@ GoDuration = NewType("GoDuration", str)
 Uint32 = NewType("Uint32", int)
 """An unsigned 32-bit integer; decoders recognize this type."""
 
+DefaultName = NewType("DefaultName", str)
+"""A partition or namespace that is ``default`` if it was written, and otherwise empty. It means
+nothing, and is only read back; decoders recognize this type."""
+
+UNNAMED: Final = DefaultName("")
+
 _ACRONYMS: Final = {
     "id": "ID", "ttl": "TTL", "http": "HTTP", "tcp": "TCP", "udp": "UDP", "tls": "TLS",
     "grpc": "GRPC", "dns": "DNS", "ns": "NS", "ip": "IP", "ca": "CA", "sni": "SNI", "wan": "WAN",

@@ -14,7 +14,16 @@ import msgspec
 from typing_extensions import override
 
 from lictor.connect.intentions.jwt_config import JWTProvider
-from lictor.connect.records import Entry, Expose, GoDuration, MeshGateway, Record, Uint32
+from lictor.connect.records import (
+    UNNAMED,
+    DefaultName,
+    Entry,
+    Expose,
+    GoDuration,
+    MeshGateway,
+    Record,
+    Uint32,
+)
 
 from .gateway_entries import (
     APIGateway,
@@ -80,6 +89,7 @@ class UpstreamSettings(Record, frozen=True, kw_only=True):
     balance_outbound_connections: str = ""
     envoy_listener_json: str = msgspec.field(name="EnvoyListenerJSON", default="")
     envoy_cluster_json: str = msgspec.field(name="EnvoyClusterJSON", default="")
+    partition: DefaultName = UNNAMED
 
 
 class UpstreamConfig(Record, frozen=True, kw_only=True):
@@ -256,6 +266,8 @@ class IngressService(Record, frozen=True, kw_only=True):
     max_concurrent_requests: int = 0
     passive_health_check: PassiveHealthCheck | None = None
     tls: ServiceTLS | None = None
+    namespace: DefaultName = UNNAMED
+    partition: DefaultName = UNNAMED
 
     @property
     def sds(self) -> SDSConfig | None:
@@ -318,6 +330,8 @@ class LinkedService(Record, frozen=True, kw_only=True):
     key_file: str = ""
     sni: str = ""
     disable_auto_host_rewrite: bool = False
+    namespace: DefaultName = UNNAMED
+    partition: DefaultName = UNNAMED
 
 
 class TerminatingGateway(Entry, frozen=True, kw_only=True, tag="terminating-gateway"):

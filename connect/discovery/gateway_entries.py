@@ -11,7 +11,7 @@ import msgspec
 from typing_extensions import override
 
 from lictor.connect.intentions.jwt_config import JWTRequirement
-from lictor.connect.records import Entry, GoDuration, Record, Uint32
+from lictor.connect.records import UNNAMED, DefaultName, Entry, GoDuration, Record, Uint32
 
 from .traffic_entries import HeaderModifiers
 
@@ -30,6 +30,8 @@ class ResourceReference(Record, frozen=True, kw_only=True):
     kind: str
     name: str
     section_name: str = ""
+    namespace: DefaultName = UNNAMED
+    partition: DefaultName = UNNAMED
 
 
 class Condition(Record, frozen=True, kw_only=True):
@@ -105,6 +107,11 @@ class APIGateway(Entry, frozen=True, kw_only=True, tag="api-gateway"):
     meta: dict[str, str] | None = None
     create_index: int
     modify_index: int
+    empty_lists: tuple[str, ...] = ()
+    """The paths of the lists that were written as ``[]``, such as ``Rules[0].Matches``.
+
+    It is stored, but clients neither write nor read it: they read those lists.
+    """
 
     @property
     def requirements(self) -> list[JWTRequirement]:
@@ -233,6 +240,8 @@ class HTTPService(Record, frozen=True, kw_only=True):
     weight: int
     filters: HTTPFilters = HTTPFilters()
     response_filters: HTTPResponseFilters = HTTPResponseFilters()
+    namespace: DefaultName = UNNAMED
+    partition: DefaultName = UNNAMED
 
 
 class HTTPRule(Record, frozen=True, kw_only=True):
@@ -255,6 +264,8 @@ class HTTPRoute(Entry, frozen=True, kw_only=True, tag="http-route"):
     meta: dict[str, str] | None = None
     create_index: int
     modify_index: int
+    empty_lists: tuple[str, ...] = ()
+    """As in :class:`APIGateway`."""
 
     @property
     def service_names(self) -> tuple[str, ...]:
@@ -271,6 +282,8 @@ class TCPService(Record, frozen=True, kw_only=True):
     """The destination of a TCP route."""
 
     name: str
+    namespace: DefaultName = UNNAMED
+    partition: DefaultName = UNNAMED
 
 
 class TCPRoute(Entry, frozen=True, kw_only=True, tag="tcp-route"):
@@ -283,6 +296,8 @@ class TCPRoute(Entry, frozen=True, kw_only=True, tag="tcp-route"):
     meta: dict[str, str] | None = None
     create_index: int
     modify_index: int
+    empty_lists: tuple[str, ...] = ()
+    """As in :class:`APIGateway`."""
 
     @property
     def service_names(self) -> tuple[str, ...]:

@@ -8,7 +8,7 @@ from __future__ import annotations
 import msgspec
 from typing_extensions import override
 
-from lictor.connect.records import Entry, GoDuration, Record, Uint32
+from lictor.connect.records import UNNAMED, DefaultName, Entry, GoDuration, Record, Uint32
 
 
 class HeaderModifiers(Record, frozen=True, kw_only=True):
@@ -108,6 +108,7 @@ class RouteDestination(Record, frozen=True, kw_only=True):
     response_headers: HeaderModifiers | None = None
     mirror: Mirror | None = None
     fault: Fault | None = None
+    partition: DefaultName = UNNAMED
 
 
 class Route(Record, frozen=True, kw_only=True):
@@ -146,6 +147,7 @@ class Split(Record, frozen=True, kw_only=True):
     namespace: str = ""
     request_headers: HeaderModifiers | None = None
     response_headers: HeaderModifiers | None = None
+    partition: DefaultName = UNNAMED
 
 
 class ServiceSplitter(Entry, frozen=True, kw_only=True, tag="service-splitter"):
@@ -179,6 +181,7 @@ class Redirect(Record, frozen=True, kw_only=True):
     service_subset: str = ""
     namespace: str = ""
     datacenter: str = ""
+    partition: DefaultName = UNNAMED
 
 
 class FailoverTarget(Record, frozen=True, kw_only=True):
@@ -188,6 +191,7 @@ class FailoverTarget(Record, frozen=True, kw_only=True):
     service_subset: str = ""
     namespace: str = ""
     datacenter: str = ""
+    partition: DefaultName = UNNAMED
 
 
 class FailoverPolicy(Record, frozen=True, kw_only=True):

@@ -16,7 +16,7 @@ from typing import Any, Final, TypeVar
 
 from msgspec.structs import FieldInfo
 
-from lictor.connect.records import GoDuration, Uint32
+from lictor.connect.records import DefaultName, GoDuration, Uint32
 from lictor.registry.errors import InvalidRequest
 
 from . import unsupported
@@ -46,11 +46,13 @@ def decode(
     *,
     ignored: frozenset[str] = frozenset(),
     strict: bool = True,
+    empty_lists: list[str] | None = None,
 ) -> T:
     """Converts ``document`` to ``type_``, a msgspec struct.
 
     The top-level keys in ``ignored`` (lower case, no underscores) are skipped. So are unknown keys,
-    unless ``strict`` or they ask for a feature in :mod:`.unsupported`.
+    unless ``strict`` or they ask for a feature in :mod:`.unsupported`. The paths of the lists
+    that are given as ``[]`` are appended to ``empty_lists``.
 
     Raises:
         Undecodable: values have the wrong type, or keys are unknown; all of them are listed.
@@ -61,6 +63,8 @@ def decode(
         raise Undecodable(decode_errors(decoder.mismatches))
     if decoder.unknown:
         raise Undecodable(multierror(decoder.unknown))
+    if empty_lists is not None:
+        empty_lists += decoder.empty_lists
     return typing.cast("T", result)
 
 
@@ -81,6 +85,7 @@ class _Decoder:
         self._strict = strict
         self.mismatches: list[str] = []
         self.unknown: list[str] = []
+        self.empty_lists: list[str] = []
 
     def struct(
         self, value: Any, type_: type[Any], path: str, ignored: frozenset[str] = frozenset()
@@ -96,6 +101,11 @@ class _Decoder:
             if _plain(key) in ignored:
                 continue
             field = known.get(_plain(key))
+            if field is not None and field.type is DefaultName:
+                if _unwrapped(part) == "default":
+                    found[field.name] = "default"
+                    continue
+                field = None  # any other value asks for the feature, or for nothing
             if field is None or field.name in found:
                 field_path = f"{path}.{key}" if path else key
                 message = f'invalid config key "{field_path}"'
@@ -136,6 +146,8 @@ class _Decoder:
         return None
 
     def _list(self, value: Any, item: Any, path: str) -> tuple[Any, ...]:
+        if value == []:
+            self.empty_lists.append(path)
         items = value if isinstance(value, list) else [] if value == {} else [value]
         return tuple(self._item(part, item, f"{path}[{at}]") for at, part in enumerate(items))
 

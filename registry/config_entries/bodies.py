@@ -8,7 +8,7 @@ import msgspec
 
 from lictor.connect.intentions.jwt_config import JWTRequirement
 from lictor.connect.intentions.permissions import Permission
-from lictor.connect.records import Record
+from lictor.connect.records import UNNAMED, DefaultName, Record
 
 
 class SourceBody(Record, frozen=True, kw_only=True):
@@ -25,6 +25,7 @@ class SourceBody(Record, frozen=True, kw_only=True):
     legacy_meta: dict[str, str] | None
     legacy_create_time: Any
     legacy_update_time: Any
+    partition: DefaultName = UNNAMED
 
 
 class IntentionsBody(Record, frozen=True, kw_only=True):

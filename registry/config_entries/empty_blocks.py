@@ -22,6 +22,7 @@ from lictor.connect.intentions.jwt_config import (
 )
 from lictor.connect.intentions.permissions import Permission
 
+from .as_written import bare
 from .bodies import IntentionsBody
 
 T = TypeVar("T")
@@ -76,7 +77,7 @@ def _pruned(value: Any) -> Any:
     changes = {name: new for name, old in fields.items() if (new := _pruned(old)) is not old}
     value = msgspec.structs.replace(value, **changes) if changes else value
     names = UNSET_IF_EMPTY[type(value)](value) if type(value) in UNSET_IF_EMPTY else ()
-    empty = [name for name in names if (block := getattr(value, name)) and _is_empty(block)]
+    empty = [name for name in names if (block := getattr(value, name)) and _is_empty(bare(block))]
     return msgspec.structs.replace(value, **dict.fromkeys(empty)) if empty else value
 
 

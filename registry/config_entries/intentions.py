@@ -74,15 +74,15 @@ def _source(at: int, source: SourceBody, destination: str) -> SourceIntention:
     permissions = check_permissions(
         source.permissions, action=source.action, destination=destination, where=where
     )
-    namespace = "" if source.namespace == DEFAULT_NS else source.namespace
     return SourceIntention(
         name=source.name,
-        namespace=namespace,
+        namespace=source.namespace,
         action=source.action,
-        precedence=precedence(source.name, destination, source_ns=namespace or DEFAULT_NS),
+        precedence=precedence(source.name, destination, source_ns=source.namespace or DEFAULT_NS),
         type=CONSUL,
         description=source.description,
         permissions=permissions,
+        partition=source.partition,
     )
 
 

@@ -24,6 +24,7 @@ from lictor.connect.discovery.traffic_entries import (
 from lictor.registry.errors import Refused
 from lictor.registry.filter import HEALTH_FIELDS, compile_filter
 
+from .as_written import bare
 from .kind import SERVICE_READ, Kind
 from .problems import MAX_UINT32, refuse, refuse_first
 
@@ -130,7 +131,7 @@ def _resolver_problems(entry: ServiceResolver) -> Iterator[str]:
                 " Service, ServiceSubset, Namespace, or Datacenters"
             )
         for at, target in enumerate(failover.targets):
-            if target == FailoverTarget():
+            if bare(target) == FailoverTarget():
                 yield f"{name}.Targets[{at}]: a target must not be empty"
             subset_name = target.service_subset
             if (

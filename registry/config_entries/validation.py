@@ -12,7 +12,7 @@ from typing import Any, Final
 import msgspec
 
 from lictor.connect.discovery.config_entries import INTENTIONS, AnyEntry
-from lictor.connect.discovery.gateway_entries import HTTPRoute, TCPRoute
+from lictor.connect.discovery.gateway_entries import APIGateway, HTTPRoute, TCPRoute
 from lictor.connect.discovery.traffic_entries import ServiceSplitter
 from lictor.registry.compat.error_text import multierror
 from lictor.registry.compat.mapstructure import decode
@@ -60,8 +60,14 @@ def decode_entry(kind: str, document: Mapping[str, Any]) -> AnyEntry | Intention
         raise InvalidRequest(f"invalid config entry kind: {kind}")
     type_ = KINDS[kind].body
     ignored = INDEXES | {"status"} if "status" in type_.__struct_fields__ else INDEXES
-    entry: AnyEntry | IntentionsBody = decode(document, type_, ignored=ignored)
-    return entry
+    empty: list[str] = []
+    entry: AnyEntry | IntentionsBody = decode(document, type_, ignored=ignored, empty_lists=empty)
+    if not isinstance(entry, APIGateway | HTTPRoute | TCPRoute):
+        return entry
+    if entry.empty_lists or "EmptyLists" in empty:
+        raise InvalidRequest(multierror(['invalid config key "EmptyLists"']))
+    kept = (path for path in empty if not path.endswith("JWT.Providers"))  # that block is dropped
+    return msgspec.structs.replace(entry, empty_lists=tuple(sorted(kept)))
 
 
 def read_entry(kind: str, document: Mapping[str, Any]) -> AnyConfigEntry:

@@ -312,6 +312,9 @@ class SetConfigEntry(Command, frozen=True, tag="entry-set"):
     """In place of ``cas``, from a secondary: the entry must be as it was at this index."""
     restores: bool = False
     """Whether it is a past revision, whose inherited protocol or age as a route is to be kept."""
+    as_written: bool = False
+    """Whether it counts as a change if only the parts that mean nothing differ. It does not while
+    a server lacks them, or the servers' modify indexes would differ."""
 
 
 class DeleteConfigEntry(Command, frozen=True, tag="entry-delete"):
@@ -331,6 +334,8 @@ class SetServiceIntentions(Command, frozen=True, tag="intentions-set"):
     unchanged_since: int = 0
     restores: bool = False
     """Whether it is a past revision, whose IDs and other legacy fields are to be kept."""
+    as_written: bool = False
+    """As in :class:`SetConfigEntry`."""
 
 
 class TakeSerial(Command, frozen=True, tag="ca-serial"):

@@ -25,7 +25,7 @@ class Additions(msgspec.Struct, frozen=True):
     fields: Mapping[str, tuple[str, ...]] = {}
     """By class, the fields that a caller sets on purpose. Setting one is refused."""
     optional_fields: Mapping[str, tuple[str, ...]] = {}
-    """By class, the fields that agents fill in unasked. These are left out."""
+    """By class, the fields that agents fill in unasked or that mean nothing. They are left out."""
     values: Mapping[str, tuple[tuple[str, str], ...]] = {}
     """By class, the new values of older fields, each after its field's name. They are refused."""
 
@@ -114,6 +114,27 @@ ADDITIONS: Final[dict[int, Additions]] = {
             "Retention": ("fair", "exclude", "warn_below"),
         },
         optional_fields={"SetServiceIntentions": ("restores",)},
+    ),
+    9: Additions(
+        rpc_version=11,
+        optional_fields={
+            "APIGateway": ("empty_lists",),
+            "FailoverTarget": ("partition",),
+            "HTTPRoute": ("empty_lists",),
+            "HTTPService": ("namespace", "partition"),
+            "IngressService": ("namespace", "partition"),
+            "LinkedService": ("namespace", "partition"),
+            "Redirect": ("partition",),
+            "ResourceReference": ("namespace", "partition"),
+            "RouteDestination": ("partition",),
+            "SetConfigEntry": ("as_written",),
+            "SetServiceIntentions": ("as_written",),
+            "SourceIntention": ("partition",),
+            "Split": ("partition",),
+            "TCPRoute": ("empty_lists",),
+            "TCPService": ("namespace", "partition"),
+            "UpstreamSettings": ("partition",),
+        },
     ),
 }
 """By format version. Versions 1 and 2 have the same commands."""

@@ -24,11 +24,11 @@ from lictor.connect.discovery.config_entries import TransparentProxy as Transpar
 from lictor.connect.intentions.jwt_config import JWTRequirement
 from lictor.connect.intentions.match import DEFAULT_NS
 from lictor.connect.intentions.permissions import Permission
+from lictor.connect.records import UNNAMED, DefaultName, ProxyFields, ServiceFields, UpstreamFields
 from lictor.connect.records import Expose as Expose
 from lictor.connect.records import ExposePath as ExposePath
 from lictor.connect.records import Locality as Locality
 from lictor.connect.records import MeshGateway as MeshGateway
-from lictor.connect.records import ProxyFields, ServiceFields, UpstreamFields
 from lictor.connect.records import Record as Record
 from lictor.connect.records import go_name as go_name
 from lictor.registry.membership.coordinates import Coordinate
@@ -327,7 +327,7 @@ class SourceIntention(Record, frozen=True, kw_only=True):
 
     name: str
     namespace: str = ""
-    """Empty for the default namespace; ``ns`` resolves it."""
+    """Empty for the default namespace, unless an entry named it; ``ns`` resolves it."""
     action: str = ""
     """``allow`` or ``deny``; empty when ``permissions`` decide."""
     precedence: int
@@ -339,6 +339,7 @@ class SourceIntention(Record, frozen=True, kw_only=True):
     legacy_create_time: int = 0
     """Nanoseconds since the Unix epoch; 0 if not created through the legacy API by ID."""
     legacy_update_time: int = 0
+    partition: DefaultName = UNNAMED
 
     @property
     def ns(self) -> str:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import cache
-from typing import Final
+from typing import Final, TypeVar
 
 from msgspec.structs import replace
 
@@ -17,6 +17,7 @@ from lictor.connect.discovery.config_entries import (
     links,
 )
 from lictor.connect.discovery.gateway_entries import API_GATEWAY
+from lictor.registry.config_entries.as_written import bare
 from lictor.registry.errors import Refused
 from lictor.registry.limits.budget import metered
 from lictor.registry.model.commands import (
@@ -35,6 +36,8 @@ from .permissions.in_flight import Claim, InFlight
 from .route_age import put_as_youngest, put_with_age
 from .store import State, Transaction
 from .view import View
+
+E = TypeVar("E", bound=AnyConfigEntry)
 
 ROUTED = frozenset(
     {"proxy-defaults", "service-defaults", "service-resolver", "service-router", "service-splitter"}
@@ -98,6 +101,8 @@ def set_entry(tx: Transaction, command: SetConfigEntry) -> bool:
         and not command.restores
     ):
         entry = _with_same_protocol(entry, old)
+    if not command.as_written:
+        entry = _as_before(entry, old)
     check_name(tx, key[0], entry.name)
     jwt_providers.check_references(tx, entry)
     (put_with_age if command.restores else put_as_youngest)(tx, tx.state.config_entries, entry)
@@ -111,6 +116,14 @@ def _with_same_protocol(entry: ServiceDefaults, old: ServiceDefaults) -> Service
     if entry.protocol or old.protocol:
         return entry
     return replace(entry, inherits_protocol=old.inherits_protocol)
+
+
+def _as_before(entry: E, old: E | None) -> E:
+    """``old``, if a server without the parts that mean nothing finds ``entry`` unchanged."""
+    if old is None:
+        return entry
+    same = replace(old, create_index=entry.create_index, modify_index=entry.modify_index)
+    return same if same == entry or bare(same) == entry else entry
 
 
 @_entry_write
@@ -161,13 +174,14 @@ def set_intentions(tx: Transaction, command: SetServiceIntentions) -> bool:
     jwt_providers.check_references(tx, entry)
     if command.restores:
         _check_ids(tx.state, entry, old)
-        tx.put(tx.state.intentions, entry)
-        return True
-    known = {(rule.ns.lower(), rule.name.lower()): rule for rule in old.sources} if old else {}
-    sources = tuple(
-        _succeed(known.get((rule.ns.lower(), rule.name.lower())), rule) for rule in entry.sources
-    )
-    tx.put(tx.state.intentions, replace(entry, sources=sources))
+    else:
+        known = {(rule.ns.lower(), rule.name.lower()): rule for rule in old.sources} if old else {}
+        sources = tuple(
+            _succeed(known.get((rule.ns.lower(), rule.name.lower())), rule)
+            for rule in entry.sources
+        )
+        entry = replace(entry, sources=sources)
+    tx.put(tx.state.intentions, entry if command.as_written else _as_before(entry, old))
     return True
 
 

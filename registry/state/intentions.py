@@ -110,7 +110,8 @@ def _write(
         if _is_of(old, source.name, source.ns):
             if only_new:
                 raise Refused(_duplicate(entry, old))
-            sources[position] = source
+            # an older server, which has no partition, may find the intention unchanged
+            sources[position] = msgspec.structs.replace(source, partition=old.partition)
             break
     else:
         sources.append(source)

@@ -46,3 +46,30 @@ async def test_an_upgrade_leaves_what_the_older_servers_have_usable(cluster, mon
     written = await cluster.request("s0", "PUT", "/v1/config", NEW)
     assert written == (200, b"true")
     assert (await cluster.get("s0", "/v1/lictor/history"))["Enabled"]
+
+
+@simulated()
+async def test_a_partition_is_accepted_and_read_back_once_every_datacenter_can(
+    cluster, monkeypatch
+):
+    redirect = {"Service": "b", "Partition": "default"}
+    entry = {"Kind": "service-resolver", "Name": "a", "Redirect": redirect}
+
+    async def has(name, expected):
+        found = await cluster.get(name, "/v1/config/service-resolver")
+        return [each["Redirect"] for each in found] == [expected]
+
+    with monkeypatch.context() as patch:
+        patch.setattr(tags, "FORMAT_VERSION", 8)
+        await cluster.form(1, primary_datacenter="dc1")
+        await cluster.add_datacenter()
+    await cluster.call("s0", "PUT", "/v1/config", entry)
+    await eventually(lambda: has("far", {"Service": "b"}))
+    await cluster.restart("s0")
+    await eventually(lambda: cluster.writes("s0"))
+    await cluster.call("s0", "PUT", "/v1/config", entry)
+    await asyncio.sleep(60)
+    assert await has("s0", redirect)
+    assert await has("far", {"Service": "b"})
+    await cluster.restart("far")
+    await eventually(lambda: has("far", redirect))

@@ -6,7 +6,19 @@ Terraform compares Go structs, in which an absent, an empty and a zero value may
 from datetime import datetime
 from ipaddress import ip_address
 
+import pytest
+from msgspec.structs import replace
+from support.catalog import Log
 from support.newer_api import NODE, ROOT, as_user
+
+from lictor.cli.api.apply.changes import entry_item
+from lictor.registry.config_entries.as_written import bare
+from lictor.registry.config_entries.validation import read_entry
+from lictor.registry.errors import InvalidRequest, Refused
+from lictor.registry.model.apply import entry_write
+from lictor.registry.model.commands import SetIntention
+from lictor.registry.model.format_version import for_version
+from lictor.registry.model.questions import ReadConfigEntry
 
 HTTP = {"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}}
 KEYS = {"Local": {"Filename": "/keys"}}
@@ -31,7 +43,41 @@ def balancer(policy, **fields):
     return {"LoadBalancer": {"Policy": policy, **fields}}
 
 
+def references(**named):
+    """Every kind with references, in which they have the fields ``named``."""
+    to = {"Service": "b", **named}
+    service = {"Name": "b", **named}
+    parents = [{"Kind": "api-gateway", "Name": "g", **named}]
+    certificate = {"Kind": "inline-certificate", "Name": "c", **named}
+    ingress = {"Port": 1, "Protocol": "http", "Services": [{**service, "Hosts": None}]}
+    return [
+        ("service-router", {"Routes": [{"Destination": to}]}),
+        ("service-splitter", {"Splits": [{"Weight": 100, **to}]}),
+        ("service-resolver", {"Redirect": to}),
+        ("service-resolver", {"Failover": {"*": {"Targets": [to]}}}),
+        ("service-defaults", {"UpstreamConfig": {"Overrides": [service], "Defaults": named}}),
+        ("service-intentions", {"Sources": [{**SOURCE, "Action": "allow", **named}]}),
+        ("ingress-gateway", {"Listeners": [ingress]}),
+        ("terminating-gateway", {"Services": [service]}),
+        ("api-gateway", {"Listeners": [{**LISTENER, "TLS": {"Certificates": [certificate]}}]}),
+        ("http-route", {"Parents": parents, "Rules": [{"Services": [{**service, "Weight": 1}]}]}),
+        ("tcp-route", {"Parents": parents, "Services": [service]}),
+    ]
+
+
+IN_PARTITION = references(Partition="default")
+EMPTY_RULE = {"Matches": [{"Query": []}], "Services": [], "Filters": {"Headers": []}}
+EMPTY_LISTS = [
+    ("http-route", {"Parents": [], "Rules": [], "Hostnames": []}),
+    ("http-route", {"Parents": None, "Rules": [{}, EMPTY_RULE]}),
+    ("tcp-route", {"Parents": None, "Services": []}),
+    ("api-gateway", {"Listeners": [{**LISTENER, "TLS": {"Certificates": []}}]}),
+]
 UNCHANGED = [
+    *references(),
+    *IN_PARTITION,
+    *references(Namespace="default"),
+    *EMPTY_LISTS,
     ("service-router", {"Routes": [GET]}),
     ("service-defaults", {"TransparentProxy": {}, "UpstreamConfig": {"Defaults": {"Limits": {}}}}),
     ("service-resolver", balancer("ring_hash", RingHashConfig={}, HashPolicies=[BY_COOKIE])),
@@ -49,6 +95,12 @@ CHANGED = [
         {"Defaults": {"MaxConnections": 9}},
         {"Defaults": {"MaxConnections": 9, "MaxPendingRequests": 0, "MaxConcurrentRequests": 0}},
     ),
+    (
+        "service-defaults",
+        {"Destination": EXTERNAL, "UpstreamConfig": {"Defaults": {"Partition": "default"}}},
+        {"UpstreamConfig": ...},
+    ),
+    ("tcp-route", {"Services": [{"Name": "b", "Partition": ""}]}, {"Services": [{"Name": "b"}]}),
     ("ingress-gateway", {}, {"Defaults": ...}),
     ("mesh", {"HTTP": {"SanitizeXForwardedClientCert": False}}, {"HTTP": {}, "TLS": ...}),
     (
@@ -111,6 +163,9 @@ async def test_entries_read_back_alone_and_in_lists(user):
         found = await user.get(f"/config/{kind}/{name}")
         assert {field: found.get(field, ...) for field in read} == read, kind
         assert found in await user.get(f"/config/{kind}")
+        assert "EmptyLists" not in str(
+            [found, await user.get(f"/lictor/history/config/{kind}/{name}")]
+        )
         assert kind == "service-intentions" or found in await user.get("/config/")
         await user.put("/config", found)
         await user.ask("DELETE", f"/config/{kind}/{name}")
@@ -118,8 +173,71 @@ async def test_entries_read_back_alone_and_in_lists(user):
 
 @as_user()
 async def test_our_own_programs_read_a_route_with_its_empty_lists(user):
-    await user.entry("http-route", "r")
-    assert (await user.get("/config/http-route/r?durations=text"))["Rules"] == []
+    await user.entry("http-route", "r", Hostnames=[])
+    found = await user.get("/config/http-route/r?durations=text")
+    assert found["Rules"] == []
+    await user.put("/config", found)
+
+
+@as_user()
+async def test_a_partition_comes_and_goes_with_a_write_and_changes_no_setting(user):
+    await user.put("/config", HTTP)
+    await user.proxy("x", "b")
+    for (kind, plain), (_, named) in zip(references(), IN_PARTITION, strict=True):
+        merged = []
+        for written in (plain, named, plain):
+            await user.entry(kind, "x", **written)
+            assert written.items() <= (await user.get(f"/config/{kind}/x")).items()
+            (proxy,) = await user.get("/catalog/service/x-proxy?merge-central-config")
+            merged.append(proxy["ServiceProxy"])
+        assert merged[0] == merged[1]
+        await user.ask("DELETE", f"/config/{kind}/x")
+
+
+@pytest.mark.parametrize(("kind", "written"), references(Partition="other"))
+def test_another_partition_is_refused(kind, written):
+    with pytest.raises(InvalidRequest, match="admin partitions"):
+        read_entry(kind, {"Name": "x", **written})
+
+
+@pytest.mark.parametrize(
+    ("kind", "written"),
+    [
+        ("service-resolver", {"Failover": {"*": {"Targets": [{"Partition": "default"}]}}}),
+        ("tcp-route", {"Services": [{"Name": "b", "Namespace": "other"}]}),
+        ("tcp-route", {"EmptyLists": ["Parents"]}),
+    ],
+)
+def test_what_is_read_back_makes_no_entry_valid(kind, written):
+    with pytest.raises((InvalidRequest, Refused)):
+        read_entry(kind, {"Name": "x", **written})
+
+
+def test_plan_sees_no_change_in_what_is_only_read_back():
+    def contents(entries):
+        return [entry_item({"Kind": kind, "Name": "x", **it}).content for kind, it in entries]
+
+    assert contents(IN_PARTITION) == contents(references())
+    assert contents(references(Namespace="default")[5:]) == contents(references()[5:])
+    assert contents(EMPTY_LISTS[:1]) == contents([("http-route", {})])
+
+
+@pytest.mark.parametrize(("kind", "written"), [*IN_PARTITION, *EMPTY_LISTS])
+def test_servers_with_and_without_these_fields_agree_on_the_modify_index(kind, written):
+    """As after a snapshot with them is restored beside an older server."""
+    write = replace(entry_write(read_entry(kind, {"Name": "x", **written})), as_written=True)
+    older = for_version(write, 8)
+    assert older.entry == bare(write.entry) != write.entry
+    indexes = []
+    for first in (write, older):
+        log = Log()
+        log.commit(entry_write(read_entry("proxy-defaults", {"Config": HTTP["Config"]})))
+        log.commit(first)
+        log.commit(older)
+        if kind == "service-intentions":
+            log.commit(SetIntention("x", older.entry.sources[0]))
+        indexes.append(log.value(ReadConfigEntry(kind, "x")).modify_index)
+    assert indexes[0] == indexes[1]
 
 
 @as_user()

@@ -11,6 +11,7 @@ import msgspec
 
 from lictor.cli.console.formats import to_json
 from lictor.connect.discovery.config_entries import INTENTIONS
+from lictor.registry.config_entries.as_written import meaning_of
 from lictor.registry.config_entries.validation import kind_of, read_entry
 from lictor.registry.model.apply import KV
 
@@ -44,7 +45,7 @@ def entry_item(document: object) -> Item:
         ValueError: it is not an object.
     """
     kind, rest = kind_of(written := msgspec.convert(document, dict[str, Any]))
-    entry = read_entry(kind, rest)
+    entry = meaning_of(read_entry(kind, rest))
     fields = _without_empty(msgspec.to_builtins(entry))
     for source in fields.get("Sources", ()):
         source.pop("Precedence", None)

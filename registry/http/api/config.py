@@ -115,8 +115,8 @@ def _write_command(request: Request) -> AnyCommand:
             raise
         refuse_namespace(request.query, request.headers)
         if isinstance(entry, ServiceIntentions):
-            return SetServiceIntentions(entry, _cas(request))
-        return SetConfigEntry(entry, _cas(request))
+            return SetServiceIntentions(entry, _cas(request), as_written=True)
+        return SetConfigEntry(entry, _cas(request), as_written=True)
 
 
 @route(

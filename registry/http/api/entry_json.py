@@ -6,13 +6,21 @@ an empty one, and a missing number is a nil pointer. :mod:`.entry_durations` has
 
 from __future__ import annotations
 
+import re
 from typing import Any, Final
 
 import msgspec
 from msgspec.structs import replace
 
 from lictor.connect.discovery.config_entries import INTENTIONS, KIND_OF, IngressGateway
-from lictor.connect.discovery.gateway_entries import HTTP_ROUTE, TCP_ROUTE, HTTPRoute, TCPRoute
+from lictor.connect.discovery.gateway_entries import (
+    API_GATEWAY,
+    HTTP_ROUTE,
+    TCP_ROUTE,
+    APIGateway,
+    HTTPRoute,
+    TCPRoute,
+)
 from lictor.connect.discovery.traffic_entries import ServiceResolver
 from lictor.connect.records import GoDuration
 from lictor.registry.compat.encoding import encode_json
@@ -22,10 +30,12 @@ from lictor.registry.model.records import AnyConfigEntry, ServiceIntentions
 from .intentions.responses import go_time
 
 RESHAPED: Final = frozenset(
-    {KIND_OF[ServiceResolver], KIND_OF[IngressGateway], HTTP_ROUTE, TCP_ROUTE, INTENTIONS}
+    {KIND_OF[ServiceResolver], KIND_OF[IngressGateway], INTENTIONS}
+    | {API_GATEWAY, HTTP_ROUTE, TCP_ROUTE}
 )
 """The kinds that :func:`printed` may change."""
 
+ALWAYS_PRINTED: Final = ("parents", "rules", "services")
 NO_LIMITS: Final = {"MaxConnections": 0, "MaxPendingRequests": 0, "MaxConcurrentRequests": 0}
 
 
@@ -40,12 +50,26 @@ def printed(entry: AnyConfigEntry, *, for_lictor: bool) -> object:
             return replace(entry, sources=tuple(map(_with_times, metered(entry.sources))))
         case IngressGateway() if entry.defaults is not None:
             return replace(entry, defaults=NO_LIMITS | msgspec.to_builtins(entry.defaults))
-        case HTTPRoute() if not for_lictor:
-            return replace(entry, parents=entry.parents or None, rules=entry.rules or None)
-        case TCPRoute() if not for_lictor:
-            return replace(entry, parents=entry.parents or None, services=entry.services or None)
+        case APIGateway() | HTTPRoute() | TCPRoute():
+            return replace(entry, empty_lists=()) if for_lictor else _with_lists(entry)
         case _:
             return entry
+
+
+def _with_lists(entry: APIGateway | HTTPRoute | TCPRoute) -> object:
+    """``entry`` with ``[]`` for the lists that were written so, and null for other empty ones."""
+    missing = {name: None for name in ALWAYS_PRINTED if getattr(entry, name, None) == ()}
+    shown = replace(entry, empty_lists=(), **missing)
+    if not entry.empty_lists:
+        return shown
+    document = msgspec.json.decode(encode_json(shown))
+    for path in metered(entry.empty_lists):
+        *outer, name = re.findall(r"\w+", path)
+        block = document
+        for step in outer:
+            block = block[int(step)] if step.isdigit() else block.setdefault(step, {})
+        block[name] = []
+    return msgspec.Raw(encode_json(document, sort=False))
 
 
 def _with_times(source: Any) -> Any:

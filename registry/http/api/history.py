@@ -142,13 +142,13 @@ async def roll_back_entry(request: Request) -> Reply[bool]:
     if past is None:
         command = DeleteConfigEntry(kind, name, cas)
     elif isinstance(past, ServiceIntentions):
-        command = SetServiceIntentions(past, cas, restores=True)
+        command = SetServiceIntentions(past, cas, restores=True, as_written=True)
     else:
         plain = await request.offload(KINDS[kind].check, as_read(past))  # refuses a hidden key
         await require_permissive_allowed(request, past)
         restores = _needs_restoring(past, (await request.server.read(question)).value)
         command = SetConfigEntry(
-            past if restores else cast("AnyEntry", plain), cas, restores=restores
+            past if restores else cast("AnyEntry", plain), cas, restores=restores, as_written=True
         )
     return Reply.of(cast(bool, await request.server.write(command, request.origin)))
 

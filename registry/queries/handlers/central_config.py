@@ -31,7 +31,7 @@ SERVICE_DEFAULTS_FIELDS: Final = (
 )
 """Fields of ``service-defaults`` that go into a proxy's ``Config``."""
 
-NO_SETTINGS: Final = frozenset({"name", "namespace", "mesh_gateway"})
+NO_SETTINGS: Final = frozenset({"name", "namespace", "partition", "mesh_gateway"})
 """Fields of an upstream's defaults that do not go into its ``Config``."""
 
 

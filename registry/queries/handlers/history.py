@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from lictor.connect.discovery.gateway_entries import APIGateway, HTTPRoute, TCPRoute
 from lictor.registry.compat.encoding import units_of
 from lictor.registry.config_entries.kinds import require_entry_read
 from lictor.registry.errors import NoToken, Refused
@@ -26,7 +27,7 @@ from lictor.registry.model.history import (
     StatusChange,
     timestamp,
 )
-from lictor.registry.model.records import KVEntry
+from lictor.registry.model.records import AnyConfigEntry, KVEntry
 from lictor.registry.queries.acl_filter import Caller
 from lictor.registry.queries.declarations import During, Matches, query
 from lictor.registry.queries.past_secrets import shown_entry
@@ -214,7 +215,7 @@ def _revision(
         action=action,
         purged=purged,
         kv=record if is_key else None,
-        entry=None if is_key else as_read(record),
+        entry=None if is_key else _as_revision(record),
     )
 
 
@@ -353,3 +354,10 @@ def _key_events(
 def clamp_limit(limit: int) -> int:
     """The number of rows that a query with this ``limit`` returns at most."""
     return max(1, min(limit, MAX_LIMIT))
+
+
+def _as_revision(entry: AnyConfigEntry) -> AnyConfigEntry:
+    """``entry`` without the fields that are only stored."""
+    if isinstance(entry, APIGateway | HTTPRoute | TCPRoute):
+        return replace(entry, empty_lists=())
+    return as_read(entry)

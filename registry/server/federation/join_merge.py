@@ -9,13 +9,14 @@ from typing import Any, Final, Literal
 import msgspec
 
 from lictor.connect.discovery.gateway_entries import InlineCertificate
+from lictor.registry.config_entries.as_written import bare
 from lictor.registry.model.join import Action, Difference, JoinChoices
 from lictor.registry.state.replicated_changes import Row
 from lictor.registry.state.route_age import put_with_age
 from lictor.registry.state.store import State, Transaction
 from lictor.registry.state.table import plain
 
-NOT_SHOWN: Final = frozenset({"CreateIndex", "ModifyIndex", "SecretID"})
+NOT_SHOWN: Final = frozenset({"CreateIndex", "ModifyIndex", "SecretID", "EmptyLists"})
 
 
 def put(state: State, name: str, record: Any) -> None:
@@ -24,8 +25,8 @@ def put(state: State, name: str, record: Any) -> None:
 
 
 def is_same(ours: Any, theirs: Any) -> bool:
-    """Whether two records are equal, apart from their indexes."""
-    return bool(plain(ours, 0, 0) == plain(theirs, 0, 0))
+    """Whether two records are equal, apart from their indexes and what is only read back."""
+    return bool(bare(plain(ours, 0, 0)) == bare(plain(theirs, 0, 0)))
 
 
 @dataclass

@@ -14,6 +14,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 import msgspec
 
 from lictor.connect.discovery import config_entries, gateway_entries, traffic_entries
+from lictor.connect.records import DefaultName
 from lictor.registry.compat import durations, unsupported
 from lictor.registry.compat.url import quoted
 from lictor.registry.model.prepared_query import QueryTarget
@@ -44,6 +45,10 @@ _REMOVABLE: Final = frozenset(
     }
 )
 """List items and map values that can be removed without changing what the others mean."""
+
+
+_KEEP_PARTITION: Final = frozenset({traffic_entries.RouteDestination, traffic_entries.Split})
+"""Here the partition is as it was written; to other references Consul Enterprise adds one."""
 
 
 class Fitted(NamedTuple):
@@ -104,6 +109,8 @@ def _fields_of(struct: Hashable) -> dict[str, _Field]:
     """The fields of a struct by their lower-cased Go names."""
     found = {}
     for field in msgspec.structs.fields(typing.cast("type[msgspec.Struct]", struct)):
+        if field.type is DefaultName and struct not in _KEEP_PARTITION:
+            continue
         hints = (field.type, *typing.get_args(field.type))  # it may be optional
         is_map = any(typing.get_origin(hint) is dict for hint in hints)
         found[field.encode_name.lower()] = _Field(field.encode_name, _struct_in(field.type), is_map)
