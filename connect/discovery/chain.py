@@ -123,6 +123,8 @@ class Chain(Record, frozen=True, kw_only=True):
     """:attr:`is_default`, for clients of the API."""
     auto_virtual_ips: tuple[str, ...] = msgspec.field(name="AutoVirtualIPs", default=())
     manual_virtual_ips: tuple[str, ...] = msgspec.field(name="ManualVirtualIPs", default=())
+    service_meta: dict[str, str] | None = None
+    """The ``Meta`` of the service's defaults, for clients of the API."""
 
     @property
     def is_default(self) -> bool:

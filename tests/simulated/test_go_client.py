@@ -329,3 +329,78 @@ async def test_the_durations_of_a_jwt_provider_are_numbers_too(user):
     assert await user.get("/config/jwt-provider") == [found]
     found = await user.get("/config/jwt-provider/staff?durations=text")
     assert found["JSONWebKeySet"]["Remote"]["CacheDuration"] == "1m0s"
+
+
+@as_user()
+async def test_a_chain_has_the_meta_of_its_own_defaults(user):
+    await user.entry("service-resolver", "old", Redirect={"Service": "web"})
+    await user.woken(
+        "/discovery-chain/web", user.entry("service-defaults", "web", Meta={"team": "shop"})
+    )
+    for service, meta in (("web", {"team": "shop"}), ("old", ...), ("other", ...)):
+        chain = (await user.get(f"/discovery-chain/{service}"))["Chain"]
+        assert chain.get("ServiceMeta", ...) == meta
+
+
+INDEXES = {"CreateIndex": 0, "ModifyIndex": 0}
+ZERO_NODE = {"ID": "", **NODE, "Datacenter": "", "TaggedAddresses": None}
+ZERO_SERVICE = {
+    "ID": "web", "Service": "web", "Tags": None, "Meta": None, "Port": 0, "Address": "",
+    "Weights": {"Passing": 0, "Warning": 0}, "EnableTagOverride": False,
+}  # fmt: skip
+ZERO_OPERATION = dict.fromkeys(("KV", "Node", "Service", "Check"))
+ZERO_KEY = {"Key": "k", "Value": None, "Flags": 0, "Index": 0, "Session": ""}
+ZERO_QUERY = {
+    "ID": "", "Name": "q", "Session": "", "Token": "", "DNS": {"TTL": ""},
+    "Template": {"Type": "", "Regexp": "", "RemoveEmptyTags": False},
+    "Service": {
+        "Service": "web", "SamenessGroup": "", "Near": "", "IgnoreCheckIDs": None,
+        "Failover": {"NearestN": 0, "Datacenters": None, "Targets": None}, "OnlyPassing": False,
+        "Tags": None, "NodeMeta": None, "ServiceMeta": None, "Connect": False,
+    },
+}  # fmt: skip
+ZERO_ACL = {"ID": "", "Name": "x", "Description": "", "Hash": None, **INDEXES}
+ZERO_PROXY = {
+    "DestinationServiceName": "web", "MeshGateway": {}, "Expose": {},
+    "Upstreams": [{"DestinationName": "db", "LocalBindPort": 2, "MeshGateway": {}}],
+}  # fmt: skip
+# Go sends every field without ``omitempty``, and every struct, also if it is not set.
+ZERO_REQUESTS = [
+    ("PUT", "/catalog/register", {
+        **ZERO_NODE, "NodeMeta": None, "Service": ZERO_SERVICE, "Check": None, "Checks": None,
+        "SkipNodeUpdate": False,
+    }),
+    ("PUT", "/txn", [ZERO_OPERATION | each for each in (
+        {"KV": {"Verb": "get-or-empty", **ZERO_KEY}},
+        {"Node": {"Verb": "set", "Node": {**ZERO_NODE, "Meta": None, **INDEXES}}},
+        {"Service": {"Verb": "set", "Node": "n", "Service": ZERO_SERVICE}},
+    )]),
+    ("PUT", "/catalog/deregister", {"Node": "n", "Datacenter": "", "ServiceID": "", "CheckID": ""}),
+    ("PUT", "/agent/service/register", {
+        "Kind": "connect-proxy", "Name": "p", "Port": 1, "Check": None, "Checks": None,
+        "Proxy": ZERO_PROXY,
+    }),
+    ("PUT", "/session/create", {"ServiceChecks": [], "NodeChecks": [], "LockDelay": "1ms"}),
+    ("POST", "/query", ZERO_QUERY),
+    ("PUT", "/acl/policy", {**ZERO_ACL, "Rules": "", "Datacenters": None}),
+    ("PUT", "/acl/role", ZERO_ACL),
+    ("PUT", "/acl/token", {
+        "AccessorID": "", "SecretID": "", "Description": "", "Local": False,
+        "CreateTime": "0001-01-01T00:00:00Z", "ExpirationTTL": 600 * 10**9, **INDEXES,
+    }),
+    ("PUT", "/connect/ca/configuration", {
+        "Provider": "consul", "Config": {"LeafCertTTL": "48h"}, "State": None,
+        "ForceWithoutCrossSigning": False, **INDEXES,
+    }),
+    ("PUT", "/operator/autopilot/configuration", {
+        "CleanupDeadServers": False, "LastContactThreshold": None, "MaxTrailingLogs": 0,
+        "MinQuorum": 0, "ServerStabilizationTime": None, "RedundancyZoneTag": "",
+        "DisableUpgradeMigration": False, "UpgradeVersionTag": "", **INDEXES,
+    }),
+]  # fmt: skip
+
+
+@as_user()
+async def test_the_zero_values_of_go_structs_are_accepted(user):
+    answers = [(path, *await user.send(method, path, body)) for method, path, body in ZERO_REQUESTS]
+    assert [each for each in answers if each[1] != 200] == []

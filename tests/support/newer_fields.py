@@ -23,7 +23,7 @@ NEWER_FIELDS = (
     ({"ReplicationType"}, {"LastErrorMessage"}),
     ({"NodeName", "Revision", "Server"}, {"PrimaryDatacenter", "BuildDate"}),
     ({"LeafCertTTL", "RotationPeriod"}, {"RootCertTTL"}),
-    ({"StartNode"}, {"Default", "AutoVirtualIPs", "ManualVirtualIPs"}),
+    ({"StartNode"}, {"Default", "AutoVirtualIPs", "ManualVirtualIPs", "ServiceMeta"}),
     ({"Subset", "SNI"}, {"ConnectTimeout"}),
 )
 """The fields by which an object is recognized, and the fields that it has gained."""

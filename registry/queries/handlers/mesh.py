@@ -135,13 +135,15 @@ def list_config_entries(view: View, question: q.ListConfigEntries) -> list[AnyCo
 @query(acl=requires("service", attrgetter("service")))
 def compile_chain(view: View, question: q.CompileChain) -> Chain:
     """The discovery chain of a service."""
-    return mesh_config.chain_of(
+    chain = mesh_config.chain_of(
         view,
         question.service,
         datacenter=question.datacenter,
         overrides=question.overrides,
         home=question.home,
     )
+    defaults = mesh_config.ViewEntries(view).defaults(question.service)
+    return replace(chain, service_meta=defaults.meta) if defaults and defaults.meta else chain
 
 
 def _linked(caller: Caller, question: q.ListGatewayServices, value: list[Any]) -> list[Any]:

@@ -10,6 +10,7 @@ from typing import Any, Final, cast
 
 from lictor.connect.discovery.chain import Chain
 from lictor.connect.intentions.match import WILDCARD, decide
+from lictor.registry.config_entries.as_written import bare
 from lictor.registry.errors import Refused
 from lictor.registry.limits.budget import metered
 from lictor.registry.model.acl import ACLToken
@@ -108,7 +109,7 @@ def _effect(site: Site, kind: Any, subject: str, before: str, after: str) -> Eff
 
 def _chain(site: Site, state: State, service: str) -> Chain | None:
     try:
-        return chain_of(View(state), service, datacenter=site.name)
+        return bare(chain_of(View(state), service, datacenter=site.name))
     except Refused:  # the plan has it as a problem
         return None
 
