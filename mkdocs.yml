@@ -54,6 +54,7 @@ nav:
           - agents.md
           - dns.md
           - queries.md
+          - kubernetes.md
           - plan-apply.md
           - history.md
           - locks.md

@@ -33,6 +33,7 @@ TASKS: Final[dict[str, dict[str, tuple[str, str]]]] = {
         "catalog": ("catalog", "List the datacenters, nodes and services in the catalog"),
         "services": ("services", "Register and deregister services with the agent"),
         "dns": ("dns", "Explain the response to a DNS query"),
+        "sync": ("sync", "Sync services between Kubernetes and the catalog"),
         "maint": ("maint", "Control node or service maintenance mode"),
         "rtt": ("rtt", "Estimate the round trip time between two nodes"),
     },

@@ -6,6 +6,8 @@
 #   Prometheus, promtool                 likewise
 #   Terraform, Docker Compose            from conda-forge, if micromamba is installed
 #
+# With the argument `kubernetes` it fetches only kube-apiserver, kubectl and etcd, from conda-forge.
+#
 # Packages come from the mirror that apt already uses, through a private apt state, and are unpacked in
 # the user's cache: the system is not changed, and root is not needed. Each failure prints one line on
 # stderr; the exit code is 1 if there is no Consul.
@@ -48,6 +50,13 @@ fetch_tools() {
     --channel conda-forge terraform docker-compose
 }
 
+fetch_kubernetes() {
+  local bin=$peers/kubernetes/bin
+  [[ -x $bin/kube-apiserver && -x $bin/kubectl && -x $bin/etcd ]] && return 0
+  timeout 900 micromamba create --yes --quiet --prefix "$peers/kubernetes" --override-channels \
+    --channel conda-forge 'kubernetes-server=1.34' 'kubernetes-client=1.34' etcd
+}
+
 # The first of apt's mirrors that has these fields and a URI that matches $1.
 mirror() {
   apt-get indextargets --no-release-info --format '$(REPO_URI)' 'Created-By: Packages' "${@:2}" |
@@ -71,6 +80,10 @@ fetch_consul() {
 
 attempt() { "$1" >log 2>&1 || { echo "peers: $1 failed: $(tail -n 1 log)" >&2 && false; }; }
 
+if [[ ${1:-} == kubernetes ]]; then
+  attempt fetch_kubernetes
+  exit
+fi
 attempt fetch_packages
 attempt fetch_tools
 "$consul" version >/dev/null 2>&1 && exit 0

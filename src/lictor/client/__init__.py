@@ -38,6 +38,8 @@ __all__ = [
     "LockTimeout",
     "NoLeader",
     "Node",
+    "NodeService",
+    "NodeServices",
     "NotFound",
     "Op",
     "OutcomeUnknown",
@@ -50,6 +52,7 @@ __all__ = [
     "TransactionFailed",
     "Unreachable",
     "Watch",
+    "Weights",
 ]
 
 if TYPE_CHECKING:
@@ -67,8 +70,11 @@ if TYPE_CHECKING:
         Intention,
         KeyChange,
         Node,
+        NodeService,
+        NodeServices,
         Revision,
         Session,
+        Weights,
     )
     from .core.registration import Check, Registration
     from .errors import (
@@ -101,7 +107,7 @@ else:
         "core.live_settings": "LiveSettings",
         "core.lock_holder": "HeldLock",
         "core.records": "ConfigEntry Entry HealthCheck Instance Intention KeyChange Node Revision"
-        " Session",
+        " NodeService NodeServices Session Weights",
         "core.registration": "Check Registration",
     }
     """Every other name is an error."""

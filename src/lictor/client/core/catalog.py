@@ -2,36 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from typing import Literal
 
-from msgspec import field
-
 from .api import API, Mode, operation, watching
-from .records import HealthCheck, Instance, Node, Record, Status
+from .records import HealthCheck, Instance, Node, NodeService, NodeServices, Record, Status
 from .requests import Read, as_records, get, required, switch
 from .response import Response
 from .steps import Steps
 
 
-class _Weights(Record, frozen=True):
-    passing: int = 1
-    warning: int = 1
-
-
-class _Service(Record, frozen=True):
-    id: str = field(name="ID")
-    service: str
-    address: str = ""
-    port: int = 0
-    tags: tuple[str, ...] = ()
-    meta: Mapping[str, str] = {}
-    weights: _Weights = _Weights()
-
-
 class _Row(Record, frozen=True):
     node: Node
-    service: _Service
+    service: NodeService
     checks: tuple[HealthCheck, ...] = ()
 
 
@@ -44,7 +27,7 @@ def _instance(row: _Row) -> Instance:
     weights = {"passing": service.weights.passing, "warning": service.weights.warning}
     return Instance(
         id=service.id,
-        name=service.service,
+        name=service.name,
         address=service.address or row.node.address,
         port=service.port,
         tags=service.tags,
@@ -84,6 +67,15 @@ def _services(response: Response) -> dict[str, tuple[str, ...]]:
 SERVICES = Read("/v1/catalog/services", _services)
 
 
+def _read_node(node: str) -> Read[NodeServices]:
+    path = f"/v1/catalog/node-services/{required(node, 'node')}"
+    return Read(path, as_records(NodeServices, empty={}))
+
+
+def _read_node_checks(node: str) -> Read[list[HealthCheck]]:
+    return Read(f"/v1/health/node/{required(node, 'node')}", as_records(list[HealthCheck]))
+
+
 class Catalog(API[Mode]):
     """Datacenters, nodes and the names of services."""
 
@@ -106,6 +98,16 @@ class Catalog(API[Mode]):
     def watch_services(self) -> Read[dict[str, tuple[str, ...]]]:
         """Watch what :meth:`services` returns."""
         return SERVICES
+
+    @operation
+    def node(self, node: str) -> Steps[NodeServices]:
+        """Read a node with the instances that are registered on it."""
+        return get(_read_node(node))
+
+    @watching
+    def watch_node(self, node: str) -> Read[NodeServices]:
+        """Watch what :meth:`node` returns."""
+        return _read_node(node)
 
 
 class Health(API[Mode]):
@@ -130,3 +132,13 @@ class Health(API[Mode]):
     ) -> Read[list[Instance]]:
         """Watch what :meth:`service` returns."""
         return read_instances(service, tags, where, datacenter, passing=False)
+
+    @operation
+    def node(self, node: str) -> Steps[list[HealthCheck]]:
+        """List the checks of a node and of its instances."""
+        return get(_read_node_checks(node))
+
+    @watching
+    def watch_node(self, node: str) -> Read[list[HealthCheck]]:
+        """Watch what :meth:`node` returns."""
+        return _read_node_checks(node)

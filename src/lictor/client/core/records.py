@@ -43,6 +43,36 @@ class Node(Record, frozen=True):
     datacenter: str = ""
     meta: Mapping[str, str] = {}
     tagged_addresses: Mapping[str, str] = {}
+    id: str = field(name="ID", default="")
+    """Usually empty for a node without an agent."""
+
+
+class Weights(Record, frozen=True):
+    """The weight of an instance for each status."""
+
+    passing: int = 1
+    warning: int = 1
+
+
+class NodeService(Record, frozen=True):
+    """A service instance as it is registered, without its health."""
+
+    id: str = field(name="ID")
+    name: str = field(name="Service")
+    address: str = ""
+    port: int = 0
+    tags: tuple[str, ...] = ()
+    meta: Mapping[str, str] = {}
+    weights: Weights = Weights()
+    modify_index: int = 0
+
+
+class NodeServices(Record, frozen=True):
+    """A node and its instances."""
+
+    node: Node | None = None
+    """``None`` if it does not exist, or the token may not read it."""
+    services: tuple[NodeService, ...] = ()
 
 
 class HealthCheck(Record, frozen=True):

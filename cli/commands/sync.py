@@ -1,0 +1,74 @@
+"""``lictor sync``."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from lictor.cli.api.settings import Http
+from lictor.cli.console.flags import BOOL, TEXT, flag
+from lictor.client.http.blocking import HTTPClient
+
+from .base import Group, limit_arguments
+
+sync = Group(
+    "sync",
+    help="""Keep the catalog and another registry in step.
+
+    $ lictor sync kubernetes -kubeconfig=cluster.yaml
+    """,
+)
+
+
+@sync.command("kubernetes", summary="Sync services with a Kubernetes cluster", http=Http.CLIENT)
+@flag(
+    "-kubeconfig",
+    TEXT,
+    "The kubeconfig file. Without it: $KUBECONFIG, ~/.kube/config, or the pod's service account.",
+    default="",
+)
+@flag("-to-consul", BOOL, "Sync Kubernetes Services to the catalog.", default=True)
+@flag("-to-k8s", BOOL, "Sync catalog services to Kubernetes.", default=True)
+@flag(
+    "-cluster-id",
+    TEXT,
+    "Marks this cluster's instances. By default the UID of the namespace kube-system.",
+    default="",
+)
+@flag("-consul-node-name", TEXT, "The catalog node of the instances.", default="k8s-sync")
+@flag("-consul-k8s-tag", TEXT, "The tag of the instances; it is not synced back.", default="k8s")
+@flag("-consul-service-prefix", TEXT, "A prefix for the names in the catalog.", default="")
+@flag("-consul-domain", TEXT, "The DNS domain of the catalog.", default="consul")
+@flag(
+    "-k8s-default-sync", BOOL, "Sync Services that have no service-sync annotation.", default=True
+)
+@flag("-k8s-service-prefix", TEXT, "A prefix for the names in Kubernetes.", default="")
+@flag("-k8s-source-namespace", TEXT, "Watch only this namespace.", default="")
+@flag("-k8s-write-namespace", TEXT, "The namespace of ExternalName Services.", default="default")
+@flag(
+    "-allow-k8s-namespace", TEXT, "A namespace to sync; by default all. Repeatable.", multiple=True
+)
+@flag("-deny-k8s-namespace", TEXT, "A namespace never to sync. Repeatable.", multiple=True)
+@flag("-add-k8s-namespace-suffix", BOOL, "Append a dash and the namespace to names in the catalog.")
+@flag("-sync-clusterip-services", BOOL, "Sync ClusterIP and headless Services.", default=True)
+@flag("-sync-lb-services-endpoints", BOOL, "Register a LoadBalancer's pods, not its addresses.")
+@flag(
+    "-node-port-sync-type",
+    TEXT,
+    "The node address of a NodePort Service: ExternalOnly, ExternalFirst or InternalOnly.",
+    default="ExternalOnly",
+)
+@flag("-log-level", TEXT, "The log level: trace, debug, info, warn or error.", default="info")
+@flag("-log-json", BOOL, "Log in JSON.")
+def kubernetes(agent: HTTPClient, args: tuple[str, ...], **flags: Any) -> None:
+    """Sync services between a Kubernetes cluster and the catalog, until interrupted.
+
+    Services and their endpoints become catalog instances, and catalog services become
+    ExternalName Services. Of several copies, one works and the others wait. It needs the
+    extra k8s.
+
+    $ lictor sync kubernetes -kubeconfig=cluster.yaml -deny-k8s-namespace=kube-system
+    """
+    limit_arguments(args, 0)
+    from lictor.cli.daemon.sync import run_kubernetes_sync
+
+    run_kubernetes_sync(agent.settings, **flags)

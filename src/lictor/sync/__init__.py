@@ -1,0 +1,1 @@
+"""The sync between Kubernetes and the catalog, which ``lictor sync kubernetes`` runs."""

@@ -1,0 +1,106 @@
+"""The least writes that give the catalog the desired instances. No I/O.
+
+Invariants
+    I1  An instance is deleted only if its meta names this cluster, and only at the index seen.
+    I2  An instance and its check are written in one transaction: without its check it is passing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any, Final, NamedTuple, TypeAlias
+
+import msgspec
+
+from lictor.client.core.records import HealthCheck, NodeService
+
+from .instances import CLUSTER_KEY, NAMESPACE_KEY, SOURCE, Desired, Instance, source_of
+from .options import Options
+
+Operation: TypeAlias = dict[str, Any]
+
+MAX_OPERATIONS: Final = 127
+"""Of a transaction, beside the check of the lock's session."""
+MAX_BYTES: Final = 256 << 10
+"""Half of the default ``txn_max_req_len``."""
+CHECK_NAME: Final = "Kubernetes Readiness Check"
+CHECK_TYPE: Final = "kubernetes-readiness"
+
+
+class Change(NamedTuple):
+    """The operations for one instance."""
+
+    service: NodeService
+    operations: list[Operation]
+    is_delete: bool = False
+
+
+def is_ours(service: NodeService, options: Options) -> bool:
+    """Whether the sync of this cluster registered ``service``."""
+    return service.meta.get(CLUSTER_KEY) == options.cluster_id
+
+
+def node_creation(options: Options) -> Operation:
+    """Create the node, unless it exists. It has no ID and no check, so no agent manages it."""
+    node = {"Node": options.consul_node_name, "Address": "127.0.0.1", "Meta": SOURCE}
+    return {"Node": {"Verb": "cas", "Node": node}}
+
+
+def plan(
+    desired: Desired,
+    services: Mapping[str, NodeService],
+    checks: Mapping[str, HealthCheck],
+    options: Options,
+) -> list[Change]:
+    """The changes, with deletes last, so that a replaced service is never without instances."""
+    node, changes = options.consul_node_name, []
+    for id_, instance in desired.instances.items():
+        found, check = services.get(id_), _check(instance, node)
+        index = found.modify_index if found else 0
+        operations = []
+        if found is None or msgspec.structs.replace(found, modify_index=0) != instance.service:
+            record = msgspec.structs.replace(instance.service, modify_index=index)
+            operations.append({"Service": {"Verb": "cas", "Node": node, "Service": record}})
+        if operations or checks.get(check.id) != check:  # I2; a check also copies the tags
+            body = msgspec.to_builtins(check) | {"Type": CHECK_TYPE}
+            operations.append({"Check": {"Verb": "set", "Check": body}})
+            changes.append(Change(instance.service, operations))
+    for id_, found in services.items():
+        if id_ in desired.instances or not is_ours(found, options):  # I1
+            continue
+        if source_of(found) not in desired.unknown:
+            body = {"ID": id_, "Service": found.name, "ModifyIndex": found.modify_index}
+            delete = {"Service": {"Verb": "delete-cas", "Node": node, "Service": body}}
+            changes.append(Change(found, [delete], is_delete=True))
+    return changes
+
+
+def batches(changes: Iterable[Change]) -> Iterator[list[Change]]:
+    """``changes`` in order, in groups that fit a transaction."""
+    batch: list[Change] = []
+    count = size = 0
+    for change in changes:
+        length = len(msgspec.json.encode(change.operations))
+        if batch and (count + len(change.operations) > MAX_OPERATIONS or size + length > MAX_BYTES):
+            yield batch
+            batch, count, size = [], 0, 0
+        batch.append(change)
+        count, size = count + len(change.operations), size + length
+    if batch:
+        yield batch
+
+
+def check_id(service: NodeService) -> str:
+    """The ID of an instance's readiness check."""
+    return f"{service.meta.get(NAMESPACE_KEY)}/{service.id}"
+
+
+def _check(instance: Instance, node: str) -> HealthCheck:
+    return HealthCheck(
+        id=check_id(instance.service),
+        name=CHECK_NAME,
+        status="passing" if instance.is_ready else "critical",
+        output="Ready in Kubernetes" if instance.is_ready else "Not ready in Kubernetes",
+        node=node,
+        service_id=instance.service.id,
+    )

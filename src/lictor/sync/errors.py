@@ -1,0 +1,29 @@
+"""The errors of the sync, and what it reports without stopping."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+
+class SyncError(Exception):
+    """Base class of the errors of this package. The operator can fix them."""
+
+
+class KubernetesError(SyncError):
+    """A request to the API server failed. ``status`` is 0 if there was no complete response."""
+
+    def __init__(self, status: int, message: str) -> None:
+        super().__init__(f"{status} {message}" if status else message)
+        self.status = status
+
+    @property
+    def is_transient(self) -> bool:
+        """Whether the server is at fault, and not the request."""
+        return self.status in {0, 408, 429} or self.status >= 500
+
+
+class Problem(NamedTuple):
+    """Why ``subject``, or a part of it, is not synced."""
+
+    subject: str
+    reason: str

@@ -1,0 +1,98 @@
+"""A copy of the Kubernetes objects of one kind, from a list and then watches."""
+
+from __future__ import annotations
+
+import threading
+from typing import Final, Generic, TypeVar
+
+from .api import Kubernetes, decode
+from .errors import KubernetesError
+from .objects import EndpointSlice, Node, Service, Versioned
+from .term import Term, log
+
+T = TypeVar("T", Service, EndpointSlice, Node)
+
+GONE: Final = 410
+MIN_WATCH: Final = 0.5
+"""Seconds from the start of one watch to the next, against a server that ends them at once."""
+
+
+class Informer(Generic[T]):
+    """Follows ``kind`` in ``namespace``, or in all, and sets ``changed`` after each change.
+
+    Only a complete list replaces the copy, so a failure never looks like a delete.
+    """
+
+    def __init__(
+        self, api: Kubernetes, kind: type[T], namespace: str, term: Term, changed: threading.Event
+    ) -> None:
+        self._api = api
+        self._kind: type[T] = kind
+        self._namespace = namespace
+        self._term = term
+        self._changed = changed
+        self._objects: dict[tuple[str, str], T] | None = None
+        self._mutex = threading.Lock()
+        self._version = ""
+        self.answered_at = term.now()
+        """When the API server last responded, even with a refusal."""
+
+    def start(self) -> None:
+        """Follow until the term ends."""
+        self._term.repeat(f"watch {self._kind.__name__}s", self._step)
+
+    def objects(self) -> list[T] | None:
+        """The last known objects; ``None`` before the first complete list."""
+        with self._mutex:
+            return None if self._objects is None else list(self._objects.values())
+
+    def _step(self) -> None:
+        began, is_watch = self._term.now(), bool(self._version)
+        try:
+            if is_watch:
+                self._watch()
+            else:
+                self._list()
+        except KubernetesError as error:
+            # List again after any failure: a restored etcd may never reach our version.
+            self._version = ""
+            if not error.is_transient:
+                self.answered_at = self._term.now()
+            if error.status != GONE or not is_watch:
+                raise
+            log.debug("watch expired", kind=self._kind.__name__)
+        self.answered_at = self._term.now()
+        if is_watch:
+            self._term.pause(max(began + MIN_WATCH - self._term.now(), 0))
+
+    def _list(self) -> None:
+        objects, version = {}, ""
+        for page in self._api.pages(self._kind, self._namespace):
+            self._term.require()
+            self.answered_at, version = self._term.now(), page.metadata.resource_version
+            for item in page.items or ():
+                found = decode(item, self._kind)
+                objects[found.metadata.namespace, found.metadata.name] = found
+        if not version:
+            raise KubernetesError(0, "unexpected response: a list without a resourceVersion")
+        with self._mutex:
+            self._objects, self._version = objects, version
+        self._changed.set()
+
+    def _watch(self) -> None:
+        objects = self._objects
+        assert objects is not None, "a version comes from a list"
+        for event in self._api.watch(self._kind, self._namespace, self._version):
+            self._term.require()
+            metadata = decode(event.object, Versioned).metadata
+            key = metadata.namespace, metadata.name
+            if event.type != "BOOKMARK":
+                found = None if event.type == "DELETED" else decode(event.object, self._kind)
+                if found != objects.get(key):
+                    with self._mutex:
+                        if found is None:
+                            del objects[key]
+                        else:
+                            objects[key] = found
+                    self._changed.set()
+            self._version = metadata.resource_version

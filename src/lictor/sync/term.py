@@ -1,0 +1,108 @@
+"""One tenure of the lock: its threads, their retries, and what they report."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Iterable
+from typing import Final
+
+import structlog
+
+from lictor.client import ClientClosed, ClientError, HeldLock
+from lictor.runtime.backoff import Backoff
+
+from .errors import Problem, SyncError
+
+log = structlog.get_logger("sync")
+
+FIRST_RETRY: Final = 0.1
+MAX_RETRY: Final = 3.0
+REFUSAL_RETRY: Final = 30.0
+"""Seconds before a refused write is sent again: a permission or a quota may have changed."""
+
+
+class Ended(Exception):
+    """The lock was lost or is being released. Nothing more may be written."""
+
+
+class Term:
+    """The work that is done under ``lock``. ``now`` is a monotonic clock, in seconds."""
+
+    def __init__(self, lock: HeldLock[threading.Event], now: Callable[[], float]) -> None:
+        self.lock = lock
+        self.now = now
+        self.ended = threading.Event()
+        self.crash: Exception | None = None
+        """A bug in a thread. It ends the term, and then the process."""
+
+    def require(self) -> None:
+        """Raise :class:`Ended` unless the lock is still held."""
+        if self.ended.is_set() or self.lock.lost.is_set():
+            raise Ended
+
+    def pause(self, seconds: float) -> None:
+        """Wait, and then :meth:`require`."""
+        self.ended.wait(seconds)
+        self.require()
+
+    def repeat(self, task: str, step: Callable[[], None]) -> None:
+        """Call ``step`` in a new thread until the term ends, with a backoff after a failure."""
+        threading.Thread(target=self._run, args=(task, step), name=task, daemon=True).start()
+
+    def _run(self, task: str, step: Callable[[], None]) -> None:
+        retries = Retries(task)
+        try:
+            while True:
+                self.require()
+                try:
+                    step()
+                except (ClientError, SyncError) as error:
+                    self.require()
+                    self.pause(retries.failed(error))
+                else:
+                    retries.succeeded()
+        except (Ended, ClientClosed):
+            self.ended.set()
+        except Exception as error:  # noqa: BLE001  (the main thread raises it)
+            self.crash = error
+            self.ended.set()
+
+
+class Retries:
+    """The failures in a row of ``task``. Each kind is logged once."""
+
+    def __init__(self, task: str) -> None:
+        self._task = task
+        self._backoff = Backoff(FIRST_RETRY, MAX_RETRY)
+        self._kinds: set[object] = set()
+
+    def failed(self, error: Exception) -> float:
+        """Count ``error``; return the seconds to wait."""
+        if (kind := (type(error), getattr(error, "status", 0))) not in self._kinds:
+            self._kinds.add(kind)
+            log.warning("failed, and is retried", task=self._task, error=str(error))
+        return self._backoff.next()
+
+    def succeeded(self) -> None:
+        """End the row."""
+        if self._kinds:
+            log.info("recovered", task=self._task)
+            self._kinds.clear()
+            self._backoff.reset()
+
+
+class Reporter:
+    """Logs each problem once for as long as it lasts."""
+
+    def __init__(self, direction: str) -> None:
+        self._direction = direction
+        self._known: set[Problem] = set()
+
+    def update(self, problems: Iterable[Problem]) -> None:
+        """``problems`` are all that there are now."""
+        current = set(problems)
+        for subject, reason in sorted(current - self._known):
+            log.warning(
+                "not synced as it is", to=self._direction, name=subject[:200], reason=reason[:500]
+            )
+        self._known = current

@@ -1,0 +1,116 @@
+"""Writes the services of the catalog to Kubernetes, as ExternalName Services."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+from lictor.client import Client
+from lictor.client.errors import parsing_response
+
+from . import external_names
+from .api import Kubernetes
+from .errors import KubernetesError, Problem
+from .external_names import Write
+from .informer import Informer
+from .objects import Service
+from .options import Options
+from .term import REFUSAL_RETRY, Ended, Reporter, Term, log
+
+BATCH_WINDOW: Final = 0.1
+ECHO_TIMEOUT: Final = 5.0
+"""Seconds for the watch to show a write, before it is sent again."""
+CONFLICT: Final = 409
+NOT_FOUND: Final = 404
+HIDDEN: Final = "ACLs may hide it from this token, so its Service stays"
+
+
+class ToKubernetes:
+    """The direction from the catalog to Kubernetes, for one term."""
+
+    def __init__(self, client: Client, api: Kubernetes, options: Options, term: Term) -> None:
+        self._client = client
+        self._api = api
+        self._options = options
+        self._term = term
+        self._changed = threading.Event()
+        self._services = Informer(api, Service, options.k8s_write_namespace, term, self._changed)
+        self.informers: list[Informer[Any]] = [self._services]
+        self._catalog: Mapping[str, Sequence[str]] | None = None
+        self._reporter = Reporter("kubernetes")
+        self._sent: dict[str, tuple[Write, float, str]] = {}
+        """By name: a write that the watch has not shown, when to repeat it, and why it failed."""
+        self._has_synced = False
+
+    def start(self) -> None:
+        """Work until the term ends."""
+        self._term.repeat("watch the catalog", self._follow)
+        self._term.repeat("write to Kubernetes", self._step)
+
+    def _follow(self) -> None:
+        with self._client.catalog.watch_services() as watch:
+            for catalog in watch:
+                self._catalog = catalog
+                self._changed.set()
+                self._term.pause(BATCH_WINDOW)
+        raise Ended
+
+    def _step(self) -> None:
+        is_due = any(due <= self._term.now() for _, due, _ in self._sent.values())
+        if not is_due and not self._changed.wait(1):
+            return
+        self._term.pause(BATCH_WINDOW)
+        self._changed.clear()
+        catalog, services = self._catalog, self._services.objects()
+        if catalog is None or services is None:
+            return
+        writes, problems = external_names.plan(catalog, services, self._options)
+        planned = {write.name: write for write in writes}
+        self._sent = {name: old for name, old in self._sent.items() if planned.get(name) == old[0]}
+        try:
+            for write in writes:
+                if write.name not in self._sent or self._sent[write.name][1] <= self._term.now():
+                    reason = self._send(write, is_listed=write.catalog_name in catalog)
+                    delay = REFUSAL_RETRY if reason else ECHO_TIMEOUT
+                    self._sent[write.name] = write, self._term.now() + delay, reason
+        except Exception:
+            self._changed.set()  # the rest is still to do
+            raise
+        failed = [Problem(write.catalog_name, why) for write, _, why in self._sent.values() if why]
+        self._reporter.update([*problems, *failed])
+        if not self._has_synced:
+            self._has_synced = True
+            log.info("synced to Kubernetes", namespace=self._options.k8s_write_namespace)
+
+    def _send(self, write: Write, *, is_listed: bool) -> str:
+        """Send ``write``; return why it cannot be done, if so."""
+        if write.verb == "delete" and not is_listed and not self._is_gone(write.catalog_name):
+            return HIDDEN
+        self._term.require()
+        try:
+            self._api.write(self._options.k8s_write_namespace, write)
+        except KubernetesError as error:
+            if error.is_transient:
+                raise
+            # After a race with another writer, the watch brings what to plan from.
+            lost_race = error.status == CONFLICT or (
+                error.status == NOT_FOUND and write.verb != "create"
+            )
+            return "" if lost_race else f"Kubernetes refused to {write.verb} it: {error}"
+        log.debug("wrote a Service", verb=write.verb, name=write.name)
+        return ""
+
+    def _is_gone(self, name: str) -> bool:
+        """Whether the leader knows no service ``name``, and ACLs would not hide one.
+
+        The anonymous token is not told of filtering, so its permission is checked as well.
+        """
+        http = self._client.http
+        question = [{"Resource": "service", "Segment": name, "Access": "read"}]
+        with parsing_response():
+            decision = http.request("POST", "/v1/internal/acl/authorize", body=question).value()
+            if not decision[0]["Allow"]:
+                return False
+            found = http.request("GET", f"/v1/catalog/service/{name}", {"consistent": ""})
+            return not found.is_filtered and not found.value()
