@@ -59,6 +59,7 @@ bench-proxy: $(STAMP)  ## Benchmark sidecar pairs: Lictor, Consul, Envoy and no 
 	@tests/acceptance/get_peers.sh || true
 	@$(BIN)/pip install --quiet --disable-pip-version-check -c requirements.lock -e '.[bench,bench-proxy]'
 	PYTHONPATH=tests $(BIN)/python -m bench.balancing
+	PYTHONPATH=tests $(BIN)/python -m bench.node_proxy
 	PYTHONPATH=tests $(BIN)/python -m bench.proxy $(ARGS)
 
 soak: $(STAMP)  ## Run long randomized tests: fault injection, fuzzing and crashes (SEED=n SECONDS=n)

@@ -60,6 +60,7 @@ nav:
           - locks.md
       - Service mesh:
           - connect.md
+          - node-proxy.md
           - intentions.md
           - mesh-ca.md
           - traffic.md

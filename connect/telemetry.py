@@ -29,6 +29,8 @@ MAX_PROBLEM_LENGTH: Final = 300
 
 TOKEN_DENIED: Final = "its token is denied "  # noqa: S105 - a message
 """How an item of ``rejected`` begins that is a watch which ACLs refuse."""
+NODE_PROXY: Final = " (node proxy)"
+"""How the ``version`` of a node proxy ends. Older servers refuse a new ``data_plane``."""
 
 Direction: TypeAlias = Literal["inbound", "outbound"]
 Transport: TypeAlias = Literal["http", "tcp"]
@@ -98,6 +100,11 @@ class ProxyStatus(Record, frozen=True, kw_only=True):
     rejected: tuple[str, ...]
     certificate_expiry: int
     certificate_postdated_to: int = 0
+
+    @property
+    def is_node_proxy(self) -> bool:
+        """Whether a node proxy serves it."""
+        return self.version.endswith(NODE_PROXY)
 
 
 class Edge(Record, frozen=True, kw_only=True):

@@ -42,6 +42,7 @@ from lictor.registry.model.format_version import FORMAT_VERSION
 MKDOCS = ROOT / "mkdocs.yml"
 PAGES = sorted([ROOT / "README.md", *(ROOT / "docs").rglob("*.md")])
 
+PROXIES = ("proxy", "node-proxy")
 TIMEOUT = 10.0
 """Seconds to wait for the documented output: the catalog is updated after the agent."""
 
@@ -156,7 +157,7 @@ def check_without_running(command: Command, page: Path) -> bool:
     if words[:2] == ["docker", "compose"]:
         assert (ROOT / "docker-compose.yml").exists(), where
         return True
-    for daemon in (["lictor", "agent"], ["lictor", "connect", "proxy"]):
+    for daemon in (["lictor", "agent"], *(["lictor", "connect", it] for it in PROXIES)):
         if words[: len(daemon)] != daemon:
             continue
         for word in words[len(daemon) :]:

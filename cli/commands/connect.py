@@ -17,6 +17,7 @@ from lictor.client.http.blocking import HTTPClient
 from .base import Group
 from .connect_envoy import envoy
 from .connect_grpc_bootstrap import grpc_bootstrap
+from .connect_node_proxy import node_proxy
 from .connect_proxy import proxy
 from .connect_proxy_status import proxy_status
 from .connect_redirect import redirect_traffic
@@ -38,6 +39,7 @@ connect = Group(
 )
 
 connect.add_command(proxy)
+connect.add_command(node_proxy)
 connect.add_command(envoy)
 connect.add_command(proxy_status)
 connect.add_command(grpc_bootstrap)

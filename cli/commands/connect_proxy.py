@@ -69,16 +69,21 @@ def _run(agent: HTTPClient, args: tuple[str, ...], **values: Any) -> int:
 
     $ lictor connect proxy -service frontend -service-addr 127.0.0.1:8080 -listen :8443
     """
+    check_arguments(args, values)
+    require_linux("The built-in proxy")
+    echo("==> Lictor Connect proxy starting...")
+    plan = plan_of(agent, values)
+    return proxy_launch.exec_proxy(agent, plan)
+
+
+def check_arguments(args: tuple[str, ...], values: Mapping[str, Any]) -> None:
+    """Raise Failure for an argument or an unknown log level."""
     if args:
         raise Failure("==> Should have no non-flag arguments.")
     if values["log_level"].upper() not in LEVELS:
         names = " ".join(LEVELS)
         message = f"Invalid log level: {values['log_level']}. Valid log levels are: [{names}]"
         raise Failure(f"==> {message}")
-    require_linux("The built-in proxy")
-    echo("==> Lictor Connect proxy starting...")
-    plan = plan_of(agent, values)
-    return proxy_launch.exec_proxy(agent, plan)
 
 
 def plan_of(agent: HTTPClient, values: Mapping[str, Any]) -> Plan:
@@ -94,6 +99,13 @@ def plan_of(agent: HTTPClient, values: Mapping[str, Any]) -> Plan:
         _print_setting("Proxy ID", str(proxy))
     else:
         proxy, registration = _described(values)
+    return plan_for(proxy, values, registration)
+
+
+def plan_for(
+    proxy: str | ProxySpec, values: Mapping[str, Any], registration: Registration | None = None
+) -> Plan:
+    """The options of ``proxy``. Raises Failure for an invalid admin address."""
     return Plan(
         proxy=proxy,
         registration=registration,
@@ -192,6 +204,26 @@ def _print_setting(what: str, value: str) -> None:
     echo(f"{what:>22}: {value}")
 
 
+def log_flags() -> list[Flag]:
+    """The flags for a proxy's log."""
+    return [
+        Flag("-log-level", TEXT, "The log level: TRACE, DEBUG, INFO, WARN or ERR.", default="INFO"),
+        Flag("-log-json", BOOL, "Log one JSON object per line."),
+    ]
+
+
+def process_flags() -> list[Flag]:
+    """The flags for a proxy's processes."""
+    return [
+        Flag("-admin-addr", TEXT, "Serve /ready and /metrics on this address.", default=""),
+        Flag("-workers", UINT, "The number of worker processes; each uses up to one core.",
+             default=1),
+        Flag("-fail-closed-after", DURATION, "Deny inbound traffic once the agent has not confirmed"
+             " the intentions for this long; 0 disables this.", default=FAIL_CLOSED_AFTER),
+        Flag("-drain-timeout", DURATION, "The time to drain connections at exit.", default=10.0),
+    ]  # fmt: skip
+
+
 proxy: Final = Command(
     "proxy",
     summary="Run a sidecar proxy",
@@ -207,15 +239,9 @@ proxy: Final = Command(
         Flag("-listen", TEXT, "The listen address for inbound mesh connections.", default=""),
         Flag("-register", BOOL, "Register the proxy with the agent; requires -listen."),
         Flag("-register-id", TEXT, "A suffix for the ID that -register uses.", default=""),
-        Flag("-log-level", TEXT, "The log level: TRACE, DEBUG, INFO, WARN or ERR.", default="INFO"),
-        Flag("-log-json", BOOL, "Log one JSON object per line."),
+        *log_flags(),
         Flag("-pprof-addr", TEXT, "Accepted for compatibility, and ignored.", default=""),
-        Flag("-admin-addr", TEXT, "Serve /ready and /metrics on this address.", default=""),
-        Flag("-workers", UINT, "The number of worker processes; each uses up to one core.",
-             default=1),
-        Flag("-fail-closed-after", DURATION, "Deny inbound traffic once the agent has not confirmed"
-             " the intentions for this long; 0 disables this.", default=FAIL_CLOSED_AFTER),
-        Flag("-drain-timeout", DURATION, "The time to drain connections at exit.", default=10.0),
+        *process_flags(),
         Flag("-access-log", TEXT, "Append a JSON line per connection and request to this file;"
              " - for stdout.", default=""),
     ],

@@ -1,8 +1,9 @@
-"""``lictor connect proxy-status``: what each xDS client of an agent accepted or rejected."""
+"""``lictor connect proxy-status``: what an agent's proxies accepted or rejected."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Any
 
 import msgspec
 
@@ -11,10 +12,11 @@ from lictor.cli.console.columns import columns
 from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.formats import format_flag, to_json, wants_json
 from lictor.cli.console.terminal import echo, echo_block, echo_data
+from lictor.client.errors import AgentError, NotFound
 from lictor.client.http.blocking import HTTPClient
-from lictor.connect.telemetry import StreamStatus
+from lictor.connect.telemetry import ProxyStatus, StreamStatus
 from lictor.connect.xds.resource import SERVICES
-from lictor.connect.xds.status import CLOSED, REJECTED
+from lictor.connect.xds.status import CLOSED, REJECTED, SYNCED
 
 from .base import command, limit_arguments
 
@@ -26,7 +28,7 @@ COLUMNS = sorted(SERVICES.values(), key=lambda name: name == "RTDS")
     "proxy-status",
     usage="[options] [PROXY ID]",
     http=Http.CLIENT,
-    summary="Show what each Envoy accepted or rejected",
+    summary="Show what each Envoy or node proxy accepted or rejected",
 )
 @format_flag
 def proxy_status(agent: HTTPClient, args: tuple[str, ...], format: str) -> int:
@@ -37,6 +39,8 @@ def proxy_status(agent: HTTPClient, args: tuple[str, ...], format: str) -> int:
     also lists the accepted resources. The exit code is 2 if a proxy rejected a
     resource or its stream was closed.
 
+    The services of a node proxy are listed too, as of their last report.
+
     $ lictor connect proxy-status
     $ lictor connect proxy-status web-sidecar-proxy
     """
@@ -45,6 +49,7 @@ def proxy_status(agent: HTTPClient, args: tuple[str, ...], format: str) -> int:
     with error_prefix("Error reading the xDS streams"):
         response = agent.get("/v1/lictor/xds")
         streams = response.decode(list[StreamStatus])
+    streams += _node_proxies(agent)
     if response.is_filtered:
         if not streams:
             raise Failure(f"No proxy is visible: {FILTERED}")
@@ -64,6 +69,48 @@ def proxy_status(agent: HTTPClient, args: tuple[str, ...], format: str) -> int:
             if notes := [f"  {note}" for note in _notes(each, accepted=bool(args))]:
                 echo("", f"{each.proxy_id}:", *notes)
     return 2 if any(each.state in {REJECTED, CLOSED} for each in streams) else 0
+
+
+def _node_proxies(agent: HTTPClient) -> list[StreamStatus]:
+    """The services of this agent's node proxies. The leader has their reports."""
+    try:
+        sidecars = agent.get("/v1/agent/services", {"filter": 'Kind == "connect-proxy"'})
+        if not sidecars.decode(dict[str, Any]):
+            return []
+        reports = agent.get("/v1/lictor/proxies").decode(list[ProxyStatus])
+        reports = [each for each in reports if each.is_node_proxy]
+        node = _node_name(agent) if reports else ""
+    except NotFound:  # an older agent
+        return []
+    except AgentError as error:
+        echo(f"Warning: node proxies are not shown: {error}", err=True)
+        return []
+    return [
+        StreamStatus(
+            proxy_id=each.proxy_id,
+            service=each.service,
+            kind="connect-proxy",
+            data_plane=each.data_plane,
+            version=each.version,
+            protocol="",
+            state=REJECTED if each.rejected else SYNCED,
+            connected_at="",
+            types={},
+            unsupported=list(each.unsupported),
+            errors=list(each.rejected),
+            stale_nonces=0,
+            unknown_types=[],
+        )
+        for each in reports
+        if each.node == node
+    ]
+
+
+def _node_name(agent: HTTPClient) -> str:
+    """The agent's node. Its checks name it without agent:read."""
+    for check in agent.get("/v1/agent/checks").decode(dict[str, dict[str, Any]]).values():
+        return str(check["Node"])
+    return str(agent.get("/v1/agent/self").decode(dict[str, Any])["Config"]["NodeName"])
 
 
 def _row(stream: StreamStatus) -> list[str]:

@@ -10,8 +10,8 @@ import os
 import signal
 import socket
 import sys
-from collections.abc import Callable
-from contextlib import closing
+from collections.abc import Awaitable, Callable
+from contextlib import closing, suppress
 from functools import partial
 from typing import Any, Final
 
@@ -22,8 +22,8 @@ from lictor import __version__
 from lictor.cli.console.terminal import echo, finish_streams, prepare_streams
 from lictor.connect.proxy.parent.flow_reporter import report_flows, report_once
 from lictor.connect.proxy.parent.status_reporter import StatusReporter
-from lictor.connect.proxy.parent.supervisor import Supervisor
-from lictor.connect.proxycfg.agent_api import Agent, AgentFailure, AgentRefusal
+from lictor.connect.proxy.parent.supervisor import Start, Supervisor
+from lictor.connect.proxycfg.agent_api import GRACE, Agent, AgentFailure, AgentRefusal
 from lictor.connect.proxycfg.snapshot import HTTP, Bounds, Snapshot
 from lictor.connect.proxycfg.watcher import ConfigWatcher
 from lictor.connect.telemetry import ProxyReport, denied_watches, trust_digest
@@ -85,47 +85,86 @@ def run_proxy(address: AgentAddress, plan: Plan) -> int:
 
 
 async def _serve(address: AgentAddress, plan: Plan, runtime: Runtime, logger: AccessLogger) -> int:
-    clock, rng = runtime.clock, runtime.rng
-    loop = asyncio.get_running_loop()
+    stopping = stop_on_signal()
+    with closing(HttpAgent(address)) as agent:
+        workers = Workers(plan.workers, grace=plan.drain_timeout + 1.0)
+        proxy = Proxy(agent, runtime, plan, workers.start, logger, on_status=log_agent_status)
+        admin = await serve_admin(plan.admin, proxy.feed, proxy.supervisor) if plan.admin else None
+        try:
+            await proxy.run(
+                stopping,
+                wait_for_network_loss(runtime.clock, address.host),
+                on_stop=partial(write_stdout, "==> Lictor Connect proxy shutdown"),
+            )
+        finally:
+            if admin is not None:
+                admin.close()
+    return 0
+
+
+def stop_on_signal() -> asyncio.Event:
+    """An event that SIGINT and SIGTERM set. A second signal exits immediately."""
     stopping = asyncio.Event()
 
     def stop() -> None:
         if stopping.is_set():
-            os._exit(1)  # a second signal exits immediately
+            os._exit(1)
         stopping.set()
 
     for number in (signal.SIGINT, signal.SIGTERM):
-        loop.add_signal_handler(number, stop)
-    with closing(HttpAgent(address)) as agent:
-        workers = Workers(plan.workers, grace=plan.drain_timeout + 1.0)
-        supervisor = Supervisor(workers.start, clock, plan.workers, logger)
-        feed = ConfigWatcher(
+        asyncio.get_running_loop().add_signal_handler(number, stop)
+    return stopping
+
+
+class Proxy:
+    """The proxy of one service: its config watcher, its workers and its reports to the agent."""
+
+    def __init__(
+        self,
+        agent: Agent,
+        runtime: Runtime,
+        plan: Plan,
+        start: Start,
+        logger: AccessLogger,
+        *,
+        on_status: Callable[[str, AgentFailure | None], None],
+        amend_report: Callable[[ProxyReport | None], ProxyReport | None] = lambda report: report,
+    ) -> None:
+        self._agent = agent
+        self._clock = clock = runtime.clock
+        self._plan = plan
+        self.supervisor = supervisor = Supervisor(start, clock, plan.workers, logger)
+        self.feed = feed = ConfigWatcher(
             agent,
             clock,
-            rng,
+            runtime.rng,
             plan.proxy,
             _publisher(supervisor, logger),
             bounds=Bounds(drain_timeout=plan.drain_timeout),
             fail_closed_after=plan.fail_closed_after,
-            on_status=_log_agent_status,
+            on_status=on_status,
             load_keys=lambda provider: load_key_set(provider, runtime.disk),
         )
-        admin = await serve_admin(plan.admin, feed, supervisor) if plan.admin else None
-        reporter = StatusReporter(
+        self._reporter = StatusReporter(
             agent,
             clock,
-            partial(_status, feed, supervisor),
+            lambda: amend_report(_status(feed, supervisor)),
             supervisor.report,
             partial(_serves_http, feed),
             partial(_http_upstreams, feed),
         )
+
+    async def run(
+        self,
+        stopping: asyncio.Event,
+        *others: Awaitable[None],
+        on_stop: Callable[[], None] = lambda: None,
+    ) -> None:
+        """Serve until ``stopping`` is set or a task ends, then drain. Raises what a task raised."""
+        agent, clock, plan, supervisor = self._agent, self._clock, self._plan, self.supervisor
         running = asyncio.ensure_future(supervisor.run())
-        tasks = [
-            asyncio.ensure_future(feed.run()),
-            asyncio.ensure_future(reporter.run()),
-            asyncio.ensure_future(report_flows(agent, clock, supervisor.flows)),
-            asyncio.ensure_future(wait_for_network_loss(clock, address.host)),
-        ]
+        own = (self.feed.run(), self._reporter.run(), report_flows(agent, clock, supervisor.flows))
+        tasks = [asyncio.ensure_future(each) for each in (*own, *others)]
         registered: list[asyncio.Task[None]] = []
         if plan.registration is not None:
             registered = [asyncio.ensure_future(stay_registered(agent, clock, plan.registration))]
@@ -133,23 +172,22 @@ async def _serve(address: AgentAddress, plan: Plan, runtime: Runtime, logger: Ac
         ended = asyncio.ensure_future(stopping.wait())
         try:
             await asyncio.wait([ended, running, *tasks], return_when=asyncio.FIRST_COMPLETED)
-            write_stdout("==> Lictor Connect proxy shutdown")
+            on_stop()
             await cancel_and_wait(*registered)  # deregister first, so no new connections arrive
             supervisor.drain()
             await asyncio.wait([running], timeout=plan.drain_timeout + KILL_AFTER)
-            await asyncio.gather(
-                report_once(agent, supervisor.flows), reporter.report(stopped=True)
+            last_reports = asyncio.gather(
+                report_once(agent, supervisor.flows), self._reporter.report(stopped=True)
             )
+            with suppress(TimeoutError):  # in a node proxy they may queue behind many others
+                await asyncio.wait_for(last_reports, GRACE)
         finally:
             for task in (ended, running, *tasks):
                 task.cancel()
             results = await asyncio.gather(running, *tasks, return_exceptions=True)
-            if admin is not None:
-                admin.close()
-    for result in results:
-        if isinstance(result, Exception):
-            raise result
-    return 0
+        for result in results:
+            if isinstance(result, Exception):
+                raise result
 
 
 def _status(feed: ConfigWatcher, supervisor: Supervisor) -> ProxyReport | None:
@@ -198,7 +236,8 @@ def _is_connected() -> bool:
     return any(name not in BUILTIN_INTERFACES for _, name in socket.if_nameindex())
 
 
-def _log_agent_status(what: str, failure: AgentFailure | None) -> None:
+def log_agent_status(what: str, failure: AgentFailure | None) -> None:
+    """Log that the request ``what`` has begun to fail, or has recovered."""
     if failure is None:
         log.info("agent request recovered", question=what)
     else:

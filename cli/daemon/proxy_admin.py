@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import os
+from collections.abc import Awaitable, Callable
 from contextlib import closing, suppress
 from http import HTTPStatus
-from typing import Final
+from typing import Any, Final, TypeAlias
 
 import msgspec
 
@@ -18,6 +19,10 @@ TIMEOUT: Final = 10.0
 """Seconds for a request and its response."""
 TEXT: Final = "text/plain; charset=utf-8"
 
+Response: TypeAlias = tuple[HTTPStatus, str, bytes]
+"""A status, a content type and a body."""
+MISSING: Final[Response] = (HTTPStatus.NOT_FOUND, TEXT, b"404: Not Found")
+
 
 class AdminFailed(Exception):
     """The configured admin address cannot be bound."""
@@ -28,16 +33,26 @@ async def serve_admin(
 ) -> asyncio.Server:
     """Serve at ``address``. Raises AdminFailed if binding fails."""
 
-    async def answer(method: bytes, path: bytes) -> tuple[HTTPStatus, str, bytes]:
-        if path not in {b"/ready", b"/metrics"}:
-            return HTTPStatus.NOT_FOUND, TEXT, b"404: Not Found"
-        if method not in {b"GET", b"HEAD"}:
-            return HTTPStatus.METHOD_NOT_ALLOWED, TEXT, b"405: Method Not Allowed"
-        if path == b"/ready":
-            return _ready(feed, supervisor)
+    async def get(path: str) -> Response:
+        if path == "/ready":
+            return ready_response(readiness(feed, supervisor))
+        if path != "/metrics":
+            return MISSING
         from lictor.connect.proxy.parent.prometheus import render  # 2 MB, only when scraped
 
         return HTTPStatus.OK, TEXT, render(await supervisor.report())
+
+    return await listen(address, get)
+
+
+async def listen(address: Address, get: Callable[[str], Awaitable[Response]]) -> asyncio.Server:
+    """Answer requests with ``get(path)``. Raises AdminFailed if binding fails."""
+
+    async def answer(method: bytes, path: bytes) -> Response:
+        response = await get(path.decode(errors="replace"))
+        if response is MISSING or method in {b"GET", b"HEAD"}:
+            return response
+        return HTTPStatus.METHOD_NOT_ALLOWED, TEXT, b"405: Method Not Allowed"
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         # these mean a client that left, stalled or sent no HTTP
@@ -61,10 +76,11 @@ async def serve_admin(
         raise AdminFailed(f"{address}: {reason}") from error
 
 
-def _ready(feed: ConfigWatcher, supervisor: Supervisor) -> tuple[HTTPStatus, str, bytes]:
+def readiness(feed: ConfigWatcher, supervisor: Supervisor) -> dict[str, Any]:
+    """The body of ``/ready``."""
     status = feed.status()
     good = status.ready and supervisor.ready and not status.closed
-    body = {
+    return {
         "Ready": good,
         "Version": status.version,
         "Stale": status.stale,
@@ -83,6 +99,11 @@ def _ready(feed: ConfigWatcher, supervisor: Supervisor) -> tuple[HTTPStatus, str
             for number, configured in supervisor.configured.items()
         },
     }
+
+
+def ready_response(body: dict[str, Any]) -> Response:
+    """``body`` as JSON, with status 503 unless it is ``Ready``."""
+    good = body["Ready"]
     content = msgspec.json.format(msgspec.json.encode(body)) + b"\n"
     return HTTPStatus.OK if good else HTTPStatus.SERVICE_UNAVAILABLE, "application/json", content
 

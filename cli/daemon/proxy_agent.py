@@ -36,7 +36,8 @@ async def _read(response: Message, reader: asyncio.StreamReader) -> None:
 class HttpAgent:
     """The agent at ``address``."""
 
-    def __init__(self, address: AgentAddress) -> None:
+    def __init__(self, address: AgentAddress, *, max_idle: int = MAX_IDLE) -> None:
+        self._max_idle = max_idle
         self._address = address
         self._idle: list[Connection] = []
         self._tls: tuple[ssl.SSLContext | None, str] = (None, "")
@@ -48,14 +49,23 @@ class HttpAgent:
             self._tls = (endpoint.context, endpoint.server_name)
 
     async def request(
-        self, method: str, path: str, query: Query, *, body: bytes = b"", timeout: float
+        self,
+        method: str,
+        path: str,
+        query: Query,
+        *,
+        body: bytes = b"",
+        timeout: float,
+        token: str = "",
     ) -> Reply:
-        """See :class:`~lictor.connect.proxycfg.agent_api.Agent`."""
+        """See :class:`~lictor.connect.proxycfg.agent_api.Agent`. ``token`` replaces its own."""
         address = self._address
         headers = address.headers | {
             "Accept-Encoding": "identity",
             "Content-Length": str(len(body)),
         }
+        if token:
+            headers["X-Consul-Token"] = token
         stale = {"stale": ""} if address.stale and method == "GET" else {}
         target = address.target_prefix + request_target(path, {**address.query, **stale, **query})
         try:
@@ -90,7 +100,7 @@ class HttpAgent:
             else:
                 return response
             finally:
-                if response.complete and response.keep_alive and len(self._idle) < MAX_IDLE:
+                if response.complete and response.keep_alive and len(self._idle) < self._max_idle:
                     self._idle.append((reader, writer))
                 else:
                     writer.transport.abort()

@@ -12,7 +12,7 @@ from lictor.cli.console.terminal import finish_streams
 from lictor.client.http.blocking import HTTPClient
 from lictor.runtime.linux.memfd import memory_file
 
-from .proxy_options import AgentAddress, Plan
+from .proxy_options import AgentAddress, NodePlan, Plan
 
 SECRETS: Final = frozenset({"CONSUL_HTTP_TOKEN", "CONSUL_HTTP_AUTH"})
 
@@ -34,7 +34,7 @@ def agent_address(client: HTTPClient) -> AgentAddress:
     )
 
 
-def exec_proxy(client: HTTPClient, plan: Plan) -> NoReturn:
+def exec_proxy(client: HTTPClient, plan: Plan | NodePlan) -> NoReturn:
     """Become the proxy. Its options, which include the token, go through an in-memory file."""
     fd = memory_file("options")
     os.write(fd, msgspec.json.encode((agent_address(client), plan)))
@@ -42,6 +42,7 @@ def exec_proxy(client: HTTPClient, plan: Plan) -> NoReturn:
     os.set_inheritable(fd, True)
     environment = {name: value for name, value in os.environ.items() if name not in SECRETS}
     finish_streams()
+    module = "proxy" if isinstance(plan, Plan) else "node_proxy"
     # the original arguments follow only to be seen in a process list
-    command = [sys.executable, "-P", "-m", f"{__package__}.proxy", str(fd), *sys.argv]
+    command = [sys.executable, "-P", "-m", f"{__package__}.{module}", str(fd), *sys.argv]
     os.execve(sys.executable, command, environment)  # noqa: S606 - our interpreter

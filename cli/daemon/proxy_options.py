@@ -51,3 +51,13 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     """A path, ``-`` for standard output, or empty."""
     log_level: str
     log_json: bool
+
+
+class NodePlan(msgspec.Struct, frozen=True, kw_only=True):
+    """The parsed command line of a node proxy."""
+
+    each: Plan
+    """For each service, except for its ``proxy``."""
+    filter: str
+    token_dir: str
+    agent_connections: int

@@ -9,6 +9,7 @@ import os
 import signal
 import socket
 import traceback
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Final, NoReturn
 
@@ -23,7 +24,7 @@ PR_SET_NAME: Final = 15
 """Source: prctl(2)."""
 
 
-class _Child:
+class Child:
     """A worker's process."""
 
     def __init__(self, pid: int, number: int) -> None:
@@ -53,7 +54,7 @@ class Workers:
         self._size = size
         self._memory = shared_memory(size) if size > 1 else None
         self._shared = None if self._memory is None else map_shared_memory(self._memory, 0, size)
-        self._children: set[_Child] = set()
+        self._children: set[Child] = set()
         asyncio.get_running_loop().add_signal_handler(signal.SIGCHLD, self._reap)
         gc.collect()
         gc.freeze()  # a collection would write to every object, and so copy every shared page
@@ -62,22 +63,31 @@ class Workers:
         self, talk: asyncio.Protocol, *, number: int
     ) -> tuple[Process, asyncio.WriteTransport]:
         """Start a worker that keeps only a socket pair's end and the shared memory open."""
+        child, ours = self.fork(number, lambda link: self._serve(link, number))
+        loop = asyncio.get_running_loop()
+        transport, _ = await loop.create_unix_connection(lambda: talk, sock=ours)
+        return child, transport
+
+    def fork(self, number: int, run: Callable[[int], None]) -> tuple[Child, socket.socket]:
+        """Call ``run`` in a new process with one end of a socket pair; return the other end."""
         ours, theirs = socket.socketpair()
         mask = signal.pthread_sigmask(signal.SIG_BLOCK, HANDLED)
         try:
             if not (pid := os.fork()):
-                self._become_worker(theirs.fileno(), number)
+                self._become_worker(theirs.fileno(), run)
         except OSError:
             ours.close()
             raise
         finally:
             signal.pthread_sigmask(signal.SIG_SETMASK, mask)
             theirs.close()
-        child = _Child(pid, number)
+        child = Child(pid, number)
         self._children.add(child)
-        loop = asyncio.get_running_loop()
-        transport, _ = await loop.create_unix_connection(lambda: talk, sock=ours)
-        return child, transport
+        return child, ours
+
+    def _serve(self, link: int, number: int) -> None:
+        memory = self._memory
+        serve(link, None if memory is None else map_shared_memory(memory, number, self._size))
 
     def _reap(self) -> None:
         for child in tuple(self._children):
@@ -89,7 +99,7 @@ class Workers:
                 child.code = os.waitstatus_to_exitcode(status)
                 child.ended.set()
 
-    def _become_worker(self, link: int, number: int) -> NoReturn:
+    def _become_worker(self, link: int, run: Callable[[int], None]) -> NoReturn:
         """Run in the child. It never returns to the parent's code, nor frees its objects.
 
         Such an object could close a descriptor whose number the worker has reused.
@@ -99,8 +109,7 @@ class Workers:
             gc.freeze()
             _reset_signals(self._grace)
             _close_all_but({link} if self._memory is None else {link, self._memory})
-            memory = self._memory
-            serve(link, None if memory is None else map_shared_memory(memory, number, self._size))
+            run(link)
             code = 0
         except BaseException:  # noqa: BLE001 - the parent replaces the worker
             traceback.print_exc()

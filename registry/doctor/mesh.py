@@ -6,7 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 from typing import Final
 
-from lictor.connect.telemetry import TOKEN_DENIED
+from lictor.connect.telemetry import NODE_PROXY, TOKEN_DENIED, ProxyStatus
 from lictor.registry.limits.budget import metered
 from lictor.registry.model.records import (
     CRITICAL,
@@ -97,12 +97,17 @@ def require_all_proxies(facts: Facts) -> None:
         raise Skipped(f"{first_names(silent)}: {UNSEEN_PROXY}")
 
 
+def _subject(proxy: ProxyStatus) -> str:
+    return f"{proxy.node}/{proxy.proxy_id}{NODE_PROXY if proxy.is_node_proxy else ''}"
+
+
 def unsupported_settings(facts: Facts) -> Iterator[Finding]:
     """Proxies follow all of their settings."""
     for proxy in known(facts.proxies):
         other = ", or run it with `lictor connect envoy`" if proxy.data_plane == "builtin" else ""
+        other += " and exclude it with the node proxy's -filter" if proxy.is_node_proxy else ""
         for setting in proxy.unsupported:
-            yield warning(f"{proxy.node}/{proxy.proxy_id}", setting, f"Remove the setting{other}.")
+            yield warning(_subject(proxy), setting, f"Remove the setting{other}.")
     require_all_proxies(facts)
 
 
@@ -115,7 +120,7 @@ def rejected_configuration(facts: Facts) -> Iterator[Finding]:
     for proxy in known(facts.proxies):
         for reason in proxy.rejected:
             if not reason.startswith(TOKEN_DENIED):
-                yield error(f"{proxy.node}/{proxy.proxy_id}", reason, fix)
+                yield error(_subject(proxy), reason, fix)
     require_all_proxies(facts)
 
 
@@ -128,5 +133,5 @@ def denied_proxies(facts: Facts) -> Iterator[Finding]:
     for proxy in known(facts.proxies):
         if denied := [each for each in proxy.rejected if each.startswith(TOKEN_DENIED)]:
             others = (each.removeprefix(TOKEN_DENIED).partition(": ")[0] for each in denied[1:])
-            yield error(f"{proxy.node}/{proxy.proxy_id}", "; also ".join((denied[0], *others)), fix)
+            yield error(_subject(proxy), "; also ".join((denied[0], *others)), fix)
     require_all_proxies(facts)

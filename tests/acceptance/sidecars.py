@@ -138,6 +138,7 @@ class Sidecar:
     token: str = ""
     admin: int = field(default_factory=free_port)
     process: subprocess.Popen[bytes] | None = None
+    subcommand = "proxy"
 
     @property
     def ours(self) -> bool:
@@ -155,7 +156,7 @@ class Sidecar:
             environment["CONSUL_HTTP_TOKEN"] = self.token
         with self.log_path.open("ab") as log:
             self.process = subprocess.Popen(
-                [*self.command, "connect", "proxy", f"-http-addr={self.agent.address}",
+                [*self.command, "connect", self.subcommand, f"-http-addr={self.agent.address}",
                  *more, *self.arguments],
                 stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=environment,
             )  # fmt: skip

@@ -65,13 +65,14 @@ def test_systemd_is_notified_of_start_reload_and_stop(tmp_path, abstract):
 
 
 @pytest.mark.needs_systemd
-def test_systemd_accepts_the_unit(tmp_path):
-    copy = tmp_path / UNIT.name
-    copy.write_text(UNIT.read_text().replace("/usr/local/bin/lictor", sys.executable))
+@pytest.mark.parametrize("unit", sorted(UNIT.parent.glob("*.service")), ids=lambda it: it.stem)
+def test_systemd_accepts_the_unit(tmp_path, unit):
+    copy = tmp_path / unit.name
+    copy.write_text(unit.read_text().replace("/usr/local/bin/lictor", sys.executable))
     done = subprocess.run(
         ["systemd-analyze", "verify", copy], capture_output=True, text=True, timeout=60, check=False
     )
-    assert (done.returncode, UNIT.name in done.stderr) == (0, False), done.stderr
+    assert (done.returncode, unit.name in done.stderr) == (0, False), done.stderr
 
 
 @pytest.fixture

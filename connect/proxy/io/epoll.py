@@ -153,16 +153,18 @@ class EpollIO:
         heappush(self._timers, (when, self._made, timer))
         return timer
 
-    def turn(self) -> None:
-        """Run one loop iteration: wait for events or timers, and dispatch them."""
+    def turn(self, timeout: float = -1.0, max_events: int = MAX_EVENTS) -> None:
+        """Run one loop iteration: wait for events or timers, and dispatch them.
+
+        With a ``timeout`` of 0 it does not wait.
+        """
         timers = self._timers
         while timers and timers[0][2].action is None:
             heappop(timers)
             self.cancelled -= 1
-        timeout = -1.0
-        if timers and (timeout := timers[0][0] - self.now) < 0.0:
+        if timeout and timers and (timeout := timers[0][0] - self.now) < 0.0:
             timeout = 0.0
-        events = self._epoll.poll(timeout, MAX_EVENTS)
+        events = self._epoll.poll(timeout, max_events)
         self.now = time.monotonic()  # noqa: TID251 - likewise
         ready, left = self._ready, self._left
         left.clear()

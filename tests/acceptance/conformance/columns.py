@@ -5,6 +5,7 @@ from functools import partial
 from .gateways import ApiGateway, IngressGateway, MeshGateways, TerminatingGateway
 from .mesh import BUILT_IN, ENVOY, Mesh
 from .native import AsgiServices
+from .node_proxies import NodeProxies
 
 COLUMNS = {
     "built-in>built-in": partial(Mesh, caller=BUILT_IN, callee=BUILT_IN),
@@ -12,6 +13,7 @@ COLUMNS = {
     "built-in>envoy": partial(Mesh, caller=BUILT_IN, callee=ENVOY),
     "envoy>built-in": partial(Mesh, caller=ENVOY, callee=BUILT_IN),
     "built-in>asgi": AsgiServices,
+    "node-proxy": NodeProxies,
     "api-gateway": ApiGateway,
     "ingress-gateway": IngressGateway,
     "terminating-gateway": TerminatingGateway,

@@ -139,6 +139,10 @@ GATE = {
         "path_permissions_match_the_normalized_path",
         "the_callers_identity_is_forwarded_unless_sanitized",
     },
+    "node-proxy": {
+        "path_permissions_match_the_normalized_path",
+        "the_callers_identity_is_forwarded_unless_sanitized",
+    },
     INGRESS: set(),
     TERMINATING: BETWEEN_PROXIES | {"a_generated_cookie_keeps_a_client_on_its_instance"},
     MESH: set(),

@@ -1,0 +1,133 @@
+"""One agent client for the watchers of many proxies, within a budget of connections.
+
+Each blocking query holds a connection, and an agent allows one address 200. So identical requests
+with the same token are sent once, and the watches that find no free connection poll instead.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass
+from functools import partial
+from typing import Final, Protocol, TypeAlias
+
+from lictor.runtime.interfaces import Clock
+
+from .agent_api import GRACE, Query, Reply
+
+MIN_CONNECTIONS: Final = 8
+URGENT: Final = ("/v1/connect/intentions/", "/v1/health/", "/v1/lictor/health/")
+"""The watches that get a connection first."""
+URGENT_INTERVAL: Final = 1.0
+INTERVAL: Final = 3.0
+"""Seconds between the polls of a watch without a connection."""
+NO_WAIT: Final = {"wait": "1ms"}
+
+_Key: TypeAlias = tuple[str, str, tuple[tuple[str, str], ...]]
+
+
+class TokenAgent(Protocol):
+    """An agent client that can use another token than its own."""
+
+    async def request(
+        self,
+        method: str,
+        path: str,
+        query: Query,
+        *,
+        body: bytes = b"",
+        timeout: float,
+        token: str = "",
+    ) -> Reply:
+        """See :class:`~.agent_api.Agent`."""
+
+
+@dataclass(slots=True)
+class _Flight:
+    task: asyncio.Task[Reply]
+    waiters: int = 0
+
+
+class SharedAgent:
+    """Uses at most ``connections`` at once: a quarter for short requests, the rest for watches."""
+
+    def __init__(self, agent: TokenAgent, clock: Clock, connections: int) -> None:
+        self._agent = agent
+        self._clock = clock
+        self.max_short = connections // 4
+        self._short = asyncio.Semaphore(self.max_short)
+        self._max_blocking = connections - self.max_short
+        self._blocking = 0
+        self._flights: dict[_Key, _Flight] = {}
+
+    async def request(
+        self, client: ProxyAgent, method: str, path: str, query: Query, body: bytes, timeout: float
+    ) -> Reply:
+        """Send a request of ``client``, or wait for the response to an identical one."""
+        if method != "GET":
+            return await self._send_short(client, client.token, method, path, query, body)
+        key = (client.token, path, tuple(sorted(query.items())))
+        flight = self._flights.get(key)
+        if flight is None or flight.task.done():
+            task = asyncio.ensure_future(self._get(client, client.token, path, query, timeout))
+            flight = self._flights[key] = _Flight(task)
+        flight.waiters += 1
+        try:
+            return await asyncio.shield(flight.task)
+        finally:
+            flight.waiters -= 1
+            if not flight.waiters:
+                flight.task.cancel()
+                if self._flights.get(key) is flight:
+                    del self._flights[key]
+
+    async def _get(
+        self, client: ProxyAgent, token: str, path: str, query: Query, timeout: float
+    ) -> Reply:
+        send_short = partial(self._send_short, client, token, "GET", path)
+        if "wait" not in query:
+            return await send_short(query)
+        is_urgent = path.startswith(URGENT)
+        if self._blocking >= self._max_blocking // (1 if is_urgent else 2):
+            await self._clock.sleep(URGENT_INTERVAL if is_urgent else INTERVAL)
+            return await send_short({**query, **NO_WAIT})
+        self._blocking += 1
+        try:
+            return await self._agent.request("GET", path, query, timeout=timeout, token=token)
+        finally:
+            self._blocking -= 1
+
+    async def _send_short(
+        self,
+        client: ProxyAgent,
+        token: str,
+        method: str,
+        path: str,
+        query: Query,
+        body: bytes = b"",
+    ) -> Reply:
+        async with client.share(path), self._short:
+            return await self._agent.request(
+                method, path, query, body=body, timeout=GRACE, token=token
+            )
+
+
+class ProxyAgent:
+    """The agent of one proxy."""
+
+    def __init__(self, shared: SharedAgent) -> None:
+        self._shared = shared
+        self._share = asyncio.Semaphore(max(shared.max_short // 4, 1))
+        self._intentions = asyncio.Semaphore(1)
+        self.token = ""
+        """Empty for the process's own."""
+
+    def share(self, path: str) -> asyncio.Semaphore:
+        """Limits its short requests, so that slow ones delay neither others nor its intentions."""
+        return self._intentions if path.startswith(URGENT[0]) else self._share
+
+    async def request(
+        self, method: str, path: str, query: Query, *, body: bytes = b"", timeout: float
+    ) -> Reply:
+        """See :class:`~.agent_api.Agent`."""
+        return await self._shared.request(self, method, path, query, body, timeout)
