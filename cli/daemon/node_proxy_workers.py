@@ -31,7 +31,7 @@ class WorkerPool:
             self._running.pop(number)[1].close()
         if number not in self._running:
             self._running[number] = self._workers.fork(
-                number, lambda control: serve(control, number, self.size)
+                number, lambda fd: serve(socket.socket(fileno=fd), number, self.size)
             )
         child, control = self._running[number]
         control.settimeout(0.0)

@@ -80,7 +80,7 @@ class NodeWorker:
         self._has_garbage = True
 
 
-def serve(control: int, number: int, size: int) -> None:
-    """Serve the services that the parent sends over the socket ``control``."""
+def serve(control: socket.socket, number: int, size: int) -> None:
+    """Serve the services that the parent sends over ``control``."""
     new_process_group()
-    NodeWorker(socket.socket(fileno=control), number, size).run()
+    NodeWorker(control, number, size).run()
