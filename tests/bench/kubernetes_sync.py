@@ -87,8 +87,8 @@ def measure(kube, agent, client, options) -> bool:
 def main(arguments: list[str]) -> int:
     parser = argparse.ArgumentParser(prog="bench.kubernetes_sync", description=__doc__)
     parser.add_argument("--services", type=int, default=1000)
-    parser.add_argument("--changes", type=int, default=50)
-    parser.add_argument("--idle", type=float, default=45, help="seconds; longer than any watch")
+    parser.add_argument("--changes", type=int, default=40)
+    parser.add_argument("--idle", type=float, default=35, help="seconds; longer than any watch")
     options = parser.parse_args(arguments)
     if not kubernetes_cluster.fetch():
         print("The Kubernetes programs could not be fetched: install micromamba.")

@@ -119,6 +119,7 @@ class KubernetesCluster:
     def _is_ready(self):
         assert self.api_server.process.poll() is None, self.api_server.log()[-3000:]
         with suppress(OSError):
+            self._context = ssl.create_default_context(cafile=self._ca)
             return self._exchange("GET", "/readyz")[0] == 200
 
     def kubectl(self, *arguments, check=True):
@@ -131,10 +132,9 @@ class KubernetesCluster:
         return done.stdout
 
     def _exchange(self, method, path, body=None):
-        context = ssl.create_default_context(cafile=self._ca)
         headers = {"Authorization": f"Bearer {self._token}", "Content-Type": "application/json"}
         connection = http.client.HTTPSConnection(
-            "127.0.0.1", self._port, context=context, timeout=60
+            "127.0.0.1", self._port, context=self._context, timeout=60
         )
         with closing(connection):
             connection.request(method, path, body and json.dumps(body), headers)

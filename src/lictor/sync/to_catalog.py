@@ -106,7 +106,7 @@ class ToCatalog:
         desired = self._translator.translate(sources, slices, self._nodes.objects())
         with self._mutex:
             is_current, self._is_current = self._is_current, False  # until the pass succeeds
-            if not (is_current and self._services.rows) and (desired.instances or not is_current):
+            if not is_current:
                 self._read()
             planned = catalog_plan.plan(
                 desired, self._services.rows, self._checks.rows, self._options
