@@ -19,6 +19,9 @@ from lictor.cli.demo.topology import APPS, LOOPBACK, MEMBERS, Ports
 
 from .polling import wait_for
 
+AS_INIT = '-hcl=api_compatibility = "1.22"'
+"""The argument for the answers that the agents of ``lictor init`` give."""
+
 
 @dataclass
 class Demo:
