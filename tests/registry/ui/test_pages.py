@@ -9,7 +9,7 @@ from urllib.parse import quote
 import pytest
 from playwright.sync_api import expect
 from support.browser import HOSTILE, NARROW, new_tab
-from support.demo_cluster import demo_cluster
+from support.demo_cluster import AS_INIT, demo_cluster
 from support.polling import wait_for
 from support.soak import sample
 
@@ -56,7 +56,9 @@ KEYS = {
 @pytest.fixture(scope="module")
 def demo(context, tmp_path_factory):
     links = f'-hcl=ui_config {{ dashboard_url_templates {{ service = "{DASHBOARD}" }} }}'
-    with demo_cluster(tmp_path_factory.mktemp("demo"), mesh=True, arguments=[links]) as demo:
+    with demo_cluster(
+        tmp_path_factory.mktemp("demo"), mesh=True, arguments=[links, AS_INIT]
+    ) as demo:
         for entry in ENTRIES:
             demo.put("config", entry)
         wait_for("history", lambda: demo.get("lictor/history")["Enabled"])

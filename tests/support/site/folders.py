@@ -15,7 +15,7 @@ LEFT_OUT = (
     *("node_name", "data_dir", "file_relative_paths", "bind_addr", "client_addr"),
     *("addresses", "ports", "retry_join_wan", "tls.defaults"),
     # Tests expect the defaults of these, and earlier releases run on the site too.
-    *("api_compatibility", "leave_on_terminate", "telemetry"),
+    *("leave_on_terminate", "telemetry"),
 )
 
 
