@@ -21,17 +21,17 @@ RESTART_GRACE: Final = 30.0
 
 class _Proxy(Record, frozen=True, kw_only=True):
     destination_service_name: str = ""
+    destination_service_id: str = ""
     local_service_port: int = 0
     local_service_socket_path: str = ""
     upstreams: list[object] | None = None
     mode: str = ""
 
     @property
-    def has_listeners(self) -> bool:
+    def is_sidecar(self) -> bool:
         """False for the registration that ``connect proxy -register`` makes for itself."""
-        return any(
-            (self.local_service_port, self.local_service_socket_path, self.upstreams, self.mode)
-        )
+        app = self.destination_service_id or self.local_service_socket_path
+        return bool(app or self.local_service_port or self.upstreams or self.mode)
 
 
 class _Service(Record, frozen=True, kw_only=True):
@@ -69,7 +69,7 @@ class Registrations:
         listed = {
             proxy_id: each.proxy.destination_service_name
             for proxy_id, each in services.items()
-            if each.kind == "connect-proxy" and each.proxy and each.proxy.has_listeners
+            if each.kind == "connect-proxy" and each.proxy and each.proxy.is_sidecar
         }
         now = self._clock.now()
         self._keep_until = {

@@ -184,6 +184,7 @@ SERVING = [
     "agent -dev -node=\udcff -log-level=\x1b",
     "connect proxy -sidecar-for=\x1b",
     "connect proxy -service=web -upstream=\x1b",
+    "connect node-proxy -token-dir=BAD",
     "connect envoy -gateway=\x1b",
     "connect grpc-bootstrap -service=\x1b -grpc-addr=\x1b extra",
     "connect redirect-traffic -proxy-uid=\x1b -proxy-inbound-port=x",

@@ -171,10 +171,14 @@ def test_an_invalid_flag_ends_it_at_once(agent, flag):
     assert (done.returncode, "Traceback" in done.stderr) == (1, False)
 
 
-def test_the_units_command_serves_and_drains(agent, app, tmp_path):
+def test_the_unit_runs_the_node_proxy():
     unit = configparser.ConfigParser(interpolation=None)
     unit.read(REPOSITORY / "deploy/lictor-node-proxy.service")
     assert shlex.split(unit["Service"]["ExecStart"])[1:] == ["connect", "node-proxy", "$OPTIONS"]
+
+
+@pytest.mark.soak
+def test_a_dead_worker_is_replaced_and_sigterm_drains(agent, app, tmp_path):
     register(agent, "db", app)
     port = caller(agent, "web", "db")
     with node_proxy(agent, tmp_path) as proxy:
@@ -239,8 +243,9 @@ def test_a_hundred_services_stay_within_the_agents_connection_limit(agent, app, 
 
 @pytest.mark.soak
 def test_a_service_that_the_token_may_not_serve_waits_for_its_own(app, tmp_path):
-    acl = '-hcl=acl { enabled = true default_policy = "deny" tokens { master = "root" } }'
-    agent = processes.lictor(tmp_path / "agent", arguments=[MESH, acl])
+    acl = '-hcl=acl { enabled = true default_policy = "deny" }'
+    tokens = '-hcl=acl { tokens { initial_management = "root" agent = "root" } }'
+    agent = processes.lictor(tmp_path / "agent", arguments=[MESH, acl, tokens])
 
     class Root:
         def put(self, path, body=None):
@@ -253,7 +258,12 @@ def test_a_service_that_the_token_may_not_serve_waits_for_its_own(app, tmp_path)
 
     with ExitStack() as stack:
         stack.callback(agent.kill)
-        agent.start()
+        agent.launch()
+        wait_for("its start", lambda: "Log data" in agent.log())
+        headers = {"X-Consul-Token": "root"}
+        wait_for(
+            "ACLs", lambda: agent.request("GET", "/v1/acl/tokens", None, headers).status == 200
+        )
         root = Root()
         register(root, "db", app)
         port = caller(root, "web", "db")
@@ -263,6 +273,7 @@ def test_a_service_that_the_token_may_not_serve_waits_for_its_own(app, tmp_path)
         proxy = stack.enter_context(node_proxy(agent, tmp_path, flag, token=own["SecretID"]))
         proxy.until_ready("db")
         proxy.until(lambda: "Permission denied" in str(proxy.status_of("web")), "the denial")
+        wait_for("the agent's warning", lambda: "web-sidecar-proxy" in agent.log())
         secret = root.put("/v1/acl/token", identities("web")).json()["SecretID"]
         (tmp_path / "web.token").write_text(f"{secret}\n")
         wait_for_echo(port, "traffic")

@@ -110,6 +110,8 @@ async def test_faults_of_services_and_proxies(cluster, world):
 
     await report(cluster, Unsupported=["EnvoyExtensions"], DataPlane="builtin")
     await finds(cluster, "proxy-unsupported-setting")
+    await report(cluster, Unsupported=["a"], DataPlane="builtin", Version="1.0 (node proxy)")
+    assert "node proxy" in (await finds(cluster, "proxy-unsupported-setting"))[0]["Subject"]
     await report(cluster, Rejected=["listener public: bad address"])
     await finds(cluster, "proxy-rejected-config")
     await report(cluster, Rejected=denied_watches(["/v1/discovery-chain/api: Permission denied"]))
