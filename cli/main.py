@@ -89,6 +89,7 @@ NOT_BUILT: Final = {
 
 COMMANDS: Final = {name: row for rows in (*TASKS.values(), NOT_BUILT) for name, row in rows.items()}
 
+USAGE: Final = "Usage: lictor [--version] [--help] <command> [<args>]"
 HELP: Final = frozenset({"-h", "-help", "--help"})
 VERSION: Final = frozenset({"-v", "-version", "--version"})
 
@@ -160,16 +161,22 @@ def load(name: str) -> click.Command:
 
 def _show_commands(words: Sequence[str], *, wants_help: bool) -> int:
     """List the commands, since ``words`` name none."""
-    echo_block(_usage(), err=not wants_help)
-    if wants_help:
-        return 0
-    if words:
-        _suggest(words[0], COMMANDS.keys() - NOT_BUILT.keys(), prefix="lictor ")
-    return EXIT_UNKNOWN_COMMAND
+    if words and words[0] == "help":
+        words = words[1:]
+        if words and words[0] in COMMANDS:
+            found, context, _ = _resolve(words)
+            echo_block(found.get_help(context), err=not wants_help)
+            return 0 if wants_help else EXIT_UNKNOWN_COMMAND
+    if words and not wants_help:
+        _report_unknown(words[0], COMMANDS.keys() - NOT_BUILT.keys(), parent="lictor")
+        echo(USAGE, 'Run "lictor -h" for the commands.', err=True)
+    else:
+        echo_block(_usage(), err=not wants_help)
+    return 0 if wants_help else EXIT_UNKNOWN_COMMAND
 
 
-def _run_command(words: Sequence[str], *, wants_help: bool) -> int:
-    """Resolve the subcommand, then run it or show its help."""
+def _resolve(words: Sequence[str]) -> tuple[click.Command, click.Context, list[str]]:
+    """The innermost command that ``words`` name, its context, and the remaining words."""
     found = load(words[0])
     context = click.Context(found, info_name=f"lictor {words[0]}")
     rest = list(words[1:])
@@ -177,13 +184,19 @@ def _run_command(words: Sequence[str], *, wants_help: bool) -> int:
         name = rest.pop(0)
         found = found.commands[name]
         context = click.Context(found, parent=context, info_name=name)
-    if wants_help or isinstance(found, Group):
-        # A group needs a known subcommand.
-        echo_block(found.get_help(context), err=not wants_help)
-        if wants_help:
-            return 0
-        if rest and isinstance(found, Group):
-            _suggest(rest[0], found.listed(), prefix=f"{context.command_path} ")
+    return found, context, rest
+
+
+def _run_command(words: Sequence[str], *, wants_help: bool) -> int:
+    """Resolve the subcommand, then run it or show its help."""
+    found, context, rest = _resolve(words)
+    if wants_help:
+        echo_block(found.get_help(context))
+        return 0
+    if isinstance(found, Group):  # it needs a known subcommand
+        if rest and not rest[0].startswith("-"):
+            _report_unknown(rest[0], found.listed(), parent=context.command_path)
+        echo_block(found.get_help(context), err=True)
         return 1
     return _invoke(found, context, rest)
 
@@ -201,7 +214,7 @@ def _invoke(found: click.Command, context: click.Context, rest: list[str]) -> in
         if isinstance(found, Command):
             echo_block(found.flag_error_help(), err=True)
             if isinstance(mistake, UnknownFlag):
-                _suggest(mistake.word, (one.word for one in found.flags), prefix="-")
+                _suggest_flag(mistake.word, found)
         return mistake.code
     except UsageError as misuse:
         if misuse.message:
@@ -227,18 +240,28 @@ def _leading_flags(options: Sequence[str]) -> list[str]:
     return list(options)
 
 
-def _suggest(typed: str, known: Iterable[str], *, prefix: str) -> None:
-    """Name what ``typed`` may stand for. This comes last, where a long help cannot hide it."""
+def _report_unknown(typed: str, known: Iterable[str], *, parent: str) -> None:
+    echo_error(f'Error: unknown command "{parent} {typed}"')
+    echo(*_suggestion(typed, known, prefix=f"{parent} "), "", err=True)
+
+
+def _suggest_flag(typed: str, command: Command) -> None:
+    """This comes last, where the list of flags cannot hide it."""
+    if lines := _suggestion(typed, (one.word for one in command.flags), prefix="-"):
+        echo("", *lines, err=True)
+
+
+def _suggestion(typed: str, known: Iterable[str], *, prefix: str) -> list[str]:
+    """A line that names what ``typed`` may stand for, or none."""
     from .console.typos import closest
 
-    if matches := closest(typed, known):
-        choices = " or ".join(f'"{prefix}{match}"' for match in matches)
-        echo("", f"Did you mean {choices}?", err=True)
+    choices = " or ".join(f'"{prefix}{match}"' for match in closest(typed, known))
+    return [f"Did you mean {choices}?"] if choices else []
 
 
 def _usage() -> str:
     width = max(map(len, COMMANDS))
-    lines = ["Usage: lictor [--version] [--help] <command> [<args>]", "", "Available commands are:"]
+    lines = [USAGE, "", "Available commands are:"]
     for task, rows in TASKS.items():
         lines += ["", f"  {task}"]
         lines += [f"    {name:<{width}}    {summary}" for name, (_, summary) in rows.items()]

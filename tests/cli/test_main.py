@@ -9,7 +9,7 @@ from lictor.cli.commands.base import Command, Group
 from lictor.cli.commands.not_built import NotBuilt
 
 
-@pytest.mark.parametrize("words", [[], ["bogus"], ["help"], ["-bogus"]])
+@pytest.mark.parametrize("words", [[], ["help"], ["-bogus"]])
 def test_without_a_command_the_usage_goes_to_stderr(lictor, words):
     outcome = lictor(*words)
     assert outcome.code == 127
@@ -37,7 +37,7 @@ def test_flags_before_the_command_are_refused(lictor):
     assert outcome.stderr.startswith("Invalid flags before the subcommand.")
 
 
-@pytest.mark.parametrize("words", [["kv"], ["kv", "bogus"], ["kv", "-x", "get"]])
+@pytest.mark.parametrize("words", [["kv"], ["kv", "-x", "get"]])
 def test_a_group_without_a_subcommand_helps_on_stderr(lictor, words):
     outcome = lictor(*words)
     assert (outcome.code, outcome.stdout) == (1, "")
@@ -107,7 +107,21 @@ def test_own_flags_come_before_connection_flags(lictor, last):
 def test_a_typo_gets_a_suggestion(lictor, line, code, suggested):
     outcome = lictor(*line.split())
     assert (outcome.code, outcome.stdout) == (code, "")
-    assert outcome.stderr.partition("Did you mean")[2].split('"')[1::2] == suggested
+    assert (
+        outcome.stderr.partition("Did you mean")[2].partition("\n")[0].split('"')[1::2] == suggested
+    )
+
+
+@pytest.mark.parametrize("line", ["memebrs", "kv gte", "help memebrs"])
+def test_an_unknown_command_is_named_in_the_first_lines(lictor, line):
+    first, second, *_ = lictor(*line.split()).stderr.splitlines()
+    assert (line.split()[-1] in first, "Did you mean" in second) == (True, True)
+
+
+@pytest.mark.parametrize("words", [["kv"], ["acl", "token", "create"]])
+def test_the_word_help_shows_the_help_of_a_command(lictor, words):
+    outcome = lictor("help", *words)
+    assert (outcome.code, outcome.stderr) == (127, lictor(*words, "-h").stdout)
 
 
 def leaves(command, path):

@@ -85,9 +85,7 @@ def test_set_config_changes_only_what_is_named(lictor, agent):
 def test_nested_command_groups_print_help(lictor, words):
     outcome = lictor(*words)
     assert outcome.code == 1
-    assert outcome.stderr.startswith(
-        f"Usage: lictor {' '.join(words).removesuffix(' bogus')} <subcommand>"
-    )
+    assert f"Usage: lictor {' '.join(words).removesuffix(' bogus')} <subcommand>" in outcome.stderr
 
 
 def test_transfer_leader(lictor, agent):
