@@ -1,6 +1,7 @@
 """Drops the empty blocks that would be invalid as settings: clients send them for "not set".
 
 An empty block that is valid where it stands is kept, so that a client reads back what it wrote.
+A resolver's empty ``Redirect`` or ``Failover`` entry is kept too, and refused, as in Consul.
 """
 
 from __future__ import annotations

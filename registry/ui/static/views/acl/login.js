@@ -40,7 +40,15 @@ function withToken() {
       throw error;
     }
   }
-  const hint = ["Its secret ID. In a new cluster, ", mono("lictor acl bootstrap"), " creates the first token."];
+  const hint = [
+    "Its secret ID. The first token is in ",
+    mono("operator.env"),
+    " after ",
+    mono("lictor init"),
+    "; otherwise ",
+    mono("lictor acl bootstrap"),
+    " creates it.",
+  ];
   return form({
     fields: [field("Token", secret, hint), option("Stay logged in, also in other tabs", remember)],
     action: "Log in",
