@@ -239,7 +239,7 @@ def test_the_systemd_steps_move_the_data_of_a_folder_from_init(tmp_path):
     )
     assert run(["init", str(tmp_path / "cluster"), "-server=s1=10.0.0.1"]) == 0
     (tmp_path / "cluster/s1/data/raft").mkdir(parents=True)
-    (tmp_path / "cluster/s1").rename(tmp_path / "lictor")
+    (tmp_path / "cluster/s1").rename(tmp_path / "lictor-agent")
     script = re.sub(r"(?m)^(useradd|chown|cp|systemctl) .*", "", steps)
     script = re.sub(r"/(etc|var)(/lib)?/lictor", rf"{tmp_path}/\1", script)
     subprocess.run(["sh", "-ec", script], cwd=tmp_path, check=True, timeout=30)

@@ -10,6 +10,7 @@ from support.markdown import ROOT, blocks, commands, matches
 from support.polling import attempts
 
 from acceptance.processes import consul_binary
+from lictor.cli.commands.init.problems import Cause
 
 pytestmark = [pytest.mark.slow, pytest.mark.needs_iproute2, pytest.mark.needs_root]
 
@@ -36,8 +37,9 @@ def start(shell, *names):
         shell.check(f"lictor agent -config-dir c/{name} >> {name}.log 2>&1 &")
 
 
-def test_the_tutorial_has_at_most_five_different_commands():
+def test_the_tutorial_has_at_most_five_different_commands_until_the_doctor_is_clean():
     text = "\n".join(command.text for command in commands(TUTORIAL))
+    text = text[: text.rindex("lictor doctor")]
     used = set(re.findall(r"(?<![\w/:])(?<!-dir )lictor ([a-z]+(?: -finish| token \w+)?)", text))
     assert {"init", "init -finish", "agent", "doctor"} <= used
     assert len(used) <= 5
@@ -47,6 +49,7 @@ def test_the_tutorial_has_at_most_five_different_commands():
 @pytest.mark.needs_curl
 def test_the_production_tutorial_works_word_for_word():
     with hosts(ADDRESSES) as shell:
+        shell.check("ssh app mkdir lictor")  # a checkout
         for command in commands(TUTORIAL):
             if re.search(r"\b(dig|curl|doctor)\b", command.text):
                 until(shell, command.text, command.output)
@@ -54,8 +57,11 @@ def test_the_production_tutorial_works_word_for_word():
                 output = shell.check(command.text)
                 assert matches(output, command.output), f"$ {command.text}\n{output}"
         for name in ADDRESSES:
-            assert (shell.root / name / "lictor/data/node-id").stat().st_uid == NOBODY
+            assert (shell.root / name / "lictor-agent/data/node-id").stat().st_uid == NOBODY
             assert (shell.root / name / "lictor.log").read_text().count("dns listener started") == 2
+        copied = shell.check("ssh app ls -A lictor lictor-agent")
+        assert shell.check("copy app; ssh app ls -A lictor lictor-agent") == copied
+        assert not any((shell.root / "app/lictor").iterdir())
         management = shell.check("printenv CONSUL_HTTP_TOKEN").strip()
         assert shell.run(f"ssh app grep -r {management} .") == (1, "")
         for port in (8500, 8502, 8600):  # 7: the connection was refused
@@ -75,7 +81,7 @@ def test_finish_continues_where_it_stopped_and_repeats_nothing():
         shell.check(". c/operator.env; cp -p c/init.json unfinished.json")
         until(shell, "lictor members", "...127.0.0.2:8301...")
         code, output = shell.run("lictor init -finish c -timeout 2s")
-        assert (code, "127.0.0.3:8501" in output, "127.0.0.2" in output) == (1, True, False)
+        assert (code, "127.0.0.3:8501" in output, "127.0.0.2" in output) == (1, True, False), output
         tokens = shell.check("lictor acl token list")
         start(shell, "b")
         shell.check("cp -p unfinished.json c/init.json")  # as if it had recorded nothing
@@ -84,8 +90,57 @@ def test_finish_continues_where_it_stopped_and_repeats_nothing():
         assert "b " in shell.check("lictor catalog nodes")
         shell.check("lictor doctor")
         revoked = json.loads((shell.home / "c/init.json").read_text())["metrics"]["accessor"]
-        shell.check(f"lictor acl token delete -id {revoked}; lictor init -finish c")
+        shell.check(f"lictor acl token delete -id {revoked}; cp c/metrics.token revoked.token")
+        code, output = shell.run("lictor init -finish c")
+        assert (code, revoked in output) == (1, True)
+        shell.check("lictor init -finish c -recreate-tokens")
         assert revoked not in shell.check("lictor acl token list")
+        assert shell.run("lictor acl token read -self -token-file revoked.token")[0] == 1
+        shell.check("lictor acl token read -self -token-file c/metrics.token")
+        leave = re.search(r"lictor leave .*", shell.check("lictor init c -remove b"))[0]
+        shell.check(f"{leave} && lictor init -finish c")
+        tokens = shell.check("lictor acl token list")
+        assert ("of a " in tokens, "of b " in tokens, "Agent b " in tokens) == (True, False, False)
+        assert (shell.home / "c/b/data/node-id").exists()
+
+
+def test_finish_names_the_tokens_that_a_restore_lost_and_creates_them_on_request():
+    with hosts({}) as shell:
+        shell.check("lictor init c -server s1=127.0.0.1")
+        start(shell, "s1")
+        shell.check("lictor init -finish c && . c/operator.env && lictor snapshot save old.snap")
+        shell.check("lictor init c -client app=127.0.0.2")
+        start(shell, "app")
+        shell.check("lictor init -finish c && lictor snapshot restore old.snap")
+        code, output = shell.run("lictor init -finish c")
+        assert (code, "Agent app" in output, "DNS of app" in output) == (1, True, True)
+        assert "app" not in shell.check("lictor acl token list")
+        assert "app is ready" in shell.check("lictor init -finish c -recreate-tokens")
+        until(shell, "lictor catalog nodes", "...app ...")
+
+
+@pytest.mark.soak
+def test_finish_tells_the_causes_apart():
+    def fails(directory, *expected):
+        text = f"! lictor init -finish {directory} -timeout 2s"
+        until(shell, text, "...".join(["", *(each.rstrip(".") for each in expected), ""]))
+
+    with hosts({}) as shell:
+        servers = "-server s1=127.0.0.1 -server s2=127.0.0.2 -server s3=127.0.0.3"
+        shell.check(f"lictor init c {servers} -client a=127.0.0.4 -client b=127.0.0.5")
+        shell.check(f"lictor init other {servers}")
+        shell.check("""echo "encrypt = \\"$(lictor keygen)\\"" > c/a/z.hcl""")
+        shell.check("""echo 'service { name = "no-token" }' > c/b/z.hcl""")
+        start(shell, "s1", "s2")
+        fails("c", "s2: it runs", "all 3 servers", "Missing: s3", f"s3: {Cause.DOWN.value}")
+        fails("other", f"s1, s2: {Cause.CERTIFICATE.value}")
+        start(shell, "s3", "a", "b")
+        for _ in range(2):
+            fails(
+                "c", "finished: a, b\n", f"a: {Cause.NOT_JOINED.value}", f"b: {Cause.DOCTOR.value}"
+            )
+        shell.check("cp c/ca.pem other")
+        fails("other", f"s1, s2, s3: {Cause.DENIED.value}")
 
 
 @pytest.mark.soak

@@ -15,7 +15,7 @@ from lictor.cli.console.errors import Failure, UsageError
 from lictor.cli.console.flags import BOOL, DURATION, TEXT, flag, text_named
 from lictor.cli.console.terminal import echo
 
-from .inventory import Host, Inventory, new_inventory, parse_host, with_hosts
+from .inventory import Host, Inventory, new_inventory, parse_host, with_hosts, without_hosts
 
 if TYPE_CHECKING:
     from .directory import Directory
@@ -34,12 +34,23 @@ HOST = text_named("name=address")
     " federated with the first.",
     default="",
 )
+@flag(
+    "-remove",
+    text_named("name"),
+    "Remove a host; the next -finish deletes its tokens. No data is deleted. May be repeated.",
+    multiple=True,
+)
 @flag("-renew", BOOL, "Renew all certificates, not only those that expire within 90 days.")
 @flag("-finish", BOOL, "Create the tokens in the running cluster, and check each new agent.")
 @flag(
+    "-recreate-tokens",
+    BOOL,
+    "With -finish, create the tokens again that were deleted, or lost in a restore.",
+)
+@flag(
     "-timeout",
     DURATION,
-    "With -finish, how long to wait for a leader, and then for the agents.",
+    "With -finish, how long to wait for each of a leader, the agents and their reports.",
     default=30.0,
 )
 def init(
@@ -47,8 +58,10 @@ def init(
     server: tuple[str, ...],
     client: tuple[str, ...],
     datacenter: str,
+    remove: tuple[str, ...],
     renew: bool,
     finish: bool,
+    recreate_tokens: bool,
     timeout: float,
 ) -> None:
     """Writes a folder for each host of a secured cluster.
@@ -61,6 +74,7 @@ def init(
     $ lictor init cluster -server s1=10.0.0.1 -server s2=10.0.0.2 -server s3=10.0.0.3
     $ lictor init cluster -client app=app.example.com
     $ lictor init -finish cluster
+    $ lictor init cluster -remove app
     $ lictor init cluster -datacenter dc2 -server t1=10.1.0.1
 
     On one machine, use the addresses 127.0.0.1, 127.0.0.2 and so on.
@@ -70,8 +84,10 @@ def init(
     if not args or not args[0]:
         raise UsageError("Error: the directory is missing")
     limit_arguments(args, 1, prefix="Error: ")
-    if finish and (server or client or datacenter or renew):
+    if finish and (server or client or datacenter or remove or renew):
         raise Failure("Error: -finish takes no hosts and no -renew; run it once the agents run")
+    if recreate_tokens and not finish:
+        raise Failure("Error: -recreate-tokens needs -finish")
     if datacenter and not (server or client):
         raise Failure("Error: -datacenter needs a -server or a -client")
     if timeout <= 0:
@@ -80,9 +96,9 @@ def init(
     try:
         with directory.locked():
             if finish:
-                _finish(directory, timeout)
+                _finish(directory, timeout, recreate=recreate_tokens)
             else:
-                _write(directory, server, client, datacenter.lower(), renew=renew)
+                _write(directory, server, client, datacenter.lower(), remove=remove, renew=renew)
     except OSError as error:
         raise Failure(f"Error: {error.filename or args[0]}: {error.strerror}") from error
 
@@ -93,6 +109,7 @@ def _write(
     clients: Sequence[str],
     datacenter: str,
     *,
+    remove: Sequence[str],
     renew: bool,
 ) -> None:
     from .plan import plan
@@ -106,7 +123,8 @@ def _write(
         for texts, is_server in ((servers, True), (clients, False))
         for text in texts
     ]
-    after = with_hosts(before, specs, rng)
+    after = with_hosts(without_hosts(before, remove), specs, rng)
+    removed = [host for host in before.hosts if host not in after.hosts]
     added = [host for host in after.hosts if host not in before.hosts]
     for host in added:
         directory.require_unused(directory.path / host.name)
@@ -120,21 +138,27 @@ def _write(
     )
     directory.write(planned.files)
     echo(*_changes(directory.path, added, planned), *planned.notes, *_cautions(after, added))
-    echo(*_next_steps(directory.path, after, added, planned))
+    echo(*_next_steps(directory.path, after, added, removed, planned))
 
 
-def _finish(directory: Directory, timeout: float) -> None:
+def _finish(directory: Directory, timeout: float, *, recreate: bool) -> None:
     from .finish import finish
     from .plan import METRICS, OPERATOR
 
     if (inventory := directory.inventory()) is None:
         raise Failure(f"Error: {directory.path} has no cluster; write one with -server first")
-    finish(directory, inventory, timeout=timeout)
+    if faults := finish(directory, inventory, timeout=timeout, recreate=recreate):
+        echo(
+            "Warning: the doctor has findings on other agents:",
+            *(f"  {each}" for each in faults),
+            err=True,
+        )
+    outcome = "The tokens exist" if faults else "The cluster is ready"
     environment = str(directory.path / OPERATOR)
     if "/" not in environment:  # a shell would search PATH for it
         environment = f"./{environment}"
     echo(
-        f"The cluster is ready. Prometheus scrapes it with {directory.path / METRICS}.",
+        f"{outcome}. Prometheus scrapes the agents with {directory.path / METRICS}.",
         "",
         "Next:",
         f"  . {shlex.quote(environment)}",
@@ -168,19 +192,28 @@ def _cautions(inventory: Inventory, added: Sequence[Host]) -> Iterator[str]:
 
 
 def _next_steps(
-    directory: Path, inventory: Inventory, added: Sequence[Host], planned: Plan
+    directory: Path,
+    inventory: Inventory,
+    added: Sequence[Host],
+    removed: Sequence[Host],
+    planned: Plan,
 ) -> Iterator[str]:
     pending = [host for host in inventory.hosts if host.name not in inventory.finished.hosts]
     is_local = inventory.hosts[0].is_loopback
     updated = [file.path for file in planned.files if file.replaces and "/" in file.path]
-    if pending or updated:
+    if pending or updated or removed:
         yield from ("", "Next:")
+    for host in removed:
+        yield from _retirement(directory, inventory, host)
     if any(path.endswith(".hcl") for path in updated) and not is_local:
         yield "  Copy each updated cluster.hcl to its host. An agent reads it at its next start."
     if any(path.endswith(".pem") for path in updated):
         copy = "Run" if is_local else "Copy each updated tls folder to its host, and run"
         yield f"  {copy} `lictor reload` for that agent, or send it SIGHUP."
     if not pending:
+        if removed:
+            yield "  Then delete the tokens:"
+            yield f"    lictor init -finish {shlex.quote(str(directory))}"
         return
     if is_local:
         yield "  Start the agents. Each keeps its data in data/ of its folder."
@@ -194,3 +227,12 @@ def _next_steps(
     yield f"    lictor init -finish {shlex.quote(str(directory))}"
     if len(added) == len(inventory.hosts):
         yield f"  Keep {directory} private, and back it up: it has the CA's key and all tokens."
+
+
+def _retirement(directory: Path, inventory: Inventory, host: Host) -> Iterator[str]:
+    yield f"  Retire {host.name}, if it has joined. With the variables of operator.env:"
+    yield f"    lictor leave -http-addr={shlex.quote(host.url)}"
+    if servers := inventory.servers(host.datacenter):
+        yield "  or, if it is down:"
+        yield f"    lictor force-leave -http-addr={shlex.quote(servers[0].url)} {host.name}"
+    yield f"  Disable its agent on the host. Delete its folder there, and {directory / host.name}."

@@ -75,8 +75,15 @@ class Directory:
         try:
             for file in files:
                 for parent in reversed(Path(file.path).parents):
-                    (self.path / parent).mkdir(mode=0o700, exist_ok=True)
+                    _make_private(self.path / parent)
                 with saving(self.path / file.path, mode=file.mode, replace=file.replaces) as out:
                     out.write(file.content)
         finally:
             os.umask(umask)
+
+
+def _make_private(folder: Path) -> None:
+    """Create ``folder``, or take over an empty one: who can write to it can replace its files."""
+    folder.mkdir(mode=0o700, exist_ok=True)
+    if folder.stat().st_mode & 0o022 and not any(folder.iterdir()):
+        folder.chmod(0o700)

@@ -4,8 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from functools import partial
-from threading import Event
+from queue import SimpleQueue
+from random import SystemRandom
+from threading import Event, Thread
 from time import monotonic  # noqa: TID251 - a command has no Runtime
 from typing import Any, Final, TypeVar
 
@@ -21,134 +24,239 @@ from lictor.client.http.settings import ConnectionSettings
 
 from . import grants
 from .directory import Directory
-from .inventory import Host, Inventory, Progress, Token
-from .plan import CA, INVENTORY, SECRET, File, encode
+from .inventory import Host, Inventory, Progress, Token, new_token
+from .plan import CA, INVENTORY, METRICS, SECRET, File, encode
+from .problems import Cause, Problem, explain, faults
 
 T = TypeVar("T")
 
 RETRY_INTERVAL: Final = 0.25
 REQUEST_TIMEOUT: Final = 10.0
 """Above an agent's 7 s wait for a leader, so that its own error is reported."""
+MIN_TIMEOUT: Final = 2.0
 MAX_PARALLEL: Final = 32
-
-REPORTED: Final = frozenset({"agent-not-syncing", "dns-not-answering"})
-"""The doctor's checks that pass once the agents have reported that their tokens work."""
+ALIVE: Final = 1
+AGAIN: Final = "Then run this command again."
 
 
 class _TokenInfo(msgspec.Struct, frozen=True, rename="pascal"):
     create_time: str
+    accessor: str = msgspec.field(name="AccessorID")
 
 
-def finish(directory: Directory, inventory: Inventory, *, timeout: float) -> None:
-    """Wait up to ``timeout`` seconds for a leader, and as long again for the agents.
+class _Member(msgspec.Struct, frozen=True, rename="pascal"):
+    name: str
+    status: int
+
+
+def finish(
+    directory: Directory, inventory: Inventory, *, timeout: float, recreate: bool
+) -> list[str]:
+    """Wait up to ``timeout`` seconds each for a leader, the new agents and their reports.
+
+    Returns the faults that the doctor sees in other agents.
 
     Raises:
-        Failure: there is no leader, or some agents are not ready. The rest is recorded as done.
+        Failure: there is no leader, tokens are missing, or some new agents are not ready.
+            The rest is recorded as done.
     """
-    run = _Run(directory, inventory)
+    run = _Run(directory, inventory, timeout)
     echo(f"Waiting for a leader in {inventory.primary}")
+    host = run.await_leader()
     try:
-        run.retry(run.create_tokens, monotonic() + timeout)
+        run.retry(partial(run.sync_tokens, host, recreate=recreate), monotonic() + timeout)
     except AgentError as error:
-        raise Failure(
-            f"Error: no server of {inventory.primary} could create the tokens in {timeout:g} s",
-            *str(error).splitlines(),
-            "Start the servers, and run this command again.",
-        ) from error
-    deadline, pending = monotonic() + timeout, run.pending()
-    if problems := run.activate_hosts(pending, deadline):
-        raise Failure(
-            f"Error: not finished: {', '.join(problems)}",
-            *(f"  {name}: {problem}" for name, problem in problems.items()),
-            "Start these agents, and run this command again. Their folders stay as they are.",
-        )
-    for datacenter in dict.fromkeys(host.datacenter for host in pending):
-        try:
-            run.retry(partial(run.require_reports, datacenter), deadline)
-        except AgentError as error:  # it may be about an older agent, and the tokens are done
-            echo(f"See `lictor doctor -datacenter {datacenter}`: {error}", err=True)
+        details = explain(inventory, {host: error})
+        raise Failure("Error: the tokens could not be created", *details, AGAIN) from error
+    pending = run.pending()
+    errors = run.activate_hosts(pending)
+    others = []
+    for datacenter in dict.fromkeys(each.datacenter for each in inventory.hosts):
+        active = [it for it in pending if it.datacenter == datacenter and it not in errors]
+        failed, remarks = run.await_reports(host, datacenter, active)
+        errors |= failed
+        others += remarks
+    if errors:
+        names = ", ".join(each.name for each in errors)
+        raise Failure(f"Error: not finished: {names}", *explain(inventory, errors), AGAIN)
+    return others
 
 
 class _Run:
-    def __init__(self, directory: Directory, inventory: Inventory) -> None:
+    def __init__(self, directory: Directory, inventory: Inventory, timeout: float) -> None:
         self._directory = directory
         self._inventory = inventory
-        self._interrupted = Event()
-        self._server: HTTPClient | None = None
-        """The one that created the tokens."""
+        self._timeout = timeout
 
-    def retry(self, attempt: Callable[[float], T], deadline: float) -> T:
+    @staticmethod
+    def retry(attempt: Callable[[float], T], deadline: float, stop: Event | None = None) -> T:
         """Call ``attempt`` with a request timeout until it works. Raises its last AgentError."""
+        stop = stop or Event()
         while True:
             try:
-                return attempt(min(REQUEST_TIMEOUT, max(deadline - monotonic(), 1.0)))
+                return attempt(min(REQUEST_TIMEOUT, max(deadline - monotonic(), MIN_TIMEOUT)))
             except AgentError:
-                if monotonic() >= deadline or self._interrupted.wait(RETRY_INTERVAL):
+                if monotonic() >= deadline or stop.wait(RETRY_INTERVAL):
                     raise
 
-    def create_tokens(self, timeout: float) -> None:
-        """Create the missing tokens through the first server that can. Raises AgentError."""
-        problems = []
-        for server in self._inventory.servers(self._inventory.primary):
-            self._server = self._client(server, self._inventory.management)
+    def await_leader(self) -> Host:
+        """The first server that has a leader and accepts the management token. Raises Failure."""
+        primary = self._inventory.primary
+        servers, deadline = self._inventory.servers(primary), monotonic() + self._timeout
+        outcomes: SimpleQueue[tuple[Host, Exception | None]] = SimpleQueue()
+        stop = Event()
+
+        def ask(server: Host) -> None:
             try:
-                self._create_tokens_at(self._server, timeout)
-            except AgentError as error:
-                problems.append(f"  {server.name}: {error}")
+                self.retry(partial(self._require_management, server), deadline, stop)
+            except Exception as error:  # noqa: BLE001 - the waiting thread reports it
+                outcomes.put((server, error))
             else:
-                return
-        raise AgentError("\n".join(problems))
+                outcomes.put((server, None))
+
+        for server in servers:  # daemons, so that a silent server does not delay the exit
+            Thread(target=ask, args=(server,), daemon=True).start()
+        errors: dict[Host, AgentError] = {}
+        try:
+            for _ in servers:
+                server, error = outcomes.get()
+                if error is None:
+                    return server
+                if not isinstance(error, AgentError):
+                    raise error
+                errors[server] = error
+        finally:
+            stop.set()
+        raise Failure(
+            f"Error: no server of {primary} could create the tokens in {self._timeout:g} s",
+            *explain(self._inventory, {server: errors[server] for server in servers}),
+            AGAIN,
+        )
+
+    def sync_tokens(self, host: Host, timeout: float, *, recreate: bool) -> None:
+        """Create the new tokens and delete those of removed hosts, through the server ``host``.
+
+        Raises:
+            AgentError: a request failed.
+            Failure: a token that was created is gone, and ``recreate`` is not set.
+        """
+        server = self._client(host, self._inventory.management)
+        own = server.get("/v1/acl/token/self", timeout=timeout).decode(_TokenInfo)
+        if own.create_time != self._progress.cluster:
+            self._record(cluster=own.create_time, tokens=(), hosts=())
+        listed = server.get("/v1/acl/tokens").decode(list[_TokenInfo])
+        present = {token.accessor for token in listed}
+        for accessor, name in self._inventory.removed.items():
+            if accessor in present:
+                server.delete(f"/v1/acl/token/{accessor}")
+                echo(f"Deleted the token {accessor} of {name}")
+        if recreate:
+            self._forget(set(self._progress.tokens) - present)
+        missing = []
+        for body in grants.tokens(self._inventory):
+            accessor = body["AccessorID"]
+            if accessor not in self._progress.tokens:
+                if accessor not in present:
+                    _create(server, body)
+                self._record(tokens=(*self._progress.tokens, accessor))
+            elif accessor not in present:
+                missing.append(f"  {accessor}  {body['Description']}")
+        if missing:
+            raise Failure(
+                "Error: these tokens were deleted, or lost when a snapshot was restored:",
+                *missing,
+                "To create them again, add -recreate-tokens. All but the metrics token keep their",
+                "secrets, so first -remove a host whose token was revoked on purpose.",
+            )
 
     def pending(self) -> list[Host]:
         """The hosts that no run has finished."""
         return [host for host in self._inventory.hosts if host.name not in self._progress.hosts]
 
-    def require_reports(self, datacenter: str, timeout: float) -> None:
-        """Raise AgentError until the doctor sees that every agent syncs and resolves names."""
-        assert self._server is not None
-        response = self._server.get(DOCTOR, {"dc": datacenter}, timeout=timeout)
-        for check in response.decode(Diagnosis).checks:
-            if check.code in REPORTED and check.status != "ok":
-                raise AgentError(f"{check.code} does not pass yet")
-
-    def activate_hosts(self, hosts: Sequence[Host], deadline: float) -> dict[str, str]:
-        """Activate ``hosts``; returns the problem of each that failed, by name."""
-        problems = {}
+    def activate_hosts(self, hosts: Sequence[Host]) -> dict[Host, AgentError]:
+        """Activate ``hosts``; returns the latest error of each that failed."""
+        errors, deadline, stop = {}, monotonic() + self._timeout, Event()
         with ThreadPoolExecutor(MAX_PARALLEL) as pool:
             results = [
-                pool.submit(self.retry, partial(self._activate, it), deadline) for it in hosts
+                pool.submit(self.retry, partial(self._activate, it), deadline, stop) for it in hosts
             ]
             try:
                 for host, result in zip(hosts, results, strict=True):
                     try:
                         result.result()
                     except AgentError as error:
-                        problems[host.name] = str(error)
-                    else:
-                        self._record(hosts=(*self._progress.hosts, host.name))
-                        echo(f"{host.name} is ready")
+                        errors[host] = error
             except BaseException:
-                self._interrupted.set()
+                stop.set()
                 pool.shutdown(cancel_futures=True)
                 raise
-        return problems
+        return errors
 
-    def _create_tokens_at(self, server: HTTPClient, timeout: float) -> None:
-        own = server.get("/v1/acl/token/self", timeout=timeout).decode(_TokenInfo)
-        if own.create_time != self._progress.cluster:
-            self._record(cluster=own.create_time, tokens=(), hosts=())
-        for body in grants.tokens(self._inventory):
-            accessor = body["AccessorID"]
-            if accessor in self._progress.tokens:
-                continue
-            for name in (link["Name"] for link in body.get("Policies", ())):
-                if not _exists(server, f"/v1/acl/policy/name/{name}"):
-                    server.put(
-                        "/v1/acl/policy", body={"Name": name, "Rules": grants.POLICIES[name]}
-                    )
-            if not _exists(server, f"/v1/acl/token/{accessor}"):
-                server.put("/v1/acl/token", body=body)
-            self._record(tokens=(*self._progress.tokens, accessor))
+    def await_reports(
+        self, server: Host, datacenter: str, hosts: Sequence[Host]
+    ) -> tuple[dict[Host, AgentError], list[str]]:
+        """Record as finished those of ``hosts`` in which the doctor sees no fault.
+
+        Returns the errors of the rest, and the faults of other agents.
+        """
+        client = self._client(server, self._inventory.management)
+        names = {host.name for host in hosts}
+        found: list[tuple[set[str], str]] = []
+
+        def ask(timeout: float) -> None:
+            try:
+                response = client.get(DOCTOR, {"dc": datacenter}, timeout=timeout)
+                found[:] = faults(response.decode(Diagnosis), names)
+            except AgentError as error:
+                found[:] = [(names, f"the doctor of {datacenter} does not answer: {error}")]
+            if any(concerned for concerned, _ in found):
+                raise AgentError("not yet")
+
+        with suppress(AgentError):  # `found` has the reasons
+            self.retry(ask, monotonic() + self._timeout)
+        errors: dict[Host, AgentError] = {}
+        for host in hosts:
+            if texts := [text for concerned, text in found if host.name in concerned]:
+                errors[host] = Problem(Cause.DOCTOR, "; ".join(texts))
+            else:
+                self._record(hosts=(*self._progress.hosts, host.name))
+                echo(f"{host.name} is ready")
+        return errors, [text for concerned, text in found if not concerned]
+
+    def _forget(self, accessors: set[str]) -> None:
+        """Treat these tokens, and their hosts, as new."""
+        if self._inventory.metrics.accessor in accessors:
+            # It is as old as the cluster, so it was revoked, and no host's folder has it.
+            token = new_token(SystemRandom())
+            exists = self._directory.read(METRICS) is not None
+            self._directory.write([File(METRICS, token.secret.encode(), SECRET, replaces=exists)])
+            self._inventory = replace(self._inventory, metrics=token)
+            echo(f"Updated {self._directory.path / METRICS}: give Prometheus the new token")
+        affected = {
+            host.name
+            for host in self._inventory.hosts
+            for token in (host.agent, host.dns, self._replication_token(host))
+            if token and token.accessor in accessors
+        }
+        self._record(
+            tokens=tuple(each for each in self._progress.tokens if each not in accessors),
+            hosts=tuple(name for name in self._progress.hosts if name not in affected),
+        )
+
+    def _require_management(self, server: Host, timeout: float) -> None:
+        client = self._client(server, self._inventory.management)
+        if not client.get("/v1/status/leader", timeout=timeout).decode(str):
+            self._require_joined(server, timeout)
+            raise Problem(Cause.NO_LEADER, "it runs, and has no leader")
+        client.get("/v1/acl/token/self", timeout=timeout)
+
+    def _require_joined(self, host: Host, timeout: float) -> None:
+        """The recovery token works without servers, so the agent answers at once."""
+        response = self._client(host, host.recovery).get("/v1/agent/members", timeout=timeout)
+        alive = {each.name for each in response.decode(list[_Member]) if each.status == ALIVE}
+        others = {server.name for server in self._inventory.servers(host.datacenter)} - {host.name}
+        if others and alive <= {host.name}:
+            raise Problem(Cause.NOT_JOINED, "it runs, and has joined no other agent")
 
     def _activate(self, host: Host, timeout: float) -> None:
         """Set the tokens that the agent already has, which ends its wait for the next retry."""
@@ -158,11 +266,17 @@ class _Run:
             body = {"Token": token.secret}
             recovery.request("PUT", f"/v1/agent/token/{kind}", body=body, timeout=timeout)
 
-        if host.is_server and (token := self._inventory.replication.get(host.datacenter)):
+        self._require_joined(host, timeout)
+        if host.is_server and not recovery.get("/v1/status/leader", timeout=timeout).decode(str):
+            raise Problem(Cause.NO_LEADER, "it runs, and has no leader")
+        if token := self._replication_token(host):
             set_token("replication", token)
         for token in (host.agent, host.dns):  # it reaches servers, and they accept these
             self._client(host, token).get("/v1/acl/token/self", timeout=timeout)
         set_token("agent", host.agent)
+
+    def _replication_token(self, host: Host) -> Token | None:
+        return self._inventory.replication.get(host.datacenter) if host.is_server else None
 
     def _client(self, host: Host, token: Token) -> HTTPClient:
         ca_file = str(self._directory.path / CA)
@@ -175,6 +289,13 @@ class _Run:
     def _record(self, **changes: Any) -> None:
         self._inventory = replace(self._inventory, finished=replace(self._progress, **changes))
         self._directory.write([File(INVENTORY, encode(self._inventory), SECRET, replaces=True)])
+
+
+def _create(server: HTTPClient, token: dict[str, Any]) -> None:
+    for name in (link["Name"] for link in token.get("Policies", ())):
+        if not _exists(server, f"/v1/acl/policy/name/{name}"):
+            server.put("/v1/acl/policy", body={"Name": name, "Rules": grants.POLICIES[name]})
+    server.put("/v1/acl/token", body=token)
 
 
 def _exists(server: HTTPClient, path: str) -> bool:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import ipaddress
 import re
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from random import Random
 from typing import Final, Literal
 
@@ -21,6 +21,8 @@ from lictor.runtime.interfaces import uuid4
 
 DOMAIN: Final = "consul"
 HTTPS_PORT: Final = 8501
+FIRST_SIDECAR_PORT: Final = 21000
+SIDECAR_PORTS: Final = 256
 LOOPBACK: Final = "127.0.0.1"
 MAX_DATACENTER: Final = 50
 """``server.<datacenter>.consul`` must fit the 64 characters of a common name."""
@@ -81,6 +83,7 @@ class Host(HostSpec, frozen=True):
     dns: Token
     recovery: Token
     """Known only to this agent, so ``-finish`` sends no management token to a client agent."""
+    sidecar_min_port: int = FIRST_SIDECAR_PORT
 
 
 class Progress(msgspec.Struct, frozen=True):
@@ -106,6 +109,8 @@ class Inventory(msgspec.Struct, frozen=True, kw_only=True):
     """By secondary datacenter."""
     hosts: tuple[Host, ...] = ()
     finished: Progress = Progress()
+    removed: dict[str, str] = {}
+    """The former owner of each token to delete, by accessor. A restore may bring one back."""
 
     def servers(self, datacenter: str) -> list[Host]:
         """The servers of ``datacenter``."""
@@ -122,8 +127,8 @@ def new_inventory(primary: str, *, gossip_key: str, rng: Random) -> Inventory:
         lictor_init=1,
         primary=primary,
         gossip_key=gossip_key,
-        management=_new_token(rng),
-        metrics=_new_token(rng),
+        management=new_token(rng),
+        metrics=new_token(rng),
     )
 
 
@@ -160,15 +165,20 @@ def with_hosts(inventory: Inventory, specs: Sequence[HostSpec], rng: Random) -> 
         named.add(key)
         fields = msgspec.structs.astuple(spec)
         if (known := hosts.get(key)) is None:
-            agent, dns, recovery = (_new_token(rng) for _ in range(3))
+            agent, dns, recovery = (new_token(rng) for _ in range(3))
+            port = _free_sidecar_port(hosts.values()) if spec.is_loopback else FIRST_SIDECAR_PORT
             hosts[key] = Host(
-                **msgspec.structs.asdict(spec), agent=agent, dns=dns, recovery=recovery
+                **msgspec.structs.asdict(spec),
+                agent=agent,
+                dns=dns,
+                recovery=recovery,
+                sidecar_min_port=port,
             )
         elif msgspec.structs.astuple(known)[: len(fields)] != fields:
             raise Failure(
                 f"Error: the name {spec.name} is taken by the {known.role} {known.name} "
                 f"at {known.address} in {known.datacenter}",
-                "To replace that host, first delete its folder and its entry in init.json.",
+                f"To replace that host, delete its folder and add -remove {known.name}.",
             )
     present = {host.name for host in inventory.hosts}  # the user may have deleted one
     done = tuple(name for name in inventory.finished.hosts if name in present)
@@ -181,11 +191,36 @@ def with_hosts(inventory: Inventory, specs: Sequence[HostSpec], rng: Random) -> 
         if not grown.servers(datacenter):
             raise Failure(f"Error: {datacenter} has no server; add one with -server NAME=ADDRESS")
         if datacenter != grown.primary and datacenter not in replication:
-            replication[datacenter] = _new_token(rng)
-    return replace(grown, replication=replication)
+            replication[datacenter] = new_token(rng)
+    removed = dict(grown.removed)
+    for datacenter in inventory.replication:
+        if not grown.servers(datacenter):
+            removed[replication.pop(datacenter).accessor] = datacenter
+    return replace(grown, replication=replication, removed=removed)
 
 
-def _new_token(rng: Random) -> Token:
+def without_hosts(inventory: Inventory, names: Sequence[str]) -> Inventory:
+    """``inventory`` without these hosts, whose tokens ``-finish`` deletes. Raises Failure."""
+    hosts = {host.name.lower(): host for host in inventory.hosts}
+    removed = dict(inventory.removed)
+    for name in dict.fromkeys(map(str.lower, names)):
+        if (host := hosts.pop(name, None)) is None:
+            raise Failure(f'Error: the cluster has no host "{name}"')
+        removed |= {host.agent.accessor: host.name, host.dns.accessor: host.name}
+    return replace(inventory, hosts=tuple(hosts.values()), removed=removed)
+
+
+def _free_sidecar_port(hosts: Iterable[Host]) -> int:
+    """Sidecars listen on all addresses, so the agents of one machine need a range each."""
+    taken = {host.sidecar_min_port for host in hosts}
+    for port in range(FIRST_SIDECAR_PORT, 2**16 - SIDECAR_PORTS, SIDECAR_PORTS):
+        if port not in taken:
+            return port
+    raise Failure(f"Error: one machine has sidecar ports for only {len(taken)} agents")
+
+
+def new_token(rng: Random) -> Token:
+    """A token with random IDs."""
     return Token(uuid4(rng), uuid4(rng))
 
 

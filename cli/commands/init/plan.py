@@ -36,6 +36,15 @@ OPERATOR: Final = "operator.env"
 METRICS: Final = "metrics.token"
 """A host's name has no dot, so its folder is none of these."""
 
+HOST_FILES: Final = (
+    "agent.hcl",
+    "cluster.hcl",
+    "secrets.hcl",
+    "tls/ca.pem",
+    "tls/cert.pem",
+    "tls/key.pem",
+)
+
 SECRET: Final = 0o600
 PUBLIC: Final = 0o644
 
@@ -106,6 +115,7 @@ def plan(
         if host.name in named:
             planner.complete(host)
         planner.refresh(host, renew=renew)
+        planner.inspect(host, renew=renew)
     return planner.plan
 
 
@@ -159,9 +169,6 @@ class _Planner:
         if path in self._planned:
             return
         if (present := self._content(path)) is None:  # I2
-            if renew:
-                flag = f"-datacenter {host.datacenter} -{host.role} {host.name}={host.address}"
-                self.plan.notes.append(f"{path} is not here. To write it again, add: {flag}")
             return
         expiry = tls_certs.expiry_under(self._required(CA), present)
         if expiry is None:
@@ -169,6 +176,22 @@ class _Planner:
                 self.plan.notes.append(f"Kept {path}, which {CA} has not signed.")
         elif renew or expiry - self._now < RENEW_WITHIN:
             self._issue(host)
+
+    def inspect(self, host: Host, *, renew: bool) -> None:
+        """Note what is wrong with the folder of ``host``. One that is gone was moved (I2)."""
+        missing = [name for name in HOST_FILES if self._content(f"{host.name}/{name}") is None]
+        flags = f"-datacenter {host.datacenter} -{host.role} {host.name}={host.address}"
+        if missing and (renew or len(missing) < len(HOST_FILES)):
+            self.plan.notes.append(
+                f"Warning: {host.name} lacks {', '.join(missing)}. To write them, add: {flags}"
+            )
+        path = f"{host.name}/secrets.hcl"
+        secrets = self._content(path)
+        if secrets is not None and self._inventory.gossip_key.encode() not in secrets:
+            self.plan.notes.append(
+                f"Warning: {path} has another gossip key than {INVENTORY}. An agent that starts "
+                "without data joins only with the current key: put it into both."
+            )
 
     def _issue(self, host: Host) -> None:
         authority = tls_certs.Pair(self._required(CA), self._required(CA_KEY))

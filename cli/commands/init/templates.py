@@ -7,7 +7,7 @@ import json
 import shlex
 from pathlib import Path
 
-from .inventory import HTTPS_PORT, LOOPBACK, Host, Inventory
+from .inventory import HTTPS_PORT, LOOPBACK, SIDECAR_PORTS, Host, Inventory
 
 
 def agent_settings(inventory: Inventory, host: Host) -> str:
@@ -19,6 +19,13 @@ def agent_settings(inventory: Inventory, host: Host) -> str:
         bind, public = host.address, " ".join(dict.fromkeys([local, host.address]))
     is_secondary = host.datacenter != inventory.primary
     replication = "  enable_token_replication = true\n" if is_secondary else ""
+    sidecars = ""
+    if host.is_loopback:
+        sidecars = (
+            "\n  # Each agent of this machine has its own range.\n"
+            f"  sidecar_min_port = {host.sidecar_min_port}\n"
+            f"  sidecar_max_port = {host.sidecar_min_port + SIDECAR_PORTS - 1}\n"
+        )
     return f"""\
 # The {host.role} {host.name}. Edit this file freely: `lictor init` never writes it again.
 node_name          = "{host.name}"
@@ -42,7 +49,7 @@ ports {{
   https    = {HTTPS_PORT}
   grpc     = 8502
   grpc_tls = 8503
-}}
+{sidecars}}}
 
 tls {{
   defaults {{

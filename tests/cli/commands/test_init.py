@@ -14,10 +14,13 @@ import trustme
 from cryptography import x509
 from cryptography.x509.verification import PolicyBuilder, Store
 
+from lictor.cli.commands.doctor import Check, Diagnosis, Finding
 from lictor.cli.commands.init.directory import Directory
 from lictor.cli.commands.init.plan import plan
+from lictor.cli.commands.init.problems import Cause, Problem, explain, faults
 from lictor.cli.daemon.host_env import load_on_host
 from lictor.cli.main import run
+from lictor.client.errors import Unreachable
 
 HOSTS = (
     *("-server", "s1=10.0.0.1", "-server", "s2=10.0.0.2", "-server", "s3=10.0.0.3"),
@@ -142,6 +145,9 @@ BAD_HOSTS = [
     *(("-client", f"new={address}") for address in BAD_ADDRESSES),
     *(("-client", f"{name}=10.0.0.9") for name in ("s1", "S1", "", "..", "a/b", "a.b", "x" * 64)),
     ("-client", "new"),
+    ("-remove", "unknown"),
+    ("-remove", "app", "-finish"),
+    ("-recreate-tokens",),
     ("-client", "new=10.0.0.8", "-server", "new=10.0.0.9"),
     ("-client", "new=10.0.0.9", "-client", "new=10.0.0.9"),
     ("-client", "new=10.0.0.9", "-datacenter", "a.b"),
@@ -257,3 +263,78 @@ def test_a_host_that_was_deleted_by_hand_can_be_added_with_another_address(clust
     assert init(cluster, "-server", "s3=10.0.0.9") == 0
     assert config_of(cluster / "app").retry_join == ("10.0.0.1", "10.0.0.2", "10.0.0.9")
     assert Directory(cluster).inventory().finished.hosts == ("s1",)
+
+
+def test_a_removed_host_keeps_its_folder_and_its_tokens_are_to_be_deleted(cluster):
+    s1, before = Directory(cluster).inventory().hosts[0], contents(cluster)
+    assert init(cluster, "-remove=s1", "-remove=s2", "-remove=s3") == 1
+    assert init(cluster, "-remove", "S1") == 0
+    assert not any(path.startswith("s1") for path in changed(before, cluster))
+    assert config_of(cluster / "s2").bootstrap_expect == 2
+    assert "10.0.0.2" in (cluster / "operator.env").read_text()
+    assert set(Directory(cluster).inventory().removed) == {s1.agent.accessor, s1.dns.accessor}
+
+
+def test_the_replication_token_goes_with_the_last_host_of_its_datacenter(cluster):
+    assert init(cluster, "-datacenter=dc2", "-server=t1=10.1.0.1") == 0
+    token = Directory(cluster).inventory().replication["dc2"]
+    assert init(cluster, "-remove=t1") == 0
+    after = Directory(cluster).inventory()
+    assert (after.replication, token.accessor in after.removed) == ({}, True)
+
+
+def test_missing_files_and_an_old_gossip_key_are_named(cluster, capsys):
+    (cluster / "s1/tls/key.pem").unlink()
+    shutil.rmtree(cluster / "s3")
+    secrets = cluster / "s2/secrets.hcl"
+    secrets.write_text(secrets.read_text().replace(config_of(cluster / "s2").encrypt, "old"))
+    capsys.readouterr()
+    assert init(cluster) == 0
+    first, second = (it for it in capsys.readouterr().out.splitlines() if "Warning" in it)
+    assert ("tls/key.pem" in first, "s2/secrets.hcl" in second) == (True, True)
+
+
+def test_an_empty_directory_that_others_can_write_becomes_private(tmp_path):
+    tmp_path.chmod(0o777)
+    assert init(tmp_path, *HOSTS) == 0
+    assert stat.S_IMODE(tmp_path.stat().st_mode) == 0o700
+
+
+def test_the_agents_of_one_machine_have_their_own_sidecar_ports(tmp_path):
+    assert init(tmp_path, "-server=s=127.0.0.1", "-client=a=127.0.0.2", "-client=b=127.0.0.3") == 0
+    assert init(tmp_path, "-remove=a", "-client=c=127.0.1.3", "-client=d=127.0.1.1") == 0
+    ranges = [config_of(tmp_path / name).ports for name in "sbcd"]
+    ports = [port for it in ranges for port in range(it.sidecar_min_port, it.sidecar_max_port + 1)]
+    assert len(set(ports)) == len(ports) == 4 * 256
+
+
+def test_a_lone_server_is_blamed_only_if_another_one_runs(cluster):
+    inventory = Directory(cluster).inventory()
+    s1, s2, s3, _ = inventory.hosts
+    alone, down = Problem(Cause.NOT_JOINED, "alone"), Unreachable("connection refused")
+    waiting = "\n".join(explain(inventory, {s1: alone, s2: down, s3: down}))
+    assert ("Missing: s2, s3" in waiting, Cause.NOT_JOINED.value in waiting) == (True, False)
+    assert f"s1, s2: {Cause.NOT_JOINED.value}" in explain(
+        inventory, {s1: alone, s2: alone, s3: down}
+    )
+
+
+@pytest.mark.parametrize(
+    ("subject", "reason", "concerned"),
+    [
+        ("old, new", "", {"new"}),
+        ("old", "", set()),
+        ("a, b, c and 2 more", "", {"new", "newer"}),
+        ("", "new: it has not reported", {"new"}),
+        ("", "old: it is down", set()),
+        ("", "there is no leader", {"new", "newer"}),
+    ],
+)
+def test_a_fault_that_the_doctor_sees_holds_back_the_agents_it_may_concern(
+    subject, reason, concerned
+):
+    findings = (Finding("error", subject, "cause", "fix"),) if subject else ()
+    check = Check(
+        "dns-not-answering", "", "", "error" if subject else "skipped", findings, 0, reason
+    )
+    assert [names for names, _ in faults(Diagnosis((check,)), {"new", "newer"})] == [concerned]
