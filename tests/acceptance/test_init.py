@@ -104,6 +104,7 @@ def test_finish_continues_where_it_stopped_and_repeats_nothing():
         assert (shell.home / "c/b/data/node-id").exists()
 
 
+@pytest.mark.soak
 def test_finish_names_the_tokens_that_a_restore_lost_and_creates_them_on_request():
     with hosts({}) as shell:
         shell.check("lictor init c -server s1=127.0.0.1")
