@@ -141,7 +141,7 @@ def answer(agent):
         (["-version"], {}, 0, "v"),
         (["watch", "-h"], {}, 0, "lictor watch"),
         (["sh", "-c", "echo $0", "a b"], {}, 0, "a b"),
-        (["nonsense"], {}, 127, "Available commands"),
+        (["nonsense"], {}, 127, "unknown command"),
         (["agent"], {"CONSUL_BIND_INTERFACE": "nosuch0"}, 1, "nosuch0"),
         (["agent"], {"CONSUL_LOCAL_CONFIG": "{"}, 1, "local.json"),
     ],
