@@ -111,6 +111,10 @@ def main() -> None:
 
     def add(measure: Callable[[], Row], peer: str, target: str) -> None:
         name, own, other, is_met = measure()
+        if not other:
+            sys.exit(
+                f"{name}: the sidecars answered no request in a round; the machine is too busy"
+            )
         lines.append([name, f"{own:,.0f}", f"{other:,.0f} ({peer})", f"{own / other:.2f}x", target])
         missed.extend([] if is_met else [name])
 
