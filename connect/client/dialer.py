@@ -10,6 +10,7 @@ from typing import Final, TypeVar
 from urllib.parse import unquote
 
 from lictor.connect.ca.spiffe import ServiceIdentity
+from lictor.connect.errors import ConnectError
 from lictor.connect.proxy.policy.upstream import EndpointSelector, Key
 from lictor.connect.proxy.tls.contexts import BadPeer, expect
 from lictor.connect.proxycfg.snapshot import Endpoint
@@ -47,7 +48,7 @@ class Choice:
         return self.endpoint.key in self.way.endpoints
 
 
-class NotConnected(Exception):
+class NotConnected(ConnectError):
     """An attempt has sent nothing, so another endpoint may be tried."""
 
 

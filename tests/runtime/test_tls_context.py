@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from support.mesh.worker_io import MemoryIO
 
-from lictor.cli.api import tls as cli_tls
+from lictor.client.http import tls as cli_tls
 from lictor.client.http.settings import ConnectionSettings
 from lictor.connect.ca import authority, certificates, spiffe
 from lictor.connect.proxy.tls import contexts as mesh

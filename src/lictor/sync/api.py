@@ -65,7 +65,7 @@ def connect(kubeconfig: str) -> Kubernetes:
     try:  # as modules of any type: only some releases have annotations, and those are partial
         client, config = import_module("kubernetes.client"), import_module("kubernetes.config")
     except ImportError as error:
-        raise SyncError("the sync needs the extra k8s: pip install 'lictor[k8s]'") from error
+        raise SyncError("the sync needs the extra lictor[k8s]") from error
     settings = client.Configuration()
     settings.host = ""  # never the library's default, which is localhost
     default = Path("~/.kube/config").expanduser()

@@ -145,7 +145,7 @@ def test_a_plan_says_that_a_new_requirement_may_break_requests_and_breaks_connec
         ({"JSONWebKeySet": {"Local": {"JWKS": "{}"}}}, "JSONWebKeySet.Local.JWKS"),
         ({"JSONWebKeySet": {"Remote": {"URI": "file:///keys"}}}, "JSONWebKeySet.Remote.URI"),
         ({"Locations": [{}]}, r"Locations\[0\]"),
-        ({"Locations": [{"Cookie": {}}]}, "Cookie.Name"),
+        ({"Locations": [{"Cookie": {}}]}, r"Locations\[0\]"),
         ({"Forwarding": {"HeaderName": "a\r\nb"}}, "Forwarding.HeaderName"),
         ({"Forwarding": {"HeaderName": "Content-Length"}}, "Forwarding.HeaderName"),
         ({"ClockSkewSeconds": -1}, "ClockSkewSeconds"),
@@ -156,6 +156,5 @@ def test_an_invalid_provider_is_refused_by_field_name(fields, named):
         read_entry(*kind_of(ISSUER.entry(**fields)))
 
 
-def test_a_requirement_without_providers_is_refused():
-    with pytest.raises(Refused, match=r"JWT\.Providers"):
-        rules({"Providers": []})
+def test_a_requirement_without_providers_counts_as_unset():
+    assert rules({"Providers": []}) == rules(None)
