@@ -193,6 +193,7 @@ SERVING = [
     "troubleshoot proxy -envoy-admin-endpoint=\x1b",
     "troubleshoot upstreams -envoy-admin-endpoint=\x1b",
     "sync kubernetes -kubeconfig=BAD -node-port-sync-type=\x1b",
+    "init BAD -server=\x1b",
     "peering \x1b",
     "resource \x1b",
     "services export \x1b",
