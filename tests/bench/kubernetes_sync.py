@@ -28,6 +28,7 @@ from support.polling import wait_for
 from lictor.client import Client
 
 ENDPOINTS = 10
+WRITERS = 8
 TARGET = 2.0
 """Seconds, for the slowest change."""
 
@@ -54,11 +55,13 @@ def commit_index(agent) -> int:
 
 
 def measure(kube, agent, client, options) -> bool:
-    def create(number: int) -> None:
-        kube.create(service(f"app-{number}"), endpoint_slice(f"app-{number}", *addresses(number)))
+    def create(first: int) -> None:
+        numbers = range(first, options.services, WRITERS)
+        kube.create(*(service(f"app-{number}", clusterIP="None") for number in numbers))
+        kube.create(*(endpoint_slice(f"app-{number}", *addresses(number)) for number in numbers))
 
-    with ThreadPoolExecutor(4) as pool:
-        list(pool.map(create, range(options.services)))
+    with ThreadPoolExecutor(WRITERS) as pool:
+        list(pool.map(create, range(WRITERS)))
     sync = kube.start_sync(agent.address)
     wait_for("the lock", lambda: sync.logged("acquired the lock"))
     began = time.monotonic()

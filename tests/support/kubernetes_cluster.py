@@ -120,7 +120,8 @@ class KubernetesCluster:
         assert self.api_server.process.poll() is None, self.api_server.log()[-3000:]
         with suppress(OSError):
             self._context = ssl.create_default_context(cafile=self._ca)
-            return self._exchange("GET", "/readyz")[0] == 200
+            with self._connect() as connection:
+                return self._exchange(connection, "GET", "/readyz")[0] == 200
 
     def kubectl(self, *arguments, check=True):
         here = self.directory
@@ -131,24 +132,28 @@ class KubernetesCluster:
         assert not (check and done.returncode), done.stderr
         return done.stdout
 
-    def _exchange(self, method, path, body=None):
-        headers = {"Authorization": f"Bearer {self._token}", "Content-Type": "application/json"}
-        connection = http.client.HTTPSConnection(
-            "127.0.0.1", self._port, context=self._context, timeout=60
+    def _connect(self):
+        return closing(
+            http.client.HTTPSConnection("127.0.0.1", self._port, context=self._context, timeout=60)
         )
-        with closing(connection):
-            connection.request(method, path, body and json.dumps(body), headers)
-            response = connection.getresponse()
-            return response.status, response.read()
+
+    def _exchange(self, connection, method, path, body=None):
+        headers = {"Authorization": f"Bearer {self._token}", "Content-Type": "application/json"}
+        connection.request(method, path, body and json.dumps(body), headers)
+        response = connection.getresponse()
+        return response.status, response.read()
 
     def request(self, method, path, body=None):
-        status, content = self._exchange(method, path, body)
+        with self._connect() as connection:
+            status, content = self._exchange(connection, method, path, body)
         assert status < 300, (method, path, status, content)
         return json.loads(content)
 
     def create(self, *objects):
-        for each in objects:
-            self.request("POST", _collection(each), each)
+        with self._connect() as connection:
+            for each in objects:
+                status, content = self._exchange(connection, "POST", _collection(each), each)
+                assert status == 201, content
 
     def replace(self, each, subresource=""):
         self.request("PUT", f"{_collection(each)}/{each['metadata']['name']}{subresource}", each)

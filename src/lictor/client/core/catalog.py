@@ -5,10 +5,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Literal
 
+from msgspec import Raw
+
 from .api import API, Mode, operation, watching
 from .records import HealthCheck, Instance, Node, NodeService, NodeServices, Record, Status
-from .requests import Read, as_records, get, required, switch
-from .response import Response
+from .requests import Read, as_records, convert, get, required, switch
+from .response import Response, decode
 from .steps import Steps
 
 
@@ -67,9 +69,22 @@ def _services(response: Response) -> dict[str, tuple[str, ...]]:
 SERVICES = Read("/v1/catalog/services", _services)
 
 
+class _NodeParts(Record, frozen=True):
+    node: Raw = Raw(b"null")
+    services: Raw = Raw(b"null")
+
+
+def _node_services(response: Response) -> NodeServices:
+    """In two parts: a node often has a null, which would slow the decoding of every instance."""
+    parts = _NodeParts() if response.body.strip() == b"null" else response.decode(_NodeParts)
+    node = decode(bytes(parts.node), object)
+    services = as_records(tuple[NodeService, ...])(Response(bytes(parts.services), {}))
+    return NodeServices(node=None if node is None else convert(node, Node), services=services)
+
+
 def _read_node(node: str) -> Read[NodeServices]:
     path = f"/v1/catalog/node-services/{required(node, 'node')}"
-    return Read(path, as_records(NodeServices, empty={}))
+    return Read(path, _node_services)
 
 
 def _read_node_checks(node: str) -> Read[list[HealthCheck]]:
