@@ -2,6 +2,7 @@
 
 import msgspec
 import pytest
+from msgspec.structs import replace
 from support.kubernetes_objects import endpoint, endpoint_slice, node, service
 
 from lictor.client import HealthCheck, NodeService
@@ -139,7 +140,7 @@ def test_annotations_and_flags_shape_the_instance():
 @pytest.mark.parametrize(
     "notes",
     [
-        {"sync": "maybe"},
+        {"name": "*"},
         {"name": ""},
         {"port": "none"},
         {"port": "70000"},
@@ -187,8 +188,8 @@ def stored(desired):
     return services, checks
 
 
-def verbs(desired, catalog):
-    changes = catalog_plan.plan(desired, *catalog, OPTIONS)
+def verbs(desired, catalog, **options):
+    changes = catalog_plan.plan(desired, *catalog, replace(OPTIONS, **options))
     return [(kind, op[kind]["Verb"]) for each in changes for op in each.operations for kind in op]
 
 
@@ -201,6 +202,18 @@ def test_only_differences_are_written_and_deletes_come_last():
     assert verbs(translate(service("web", notes={"tags": "a"}), POD), catalog) == written
     moved = translate(web, endpoint_slice("web", "10.0.0.2"))
     assert verbs(moved, catalog) == [*written, ("Service", "delete-cas")]
+
+
+def test_a_mistyped_opt_out_neither_publishes_nor_removes():
+    mistyped = translate(service("web", notes={"sync": "flase"}), POD)
+    assert (mistyped.instances, len(mistyped.problems)) == ({}, 1)
+    assert verbs(mistyped, stored(translate(service("web"), POD))) == []
+
+
+def test_instances_of_a_namespace_that_is_not_watched_stay():
+    catalog = stored(translate(service("web"), POD))
+    assert verbs(translate(), catalog, k8s_source_namespace="other") == []
+    assert verbs(translate(), catalog, k8s_source_namespace="default") != []
 
 
 def test_instances_of_others_and_of_unlisted_nodes_stay():

@@ -299,3 +299,13 @@ def test_the_commands_do_not_load_the_sync():
         "assert not {'lictor.sync', 'kubernetes'} & {*sys.modules}"
     )
     subprocess.run([sys.executable, "-P", "-c", program], check=True, timeout=60)
+
+
+def test_a_service_keeps_its_name_in_kubernetes_until_only_pods_have_it(world):
+    register_external(world.admin, "web")
+    world.start(k8s_write_namespace="other")
+    wait_for("both instances", lambda: len(instances(world.admin, "web")) == 2)
+    register_external(world.admin, "db")
+    world.expect_names("db", "web")
+    deregister(world.admin, "machine", ServiceID="web")
+    world.expect_names("db")

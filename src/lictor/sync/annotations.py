@@ -5,16 +5,16 @@ from __future__ import annotations
 import re
 from typing import Final
 
+from lictor.runtime.go_compat import FALSE, TRUE
+
 from .errors import Problem
 from .objects import ANNOTATION, Port, Service
 from .options import LABEL, Options
 
-BOOLEANS: Final = {
-    **dict.fromkeys(("1", "t", "T", "true", "True", "TRUE"), True),
-    **dict.fromkeys(("0", "f", "F", "false", "False", "FALSE"), False),
-}
+BOOLEANS: Final = dict.fromkeys(TRUE, True) | dict.fromkeys(FALSE, False)
 OWN_META: Final = ("external-source", "external-k8s-")
 """Prefixes of the meta keys that only the sync sets."""
+SERVICE_NAME: Final = re.compile(r"[\w.-]{1,253}")
 META_KEY: Final = re.compile(r"(?!consul-)[A-Za-z0-9_-]{1,128}")
 MAX_META_VALUE_BYTES: Final = 512
 MAX_META_PAIRS: Final = 64 - 8
@@ -41,8 +41,11 @@ class Annotations:
         metadata = self._service.metadata
         self.problems.append(Problem(f"{metadata.namespace}/{metadata.name}", reason))
 
-    def is_synced(self) -> bool:
-        """Whether it belongs in the catalog. An ExternalName never does, so there is no loop."""
+    def is_synced(self) -> bool | None:
+        """Whether it belongs in the catalog; ``None`` if its annotation is mistyped.
+
+        An ExternalName never does, so there is no loop.
+        """
         options, kind = self._options, self._service.spec.type
         if kind == "ExternalName" or not options.allows(self._service.metadata.namespace):
             return False
@@ -50,16 +53,17 @@ class Annotations:
             return False
         text = self._values.get("sync")
         if text is not None and text not in BOOLEANS:
-            self.report(f"service-sync {text!r} is not true or false, so the default applies")
+            self.report(f"service-sync {text!r} is not true or false, so nothing changes")
+            return None
         return BOOLEANS.get(text or "", options.k8s_default_sync)
 
     def name(self) -> str:
         """The name in the catalog."""
         metadata, options = self._service.metadata, self._options
         name = self._values.get("name", "").strip()
-        if not name:
+        if not SERVICE_NAME.fullmatch(name):
             if "name" in self._values:
-                self.report("service-name is empty, and is ignored")
+                self.report(f"service-name {name[:64]!r} is no service's name, and is ignored")
             suffix = f"-{metadata.namespace}" if options.add_k8s_namespace_suffix else ""
             name = f"{options.consul_service_prefix}{metadata.name}{suffix}"
         if not LABEL.fullmatch(name.lower()):

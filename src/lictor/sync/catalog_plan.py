@@ -68,7 +68,8 @@ def plan(
     for id_, found in services.items():
         if id_ in desired.instances or not is_ours(found, options):  # I1
             continue
-        if source_of(found) not in desired.unknown:
+        is_watched = options.k8s_source_namespace in {"", found.meta.get(NAMESPACE_KEY)}
+        if is_watched and source_of(found) not in desired.unknown:
             body = {"ID": id_, "Service": found.name, "ModifyIndex": found.modify_index}
             delete = {"Service": {"Verb": "delete-cas", "Node": node, "Service": body}}
             changes.append(Change(found, [delete], is_delete=True))

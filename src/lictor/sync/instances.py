@@ -93,9 +93,12 @@ def instances_of(
     """The instances of one Service: one for each address and port."""
     notes, metadata = Annotations(service, options), service.metadata
     desired = Desired({}, notes.problems, set())
-    if not notes.is_synced():
+    source = f"{metadata.namespace}/{metadata.name}"
+    if (is_synced := notes.is_synced()) is None:
+        desired.unknown.add(source)
+    if not is_synced:
         return desired
-    name, source = notes.name(), f"{metadata.namespace}/{metadata.name}"
+    name = notes.name()
     if name.lower() == "consul":
         notes.report("the name 'consul' belongs to the servers: set service-name")
         return desired

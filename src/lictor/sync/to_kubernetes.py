@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import threading
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
@@ -49,7 +50,9 @@ class ToKubernetes:
         self._term.repeat("write to Kubernetes", self._step)
 
     def _follow(self) -> None:
-        with self._client.catalog.watch_services() as watch:
+        # By instance: a pod that joins a service of the catalog must not take its name away.
+        where = f"{json.dumps(self._options.consul_k8s_tag)} not in ServiceTags"
+        with self._client.catalog.watch_services(where=where) as watch:
             for catalog in watch:
                 self._catalog = catalog
                 self._changed.set()
@@ -102,7 +105,7 @@ class ToKubernetes:
         return ""
 
     def _is_gone(self, name: str) -> bool:
-        """Whether the leader knows no service ``name``, and ACLs would not hide one.
+        """Whether the leader knows only synced instances of ``name``, and ACLs would not hide one.
 
         The anonymous token is not told of filtering, so its permission is checked as well.
         """
@@ -113,4 +116,6 @@ class ToKubernetes:
             if not decision[0]["Allow"]:
                 return False
             found = http.request("GET", f"/v1/catalog/service/{name}", {"consistent": ""})
-            return not found.is_filtered and not found.value()
+            tag = self._options.consul_k8s_tag
+            is_synced = (tag in (each["ServiceTags"] or ()) for each in found.value())
+            return not found.is_filtered and all(is_synced)

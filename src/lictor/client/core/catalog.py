@@ -110,9 +110,9 @@ class Catalog(API[Mode]):
         return get(SERVICES)
 
     @watching
-    def watch_services(self) -> Read[dict[str, tuple[str, ...]]]:
-        """Watch what :meth:`services` returns."""
-        return SERVICES
+    def watch_services(self, *, where: str = "") -> Read[dict[str, tuple[str, ...]]]:
+        """Watch what :meth:`services` returns, for the instances that match ``where``."""
+        return SERVICES._replace(query={"filter": where or None})
 
     @operation
     def node(self, node: str) -> Steps[NodeServices]:
