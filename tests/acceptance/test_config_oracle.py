@@ -215,6 +215,7 @@ NEWER_GROUPS = ("limits.request_limits", "locality", "peering", "raft_logstore",
                 "ui_config", "xds")  # fmt: skip
 OURS = (
     "api_compatibility",
+    "file_relative_paths",
     "http_config.path_prefix",
     "http_config.trusted_origins",
     "connect.flows.",
