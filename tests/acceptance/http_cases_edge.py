@@ -240,7 +240,7 @@ STORIES = [
         "fine: ingress gateways",
         "ingress-gateway",
         listener("tcp", "{}", "{}"),
-        listener("grpc", "{}", "{}"),
+        listener("grpc", "{}"),  # only later versions of Consul take several
         listener("tcp", '{"Name":"","Hosts":["x"]}'),
         '"Listeners":{}',
         '"Listeners":""',
