@@ -10,9 +10,8 @@ import weakref
 from collections import deque
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from time import monotonic  # noqa: TID251 - a driver, and the runtime's clock loads slowly
 from typing import Final
-
-from lictor.runtime.watchdog import now
 
 MAX_IDLE_TIME: Final = 30.0
 """Seconds. Load balancers drop an idle connection after a minute or more, some without a word."""
@@ -36,7 +35,7 @@ class IdleConnections:
         with suppress(IndexError):
             while True:
                 connection, pid, since = self._idle.pop()
-                is_usable = pid == os.getpid() and now() - since < MAX_IDLE_TIME
+                is_usable = pid == os.getpid() and monotonic() - since < MAX_IDLE_TIME
                 if is_usable and not _is_readable(connection):
                     return connection
                 connection.close()  # sends nothing while a parent process has it open
@@ -45,7 +44,7 @@ class IdleConnections:
     def put(self, connection: socket.socket) -> None:
         """Keep ``connection``, or close it if there are enough."""
         if len(self._idle) < self._limit:
-            self._idle.append((connection, os.getpid(), now()))
+            self._idle.append((connection, os.getpid(), monotonic()))
         else:
             connection.close()
 
