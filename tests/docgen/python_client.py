@@ -7,7 +7,17 @@ from textwrap import dedent
 
 from lictor import client
 from lictor.client import options
-from lictor.client.core import api, balancer, catalog, history, kv, mesh, registration, sessions
+from lictor.client.core import (
+    agent,
+    api,
+    balancer,
+    catalog,
+    config_entries,
+    history,
+    intentions,
+    kv,
+    sessions,
+)
 from lictor.client.core.client import BaseClient
 
 GROUPS = {
@@ -15,10 +25,10 @@ GROUPS = {
     "catalog": catalog.Catalog,
     "health": catalog.Health,
     "balancer": balancer.Balancer,
-    "agent": registration.Agent,
+    "agent": agent.Agent,
     "sessions": sessions.Sessions,
-    "intentions": mesh.Intentions,
-    "config": mesh.ConfigEntries,
+    "intentions": intentions.Intentions,
+    "config": config_entries.ConfigEntries,
     "history": history.History,
 }
 AS_CALLERS_SEE_THEM = [

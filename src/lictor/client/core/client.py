@@ -4,14 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from .agent import Agent
 from .api import API, Driver, Mode, operation, watching
 from .balancer import Balancer
 from .catalog import Catalog, Health, read_instances
+from .config_entries import ConfigEntries
 from .history import History
+from .intentions import Intentions
 from .kv import KV
-from .mesh import ConfigEntries, Intentions
 from .records import Instance
-from .registration import Agent
 from .requests import Read, get
 from .sessions import Sessions
 from .steps import Steps

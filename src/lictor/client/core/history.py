@@ -6,8 +6,8 @@ from collections.abc import Callable
 from typing import Any, Final, TypeVar
 
 from .api import API, Mode, operation
+from .config_entries import entry_path, read_entry
 from .kv import Moment, key_path, moment
-from .mesh import entry_path, read_entry
 from .records import ConfigEntry, Entry, KeyChange, Record, Revision, config_entry
 from .requests import Read, convert, get, switch, write
 from .response import Response

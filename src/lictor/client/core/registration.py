@@ -9,10 +9,8 @@ import msgspec
 
 from lictor.client.errors import AgentError, ClientError, NotFound, OutcomeUnknown, Refused
 
-from .api import API, Mode, operation
 from .catalog import as_tags
 from .outage import Outage, log
-from .records import Status
 from .requests import duration, required, write
 from .steps import Request, Sleep, Spawn, Steps
 
@@ -134,7 +132,7 @@ class KeptRegistration:
         if not self._may_exist:
             return
         try:
-            yield from _deregister(self._id, timeout=TIMEOUT)
+            yield from deregister(self._id, timeout=TIMEOUT)
         except ClientError as error:
             log("warning", "deregistration of %s failed: %s", self._id, error)
 
@@ -171,53 +169,7 @@ class KeptRegistration:
         return True
 
 
-class Agent(API[Mode]):
-    """The agent's own services and checks. Nothing here is maintained or undone by the client."""
-
-    @operation
-    def register(
-        self,
-        name: str,
-        *,
-        port: int = 0,
-        address: str = "",
-        service_id: str = "",
-        tags: Sequence[str] = (),
-        meta: Mapping[str, str] | None = None,
-        checks: Sequence[CheckLike] = (),
-    ) -> Steps[str]:
-        """Register or replace a service, which outlives this process; return its ID."""
-        definition = service_definition(
-            name,
-            port=port,
-            address=address,
-            service_id=service_id,
-            tags=tags,
-            meta=meta,
-            checks=checks,
-        )
-        yield from write("PUT", REGISTER, body=definition)
-        return str(definition["ID"])
-
-    @operation
-    def deregister(self, service_id: str) -> Steps[None]:
-        """Remove a service and its checks, if the agent has it."""
-        yield from _deregister(required(service_id, "service_id"))
-
-    @operation
-    def maintenance(self, service_id: str, *, enable: bool, reason: str = "") -> Steps[None]:
-        """Take a service out of discovery, or put it back."""
-        path = f"/v1/agent/service/maintenance/{required(service_id, 'service_id')}"
-        yield from write("PUT", path, {"enable": str(enable).lower(), "reason": reason or None})
-
-    @operation
-    def update_check(self, check_id: str, status: Status, *, output: str = "") -> Steps[None]:
-        """Set the status of a TTL check."""
-        path = f"/v1/agent/check/update/{required(check_id, 'check_id')}"
-        yield from write("PUT", path, body={"Status": status, "Output": output})
-
-
-def _deregister(service_id: str, timeout: float | None = None) -> Steps[None]:
+def deregister(service_id: str, timeout: float | None = None) -> Steps[None]:
     """An unknown ID is no error, whether the agent answers 200, 404 or, with ACLs, 500."""
     try:
         yield from write("PUT", f"/v1/agent/service/deregister/{service_id}", timeout=timeout)

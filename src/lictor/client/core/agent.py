@@ -1,0 +1,57 @@
+"""Single writes to the agent's own services and checks."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from .api import API, Mode, operation
+from .records import Status
+from .registration import REGISTER, CheckLike, deregister, service_definition
+from .requests import required, write
+from .steps import Steps
+
+
+class Agent(API[Mode]):
+    """The agent's own services and checks. Nothing here is maintained or undone by the client."""
+
+    @operation
+    def register(
+        self,
+        name: str,
+        *,
+        port: int = 0,
+        address: str = "",
+        service_id: str = "",
+        tags: Sequence[str] = (),
+        meta: Mapping[str, str] | None = None,
+        checks: Sequence[CheckLike] = (),
+    ) -> Steps[str]:
+        """Register or replace a service, which outlives this process; return its ID."""
+        definition = service_definition(
+            name,
+            port=port,
+            address=address,
+            service_id=service_id,
+            tags=tags,
+            meta=meta,
+            checks=checks,
+        )
+        yield from write("PUT", REGISTER, body=definition)
+        return str(definition["ID"])
+
+    @operation
+    def deregister(self, service_id: str) -> Steps[None]:
+        """Remove a service and its checks, if the agent has it."""
+        yield from deregister(required(service_id, "service_id"))
+
+    @operation
+    def maintenance(self, service_id: str, *, enable: bool, reason: str = "") -> Steps[None]:
+        """Take a service out of discovery, or put it back."""
+        path = f"/v1/agent/service/maintenance/{required(service_id, 'service_id')}"
+        yield from write("PUT", path, {"enable": str(enable).lower(), "reason": reason or None})
+
+    @operation
+    def update_check(self, check_id: str, status: Status, *, output: str = "") -> Steps[None]:
+        """Set the status of a TTL check."""
+        path = f"/v1/agent/check/update/{required(check_id, 'check_id')}"
+        yield from write("PUT", path, body={"Status": status, "Output": output})
