@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import os
 import resource
-import sys
 from contextlib import closing
 from http import HTTPStatus
 from pathlib import Path
@@ -16,7 +15,7 @@ import msgspec
 import structlog
 
 from lictor import __version__
-from lictor.cli.console.terminal import echo, finish_streams, prepare_streams
+from lictor.cli.console.terminal import echo
 from lictor.connect.proxycfg.agent_api import NOT_FOUND, POLL_INTERVAL, AgentFailure, AgentRefusal
 from lictor.connect.proxycfg.registrations import PATH, Registrations
 from lictor.connect.proxycfg.shared_agent import ProxyAgent, SharedAgent
@@ -27,7 +26,7 @@ from lictor.runtime.tasks import cancel_and_wait
 
 from .logs import LOGS, write_stdout
 from .node_proxy_workers import ServiceWorkers, WorkerPool
-from .proxy import Proxy, log_agent_status, stop_on_signal, wait_for_network_loss
+from .proxy import Proxy, log_agent_status, run_with_options, stop_on_signal, wait_for_network_loss
 from .proxy_access_log import AccessLogFailed, AccessLogger
 from .proxy_admin import MISSING, TEXT, AdminFailed, Response, listen, readiness, ready_response
 from .proxy_agent import HttpAgent
@@ -279,13 +278,8 @@ def run_node_proxy(address: AgentAddress, plan: NodePlan) -> int:
 
 
 def main() -> None:
-    """Run with the options in the file descriptor that the first argument names."""
-    prepare_streams()
-    with os.fdopen(int(sys.argv[1]), "rb") as file:
-        address, plan = msgspec.json.decode(file.read(), type=tuple[AgentAddress, NodePlan])
-    code = run_node_proxy(address, plan)
-    finish_streams()
-    sys.exit(code)
+    """Run a node proxy."""
+    run_with_options(run_node_proxy, tuple[AgentAddress, NodePlan])
 
 
 if __name__ == "__main__":

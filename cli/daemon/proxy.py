@@ -13,7 +13,7 @@ import sys
 from collections.abc import Awaitable, Callable
 from contextlib import closing, suppress
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import msgspec
 import structlog
@@ -39,6 +39,8 @@ from .proxy_agent import HttpAgent
 from .proxy_options import AgentAddress, Plan, Registration
 from .proxy_workers import Workers
 
+P = TypeVar("P")
+
 TTL: Final = 30.0
 """The TTL of the proxy's heartbeat check, in seconds."""
 NETWORK_CHECK_INTERVAL: Final = 2.0
@@ -59,11 +61,18 @@ log = structlog.get_logger("proxy")
 
 
 def main() -> None:
-    """Run the proxy with the options in the file descriptor that the first argument names."""
+    """Run a sidecar."""
+    run_with_options(run_proxy, tuple[AgentAddress, Plan])
+
+
+def run_with_options(
+    run: Callable[[AgentAddress, P], int], shape: type[tuple[AgentAddress, P]]
+) -> None:
+    """Call ``run`` with the options in the descriptor that the first argument names, and exit."""
     prepare_streams()
     with os.fdopen(int(sys.argv[1]), "rb") as file:
-        address, plan = msgspec.json.decode(file.read(), type=tuple[AgentAddress, Plan])
-    code = run_proxy(address, plan)
+        address, plan = msgspec.json.decode(file.read(), type=shape)
+    code = run(address, plan)
     finish_streams()
     sys.exit(code)
 

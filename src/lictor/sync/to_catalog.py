@@ -12,9 +12,9 @@ from functools import partial
 from typing import Any, Final, TypeVar
 
 from lictor.client import Client, HealthCheck, InvalidRequest, NodeService, Op, Refused, Watch
+from lictor.client.core.kv import failed_operations
 from lictor.client.core.records import NodeServices
 from lictor.client.core.requests import convert
-from lictor.client.core.response import decode
 from lictor.client.errors import parsing_response
 
 from . import catalog_plan
@@ -196,9 +196,7 @@ class ToCatalog:
         except Refused as error:
             if error.status != 409:
                 raise
-            with parsing_response():
-                failed = decode(error.body.encode(), dict[str, Any])["Errors"]
-                errors = {each["OpIndex"]: str(each["What"]) for each in failed}
+            errors = failed_operations(error)
             if len(operations) in errors:
                 raise Ended from error
             return [], errors

@@ -133,6 +133,13 @@ class Op(msgspec.Struct, frozen=True, rename="pascal", omit_defaults=True):
         return cls("check-session", key_name(key), session=required(session, "session"))
 
 
+def failed_operations(conflict: Refused) -> dict[int, str]:
+    """The reasons in the 409 of a transaction, by the position of the operation."""
+    with parsing_response():
+        errors = decode(conflict.body.encode(), dict[str, Any])["Errors"]
+        return {each["OpIndex"]: str(each["What"]) for each in errors}
+
+
 class KV(API[Mode]):
     """Keys. A prefix is any beginning of a key, so ``app`` also matches ``apple``."""
 
@@ -199,9 +206,7 @@ class KV(API[Mode]):
         except Refused as error:
             if error.status != 409:
                 raise
-            with parsing_response():
-                errors = decode(error.body.encode(), dict[str, Any])["Errors"]
-                reasons = {each["OpIndex"]: str(each["What"]) for each in errors}
+            reasons = failed_operations(error)
             if denials := [why for why in reasons.values() if why.startswith("Permission denied")]:
                 raise PermissionDenied(error.status, denials[0], error.headers) from None
             raise TransactionFailed(reasons) from None
