@@ -23,6 +23,7 @@ from lictor.connect.telemetry import NODE_PROXY, ProxyReport, denied_watches
 from lictor.runtime.interfaces import Runtime
 from lictor.runtime.system import system_runtime
 from lictor.runtime.tasks import cancel_and_wait
+from lictor.runtime.text import decode_text
 
 from .logs import LOGS, write_stdout
 from .node_proxy_workers import ServiceWorkers, WorkerPool
@@ -148,7 +149,7 @@ def _token_in(path: Path) -> str:
     except FileNotFoundError:
         return ""
     try:
-        token = os.read(fd, MAX_TOKEN).strip().decode("latin-1")
+        token = decode_text(os.read(fd, MAX_TOKEN)).strip()
     finally:
         os.close(fd)
     if not (token and token.isascii() and token.isprintable()):
