@@ -164,6 +164,7 @@ def test_a_bad_annotation_is_reported_and_changes_nothing(notes):
         {"to_consul": False, "to_k8s": False},
         {"node_port_sync_type": "Any"},
         {"consul_k8s_tag": ""},
+        {"k8s_source_namespace": "a", "allow_k8s_namespace": ("b",)},
         {"consul_node_name": "a/b"},
         {"k8s_write_namespace": ""},
         {"deny_k8s_namespace": ("a,b",)},

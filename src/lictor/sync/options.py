@@ -46,6 +46,8 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
             raise ValueError(f"-node-port-sync-type must be one of {', '.join(NODE_ADDRESS_TYPES)}")
         if not self.consul_k8s_tag:
             raise ValueError("-consul-k8s-tag must not be empty: it prevents a loop")
+        if self.k8s_source_namespace and self.allow_k8s_namespace:
+            raise ValueError("-allow-k8s-namespace has no effect with -k8s-source-namespace")
         labels = {
             "cluster-id": [self.cluster_id or "a"],
             "consul-node-name": [self.consul_node_name.lower()],
