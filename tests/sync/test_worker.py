@@ -88,7 +88,7 @@ class World:
         return [log for log in self.logs if ({"event": event} | keys).items() <= log.items()]
 
     def reports(self, name):
-        return self.logged("not synced as it is", name=name)
+        return self.logged("could not sync", name=name)
 
 
 @pytest.fixture
@@ -211,12 +211,12 @@ def test_what_either_side_refuses_is_reported_once_and_stops_nothing_else(world)
     world.start(token=token_with(world.admin, "narrow", rules)[0])
     world.expect("web", ONE)
     wait_for("the reports", lambda: world.reports("consul") and world.reports("default/long"))
-    known = len(world.logged("not synced as it is"))
+    known = len(world.logged("could not sync"))
     kube.put(endpoint_slice("web", "10.0.0.2"))
     register_external(world.admin, "db")
     world.expect("web", TWO)
     wait_for("db", lambda: list(kube.external_names()) == ["db"])
-    assert len(world.logged("not synced as it is")) == known
+    assert len(world.logged("could not sync")) == known
     assert [len(world.reports(name)) for name in ("default/denied", "bad_name")] == [1, 1]
 
 

@@ -1,4 +1,4 @@
-"""One tenure of the lock: its threads, their retries, and what they report."""
+"""One term as leader: its threads, their retries, and what they report."""
 
 from __future__ import annotations
 
@@ -103,6 +103,6 @@ class Reporter:
         current = set(problems)
         for subject, reason in sorted(current - self._known):
             log.warning(
-                "not synced as it is", to=self._direction, name=subject[:200], reason=reason[:500]
+                "could not sync", to=self._direction, name=subject[:200], reason=reason[:500]
             )
         self._known = current
