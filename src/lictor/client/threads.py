@@ -11,7 +11,6 @@ import threading
 import weakref
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
-from random import SystemRandom
 from typing import Any, Final, Generic, Self, TypeVar
 
 from typing_extensions import override
@@ -30,8 +29,12 @@ T = TypeVar("T")
 JOIN_TIMEOUT: Final = 1.0
 """Seconds. Only a thread that is connecting cannot be interrupted, and it will send nothing."""
 
-_RANDOM: Final = SystemRandom()  # it has no state that two processes would share after a fork
 _AFTER_FORK: Final[weakref.WeakSet[ThreadDriver | LostEvent]] = weakref.WeakSet()
+
+
+def _random() -> float:
+    """From 0 to 1. ``random`` loads slowly, and a forked child could share its state."""
+    return int.from_bytes(os.urandom(4)) / 2**32
 
 
 def _after_fork() -> None:
@@ -140,7 +143,7 @@ class ThreadGroup:
             case Blocking(function):
                 return function()
             case Ask():
-                return now() if effect is Ask.NOW else _RANDOM.random()
+                return now() if effect is Ask.NOW else _random()
         return None
 
 

@@ -11,11 +11,12 @@ from lictor.client.errors import BadConnectionSettings
 from lictor.runtime.go_compat import go_error
 
 from .messages import request_head
-from .proxy import HTTPProxy, proxy_for
 from .settings import ConnectionSettings
 
 if TYPE_CHECKING:
     import ssl
+
+    from .proxy import HTTPProxy
 
 PLAIN_PORT: Final = 80
 TLS_PORT: Final = 443
@@ -176,7 +177,10 @@ def endpoint_from(settings: ConnectionSettings) -> Endpoint:
         context = client_context(settings)
         endpoint.context = context if scheme == "https" else None
     endpoint.server_name = settings.server_name or host
-    endpoint.proxy = proxy_for(scheme, host, port, os.environ)
+    if f"{scheme}_proxy" in map(str.lower, os.environ):  # most commands need not load it
+        from .proxy import proxy_for
+
+        endpoint.proxy = proxy_for(scheme, host, port, os.environ)
     return endpoint
 
 

@@ -15,7 +15,6 @@ from typing_extensions import override
 
 from lictor.client.errors import BadConnectionSettings
 from lictor.runtime.go_compat import open_error, parse_bool
-from lictor.runtime.text import NotText, decode_text
 
 DEFAULT_ADDRESS: Final = "127.0.0.1:8500"
 
@@ -66,6 +65,8 @@ class ConnectionSettings(msgspec.Struct, frozen=True, kw_only=True):
         """The token to send, preferably from ``token_file``. Raises BadConnectionSettings."""
         if not self.token_file:
             return self.token
+        from lictor.runtime.text import NotText, decode_text  # most commands need no file
+
         try:
             content = decode_text(Path(self.token_file).read_bytes())
         except NotText as error:
