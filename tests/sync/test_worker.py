@@ -88,7 +88,7 @@ class World:
         return [log for log in self.logs if ({"event": event} | keys).items() <= log.items()]
 
     def reports(self, name):
-        return self.logged("could not sync", name=name)
+        return self.logged("found a problem", name=name)
 
 
 @pytest.fixture
@@ -211,12 +211,12 @@ def test_what_either_side_refuses_is_reported_once_and_stops_nothing_else(world)
     world.start(token=token_with(world.admin, "narrow", rules)[0])
     world.expect("web", ONE)
     wait_for("the reports", lambda: world.reports("consul") and world.reports("default/long"))
-    known = len(world.logged("could not sync"))
+    known = len(world.logged("found a problem"))
     kube.put(endpoint_slice("web", "10.0.0.2"))
     register_external(world.admin, "db")
     world.expect("web", TWO)
     wait_for("db", lambda: list(kube.external_names()) == ["db"])
-    assert len(world.logged("could not sync")) == known
+    assert len(world.logged("found a problem")) == known
     assert [len(world.reports(name)) for name in ("default/denied", "bad_name")] == [1, 1]
 
 
@@ -309,3 +309,5 @@ def test_a_service_keeps_its_name_in_kubernetes_until_only_pods_have_it(world):
     world.expect_names("db", "web")
     deregister(world.admin, "machine", ServiceID="web")
     world.expect_names("db")
+    world.kube.delete(service("web"))
+    wait_for("the log", lambda: world.logged("removed instances from the catalog", count=1))

@@ -20,7 +20,7 @@ def parse_bool(text: str) -> bool:
 def go_error(error: OSError) -> str:
     """``error`` in Go's wording: ``no such file or directory``."""
     reason = error.strerror or str(error)
-    return reason[:1].lower() + reason[1:]
+    return reason if reason[:2].isupper() else reason[:1].lower() + reason[1:]  # "EOF" stays
 
 
 def open_error(error: OSError, path: str) -> str:

@@ -103,6 +103,6 @@ class Reporter:
         current = set(problems)
         for subject, reason in sorted(current - self._known):
             log.warning(
-                "could not sync", to=self._direction, name=subject[:200], reason=reason[:500]
+                "found a problem", to=self._direction, name=subject[:200], reason=reason[:500]
             )
         self._known = current

@@ -115,6 +115,10 @@ class ToCatalog:
             for batch in catalog_plan.batches(changes):
                 self._send(batch)
             self._is_current = True
+            if removed := sum(
+                change.is_delete for change in changes if change.service.id not in self._refused
+            ):
+                log.info("removed instances from the catalog", count=removed)
             self._reporter.update([*desired.problems, *self._problems()])
         if not self._has_synced:
             self._has_synced = True
