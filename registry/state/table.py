@@ -19,21 +19,23 @@ Invariants
 
 from __future__ import annotations
 
-from collections import OrderedDict, deque
+from collections import deque
 from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Mapping
 from copy import copy
 from itertools import chain, islice, repeat, takewhile
-from operator import attrgetter, itemgetter
+from operator import attrgetter
 from typing import Any, Final, Generic, TypeAlias, TypeVar
 
 import msgspec
 from sortedcontainers import SortedList
 
-from lictor.registry.limits.budget import batches, metered, spend
+from lictor.registry.limits.budget import metered, spend
 
 from .history.holes import entry_name, key_name, prefix_name
+from .key_ranges import count_keys, has_prefix, range_end, remove_keys
 from .reaping import Floors, crowded_prefixes, deciding_tombstones
-from .sizes import size_of_entry, size_of_long_name, size_of_record
+from .sizes import size_of_entry, size_of_record
+from .tombstones import Tombstones
 
 R = TypeVar("R")
 Topic: TypeAlias = tuple[Hashable, ...]
@@ -43,9 +45,6 @@ MANY_KEYS: Final = 4_096
 
 MAX_TOMBSTONES: Final = 65_536
 """Tombstones per table; beyond it the oldest is folded into the floor."""
-
-TOMBSTONE_BATCH: Final = 1_024
-"""Tombstones that are fetched together for folding."""
 
 JOURNAL: Final = 1_024
 """Changes that a table with a journal can list without a scan."""
@@ -114,10 +113,8 @@ class Table(Generic[R]):
         self.bulk = bulk
         self.size_of = size_of
         self._size_of_all = size_of_all or (lambda records: sum(map(size_of, records)))
-        self._size_of_tombstone: Callable[[Any], int] = len if ordered else size_of_long_name
         self.size_bytes = 0
-        self.tombstone_bytes = 0
-        """Of deleted keys and emptied index entries. Callers choose how long these are."""
+        self._emptied_entry_bytes = 0
         self.index = 0
         """The index of the last change to any record."""
         self.floor = 0
@@ -135,12 +132,7 @@ class Table(Generic[R]):
         self._private = frozenset(private)
         self.public_indexes = {n: of for n, of in self._indexes.items() if n not in private}
         self._entries: dict[str, dict[Hashable, dict[Hashable, R]]] = {n: {} for n in self._indexes}
-        self._tombstones: dict[Any, int] = {}
-        """The deletion index of each deleted key, oldest first."""
-        self._oldest: OrderedDict[Any, int] = OrderedDict()
-        """The first of ``_tombstones``: a dict is quick to copy, but slow to pop from the front."""
-        self._tombstone_keys: SortedList[str] = SortedList()
-        """The keys of ``_tombstones``, ascending (ordered tables only)."""
+        self._tombstones = Tombstones(ordered=ordered)
         self._folded = 0
         """Tombstones folded into the floor since ``_changed`` was last pruned."""
         self._changed: dict[tuple[str, Hashable], int] = {}
@@ -158,7 +150,7 @@ class Table(Generic[R]):
 
     def fork(self) -> Table[R]:
         """A copy, in constant time. It may be used by another thread; :meth:`release` it after."""
-        lists: list[SortedList[Any]] = [self.keys, self._tombstone_keys, self.ranking]
+        lists: list[SortedList[Any]] = [self.keys, self._tombstones.keys, self.ranking]
         for keys in lists:
             if keys:  # SortedList builds an index on first use, which two threads must not race for
                 keys.bisect_left(keys[-1])
@@ -183,8 +175,6 @@ class Table(Generic[R]):
         self.ranking = self.ranking.copy()
         self._entries = {name: entries.copy() for name, entries in self._entries.items()}
         self._tombstones = self._tombstones.copy()
-        self._oldest = OrderedDict()
-        self._tombstone_keys = self._tombstone_keys.copy()
         self._changed = self._changed.copy()
         self._journal = copy(self._journal)
         self.release()
@@ -243,14 +233,19 @@ class Table(Generic[R]):
         record = self.rows.get(key)
         if record is not None:
             return self.modified(record)
-        if self.reaped is None or key in self._tombstones:
-            return self._tombstones.get(key, self.floor)
+        if self.reaped is None or key in self._tombstones.deleted_at:
+            return self._tombstones.deleted_at.get(key, self.floor)
         return max(self.floor, self.reaped.of(_name_of(key)))
 
     @property
     def horizon(self) -> int:
         """Every deletion after this index has its tombstone."""
         return self.floor if self.reaped is None else max(self.floor, self.reaped.newest)
+
+    @property
+    def tombstone_bytes(self) -> int:
+        """The size of deleted keys and emptied index entries. Callers choose how long these are."""
+        return self._tombstones.size_bytes + self._emptied_entry_bytes
 
     def new_entry_bytes(self, record: R) -> int:
         """The bytes of the index entries that ``record`` would create, and leave behind."""
@@ -264,7 +259,7 @@ class Table(Generic[R]):
     def count_departed(self) -> int:
         """About how many deleted keys and emptied index entries the table remembers."""
         in_use = sum(len(self._entries[name]) for name in self.public_indexes)
-        return len(self._tombstones) + max(0, len(self._changed) - in_use)
+        return len(self._tombstones.deleted_at) + max(0, len(self._changed) - in_use)
 
     def changed_since(self, index: int) -> Collection[Hashable]:
         """The keys that were written after ``index``, or deleted after it and the horizon."""
@@ -275,8 +270,8 @@ class Table(Generic[R]):
         if journal and journal[0][0] <= index:
             keys = (key for _, key in takewhile(lambda each: each[0] > index, reversed(journal)))
         else:
-            keys = chain(self.rows, self._tombstones)
-        rows, tombstones = self.rows, self._tombstones
+            keys = chain(self.rows, self._tombstones.deleted_at)
+        rows, tombstones = self.rows, self._tombstones.deleted_at
         return {
             key: None
             for key in metered(keys)
@@ -293,12 +288,12 @@ class Table(Generic[R]):
         if first is None:
             first = prefix
         if end is None:
-            end = _past(prefix)
+            end = range_end(prefix)
         return self.keys.irange(first, end, inclusive=(True, False))
 
     def count_prefix(self, prefix: str, *, first: str | None = None, end: str | None = None) -> int:
         """How many keys :meth:`prefix_keys` gives, without reading them."""
-        return _count(self.keys, prefix, first, end)
+        return count_keys(self.keys, prefix, first, end)
 
     def prefix_cuts(self, prefix: str, every: int) -> list[str]:
         """The keys that split ``prefix`` into ranges of ``every`` keys; each starts a range.
@@ -306,19 +301,19 @@ class Table(Generic[R]):
         The first range has no cut, so the list is empty if one range suffices.
         """
         start: int = self.keys.bisect_left(prefix)
-        size = _count(self.keys, prefix)
+        size = count_keys(self.keys, prefix)
         return [self.keys[at] for at in range(start + every, start + size, every)]
 
     def has_many(self, prefix: str) -> bool:
         """Whether more than :data:`MANY_KEYS` keys begin with ``prefix`` (ordered tables only)."""
-        return len(self.keys) > MANY_KEYS and _count(self.keys, prefix) > MANY_KEYS
+        return len(self.keys) > MANY_KEYS and count_keys(self.keys, prefix) > MANY_KEYS
 
     def names(self, prefix: str, separator: str, *, first: str | None = None) -> Iterator[str]:
         """The keys that begin with ``prefix``, cut after the next ``separator``, each name once.
 
         Takes time in proportion to the names, not to the keys. ``first`` leaves out keys before it.
         """
-        end = _past(prefix)
+        end = range_end(prefix)
         start: str | None = prefix if first is None else first
         while start is not None:
             spend(1)
@@ -328,11 +323,11 @@ class Table(Generic[R]):
             cut = key.find(separator, len(prefix))
             name = key if cut < 0 else key[: cut + len(separator)]
             yield name
-            start = key + "\0" if cut < 0 else _past(name)
+            start = key + "\0" if cut < 0 else range_end(name)
 
     def deleted_keys(self, prefix: str) -> Iterator[str]:
         """Absent keys below ``prefix``, ascending: at least those deleted after the horizon."""
-        return self._tombstone_keys.irange(prefix, _past(prefix), inclusive=(True, False))
+        return self._tombstones.below(prefix)
 
     def tombstone_index(self, prefix: str) -> int:
         """The highest tombstone index below ``prefix``; 0 if there is none.
@@ -340,19 +335,19 @@ class Table(Generic[R]):
         With too many to scan, returns the table's index: higher, and just as valid for blocking.
         So it does if reaping may have left nothing below ``prefix``.
         """
-        buried = self._tombstone_keys
+        deleted = self._tombstones.keys
         if (
             self.reaped is not None
             and self.reaped.overlap(prefix_name("", prefix))
-            and not (_has_any(buried, prefix) or _has_any(self.keys, prefix))
+            and not (has_prefix(deleted, prefix) or has_prefix(self.keys, prefix))
         ):
             return self.index
-        if not buried:
+        if not deleted:
             return 0
-        if len(buried) > MANY_KEYS and _count(buried, prefix) > MANY_KEYS:
+        if len(deleted) > MANY_KEYS and count_keys(deleted, prefix) > MANY_KEYS:
             return self.index
-        below = buried.irange(prefix, _past(prefix), inclusive=(True, False))
-        return max((self._tombstones[key] for key in below), default=0)
+        below = self._tombstones.below(prefix)
+        return max((self._tombstones.deleted_at[key] for key in below), default=0)
 
     # -- writing; a Transaction's part ------------------------------------------------------------
 
@@ -375,8 +370,8 @@ class Table(Generic[R]):
         if old is None:
             if self.ordered:
                 self.keys.add(key)  # type: ignore[arg-type]  # keys of ordered tables are text
-            if key in self._tombstones:
-                self._remove_tombstone(key)
+            if key in self._tombstones.deleted_at:
+                self._tombstones.discard(key)
         return self._reindex(key, old, record, index)
 
     def _rerank(self, key: Hashable, old: R | None, new: R | None) -> None:
@@ -402,7 +397,7 @@ class Table(Generic[R]):
                 continue
             for entry in now:
                 if entry not in self._entries[name] and (name, entry) in self._changed:
-                    self.tombstone_bytes -= size_of_entry(entry)
+                    self._emptied_entry_bytes -= size_of_entry(entry)
                 self._writable(name, entry)[key] = record
             gone = () if now == before else set(before).difference(now)
             for entry in gone:
@@ -452,24 +447,23 @@ class Table(Generic[R]):
         if len(self._sharers) > 1:
             self._detach()
         records = list(map(self.rows.pop, keys))
-        self.tombstone_bytes += sum(map(len, keys))
         self.size_bytes -= self._size_of_all(records)
         self.index = index
-        _remove_all(self.keys, keys)
+        remove_keys(self.keys, keys)
         for name, entries_of in self._indexes.items():
             for record in filter(entries_of, records) if self._entries[name] else ():
                 for entry in set(entries_of(record)):
                     self._leave(name, entry, self.key_of(record))
-        self._tombstones.update(zip(keys, repeat(index)))
-        self._tombstone_keys.update(keys)
-        self._fold(min(len(keys), len(self._tombstones) - MAX_TOMBSTONES))
+        self._tombstones.add_all(keys, index)
+        if (excess := min(len(keys), len(self._tombstones.deleted_at) - MAX_TOMBSTONES)) > 0:
+            self.floor = max(self.floor, self._tombstones.pop_many(excess))  # I3
         return records, [self._topic, *zip(repeat(self.name), repeat("key"), keys)]
 
     def revert(self, key: Hashable, old: R | None, *, index: int, tombstone: int | None) -> None:
         """Undo one change of the newest transaction: ``key`` held ``old`` before it."""
         if old is None:
             self.delete(key, index=index)
-            self._remove_tombstone(key)
+            self._tombstones.discard(key)
             if tombstone is not None:
                 self._add_tombstone(key, tombstone)
         else:
@@ -477,7 +471,7 @@ class Table(Generic[R]):
 
     def tombstone_of(self, key: Hashable) -> int | None:
         """The index at which ``key`` was deleted, if its tombstone still exists."""
-        return self._tombstones.get(key)
+        return self._tombstones.deleted_at.get(key)
 
     def _leave(self, index: str, entry: Hashable, key: Hashable) -> None:
         rows = self._writable(index, entry)
@@ -485,42 +479,18 @@ class Table(Generic[R]):
         if not rows:
             del self._entries[index][entry]
             if index not in self._private:
-                self.tombstone_bytes += size_of_entry(entry)
+                self._emptied_entry_bytes += size_of_entry(entry)
             if self._owned:
                 self._owned.discard((index, entry))
 
     def _add_tombstone(self, key: Hashable, at: int) -> None:
         """Record that the absent ``key`` was deleted at index ``at``."""
-        self._tombstones[key] = at
-        if self.ordered:
-            self._tombstone_keys.add(key)  # type: ignore[arg-type]
-        self.tombstone_bytes += self._size_of_tombstone(key)
-        if len(self._tombstones) > MAX_TOMBSTONES:
-            if not self._oldest:
-                self._oldest.update(islice(self._tombstones.items(), TOMBSTONE_BATCH))
-            oldest, folded = self._oldest.popitem(last=False)
-            self._remove_tombstone(oldest)
-            self.floor = max(self.floor, folded)  # I3
+        self._tombstones.add(key, at)
+        if len(self._tombstones.deleted_at) > MAX_TOMBSTONES:
+            self.floor = max(self.floor, self._tombstones.pop_oldest())  # I3
             self._folded += 1
             if self._folded * 2 > MAX_TOMBSTONES:
                 self._forget_changes()
-
-    def _fold(self, count: int) -> None:
-        """Fold the oldest ``count`` tombstones of an ordered table into the floor."""
-        if count <= 0:
-            return
-        oldest = list(islice(self._tombstones, count))
-        self.floor = max(self.floor, *map(self._tombstones.pop, oldest))  # I3
-        _remove_all(self._tombstone_keys, oldest)
-        self.tombstone_bytes -= sum(map(len, oldest))
-        self._oldest.clear()
-
-    def _remove_tombstone(self, key: Hashable) -> None:
-        self._oldest.pop(key, None)
-        if self._tombstones.pop(key, None) is not None:
-            self.tombstone_bytes -= self._size_of_tombstone(key)
-            if self.ordered:
-                self._tombstone_keys.remove(key)  # type: ignore[arg-type]
 
     def _forget_changes(self) -> None:
         """Prune the change indexes of empty entries that the floor covers (I3)."""
@@ -531,7 +501,7 @@ class Table(Generic[R]):
         ]
         for entry in old:
             del self._changed[entry]
-            self.tombstone_bytes -= size_of_entry(entry[1])
+            self._emptied_entry_bytes -= size_of_entry(entry[1])
 
     # -- reaping ----------------------------------------------------------------------------------
 
@@ -548,24 +518,19 @@ class Table(Generic[R]):
             self.reaped = (self.reaped or Floors(())).raised(deletions)
 
     def _reap_tombstones(self, through: int) -> list[tuple[str, int]]:
-        old = {key: at for key, at in metered(self._tombstones.items()) if at <= through}
+        old = {key: at for key, at in metered(self._tombstones.deleted_at.items()) if at <= through}
         if self.ordered:
             for key in deciding_tombstones(old, self.keys):
                 del old[key]
         if not old:
             return []
-        crowded = crowded_prefixes(self._tombstone_keys, MANY_KEYS)
-        # a new dict, because one never shrinks
-        self._tombstones = {k: at for k, at in metered(self._tombstones.items()) if k not in old}
-        self._oldest.clear()
-        for keys in batches(old) if self.ordered else ():
-            _remove_all(self._tombstone_keys, keys)
-        self.tombstone_bytes -= sum(map(self._size_of_tombstone, metered(old)))
+        crowded = crowded_prefixes(self._tombstones.keys, MANY_KEYS)
+        self._tombstones.remove_all(old)
         for prefix in crowded:  # I3: tombstone_index() has reported the table's index for these
             key = prefix + "\0"
             while key in self.rows:
                 key += "\0"
-            self._remove_tombstone(key)
+            self._tombstones.discard(key)
             self._add_tombstone(key, self.index)
         return [(_name_of(key), at) for key, at in metered(old.items())]
 
@@ -576,7 +541,7 @@ class Table(Generic[R]):
                 kept[index, entry] = at
             else:
                 deletions.append((entry_name("", index, entry), at))
-                self.tombstone_bytes -= size_of_entry(entry)
+                self._emptied_entry_bytes -= size_of_entry(entry)
         self._changed = kept
         return deletions
 
@@ -584,7 +549,7 @@ class Table(Generic[R]):
 
     def memory(self) -> tuple[int, int, dict[Any, int], dict[tuple[str, Hashable], int]]:
         """A copy of the table's metadata for a snapshot: index, floor, tombstones, changes."""
-        return self.index, self.floor, dict(self._tombstones), dict(self._changed)
+        return self.index, self.floor, dict(self._tombstones.deleted_at), dict(self._changed)
 
     def extend(self, records: list[R], *, at_once: bool = True) -> None:
         """Add new records from a snapshot, without touching any topic.
@@ -613,7 +578,7 @@ class Table(Generic[R]):
             for key, record in zip(keys, records, strict=True):
                 for entry in entries_of(record):
                     if entry not in entries and (name, entry) in self._changed:
-                        self.tombstone_bytes -= size_of_entry(entry)
+                        self._emptied_entry_bytes -= size_of_entry(entry)
                     entries.setdefault(entry, {})[key] = record
 
     def settle(self) -> None:
@@ -625,53 +590,22 @@ class Table(Generic[R]):
         self, tombstones: Mapping[Any, int], changed: Mapping[tuple[str, Hashable], int]
     ) -> None:
         """Load tombstones and secondary index changes from a snapshot."""
-        self._tombstones.update(sorted(tombstones.items(), key=itemgetter(1)))
-        if self.ordered:
-            self._tombstone_keys.update(tombstones)
-        self.tombstone_bytes += sum(map(self._size_of_tombstone, tombstones))
+        self._tombstones.load(tombstones)
         for (index, entry), at in changed.items():
             if index not in self._private:
                 self._changed[index, entry] = at
                 if entry not in self._entries.get(index, ()):
-                    self.tombstone_bytes += size_of_entry(entry)
+                    self._emptied_entry_bytes += size_of_entry(entry)
 
     def forget(self, index: int) -> None:
         """Record that everything may have changed at ``index``, replacing individual changes."""
         self.index = self.floor = index
         self.reaped = None
-        self._tombstones.clear()
-        self._oldest.clear()
-        self.tombstone_bytes = 0
-        self._tombstone_keys.clear()
+        self._tombstones = Tombstones(ordered=self.ordered)
+        self._emptied_entry_bytes = 0
         self._changed.clear()
 
 
 def _name_of(key: Hashable) -> str:
     """The name of a primary key among the floors. Some keys have a number as a part."""
     return key_name("", tuple(map(str, key)) if isinstance(key, tuple) else str(key))
-
-
-def _remove_all(keys: SortedList[str], present: list[str]) -> None:
-    for key in present:
-        keys.remove(key)
-
-
-def _has_any(keys: SortedList[str], prefix: str) -> bool:
-    """Whether one of ``keys`` begins with ``prefix``."""
-    first = next(keys.irange(prefix), None)
-    return first is not None and first.startswith(prefix)
-
-
-def _count(keys: Any, prefix: str, first: str | None = None, past: str | None = None) -> int:
-    """How many of the sorted ``keys`` begin with ``prefix``, from ``first`` and before ``past``."""
-    if past is None:
-        past = _past(prefix)
-    end: int = len(keys) if past is None else keys.bisect_left(past)
-    start: int = keys.bisect_left(prefix if first is None else first)
-    return end - start
-
-
-def _past(prefix: str) -> str | None:
-    """The first string after all that begin with ``prefix``; ``None`` if there is none."""
-    stem = prefix.rstrip("\U0010ffff")
-    return stem[:-1] + chr(ord(stem[-1]) + 1) if stem else None

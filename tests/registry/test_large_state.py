@@ -46,7 +46,7 @@ def small_budgets(monkeypatch):
     monkeypatch.setattr(budget, "SORT_BATCH", 16)
     monkeypatch.setattr(fsm, "LOOP_RECORDS", 96)
     monkeypatch.setattr(table, "MAX_TOMBSTONES", 50)
-    monkeypatch.setattr(table, "TOMBSTONE_BATCH", 7)
+    monkeypatch.setattr("lictor.registry.state.tombstones.BATCH", 7)
 
 
 @pytest.fixture
@@ -318,7 +318,7 @@ def test_deleting_a_tree_in_bulk_ends_in_the_same_state(last, tombstones, monkey
     assert [do(made, each) for each in commands] == expected
     assert frames(made.state) == frames(plain.state)
     assert made.state.kv.keys == plain.state.kv.keys
-    assert made.state.kv._tombstone_keys == plain.state.kv._tombstone_keys
+    assert list(made.state.kv.deleted_keys("")) == list(plain.state.kv.deleted_keys(""))
 
 
 def test_a_batch_ends_before_its_commands_add_up_to_a_long_one():

@@ -52,12 +52,13 @@ class CountingKeys(SortedList):
 def count_visits(state):
     """Make the present containers of ``state`` count the items that are read by iteration."""
     for holder in (state, *state.tables):
-        for name in ("rows", "_tombstones", "_changed", "lock_delays"):
+        for name in ("rows", "_changed", "lock_delays"):
             if hasattr(holder, name):
                 setattr(holder, name, CountingDict(getattr(holder, name)))
     for table in state.tables:
         table.keys = CountingKeys(table.keys)
-        table._tombstone_keys = CountingKeys(table._tombstone_keys)
+        table._tombstones.keys = CountingKeys(table._tombstones.keys)
+        table._tombstones.deleted_at = CountingDict(table._tombstones.deleted_at)
         for name, entries in table._entries.items():
             table._entries[name] = CountingDict({k: CountingDict(v) for k, v in entries.items()})
     for name, by_key in state.history.versions.items():
