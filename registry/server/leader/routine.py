@@ -3,10 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine
-from typing import Any
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import Any, ClassVar
 
 import structlog
+
+from lictor.registry.fsm.fsm import FSM
+from lictor.registry.model.commands import AnyCommand
+from lictor.runtime.interfaces import Clock
 
 log = structlog.get_logger("leader")
 
@@ -39,6 +44,32 @@ class LeaderRoutine:
     def _log_failure(self, task: asyncio.Task[None]) -> None:
         if not task.cancelled() and (error := task.exception()):
             log.error("leader routine failed", duty=self._name, error=repr(error))
+
+
+class StateRoutine(ABC):
+    """The base of leader routines that only read the state and submit commands."""
+
+    name: ClassVar[str]
+
+    def __init__(
+        self, machine: FSM, clock: Clock, submit: Callable[[AnyCommand], Awaitable[object]]
+    ) -> None:
+        self._machine = machine
+        self._clock = clock
+        self._submit = submit
+        self._routine = LeaderRoutine(self.name)
+
+    def lead(self) -> None:
+        """Start the routine."""
+        self._routine.begin(self._run)
+
+    def step_down(self) -> Coroutine[Any, Any, None]:
+        """Stop; see :meth:`LeaderRoutine.end`."""
+        return self._routine.end()
+
+    @abstractmethod
+    async def _run(self) -> None:
+        """Work until cancelled."""
 
 
 async def _ended(task: asyncio.Task[None] | None) -> None:

@@ -6,20 +6,19 @@ writes are ordinary transactions that fail if a worker has written its status me
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import islice
-from typing import Any, Final, cast
+from typing import Final, cast
 
 import msgspec
 import structlog
 from msgspec.structs import replace
+from typing_extensions import override
 
 from lictor.registry.errors import RegistryError
-from lictor.registry.fsm.fsm import FSM
 from lictor.registry.model import sync_status as sync
 from lictor.registry.model.commands import (
-    AnyCommand,
     ApplyOperations,
     CheckOperation,
     KeyOperation,
@@ -28,9 +27,8 @@ from lictor.registry.model.commands import (
 from lictor.registry.model.records import CRITICAL, KVEntry
 from lictor.registry.model.responses import Settled
 from lictor.registry.state.store import State
-from lictor.runtime.interfaces import Clock
 
-from .routine import LeaderRoutine
+from .routine import StateRoutine
 
 log = structlog.get_logger("leader")
 
@@ -50,25 +48,12 @@ class _Stop:
     """The index of the node's checks when none was left to expire."""
 
 
-class StoppedSyncs:
+class StoppedSyncs(StateRoutine):
     """The leader routine."""
 
-    def __init__(
-        self, machine: FSM, clock: Clock, submit: Callable[[AnyCommand], Awaitable[object]]
-    ) -> None:
-        self._machine = machine
-        self._clock = clock
-        self._submit = submit
-        self._routine = LeaderRoutine("stopped syncs")
+    name = "stopped syncs"
 
-    def lead(self) -> None:
-        """Start the routine."""
-        self._routine.begin(self._run)
-
-    def step_down(self) -> Coroutine[Any, Any, None]:
-        """Stop; see :meth:`LeaderRoutine.end`."""
-        return self._routine.end()
-
+    @override
     async def _run(self) -> None:
         stops: dict[str, _Stop] = {}
         while True:

@@ -3,18 +3,16 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any, Final
+from typing import Final
 
 import structlog
+from typing_extensions import override
 
 from lictor.registry.errors import RegistryError
-from lictor.registry.fsm.fsm import FSM
-from lictor.registry.model.commands import AnyCommand, ReapTombstones
+from lictor.registry.model.commands import ReapTombstones
 from lictor.registry.state.store import State
-from lictor.runtime.interfaces import Clock
 
-from .routine import LeaderRoutine
+from .routine import StateRoutine
 
 log = structlog.get_logger("leader")
 
@@ -45,25 +43,12 @@ def overgrown_tables(state: State, reaped_through: dict[str, int]) -> tuple[str,
     )
 
 
-class TombstoneReaper:
+class TombstoneReaper(StateRoutine):
     """Proposes :class:`ReapTombstones`, which is refused while a server is older."""
 
-    def __init__(
-        self, machine: FSM, clock: Clock, submit: Callable[[AnyCommand], Awaitable[object]]
-    ) -> None:
-        self._machine = machine
-        self._clock = clock
-        self._submit = submit
-        self._routine = LeaderRoutine("tombstones")
+    name = "tombstones"
 
-    def lead(self) -> None:
-        """Start the routine."""
-        self._routine.begin(self._run)
-
-    def step_down(self) -> Coroutine[Any, Any, None]:
-        """Stop; see :meth:`LeaderRoutine.end`."""
-        return self._routine.end()
-
+    @override
     async def _run(self) -> None:
         indexes: deque[int] = deque()
         reaped_through: dict[str, int] = {}
