@@ -54,7 +54,18 @@ class StatsRequest(msgspec.Struct, frozen=True, tag="report?"):
 
 
 class Drain(msgspec.Struct, frozen=True, tag="drain"):
-    """To a worker: stop accepting, and exit when all connections have closed."""
+    """To a worker: drain the inbound connections, then the outbound ones, and exit."""
+
+    timeout: float | None = None
+    """Seconds for both; by default the snapshot's drain timeout."""
+
+
+class DrainInbound(msgspec.Struct, frozen=True, tag="drain-inbound"):
+    """To a worker: drain the inbound connections, and go on serving the upstreams."""
+
+
+class InboundDrained(msgspec.Struct, frozen=True, tag="inbound-drained"):
+    """From a worker: it has no inbound listener or connection left."""
 
 
 class Configured(msgspec.Struct, frozen=True, tag="heard"):
@@ -113,9 +124,18 @@ class KeyMiss(msgspec.Struct, frozen=True, tag="key-miss"):
     provider: str
 
 
-ToWorker: TypeAlias = Configure | UpdateEndpoints | StatsRequest | Drain | EndpointResult
+ToWorker: TypeAlias = (
+    Configure | UpdateEndpoints | StatsRequest | Drain | DrainInbound | EndpointResult
+)
 FromWorker: TypeAlias = (
-    Configured | AccessEntry | StatsReport | FlowReport | FaultReport | EndpointResult | KeyMiss
+    Configured
+    | AccessEntry
+    | StatsReport
+    | FlowReport
+    | FaultReport
+    | EndpointResult
+    | KeyMiss
+    | InboundDrained
 )
 
 _encoder: Final = msgspec.msgpack.Encoder()

@@ -212,8 +212,11 @@ class Proxy:
             await asyncio.wait([ended, running, *tasks], return_when=asyncio.FIRST_COMPLETED)
             on_stop()
             await cancel_and_wait(*registered)  # deregister first, so no new connections arrive
-            supervisor.drain()
-            await asyncio.wait([running], timeout=plan.drain_timeout + KILL_AFTER)
+            deadline = clock.now() + plan.drain_timeout
+            await supervisor.drain_inbound()  # one worker's requests may use another's upstreams
+            remaining = max(deadline - clock.now(), 0.0)
+            supervisor.drain(remaining)
+            await asyncio.wait([running], timeout=remaining + KILL_AFTER)
             last_reports = asyncio.gather(
                 report_once(agent, supervisor.flows), self._reporter.report(stopped=True)
             )

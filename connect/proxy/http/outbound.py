@@ -85,7 +85,7 @@ class Upstreams:
         """
         for one in tuple(self.state.outbound):
             if isinstance(one, OutboundRequests) and one.upstreams is self:
-                yield one.drain
+                yield one.close_when_idle
         for _, pool in self.pools.values():
             yield pool.close
 
@@ -204,6 +204,11 @@ class OutboundRequests:
             self._session.abort(why, outcome)
 
     def drain(self) -> None:
+        """Close after a response that says so, or once no request can be on its way."""
+        if self._session is not None:
+            self._session.drain_with_notice(self._state.drain_grace)
+
+    def close_when_idle(self) -> None:
         """Close after the request in flight."""
         if self._session is not None:
             self._session.drain()

@@ -115,6 +115,8 @@ class Supervisor:
         self._omitted = ""
         """What was trimmed from it."""
         self._leaving = False
+        self._inbound_drained: dict[int, asyncio.Event] | None = None
+        """By worker; ``None`` until :meth:`drain_inbound`."""
         self.flows = Flows()
         """All workers' flows that were not reported yet."""
         self.on_key_miss: Callable[[str], None] = lambda _: None
@@ -150,7 +152,7 @@ class Supervisor:
     @property
     def ready(self) -> bool:
         """Whether every worker serves every listener."""
-        if self._leaving or len(self._configured) < self._size:
+        if self._leaving or self._inbound_drained is not None or len(self._configured) < self._size:
             return False
         return not any(configured.failing for configured in self._configured.values())
 
@@ -172,11 +174,29 @@ class Supervisor:
             for number in range(self._size):
                 group.create_task(self._keep(number))
 
-    def drain(self) -> None:
-        """Make every worker drain and exit."""
+    async def drain_inbound(self) -> None:
+        """Close the inbound listeners, and wait until no worker has an inbound connection.
+
+        Those that outlast the drain timeout are reset. The upstreams stay open.
+        """
+        if self._inbound_drained is None:
+            self._inbound_drained = {number: asyncio.Event() for number in self._lines}
+            for number in tuple(self._lines):
+                self._send(number, ipc.frame(ipc.DrainInbound()))
+        if self._snapshot is not None:
+            until = self._clock.now() + self._snapshot.bounds.drain_timeout + REPORT_TIMEOUT
+            for event in self._inbound_drained.values():
+                await self._clock.wait(event, until=until)
+
+    def drain(self, timeout: float | None = None) -> None:
+        """Make every worker drain and exit, within ``timeout`` seconds or the drain timeout."""
         self._leaving = True
         for number in tuple(self._lines):
-            self._send(number, ipc.frame(ipc.Drain()))
+            self._send(number, ipc.frame(ipc.Drain(timeout)))
+
+    def _on_inbound_drained(self, number: int) -> None:
+        if self._inbound_drained and number in self._inbound_drained:
+            self._inbound_drained[number].set()
 
     # -- one worker --------------------------------------------------------------------------------
 
@@ -204,6 +224,8 @@ class Supervisor:
         log.debug("worker started", worker=number, pid=process.pid)
         self._lines[number], self._processes[number] = line, process
         try:
+            if self._inbound_drained is not None:  # first, or it would open the public listener
+                self._send(number, ipc.frame(ipc.DrainInbound()))
             if self._snapshot is not None:
                 self._send(number, self._whole_frame(self._snapshot))
             if self._leaving:
@@ -218,6 +240,7 @@ class Supervisor:
             self._processes.pop(number, None)
             self._configured.pop(number, None)
             self._aggregator.retire(number)
+            self._on_inbound_drained(number)
             line.close()
             process.kill()
 
@@ -255,6 +278,8 @@ class Supervisor:
         elif isinstance(message, ipc.EndpointResult):
             for other in self._lines.keys() - {number}:
                 self._send(other, ipc.frame(message))
+        elif isinstance(message, ipc.InboundDrained):
+            self._on_inbound_drained(number)
         elif isinstance(message, ipc.KeyMiss):
             self.on_key_miss(message.provider)
         elif isinstance(message, ipc.FaultReport):
@@ -262,12 +287,15 @@ class Supervisor:
                 "unexpected error", worker=number, error=message.error, exception=message.traceback
             )
         elif isinstance(message, ipc.StatsReport):
-            self._aggregator.post(number, message.report)
-            if number in self._counted:
-                self._counted[number].set()
+            self._on_report(number, message.report)
         else:
             self._log_listeners(message)
             self._configured[number] = message
+
+    def _on_report(self, number: int, report: Report) -> None:
+        self._aggregator.post(number, report)
+        if number in self._counted:
+            self._counted[number].set()
 
     def _log_listeners(self, configured: ipc.Configured) -> None:
         """Log listener changes that no other worker has reported."""

@@ -21,6 +21,8 @@ from .batch_relay import BatchRelay
 
 SPARE_FILES: Final = 64
 """File descriptors reserved for the worker itself, including its listeners."""
+DRAIN_GRACE: Final = 1.0
+"""Seconds that an idle HTTP connection of a draining proxy waits for a last request."""
 OK: Final = "ok"
 SILENT: Final = "silent"
 """The outcome of a connection that closed without sending anything; it is not logged."""
@@ -88,6 +90,11 @@ class WorkerState:
     def bounds(self) -> Bounds:
         """The worker's limits."""
         return self.snapshot.bounds if self.snapshot else Bounds()
+
+    @property
+    def drain_grace(self) -> float:
+        """:data:`DRAIN_GRACE`, or less if the drain timeout is short."""
+        return min(DRAIN_GRACE, self.bounds.drain_timeout / 2)
 
     @property
     def connection_limit(self) -> int:

@@ -26,8 +26,6 @@ from lictor.connect.proxycfg.snapshot import HTTP, HTTP2, Address
 from .plaintext import Plaintext, Refusal
 
 DIRECTION: Final = "inbound"
-DRAIN_GRACE: Final = 1.0
-"""Seconds that an idle HTTP connection of a draining proxy waits for a last request."""
 UNKNOWN: Final = "unknown"
 
 
@@ -105,7 +103,7 @@ class Inbound:
         """Close after the HTTP request in flight; other protocols close by themselves."""
         self._is_draining = True
         if self._session is not None:
-            self._session.drain_with_notice(min(DRAIN_GRACE, self._state.bounds.drain_timeout / 2))
+            self._session.drain_with_notice(self._state.drain_grace)
 
     # -- the handshake -----------------------------------------------------------------------------
 
@@ -138,7 +136,10 @@ class Inbound:
         self._stop_timer()
         self._io.forget(self._stream.socket)
         self._state.forget(self)
-        permissive(self._state, self._stream.socket, self._application).start()
+        plaintext = permissive(self._state, self._stream.socket, self._application)
+        plaintext.start()
+        if self._is_draining:
+            plaintext.drain()
 
     def _refuse(self, bad_peer: BadPeer) -> None:
         self._state.tally.count(HANDSHAKES, DIRECTION, bad_peer.kind)

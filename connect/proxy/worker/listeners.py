@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Container, Mapping
 from contextlib import nullcontext
 from dataclasses import dataclass
 from functools import partial
@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from lictor.connect.proxy.io.interfaces import READ, Listening, Socket
 from lictor.connect.proxy.io.shared_memory import Row
+from lictor.connect.proxy.io.sockets import BACKLOG
 from lictor.connect.proxy.tcp.worker_state import WorkerState
 from lictor.connect.proxy.tls.contexts import error_text
 from lictor.connect.proxycfg.snapshot import Address
@@ -114,6 +115,13 @@ class Listeners:
                 self._by_name[name] = _Listener(name, address, welcome)
                 self._bind(self._by_name[name])
 
+    def accept_queued(self, names: Container[str]) -> None:
+        """Accept what waits at these listeners, since closing them would reset it."""
+        for listener in self._by_name.values():
+            if listener.name in names:
+                self._resume(listener)
+                self._accept(listener, READ, BACKLOG)
+
     def _bind(self, listener: _Listener) -> None:
         if self._by_name.get(listener.name) is not listener:
             return
@@ -179,8 +187,8 @@ class Listeners:
             listener.watched = False
             self._io.forget(listener.listening)
 
-    def _accept(self, listener: _Listener, _: int) -> None:
-        for _attempt in range(ACCEPT_BATCH):
+    def _accept(self, listener: _Listener, _: int, limit: int = ACCEPT_BATCH) -> None:
+        for _attempt in range(limit):
             if listener.listening is None or not listener.watched:
                 return
             if not self._has_capacity(listener, ALL) and not self._free_slot(listener):

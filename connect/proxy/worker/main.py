@@ -36,6 +36,7 @@ from lictor.connect.proxycfg.snapshot import (
     Upstream,
 )
 
+from .drain import Drainer, Phase
 from .exposed import ExposedPaths
 from .faults import Faults
 from .inbound import Inbound, permissive
@@ -67,7 +68,8 @@ class Worker:
         """Why the latest leaf could not be applied."""
         self._unfollowed: dict[str, str] = {}
         """Listeners whose upstream could not be updated, or whose address is withheld, and why."""
-        self._draining = False
+        self._desired: ListenerSpecs = {}
+        self._inbound_listeners: set[str] = set()
         self.state = WorkerState(
             io, lambda access: self._send_message(ipc.AccessEntry(access)), together
         )
@@ -76,6 +78,7 @@ class Worker:
         self._listeners = Listeners(
             self.state, self._faults, self._undecided, self._report_listeners_now
         )
+        self._drainer = Drainer(self.state, self._faults, self._on_drain_phase)
         io.caught = self._faults.contain
         self._application = Application(self.state)
         self._exposed = ExposedPaths(self.state)
@@ -84,7 +87,7 @@ class Worker:
     @property
     def done(self) -> bool:
         """Whether there is nothing left to do."""
-        return self._draining and not self.state.connection_count
+        return self._drainer.phase is Phase.OUTBOUND and not self.state.connection_count
 
     # -- configuration -----------------------------------------------------------------------------
 
@@ -101,8 +104,10 @@ class Worker:
             )
         elif isinstance(message, ipc.EndpointResult):
             self._record_result(message)
+        elif isinstance(message, ipc.DrainInbound):
+            self._drainer.drain_inbound()
         else:
-            self.drain()
+            self.drain(message.timeout)
 
     def _apply(self, snapshot: Snapshot) -> None:
         self._newest = snapshot
@@ -147,7 +152,7 @@ class Worker:
                 self._faults.abort(one, why, "denied")
 
     def _apply_again(self, snapshot: Snapshot) -> None:
-        if self._newest is snapshot and not self._draining:
+        if self._newest is snapshot and not self._drainer.is_exiting:
             self._apply(snapshot)
 
     def _serve(self, snapshot: Snapshot, exposed: ListenerSpecs, *, renewed: bool) -> None:
@@ -164,7 +169,15 @@ class Worker:
             if (why := snapshot.withheld.get(str(address))) is not None:
                 del desired[name]
                 self._unfollowed |= {name: f"listen {address}: {why}"} if why else {}
-        self._listeners.hold({} if self._draining else desired)
+        self._desired, self._inbound_listeners = desired, {PUBLIC, *exposed}
+        self._listeners.hold(self._still_open())
+
+    def _still_open(self) -> ListenerSpecs:
+        """The desired listeners that a drain has not closed."""
+        if (phase := self._drainer.phase) is Phase.OUTBOUND:
+            return {}
+        closed = () if phase is Phase.SERVING else self._inbound_listeners
+        return {name: spec for name, spec in self._desired.items() if name not in closed}
 
     def _follow(self, snapshot: Snapshot, *, renewed: bool) -> ListenerSpecs:
         """Update the upstreams to match ``snapshot``, and return their listeners."""
@@ -286,17 +299,20 @@ class Worker:
 
     # -- closing -----------------------------------------------------------------------------------
 
-    def drain(self) -> None:
-        """Stop accepting, and reset the connections that remain after the drain timeout."""
-        if self._draining:
-            return
-        self._draining = True
-        self._report_flows()
-        self._listeners.hold({})
-        state = self.state
-        for one in (*state.inbound, *state.outbound):
-            self._faults.guard(one.drain)
-        self._io.at(self._io.now + self.state.bounds.drain_timeout, self._cut_off)
+    def drain(self, timeout: float | None = None) -> None:
+        """Drain in order, and reset the connections that remain after ``timeout`` seconds."""
+        self._drainer.drain(timeout)
+
+    def _on_drain_phase(self) -> None:
+        still_open = self._still_open()
+        self._listeners.accept_queued(self._desired.keys() - still_open.keys())
+        self._listeners.hold(still_open)
+        if self._drainer.phase is Phase.UPSTREAMS_ONLY:
+            # a server that shuts down may wait for its keep-alive connections
+            self._faults.guard(self._application.pool.close)
+            self._send_message(ipc.InboundDrained())
+        elif flows := self.state.flows.drain():
+            self._send_message(ipc.FlowReport(flows))
 
     def _trim_memory(self) -> None:
         """Return memory to the operating system after a connection peak."""
@@ -311,14 +327,9 @@ class Worker:
     def _report_flows(self) -> None:
         if not self._parent.is_full:
             self._send_message(ipc.FlowReport(self.state.flows.drain()))
-        if not self._draining:
+        if not self._drainer.is_exiting:
             self._trim_memory()
             self._io.at(self._io.now + ipc.HEARTBEAT_INTERVAL, self._report_flows)
-
-    def _cut_off(self) -> None:
-        state = self.state
-        for one in (*state.inbound, *state.outbound):
-            self._faults.abort(one, "drain timeout", "reset")
 
 
 def _access(snapshot: Snapshot) -> object:

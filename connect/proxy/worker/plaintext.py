@@ -110,7 +110,7 @@ class Plaintext:
     def drain(self) -> None:
         """Close after the HTTP request in flight; other protocols close by themselves."""
         if self._session is not None:
-            self._session.drain()
+            self._session.drain_with_notice(self._state.drain_grace)
 
     def _connected(self, stream: PlainStream) -> None:
         state = self._state
