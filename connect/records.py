@@ -10,6 +10,9 @@ from typing import Any, Final, NewType, TypeVar
 
 import msgspec
 
+OUTBOUND_ONLY: Final = "lictor-outbound-only"
+"""A key in the metadata of a proxy that accepts no connections. Mesh discovery leaves it out."""
+
 GoDuration = NewType("GoDuration", str)
 """A duration as Go prints it, empty if unset; decoders recognize this type."""
 

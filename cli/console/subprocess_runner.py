@@ -1,14 +1,15 @@
-"""Runs the user's child command for ``lock`` and ``watch``."""
+"""Runs the user's child command for ``lock``, ``watch`` and ``run``."""
 
 from __future__ import annotations
 
 import os
 import signal
 import subprocess
+import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, suppress
-from typing import Final
+from typing import Final, Literal
 
 from lictor.runtime.os_text import os_reason
 from lictor.runtime.supervision import GRACE, Supervision
@@ -32,6 +33,8 @@ class Subprocess:
     group may read from the terminal. Otherwise it gets its own group.
 
     With ``shell``, ``words`` are joined and run by the user's shell; without, they are the argv.
+    In the ``role`` "foreground" it reads our stdin. In "background" it always has its own group,
+    and its output goes to stderr.
     """
 
     def __init__(
@@ -43,7 +46,9 @@ class Subprocess:
         stdin: int | None = subprocess.DEVNULL,
         grace: float = GRACE,
         deadline: float = NEVER,
+        role: Literal["", "foreground", "background"] = "",
     ) -> None:
+        shares_group = role != "background" and (stdin is None or _has_terminal())
         arguments = (
             [os.environ.get("SHELL") or "/bin/sh", "-c", " ".join(words)] if shell else words
         )
@@ -54,9 +59,10 @@ class Subprocess:
                 failing.enter_context(self._supervision)
                 self._process = subprocess.Popen(  # noqa: S603  (to run what the user typed is the task)
                     list(arguments),
-                    stdin=stdin,
+                    stdin=None if role == "foreground" else stdin,
+                    stdout=sys.stderr if role == "background" else None,
                     env=self._supervision.environment({**os.environ, **variables}),
-                    process_group=None if stdin is None or _has_terminal() else 0,
+                    process_group=None if shares_group else 0,
                 )
                 failing.pop_all()
         except (OSError, ValueError) as error:
@@ -64,6 +70,19 @@ class Subprocess:
             message = f"Error starting {arguments[0]}: {reason}"
             raise CannotStart(message) from error
         self._supervision.started(self._process.pid)
+
+    @property
+    def pid(self) -> int:
+        """The child's process ID."""
+        return self._process.pid
+
+    def send(self, number: int) -> None:
+        """Signal the child alone, unless it has exited."""
+        self._process.send_signal(number)
+
+    def exit_code(self) -> int:
+        """Block until the child exits; negative for a signal. Its tree stays supervised."""
+        return self._process.wait()
 
     def feed(self, text: bytes) -> None:
         """Write ``text`` to the child's stdin and close it; a child need not read it."""

@@ -15,6 +15,8 @@ from lictor.runtime.interfaces import Clock
 from .agent_api import GRACE, NOT_FOUND, Agent, AgentFailure, AgentRefusal
 
 PATH: Final = "/v1/agent/services"
+OWN_PROXY: Final = "lictor-own-proxy"
+"""A key in the metadata of a sidecar that has a process of its own, as ``lictor run`` starts."""
 RESTART_GRACE: Final = 30.0
 """Seconds for a sidecar to be registered again after the agent was unreachable."""
 
@@ -36,6 +38,7 @@ class _Proxy(Record, frozen=True, kw_only=True):
 
 class _Service(Record, frozen=True, kw_only=True):
     kind: str = ""
+    meta: dict[str, str] | None = None
     proxy: _Proxy | None = None
 
 
@@ -70,6 +73,7 @@ class Registrations:
             proxy_id: each.proxy.destination_service_name
             for proxy_id, each in services.items()
             if each.kind == "connect-proxy" and each.proxy and each.proxy.is_sidecar
+            if OWN_PROXY not in (each.meta or {})
         }
         now = self._clock.now()
         self._keep_until = {

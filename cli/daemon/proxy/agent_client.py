@@ -10,14 +10,13 @@ from typing import Final, TypeAlias
 import structlog
 
 from lictor.client.http.credentials import TOKEN_HEADER, Credentials
-from lictor.client.http.messages import OK, Message, request_head, request_target
+from lictor.client.http.messages import OK, Message, Query, request_head, request_target
 from lictor.connect.proxycfg.agent_api import (
     FILTERED,
     MAX_RESPONSE,
     AgentRefusal,
     AgentUnreachable,
     Credential,
-    Query,
     Reply,
 )
 from lictor.error_classifier import code_of_response
@@ -72,11 +71,7 @@ class HttpAgent:
         token: str = "",
     ) -> Reply:
         """See :class:`~lictor.connect.proxycfg.agent_api.Agent`. ``token`` replaces its own."""
-        credentials = self._credentials
-        sent = token or credentials.token()
-        response = await self._send(method, path, query, body, timeout, sent)
-        if not token and credentials.should_repeat(sent, method, response.status, response.headers):
-            response = await self._send(method, path, query, body, timeout, credentials.token())
+        response = await self.respond(method, path, query, body=body, timeout=timeout, token=token)
         index = response.headers.get("x-consul-index", "")
         if response.status != OK:
             text = response.body.decode(errors="replace")
@@ -84,6 +79,17 @@ class HttpAgent:
             raise AgentRefusal(response.status, text, index, code=code)
         content_hash = response.headers.get("x-consul-contenthash", "")
         return Reply(bytes(response.body), index, content_hash, FILTERED in response.headers)
+
+    async def respond(
+        self, method: str, path: str, query: Query, *, body: bytes, timeout: float, token: str = ""
+    ) -> Message:
+        """The response to a request, whatever its status. Raises AgentUnreachable."""
+        credentials = self._credentials
+        sent = token or credentials.token()
+        response = await self._send(method, path, query, body, timeout, sent)
+        if not token and credentials.should_repeat(sent, method, response.status, response.headers):
+            response = await self._send(method, path, query, body, timeout, credentials.token())
+        return response
 
     async def _send(
         self, method: str, path: str, query: Query, body: bytes, timeout: float, token: str

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
+from collections.abc import Container, Sequence
 from pathlib import Path
 from typing import Final, NoReturn
 
@@ -42,14 +43,23 @@ def agent_address(client: HTTPClient) -> AgentAddress:
 
 
 def exec_proxy(client: HTTPClient, plan: Plan | NodePlan) -> NoReturn:
-    """Become the proxy. Its options, which include the token, go through an in-memory file."""
+    """Become the proxy."""
+    module = "sidecar" if isinstance(plan, Plan) else "node_proxy"
+    exec_module(f"{__package__}.{module}", (agent_address(client), plan), sys.argv, without=SECRETS)
+
+
+def exec_module(
+    module: str, options: object, shown: Sequence[str], *, without: Container[str]
+) -> NoReturn:
+    """Become ``module``. Its options, which include the token, go through an in-memory file.
+
+    ``shown`` is only for process lists. ``without`` names the variables to remove.
+    """
     fd = memory_file("options")
-    os.write(fd, msgspec.json.encode((agent_address(client), plan)))
+    os.write(fd, msgspec.json.encode(options))
     os.lseek(fd, 0, os.SEEK_SET)
     os.set_inheritable(fd, True)
-    environment = {name: value for name, value in os.environ.items() if name not in SECRETS}
+    environment = {name: value for name, value in os.environ.items() if name not in without}
     finish_streams()
-    module = "sidecar" if isinstance(plan, Plan) else "node_proxy"
-    # the original arguments follow only to be seen in a process list
-    command = [sys.executable, "-P", "-m", f"{__package__}.{module}", str(fd), *sys.argv]
+    command = [sys.executable, "-P", "-m", module, str(fd), *shown]
     os.execve(sys.executable, command, environment)  # noqa: S606 - our interpreter

@@ -9,6 +9,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 from typing_extensions import override
 
+from lictor.connect.records import OUTBOUND_ONLY
 from lictor.registry.model import questions as q
 from lictor.registry.model.records import (
     PASSING,
@@ -72,6 +73,8 @@ def selected(
     view: View, question: InstanceQuestion, row: ServiceInstance, tags: frozenset[str]
 ) -> tuple[Node, ServiceInstance] | None:
     """The instance as lists show it, if it has the lower-cased ``tags`` and the node metadata."""
+    if question.connect and OUTBOUND_ONLY in (row.service.meta or ()):
+        return None
     if question.merged:
         row = merged(view, row)
     node = view.get(view.state.nodes, row.node.lower())

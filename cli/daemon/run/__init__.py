@@ -1,0 +1,1 @@
+"""The ``lictor run`` process: a program, its registration and its sidecar."""

@@ -1,0 +1,142 @@
+"""Probes the program, and reports each change of its health to the agent at once."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import closing
+from http import HTTPStatus
+from typing import Final, NamedTuple
+
+import structlog
+
+from lictor.client.errors import AgentError
+from lictor.client.http.messages import Message, request_head
+from lictor.connect.proxycfg.snapshot import Address
+from lictor.runtime.interfaces import Clock
+from lictor.runtime.os_text import os_reason
+
+from .waiting import pause_after
+
+PROBE_TIMEOUT: Final = 10.0
+RETRY_INTERVAL: Final = 0.5
+REFRESH_INTERVAL: Final = 30.0
+"""Seconds between reports of an unchanged result."""
+
+log = structlog.get_logger("run")
+
+
+class Result(NamedTuple):
+    """The status and output of a check."""
+
+    status: str
+    output: str
+
+    @property
+    def gets_traffic(self) -> bool:
+        """Whether discovery returns such an instance."""
+        return self.status != "critical"
+
+
+async def probe(address: Address, check: str) -> Result:
+    """Check the program at ``address``. ``check`` is ``tcp``, ``none`` or an HTTP path."""
+    if check == "none":
+        return Result("passing", "The program is not checked")
+    what = f"TCP {address}" if check == "tcp" else f"GET {address}{check}"
+    try:
+        async with asyncio.timeout(PROBE_TIMEOUT):
+            status = await _exchange(address, check)
+    except TimeoutError:
+        return Result("critical", f"{what}: no response in {PROBE_TIMEOUT:g}s")
+    except OSError as error:
+        return Result("critical", f"{what}: {os_reason(error)}")
+    if status is None:
+        return Result("passing", f"{what}: connected")
+    failing = "warning" if status == HTTPStatus.TOO_MANY_REQUESTS else "critical"
+    return Result("passing" if status < HTTPStatus.BAD_REQUEST else failing, f"{what}: {status}")
+
+
+async def _exchange(address: Address, check: str) -> int | None:
+    if address.path:
+        reader, writer = await asyncio.open_unix_connection(address.path)
+    else:
+        reader, writer = await asyncio.open_connection(address.host, address.port)
+    with closing(writer), closing(Message()) as response:
+        if check == "tcp":
+            return None
+        host = "localhost" if address.path else str(address)
+        headers = {"Host": host, "User-Agent": "lictor-run", "Connection": "close"}
+        writer.write(request_head("GET", check, headers))
+        while not response.complete:
+            response.feed(await reader.read(65536))
+            response.body.clear()
+        return response.status
+
+
+class Health:
+    """Sends the results of ``check`` to ``report``, which may raise AgentError.
+
+    One task sends them all, so that a late "passing" cannot overtake a withdrawal.
+    """
+
+    def __init__(
+        self,
+        clock: Clock,
+        check: Callable[[], Awaitable[Result]],
+        report: Callable[[Result], Awaitable[None]],
+        *,
+        interval: float,
+    ) -> None:
+        self._clock = clock
+        self._check = check
+        self._report = report
+        self._interval = interval
+        self._changed = asyncio.Event()
+        self._reported = asyncio.Event()
+        self.result = Result("critical", "The program has not started")
+        self.serving = asyncio.Event()
+        """Set while the agent has a result that gives the instance traffic."""
+
+    async def run_probes(self) -> None:
+        """Probe until cancelled: at the interval while it passes, and sooner while it fails."""
+        passed_at = self._clock.now()
+        while True:
+            self._set(await self._check())
+            if self.result.gets_traffic:
+                await self._clock.sleep(self._interval)
+                passed_at = self._clock.now()
+            else:
+                await self._clock.sleep(pause_after(self._clock.now() - passed_at))
+
+    async def run_reports(self) -> None:
+        """Report until cancelled."""
+        while True:
+            self._changed.clear()
+            result, pause = self.result, REFRESH_INTERVAL
+            try:
+                await self._report(result)
+            except AgentError as error:  # the heartbeat warns of an outage
+                log.debug("health not reported", error=str(error))
+                pause = RETRY_INTERVAL
+            else:
+                if result == self.result:
+                    self._reported.set()
+                    if result.gets_traffic:
+                        self.serving.set()
+            await self._clock.wait(self._changed, until=self._clock.now() + pause)
+
+    async def withdraw(self, why: str) -> None:
+        """Fail the check, and wait for the agent to have that. The probes must have ended."""
+        self._set(Result("critical", why))
+        await self._reported.wait()
+
+    def _set(self, result: Result) -> None:
+        if result == self.result:
+            return
+        if result.status != self.result.status:
+            log.info("health changed", status=result.status, output=result.output)
+        if not result.gets_traffic:
+            self.serving.clear()
+        self.result = result
+        self._reported.clear()
+        self._changed.set()

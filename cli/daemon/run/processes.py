@@ -1,0 +1,113 @@
+"""The child processes of ``lictor run``, and its duties as process 1."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import resource
+import signal
+import sys
+from collections.abc import Container, Mapping, Sequence
+from contextlib import suppress
+from typing import Final, NoReturn
+
+import structlog
+
+from lictor.cli.console.errors import Failure
+from lictor.cli.console.subprocess_runner import CannotStart, Subprocess
+from lictor.runtime.interfaces import Clock
+
+from .options import NOT_EXECUTABLE, NOT_FOUND, RunFailed
+
+REAP_INTERVAL: Final = 0.5
+
+log = structlog.get_logger("run")
+
+
+class Child:
+    """A supervised process, whose pid is in ``owned`` until it is reaped. Raises RunFailed.
+
+    The program gets our standard streams and terminal. Any other child writes only to stderr.
+    """
+
+    def __init__(
+        self,
+        command: Sequence[str],
+        variables: Mapping[str, str],
+        owned: set[int],
+        *,
+        grace: float,
+        is_program: bool,
+    ) -> None:
+        try:
+            self._process = Subprocess(
+                command,
+                shell=False,
+                variables=variables,
+                grace=grace,
+                role="foreground" if is_program else "background",
+            )
+        except CannotStart as error:
+            code = NOT_FOUND if isinstance(error.__cause__, FileNotFoundError) else NOT_EXECUTABLE
+            raise RunFailed(str(error).removeprefix("Error "), code=code) from error
+        self._grace = grace
+        self.pid = self._process.pid
+        owned.add(self.pid)
+        self.exited = asyncio.get_running_loop().run_in_executor(None, self._process.exit_code)
+        """Its exit code, or the negative number of the signal that killed it. Never cancel it."""
+        self.exited.add_done_callback(lambda _: owned.discard(self.pid))
+
+    def send(self, number: int) -> None:
+        """Signal the process alone: a server stops its own workers in the right order."""
+        self._process.send(number)
+
+    async def stop(self, number: int = signal.SIGTERM) -> None:
+        """Signal it, kill it after the grace period, and end the processes that it leaves."""
+        self.send(number)
+        await asyncio.wait([self.exited], timeout=self._grace)
+        rest = signal.SIGTERM
+        if not self.exited.done():
+            log.warning("killing a process that did not stop in time", pid=self.pid)
+            rest = signal.SIGKILL
+        try:
+            await asyncio.to_thread(self._process.stop, number=rest)
+        except Failure as failure:
+            log.warning("processes are left", error=str(failure))
+        await asyncio.wait([self.exited])
+
+
+async def reap_orphans(clock: Clock, owned: Container[int]) -> None:
+    """Reap the children that process 1 inherits, until cancelled. Others wait for ``owned``."""
+    while True:
+        _reap(owned)
+        await clock.sleep(REAP_INTERVAL)
+
+
+def _reap(owned: Container[int]) -> None:
+    flags = os.WEXITED | os.WNOHANG | os.WNOWAIT
+    with suppress(ChildProcessError):  # there are none
+        while (found := os.waitid(os.P_ALL, 0, flags)) and found.si_pid not in owned:
+            os.waitid(os.P_PID, found.si_pid, os.WEXITED | os.WNOHANG)
+
+
+def is_in_foreground() -> bool:
+    """Whether the terminal sends its signals to our process group."""
+    try:
+        terminal = os.open("/dev/tty", os.O_RDONLY | os.O_NOCTTY)
+        try:
+            return os.tcgetpgrp(terminal) == os.getpgrp()
+        finally:
+            os.close(terminal)
+    except OSError:
+        return False
+
+
+def exit_as(code: int) -> NoReturn:
+    """Exit with ``code``, or die by the signal ``-code``, so that a shell's loop ends at Ctrl-C."""
+    if code >= 0:
+        sys.exit(code)
+    resource.setrlimit(resource.RLIMIT_CORE, (0, 0))  # keep the program's core file
+    if -code != signal.SIGKILL:
+        signal.signal(-code, signal.SIG_DFL)
+    signal.raise_signal(-code)
+    sys.exit(128 - code)  # process 1 survives its own signals

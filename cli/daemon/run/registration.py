@@ -1,0 +1,138 @@
+"""Reserves the ports of an instance, and keeps it registered."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager, closing
+from typing import Any, Final
+
+import structlog
+
+from lictor.client.core.registration import REGISTER, KeptRegistration
+from lictor.client.errors import PermissionDenied, Refused, Unreachable
+from lictor.connect.proxycfg.registrations import OWN_PROXY
+from lictor.connect.proxycfg.snapshot import Address
+from lictor.error_codes import ErrorCode
+from lictor.runtime.interfaces import Clock
+
+from .agent import AgentLink
+from .cleanup import deregistered_if_killed
+from .definition import Definition, upstreams_of
+from .options import RunFailed, RunPlan
+from .sockets import Reservations, address_towards, is_listening
+from .waiting import Deadline
+
+TTL: Final = 15.0
+"""Seconds without a heartbeat after which the instance is critical."""
+RELEASE_TIMEOUT: Final = 10.0
+"""Seconds for the node proxy to close the listener of an instance that has just ended."""
+
+log = structlog.get_logger("run")
+
+
+async def wait_for_agent(agent: AgentLink, deadline: Deadline) -> None:
+    """Return once the agent responds. Raises RunFailed, or AgentError for an unknown token."""
+
+    async def responds() -> str:
+        try:
+            await agent.get("/v1/agent/services")
+        except Unreachable as error:
+            return f"the agent at {agent.address.settings.address}: {error}"
+        return ""
+
+    await deadline.wait(responds)
+
+
+async def define(agent: AgentLink, plan: RunPlan) -> Definition:
+    """The definition of a new instance. If the agent is elsewhere, it has our own address."""
+    at, address = agent.address, ""
+    if at.host and not plan.service.get("Address"):
+        host, port = at.http_proxy[:2] if at.http_proxy else (at.host, at.port)
+        try:
+            address = await asyncio.to_thread(address_towards, host, port)
+        except OSError as error:
+            raise RunFailed(f"found no address to advertise; pass -address: {error}") from error
+    return Definition(plan.service, plan.data_plane, suffix=os.urandom(5).hex(), address=address)
+
+
+@asynccontextmanager
+async def registered(
+    agent: AgentLink, clock: Clock, plan: RunPlan, definition: Definition, deadline: Deadline
+) -> AsyncIterator[None]:
+    """Hold the ports and the registration of ``definition``. Raises RunFailed or AgentError."""
+    if (body := definition.body()) is None:
+        yield
+        return
+    async with AsyncExitStack() as held:
+        ports = held.enter_context(closing(Reservations()))
+        _reserve(ports, plan, definition)
+        if plan.data_plane == "node-proxy":
+            await _wait_for_shared_ports(agent, clock, definition)
+        held.enter_context(deregistered_if_killed(agent.address, body["ID"]))
+
+        async def register() -> str:
+            try:
+                await held.enter_async_context(agent.driver.hold(KeptRegistration(body, ttl=TTL)))
+            except PermissionDenied as error:
+                advice = f'use a token with the service identity "{plan.name}"'
+                raise RunFailed(f"the token may not register: {error.body}; {advice}") from error
+            except Refused as error:
+                if error.is_transient and error.code is not ErrorCode.FAILED:
+                    raise
+                raise RunFailed(f"the agent refused the registration: {error.body}") from error
+            return ""
+
+        await deadline.wait(register)
+        if definition.proxy_id and definition.program and not definition.public:
+            await deadline.wait(lambda: _pin_sidecar_port(agent, ports, definition))
+        log.info("registered", service=body["ID"])
+        yield
+
+
+def _reserve(ports: Reservations, plan: RunPlan, definition: Definition) -> None:
+    needed: list[tuple[Address | None, str]] = []
+    if plan.command:
+        needed.append((definition.program, "the program"))
+    if plan.data_plane != "node-proxy":
+        needed.append((definition.public, "the sidecar"))
+        needed += [(at, f"the upstream {name}") for at, name in definition.upstreams.items()]
+    for address, user in needed:
+        if address is not None and not ports.take(address):
+            raise RunFailed(f"{address}, the address of {user}, is already in use")
+
+
+async def _wait_for_shared_ports(agent: AgentLink, clock: Clock, definition: Definition) -> None:
+    """Wait until each listener is free, or is the same upstream of another of our instances."""
+
+    async def taken() -> str:
+        addresses = [*filter(None, [definition.public]), *definition.upstreams]
+        busy = {each for each in addresses if is_listening(each)}
+        for other in (await agent.get("/v1/agent/services")).values():
+            if _shares_listeners(other, definition.name):
+                same = upstreams_of(other["Proxy"]).items() & definition.upstreams.items()
+                busy -= {address for address, _ in same}
+        return "; ".join(sorted(f"{each}, which is already in use" for each in busy))
+
+    await Deadline(clock, RELEASE_TIMEOUT).wait(taken)
+
+
+def _shares_listeners(other: dict[str, Any], service: str) -> bool:
+    destination = (other.get("Proxy") or {}).get("DestinationServiceName")
+    return destination == service and OWN_PROXY not in (other.get("Meta") or {})
+
+
+async def _pin_sidecar_port(agent: AgentLink, ports: Reservations, definition: Definition) -> str:
+    """Keep the port that the agent chose, also if it forgets; or the next that is free here."""
+    services = await agent.get("/v1/agent/services")
+    if (own := services.pop(definition.proxy_id, None)) is None:
+        return "the agent to list the sidecar"
+    others = {each["Port"] for each in services.values()}
+    for port in range(own["Port"], 65536):
+        definition.sidecar["Port"] = port
+        if port not in others and definition.public and ports.take(definition.public):
+            if port != own["Port"]:
+                await agent.request("PUT", REGISTER, body=definition.body())
+            return ""
+    return "a free port for the sidecar"
