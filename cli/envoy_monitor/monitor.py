@@ -1,7 +1,7 @@
 """Gives a running Envoy its new credentials, and does for the agent what xDS cannot.
 
-That is to fail the admin API's ``/ready``, to close the connection of one denied caller, and to
-close all connections when the agent rejects the proxy.
+That is to fail the admin API's ``/ready``, to close the connection of one denied caller, to close
+all connections when the agent rejects the proxy, and to refuse callers of a stopped application.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from typing import Final, NamedTuple, Protocol
 
 from lictor.connect.xds import runtime_keys as keys
 
+from .application import ApplicationProbe
 from .files import Mirror, joined_certificates, token_secret
 from .handshakes import STATS, Handshakes
 
@@ -39,6 +40,8 @@ class Settings(NamedTuple):
     """The private copy of the token file, by the path of that file."""
     ca_directories: dict[str, str]
     """The same for directories of CAs."""
+    parent_layer_path: str = ""
+    """The file of runtime values that a sidecar polls."""
 
 
 class Process(Protocol):
@@ -72,6 +75,7 @@ class Monitor:
             for source, copy in settings.ca_directories.items()
         ]
         self._handshakes = Handshakes()
+        self._application = ApplicationProbe(envoy.admin, settings.parent_layer_path)
         self._status_at = 0.0
         self._reconnect_at = inf
         self._problem = ""
@@ -83,9 +87,11 @@ class Monitor:
         """Do what is due."""
         try:
             self._follow_files(now)
-            if now >= self._status_at:
+            if is_due := now >= self._status_at:
                 self._status_at = now + STATUS_INTERVAL
                 self._follow_status(now)
+            if self._is_serving and (is_due or self._application.is_down):
+                self._application.step()
         except (OSError, ValueError) as error:
             if self._is_serving:  # before that, its admin API may not be open
                 self._log_once(f"Cannot monitor Envoy: {error}")

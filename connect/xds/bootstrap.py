@@ -44,7 +44,7 @@ from .resources.base import (
 from .resources.clusters import protocol_options, static_cluster
 from .resources.listeners import HANDSHAKE_TIMEOUT, ROUTER
 from .resources.tls import host_san
-from .runtime_keys import EXPIRED, REJECTED
+from .runtime_keys import EXPIRED, PARENT_LAYER, REJECTED
 
 ADMIN_CLUSTER: Final = "self_admin"
 PROMETHEUS_CLUSTER: Final = "prometheus_backend"
@@ -97,6 +97,8 @@ class Options:
     token: str = field(default="", repr=False)
     token_path: str = ""
     """A file with a :func:`token_secret`, which Envoy then follows in place of ``token``."""
+    parent_layer_path: str = ""
+    """A file with the runtime values that Envoy's parent sets."""
     credential_grace: float = CREDENTIAL_GRACE
     fail_closed_after: float = 0.0
     agent: Address
@@ -162,6 +164,10 @@ def bootstrap(options: Options) -> JSON:
             },
         },
     }
+    if options.parent_layer_path:
+        polled = {"path": options.parent_layer_path, "poll_interval": "0.25s"}
+        layer = {"name": PARENT_LAYER, "rtds_config": {"path_config_source": polled}}
+        document["layered_runtime"]["layers"].append({"name": PARENT_LAYER, "rtds_layer": layer})
     if interval := _text(config, "envoy_stats_flush_interval"):
         try:
             document["stats_flush_interval"] = duration(durations.parse(interval))

@@ -27,6 +27,7 @@ from lictor.cli.daemon.proxy.envoy import (
     unnamed_file,
     version_of,
 )
+from lictor.cli.envoy_monitor.application import runtime_layer
 from lictor.cli.envoy_monitor.monitor import Settings
 from lictor.client.errors import Refused
 from lictor.client.http.blocking import HTTPClient
@@ -77,15 +78,21 @@ def _run(agent: HTTPClient, args: tuple[str, ...], **values: Any) -> None:
     if values["fail_closed_after"] and values["fail_closed_after"] < MIN_LEASE:
         raise Failure(f"==> -fail-closed-after must be 0, or at least {MIN_LEASE:g}s")
     binary = "" if values["bootstrap"] else find_binary(values["envoy_binary"])
+    version = ""
+    if not values["ignore_envoy_compatibility"]:
+        version = version_of(binary) if binary else values["envoy_version"]
     try:
         options = _options(agent, kind, values)
         options, monitor = _with_followed_files(options, binary, agent.settings.token_file)
+        if binary and not kind and sys.platform == "linux" and can_poll(version):
+            path = unnamed_file("envoy-runtime", runtime_layer(is_down=False))
+            options = replace(options, parent_layer_path=path)
+            monitor = monitor._replace(parent_layer_path=path)
         document = bootstrap(options)
     except BadSetting as error:
         raise Failure(f"==> Error preparing the bootstrap: {error}") from error
     text = json.dumps(document, indent=2) + "\n"
-    if not values["ignore_envoy_compatibility"]:
-        _warn_if_untested(version_of(binary) if binary else values["envoy_version"])
+    _warn_if_untested(version)
     if values["bootstrap"]:
         echo_data(text)
     else:

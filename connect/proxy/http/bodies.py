@@ -21,6 +21,8 @@ MAX_CHUNK_LINE: Final = 256
 MAX_TRAILERS: Final = 16 * 1024
 MAX_BUFFERED: Final = 1 << 20
 """Bytes of a request body that are kept. Source: Envoy's buffer limit per connection."""
+MAX_BUFFERED_BY_DEFAULT: Final = 64 << 10
+"""The same for a route without retries or a mirror, in case the application is not reached."""
 MAX_BUFFERED_TOTAL: Final = 32 << 20
 """Bytes of all kept bodies, per upstream and worker."""
 LAST_CHUNK: Final = b"0\r\n\r\n"
@@ -176,7 +178,8 @@ class BufferSpace:
 class BufferedBody:
     """A copy of a request body, for as long as it fits."""
 
-    def __init__(self, space: BufferSpace) -> None:
+    def __init__(self, space: BufferSpace, limit: int | None = None) -> None:
+        self._limit = limit or MAX_BUFFERED
         self._space = space
         self._holders = 1
         self.content = bytearray()
@@ -187,7 +190,7 @@ class BufferedBody:
 
     def add(self, content: bytes) -> None:
         """Keep ``content``, or drop everything if it does not fit."""
-        available = min(MAX_BUFFERED - len(self.content), MAX_BUFFERED_TOTAL - self._space.used)
+        available = min(self._limit - len(self.content), MAX_BUFFERED_TOTAL - self._space.used)
         if self.whole and len(content) <= available:
             self.content += content
             self._space.used += len(content)

@@ -6,6 +6,7 @@ Invariants
         and it sent nothing more.
     X3  Neither body is read while its earlier bytes are still buffered.
     X4  A retry sends every byte of the body that an earlier attempt sent.
+    X5  A reply is marked as ``UNREACHED`` only if no attempt had a connection.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from msgspec.structs import replace
 
 from lictor.connect.proxy.io.interfaces import Timer, WorkerIO
 from lictor.connect.proxy.policy.load_balancer import Choice
-from lictor.connect.proxy.policy.retries import Failure, decide_retry
+from lictor.connect.proxy.policy.retries import UNREACHED, Failure, decide_retry
 from lictor.connect.proxycfg.snapshot import Address
 
 from .bodies import LAST_CHUNK, Body, chunk, last_chunk, reader
@@ -108,6 +109,9 @@ class Exchange:
         self._answer: ResponseHead | None = None
         self._body: Body | None = None
         self._interim = 0
+        self._was_connected = False
+        self._failure: Failure | None = None
+        """Of the previous attempt."""
         self._sent_at = 0.0
         """When the request was written."""
         self._latency: float | None = None
@@ -201,13 +205,18 @@ class Exchange:
     def _try(self) -> None:
         self._served.attempts += 1
         self._checkout = Checkout(
-            self._on_acquired, self._on_unavailable, self._tried, self._route.hashed
+            self._on_acquired,
+            self._on_unavailable,
+            self._tried,
+            self._route.hashed,
+            allows_ejected=self._failure is Failure.NOT_CONNECTED,
         )
         self._route.pool.acquire(self._checkout)
 
     def _on_acquired(self, link: PooledConnection, choice: Choice[Key]) -> None:
         self._checkout = None
         self._link = link
+        self._was_connected = True
         self._served.endpoint = _shown(link.key)
         self._tried |= {choice.key}
         for spent_at in self._refundable:
@@ -255,11 +264,13 @@ class Exchange:
         }.get(unavailable.outcome, (503, UNREACHABLE))
         if unavailable.limit:
             self._side.overflowed(unavailable.limit)
-        self._refuse(Refused(status, body, unavailable.outcome, unavailable.reason))
+        mark = (UNREACHED,) if self._route.is_from_proxy and not self._was_connected else ()  # X5
+        self._refuse(Refused(status, body, unavailable.outcome, unavailable.reason, mark))
 
     def _retry(self, failure: Failure) -> bool:
         """Retry, if the policy allows it."""
         buffered = self._route.body is not None and self._route.body.whole
+        buffered &= failure is Failure.NOT_CONNECTED or self._route.retry is not None
         retry = decide_retry(
             failure,
             method=self._head.method,
@@ -274,6 +285,7 @@ class Exchange:
             return False
         if retry.refundable:
             self._refundable += (self._io.now,)
+        self._failure = failure
         self._buffer.clear()
         if retry.backoff:
             wait = retry.backoff * self._io.rng.random()
@@ -337,7 +349,25 @@ class Exchange:
             if self._retry(Failure.RESPONSE):  # it backs off, so the connection is still this one
                 self._release_connection(reusable=whole, cut_off=not whole)
                 return False
+        is_marked = head.status >= 400 and self._route.is_to_proxy and UNREACHED in head.headers
+        if is_marked and self._on_unreached(self._link.key, head.status):
+            return False
         self._begin_answer(head)
+        return True
+
+    def _on_unreached(self, key: Key, status: int) -> bool:
+        """The endpoint did not forward the request. ``False`` leaves its reply to be passed on."""
+        pool = self._route.pool
+        if status == 408:  # it was closing an idle connection, and may be closing the others
+            pool.drop_idle(key)
+        elif not pool.balancer.loads.keys() - self._tried:
+            return False
+        if not self._route.timeouts.spans_retries:
+            self._stop_timer()
+        self._release_connection(cut_off=False)
+        if not self._retry(Failure.NOT_CONNECTED):
+            why = "the request did not reach the application"
+            self._refuse(Refused(503, UNREACHABLE, "unreachable", why))
         return True
 
     def _pass_interim(self, head: ResponseHead) -> None:

@@ -19,6 +19,7 @@ from lictor.connect.proxy.policy.outlier_detection import OutlierDetector
 from lictor.connect.proxy.policy.rate_limit import RateLimiter
 from lictor.connect.proxy.policy.retries import RATE_LIMITED, RetryBudget
 from lictor.connect.proxy.stats import DENIALS, RETRIES
+from lictor.connect.proxy.tcp.application_probe import ApplicationProbe
 from lictor.connect.proxy.tcp.dialer import Failed, PlainDialer
 from lictor.connect.proxy.tcp.streams import SecureStream, Stream
 from lictor.connect.proxy.tcp.worker_state import WorkerState
@@ -41,6 +42,7 @@ class Application:
     def __init__(self, state: WorkerState, address: Address | None = None) -> None:
         self._state = state
         self._address = address
+        self.probe = ApplicationProbe(state)
         self.budget = RetryBudget()
         self.limiter = RateLimiter(InstanceRateLimits())
         self.timeouts = DEFAULT_TIMEOUTS
@@ -160,6 +162,7 @@ class InboundRequests:
             admission.reason,
             self._application.timeouts,
             guarded=jwt.headers.union(inspection.fields) if jwt else inspection.fields,
+            is_from_proxy=True,
         )
 
     def admit(self) -> Refused | None:

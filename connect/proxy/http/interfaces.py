@@ -77,6 +77,10 @@ class Route(msgspec.Struct, frozen=True):
     """Headers that were authorized, and so must not come again as trailers."""
     facts: RequestFacts | None = None
     """Set if ``response_headers`` has variables."""
+    is_from_proxy: bool = False
+    """Whether the caller is a proxy, which is told if the application was not reached."""
+    is_to_proxy: bool = False
+    """Whether the endpoints are proxies, which are believed if they say so."""
 
 
 @dataclass(slots=True)

@@ -25,7 +25,7 @@ from lictor.registry.compat import durations
 
 from . import stats
 from .attributes import request_hash, with_pseudo_headers
-from .bodies import BufferedBody, BufferSpace
+from .bodies import MAX_BUFFERED_BY_DEFAULT, BufferedBody, BufferSpace
 from .exchange import OVERFLOW
 from .headers import HeaderEdits, forwarded
 from .interfaces import REQUEST_TIMEOUT, Refused, Route, Served, Timeouts
@@ -238,6 +238,7 @@ class OutboundRequests:
             action.timeouts,
             action.retry,
             action.response_headers,
+            is_to_proxy=True,
         )
         if action.response_headers is not None and action.response_headers.has_variables:
             route = replace(route, facts=self._facts(out))
@@ -251,6 +252,9 @@ class OutboundRequests:
             route = replace(route, body=body)
             if mirrored:
                 body.on_end = partial(upstreams.mirror, action, out, body)
+        elif head.framing.chunked or 0 < (head.framing.length or 0) <= MAX_BUFFERED_BY_DEFAULT:
+            self._body = BufferedBody(upstreams.buffers, MAX_BUFFERED_BY_DEFAULT)
+            route = replace(route, body=self._body)
         return route
 
     def admit(self) -> None:

@@ -96,6 +96,8 @@ class Checkout:
     avoid: frozenset[Key] = frozenset()
     hashed: int | None = None
     """The request's hash, for a hashing policy."""
+    allows_ejected: bool = False
+    """Whether an ejected endpoint is better than one of ``avoid``: it may have restarted."""
     attempt: Attempt | None = None
     key: Key | None = None
     """The endpoint of the attempt."""
@@ -195,6 +197,11 @@ class Pool:
         self._forget(link)
         self._end_connection()
 
+    def drop_idle(self, key: Key) -> None:
+        """Close the idle connections to ``key``."""
+        while links := self._idle.get(key):
+            self.drop(links[0])
+
     def succeed(self, key: Key) -> None:
         """Record a successful response from ``key``."""
         self.detector.succeed(key)
@@ -219,6 +226,8 @@ class Pool:
             return
         now = self.io.now
         usable = self.detector.usable(now=now).keys
+        if checkout.allows_ejected and usable <= checkout.avoid:
+            usable = (self.detector.keys - checkout.avoid) or usable
         choice = self.balancer.choose(
             now=now, usable=(usable - checkout.avoid) or usable, hashed=checkout.hashed
         )

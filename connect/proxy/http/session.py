@@ -16,6 +16,7 @@ from typing import Final
 
 from lictor.connect.intentions.paths import BadTarget, Target, read
 from lictor.connect.proxy.io.interfaces import Timer, WorkerIO
+from lictor.connect.proxy.policy.retries import UNREACHED
 from lictor.connect.proxy.tcp.streams import TRUNCATED, Stream
 
 from .bodies import Body, Counted, reader
@@ -43,6 +44,11 @@ REVOKE_GRACE: Final = 1.0
 
 PHRASES: Final = {status.value: status.phrase for status in HTTPStatus}
 
+CLOSING: Final = ResponseHead(
+    408, PHRASES[408], (("Content-Length", "0"), ("Connection", "close"), UNREACHED)
+)
+"""Ends an idle connection. A proxy whose request crosses it sends that again."""
+
 
 class Session:
     """One connection. Owns its stream; ``over`` is called once when it closes."""
@@ -65,6 +71,7 @@ class Session:
         self._ending = False
         self._drain_grace: float | None = None
         """Set once the next request is to be the last one."""
+        self._is_from_proxy = False
         self._left = False
         """Whether the downstream has sent EOF; it may still wait for its response."""
         self._closed = False
@@ -117,12 +124,12 @@ class Session:
         if self._exchange is None and self._held_until is None:
             self._end("")
 
-    def drain_with_notice(self, grace: float) -> None:
+    def drain_with_notice(self, grace: float, *, is_from_proxy: bool = False) -> None:
         """Close after a response with ``Connection: close``, or after ``grace`` idle seconds.
 
         Closing without notice would fail a request that is already on its way.
         """
-        self._drain_grace = grace
+        self._drain_grace, self._is_from_proxy = grace, is_from_proxy
         if self._exchange is not None:
             self._ending |= not self._exchange.begun
         elif self._held_until is None and not self._head_begun and not self._closed:
@@ -397,7 +404,12 @@ class Session:
         self._stop_timer()
         self._head_begun = False
         timeout = IDLE_TIMEOUT if self._drain_grace is None else self._drain_grace
-        self._timer = self._io.at(self._io.now + timeout, partial(self._end, "idle"))
+        self._timer = self._io.at(self._io.now + timeout, self._on_idle)
+
+    def _on_idle(self) -> None:
+        if self._is_from_proxy:
+            self._channel.write(response_bytes(CLOSING))
+        self._end("idle")
 
     def _expect_head_soon(self) -> None:
         if not self._head_begun:

@@ -43,6 +43,12 @@ GRPC_STATUSES: Final = {
 ON_RESET: Final = frozenset({"5xx", "gateway-error", "reset"})
 """The conditions that include every attempt without a response."""
 RATE_LIMITED: Final = "x-envoy-ratelimited"
+UNREACHED: Final = ("proxy-authorization", "lictor-unreached")
+"""The header by which a callee's proxy says that no byte of a request reached its application.
+
+The name has no other meaning in a response, and as it is hop-by-hop, the built-in proxy of every
+release drops it from an application's.
+"""
 
 
 class Failure(Enum):

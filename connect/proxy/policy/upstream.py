@@ -52,6 +52,8 @@ class EndpointSelector:
         self.dialling = 0
         """Connections that have no endpoint yet."""
         self.endpoints: dict[Key, Endpoint] = {}
+        self.suspects: set[Key] = set()
+        """Endpoints that closed their last connection without sending a byte."""
         self._listed: tuple[Endpoint, ...] = ()
         self._policy: str | None = None
         self.update(upstream)
@@ -85,6 +87,7 @@ class EndpointSelector:
             self.balancer.update(map(_candidate, self.endpoints.values()), policy=policy)
         if listed is not self._listed:
             self.detector.update(self.endpoints)
+            self.suspects &= self.detector.keys
         self._listed, self._policy = listed, policy
 
     def _edit_endpoints(self, listed: tuple[Endpoint, ...]) -> bool:
@@ -119,6 +122,8 @@ class EndpointSelector:
         """Choose an endpoint for the next attempt and count it as in use; ``None`` if none."""
         now = self._now()
         usable = self.detector.usable(now=now).keys
+        if tried and usable <= tried:  # an ejected endpoint may have restarted
+            usable = self.detector.keys
         choice = self.balancer.choose(
             now=now,
             usable=usable - tried if tried else usable,
@@ -130,8 +135,23 @@ class EndpointSelector:
         return self.endpoints[choice.key]
 
     def ready(self, endpoint: Endpoint) -> None:
-        """Record a successful connect to ``endpoint``."""
+        """Record that a connection to ``endpoint`` works."""
+        self.suspects.discard(endpoint.key)
         self.detector.succeed(endpoint.key)
+
+    def hung_up(self, endpoint: Endpoint) -> bool:
+        """Record a close right after the handshake; return whether it ejected ``endpoint``.
+
+        A proxy does that if its application is down, but also to a denied caller. So it is a
+        failure only while another endpoint of the same priority behaves differently.
+        """
+        self.suspects.add(endpoint.key)
+        is_outlier = any(
+            each.priority == endpoint.priority and key not in self.suspects
+            for key, each in self.endpoints.items()
+        )
+        why = "closed without sending data"
+        return is_outlier and self.detector.fail(endpoint.key, why, now=self._now()) is not None
 
     def failed(self, endpoint: Endpoint, why: str) -> bool:
         """Record a connect failure; return whether it ejected ``endpoint``."""

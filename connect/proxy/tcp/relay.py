@@ -133,6 +133,8 @@ class Relay:
         self._near, self._far = _End(self, near, far), _End(self, far, near)
         self._near.other, self._far.other = self._far, self._near
         self._ended = False
+        self.far_left_first = False
+        """Whether the far end sent EOF or a reset while the near end was still open."""
         self.last = io.now
         self._timers: dict[str, Timer] = {}
 
@@ -174,6 +176,7 @@ class Relay:
     def on_events(self, end: _End, events: int) -> None:
         """Handle any events other than plain readability."""
         if events & BROKEN:
+            self.far_left_first |= end is self._far and not end.ends
             self.abort(f"the connection was reset: {self.io.failure(end.stream.socket)}")
             return
         if events & WRITE:
@@ -216,6 +219,7 @@ class Relay:
         other = end.other
         if end.stream.ended and not other.ends:
             other.ends = True
+            self.far_left_first |= end is self._far and not end.ends
             if not end.ends and self._bounds.half_closed_timeout:
                 self._wait(self._bounds.half_closed_timeout, "half closed")
         try:

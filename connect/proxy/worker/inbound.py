@@ -103,7 +103,7 @@ class Inbound:
         """Close after the HTTP request in flight; other protocols close by themselves."""
         self._is_draining = True
         if self._session is not None:
-            self._session.drain_with_notice(self._state.drain_grace)
+            self._session.drain_with_notice(self._state.drain_grace, is_from_proxy=True)
 
     # -- the handshake -----------------------------------------------------------------------------
 
@@ -111,6 +111,9 @@ class Inbound:
         try:
             if self._stream.silent and self._state.permissive and self._is_plaintext():
                 self._hand_over()
+                return
+            if self._application.probe.is_down and self._is_starting():
+                self._await_probe()
                 return
             done = self._stream.handshake()
         except OSError as error:
@@ -126,6 +129,21 @@ class Inbound:
         elif self in self._state.parked and not self.silent:
             del self._state.parked[self]
             self._state.handshaking[self] = self._io.now
+
+    def _is_starting(self) -> bool:
+        return self._stream.silent and bool(self._io.peek(self._stream.socket))
+
+    def _await_probe(self) -> None:
+        self._io.hand_over(self._stream.socket, self._on_early_close)
+        self._io.change(self._stream.socket, 0)
+        self._application.probe.after_next(self._on_probed)
+
+    def _on_probed(self) -> None:
+        if self._application.probe.is_down:
+            self.abort("the application refuses connections", "no_endpoint")
+        elif not self._over:
+            self._io.hand_over(self._stream.socket, self._handshake)
+            self._io.change(self._stream.socket, READ)
 
     def _is_plaintext(self) -> bool:
         return self._io.peek(self._stream.socket) not in {b"", HANDSHAKE}
@@ -228,7 +246,7 @@ class Inbound:
         try:
             self._app, connected = self._io.connect(public.app)
         except OSError as error:
-            self.abort(f"the application: {error_text(error)}", "no_endpoint")
+            self._on_dial_failed(error)
             return
         if connected:
             self._start_relay(None)
@@ -251,10 +269,14 @@ class Inbound:
     def _dialled(self, _: int) -> None:
         assert self._app is not None
         if (failure := self._io.failure(self._app)) is not None:
-            self.abort(f"the application: {error_text(failure)}", "no_endpoint")
+            self._on_dial_failed(failure)
             return
         self._stop_timer()
         self._start_relay(WRITE)
+
+    def _on_dial_failed(self, error: OSError) -> None:
+        self._application.probe.dial_failed(error)
+        self.abort(f"the application: {error_text(error)}", "no_endpoint")
 
     def _on_early_close(self, _: int) -> None:
         self.abort("the downstream closed while connecting to the application", "reset")

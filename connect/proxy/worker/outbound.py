@@ -5,6 +5,7 @@ Nothing is read from the application before that, so a failed endpoint can be re
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Final
 
 from lictor.connect.proxy.io.interfaces import Socket, Timer
@@ -12,13 +13,15 @@ from lictor.connect.proxy.policy.upstream import EndpointSelector, Key
 from lictor.connect.proxy.stats import OVERFLOWS
 from lictor.connect.proxy.tcp.dialer import Dialer
 from lictor.connect.proxy.tcp.relay import Relay
-from lictor.connect.proxy.tcp.streams import PlainStream, SecureStream
+from lictor.connect.proxy.tcp.streams import TRUNCATED, PlainStream, SecureStream
 from lictor.connect.proxy.tcp.worker_state import OK, ConnectionStats, WorkerState
 from lictor.connect.proxycfg.snapshot import ATTEMPTS, Address, Endpoint
 
 DIRECTION: Final = "outbound"
 GRACE: Final = 0.05
 """Seconds for another worker to count a close that the application has already seen."""
+HANG_UP_TIME: Final = 1.0
+"""Seconds after the handshake in which a close without data points to a stopped application."""
 
 
 class Outbound:
@@ -104,7 +107,12 @@ class Outbound:
         self._attempt, self._stream = None, stream
         self._stop_timer()
         self._dialled_out()
-        self._selector.ready(self._endpoint)
+        selector = self._selector
+        if selector.suspects and self._endpoint.key in selector.suspects:
+            stays_open = partial(selector.ready, self._endpoint)  # its handshake proves nothing
+            self._timer = self._io.at(self._io.now + HANG_UP_TIME, stays_open)
+        else:
+            selector.ready(self._endpoint)
         self._latency = self._io.now - self._begun
         self._account.opened()
         self._relay = Relay(
@@ -162,11 +170,24 @@ class Outbound:
         if why and self._outcome == OK:
             self._outcome, self._reason = "reset", why
         self._selector.left(endpoint, self._latency)
+        self._judge(endpoint, why)
         now = self._io.now
         if not why and sessions.wants(endpoint, now):
             # the ticket arrives after the handshake, so it is available only now
             sessions.keep(endpoint, stream.tls.session, now)
         self._leave()
+
+    def _judge(self, endpoint: Endpoint, why: str) -> None:
+        """Tell outlier detection how the connection has ended."""
+        relay = self._relay
+        assert relay is not None
+        is_early = self._io.now < self._begun + self._latency + HANG_UP_TIME
+        if is_early and (relay.far_left_first or why == TRUNCATED) and not relay.sent:
+            if self._selector.hung_up(endpoint):
+                self._state.ejected(self._account.peer)
+        elif is_early and self._timer is not None and relay.sent:
+            self._selector.ready(endpoint)
+        self._stop_timer()
 
     def _give_up(self) -> None:
         """Close whatever is not being relayed yet; the application sees a reset."""

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from lictor.connect.discovery.config_entries import RequestNormalization
 from lictor.connect.intentions.permissions import fields_of
+from lictor.connect.proxy.policy.retries import UNREACHED
 from lictor.connect.proxycfg.snapshot import Policy
 from lictor.connect.xds.resource import EXTENSION, JSON, Built, Definition, Part, version_of
 
@@ -174,6 +175,7 @@ def mesh_filter_chain(
             "SANITIZE" if mesh.sanitize_x_forwarded_client_cert else "SANITIZE_SET"
         ),
         set_current_client_cert_details={"uri": True},
+        local_reply_config=_mark_unreached() if context.client.has_lease else None,
         merge_slashes=settings.merge_slashes,
         path_with_escaped_slashes_action=settings.path_with_escaped_slashes_action or None,
         common_http_protocol_options={
@@ -186,6 +188,16 @@ def mesh_filter_chain(
     if not revokes:
         closing = _draining_filters(context, destination, policy)
     return {"filters": [*closing, manager], "transport_socket": socket}
+
+
+def _mark_unreached() -> JSON:
+    """Marks Envoy's own reply to a request for which it could not connect to the application."""
+    name, value = UNREACHED
+    mapper = {
+        "filter": {"response_flag_filter": {"flags": ["UF"]}},
+        "headers_to_add": [{"header": {"key": name, "value": value}}],
+    }
+    return {"mappers": [mapper]}
 
 
 def _draining_filters(context: Context, destination: Destination, policy: Policy) -> list[JSON]:

@@ -19,6 +19,7 @@ from lictor.connect.xds.resource import (
     Part,
     Unsupported,
 )
+from lictor.connect.xds.runtime_keys import APPLICATION_DOWN
 
 from .access_logs import agent_logs
 from .authorization import (
@@ -42,6 +43,14 @@ PLAINTEXT: Final = "permissive_public_listener"
 LOCAL_APP: Final = "local_app"
 RATE_LIMIT: Final = "envoy.filters.http.local_ratelimit"
 RATE_LIMIT_MESSAGE: Final = "filters.http.local_ratelimit.v3.LocalRateLimit"
+REFUSE_WHILE_DOWN: Final = extension(
+    APPLICATION_DOWN,
+    "filters.network.local_ratelimit.v3.LocalRateLimit",
+    stat_prefix="application_down",
+    token_bucket={"max_tokens": 1, "fill_interval": "86400s"},
+    runtime_enabled={"default_value": False, "runtime_key": APPLICATION_DOWN},
+)
+"""Closes connections before the handshake, so that their callers try another instance."""
 
 
 def parts(context: Context, snapshot: Snapshot, public: Public, added: Filters) -> Iterator[Part]:
@@ -143,6 +152,8 @@ def _public_listener(
         cluster=LOCAL_APP,
         added=Filters(http=[*added.http, limiter], network=added.network),
     )
+    if public.protocol not in HTTP_PROTOCOLS and context.client.has_lease and chain["filters"]:
+        chain["filters"].insert(0, REFUSE_WHILE_DOWN)
     if public.max_connections:
         limit = extension(
             "envoy.filters.network.connection_limit",

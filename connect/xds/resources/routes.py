@@ -24,7 +24,7 @@ from lictor.connect.discovery.traffic_entries import (
     RouteDestination,
 )
 from lictor.connect.intentions.paths import normalized
-from lictor.connect.proxy.policy.retries import MAX_RETRIES
+from lictor.connect.proxy.policy.retries import MAX_RETRIES, UNREACHED
 from lictor.connect.proxycfg.settings import seconds
 from lictor.connect.proxycfg.snapshot import Upstream
 from lictor.connect.xds.resource import JSON, ROUTES, Definition
@@ -36,7 +36,12 @@ from .normalization import rewriting
 
 FAULT_FILTER: Final = extension("envoy.filters.http.fault", "filters.http.fault.v3.HTTPFault")
 """Does nothing unless a route has a fault."""
-SAFE_RETRIES: Final = ("connect-failure", "refused-stream", "reset-before-request")
+SAFE_RETRIES: Final = (
+    "connect-failure",
+    "refused-stream",
+    "reset-before-request",
+    "retriable-headers",
+)
 """Failures that the application cannot have noticed; they are always retried."""
 NO_TIMEOUT: Final[JSON] = {
     "timeout": "0s",
@@ -52,7 +57,8 @@ def route_configuration(
 ) -> Definition:
     """An RDS resource. With ``validate``, Envoy rejects it if it names an unknown cluster."""
     config = {"name": name, "virtual_hosts": virtual_hosts, "validate_clusters": validate}
-    return Definition(ROUTES, config)
+    # an application must not be able to send the mark, nor to pass it on from its own upstream
+    return Definition(ROUTES, config | {"response_headers_to_remove": [UNREACHED[0]]})
 
 
 def virtual_host(name: str, routes: list[JSON], domains: tuple[str, ...] = ("*",)) -> JSON:
@@ -226,6 +232,7 @@ def _retry_policy(destination: RouteDestination) -> JSON:
         "retry_on": ",".join(dict.fromkeys((*conditions, *SAFE_RETRIES))),
         "num_retries": min(int(destination.num_retries), MAX_RETRIES) or (1 if conditions else 2),
         "retriable_status_codes": [int(each) for each in destination.retry_on_status_codes],
+        "retriable_headers": [{"name": UNREACHED[0], "string_match": {"exact": UNREACHED[1]}}],
         "retry_host_predicate": [elsewhere],
         "host_selection_retry_max_attempts": 5,
     }

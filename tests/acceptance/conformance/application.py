@@ -112,8 +112,8 @@ class Instance(ThreadingHTTPServer):
     daemon_threads = True
     request_queue_size = 128
 
-    def __init__(self, instance: str, requests: dict[str, list[Seen]], tls=None) -> None:
-        super().__init__(("127.0.0.1", 0), _Handler)
+    def __init__(self, instance: str, requests: dict[str, list[Seen]], tls=None, port=0) -> None:
+        super().__init__(("127.0.0.1", port), _Handler)
         if tls:
             self.socket = tls.wrap_socket(self.socket, server_side=True)
         self.instance = instance

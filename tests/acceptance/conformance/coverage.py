@@ -58,6 +58,11 @@ EXEMPT = [
         COUNTED,
     ),
     (
+        "a gateway in between chooses the instance, and one at the edge has no upstream to add",
+        GATEWAYS,
+        {"a_stopped_application_is_avoided"},
+    ),
+    (
         "the row is about the listeners of the callee's sidecar, and it has none",
         {TERMINATING},
         {

@@ -4,12 +4,16 @@ The tests' Envoys have a drain time of 1 s, so a change that closes a connection
 """
 
 import signal
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 
 import pytest
 from support.polling import wait_for, wait_for_more
+from support.processes import free_port
 
-from .mesh import ALLOW_WEB
+from lictor.connect.proxy.policy.retries import UNREACHED
+
+from .application import Instance
+from .mesh import ALLOW_WEB, NO_EJECTION
 from .streams import Stream
 
 PAST_THE_DRAIN = 2.5
@@ -119,6 +123,45 @@ def test_a_deploy_costs_nothing(mesh):
             mesh.until("v3 gets no requests", lambda: mesh.ask().seen.instance != "v3")
             assert_complete([last], after=1.5)
         assert_complete(opened)
+
+
+@pytest.mark.parametrize("protocol", ["http", "tcp"])
+def test_a_stopped_application_is_avoided(mesh, protocol):
+    """Its proxy runs, the catalog lists it, and it is not ejected."""
+    name, port, stopped = f"half-{protocol}", free_port(), free_port()
+    mesh.write("service-defaults", name, Protocol=protocol)
+    mesh.write("service-intentions", name, **ALLOW_WEB)
+    running = mesh.new_instance(name, f"{name}-running")
+    broken = mesh.new_instance(name, f"{name}-stopped") | {"Port": stopped}
+
+    def post():
+        return mesh.ask(body=b"once", port=port, headers={"X-Test-Reply": "Connection: close"})
+
+    def until_it_answers(instance):
+        wait_for(instance, lambda: [each.instance for each in post().attempts] == [instance])
+
+    with ExitStack() as stack:
+        for proxy in [mesh.add_callee(body, stack) for body in (running, broken)]:
+            proxy.start(seconds=60)
+        upstream = {"DestinationName": name, "LocalBindPort": port, "Config": NO_EJECTION}
+        stack.enter_context(mesh.upstream(**upstream))
+        until_it_answers(running["ID"])
+        with closing(Instance("first", mesh.requests, port=stopped)):
+            until_it_answers("first")
+        if protocol == "tcp":  # a proxy learns of it from a connection that it loses
+            mesh.until("no connection is lost", lambda: post().status == post().status == 200)
+        else:
+            for answer in [post() for _ in range(20)]:
+                assert (answer.seen.body, len(answer.attempts)) == ("once", 1)
+        with closing(Instance("second", mesh.requests, port=stopped)):
+            until_it_answers("second")
+
+
+def test_an_application_cannot_claim_that_it_was_not_reached(mesh):
+    headers = {"X-Test-Attempts": "503,200", "X-Test-Reply": ": ".join(UNREACHED)}
+    answer = mesh.ask("/", headers, b"once")
+    assert (answer.status, len(answer.attempts)) == (503, 1)
+    assert UNREACHED[0] not in answer.headers
 
 
 OTHER = {"Name": "other", "Action": "allow"}

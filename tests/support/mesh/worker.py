@@ -19,6 +19,7 @@ from lictor.connect.proxy.ipc import (
     FaultReport,
     FlowReport,
     Frames,
+    InboundDrained,
     StatsReport,
     StatsRequest,
     ToWorker,
@@ -100,6 +101,7 @@ class WorkerHarness:
         self.noted: list[FlowReport] = []
         self.faulted: list[FaultReport] = []
         self.result: list[EndpointResult] = []
+        self.is_inbound_drained = False
         self.snapshot = news or snapshot(authority().leaf(uri("db")))
         self.send(Configure(self.snapshot))
 
@@ -128,6 +130,8 @@ class WorkerHarness:
                 self.result.append(message)
             elif isinstance(message, FaultReport):
                 self.faulted.append(message)
+            elif isinstance(message, InboundDrained):
+                self.is_inbound_drained = True
             else:
                 self.counted.append(message)
 

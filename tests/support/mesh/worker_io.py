@@ -307,6 +307,9 @@ class MemoryIO:
     def peer(self, one) -> Address:
         return getattr(one, "peer", Address("127.0.0.1", 40000))
 
+    def peek(self, one, max_bytes=1) -> bytes:
+        return bytes(one.arrived[:max_bytes])
+
     def failure(self, one) -> OSError | None:
         if one.was_reset:
             return ConnectionResetError(errno.ECONNRESET, "Connection reset by peer")

@@ -21,8 +21,10 @@ from lictor.connect.proxy.ipc import (
     Configure,
     Configured,
     Drain,
+    DrainInbound,
     FlowReport,
     Frames,
+    InboundDrained,
     StatsReport,
     StatsRequest,
     decode_from_worker,
@@ -319,6 +321,27 @@ def test_a_draining_proxy_is_not_ready():
             pool.workers[0].send(Configured(1, {"public": PUBLIC}))
             pool.supervisor.drain()
             assert not pool.supervisor.ready
+
+    in_virtual_time(main)
+
+
+@pytest.mark.parametrize("dies", [False, True])
+def test_the_inbound_drain_waits_for_every_worker(dies):
+    async def main():
+        async with FakePool(size=2) as pool:
+            pool.supervisor.publish(SNAPSHOT)
+            draining = asyncio.create_task(pool.supervisor.drain_inbound())
+            await asyncio.sleep(1)
+            pool.workers[0].send(InboundDrained())
+            await asyncio.sleep(1)
+            assert not draining.done()
+            if dies:
+                pool.workers[1].end(1)
+            else:
+                pool.workers[1].send(InboundDrained())
+            await asyncio.sleep(1)
+            assert draining.done()
+            assert pool.workers[-1].received[0 if dies else -1] == DrainInbound()
 
     in_virtual_time(main)
 
