@@ -4,23 +4,16 @@ from __future__ import annotations
 
 from pathlib import Path
 
-import msgspec
-
 from lictor.cli.api.settings import Http
 from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.files import saving
 from lictor.cli.console.flags import PAIR, TEXT, flag
+from lictor.client.core.login import IssuedToken, login_body
 from lictor.client.http.blocking import HTTPClient
 from lictor.runtime.os_text import open_error, os_reason
 from lictor.runtime.text import NotText, decode_text
 
 from .base import command
-
-
-class Token(msgspec.Struct, frozen=True, rename="pascal"):
-    """The secret of a new token."""
-
-    secret_id: str = msgspec.field(name="SecretID")
 
 
 @command("login", http=Http.SERVER)
@@ -58,9 +51,9 @@ def login(
         raise Failure(f"The bearer token in {bearer_token_file} is not valid UTF-8") from error
     if not bearer_token:
         raise Failure(f"Error: the -bearer-token-file {bearer_token_file} is empty")
-    body = {"AuthMethod": method, "BearerToken": bearer_token, "Meta": dict(meta) or None}
+    body = login_body(method, bearer_token, dict(meta))
     with error_prefix("Error logging in"):
-        token = agent.post("/v1/acl/login", body=body).decode(Token)
+        token = agent.post("/v1/acl/login", body=body).decode(IssuedToken)
     try:
         with saving(Path(token_sink_file)) as file:
             file.write(token.secret_id.encode())

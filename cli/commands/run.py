@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from lictor.cli.api.grpc_address import grpc_flags
+from lictor.cli.api.run_flags import keys_flags, keys_plan, login_flags, login_plan
 from lictor.cli.api.settings import Http
 from lictor.cli.console.errors import Failure
 from lictor.cli.console.flags import BOOL, DURATION, PAIR, TEXT, UINT, Flag, Kind, parse
@@ -57,6 +58,8 @@ def _run(agent: HTTPClient, args: tuple[str, ...], **values: Any) -> None:
     """
     require_linux("lictor run")
     plan = plan_of(args, values)
+    if plan.login and (agent.settings.token or agent.settings.token_file):
+        raise Failure("Error: -login-method excludes a token, in a flag or in the environment")
     options = (launch.agent_address(agent), plan)
     shown = ["lictor", "run", f"-name={plan.name}"]  # not -token, which the program could read
     launch.exec_module("lictor.cli.daemon.run.main", options, shown, without=SECRET_VARIABLES)
@@ -87,6 +90,8 @@ def plan_of(args: tuple[str, ...], values: Mapping[str, Any]) -> RunPlan:
         stop_signal=values["stop_signal"] or int(signal.SIGTERM),
         stop_timeout=values["stop_timeout"],
         pass_token=values["pass_token"],
+        keys=keys_plan(values, has_program=bool(args)),
+        login=login_plan(values),
     )
 
 
@@ -281,5 +286,12 @@ run: Final[Command] = Command(
     usage="[options] [-- PROGRAM [ARGUMENT ...]]",
     http=Http.CLIENT,
     callback=_run,
-    params=[*_service_flags(), *_sidecar_flags(), *_program_flags(), *log_flags()],
+    params=[
+        *_service_flags(),
+        *_sidecar_flags(),
+        *_program_flags(),
+        *keys_flags(),
+        *login_flags(),
+        *log_flags(),
+    ],
 )

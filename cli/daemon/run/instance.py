@@ -24,6 +24,8 @@ from .processes import Child
 from .sockets import connection_count, exposed_hosts, is_listening
 
 POLL_INTERVAL: Final = 0.1
+PROBE_TIME: Final = 1.0
+"""Seconds that a restart waits for the result of the second check."""
 WITHDRAW_TIMEOUT: Final = 5.0
 """Seconds for the catalog to show that the instance is leaving."""
 
@@ -77,22 +79,31 @@ class Instance:
     async def restart(self, variables: Mapping[str, str], *, timeout: float) -> bool:
         """Stop and start the program; return whether it became healthy in ``timeout`` seconds.
 
-        If it exits before that, the caller restarts it again or sets :attr:`ended`. A job counts
-        as healthy if it runs for one check interval. Raises RunFailed.
+        If it exits before that, the caller restarts it again or sets :attr:`ended`.
+        Raises RunFailed.
         """
         self._is_restarting = True
         try:
             await self.stop()
             self.start(variables)
-            is_job = self.definition.program is None
-            until = self._clock.now() + (self._plan.check_interval if is_job else timeout)
-            while self.is_running and not self.health.serving.is_set():
-                if self._clock.now() >= until:
-                    return is_job
-                await self._clock.sleep(POLL_INTERVAL)
-            return self.is_running
+            return await self.becomes_healthy(timeout=timeout)
         finally:
             self._is_restarting = False
+
+    async def becomes_healthy(self, *, timeout: float) -> bool:
+        """Whether the program passes its check within ``timeout``, and then passes it again.
+
+        Many servers open their port before they read their settings. A job only has to run.
+        """
+        clock, is_job = self._clock, self.definition.program is None
+        began = failed_at = clock.now()
+        while self.is_running and failed_at - began < timeout:
+            if not (is_job or self.health.serving.is_set()):
+                failed_at = clock.now()
+            elif clock.now() - failed_at >= self._plan.check_interval + PROBE_TIME:
+                return True
+            await clock.sleep(POLL_INTERVAL)
+        return False
 
     @property
     def is_running(self) -> bool:

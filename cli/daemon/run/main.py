@@ -13,7 +13,7 @@ import signal
 import sys
 from collections.abc import Coroutine
 from contextlib import AsyncExitStack, aclosing
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 import structlog
@@ -34,9 +34,13 @@ from .agent import AgentLink
 from .instance import Instance
 from .options import RunFailed, RunPlan
 from .processes import exit_as, is_in_foreground, reap_orphans
-from .registration import define, registered, wait_for_agent
+from .registration import define, register_again, registered, wait_for_agent
 from .sidecars import SIDECARS, Sidecar
 from .waiting import Deadline
+
+if TYPE_CHECKING:
+    from .environment import Environment
+    from .login import Login
 
 STOPPING: Final = frozenset({signal.SIGTERM, signal.SIGINT})
 FORWARDED: Final = frozenset(
@@ -90,10 +94,14 @@ class Run:
         if os.getpid() == 1:
             self._background(reap_orphans(clock, self._owned))
         self._background(self._watch_network())
+        login = await self._log_in(deadline)
         agent = await stack.enter_async_context(aclosing(AgentLink(self._address)))
         await wait_for_agent(agent, deadline)
         definition = await define(agent, plan)
-        await stack.enter_async_context(registered(agent, clock, plan, definition, deadline))
+        environment = await self._check_keys(agent, definition.id, deadline)
+        kept = await stack.enter_async_context(registered(agent, clock, plan, definition, deadline))
+        if login is not None:
+            self._background(login.keep_renewed(lambda: register_again(agent, kept)))
         instance = self._instance = Instance(agent, clock, plan, definition, self._owned)
         if definition.program is not None:
             self._background(instance.health.run_reports())
@@ -103,8 +111,31 @@ class Run:
             await sidecar.wait_until_ready(deadline)
             log.info("sidecar ready")
         stack.push_async_callback(instance.stop)
-        instance.start({})
+        instance.start(await environment.load(deadline) if environment else {})
+        if environment is not None and environment.restarts:
+            self._background(environment.follow(instance))
         await instance.ended.wait()
+
+    async def _log_in(self, deadline: Deadline) -> Login | None:
+        if self._plan.login is None:
+            return None
+        from .login_file import logged_in
+
+        held = logged_in(self._address, self._runtime.clock, self._plan.login, deadline)
+        login, self._address = await self._stack.enter_async_context(held)
+        return login
+
+    async def _check_keys(
+        self, agent: AgentLink, instance: str, deadline: Deadline
+    ) -> Environment | None:
+        plan, clock = self._plan, self._runtime.clock
+        if plan.keys is None:
+            return None
+        from .environment import Environment
+
+        environment = Environment(agent, clock, plan.keys, service=plan.name, instance=instance)
+        await environment.check(deadline)
+        return environment
 
     def _start_sidecar(self, sidecar: Sidecar) -> None:
         stopping = asyncio.Event()

@@ -23,6 +23,24 @@ class RunFailed(Exception):
         self.code = code
 
 
+class KeysPlan(msgspec.Struct, frozen=True, kw_only=True):
+    """The ``-env-*`` flags."""
+
+    prefixes: tuple[str, ...]
+    """Each ends with a slash."""
+    allowed: tuple[str, ...]
+    restart: bool
+    timeout: float
+
+
+class LoginPlan(msgspec.Struct, frozen=True, kw_only=True):
+    """The ``-login-*`` flags."""
+
+    method: str
+    bearer_token_file: str
+    meta: dict[str, str]
+
+
 class RunPlan(msgspec.Struct, frozen=True, kw_only=True):
     """The parsed command line. Durations are in seconds."""
 
@@ -45,6 +63,8 @@ class RunPlan(msgspec.Struct, frozen=True, kw_only=True):
     stop_signal: int
     stop_timeout: float
     pass_token: bool
+    keys: KeysPlan | None
+    login: LoginPlan | None
 
     @property
     def name(self) -> str:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager, closing
+from contextlib import AsyncExitStack, asynccontextmanager, closing, nullcontext
 from typing import Any, Final
 
 import structlog
@@ -18,7 +18,7 @@ from lictor.error_codes import ErrorCode
 from lictor.runtime.interfaces import Clock
 
 from .agent import AgentLink
-from .cleanup import deregistered_if_killed
+from .cleanup import cleaned_up_if_killed
 from .definition import Definition, upstreams_of
 from .options import RunFailed, RunPlan
 from .sockets import Reservations, address_towards, is_listening
@@ -60,21 +60,27 @@ async def define(agent: AgentLink, plan: RunPlan) -> Definition:
 @asynccontextmanager
 async def registered(
     agent: AgentLink, clock: Clock, plan: RunPlan, definition: Definition, deadline: Deadline
-) -> AsyncIterator[None]:
+) -> AsyncIterator[KeptRegistration | None]:
     """Hold the ports and the registration of ``definition``. Raises RunFailed or AgentError."""
     if (body := definition.body()) is None:
-        yield
+        with (
+            cleaned_up_if_killed(agent.address, "", has_login=True) if plan.login else nullcontext()
+        ):
+            yield None
         return
+    kept = KeptRegistration(body, ttl=TTL)
     async with AsyncExitStack() as held:
         ports = held.enter_context(closing(Reservations()))
         _reserve(ports, plan, definition)
         if plan.data_plane == "node-proxy":
             await _wait_for_shared_ports(agent, clock, definition)
-        held.enter_context(deregistered_if_killed(agent.address, body["ID"]))
+        held.enter_context(
+            cleaned_up_if_killed(agent.address, body["ID"], has_login=bool(plan.login))
+        )
 
         async def register() -> str:
             try:
-                await held.enter_async_context(agent.driver.hold(KeptRegistration(body, ttl=TTL)))
+                await held.enter_async_context(agent.driver.hold(kept))
             except PermissionDenied as error:
                 advice = f'use a token with the service identity "{plan.name}"'
                 raise RunFailed(f"the token may not register: {error.body}; {advice}") from error
@@ -88,7 +94,13 @@ async def registered(
         if definition.proxy_id and definition.program and not definition.public:
             await deadline.wait(lambda: _pin_sidecar_port(agent, ports, definition))
         log.info("registered", service=body["ID"])
-        yield
+        yield kept
+
+
+async def register_again(agent: AgentLink, kept: KeptRegistration | None) -> None:
+    """Give the service, its sidecar and their checks the current token. Raises AgentError."""
+    if kept is not None:
+        await agent.driver.run(kept.register())
 
 
 def _reserve(ports: Reservations, plan: RunPlan, definition: Definition) -> None:

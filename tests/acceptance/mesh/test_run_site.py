@@ -5,7 +5,6 @@ from contextlib import closing
 from http.client import HTTPConnection
 
 import pytest
-
 from support.polling import wait_for
 from support.processes import free_port
 from support.runs import TIMEOUT, SiteRuns, job, server

@@ -8,6 +8,7 @@ from typing import Any, Final, Self, TypeAlias, TypeVar
 
 import msgspec
 
+from lictor import phrases
 from lictor.client.errors import PermissionDenied, Refused, TransactionFailed, parsing_response
 from lictor.error_classifier import code_of_operation
 from lictor.error_codes import DENIALS
@@ -87,6 +88,18 @@ def read_key(key: str) -> Read[Entry | None]:
 def read_prefix(prefix: str) -> Read[Entries]:
     """The read of the keys that begin with ``prefix``."""
     return Read(_prefix_path(prefix), _entries, {"recurse": ""}, may_be_missing=True)
+
+
+def read_whole_prefix(prefix: str) -> Read[Entries]:
+    """:func:`read_prefix`, which raises PermissionDenied if the agent says that it hid a key."""
+
+    def parse(response: Response) -> Entries:
+        if response.is_filtered:
+            reason = f"the token may not read every key below {prefix}"
+            raise PermissionDenied(403, f"{phrases.PERMISSION_DENIED}: {reason}")
+        return _entries(response)
+
+    return read_prefix(prefix)._replace(parse=parse)
 
 
 class Op(msgspec.Struct, frozen=True, rename="pascal", omit_defaults=True):

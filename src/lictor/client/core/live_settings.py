@@ -8,11 +8,10 @@ from inspect import iscoroutinefunction
 from pathlib import Path
 from typing import Final, Generic, Self, TypeVar
 
-from lictor import phrases
 from lictor.client import settings_cache
-from lictor.client.errors import ClientError, InvalidSettings, PermissionDenied
+from lictor.client.errors import ClientError, InvalidSettings
 
-from .kv import read_key, read_prefix
+from .kv import read_key, read_whole_prefix
 from .outage import Outage, log
 from .requests import Read, fetch
 from .response import Response
@@ -71,7 +70,7 @@ class SettingsFollower(Generic[T]):
         self._cache = None if cache is None else Path(cache).absolute()
         self._on_change = on_change
         self._on_error = on_error
-        self._entries = read_prefix(self._prefix)
+        self._entries = read_whole_prefix(self._prefix)  # or defaults would replace hidden keys
         path, _, query, _ = self._entries
         self._query = BlockingQuery(Read(path, self._values, query, may_be_missing=True))
         self._applied: Mapping[str, bytes] | None = None
@@ -128,12 +127,6 @@ class SettingsFollower(Generic[T]):
 
     def _values(self, response: Response) -> Mapping[str, bytes]:
         entries = self._entries.parse(response)
-        if response.is_filtered:  # defaults would silently take their place
-            reason = (
-                f"{phrases.PERMISSION_DENIED}: the token may not read every key "
-                f"below {self._prefix}"
-            )
-            raise PermissionDenied(403, reason)
         return {entry.key.removeprefix(self._prefix): entry.value for entry in entries}
 
     def _apply(self, values: Mapping[str, bytes]) -> None:

@@ -120,7 +120,7 @@ class KeptRegistration:
         """Register the service. Raises AgentError."""
         self._may_exist = True
         try:
-            yield from self._register()
+            yield from self.register()
         except AgentError as error:
             self._may_exist = isinstance(error, OutcomeUnknown)
             raise
@@ -136,7 +136,8 @@ class KeptRegistration:
         except ClientError as error:
             log("warning", "deregistration of %s failed: %s", self._id, error)
 
-    def _register(self) -> Steps[None]:
+    def register(self) -> Steps[None]:
+        """Send the definition with the current token. Raises AgentError."""
         token = yield Ask.TOKEN
         yield from write("PUT", REGISTER, body=self._definition, timeout=TIMEOUT)
         self._token = token
@@ -148,9 +149,9 @@ class KeptRegistration:
         while True:
             try:
                 if (yield Ask.TOKEN) != self._token:
-                    yield from self._register()
+                    yield from self.register()
                 elif not (yield from self._confirm()):
-                    yield from self._register()
+                    yield from self.register()
                     log("info", "registered %s again: the agent had lost it", self._id)
             except ClientError as error:
                 yield from outage.pause(error, at_most=self._interval)

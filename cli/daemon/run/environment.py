@@ -1,0 +1,111 @@
+"""Starts the program with the variables of ``-env-prefix``, and restarts it for a rollout."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from math import inf
+
+import structlog
+
+from lictor.client.errors import InvalidSettings
+from lictor.runtime.interfaces import Clock
+
+from .agent import AgentLink
+from .instance import Instance
+from .keys import read_variables
+from .options import KeysPlan, RunFailed
+from .rollout import Rollout
+from .variables import Variables
+from .waiting import Deadline
+
+log = structlog.get_logger("run")
+
+
+class Environment:
+    """The keys of one instance. Methods raise RunFailed or AgentError."""
+
+    def __init__(
+        self, agent: AgentLink, clock: Clock, plan: KeysPlan, *, service: str, instance: str
+    ) -> None:
+        self._driver = agent.driver
+        self._plan = plan
+        self.restarts = plan.restart
+        self._variables = Variables({}, {})
+        self._rollout = Rollout(
+            agent.driver,
+            clock,
+            service=service,
+            instance=instance,
+            prefixes=plan.prefixes,
+            allowed=plan.allowed,
+        )
+
+    async def check(self, deadline: Deadline) -> None:
+        """Find a bad key or a missing permission before anything has started."""
+
+        async def attempt() -> str:
+            await self._read()
+            if self.restarts:
+                await self._rollout.check_permissions()
+            return ""
+
+        await deadline.wait(attempt)
+
+    async def load(self, deadline: Deadline) -> Mapping[str, str]:
+        """The variables for the first start. The wait for upstreams may have been long."""
+
+        async def attempt() -> str:
+            self._variables = await self._read()
+            if self.restarts:
+                await self._rollout.prepare(self._variables)
+            return ""
+
+        await deadline.wait(attempt)
+        if not self._variables.values:
+            log.warning("found no keys for variables", prefixes=",".join(self._plan.prefixes))
+        return self._variables.values
+
+    async def follow(self, instance: Instance) -> None:
+        """Take part in rolling restarts until cancelled."""
+        await self._rollout.run(_Program(instance, self._variables.values, self._plan.timeout))
+
+    async def _read(self) -> Variables:
+        try:
+            return await self._driver.run(read_variables(self._plan.prefixes, self._plan.allowed))
+        except InvalidSettings as error:
+            raise RunFailed(f"the key {error.key} cannot be a variable: {error.reason}") from error
+
+
+class _Program:
+    """An instance that goes back to its last variables if it is unhealthy with new ones."""
+
+    def __init__(self, instance: Instance, variables: Mapping[str, str], timeout: float) -> None:
+        self._instance = instance
+        self._variables = variables
+        self._timeout = timeout
+
+    async def becomes_healthy(self) -> bool:
+        return await self._instance.becomes_healthy(timeout=inf)
+
+    async def try_restart(self, variables: Mapping[str, str]) -> bool:
+        instance = self._instance
+        try:
+            if await instance.restart(variables, timeout=self._timeout):
+                self._variables = variables
+                return True
+            problem = "" if self._is_finished_job() else "the program did not become healthy"
+        except RunFailed as error:
+            problem = str(error)
+        if problem:
+            log.error("went back to the previous variables", error=problem)
+            await instance.restart(self._variables, timeout=self._timeout)
+        if not instance.is_running:
+            instance.ended.set()
+        return False
+
+    def _is_finished_job(self) -> bool:
+        """A job that has succeeded must not run a second time."""
+        program = self._instance.program
+        if self._instance.definition.program is not None or program is None:
+            return False
+        return program.exited.done() and program.exited.result() == 0
