@@ -82,6 +82,7 @@ nav:
           - guides/locks.md
       - Service mesh:
           - guides/connect.md
+          - guides/run.md
           - guides/node-proxy.md
           - guides/intentions.md
           - guides/request-validation.md

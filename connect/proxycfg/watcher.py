@@ -143,8 +143,9 @@ class ConfigWatcher:
         self._awaits_provider = False
         self._jwt_due: float | None = None
         """While JWT providers or their keys are awaited: until when."""
+        self._awaits_probe = False
         self._reconnected = asyncio.Event()
-        """Set when the intentions can be read again: the agent may have restarted."""
+        """Set when the default policy can first be probed, or the agent may have restarted."""
         self._version = 0
         self._last: Snapshot | None = None
         self._unsupported: tuple[str, ...] = ()
@@ -236,6 +237,9 @@ class ConfigWatcher:
                 self._monitor.update("", (registration,))
         if known.spec is None:
             return
+        if self._awaits_probe and known.roots is not None:
+            self._awaits_probe = False
+            self._reconnected.set()
         service = known.spec.service
         leaf = Question(f"/v1/agent/connect/ca/leaf/{service}")
         known.leaf = watches.read(leaf, api.LeafCert) or known.leaf
@@ -375,6 +379,7 @@ class ConfigWatcher:
     async def _probe_default(self) -> bool | None:
         spec, roots = self._responses.spec, self._responses.roots
         if spec is None or roots is None:
+            self._awaits_probe = True
             return None
         unknown = ServiceIdentity(roots.trust_domain, "none", uuid4(self._rng))
         body = {"Target": spec.service, "ClientCertURI": unknown.uri, "ClientCertSerial": ""}

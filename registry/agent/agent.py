@@ -66,6 +66,8 @@ MAX_WAIT: Final = 600.0
 
 FIRST_RESULTS_TIMEOUT: Final = 3.0
 """Seconds that the first sync waits for the checks of the mesh."""
+MAX_HEARTBEAT_TTL: Final = 30.0
+"""Seconds. A check with a longer TTL is unlikely to be renewed during that wait."""
 
 
 class Agent:
@@ -165,8 +167,18 @@ class Agent:
         }
         checks = (each.record for each in self.local.checks.values())
         kinds = {each.check_id: each.type for each in checks if each.service_id in meshed}
+        until = self._clock.now() + FIRST_RESULTS_TIMEOUT
         await self._runner.run_now(kinds, timeout=FIRST_RESULTS_TIMEOUT)
+        while self._clock.now() < until and any(self._awaits_heartbeat(it, until) for it in kinds):
+            await self._clock.sleep(FIRST_RESULTS_TIMEOUT / 30)
         await self.sync.run_sync()
+
+    def _awaits_heartbeat(self, check_id: str, until: float) -> bool:
+        """Whether a restored short TTL has run out, or will by ``until``."""
+        check = self.local.checks.get(check_id)
+        if check is None or check.source != "remote" or not 0 < check.ttl <= MAX_HEARTBEAT_TTL:
+            return False
+        return not check.has_run or check.ttl_at is None or check.ttl_at <= until
 
     async def retire(self) -> None:
         """Stop syncing: this node is about to be removed from the catalog."""

@@ -20,7 +20,7 @@ from .waiting import pause_after
 
 PROBE_TIMEOUT: Final = 10.0
 RETRY_INTERVAL: Final = 0.5
-REFRESH_INTERVAL: Final = 30.0
+REFRESH_INTERVAL: Final = 10.0
 """Seconds between reports of an unchanged result."""
 
 log = structlog.get_logger("run")

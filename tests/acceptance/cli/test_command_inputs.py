@@ -189,6 +189,8 @@ SERVING = [
     "connect envoy -gateway=\x1b",
     "connect grpc-bootstrap -service=\x1b -grpc-addr=\x1b extra",
     "connect redirect-traffic -proxy-uid=\x1b -proxy-inbound-port=x",
+    "run -name=web -- \x1b",
+    "run -definition=BAD -- true",
     "connect top -sort=\x1b",
     "troubleshoot ports -ports=\x1b",
     "troubleshoot proxy -envoy-admin-endpoint=\x1b",

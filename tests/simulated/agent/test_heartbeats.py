@@ -1,0 +1,51 @@
+"""The registrations of ``lictor run`` at an agent: heartbeats over a restart, and jobs."""
+
+import asyncio
+import json
+
+import pytest
+from support.polling import eventually
+from support.simulated_cluster import simulated
+
+from lictor.cli.daemon.run.definition import Definition
+
+PASS = "/v1/agent/check/pass/beat"
+
+
+async def register(cluster, name, body):
+    path = "/v1/agent/service/register"
+    assert await cluster.status(name, "PUT", path, json.dumps(body).encode()) == 200
+
+
+@pytest.mark.parametrize("downtime", [8.0, 20.0])
+@pytest.mark.parametrize("is_alive", [True, False])
+@simulated(1)
+async def test_a_restarted_agent_waits_for_heartbeats_of_the_mesh(cluster, *, downtime, is_alive):
+    name = await cluster.leader()
+    sidecar = {"SidecarService": {"Check": {"Name": "alias", "AliasService": "web"}}}
+    check = {"CheckID": "beat", "TTL": "10s"}
+    await register(cluster, name, {"Name": "web", "Port": 80, "Check": check, "Connect": sidecar})
+    assert await cluster.status(name, "PUT", PASS) == 200
+    await asyncio.sleep(1)
+    before = await cluster.get(name, "/v1/health/checks/web")
+    cluster.crash(name)
+    await asyncio.sleep(downtime)
+    await cluster.start(name)
+    await asyncio.sleep(2.2)
+    if is_alive:
+        assert await cluster.status(name, "PUT", PASS) == 200
+    await asyncio.sleep(6)
+    after = await cluster.get(name, "/v1/health/checks/web")
+    assert after == before if is_alive else after[0]["Status"] == "critical"
+
+
+@simulated(1)
+async def test_a_job_is_not_discovered_beside_the_service_of_its_name(cluster):
+    name = await cluster.leader()
+    for suffix, port in (("job", 0), ("server", 80)):
+        made = Definition({"Name": "web", "Port": port}, "builtin", suffix=suffix, address="")
+        await register(cluster, name, made.body())
+    await eventually(lambda: cluster.get(name, "/v1/health/service/web-sidecar-proxy?passing"))
+    for path in ("health/connect", "health/service", "catalog/connect", "catalog/service"):
+        (row,) = await cluster.get(name, f"/v1/{path}/web")
+        assert "web-job" not in json.dumps(row)
