@@ -1,0 +1,180 @@
+"""``lictor run`` as a process: signals, terminals, containers, and an agent that restarts."""
+
+import os
+import signal
+import socket
+import sys
+from contextlib import ExitStack, closing
+from pathlib import Path
+
+import pytest
+from support import processes
+from support.envoy import get
+from support.namespaces import Namespace
+from support.polling import wait_for
+from support.processes import MESH, free_port
+from support.runs import JOB, Runs, job, python, server
+
+pytestmark = [pytest.mark.needs_linux, pytest.mark.timeout(300)]
+
+QUICK = "-drain-delay=0s"
+WITH_TERMINAL = (
+    "import fcntl, os, sys, termios; fcntl.ioctl(0, termios.TIOCSCTTY, 0);"
+    " os.execv(sys.argv[1], sys.argv[1:])"
+)
+AS_PROCESS_1 = ["unshare", "--pid", "--mount-proc", "--kill-child"]
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory):
+    agent = processes.lictor(tmp_path_factory.mktemp("run"), arguments=[MESH])
+    agent.start()
+    yield agent
+    agent.kill()
+
+
+@pytest.fixture
+def runs(node, tmp_path):
+    with Runs(tmp_path, {"CONSUL_HTTP_ADDR": node.address}) as started:
+        yield started
+    print(started.logs())
+    assert node.get("/v1/agent/services") == {}
+
+
+def mesh():
+    return ["-mesh", f"-sidecar-port={free_port()}", QUICK]
+
+
+def healthy(node, name, kind="service"):
+    return [row["Service"] for row in node.get(f"/v1/health/{kind}/{name}?passing")]
+
+
+def test_the_program_gets_signals_but_no_token_and_its_death_is_ours(runs, tmp_path):
+    (tmp_path / "hush").write_text("hush")
+    secrets = {"CONSUL_HTTP_TOKEN": "hush", "LICTOR_HTTP_TOKEN_FILE": str(tmp_path / "hush")}
+    script = (
+        "env; cat /proc/$PPID/cmdline; trap 'kill -PIPE $$' HUP USR1; sleep 600 & echo =up; wait"
+    )
+    run = runs.start("-name=job", "-token=hush", "--", "sh", "-c", script, variables=secrets)
+    run.until("the program", lambda: run.output.endswith("=up\n"))
+    run.process.send_signal(signal.SIGUSR1)
+    assert run.wait() == -signal.SIGPIPE
+    assert "hush" not in run.output
+    run.until_gone()
+
+
+def test_a_program_that_ignores_the_stop_signal_is_killed(runs):
+    script = "trap '' QUIT; echo $CONSUL_HTTP_TOKEN; sleep 600"
+    flags = ["-token=given", "-pass-token", "-stop-signal=QUIT", "-stop-timeout=200ms"]
+    run = runs.start("-name=job", *flags, "--", "sh", "-c", script)
+    run.until("the token", lambda: run.output == "given\n")
+    run.process.terminate()
+    assert run.wait() == -signal.SIGKILL
+
+
+@pytest.mark.parametrize("flag", ["-port=", "-upstream=db:"])
+def test_a_taken_port_is_an_error(runs, flag):
+    port = free_port()
+    with socket.create_server(("127.0.0.1", port)):
+        run = runs.start("-name=taken", f"{flag}{port}", "--", "echo", "started")
+        assert (run.wait(), run.output) == (1, "")
+    assert f"127.0.0.1:{port}" in run.log
+    run.until_gone()
+
+
+def test_a_program_that_cannot_start_leaves_nothing(runs, tmp_path):
+    (script := tmp_path / "script").write_text("#!/no/such/interpreter\n")
+    script.chmod(0o755)
+    run = runs.start("-name=broken", *mesh(), f"-port={free_port()}", "--", str(script))
+    assert run.wait() == 127
+    run.until_gone()
+
+
+def test_mutual_upstreams_start_and_ctrl_c_reaches_only_the_program(runs, node):
+    to_ping, to_pong = free_port(), free_port()
+    anywhere = server(host="0.0.0.0")
+    pong = runs.start("-name=pong", *mesh(), f"-upstream=ping:{to_ping}", *anywhere)
+    keyboard, terminal = os.openpty()
+    runs.callback(os.close, keyboard)
+    runs.callback(os.close, terminal)
+    source = "import time\ntry:\n print(input(), flush=True)\n"
+    source += f" for _ in range(6000): time.sleep(0.1)\nexcept KeyboardInterrupt: pass\n{JOB}"
+    flags = [*mesh(), f"-upstream=pong:{to_pong}", f"-port={free_port()}", "-check=none"]
+    prefix = [sys.executable, "-I", "-S", "-c", WITH_TERMINAL]
+    ping = runs.start("-name=ping", *flags, *python(source, to_pong), prefix=prefix, stdin=terminal)
+    os.write(keyboard, b"typed\n")
+    ping.until("its input", lambda: ping.output)
+    ping.until("its upstream", lambda: responds(to_pong))
+    os.write(keyboard, b"\x03")
+    assert (ping.wait(), ping.output) == (0, "typed\n200\n")
+    assert "worker ended" not in ping.log
+    assert "around the mesh" in pong.log
+
+
+def responds(port):
+    try:
+        return get(port).status == 200
+    except OSError:
+        return False
+
+
+def test_it_waits_for_the_agent_follows_the_check_and_registers_again(runs, node):
+    node.kill()
+    flags = ["-check=/health", "-check-interval=200ms", "-tag=a", "-meta=b=c", *mesh()]
+    run = runs.start("-name=web", *flags, *server())
+    try:
+        run.until("its wait", lambda: node.address in run.log)
+    finally:
+        node.restart()
+    (first,) = run.until("its health", lambda: healthy(node, "web"))
+    assert (first["Tags"], first["Meta"]) == (["a"], {"b": "c"})
+    node.put(f"/v1/agent/service/deregister/{first['ID']}")
+    run.until("its return", lambda: first["ID"] in node.get("/v1/agent/services"))
+    run.until("its sidecar", lambda: healthy(node, "web", "connect"))
+    (run.directory / "sick").touch()
+    run.until("its failure", lambda: not healthy(node, "web", "connect"))
+
+
+@pytest.mark.needs_root
+def test_copies_in_containers_have_their_own_ids_and_addresses(tmp_path):
+    arguments = [MESH, "-client=0.0.0.0"]
+    agent = processes.lictor(tmp_path / "agent", arguments=arguments)
+    with ExitStack() as stack:
+        host = stack.enter_context(closing(Namespace()))
+        stack.callback(agent.kill)
+        host(agent.start)
+        runs, copies = stack.enter_context(Runs(tmp_path, {})), []
+        port, _, *program = server(port=8080)
+        orphaning = ["sh", "-c", '(sleep 0.1 &); exec "$@"', "sh", *program]
+        for net in ("10.9.1", "10.9.2"):
+            container = stack.enter_context(closing(Namespace()))
+            host.run(f"ip link add v{net} type veth peer name eth0 netns {container.task}")
+            for side, link, last in ((host, f"v{net}", 1), (container, "eth0", 2)):
+                side.run(f"ip address add {net}.{last}/24 dev {link}")
+                side.run(f"ip link set {link} up")
+            flags = ["-name=web", "-mesh", QUICK, port, f"-http-addr={net}.1:{agent.ports.http}"]
+            copies.append(container(runs.start, *flags, "--", *orphaning, prefix=AS_PROCESS_1))
+            stack.callback(copies[-1].process.kill)
+
+        def addresses():
+            return sorted(each["Address"] for each in host(healthy, agent, "web", "connect"))
+
+        copies[0].until("both copies", lambda: addresses() == ["10.9.1.2", "10.9.2.2"])
+        (init,) = children(copies[0].process.pid)
+        wait_for("the orphan's reaping", lambda: "sleep" not in map(name_of, children(init)))
+        os.kill(init, signal.SIGTERM)
+        assert copies[0].wait() == 7
+        wait_for("the other copy alone", lambda: addresses() == ["10.9.2.2"])
+        caller = host(runs.start, "-name=job", f"-http-addr={agent.address}", *job("web", 9000))
+        assert (caller.wait(), caller.output) == (0, "200\n")
+
+
+def children(pid):
+    return [int(each) for each in Path(f"/proc/{pid}/task/{pid}/children").read_text().split()]
+
+
+def name_of(pid):
+    try:
+        return Path(f"/proc/{pid}/comm").read_text().strip()
+    except OSError:  # it has just been reaped
+        return ""
