@@ -64,6 +64,13 @@ class DrainInbound(msgspec.Struct, frozen=True, tag="drain-inbound"):
     """To a worker: drain the inbound connections, and go on serving the upstreams."""
 
 
+class Retire(msgspec.Struct, frozen=True, tag="retire"):
+    """To a worker: close all listeners, which others serve, and exit with the last connection."""
+
+    timeout: float
+    """Seconds until the remaining connections are reset."""
+
+
 class InboundDrained(msgspec.Struct, frozen=True, tag="inbound-drained"):
     """From a worker: it has no inbound listener or connection left."""
 
@@ -78,6 +85,8 @@ class Configured(msgspec.Struct, frozen=True, tag="heard"):
     """The listeners that failed, and why."""
     bind_errors: dict[str, str] = {}
     """Of those, the ones that the kernel refused, by address."""
+    is_opening: bool = False
+    """Whether a listener still waits for the agent's grant, or for another worker's sockets."""
 
 
 class AccessEntry(msgspec.Struct, frozen=True, tag="told"):
@@ -125,7 +134,7 @@ class KeyMiss(msgspec.Struct, frozen=True, tag="key-miss"):
 
 
 ToWorker: TypeAlias = (
-    Configure | UpdateEndpoints | StatsRequest | Drain | DrainInbound | EndpointResult
+    Configure | UpdateEndpoints | StatsRequest | Drain | DrainInbound | Retire | EndpointResult
 )
 FromWorker: TypeAlias = (
     Configured

@@ -75,6 +75,11 @@ class WatchSet:
         return len(self.responses) == len(self._tasks)
 
     @property
+    def attempted(self) -> bool:
+        """Whether every watch has a response or has failed."""
+        return self.answered or len(self.responses.keys() | self.failing.keys()) == len(self._tasks)
+
+    @property
     def errors(self) -> dict[str, str]:
         """The error of each failing watch, by path; also of one whose results are all hidden."""
         hidden = {question.path: HIDDEN for question in self._hidden}

@@ -138,6 +138,8 @@ class ConfigWatcher:
         self._data_plane = DataPlane.BUILT_IN if built_in else DataPlane.ENVOY
         self._chains: dict[Question, ChainUpdates] = {}
         self._settled = False
+        self.is_loaded = False
+        """As :attr:`settled`, except for the watches that fail."""
         self._key_sets = KeySets(load_keys, clock, self._on_keys) if load_keys else None
         self._keys_failing: dict[str, str] = {}
         self._awaits_provider = False
@@ -216,6 +218,7 @@ class ConfigWatcher:
                 if until is None:
                     self._refresh(made)
                 self._settled = until is None and watches.answered
+                self.is_loaded = until is None and watches.attempted
                 deadlines = [each.deadline for each in self._chains.values()]
                 until = min(filter(None, (until or self._closes_at(now), *deadlines)), default=None)
                 if await self._clock.wait(watches.changed, until=until):

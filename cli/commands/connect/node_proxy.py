@@ -18,7 +18,14 @@ from lictor.client.http.blocking import HTTPClient
 from lictor.connect.proxycfg.registrations import PATH
 from lictor.connect.proxycfg.shared_agent import MIN_CONNECTIONS
 
-from .proxy import check_arguments, log_flags, plan_for, process_flags
+from .proxy import (
+    check_arguments,
+    handover_flags,
+    log_flags,
+    plan_for,
+    process_flags,
+    with_handover,
+)
 
 
 def _run(agent: HTTPClient, args: tuple[str, ...], **values: Any) -> int:
@@ -42,7 +49,7 @@ def _run(agent: HTTPClient, args: tuple[str, ...], **values: Any) -> int:
     if directory and not (Path(directory).is_dir() and os.access(directory, os.X_OK)):
         raise Failure(f"==> -token-dir: {directory} is not a directory that can be read.")
     plan = NodePlan(
-        each=plan_for("", values),
+        each=with_handover(plan_for("", values), values),
         filter=values["filter"],
         token_dir=directory,
         agent_connections=values["agent_connections"],
@@ -79,6 +86,7 @@ node_proxy: Final = Command(
         ),
         *log_flags(),
         *process_flags(),
+        *handover_flags(),
         Flag(
             "-access-log",
             TEXT,

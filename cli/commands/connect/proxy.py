@@ -6,6 +6,8 @@ import os
 from collections.abc import Mapping
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import Command
 from lictor.cli.console.errors import Failure, error_prefix
@@ -14,7 +16,7 @@ from lictor.cli.console.platforms import require_linux
 from lictor.cli.console.terminal import echo
 from lictor.cli.daemon.logs.output import LEVELS
 from lictor.cli.daemon.proxy import launch as proxy_launch
-from lictor.cli.daemon.proxy.options import Plan, Registration
+from lictor.cli.daemon.proxy.options import LINGER_TIMEOUT, Plan, Registration
 from lictor.client.http.blocking import HTTPClient
 from lictor.connect.proxycfg.credential_grace import CREDENTIAL_GRACE
 from lictor.connect.proxycfg.snapshot import Address
@@ -97,7 +99,16 @@ def plan_of(agent: HTTPClient, values: Mapping[str, Any]) -> Plan:
         _print_setting("Proxy ID", str(proxy))
     else:
         proxy, registration = _described(values)
-    return plan_for(proxy, values, registration)
+    return with_handover(plan_for(proxy, values, registration), values)
+
+
+def with_handover(plan: Plan, values: Mapping[str, Any]) -> Plan:
+    """``plan`` with the values of :func:`handover_flags`. Raises Failure."""
+    if values["linger_timeout"] < 0:
+        raise Failure("==> -linger-timeout must not be negative.")
+    if values["detach"] and not values["replace"]:
+        raise Failure("==> -detach needs -replace.")
+    return replace(plan, **{each.variable: values[each.variable] for each in handover_flags()})
 
 
 def plan_for(
@@ -237,6 +248,24 @@ def process_flags() -> list[Flag]:
     ]
 
 
+def handover_flags() -> list[Flag]:
+    """The flags for replacing a proxy."""
+    return [
+        Flag("-replace", BOOL, "Take over the listeners of this proxy's running process, if any."),
+        Flag(
+            "-detach",
+            BOOL,
+            "With -replace, run in the background; exit with 0 after the takeover, or else with 1.",
+        ),
+        Flag(
+            "-linger-timeout",
+            DURATION,
+            "The time for which this process keeps its open connections after it was replaced.",
+            default=LINGER_TIMEOUT,
+        ),
+    ]
+
+
 proxy: Final = Command(
     "proxy",
     summary="Run a sidecar proxy",
@@ -260,6 +289,7 @@ proxy: Final = Command(
         *log_flags(),
         Flag("-pprof-addr", TEXT, "Accepted for compatibility, and ignored.", default=""),
         *process_flags(),
+        *handover_flags(),
         Flag(
             "-access-log",
             TEXT,

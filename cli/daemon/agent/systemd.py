@@ -34,6 +34,10 @@ class Notifier:
         self._send("STOPPING=1")
         self._address = ""  # a reload that ends later must not report READY=1
 
+    def replaced_by(self, pid: int) -> None:
+        """Report that ``pid`` is now the main process."""
+        self._send(f"MAINPID={pid}")
+
     @contextmanager
     def reloading(self) -> Iterator[None]:
         """Report a reload. The agent is ready afterwards even if the new files were refused."""

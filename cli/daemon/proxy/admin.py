@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import os
+import socket
 from collections.abc import Awaitable, Callable
 from contextlib import closing, suppress
+from functools import partial
 from http import HTTPStatus
 from typing import Any, Final, TypeAlias
 
@@ -14,13 +16,19 @@ import msgspec
 from lictor.connect.proxy.parent.supervisor import Supervisor
 from lictor.connect.proxycfg.snapshot import Address
 from lictor.connect.proxycfg.watcher import ConfigWatcher
+from lictor.runtime.tasks import TaskSet
 
 TIMEOUT: Final = 10.0
 """Seconds for a request and its response."""
+FINISH_TIMEOUT: Final = 2.0
+"""Seconds for the requests in progress when the server closes."""
+ACCEPT_PAUSE: Final = 1.0
 TEXT: Final = "text/plain; charset=utf-8"
 
 Response: TypeAlias = tuple[HTTPStatus, str, bytes]
 """A status, a content type and a body."""
+Get: TypeAlias = Callable[[str], Awaitable[Response]]
+"""Gives the response for a path."""
 MISSING: Final[Response] = (HTTPStatus.NOT_FOUND, TEXT, b"404: Not Found")
 
 
@@ -28,52 +36,107 @@ class AdminFailed(Exception):
     """The configured admin address cannot be bound."""
 
 
-async def serve_admin(
-    address: Address, feed: ConfigWatcher, supervisor: Supervisor
-) -> asyncio.Server:
+async def serve_admin(address: Address, feed: ConfigWatcher, supervisor: Supervisor) -> AdminServer:
     """Serve at ``address``. Raises AdminFailed if binding fails."""
-
-    async def get(path: str) -> Response:
-        if path == "/ready":
-            return ready_response(readiness(feed, supervisor))
-        if path != "/metrics":
-            return MISSING
-        from lictor.connect.proxy.parent.prometheus import render  # 2 MB, only when scraped
-
-        return HTTPStatus.OK, TEXT, render(await supervisor.report())
-
-    return await listen(address, get)
+    server = AdminServer(address, partial(sidecar_response, feed, supervisor))
+    await server.bind([])
+    server.start()
+    return server
 
 
-async def listen(address: Address, get: Callable[[str], Awaitable[Response]]) -> asyncio.Server:
-    """Answer requests with ``get(path)``. Raises AdminFailed if binding fails."""
+async def sidecar_response(feed: ConfigWatcher, supervisor: Supervisor, path: str) -> Response:
+    """``/ready`` and ``/metrics`` of a sidecar."""
+    if path == "/ready":
+        return ready_response(readiness(feed, supervisor))
+    if path != "/metrics":
+        return MISSING
+    from lictor.connect.proxy.parent.prometheus import render  # 2 MB, only when scraped
 
-    async def answer(method: bytes, path: bytes) -> Response:
-        response = await get(path.decode(errors="replace"))
+    return HTTPStatus.OK, TEXT, render(await supervisor.report())
+
+
+class AdminServer:
+    """Answers requests with ``get(path)``.
+
+    It accepts by itself: an ``asyncio.Server`` that closes drops what it has just accepted.
+    """
+
+    def __init__(self, address: Address, get: Get) -> None:
+        self._address = address
+        self._get = get
+        self._loop = asyncio.get_running_loop()
+        self._listeners: list[socket.socket] = []
+        self._requests = TaskSet()
+
+    async def bind(self, borrowed: list[socket.socket]) -> None:
+        """Use the ``borrowed`` sockets, or else open the address. Raises AdminFailed."""
+        try:
+            self._listeners = borrowed or await self._bound()
+            for each in self._listeners:
+                each.settimeout(0.0)
+                each.listen()
+        except OSError as error:
+            self.close()
+            number = error.errno or 0
+            reason = os.strerror(number).lower() if number > 0 else str(error)
+            raise AdminFailed(f"{self._address}: {reason}") from error
+
+    def start(self) -> None:
+        """Accept connections."""
+        for each in self._listeners:
+            self._loop.add_reader(each, self._accept, each)
+
+    def sockets(self) -> list[socket.socket]:
+        """Copies of its listening sockets."""
+        return [each.dup() for each in self._listeners]
+
+    def close(self) -> None:
+        """Close the listening sockets."""
+        while self._listeners:
+            with self._listeners.pop() as listener:
+                self._loop.remove_reader(listener)
+
+    async def finish(self) -> None:
+        """Close, and wait for the requests in progress."""
+        self.close()
+        if self._requests:
+            await asyncio.wait(self._requests, timeout=FINISH_TIMEOUT)
+
+    async def _bound(self) -> list[socket.socket]:
+        host, port = None if self._address.dual_stack else self._address.host, self._address.port
+        server = await self._loop.create_server(asyncio.Protocol, host, port, start_serving=False)
+        with closing(server):
+            return [each.dup() for each in server.sockets]
+
+    def _accept(self, listener: socket.socket) -> None:
+        try:
+            self._requests.start(self._serve(listener.accept()[0]))
+        except (BlockingIOError, ConnectionAbortedError):
+            return
+        except OSError:  # too many files are open
+            self._loop.remove_reader(listener)
+            self._loop.call_later(ACCEPT_PAUSE, self.start)
+
+    async def _answer(self, method: bytes, path: bytes) -> Response:
+        response = await self._get(path.decode(errors="replace"))
         if response is MISSING or method in {b"GET", b"HEAD"}:
             return response
         return HTTPStatus.METHOD_NOT_ALLOWED, TEXT, b"405: Method Not Allowed"
 
-    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def _serve(self, accepted: socket.socket) -> None:
+        reader, writer = await asyncio.open_connection(sock=accepted)
         # these mean a client that left, stalled or sent no HTTP
         with closing(writer), suppress(OSError, EOFError, asyncio.LimitOverrunError):
             async with asyncio.timeout(TIMEOUT):
                 method, _, rest = (await reader.readuntil(b"\r\n\r\n")).partition(b" ")
                 path = rest.partition(b" ")[0].partition(b"?")[0]
-                status, content_type, body = await answer(method, path)
+                status, content_type, body = await self._answer(method, path)
                 head = (
                     f"HTTP/1.1 {status.value} {status.phrase}\r\nContent-Type: {content_type}\r\n"
                     f"Content-Length: {len(body)}\r\nAllow: GET,HEAD\r\nConnection: close\r\n\r\n"
                 )
                 writer.write(head.encode() + (b"" if method == b"HEAD" else body))
                 await writer.drain()
-
-    try:
-        host = None if address.dual_stack else address.host
-        return await asyncio.start_server(serve, host, address.port)
-    except OSError as error:
-        reason = os.strerror(error.errno).lower() if error.errno and error.errno > 0 else str(error)
-        raise AdminFailed(f"{address}: {reason}") from error
 
 
 def readiness(feed: ConfigWatcher, supervisor: Supervisor) -> dict[str, Any]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import resource
+from collections.abc import Callable
 from contextlib import closing
 from http import HTTPStatus
 from pathlib import Path
@@ -25,16 +26,20 @@ from lictor.connect.telemetry import NODE_PROXY, ProxyReport, denied_watches
 from lictor.runtime.credentials import RejectionBackoff
 from lictor.runtime.interfaces import Runtime
 from lictor.runtime.system import system_runtime
-from lictor.runtime.tasks import cancel_and_wait
+from lictor.runtime.tasks import TaskSet, cancel_and_wait
 
 from .access_log import AccessLogFailed, AccessLogger
-from .admin import MISSING, TEXT, AdminFailed, Response, listen, readiness, ready_response
+from .admin import MISSING, TEXT, AdminFailed, Response, readiness, ready_response
 from .agent_client import HttpAgent
+from .handover.detach import detach
+from .handover.generation import Generation
+from .handover.proxy_sockets import ProxySockets
+from .handover.rendezvous import prefix_of
 from .node_proxy_tokens import ServiceToken
 from .node_proxy_workers import ServiceWorkers, WorkerPool
 from .options import AgentAddress, NodePlan
 from .sidecar import (
-    Proxy,
+    ReplaceableProxy,
     log_agent_status,
     run_with_options,
     stop_on_signal,
@@ -43,6 +48,9 @@ from .sidecar import (
 
 RESTART_DELAY: Final = 2.0
 """Seconds until a service is started again after an error."""
+SIBLING_TIMEOUT: Final = 5.0
+"""Seconds that a removed service keeps its upstream ports for an instance that is starting."""
+SIBLING_POLL_INTERVAL: Final = 0.1
 
 log = structlog.get_logger("proxy")
 
@@ -56,8 +64,9 @@ class _Service:
         self._agent = ProxyAgent(node.agent, self._token)
         self.id = proxy_id
         self.name = name
-        self.proxy: Proxy | None = None
+        self.proxy: ReplaceableProxy | None = None
         self.stopping = asyncio.Event()
+        self.is_removed = False
         self._errors: dict[str, str] = {}
         """What fails outside its watches."""
 
@@ -73,7 +82,48 @@ class _Service:
                 expected = isinstance(error, AccessLogFailed | OSError)
                 self._fail("proxy", error, exc_info=not expected)
                 await clock.wait(self.stopping, until=clock.now() + RESTART_DELAY)
+            if self.is_removed or self._node.generation.replaced.is_set():
+                self.stopping.set()
         log.info("service removed")
+
+    async def remove(self) -> None:
+        """Drain, because the registration has gone.
+
+        The connections at a shared upstream port may be those of another instance's application,
+        so they stay open for as long as such an instance is served.
+        """
+        clock, proxy = self._node.runtime.clock, self.proxy
+        if proxy is not None and self._siblings():
+            proxy.withdraw()
+            if not proxy.is_retired:
+                await self._leave_upstreams(proxy)
+                while proxy.is_retired and self._siblings() and not self.stopping.is_set():
+                    await clock.wait(self.stopping, until=clock.now() + POLL_INTERVAL)
+        self.stopping.set()
+
+    async def _leave_upstreams(self, proxy: ReplaceableProxy) -> None:
+        """End the inbound work, and retire if another instance has one of the upstream ports."""
+        clock = self._node.runtime.clock
+        deadline = clock.now() + SIBLING_TIMEOUT
+        await proxy.supervisor.drain_inbound()
+        while clock.now() < deadline and not all(each.is_settled for each in self._siblings()):
+            await clock.sleep(SIBLING_POLL_INTERVAL)
+        others = (each.proxy.sockets for each in self._siblings() if each.proxy)
+        if any(each.upstreams() & proxy.sockets.upstreams() for each in others):
+            await proxy.report_stop()
+            proxy.retire()
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether it has tried to open every listener."""
+        return self.proxy is not None and self.proxy.sockets.is_settled
+
+    def _siblings(self) -> list[_Service]:
+        return [each for each in self._node.instances_of(self.name) if not each.is_removed]
+
+    def _lenders(self) -> list[ProxySockets]:
+        instances = self._node.instances_of(self.name)
+        return [each.proxy.sockets for each in instances if each.proxy and each is not self]
 
     async def _serve(self) -> None:
         node, plan = self._node, self._node.plan
@@ -81,12 +131,14 @@ class _Service:
             closing(AccessLogger(node.runtime.clock, self._access_log())) as logger,
             closing(ServiceWorkers(node.pool)) as workers,
         ):
-            proxy = self.proxy = Proxy(
+            proxy = self.proxy = ReplaceableProxy(
                 self._agent,
                 node.runtime,
                 msgspec.structs.replace(plan.each, proxy=self.id),
                 workers.start,
                 logger,
+                node.generation,
+                siblings=self._lenders,
                 on_status=self._on_agent_status,
                 amend_report=self._report,
                 peers=node.proxy_ids,
@@ -148,7 +200,10 @@ class _Service:
 class NodeProxy:
     """Keeps a service running for each selected registration."""
 
-    def __init__(self, client: HttpAgent, runtime: Runtime, plan: NodePlan) -> None:
+    def __init__(
+        self, client: HttpAgent, runtime: Runtime, plan: NodePlan, generation: Generation
+    ) -> None:
+        self.generation = generation
         self.runtime = runtime
         self.plan = plan
         self.client = client
@@ -158,14 +213,29 @@ class NodeProxy:
         self.pool = WorkerPool(plan.each.workers, grace=plan.each.drain_timeout + 1.0)
         self._registrations = Registrations(client, runtime.clock, plan.filter)
         self._services: dict[str, _Service] = {}
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks: dict[asyncio.Task[None], _Service] = {}
         """Also of the services that are draining."""
+        self._removals = TaskSet()
         self._is_serving = False
         self._failing: dict[str, str] = {}
 
     def proxy_ids(self) -> list[str]:
         """The registrations that it serves."""
         return list(self._services)
+
+    def instances_of(self, name: str) -> list[_Service]:
+        """The services called ``name``, including those that are draining."""
+        return [each for each in self._tasks.values() if each.name == name]
+
+    def has_started(self) -> bool:
+        """Whether it knows the registrations."""
+        return self._is_serving
+
+    async def wait_until_replaced(self) -> None:
+        """Return once a successor has every service, and the last connection has ended."""
+        await self.generation.replaced.wait()
+        while self._tasks:
+            await asyncio.wait(self._tasks)
 
     async def follow(self) -> None:
         """Follow the registrations until cancelled."""
@@ -201,17 +271,21 @@ class NodeProxy:
             if desired.get(proxy_id) == service.name:
                 service.check_token_file()
             else:  # another name is another identity, which inherits no connection
-                self._services.pop(proxy_id).stopping.set()
+                self._services.pop(proxy_id).is_removed = True
+                self._removals.start(service.remove())
+        if self.generation.replaced.is_set():
+            return
         for proxy_id in sorted(desired.keys() - self._services.keys()):
             self._services[proxy_id] = _Service(self, proxy_id, desired[proxy_id])
             task = asyncio.ensure_future(self._services[proxy_id].run())
-            self._tasks.add(task)
-            task.add_done_callback(self._tasks.discard)
+            self._tasks[task] = self._services[proxy_id]
+            task.add_done_callback(self._tasks.pop)
 
     async def drain(self) -> None:
         """Drain all services, and end the workers."""
         self._is_serving = False
-        for service in self._services.values():
+        await cancel_and_wait(*self._removals)
+        for service in self._tasks.values():
             service.stopping.set()
         await asyncio.gather(*self._tasks)
         await self.pool.close()
@@ -241,13 +315,18 @@ async def _metrics(services: list[_Service]) -> bytes:
     return render_labeled(("service", "proxy_id"), dict(zip(running, reports, strict=True)))
 
 
-async def _serve(address: AgentAddress, plan: NodePlan, runtime: Runtime) -> None:
+async def _serve(
+    address: AgentAddress, plan: NodePlan, runtime: Runtime, took_over: Callable[[], None]
+) -> None:
     stopping = stop_on_signal()
     with closing(HttpAgent(address, max_idle=plan.agent_connections // 4)) as client:
-        node = NodeProxy(client, runtime, plan)
-        admin = await listen(plan.each.admin, node.answer) if plan.each.admin else None
+        generation = Generation(runtime.clock, plan.each, prefix_of(address, plan), stopping)
+        node = NodeProxy(client, runtime, plan, generation)
+        await generation.open(node.answer)
         tasks: list[asyncio.Task[Any]] = [
             asyncio.ensure_future(node.follow()),
+            asyncio.ensure_future(generation.run(node.has_started, took_over)),
+            asyncio.ensure_future(node.wait_until_replaced()),
             asyncio.ensure_future(wait_for_network_loss(runtime.clock, address.host)),
             asyncio.ensure_future(stopping.wait()),
         ]
@@ -255,14 +334,14 @@ async def _serve(address: AgentAddress, plan: NodePlan, runtime: Runtime) -> Non
         write_stdout("==> Lictor Connect node proxy shutdown")
         await cancel_and_wait(*pending)
         await node.drain()
-        if admin is not None:
-            admin.close()
+        await generation.close()
     for task in done:
         task.result()
 
 
 def run_node_proxy(address: AgentAddress, plan: NodePlan) -> int:
     """Run the node proxy until a signal ends it; return the exit code."""
+    took_over = detach() if plan.each.detach else lambda: None
     runtime = system_runtime(batched_udp=False)
     LOGS.configure(plan.each.log_level, json=plan.each.log_json, wall=runtime.clock.wall)
     _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
@@ -271,7 +350,7 @@ def run_node_proxy(address: AgentAddress, plan: NodePlan) -> int:
     try:
         if not Path(plan.each.access_log).is_dir():  # fail at once if it cannot be opened
             AccessLogger(runtime.clock, plan.each.access_log).close()
-        asyncio.run(_serve(address, plan, runtime))
+        asyncio.run(_serve(address, plan, runtime, took_over))
     except AccessLogFailed as failure:
         echo(f"Error with the access log: {failure}", err=True)
         return 1

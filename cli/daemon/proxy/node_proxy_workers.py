@@ -56,13 +56,13 @@ class ServiceWorkers:
         self._shared = map_shared_memory(self._memory[0], 0, pool.size) if self._memory else None
 
     async def start(
-        self, talk: asyncio.Protocol, *, number: int
+        self, talk: asyncio.Protocol, *, number: int, sockets: int
     ) -> tuple[Process, asyncio.WriteTransport]:
-        """See :class:`~lictor.connect.proxy.parent.supervisor.Start`."""
+        """See :class:`~.sidecar.StartWithSockets`."""
         ours, theirs = socket.socketpair()
         with theirs, ExitStack() as on_error:
             on_error.enter_context(ours)
-            child = self._pool.add_service(number, [theirs.fileno(), *self._memory])
+            child = self._pool.add_service(number, [theirs.fileno(), sockets, *self._memory])
             on_error.pop_all()
         worker = _ServiceWorker(child, talk, self._shared)
         loop = asyncio.get_running_loop()

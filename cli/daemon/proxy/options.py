@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 import msgspec
 
 from lictor.client.http.settings import ConnectionSettings
 from lictor.connect.proxycfg.snapshot import Address
 from lictor.connect.proxycfg.spec import ProxySpec
+
+LINGER_TIMEOUT: Final = 3600.0
+"""Seconds for which a replaced proxy keeps its connections."""
 
 
 class AgentAddress(msgspec.Struct, frozen=True, kw_only=True):
@@ -54,6 +59,10 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     """A path, ``-`` for standard output, or empty."""
     log_level: str
     log_json: bool
+    replace: bool = False
+    """Whether to take over from a running process of this proxy."""
+    detach: bool = False
+    linger_timeout: float = LINGER_TIMEOUT
 
 
 class NodePlan(msgspec.Struct, frozen=True, kw_only=True):

@@ -13,10 +13,11 @@ import sys
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import closing, suppress
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final, Protocol, TypeVar
 
 import msgspec
 import structlog
+from typing_extensions import override
 
 from lictor import __version__, phrases
 from lictor.cli.console.terminal import echo, finish_streams, prepare_streams
@@ -25,7 +26,7 @@ from lictor.client.errors import BadConnectionSettings
 from lictor.connect.proxy.parent.flow_reporter import report_flows, report_once
 from lictor.connect.proxy.parent.listener_gate import ListenerGate
 from lictor.connect.proxy.parent.status_reporter import StatusReporter
-from lictor.connect.proxy.parent.supervisor import Start, Supervisor
+from lictor.connect.proxy.parent.supervisor import Process, Start, Supervisor
 from lictor.connect.proxycfg.agent_api import (
     GRACE,
     Agent,
@@ -45,8 +46,13 @@ from lictor.runtime.system import system_runtime
 from lictor.runtime.tasks import cancel_and_wait
 
 from .access_log import AccessLogFailed, AccessLogger
-from .admin import AdminFailed, serve_admin
+from .admin import AdminFailed, sidecar_response
 from .agent_client import HttpAgent
+from .handover.detach import detach
+from .handover.generation import Generation
+from .handover.interfaces import HandoverFailed
+from .handover.proxy_sockets import ProxySockets
+from .handover.rendezvous import prefix_of
 from .options import AgentAddress, Plan, Registration
 from .workers import Workers
 
@@ -89,18 +95,22 @@ def run_with_options(
     except BadConnectionSettings as error:  # a file has gone since the command line was checked
         echo(f"Error connecting to the agent: {error}", err=True)
         code = 1
+    except HandoverFailed as failure:
+        echo(f"Error replacing the running proxy: {failure}", err=True)
+        code = 1
     finish_streams()
     sys.exit(code)
 
 
 def run_proxy(address: AgentAddress, plan: Plan) -> int:
     """Run the proxy until a signal ends it; return the exit code."""
+    took_over = detach() if plan.detach else lambda: None
     runtime = system_runtime(batched_udp=False)
     LOGS.configure(plan.log_level, json=plan.log_json, wall=runtime.clock.wall)
     write_stdout(f"\n{phrases.LOG_FOLLOWS}\n")
     try:
         with closing(AccessLogger(runtime.clock, plan.access_log)) as logger:
-            return asyncio.run(_serve(address, plan, runtime, logger))
+            return asyncio.run(_serve(address, plan, runtime, logger, took_over))
     except AccessLogFailed as failure:
         echo(f"Error with the access log: {failure}", err=True)
         return 1
@@ -109,21 +119,30 @@ def run_proxy(address: AgentAddress, plan: Plan) -> int:
         return 1
 
 
-async def _serve(address: AgentAddress, plan: Plan, runtime: Runtime, logger: AccessLogger) -> int:
+async def _serve(
+    address: AgentAddress,
+    plan: Plan,
+    runtime: Runtime,
+    logger: AccessLogger,
+    took_over: Callable[[], None],
+) -> int:
     stopping = stop_on_signal()
     with closing(HttpAgent(address)) as agent:
         workers = Workers(plan.workers, grace=plan.drain_timeout + 1.0)
-        proxy = Proxy(agent, runtime, plan, workers.start, logger, on_status=log_agent_status)
-        admin = await serve_admin(plan.admin, proxy.feed, proxy.supervisor) if plan.admin else None
+        generation = Generation(runtime.clock, plan, prefix_of(address, plan), stopping)
+        proxy = ReplaceableProxy(
+            agent, runtime, plan, workers.start, logger, generation, on_status=log_agent_status
+        )
         try:
+            await generation.open(partial(sidecar_response, proxy.feed, proxy.supervisor))
             await proxy.run(
                 stopping,
+                generation.run(lambda: True, took_over),
                 wait_for_network_loss(runtime.clock, address.host),
                 on_stop=partial(write_stdout, "==> Lictor Connect proxy shutdown"),
             )
         finally:
-            if admin is not None:
-                admin.close()
+            await generation.close()
     return 0
 
 
@@ -186,11 +205,15 @@ class Proxy:
         self._reporter = StatusReporter(
             agent,
             clock,
-            lambda: amend_report(_status(feed, supervisor)),
+            lambda: amend_report(_status(feed, supervisor)) if self.is_in_charge() else None,
             supervisor.report,
             partial(_serves_http, feed),
             partial(_http_upstreams, feed),
         )
+
+    def is_in_charge(self) -> bool:
+        """Whether the agent hears about the proxy from this process."""
+        return True
 
     async def run(
         self,
@@ -205,7 +228,8 @@ class Proxy:
         tasks = [asyncio.ensure_future(each) for each in (*own, self._gate.run(), *others)]
         registered: list[asyncio.Task[None]] = []
         if plan.registration is not None:
-            registered = [asyncio.ensure_future(stay_registered(agent, clock, plan.registration))]
+            keeping = stay_registered(agent, clock, plan.registration, self.is_in_charge)
+            registered = [asyncio.ensure_future(keeping)]
             tasks += registered
         ended = asyncio.ensure_future(stopping.wait())
         try:
@@ -229,6 +253,89 @@ class Proxy:
         for result in results:
             if isinstance(result, Exception):
                 raise result
+
+
+class StartWithSockets(Protocol):
+    """Starts a worker that can lend and borrow listening sockets."""
+
+    async def __call__(
+        self, talk: asyncio.Protocol, *, number: int, sockets: int
+    ) -> tuple[Process, asyncio.WriteTransport]:
+        """As :class:`Start`; the worker gets a copy of the descriptor ``sockets``."""
+
+
+class ReplaceableProxy(Proxy):
+    """A proxy that takes its listeners from a predecessor, and leaves them to a successor."""
+
+    def __init__(
+        self,
+        agent: Agent,
+        runtime: Runtime,
+        plan: Plan,
+        start: StartWithSockets,
+        logger: AccessLogger,
+        generation: Generation,
+        *,
+        siblings: Callable[[], Iterable[ProxySockets]] = tuple,
+        **options: Any,
+    ) -> None:
+        """``options`` are those of a :class:`Proxy`."""
+        super().__init__(agent, runtime, plan, partial(self._start, start), logger, **options)
+        self._generation = generation
+        self._id = plan.proxy if isinstance(plan.proxy, str) else ""
+        self.is_retired = False
+        self.sockets = ProxySockets(
+            runtime.clock,
+            self._id,
+            self.feed,
+            self.supervisor,
+            generation.successor,
+            retire=self.retire,
+            siblings=siblings,
+        )
+
+    @override
+    def is_in_charge(self) -> bool:
+        generation = self._generation
+        is_waiting = not generation.is_in_charge or generation.successor.waits_for(self._id)
+        return not (is_waiting or self.is_retired)
+
+    @override
+    async def run(
+        self,
+        stopping: asyncio.Event,
+        *others: Awaitable[None],
+        on_stop: Callable[[], None] = lambda: None,
+    ) -> None:
+        def stop() -> None:
+            self.withdraw()
+            on_stop()
+
+        self._generation.proxies[self._id] = self.sockets
+        with closing(self.sockets.workers):
+            await super().run(stopping, *others, on_stop=stop)
+
+    def withdraw(self) -> None:
+        """Take no further part in handovers between processes."""
+        if self._generation.proxies.get(self._id) is self.sockets:
+            del self._generation.proxies[self._id]
+
+    def retire(self) -> None:
+        """Stop accepting and reporting. :meth:`run` returns after the last connection."""
+        self.is_retired = True
+        self.withdraw()
+        self._gate.stop_claiming()
+        self.supervisor.retire(self._plan.linger_timeout)
+
+    async def report_stop(self) -> None:
+        """Tell the agent that the proxy has stopped."""
+        await self._reporter.report(stopped=True)
+
+    async def _start(
+        self, start: StartWithSockets, talk: asyncio.Protocol, *, number: int
+    ) -> tuple[Process, asyncio.WriteTransport]:
+        with self.sockets.workers.connect(number) as channel:
+            return await start(talk, number=number, sockets=channel.fileno())
 
 
 def _status(feed: ConfigWatcher, supervisor: Supervisor) -> ProxyReport | None:
@@ -304,15 +411,23 @@ def _publisher(supervisor: Supervisor, logger: AccessLogger) -> Callable[[Snapsh
 # -- registration ---------------------------------------------------------------------------------
 
 
-async def stay_registered(agent: Agent, clock: Clock, registration: Registration) -> None:
+async def stay_registered(
+    agent: Agent,
+    clock: Clock,
+    registration: Registration,
+    is_in_charge: Callable[[], bool] = lambda: True,
+) -> None:
     """Register the proxy and heartbeat its TTL check until cancelled, then deregister it.
 
     It registers again whenever the agent has lost the registration. It also does so with each new
-    token, because the agent updates the catalog with the token of the registration.
+    token, because the agent updates the catalog with the token of the registration. Unless
+    ``is_in_charge()``, it leaves the registration to the proxy's other process.
     """
     registered_with: str | None = None
     try:
         while True:
+            while not is_in_charge():
+                await clock.sleep(POLL_INTERVAL)
             token = credential_of(agent).token
             try:
                 if not await _heartbeat(agent, registration) or token != registered_with:
@@ -325,7 +440,8 @@ async def stay_registered(agent: Agent, clock: Clock, registration: Registration
             while clock.now() < due and credential_of(agent).token == token:
                 await clock.sleep(POLL_INTERVAL)
     finally:
-        await _deregister(agent, registration)
+        if is_in_charge():
+            await _deregister(agent, registration)
 
 
 async def _heartbeat(agent: Agent, registration: Registration) -> bool:

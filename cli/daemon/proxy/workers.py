@@ -60,21 +60,23 @@ class Workers:
         gc.freeze()  # a collection would write to every object, and so copy every shared page
 
     async def start(
-        self, talk: asyncio.Protocol, *, number: int
+        self, talk: asyncio.Protocol, *, number: int, sockets: int | None = None
     ) -> tuple[Process, asyncio.WriteTransport]:
-        """Start a worker that keeps only a socket pair's end and the shared memory open."""
-        child, ours = self.fork(number, lambda link: self._serve(link, number))
+        """Start a worker that keeps only a socket pair's end, ``sockets`` and the shared memory."""
+        child, ours = self.fork(number, lambda link: self._serve(link, number, sockets), sockets)
         loop = asyncio.get_running_loop()
         transport, _ = await loop.create_unix_connection(lambda: talk, sock=ours)
         return child, transport
 
-    def fork(self, number: int, run: Callable[[int], None]) -> tuple[Child, socket.socket]:
+    def fork(
+        self, number: int, run: Callable[[int], None], keep: int | None = None
+    ) -> tuple[Child, socket.socket]:
         """Call ``run`` in a new process with one end of a socket pair; return the other end."""
         ours, theirs = socket.socketpair()
         mask = signal.pthread_sigmask(signal.SIG_BLOCK, HANDLED)
         try:
             if not (pid := os.fork()):
-                self._become_worker(theirs.fileno(), run)
+                self._become_worker(theirs.fileno(), run, keep)
         except OSError:
             ours.close()
             raise
@@ -85,9 +87,10 @@ class Workers:
         self._children.add(child)
         return child, ours
 
-    def _serve(self, link: int, number: int) -> None:
+    def _serve(self, link: int, number: int, sockets: int | None) -> None:
         memory = self._memory
-        serve(link, None if memory is None else map_shared_memory(memory, number, self._size))
+        shared = None if memory is None else map_shared_memory(memory, number, self._size)
+        serve(link, shared, sockets)
 
     def _reap(self) -> None:
         for child in tuple(self._children):
@@ -99,7 +102,7 @@ class Workers:
                 child.code = os.waitstatus_to_exitcode(status)
                 child.ended.set()
 
-    def _become_worker(self, link: int, run: Callable[[int], None]) -> NoReturn:
+    def _become_worker(self, link: int, run: Callable[[int], None], keep: int | None) -> NoReturn:
         """Run in the child. It never returns to the parent's code, nor frees its objects.
 
         Such an object could close a descriptor whose number the worker has reused.
@@ -108,7 +111,7 @@ class Workers:
         try:
             gc.freeze()
             _reset_signals(self._grace)
-            _close_all_but({link} if self._memory is None else {link, self._memory})
+            _close_all_but({fd for fd in (link, self._memory, keep) if fd is not None})
             run(link)
             code = 0
         except BaseException:  # noqa: BLE001 - the parent replaces the worker

@@ -35,17 +35,17 @@ SO_ORIGINAL_DST: Final = 80
 
 
 class _UnixListener(socket.socket):
-    """Removes its file when it is closed, unless another process has replaced it."""
+    """Removes its file when it is closed, unless another process still listens there."""
 
-    file: tuple[Path, int] | None = None
+    file: Path | None = None
 
     @override
     def close(self) -> None:
         file, self.file = self.file, None
-        with suppress(OSError):  # a file that stays is removed by the next listener
-            if file is not None and file[0].lstat().st_ino == file[1]:
-                file[0].unlink()
         super().close()
+        with suppress(OSError):  # a file that stays is removed by the next listener
+            if file is not None:
+                _remove_stale(file)
 
 
 @cache
@@ -67,6 +67,15 @@ def listen(address: Address, *, shared: bool) -> socket.socket:
         _tune(one, address.host)  # accepted sockets inherit the options
         one.listen(BACKLOG)
     return one
+
+
+def adopt(borrowed: socket.socket, address: Address) -> socket.socket:
+    """Make another process's listener at ``address`` our own."""
+    if address.path:
+        borrowed = _UnixListener(fileno=borrowed.detach())
+        borrowed.file = Path(address.path)
+    borrowed.settimeout(0.0)
+    return borrowed
 
 
 @contextmanager
@@ -121,7 +130,7 @@ def _listen_unix(address: Address) -> socket.socket:
     with _closed_on_error(one):
         _remove_stale(path)
         one.bind(address.path)
-        one.file = (path, path.lstat().st_ino)
+        one.file = path
         if address.mode:
             path.chmod(int(address.mode, 8))  # nobody can connect before it listens
         one.listen(BACKLOG)
@@ -132,10 +141,10 @@ def _remove_stale(path: Path) -> None:
     """Remove ``path`` only if it is a socket at which nothing listens."""
     with suppress(FileNotFoundError):
         if stat.S_ISSOCK(path.lstat().st_mode):
-            try:
-                connect(str(path))[0].close()
-            except ConnectionRefusedError:
-                path.unlink()
+            # a listener refuses the wrong type with another error, and sees no connection
+            with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as probe:
+                if probe.connect_ex(str(path)) == errno.ECONNREFUSED:
+                    path.unlink()
 
 
 @contextmanager

@@ -63,6 +63,8 @@ class ListenerGate:
         """Empty for a granted address; ``None`` before the first claim."""
         self._failing_since: dict[str, float] = {}
         self._changed = asyncio.Event()
+        self._claiming = asyncio.Event()
+        self._claiming.set()
 
     def publish(self, snapshot: Snapshot) -> None:
         """Take a new snapshot."""
@@ -78,10 +80,15 @@ class ListenerGate:
         self._snapshot, self._listeners = snapshot, listeners
         self._forward()
 
+    def stop_claiming(self) -> None:
+        """Leave the addresses to another process of this proxy. Snapshots still pass."""
+        self._claiming.clear()
+
     async def run(self) -> None:
         """Claim the addresses until cancelled."""
         await self._changed.wait()
         while True:
+            await self._claiming.wait()
             self._changed.clear()
             claimed = self._with_state()
             before, self._refusals = self._refusals, await self._claim(claimed)

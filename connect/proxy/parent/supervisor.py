@@ -100,7 +100,7 @@ class Supervisor:
     ) -> None:
         self._start = start
         self._clock = clock
-        self._size = size
+        self.size = size
         self._log_access = log_access
         self._aggregator = Aggregator()
         self._lines: dict[int, asyncio.WriteTransport] = {}
@@ -152,9 +152,9 @@ class Supervisor:
     @property
     def ready(self) -> bool:
         """Whether every worker serves every listener."""
-        if self._leaving or self._inbound_drained is not None or len(self._configured) < self._size:
+        if self._leaving or self._inbound_drained is not None or len(self._configured) < self.size:
             return False
-        return not any(configured.failing for configured in self._configured.values())
+        return not any(each.failing or each.is_opening for each in self._configured.values())
 
     async def report(self) -> Report:
         """The summed metrics; a worker that does not respond contributes its last report."""
@@ -171,7 +171,7 @@ class Supervisor:
     async def run(self) -> None:
         """Run the workers until :meth:`drain` was called and they have exited."""
         async with asyncio.TaskGroup() as group:
-            for number in range(self._size):
+            for number in range(self.size):
                 group.create_task(self._keep(number))
 
     async def drain_inbound(self) -> None:
@@ -193,6 +193,13 @@ class Supervisor:
         self._leaving = True
         for number in tuple(self._lines):
             self._send(number, ipc.frame(ipc.Drain(timeout)))
+
+    def retire(self, timeout: float) -> None:
+        """Make every worker stop accepting, and exit once it is idle or after ``timeout``."""
+        self._leaving = True
+        self._inbound_drained = self._inbound_drained or {}
+        for number in tuple(self._lines):
+            self._send(number, ipc.frame(ipc.Retire(timeout)))
 
     def _on_inbound_drained(self, number: int) -> None:
         if self._inbound_drained and number in self._inbound_drained:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from enum import IntEnum
 from functools import partial
+from itertools import chain
 
 from lictor.connect.proxy.tcp.worker_state import Connection, WorkerState
 
@@ -52,6 +53,15 @@ class Drainer:
         self._advance()
         seconds = self._state.bounds.drain_timeout if timeout is None else timeout
         self._io.at(self._io.now + seconds, self._cut_off)
+
+    def retire(self, timeout: float) -> None:
+        """Close all listeners at once, since another proxy serves the upstreams.
+
+        Connections get ``timeout`` seconds, which a later :meth:`drain` can shorten.
+        """
+        if self.phase is not Phase.OUTBOUND:
+            self._enter(Phase.OUTBOUND, chain(self._state.inbound, self._state.outbound))
+            self._io.at(self._io.now + timeout, self._cut_off)
 
     def _on_closed(self, resume_accepting: Callable[[], None]) -> None:
         resume_accepting()

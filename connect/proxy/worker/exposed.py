@@ -18,6 +18,9 @@ from .plaintext import Plaintext, Refusal
 
 LOOPBACK: Final = "127.0.0.1"
 
+EXPOSED_PORT: Final = "exposed port"
+"""How the names of these listeners begin."""
+
 
 class ExposedPaths:
     """The exposed paths of one worker.
@@ -46,7 +49,7 @@ class ExposedPaths:
                 self._applications[target] = Application(self._state, target)
             self._applications[target].refresh()
         return {
-            f"exposed port {port}": (snapshot.exposed_address(port), partial(self._accept, port))
+            f"{EXPOSED_PORT} {port}": (snapshot.exposed_address(port), partial(self._accept, port))
             for port in self._paths
         }
 

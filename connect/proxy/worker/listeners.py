@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+import errno
 from collections.abc import Callable, Container, Mapping
 from contextlib import nullcontext
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Final, Protocol, TypeAlias
 
 from msgspec.structs import replace
 
 from lictor.connect.proxy.io.interfaces import READ, Listening, Socket
+from lictor.connect.proxy.io.packets import close_all
 from lictor.connect.proxy.io.shared_memory import Row
 from lictor.connect.proxy.io.sockets import BACKLOG
 from lictor.connect.proxy.tcp.worker_state import WorkerState
@@ -18,6 +20,7 @@ from lictor.connect.proxy.tls.contexts import error_text
 from lictor.connect.proxycfg.snapshot import Address
 
 from .faults import Faults
+from .socket_link import SocketLink
 
 PUBLIC: Final = "public"
 ACCEPT_BATCH: Final = 64
@@ -53,7 +56,9 @@ class _Listener:
     name: str
     address: Address
     welcome: Callable[[Socket], Accepted]
-    listening: Listening | None = None
+    sockets: list[Listening] = field(default_factory=list)
+    """More than one if they come from a proxy that had more workers."""
+    is_borrowing: bool = False
     listeners: Row | None = None
     """Each worker's port for this listener, if there are several workers; 0 if unbound."""
     watched: bool = False
@@ -66,7 +71,8 @@ class Listeners:
     """The listeners of one worker.
 
     ``undecided`` returns how many connections of an upstream listener have no endpoint yet.
-    ``occupied`` is called when a retried bind succeeds.
+    ``occupied`` is called when a listener's state changes outside :meth:`hold`. An address that is
+    in use is asked for over the channel ``sockets``.
     """
 
     def __init__(
@@ -75,6 +81,7 @@ class Listeners:
         faults: Faults,
         undecided: Callable[[str], int],
         occupied: Callable[[], None],
+        sockets: int | None = None,
     ) -> None:
         self._state = state
         self._io = state.io
@@ -82,6 +89,7 @@ class Listeners:
         self._of_upstream = undecided
         self._occupied = occupied
         self._by_name: dict[str, _Listener] = {}
+        self._link = None if sockets is None else SocketLink(state.io, sockets, self._sockets_of)
         self.peak = 0
         """The peak number of connections; reset when memory is released."""
         state.on_capacity_freed = self._on_capacity_freed
@@ -90,10 +98,15 @@ class Listeners:
     def listening(self) -> dict[str, Address]:
         """The bound addresses, by name."""
         return {
-            listener.name: replace(listener.address, port=self._io.bound(listener.listening).port)
+            listener.name: replace(listener.address, port=self._io.bound(listener.sockets[0]).port)
             for listener in self._by_name.values()
-            if listener.listening is not None
+            if listener.sockets
         }
+
+    @property
+    def is_borrowing(self) -> bool:
+        """Whether it is still unknown if some listener can be opened."""
+        return any(one.is_borrowing and not one.failing for one in self._by_name.values())
 
     @property
     def failing(self) -> dict[str, str]:
@@ -120,7 +133,8 @@ class Listeners:
         for listener in self._by_name.values():
             if listener.name in names:
                 self._resume(listener)
-                self._accept(listener, READ, BACKLOG)
+                for each in listener.sockets:
+                    self._accept(listener, each, READ, BACKLOG)
 
     def _bind(self, listener: _Listener) -> None:
         if self._by_name.get(listener.name) is not listener:
@@ -128,14 +142,39 @@ class Listeners:
         try:
             self._listen(listener)
         except OSError as error:
-            # another worker may still hold it from the previous snapshot
-            soon = self._state.shared is not None and not listener.failing
-            listener.failing = f"listen {listener.address}: {error_text(error)}"
-            when = self._io.now + (ACCEPT_PAUSE if soon else BIND_RETRY_INTERVAL)
-            self._io.at(when, partial(self._retry_bind, listener))
+            why = f"listen {listener.address}: {error_text(error)}"
+            if error.errno == errno.EADDRINUSE and self._link and self._link.is_open:
+                listener.is_borrowing = True
+                then = partial(self._on_borrowed, listener, why)
+                self._link.borrow(listener.name, listener.address, then)
+            else:
+                self._fail(listener, why)
             return
         listener.failing = ""
         self._open(listener)
+
+    def _fail(self, listener: _Listener, why: str) -> None:
+        # another worker may still hold it from the previous snapshot, or have just opened it
+        has_others = self._state.shared is not None or self._link is not None
+        pause = ACCEPT_PAUSE if has_others and not listener.failing else BIND_RETRY_INTERVAL
+        listener.failing = why
+        self._io.at(self._io.now + pause, partial(self._retry_bind, listener))
+
+    def _on_borrowed(self, listener: _Listener, why: str, sockets: list[Listening]) -> None:
+        listener.is_borrowing = False
+        if self._by_name.get(listener.name) is not listener:
+            close_all(sockets)
+            return
+        if sockets:  # not noted in shared memory, so that each other worker borrows its share too
+            listener.sockets, listener.failing = sockets, ""
+            self._open(listener)
+        else:
+            self._fail(listener, why)
+        self._occupied()
+
+    def _sockets_of(self, name: str, address: str) -> list[Listening]:
+        listener = self._by_name.get(name)
+        return listener.sockets if listener and str(listener.address) == address else []
 
     def _listen(self, listener: _Listener) -> None:
         """Bind together with this proxy's other workers, and with no other process.
@@ -147,7 +186,7 @@ class Listeners:
         together = self._state.shared
         if together is None or listener.address.path:
             if together is None or not together.own:  # a Unix socket has no SO_REUSEPORT
-                listener.listening = self._io.listen(listener.address, shared=False)
+                listener.sockets = [self._io.listen(listener.address, shared=False)]
             return
         row = together.row(f"listeners {listener.name} {listener.address}")
         with together.turn():
@@ -156,46 +195,50 @@ class Listeners:
                 address = replace(address, port=max(row.others))
             elif row is not None:
                 self._io.check_free(address)
-            listener.listening = self._io.listen(address, shared=True)
+            listener.sockets = [self._io.listen(address, shared=True)]
             if row is not None:
-                row.add(self._io.bound(listener.listening).port)
+                row.add(self._io.bound(listener.sockets[0]).port)
                 listener.listeners = row
 
     def _retry_bind(self, listener: _Listener) -> None:
         self._bind(listener)
-        if listener.listening is not None:
+        if listener.sockets:
             self._occupied()
 
     def _leave(self, listener: _Listener) -> None:
         self._shut(listener)
-        if listener.listening is None:
+        if not listener.sockets:
             return
         together = self._state.shared
         with nullcontext() if together is None else together.turn():
-            listener.listening.close()
-            listener.listening = None
+            close_all(listener.sockets)
+            listener.sockets = []
             if listener.listeners is not None:
                 listener.listeners.add(-listener.listeners.own)
 
     def _open(self, listener: _Listener) -> None:
-        if listener.listening is not None and not listener.watched and not listener.paused:
+        if listener.sockets and not listener.watched and not listener.paused:
             listener.watched = True
-            self._io.watch(listener.listening, partial(self._accept, listener), READ)
+            for each in listener.sockets:
+                self._io.watch(each, partial(self._accept, listener, each), READ)
 
     def _shut(self, listener: _Listener) -> None:
-        if listener.listening is not None and listener.watched:
+        if listener.watched:
             listener.watched = False
-            self._io.forget(listener.listening)
+            for each in listener.sockets:
+                self._io.forget(each)
 
-    def _accept(self, listener: _Listener, _: int, limit: int = ACCEPT_BATCH) -> None:
+    def _accept(
+        self, listener: _Listener, listening: Listening, _: int, limit: int = ACCEPT_BATCH
+    ) -> None:
         for _attempt in range(limit):
-            if listener.listening is None or not listener.watched:
+            if not listener.watched:
                 return
             if not self._has_capacity(listener, ALL) and not self._free_slot(listener):
                 self._pause(listener)
                 return
             try:
-                accepted = self._io.accept(listener.listening)
+                accepted = self._io.accept(listening)
             except OSError:  # too many files are open
                 self._close_parked()
                 self._pause(listener)

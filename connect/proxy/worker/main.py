@@ -54,9 +54,16 @@ class Worker:
     """Hands accepted connections to :class:`Inbound` and :class:`Outbound`.
 
     ``parent`` is the IPC socket. With ``together``, several workers share the listeners and limits.
+    ``sockets`` is the descriptor of the channel for listening sockets, if it has one.
     """
 
-    def __init__(self, io: WorkerIO, parent: Socket, together: SharedMemory | None = None) -> None:
+    def __init__(
+        self,
+        io: WorkerIO,
+        parent: Socket,
+        together: SharedMemory | None = None,
+        sockets: int | None = None,
+    ) -> None:
         self._io = io
         self._parent = ParentLink(io, parent, self.on_message, self.drain)
         self._send_message = self._parent.send_message
@@ -76,7 +83,7 @@ class Worker:
         self.state.key_misses = KeyMisses(lambda name: self._send_message(ipc.KeyMiss(name)))
         self._faults = Faults(self.state, self._send_message)
         self._listeners = Listeners(
-            self.state, self._faults, self._undecided, self._report_listeners_now
+            self.state, self._faults, self._undecided, self._report_listeners_now, sockets
         )
         self._drainer = Drainer(self.state, self._faults, self._on_drain_phase)
         io.caught = self._faults.contain
@@ -106,6 +113,8 @@ class Worker:
             self._record_result(message)
         elif isinstance(message, ipc.DrainInbound):
             self._drainer.drain_inbound()
+        elif isinstance(message, ipc.Retire):
+            self._drainer.retire(message.timeout)
         else:
             self.drain(message.timeout)
 
@@ -231,7 +240,10 @@ class Worker:
         failing = {"leaf": self._leaf_failing} if self._leaf_failing else {}
         failing |= self._unfollowed | self._listeners.failing
         listening, bind_errors = self._listeners.listening, self._listeners.bind_errors
-        self._send_message(ipc.Configured(snapshot.version, listening, failing, bind_errors))
+        is_opening = self._listeners.is_borrowing or "" in snapshot.withheld.values()
+        self._send_message(
+            ipc.Configured(snapshot.version, listening, failing, bind_errors, is_opening)
+        )
 
     def _report_listeners_now(self) -> None:
         if self.state.snapshot is not None:
@@ -355,11 +367,11 @@ def _name(upstream: Upstream) -> str:
     return "/".join(part for part in parts if part)
 
 
-def serve(fd: int, shared: SharedMemory | None) -> None:
+def serve(fd: int, shared: SharedMemory | None, sockets: int | None = None) -> None:
     """Serve traffic until drained; ``fd`` is the socket to the parent."""
     new_process_group()
     system = EpollIO()
-    worker = Worker(system, system.inherited(fd), shared)
+    worker = Worker(system, system.inherited(fd), shared, sockets)
     gc.freeze()  # startup objects live forever, so the collector can skip them
     while not worker.done:
         system.turn()

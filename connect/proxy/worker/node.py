@@ -1,7 +1,8 @@
 """A worker process of the node proxy: one :class:`Worker` for each service.
 
-The parent adds a service by sending one byte with descriptors: the service's own IPC socket, and
-its shared memory if there are several workers. From then on it is a worker like a sidecar's.
+The parent adds a service by sending one byte with descriptors: the service's own IPC socket, its
+channel for listening sockets, and its shared memory if there are several workers. From then on it
+is a worker like a sidecar's.
 """
 
 from __future__ import annotations
@@ -47,7 +48,7 @@ class NodeWorker:
                 self._remove(loop)
 
     def _receive(self) -> None:
-        message, fds, flags, _ = socket.recv_fds(self._control, 1, 2)
+        message, fds, flags, _ = socket.recv_fds(self._control, 1, 3)
         if not message:
             self._is_open = False
             self._scheduler.forget_control()
@@ -61,8 +62,8 @@ class NodeWorker:
     def _add(self, fds: list[int]) -> None:
         """Start a service; remove from ``fds`` what it now owns."""
         loop = NestedIO()
-        shared = map_shared_memory(fds[1], self._number, self._size) if fds[1:] else None
-        worker = Worker(loop, loop.inherited(fds.pop(0)), shared)
+        shared = map_shared_memory(fds[2], self._number, self._size) if fds[2:] else None
+        worker = Worker(loop, loop.inherited(fds.pop(0)), shared, fds.pop(0))
         self._scheduler.add(loop, lambda: worker.state.connection_count)
         self._services[loop] = (worker, fds.copy())
         fds.clear()

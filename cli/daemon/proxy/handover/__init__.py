@@ -1,0 +1,1 @@
+"""Replaces a running proxy by passing its listening sockets to a successor."""
