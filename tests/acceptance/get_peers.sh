@@ -4,7 +4,7 @@
 #   Consul 1.8.7 (MPL-2.0)               from Debian 11 or Ubuntu 22.04; CONSUL_ORACLE names another binary
 #   DNS resolvers, dig, HAProxy, Serf    from this system's release
 #   Prometheus, promtool                 likewise
-#   nginx, gunicorn, Redis               likewise
+#   nginx, Redis                         likewise
 #   Terraform, Docker Compose            from conda-forge, if micromamba is installed
 #
 # With the argument `kubernetes` it fetches only kube-apiserver, kubectl and etcd, from conda-forge.
@@ -34,7 +34,7 @@ private_apt() {
 fetch_packages() {
   local -A packages=([haproxy]=haproxy [dnsmasq]=dnsmasq-base [unbound]=unbound [named]=bind9
     [dig]=bind9-dnsutils [serf]=serf [promtool]=prometheus [nginx]=nginx
-    [redis-server]=redis-server [gunicorn]=gunicorn)
+    [redis-server]=redis-server)
   local name absent=()
   for name in "${!packages[@]}"; do has "$name" || absent+=("${packages[$name]}"); done
   ((${#absent[@]})) || return 0
