@@ -62,7 +62,14 @@ def _run(agent: HTTPClient, args: tuple[str, ...], **values: Any) -> None:
         raise Failure("Error: -login-method excludes a token, in a flag or in the environment")
     options = (launch.agent_address(agent), plan)
     shown = ["lictor", "run", f"-name={plan.name}"]  # not -token, which the program could read
-    launch.exec_module("lictor.cli.daemon.run.main", options, shown, without=SECRET_VARIABLES)
+    # process 1 would lose a signal that arrives before the new process has its handlers
+    mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM, signal.SIGINT, signal.SIGHUP})
+    try:
+        launch.exec_module("lictor.cli.daemon.run.main", options, shown, without=SECRET_VARIABLES)
+    except UnicodeEncodeError as error:
+        raise Failure("Error: the values of flags must be valid UTF-8") from error
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
 
 
 def plan_of(args: tuple[str, ...], values: Mapping[str, Any]) -> RunPlan:

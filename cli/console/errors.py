@@ -9,17 +9,17 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-import click
 from typing_extensions import override
 
 from lictor.client.errors import AgentError, BadConnectionSettings
 
 
-class Failure(click.ClickException):
+class Failure(Exception):
     """A command failed. The user sees ``message`` as one line, then the ``details`` lines."""
 
     def __init__(self, message: str, *details: str, code: int = 1) -> None:
         super().__init__(message)
+        self.message = message
         self.details = details
         self.code = code
 

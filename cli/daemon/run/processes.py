@@ -73,6 +73,8 @@ class Child:
             await asyncio.to_thread(self._process.stop, number=rest)
         except Failure as failure:
             log.warning("processes are left", error=str(failure))
+        else:
+            await asyncio.to_thread(self._process.wait)  # ends its supervision
         await asyncio.wait([self.exited])
 
 

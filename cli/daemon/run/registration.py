@@ -21,7 +21,7 @@ from .agent import AgentLink
 from .cleanup import cleaned_up_if_killed
 from .definition import Definition, upstreams_of
 from .options import RunFailed, RunPlan
-from .sockets import Reservations, address_towards, is_listening
+from .sockets import Reservations, address_towards
 from .waiting import Deadline
 
 TTL: Final = 15.0
@@ -73,7 +73,7 @@ async def registered(
         ports = held.enter_context(closing(Reservations()))
         _reserve(ports, plan, definition)
         if plan.data_plane == "node-proxy":
-            await _wait_for_shared_ports(agent, clock, definition)
+            await _wait_for_shared_ports(agent, clock, ports, definition)
         held.enter_context(
             cleaned_up_if_killed(agent.address, body["ID"], has_login=bool(plan.login))
         )
@@ -115,16 +115,18 @@ def _reserve(ports: Reservations, plan: RunPlan, definition: Definition) -> None
             raise RunFailed(f"{address}, the address of {user}, is already in use")
 
 
-async def _wait_for_shared_ports(agent: AgentLink, clock: Clock, definition: Definition) -> None:
+async def _wait_for_shared_ports(
+    agent: AgentLink, clock: Clock, ports: Reservations, definition: Definition
+) -> None:
     """Wait until each listener is free, or is the same upstream of another of our instances."""
+    busy = {*filter(None, [definition.public]), *definition.upstreams}
 
     async def taken() -> str:
-        addresses = [*filter(None, [definition.public]), *definition.upstreams]
-        busy = {each for each in addresses if is_listening(each)}
+        busy.difference_update([each for each in busy if ports.take(each)])
         for other in (await agent.get("/v1/agent/services")).values():
             if _shares_listeners(other, definition.name):
                 same = upstreams_of(other["Proxy"]).items() & definition.upstreams.items()
-                busy -= {address for address, _ in same}
+                busy.difference_update(address for address, _ in same)
         return "; ".join(sorted(f"{each}, which is already in use" for each in busy))
 
     await Deadline(clock, RELEASE_TIMEOUT).wait(taken)

@@ -135,6 +135,7 @@ def test_it_waits_for_the_agent_follows_the_check_and_registers_again(runs, node
     run.until("its failure", lambda: not healthy(node, "web", "connect"))
 
 
+@pytest.mark.needs_iproute2
 @pytest.mark.needs_root
 def test_copies_in_containers_have_their_own_ids_and_addresses(tmp_path):
     arguments = [MESH, "-client=0.0.0.0"]

@@ -81,3 +81,31 @@ def test_a_denied_job_waits_for_its_intention(runs):
     run.until("the reason", lambda: "deny run-denied => bank-api" in run.log)
     runs.allow("run-denied", "bank-api")
     assert (run.wait(), run.output) == (0, "200\n")
+
+
+def test_a_replaced_token_is_followed_and_a_revoked_one_ends_the_traffic(
+    runs, process_site, tmp_path
+):
+    site, file = process_site, tmp_path / "token"
+    api = site.api(runs.AGENT, "management")
+
+    def install():
+        grants = {"ServiceIdentities": [{"ServiceName": "run-rotated"}]}
+        token = site.run(api.put("/v1/acl/token", grants))
+        file.write_text(token["SecretID"])
+        return f"/v1/acl/token/{token['AccessorID']}"
+
+    def is_healthy():
+        return runs.get("/v1/health/connect/run-rotated?passing")
+
+    first = install()
+    flags = [f"-token-file={file}", f"-sidecar-port={free_port()}", "-drain-delay=0s"]
+    run = runs.start("-name=run-rotated", "-mesh", *flags, *server())
+    run.until("its health", is_healthy)
+    assert site.run(api.request("DELETE", first)).status == 200
+    run.until("the end of its traffic", lambda: not is_healthy())
+    install()
+    run.until("its recovery", is_healthy)
+    run.process.terminate()
+    assert run.wait() == 7
+    wait_for("its removal", lambda: not runs.in_catalog("run-rotated"))

@@ -1,0 +1,81 @@
+"""The command line of ``lictor run``, and the registration that it leads to."""
+
+import pytest
+
+from lictor.cli.daemon.proxy import launch
+from lictor.cli.daemon.run.definition import Definition
+from lictor.connect.proxycfg.registrations import OWN_PROXY
+
+pytestmark = pytest.mark.needs_linux
+
+DEFINITION = """
+service {
+  id = "blue"  name = "web"  port = 80  tags = ["a"]  meta { team = "shop" }
+  check { id = "disk"  name = "disk"  ttl = "1m" }
+  connect { sidecar_service { proxy {
+    upstreams = [{ destination_name = "db", local_bind_port = 5432 }]
+  } } }
+}
+"""
+
+
+@pytest.fixture(autouse=True)
+def plans(monkeypatch):
+    ran = []
+    monkeypatch.setattr(launch, "exec_module", lambda _, given, *__, **___: ran.append(given[1]))
+    return ran
+
+
+def defined(plan, suffix="1"):
+    return Definition(plan.service, plan.data_plane, suffix=suffix, address="")
+
+
+def test_flags_add_to_a_definition_and_copies_share_no_id(lictor, plans, tmp_path):
+    (file := tmp_path / "web.hcl").write_text(DEFINITION)
+    lictor("run", f"-definition={file}", "-port=81", "-tag=b", "-meta=v=2", "-upstream=mq:5672")
+    first, second = (defined(plans[0], suffix) for suffix in "12")
+    body = first.body()
+    assert (body["ID"], body["Port"], body["Tags"]) == ("blue-1", 81, ["a", "b"])
+    assert first.sidecar["Meta"] == {"team": "shop", "v": "2", OWN_PROXY: "builtin"}
+    assert {at.port: name for at, name in first.upstreams.items()} == {5432: "db", 5672: "mq"}
+    assert len({it["CheckID"] for each in (first, second) for it in each.body()["Checks"]}) == 4
+
+
+def test_an_empty_sidecar_in_a_definition_joins_the_mesh(lictor, plans, tmp_path):
+    (file := tmp_path / "a.hcl").write_text('service { name="a" connect { sidecar_service {} } }')
+    lictor("run", f"-definition={file}", "-port=80")
+    assert plans[0].data_plane == "builtin"
+
+
+def test_outside_the_mesh_there_is_no_sidecar_and_a_job_is_not_registered(lictor, plans):
+    lictor("run", "-name=web", "-port=80")
+    lictor("run", "-name=job", "--", "true", "-h", "\udcff")
+    assert "Connect" not in defined(plans[0]).body()
+    assert defined(plans[1]).body() is None
+    assert plans[1].command == (b"true", b"-h", b"\xff")
+
+
+@pytest.mark.parametrize(
+    ("line", "code", "named"),
+    [
+        ("-name= -port=1", 1, "-name"),
+        ("-mesh", 1, "-port"),
+        ("-- no-such-program", 127, "no-such-program"),
+        ("-- /dev/null", 126, "/dev/null"),
+        ("-port=65536", 1, "65536"),
+        ("-upstream=db:65536", 1, "65536"),
+        ("-port=1 -upstream=db:1", 1, "db"),
+        ("-port=1 -check=health", 1, "-check"),
+        ("-check=/health -- true", 1, "-port"),
+        ("-port=1 -envoy -node-proxy", 1, "-node-proxy"),
+        ("-port=1 -node-proxy -credential-grace=1s", 1, "-credential-grace"),
+        ("-port=1 -mesh -grpc-addr=:1", 1, "-grpc-addr"),
+        ("-port=1 -stop-signal=NICELY", 1, "-stop-signal"),
+        ("-port=1 -stop-timeout=-1s", 1, "-stop-timeout"),
+        ("-port=1 -check-interval=0s", 1, "-check-interval"),
+    ],
+)
+def test_a_bad_command_line_starts_nothing(lictor, plans, line, code, named):
+    outcome = lictor("run", "-name=web", *line.split())
+    assert (outcome.code, outcome.stdout, plans) == (code, "", [])
+    assert named in outcome.stderr
