@@ -33,7 +33,7 @@ test: $(STAMP)  ## Check format, lint, types and imports, and run the quick test
 test-long: $(STAMP)  ## Run all other tests: Consul, Envoy, the browser, long simulations (GROUP=core, consul, envoy or browser for a part)
 	@tests/gate.sh $(BIN) test-long $(GROUP)
 
-compose-test: $(STAMP)  ## Test both compose files with container kills, address changes and the profile dc2 (needs Docker or root)
+compose-test: $(STAMP)  ## Test the compose files with container kills, address changes and the profile dc2 (needs Docker or root)
 	@PYTHONPATH=tests $(BIN)/python -m containers $(ARGS)
 
 lint: $(STAMP)  ## Check format, lint, types and imports only

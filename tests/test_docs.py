@@ -4,7 +4,7 @@ In a console block, a line that starts with ``$`` is a command. The other lines 
 which ``...`` matches anything. An ``hcl`` block that begins with ``# NAME.hcl`` is saved as that
 file. Blocks run in order against one shared agent; the ACL page has its own. Commands that cannot
 run here (``make``, ``docker compose``, daemons) are only checked for valid targets and flags.
-A shell variable lasts to the end of its page.
+A shell variable, or a ``lictor run`` that ends with ``&``, lasts to the end of its page.
 """
 
 from __future__ import annotations
@@ -21,7 +21,8 @@ import tomllib
 import urllib.request
 from collections.abc import Iterator
 from contextlib import suppress
-from functools import cache
+from dataclasses import replace
+from functools import cache, partial
 from itertools import takewhile
 from pathlib import Path
 
@@ -32,7 +33,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from support import programs
 from support.markdown import FENCE, ROOT, Command, blocks, commands, matches, steps
 from support.polling import attempts
-from support.processes import MESH, Agent, lictor_command, new_agent
+from support.processes import MESH, Agent, free_port, lictor_command, new_agent
 from support.shell_path import path_with_programs
 
 from lictor import __version__
@@ -60,7 +61,9 @@ SHIPPED_FOLDERS = (
 MANUAL_ADDRESS = re.compile(r"(?<![\w/])docs/([\w/.-]*\w)(?:#([\w-]+))?")
 
 PROXIES = ("proxy", "node-proxy")
-TIMEOUT = 10.0
+LISTENING_PORTS = {"README.md": ("8080", "9191")}
+"""The ports that a page's commands open."""
+TIMEOUT = 40.0
 """Seconds to wait for the documented output: the catalog is updated after the agent."""
 
 
@@ -123,6 +126,13 @@ def with_ports(text: str, agent: Agent) -> str:
     return text.replace("8500", str(agent.ports.http)).replace("8600", str(agent.ports.dns))
 
 
+def on_free_ports(command: Command, agent: Agent, ports: dict[str, str]) -> Command:
+    """``command`` with the agent's ports, and with the replacements in ``ports``."""
+    text = re.sub(r"\d+", lambda it: ports.get(it[0]) or with_ports(it[0], agent), command.text)
+    output = re.sub(r"\d+", lambda it: ports.get(it[0], it[0]), command.output)
+    return replace(command, text=text, output=output)
+
+
 def with_variables(command: str, directory: Path) -> str:
     """``command`` as a script that keeps its shell variables for the next one in ``directory``."""
     saved = shlex.quote(str(directory / ".variables"))
@@ -139,13 +149,21 @@ def test_console_blocks(page, request, path_with_lictor, tmp_path):
         "PYTHONSAFEPATH": "1",
         "CONSUL_HTTP_ADDR": agent.address,
     }
-    for command in steps(page, tmp_path, lambda text: with_ports(text, agent)):
-        if check_without_running(command, page):
+    ports = {port: str(free_port()) for port in LISTENING_PORTS.get(titled(page), ())}
+    for written in steps(page, tmp_path, lambda text: with_ports(text, agent)):
+        if check_without_running(written, page):
+            continue
+        command = on_free_ports(written, agent, ports)
+        if command.text.startswith("lictor run ") and command.text.endswith(" &"):
+            script = f"exec {command.text.removesuffix(' &')}"
+            process = subprocess.Popen(["bash", "-c", script], env=environment, cwd=tmp_path)
+            request.addfinalizer(partial(process.wait, 60))
+            request.addfinalizer(process.terminate)
             continue
         deadline = time.monotonic() + TIMEOUT  # noqa: TID251
         while True:
             done = subprocess.run(
-                ["bash", "-c", with_variables(with_ports(command.text, agent), tmp_path)],
+                ["bash", "-c", with_variables(command.text, tmp_path)],
                 env=environment,
                 cwd=tmp_path,
                 stdout=subprocess.PIPE,
@@ -406,7 +424,9 @@ def test_containers_run_commands_with_flags_they_have():
 
 @pytest.mark.acceptance
 @pytest.mark.needs_compose
-@pytest.mark.parametrize("file", ["docker-compose.yml", "docker-compose.secure.yml"])
+@pytest.mark.parametrize(
+    "file", ["docker-compose.yml", "docker-compose.secure.yml", "examples/compose/compose.yml"]
+)
 def test_the_compose_file_is_valid(file):
     command = [*programs.compose(), "--file", file, "--profile", "*", "config", "--quiet"]
     subprocess.run(command, cwd=ROOT, check=True, timeout=60)

@@ -11,6 +11,7 @@ import tempfile
 from pathlib import Path
 
 from containers import engine, image
+from containers.example import ExampleStory
 from containers.secured import SecuredStory
 from containers.shell import CommandFailed, Steps
 from containers.story import Story, StoryFailed, play
@@ -18,14 +19,14 @@ from containers.story import Story, StoryFailed, play
 FAILED = 1
 NO_ENGINE = 3
 
-STORIES = {"plain": Story, "secured": SecuredStory}
+STORIES = {"plain": Story, "secured": SecuredStory, "example": ExampleStory}
 
 
 def main() -> int:
     """Find or make an engine, and play."""
     parser = argparse.ArgumentParser(prog="containers", description=__doc__)
     parser.add_argument("--own", action="store_true", help="an engine of our own in any case")
-    parser.add_argument("--only", choices=STORIES, help="one of the two compose files")
+    parser.add_argument("--only", choices=STORIES, help="one of the compose files")
     parser.add_argument("--within", type=Path, help=argparse.SUPPRESS)
     arguments = parser.parse_args()
     steps = Steps()

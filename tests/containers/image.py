@@ -1,7 +1,7 @@
 """The image of docker-compose.yml, and how it is built where no image registry can be reached.
 
-Then Python's image is made of Debian's packages, and the libraries are brought along as wheels;
-apt and pip are asked the way they are set up here. Both are kept for the next time.
+Then the images of Python, nginx and Redis are made of Debian's packages, and the libraries are
+brought along as wheels. apt and pip use their settings on this machine. The results are cached.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ import shutil
 import sys
 import tempfile
 import tomllib
+import zlib
 from pathlib import Path
 
 from support.processes import REPOSITORY
@@ -24,11 +25,17 @@ RELEASE = "bookworm"
 PYTHON = "3.11"
 """Debian's release for the image made here, and the Python that it has."""
 
-PACKAGES = "python3,python3-venv,python3-pip,ca-certificates"
+PACKAGES = "python3,python3-venv,python3-pip,ca-certificates,nginx,redis-server"
 OWN = "lictor-compose-test/python"
 MAKE_SECONDS = 600.0
 
 WHEELS = "/wheels"
+
+STOCK = {
+    "nginx": 'STOPSIGNAL SIGQUIT\nCMD ["nginx", "-g", "daemon off;"]',
+    "redis": "USER redis\nWORKDIR /var/lib/redis",
+}
+"""The stock images of examples/compose, as instructions on top of the base system."""
 
 
 def from_anywhere(steps: Steps) -> dict[str, str]:
@@ -73,6 +80,19 @@ def brought_along(steps: Steps) -> dict[str, str]:
             stdin=f"FROM {OWN}:bare\nCOPY . {WHEELS}\n",
             seconds=MAKE_SECONDS,
         )
+        for name, instructions in STOCK.items():
+            tag, dockerfile = f"lictor-compose-test/{name}", f"FROM {OWN}:bare\n{instructions}\n"
+            run(
+                "docker",
+                "build",
+                "--quiet",
+                "--tag",
+                tag,
+                "-",
+                stdin=dockerfile,
+                seconds=MAKE_SECONDS,
+            )
+            os.environ[f"{name.upper()}_IMAGE"] = tag  # compose reads it
     return {"PYTHON_IMAGE": OWN, "PIP_NO_INDEX": "1", "PIP_FIND_LINKS": WHEELS}
 
 
@@ -81,7 +101,7 @@ def _cache() -> Path:
 
 
 def _system() -> Path:
-    return _cache() / f"{RELEASE}.tar"
+    return _cache() / f"{RELEASE}-{zlib.crc32(PACKAGES.encode()):08x}.tar"
 
 
 def _wheels() -> Path:

@@ -29,14 +29,17 @@ ASK_SECONDS = 30.0
 class Stack:
     """One project of compose with a network of its own.
 
-    ``directory`` gets a file that says which addresses the network has.
+    ``directory`` gets a file that says which addresses the network and ``addressed`` have.
     """
 
-    def __init__(self, compose: Sequence[str], directory: Path, file: str) -> None:
+    def __init__(
+        self, compose: Sequence[str], directory: Path, file: str, addressed: Sequence[str]
+    ) -> None:
+        self._addressed = addressed
         self._network = directory / "network.json"
         self._compose = [
             *compose,
-            *("--project-name", PROJECT, "--project-directory", str(REPOSITORY)),
+            *("--project-name", PROJECT, "--project-directory", str((REPOSITORY / file).parent)),
             *("--file", str(REPOSITORY / file), "--file", str(self._network)),
         ]
         self._containers: dict[str, str] = {}
@@ -48,9 +51,10 @@ class Stack:
         In the same net each gets the one that its neighbour, ``moved`` places on, had before.
         """
         network = {"ipam": {"config": [{"subnet": f"{net}.0/24"}]}}
+        agents = (*self._addressed[-moved:], *self._addressed[:-moved])
         services = {
             agent: {"networks": {"default": {"ipv4_address": f"{net}.{FIRST_HOST + position}"}}}
-            for position, agent in enumerate((*AGENTS[-moved:], *AGENTS[:-moved]))
+            for position, agent in enumerate(agents)
         }
         # compose reads YAML, of which JSON is a part
         self._network.write_text(
@@ -75,6 +79,10 @@ class Stack:
     def stop(self, *services: str) -> None:
         """Stop them gracefully."""
         self._call("stop", *services, seconds=UP_SECONDS)
+
+    def restart(self, service: str) -> None:
+        """Restart one container, and none that depends on it."""
+        run("docker", "restart", self._container(service), seconds=UP_SECONDS)
 
     def services(self) -> set[str]:
         """Those that have a container."""
@@ -101,9 +109,9 @@ class Stack:
         """The output of a program in an agent's container."""
         return run("docker", "exec", self._container(agent), *words, seconds=ASK_SECONDS)
 
-    def as_operator(self, *words: str) -> str:
-        """The output of a program in the secured cluster's container ``operator``."""
-        return self._call("run", "--rm", "-T", "operator", *words, seconds=ASK_SECONDS)
+    def as_operator(self, *words: str, service: str = "operator") -> str:
+        """The output of a program in a new container that has the operator's token."""
+        return self._call("run", "--rm", "-T", "--no-deps", service, *words, seconds=ASK_SECONDS)
 
     def states(self) -> dict[str, str]:
         """Every container's health check, or its state where it does not run."""

@@ -39,7 +39,7 @@ def play(story: type[Story], build_arguments: Mapping[str, str], steps: Steps) -
     if not compose:
         raise StoryFailed("neither `docker compose` nor `docker-compose` is installed")
     with tempfile.TemporaryDirectory(prefix="lictor-compose-") as directory:
-        stack = Stack(compose, Path(directory), story.FILE)
+        stack = Stack(compose, Path(directory), story.FILE, story.ADDRESSED)
         with steps(f"The image of {story.FILE}"):
             stack.build(build_arguments)
         try:
@@ -57,6 +57,8 @@ class Story:
     """The steps, in order. ``written`` has every key whose write was acknowledged."""
 
     FILE = "docker-compose.yml"
+    ADDRESSED: tuple[str, ...] = AGENTS
+    """The containers whose addresses the story chooses."""
 
     def __init__(self, stack: Stack, steps: Steps) -> None:
         self.stack = stack
