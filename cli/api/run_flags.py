@@ -13,7 +13,7 @@ from lictor.cli.daemon.run.options import KeysPlan, LoginPlan
 RESTART_TIMEOUT: Final = 60.0
 
 
-def keys_plan(values: Mapping[str, Any], *, has_program: bool) -> KeysPlan | None:
+def keys_plan(values: Mapping[str, Any], service: str, *, has_program: bool) -> KeysPlan | None:
     """The options of ``-env-prefix``, if it is given. Raises Failure."""
     prefixes, timeout = tuple(values["env_prefix"]), values["env_restart_timeout"]
     if timeout <= 0:
@@ -28,6 +28,8 @@ def keys_plan(values: Mapping[str, Any], *, has_program: bool) -> KeysPlan | Non
         raise Failure("Error: -env-prefix needs a program after --")
     if len(set(prefixes)) < len(prefixes):
         raise Failure("Error: -env-prefix names a folder twice")
+    if values["env_restart"] and not re.fullmatch(r"\w[\w.-]*", service):  # it is part of a key
+        raise Failure("Error: -env-restart needs a -name of letters, digits, _, - and .")
     allowed = tuple(values["env_allow"])
     return KeysPlan(
         prefixes=prefixes, allowed=allowed, restart=values["env_restart"], timeout=timeout

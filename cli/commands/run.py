@@ -97,7 +97,7 @@ def plan_of(args: tuple[str, ...], values: Mapping[str, Any]) -> RunPlan:
         stop_signal=values["stop_signal"] or int(signal.SIGTERM),
         stop_timeout=values["stop_timeout"],
         pass_token=values["pass_token"],
-        keys=keys_plan(values, has_program=bool(args)),
+        keys=keys_plan(values, service["Name"], has_program=bool(args)),
         login=login_plan(values),
     )
 

@@ -73,6 +73,16 @@ def test_outside_the_mesh_there_is_no_sidecar_and_a_job_is_not_registered(lictor
         ("-port=1 -stop-signal=NICELY", 1, "-stop-signal"),
         ("-port=1 -stop-timeout=-1s", 1, "-stop-timeout"),
         ("-port=1 -check-interval=0s", 1, "-check-interval"),
+        ("-port=1 -env-prefix=a", 1, "-env-prefix"),
+        ("-env-prefix= -- true", 1, "-env-prefix"),
+        ("-env-prefix=a -env-prefix=a/ -- true", 1, "-env-prefix"),
+        ("-env-restart -- true", 1, "-env-prefix"),
+        ("-env-prefix=a -env-allow=PATH,HOME -- true", 1, "-env-allow"),
+        ("-env-prefix=a -env-restart-timeout=1s -- true", 1, "-env-restart"),
+        ("-env-prefix=a -env-restart -env-restart-timeout=0s -- true", 1, "-env-restart-timeout"),
+        ("-name=.. -env-prefix=a -env-restart -- true", 1, "-name"),
+        ("-login-method=a -- true", 1, "-login-bearer-token-file"),
+        ("-login-method=a -login-bearer-token-file=b -token=c -- true", 1, "-login-method"),
     ],
 )
 def test_a_bad_command_line_starts_nothing(lictor, plans, line, code, named):
