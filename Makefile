@@ -60,6 +60,7 @@ bench-proxy: $(STAMP)  ## Benchmark sidecar pairs: Lictor, Consul, Envoy and no 
 	@$(BIN)/pip install --quiet --disable-pip-version-check -c requirements.lock -e '.[bench,bench-proxy]'
 	PYTHONPATH=tests $(BIN)/python -m bench.balancing
 	PYTHONPATH=tests $(BIN)/python -m bench.node_proxy
+	PYTHONPATH=tests $(BIN)/python -m bench.run
 	PYTHONPATH=tests $(BIN)/python -m bench.proxy $(ARGS)
 
 soak: $(STAMP)  ## Run long randomized tests: fault injection, fuzzing and crashes (SEED=n SECONDS=n)
@@ -68,6 +69,7 @@ soak: $(STAMP)  ## Run long randomized tests: fault injection, fuzzing and crash
 	PYTHONPATH=tests $(BIN)/python -m soak.upgrade
 	PYTHONPATH=tests $(BIN)/python -m soak.upgrade_datacenters
 	PYTHONPATH=tests $(BIN)/python -m soak.lowest
+	PYTHONPATH=tests $(BIN)/python -m soak.first_calls
 	PYTHONPATH=tests $(BIN)/python -m soak.vault_ca
 	PYTHONPATH=tests $(BIN)/python -m soak.ecosystem
 	PYTHONPATH=tests $(BIN)/python -m soak.dns --seed $(SEED)

@@ -231,8 +231,6 @@ def _invoke(found: click.Command, context: click.Context, rest: list[str]) -> in
         return ended.exit_code
     except click.Abort:
         return 130
-    except Failure:
-        raise
     except click.ClickException as mistake:
         echo_error(f"Error: {mistake.format_message()}")
         return mistake.exit_code

@@ -47,7 +47,7 @@ from lictor.connect.xds.resources.base import BadSetting
 from lictor.connect.xds.status import TESTED_ENVOY_VERSIONS
 from lictor.registry.config.templates import InvalidAddress, fill
 
-from .proxy import HIDDEN_BY_ACLS, registered_proxy_id
+from .proxy import HIDDEN_BY_ACLS, registered_proxy_id, start_timeout_flag, wait_for_registration
 
 GATEWAYS: Final = ("api", "ingress", "mesh", "terminating")
 READY_KINDS: Final = ("api-gateway", "ingress-gateway")
@@ -143,6 +143,7 @@ def _options(agent: HTTPClient, kind: str, values: Mapping[str, Any]) -> Options
     admin = bind_address("-admin-bind", values["admin_bind"])
     if admin.host != "localhost" and not ip_address(admin.host).is_loopback:
         echo(f"==> Warning: any host that reaches -admin-bind {admin} controls Envoy", err=True)
+    wait_for_registration(agent, values)
     grpc = grpc_address(agent, values)
     proxy_id = registered_proxy_id(agent, values)
     if values["register"]:
@@ -430,6 +431,7 @@ envoy: Final = Command(
             default="6h",
         ),
         Flag("-expose-servers", BOOL, "Mark the mesh gateway for WAN federation."),
+        start_timeout_flag(),
         *grpc_flags(),
     ],
 )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import time
 from collections.abc import Mapping
 from typing import Any, Final
 
@@ -17,15 +18,19 @@ from lictor.cli.console.terminal import echo
 from lictor.cli.daemon.logs.output import LEVELS
 from lictor.cli.daemon.proxy import launch as proxy_launch
 from lictor.cli.daemon.proxy.options import LINGER_TIMEOUT, Plan, Registration
+from lictor.client.errors import AgentError
 from lictor.client.http.blocking import HTTPClient
 from lictor.connect.proxycfg.credential_grace import CREDENTIAL_GRACE
 from lictor.connect.proxycfg.snapshot import Address
 from lictor.connect.proxycfg.spec import ANY_ADDRESS, LOOPBACK, QUERY, ProxySpec, UpstreamSpec
+from lictor.runtime.watchdog import now
 
 SERVICE: Final = "service"
 KINDS: Final = {"": SERVICE, SERVICE: SERVICE, "query": QUERY}
 """The upstream types, by the suffix after the dot."""
 QUERY_PREFIX: Final = f"{QUERY}/"
+
+START_POLL_INTERVAL: Final = 0.25
 
 HIDDEN_BY_ACLS: Final = (
     "    ACLs may hide it: pass the service's token with -token-file or CONSUL_HTTP_TOKEN."
@@ -72,6 +77,7 @@ def _run(agent: HTTPClient, args: tuple[str, ...], **values: Any) -> int:
     check_arguments(args, values)
     require_linux("The built-in proxy")
     echo("==> Lictor Connect proxy starting...")
+    wait_for_registration(agent, values)
     plan = plan_of(agent, values)
     return proxy_launch.exec_proxy(agent, plan)
 
@@ -138,6 +144,36 @@ def registered_proxy_id(agent: HTTPClient, values: Mapping[str, Any]) -> str:
         return str(proxy_id)
     sidecar_for = values["sidecar_for"] or _variable("SIDECAR_FOR")
     return _sidecar_for(agent, sidecar_for) if sidecar_for else ""
+
+
+def wait_for_registration(agent: HTTPClient, values: Mapping[str, Any]) -> None:
+    """Give the agent and the proxy's registration ``-start-timeout`` to appear.
+
+    The lookup that follows reports what is still missing.
+    """
+    if values["start_timeout"] < 0:
+        raise Failure("==> -start-timeout must not be negative")
+    until, shown = now() + values["start_timeout"], ""
+    while now() < until and (missing := _missing(agent, values)):
+        if missing != shown:
+            echo(f"==> Waiting: {missing}", err=True)
+            shown = missing
+        time.sleep(START_POLL_INTERVAL)
+
+
+def _missing(agent: HTTPClient, values: Mapping[str, Any]) -> str:
+    try:
+        proxy_id = "" if values["register"] else registered_proxy_id(agent, values)
+        agent.get(f"/v1/agent/service/{proxy_id}" if proxy_id else "/v1/agent/services")
+    except (Failure, AgentError) as error:
+        return str(error).partition("\n")[0].removeprefix("==> ")
+    return ""
+
+
+def start_timeout_flag() -> Flag:
+    """The flag that :func:`wait_for_registration` reads."""
+    text = "The time to wait for the agent and the proxy's registration."
+    return Flag("-start-timeout", DURATION, text, default=0.0)
 
 
 def _variable(name: str) -> str:
@@ -284,8 +320,14 @@ proxy: Final = Command(
         ),
         Flag("-service-addr", TEXT, "The application's address; required by -listen.", default=""),
         Flag("-listen", TEXT, "The listen address for inbound mesh connections.", default=""),
-        Flag("-register", BOOL, "Register the proxy with the agent; requires -listen."),
+        Flag(
+            "-register",
+            BOOL,
+            "Register the proxy as SERVICE-proxy, or if the token may not, as"
+            " SERVICE-sidecar-proxy. Requires -listen.",
+        ),
         Flag("-register-id", TEXT, "A suffix for the ID that -register uses.", default=""),
+        start_timeout_flag(),
         *log_flags(),
         Flag("-pprof-addr", TEXT, "Accepted for compatibility, and ignored.", default=""),
         *process_flags(),

@@ -28,6 +28,7 @@ from lictor.connect.proxy.parent.listener_gate import ListenerGate
 from lictor.connect.proxy.parent.status_reporter import StatusReporter
 from lictor.connect.proxy.parent.supervisor import Process, Start, Supervisor
 from lictor.connect.proxycfg.agent_api import (
+    FORBIDDEN,
     GRACE,
     Agent,
     AgentFailure,
@@ -431,7 +432,7 @@ async def stay_registered(
             token = credential_of(agent).token
             try:
                 if not await _heartbeat(agent, registration) or token != registered_with:
-                    await _put(agent, "/v1/agent/service/register", _definition(registration))
+                    await _register(agent, registration)
                     registered_with = token
                     log.info("registered", service=registration.id)
             except AgentFailure as failure:
@@ -442,6 +443,17 @@ async def stay_registered(
     finally:
         if is_in_charge():
             await _deregister(agent, registration)
+
+
+async def _register(agent: Agent, registration: Registration) -> None:
+    """Register it; if its name is denied, under the name that a service identity may write."""
+    path, definition = "/v1/agent/service/register", _definition(registration)
+    try:
+        await _put(agent, path, definition)
+    except AgentRefusal as refusal:
+        if refusal.status != FORBIDDEN:
+            raise
+        await _put(agent, path, definition | {"Name": f"{registration.service}-sidecar-proxy"})
 
 
 async def _heartbeat(agent: Agent, registration: Registration) -> bool:

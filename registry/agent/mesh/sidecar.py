@@ -11,6 +11,7 @@ from typing import Final
 import msgspec
 
 from lictor import phrases
+from lictor.connect.records import OUTBOUND_ONLY
 from lictor.registry.agent.validation import BAD_STATUS, STATUSES, check_problem, meta_problem
 from lictor.registry.compat.durations import Duration
 from lictor.registry.errors import Refused
@@ -102,7 +103,10 @@ def _with_checks(sidecar: ServiceDefinition, parent: ServiceDefinition) -> Servi
     """``sidecar`` with its own checks, or the default checks if it has none."""
     if sidecar.all_checks:
         return sidecar
-    return msgspec.structs.replace(sidecar, checks=_default_checks(parent, sidecar.port))
+    listening, alias = _default_checks(parent, sidecar.port)
+    is_outbound_only = OUTBOUND_ONLY in (sidecar.meta or parent.meta or ())
+    checks = (alias,) if is_outbound_only else (listening, alias)
+    return msgspec.structs.replace(sidecar, checks=checks)
 
 
 def _proxy(spec: ProxyDefinition, parent: ServiceDefinition) -> ProxyDefinition:

@@ -66,6 +66,14 @@ def test_the_environment_can_select_the_proxy(lictor, agent, plans, monkeypatch,
     assert plans[0].proxy == "p9"
 
 
+def test_a_sidecar_may_wait_for_its_agent_and_registration(lictor, agent, plans, reply):
+    agent.answers["GET /v1/agent/services"] = [reply(503, b"starting"), {}, proxies("p1")]
+    agent.answers["GET /v1/agent/service/p1"] = {}
+    lictor("connect", "proxy", "-sidecar-for=web", "-start-timeout=1m")
+    assert plans[0].proxy == "p1"
+    assert lictor("connect", "proxy", "-sidecar-for=db", "-start-timeout=1ms").code == 1
+
+
 def test_proxy_id_takes_precedence_over_sidecar_for(lictor, agent, plans):
     lictor("connect", "proxy", "-sidecar-for=a", "-proxy-id=b")
     assert plans[0].proxy == "b"

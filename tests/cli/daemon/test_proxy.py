@@ -1,6 +1,7 @@
 """A proxy's registration and heartbeat."""
 
 import asyncio
+import json
 import socket
 
 import pytest
@@ -38,6 +39,22 @@ async def test_a_stopping_proxy_deregisters_and_does_not_register_again():
     staying.cancel()
     await asyncio.wait([staying])
     assert agent.requests == ["check/pass/p-ttl", "service/register", "service/deregister/p"]
+
+
+async def test_a_service_identity_is_enough_to_register():
+    class Restricted(Agent):
+        async def request(self, method, path, query, *, body=b"", timeout):
+            if body and json.loads(body)["Name"] not in {"web", "web-sidecar-proxy"}:
+                raise AgentRefusal(403, "Permission denied")
+            return await super().request(method, path, query, body=body, timeout=timeout)
+
+    agent = Restricted()
+    registration = Registration(id="p", name="web-proxy", service="web", address=Address("::", 1))
+    staying = asyncio.ensure_future(stay_registered(agent, SystemClock(), registration))
+    await asyncio.wait_for(agent.registered.wait(), 30)
+    staying.cancel()
+    await asyncio.wait([staying])
+    assert "service/register" in agent.requests
 
 
 async def test_an_admin_address_in_use_is_reported():

@@ -62,7 +62,7 @@ async def test_the_intention_of_a_redirects_target_counts_and_permissions_may_al
 
 
 @in_world()
-async def test_a_wait_ends_with_its_reason(_):
+async def test_a_wait_ends_with_its_reason(world):
     async def obstacle():
         raise Unreachable("refused")
 
@@ -74,7 +74,7 @@ async def test_a_wait_ends_with_its_reason(_):
 
 
 @in_world()
-async def test_health_is_reported_at_once_and_a_withdrawal_outlasts_an_outage(_):
+async def test_health_is_reported_at_once_and_a_withdrawal_outlasts_an_outage(world):
     clock, reports = LoopClock(), []
     began = clock.now()
 

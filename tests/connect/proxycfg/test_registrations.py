@@ -13,6 +13,7 @@ WEB = {"DestinationServiceName": "web", "DestinationServiceID": "web-1"}
 SERVICES = {
     "web-1": {},
     "sidecar": {"Kind": "connect-proxy", "Proxy": WEB},
+    "run": {"Kind": "connect-proxy", "Proxy": WEB, "Meta": {"lictor-own-proxy": "envoy"}},
     "gateway": {"Kind": "mesh-gateway", "Proxy": {}},
     "self-registered": {"Kind": "connect-proxy", "Proxy": {"DestinationServiceName": "web"}},
 }

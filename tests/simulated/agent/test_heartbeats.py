@@ -49,3 +49,12 @@ async def test_a_job_is_not_discovered_beside_the_service_of_its_name(cluster):
     for path in ("health/connect", "health/service", "catalog/connect", "catalog/service"):
         (row,) = await cluster.get(name, f"/v1/{path}/web")
         assert "web-job" not in json.dumps(row)
+
+
+@simulated(1)
+async def test_an_outbound_only_sidecar_is_healthy_without_a_listener(cluster):
+    name, meta = await cluster.leader(), {"lictor-outbound-only": "true"}
+    await register(cluster, name, {"Name": "cron", "Meta": meta, "Connect": {"SidecarService": {}}})
+    await asyncio.sleep(30)
+    assert await cluster.get(name, "/v1/health/service/cron-sidecar-proxy?passing")
+    assert await cluster.get(name, "/v1/health/connect/cron") == []
