@@ -74,16 +74,15 @@ class _Service:
         """Serve until stopped and drained."""
         structlog.contextvars.bind_contextvars(proxy=self.id, local_service=self.name)
         log.info("service added")
-        clock = self._node.runtime.clock
-        while not self.stopping.is_set():
+        clock, replaced = self._node.runtime.clock, self._node.generation.replaced
+        while not (self.stopping.is_set() or self.is_removed or replaced.is_set()):
             try:
                 await self._serve()
             except Exception as error:  # noqa: BLE001 - the other services go on
                 expected = isinstance(error, AccessLogFailed | OSError)
                 self._fail("proxy", error, exc_info=not expected)
                 await clock.wait(self.stopping, until=clock.now() + RESTART_DELAY)
-            if self.is_removed or self._node.generation.replaced.is_set():
-                self.stopping.set()
+        self.stopping.set()
         log.info("service removed")
 
     async def remove(self) -> None:

@@ -1,16 +1,22 @@
 """``-replace``: a sidecar or node proxy takes the listeners of the running one."""
 
+import configparser
+import json
 import os
+import shlex
 import signal
+import socket
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
+from pathlib import Path
 
 import pytest
 from support import processes
 from support.agent_pair import has_root, running
 from support.node_proxy import NodeProxy
-from support.processes import MESH, free_port
+from support.polling import wait_for
+from support.processes import MESH, REPOSITORY, free_port
 from support.sidecars import (
     TIMEOUT,
     Sidecar,
@@ -22,6 +28,7 @@ from support.sidecars import (
     register,
     wait_for_echo,
 )
+from support.soak import SOAK
 
 pytestmark = [pytest.mark.acceptance, pytest.mark.needs_linux]
 
@@ -146,3 +153,145 @@ def test_an_instance_replaces_another_at_one_upstream_port(agent, app, launch):
         for each in ("shop-3", "shop-4"):
             agent.put(f"/v1/agent/service/deregister/{each}")
         assert ends(pooled)
+
+
+def listening_socket(port):
+    """The inode of the socket that listens at ``port`` of 127.0.0.1."""
+    rows = (line.split() for line in Path("/proc/net/tcp").read_text().splitlines())
+    (inode,) = {row[9] for row in rows if (row[1], row[3]) == (f"0100007F:{port:04X}", "0A")}
+    return inode
+
+
+def test_every_kind_of_listener_stays_the_same_socket_with_its_owner(agent, app, launch, tmp_path):
+    public, upstream, exposed, outbound = ports = [free_port() for _ in range(4)]
+    path = tmp_path / "s"
+    definition = {
+        "Mode": "transparent",
+        "TransparentProxy": {"OutboundListenerPort": outbound},
+        "Config": {"bind_address": "127.0.0.1"},
+        "Expose": {"Paths": [{"Path": "/", "LocalPathPort": app, "ListenerPort": exposed}]},
+        "Upstreams": [
+            {"DestinationName": "db", "LocalBindPort": upstream},
+            {"DestinationName": "cache", "LocalBindSocketPath": str(path)},
+            # a watch that fails in both processes must not prevent the takeover
+            {
+                "DestinationType": "prepared_query",
+                "DestinationName": "q",
+                "LocalBindPort": free_port(),
+            },
+        ],
+    }
+    connect = {"SidecarService": {"Port": public, "Proxy": definition}}
+    agent.put("/v1/agent/service/register", {"Name": "shop", "Port": app, "Connect": connect})
+    register(agent, "db", app)
+    register(agent, "cache", app)
+    register(agent, "blog", app, upstreams={"blog-db": upstream})
+    first = launch(NodeProxy, agent)
+    first.until_ready("shop", "db", "cache")
+    first.until(lambda: "shop-sidecar-proxy" in str(first.status_of("blog")), "the refusal")
+    wait_for_echo(upstream, "traffic", seconds=TIMEOUT)
+    before = [listening_socket(each) for each in (*ports, first.admin)]
+    with always(lambda: call(upstream)):
+        second = launch(NodeProxy, agent, "-replace")
+        assert first.process.wait(TIMEOUT) == 0
+    assert [listening_socket(each) for each in (*ports, first.admin)] == before
+    assert not second.status_of("blog")["Ready"]
+    with socket.socket(socket.AF_UNIX) as connected:
+        connected.settimeout(TIMEOUT)
+        connected.connect(str(path))
+        assert echoes(connected)
+    assert second.stop() == 0
+    assert not path.exists()
+
+
+class Operator:
+    """An agent's API with the management token."""
+
+    def __init__(self, agent):
+        self.request = lambda *request: agent.request(*request, {"X-Consul-Token": "root"})
+
+    def put(self, path, body=None):
+        response = self.request("PUT", path, json.dumps(body))
+        assert response.status == 200, response.text
+
+
+@pytest.fixture
+def secured(tmp_path):
+    acl = '-hcl=acl { enabled = true tokens { initial_management = "root" } }'
+    agent = processes.lictor(tmp_path / "agent", arguments=[MESH, acl])
+    agent.launch()
+    try:
+        wait_for("its start", lambda: "Log data" in agent.log(), seconds=TIMEOUT)
+        wait_for(
+            "ACLs", lambda: Operator(agent).request("GET", "/v1/acl/tokens", None).status == 200
+        )
+        yield agent
+    finally:
+        agent.kill()
+
+
+def test_a_service_with_a_bad_token_stays_with_the_old_process(secured, app, launch, tmp_path):
+    port, token = free_port(), tmp_path / "web.token"
+    register(Operator(secured), "db", app)
+    register(Operator(secured), "web", app, upstreams={"db": port})
+    first = launch(NodeProxy, secured, token="root")
+    wait_for_echo(port, "traffic", seconds=TIMEOUT)
+    token.write_text("unknown")
+    flags = ("-replace", f"-token-dir={tmp_path}")
+    with always(lambda: call(port)):
+        second = until_logged(launch(NodeProxy, secured, *flags, token="root"), "took over")
+        third = launch(NodeProxy, secured, *flags, token="root")
+        assert second.process.wait(TIMEOUT) == 0
+        assert third.status_of("db")["Ready"]
+        assert first.process.poll() is None
+        token.write_text("root")
+        assert first.process.wait(TIMEOUT) == 0
+
+
+def is_running(pid):
+    try:
+        return bool(Path(f"/proc/{pid}/cmdline").read_bytes())
+    except OSError:
+        return False
+
+
+@pytest.mark.timeout(3600 if SOAK else 300)
+def test_a_reload_names_the_new_main_process_and_keeps_the_registration(
+    agent, app, launch, tmp_path, monkeypatch
+):
+    port = free_port()
+    flags = (
+        "-service=web", f"-service-addr=127.0.0.1:{app}", f"-listen=127.0.0.1:{free_port()}",
+        f"-upstream=web:{port}", "-register",
+    )  # fmt: skip
+
+    def reload():
+        return launch(Sidecar, agent, *flags, "-replace", "-detach").process.wait(TIMEOUT)
+
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
+        systemd.bind(str(tmp_path / "n"))
+        systemd.settimeout(TIMEOUT)
+        monkeypatch.setenv("NOTIFY_SOCKET", systemd.getsockname())
+        assert reload() == 1, "there is nothing to replace"
+        main = launch(Sidecar, agent, *flags).process.pid
+        try:
+            wait_for_echo(port, "traffic", seconds=TIMEOUT)
+            with always(lambda: call(port), lambda: agent.get("/v1/agent/services")):
+                for _ in range(1000 if SOAK else 2):
+                    assert reload() == 0
+                    old, main = main, int(systemd.recv(100).removeprefix(b"MAINPID="))
+                    wait_for("its exit", lambda pid=old: not is_running(pid), seconds=TIMEOUT)
+            assert len(list(Path(f"/proc/{main}/fd").iterdir())) < 64
+        finally:
+            os.kill(main, signal.SIGTERM)
+            wait_for("its exit", lambda: not is_running(main), seconds=TIMEOUT)
+    assert agent.get("/v1/agent/services") == {}
+
+
+@pytest.mark.parametrize("name", ["lictor-node-proxy.service", "lictor-sidecar@.service"])
+def test_a_unit_reloads_by_replacing_its_proxy(name):
+    unit = configparser.ConfigParser(interpolation=None)
+    unit.read(REPOSITORY / "deploy" / name)
+    start, reload = (set(shlex.split(unit["Service"][it])) for it in ("ExecStart", "ExecReload"))
+    assert reload == start - {"-start-timeout=1m"} | {"-replace", "-detach"}
+    assert unit["Service"]["NotifyAccess"] == "exec"

@@ -11,6 +11,8 @@ from lictor.connect.proxy.handover import Borrow, Hello, Message, TakeOver
 from lictor.connect.proxy.io import packets
 from lictor.runtime.tasks import TaskSet
 
+from .rendezvous import trusted_pid
+
 REPLY_TIMEOUT: Final = 20.0
 """Seconds that a predecessor has for a reply."""
 
@@ -35,6 +37,11 @@ class Channel:
         self.closed = asyncio.Event()
         connected.settimeout(0.0)
         self._loop.add_reader(connected, self._receive)
+
+    @property
+    def peer(self) -> int | None:
+        """The process ID at the other end."""
+        return None if self.closed.is_set() else trusted_pid(self._socket)
 
     async def ask(self, request: Request, seconds: float = REPLY_TIMEOUT) -> Reply:
         """The reply to ``request``. Raises OSError, also after ``seconds``."""

@@ -120,7 +120,7 @@ class Successor:
         except TimeoutError:
             if isinstance(request, TakeOver):  # it obeys if it ever continues, so we must stay
                 return
-            reply = Refused("it does not respond")
+            reply = Refused(f"process {channel.peer} does not respond")
         except OSError:  # it has exited
             self._forget(channel)
             return
