@@ -84,6 +84,7 @@ nav:
           - guides/connect.md
           - guides/run.md
           - guides/node-proxy.md
+          - guides/replace-proxy.md
           - guides/intentions.md
           - guides/request-validation.md
           - guides/mesh-ca.md

@@ -24,6 +24,7 @@ MODULES = sorted(path for folder in FOLDERS for path in folder.rglob("*.py"))
 RUNTIMES = {
     "connect/proxy/io/epoll.py",
     "connect/proxy/io/nested.py",
+    "connect/proxy/io/packets.py",
     "connect/proxy/io/sockets.py",
     "raft/simulation/network.py",
     "raft/simulation/streams.py",

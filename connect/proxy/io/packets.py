@@ -16,6 +16,13 @@ MAX_SOCKETS: Final = 253
 """Source: unix(7), ``SCM_MAX_FD``."""
 
 
+def inherited(fd: int) -> socket.socket:
+    """The channel that the parent has passed as ``fd``."""
+    channel = socket.socket(fileno=fd)
+    channel.settimeout(0.0)
+    return channel
+
+
 def send(channel: socket.socket, message: Message, sockets: Iterable[Listening] = ()) -> None:
     """Send ``message`` with copies of ``sockets``. Raises OSError."""
     socket.send_fds(channel, [encode(message)], [each.fileno() for each in sockets])

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import socket
 from collections import deque
 from collections.abc import Callable, Sequence
 from typing import TypeAlias
@@ -24,8 +23,7 @@ class SocketLink:
     ) -> None:
         self._io = io
         self._own = own
-        self._channel = socket.socket(fileno=fd)
-        self._channel.settimeout(0.0)
+        self._channel = packets.inherited(fd)
         self._waiting: deque[tuple[str, Address, Borrowed]] = deque()
         """Only the first has been sent, so that the channel never fills."""
         self.is_open = True
