@@ -69,6 +69,7 @@ sync = Group(
     DURATION,
     "The servers make the instances critical when no copy has worked for this long; 0 for never.",
 )
+@flag("-consul-write-interval", DURATION, "Ignored, since each change is written at once.")
 @flag("-listen", TEXT, "The address of /ready and /metrics, such as :8080.", default="")
 @flag("-dry-run", BOOL, "Print what would be written and removed, and exit.")
 @flag("-log-level", TEXT, "The log level: trace, debug, info, warn or error.", default="info")

@@ -44,6 +44,7 @@ def run_kubernetes_sync(
     dry_run: bool,
     log_level: str,
     log_json: bool,
+    consul_write_interval: float | None = None,
     **flags: Any,
 ) -> None:
     """Sync until a signal ends it. ``flags`` are the fields of ``Options``. Raises Failure."""
@@ -55,6 +56,8 @@ def run_kubernetes_sync(
         LOGS.configure(log_level, json=log_json, wall=time.time)  # noqa: TID251  (an entry point)
     except ValueError as error:
         raise Failure(f"Error: {error}") from error
+    if consul_write_interval is not None and not dry_run:
+        log.warning("-consul-write-interval is ignored: each change is written at once")
     logger = logging.getLogger("lictor.client")
     logger.handlers, logger.propagate = [_ClientLog()], False
     logger.setLevel(logging.INFO)

@@ -14,6 +14,7 @@ from lictor.registry.model.records import (
     SERVICE_MAINTENANCE_PREFIX,
     HealthCheck,
 )
+from lictor.registry.model.sync_status import SCALED_TO_ZERO_OUTPUT
 
 from .cluster import first_names
 from .facts import Facts, Finding, Skipped, Unknown, error, known, require_all_nodes, warning
@@ -44,6 +45,13 @@ def unhealthy_services(facts: Facts) -> Iterator[Finding]:
                 name,
                 f"{subject} in maintenance; on {check.node}: {_one_line(check.notes)}",
                 "End it with `lictor maint -disable` when the work is done.",
+            )
+            continue
+        if all(each.output == SCALED_TO_ZERO_OUTPUT for each in checks):
+            yield warning(
+                name,
+                "its Kubernetes Service has no endpoints",
+                "Unless it is scaled to zero on purpose, check the Service's selector.",
             )
             continue
         output = _one_line(check.output) or "it has reported no result, or one without output"

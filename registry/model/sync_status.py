@@ -17,6 +17,8 @@ CLUSTER_KEY: Final = "external-k8s-cluster"
 """In the meta of a synced instance."""
 EXPIRING_OUTPUT: Final = "Ready in Kubernetes, for as long as the sync runs"
 """The leader changes only checks with this output, so a key alone makes no instance critical."""
+SCALED_TO_ZERO_OUTPUT: Final = "Not ready in Kubernetes: the Service has no endpoints"
+"""Tells the doctor that the instance may be critical on purpose."""
 MAX_BYTES: Final = 128 << 10
 
 

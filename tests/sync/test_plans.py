@@ -285,3 +285,24 @@ def test_only_its_own_services_are_deleted_and_only_as_seen():
         assert external({}, users) == ([], [])
         writes, problems = external({"db": ()}, users)
         assert (writes, len(problems)) == ([], 1)
+
+
+@pytest.mark.parametrize(
+    ("spec", "port"), [({}, "9090"), ({"type": "NodePort"}, "3"), ({"externalIPs": ["::1"]}, "81")]
+)
+def test_a_named_port_is_also_given_for_the_address_of_the_instance(spec, port):
+    pod = endpoint_slice("web", endpoint("10.0.0.1", "a"), ports={"http": 8080, "rpc": 9090})
+    objects = service("web", ports=PORTS, **spec), pod, node("a", ExternalIP="192.0.2.1")
+    meta = only(translate(*objects)).meta
+    assert (meta["port-rpc"], meta["instance-port-rpc"]) == ("81", port)
+
+
+def test_a_zone_becomes_the_locality_and_keeps_its_region_until_the_nodes_are_listed():
+    host, label = node("a"), "topology.kubernetes.io/"
+    host["metadata"]["labels"] = {f"{label}region": "eu", f"{label}zone": "eu-1"}
+    objects = service("web"), endpoint_slice("web", endpoint("10.0.0.1") | {"zone": "eu-1"}), host
+    found = only(translate(*objects))
+    assert (found.locality.region, found.locality.zone) == ("eu", "eu-1")
+    desired = translate(*objects, has_nodes=False)
+    [change] = catalog_plan.plan(desired, {found.id: found}, {}, OPTIONS)
+    assert [list(each) for each in change.operations] == [["Check"]]

@@ -224,3 +224,26 @@ def test_a_service_keeps_its_name_in_kubernetes_until_only_pods_have_it(world):
     world.expect_names("db")
     world.kube.delete(service("web"))
     wait_for("the log", lambda: world.logged("removed instances from the catalog", count=1))
+
+
+def test_the_catalog_gets_the_zone_and_leftovers_of_consul_k8s_are_reported(world):
+    world.kube.put(endpoint_slice("web", endpoint("10.0.0.1") | {"zone": "eu-1"}))
+    world.start()
+    world.expect("web", ONE)
+    assert [each.locality.zone for each in world.admin.catalog.node("k8s-sync").services] == [
+        "eu-1"
+    ]
+    old = {"Service": "old", "Meta": {"external-source": "kubernetes"}}
+    body = {"Node": "k8s-sync", "Address": "127.0.0.1", "Service": old}
+    world.admin.http.request("PUT", "/v1/catalog/register", body=body)
+    wait_for("the report", lambda: world.reports("k8s-sync"))
+
+
+def test_a_load_balancer_that_is_scaled_to_zero_is_only_a_warning(world):
+    world.kube.put(service("lb", type="LoadBalancer", ingress=[{"ip": "192.0.2.1"}]))
+    world.kube.put(endpoint_slice("lb"))
+    world.start()
+    world.expect("lb", ("192.0.2.1", 80, "critical"))
+    wait_for("the finding", lambda: "'lb'" in str(world.findings("service-no-healthy-instance")))
+    findings = world.findings("service-no-healthy-instance")
+    assert [each["Severity"] for each in findings if each["Subject"] == "lb"] == ["warning"]

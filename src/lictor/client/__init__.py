@@ -37,6 +37,7 @@ __all__ = [
     "InvalidSettings",
     "KeyChange",
     "LiveSettings",
+    "Locality",
     "LockConflict",
     "LockTimeout",
     "NoLeader",
@@ -74,6 +75,7 @@ if TYPE_CHECKING:
         Instance,
         Intention,
         KeyChange,
+        Locality,
         Node,
         NodeService,
         NodeServices,
@@ -114,7 +116,7 @@ else:
         "core.live_settings": "LiveSettings",
         "core.lock_holder": "HeldLock",
         "core.records": "ConfigEntry Entry HealthCheck Instance Intention KeyChange Node Revision"
-        " NodeService NodeServices Session Weights",
+        " Locality NodeService NodeServices Session Weights",
         "core.registration": "Check Registration",
     }
     """Every other name is in ``errors``."""

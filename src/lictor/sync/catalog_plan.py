@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 import msgspec
 
 from lictor.client.core.records import HealthCheck, NodeService
-from lictor.registry.model.sync_status import CLUSTER_KEY, EXPIRING_OUTPUT
+from lictor.registry.model.sync_status import CLUSTER_KEY, EXPIRING_OUTPUT, SCALED_TO_ZERO_OUTPUT
 
 from .instances import NAMESPACE_KEY, SOURCE, Desired, Instance, source_of
 from .options import Options
@@ -59,7 +59,7 @@ def plan(
         found, check = services.get(id_), _check(instance, options)
         index = found.modify_index if found else 0
         operations = []
-        if found is None or msgspec.structs.replace(found, modify_index=0) != instance.service:
+        if found is None or not _matches(found, instance.service):
             record = msgspec.structs.replace(instance.service, modify_index=index)
             operations.append({"Service": {"Verb": "cas", "Node": node, "Service": record}})
         if operations or checks.get(check.id) != check:  # I2; a check also copies the tags
@@ -75,6 +75,17 @@ def plan(
             delete = {"Service": {"Verb": "delete-cas", "Node": node, "Service": body}}
             changes.append(Change(found, [delete], is_delete=True))
     return changes
+
+
+def _matches(found: NodeService, wanted: NodeService) -> bool:
+    """Whether ``found`` needs no write.
+
+    An older catalog stores no locality, and the region is unknown until the Nodes are listed.
+    """
+    stored, given = found.locality, wanted.locality
+    if stored is None or (given and not given.region and given.zone == stored.zone):
+        stored = given
+    return msgspec.structs.replace(found, modify_index=0, locality=stored) == wanted
 
 
 def batches(changes: Iterable[Change]) -> Iterator[list[Change]]:
@@ -99,11 +110,12 @@ def check_id(service: NodeService) -> str:
 
 def _check(instance: Instance, options: Options) -> HealthCheck:
     ready = EXPIRING_OUTPUT if options.critical_after else "Ready in Kubernetes"
+    not_ready = SCALED_TO_ZERO_OUTPUT if instance.is_scaled_to_zero else "Not ready in Kubernetes"
     return HealthCheck(
         id=check_id(instance.service),
         name=CHECK_NAME,
         status="passing" if instance.is_ready else "critical",
-        output=ready if instance.is_ready else "Not ready in Kubernetes",
+        output=ready if instance.is_ready else not_ready,
         node=options.consul_node_name,
         service_id=instance.service.id,
     )

@@ -5,12 +5,13 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from hashlib import sha256
+from itertools import islice
 from typing import Final, NamedTuple
 
-from lictor.client.core.records import NodeService, Weights
+from lictor.client.core.records import Locality, NodeService, Weights
 from lictor.registry.model.sync_status import CLUSTER_KEY
 
-from .annotations import Annotations
+from .annotations import MAX_META_PAIRS, Annotations
 from .errors import Problem
 from .objects import ANNOTATION, SERVICE_LABEL, Endpoint, EndpointSlice, Node, Port, Service
 from .options import NODE_ADDRESS_TYPES, Options
@@ -26,6 +27,7 @@ class Instance(NamedTuple):
 
     service: NodeService
     is_ready: bool
+    is_scaled_to_zero: bool = False
 
 
 class Claim(NamedTuple):
@@ -60,6 +62,9 @@ class _Target(NamedTuple):
     port: int
     is_ready: bool
     meta: Mapping[str, str]
+    ports: Sequence[tuple[str | None, int | None]]
+    """The name and number of each port at this address."""
+    zone: str = ""
 
 
 def source_of(service: NodeService) -> str:
@@ -82,6 +87,8 @@ class Translator:
     ) -> Desired:
         """``nodes`` is ``None`` while they could not be listed."""
         by_name = None if nodes is None else {node.metadata.name: node for node in nodes}
+        labels = (node.metadata.labels for node in (by_name or {}).values())
+        regions = {each.zone: each.region for each in labels if each.region}
         grouped = defaultdict(list)
         for each in slices:
             grouped[each.metadata.namespace, each.metadata.labels.get(SERVICE_LABEL)].append(each)
@@ -89,7 +96,7 @@ class Translator:
         for service in services:
             key = service.metadata.namespace, service.metadata.name
             own = sorted(grouped.get(key, ()), key=lambda each: each.metadata.name)
-            inputs = service, own, by_name if service.spec.type == "NodePort" else None
+            inputs = service, own, by_name if service.spec.type == "NodePort" else None, regions
             cached = self._cache.get(key)
             if cached is None or cached[0] != inputs:
                 cached = inputs, instances_of(*inputs, self._options)
@@ -106,9 +113,10 @@ def instances_of(
     service: Service,
     slices: Sequence[EndpointSlice],
     nodes: Mapping[str, Node] | None,
+    regions: Mapping[str, str],
     options: Options,
 ) -> Desired:
-    """The instances of one Service: one for each address and port."""
+    """The instances of one Service: one for each address and port. ``regions`` is by zone."""
     notes, metadata = Annotations(service, options), service.metadata
     desired = Desired({}, notes.problems, set(), [])
     source = f"{metadata.namespace}/{metadata.name}"
@@ -128,7 +136,10 @@ def instances_of(
     if desired.unknown:
         return desired
     tags, weights = notes.tags(), Weights(passing=notes.weight())
-    meta = notes.meta() | SOURCE
+    meta = notes.meta()
+    room = MAX_META_PAIRS - len(meta)
+    is_scaled_to_zero = bool(slices) and not any(_endpoints(slices))
+    meta |= SOURCE
     meta[CLUSTER_KEY] = options.cluster_id
     meta |= {NAMESPACE_KEY: metadata.namespace, SERVICE_KEY: metadata.name}
     for target in _targets(service, slices, nodes or {}, notes, options):
@@ -136,16 +147,19 @@ def instances_of(
         id_ = f"{name}-{sha256(identity.encode()).hexdigest()[:16]}"
         known = desired.instances.get(id_)
         if known is None or (target.is_ready and not known.is_ready):  # ready in any slice
+            ports = ((f"instance-port-{key}", str(at)) for key, at in target.ports if key and at)
+            zone = target.zone
             record = NodeService(
                 id=id_,
                 name=name,
                 address=target.address,
                 port=target.port,
                 tags=tags,
-                meta={**meta, **target.meta},
+                meta={**dict(islice(ports, room)), **meta, **target.meta},
                 weights=weights,
+                locality=Locality(regions.get(zone, ""), zone) if zone else None,
             )
-            desired.instances[id_] = Instance(record, target.is_ready)
+            desired.instances[id_] = Instance(record, target.is_ready, is_scaled_to_zero)
     return desired
 
 
@@ -164,7 +178,8 @@ def _targets(
         number = port if isinstance(port, int) else port.port or 0
         # Without any slice, Kubernetes says nothing about the backends.
         is_ready = not slices or any(_is_ready(service, each) for _, each in _endpoints(slices))
-        return [_Target(address, number, is_ready, {}) for address in addresses if address]
+        ports = [(each.name, each.port) for each in spec.ports]
+        return [_Target(address, number, is_ready, {}, ports) for address in addresses if address]
     if spec.type == "NodePort":
         number = port if isinstance(port, int) else port.node_port
         return _node_targets(service, slices, nodes, number, notes, options)
@@ -184,7 +199,9 @@ def _pod_targets(
                 NODE_KEY: endpoint.node_name,
             }
             meta = {key: value for key, value in meta.items() if value}
-            yield _Target(endpoint.addresses[0], number, _is_ready(service, endpoint), meta)
+            ports = [(each.name, each.port) for each in part.ports or ()]
+            is_ready = _is_ready(service, endpoint)
+            yield _Target(endpoint.addresses[0], number, is_ready, meta, ports, endpoint.zone)
 
 
 def _target_port(service: Service, part: EndpointSlice, port: Port) -> int | None:
@@ -207,6 +224,7 @@ def _node_targets(
     options: Options,
 ) -> Iterator[_Target]:
     kinds = NODE_ADDRESS_TYPES[options.node_port_sync_type]
+    ports = [(each.name, each.node_port) for each in service.spec.ports]
     for part, endpoint in _endpoints(slices):
         if (node := nodes.get(endpoint.node_name)) is None:
             continue
@@ -218,7 +236,9 @@ def _node_targets(
         ]
         if addresses:
             meta = {NODE_KEY: endpoint.node_name}
-            yield _Target(addresses[0], port, _is_ready(service, endpoint), meta)
+            yield _Target(
+                addresses[0], port, _is_ready(service, endpoint), meta, ports, endpoint.zone
+            )
         else:
             missing = f"{part.address_type} {' or '.join(kinds)}"
             notes.report(f"node {endpoint.node_name} has no {missing}: see -node-port-sync-type")

@@ -132,8 +132,21 @@ class NodeStatus(Object, frozen=True):
     addresses: tuple[NodeAddress, ...] = ()
 
 
+class Topology(Object, frozen=True):
+    """The labels that say where a Node is."""
+
+    region: str = field(name="topology.kubernetes.io/region", default="")
+    zone: str = field(name="topology.kubernetes.io/zone", default="")
+
+
+class NodeMetadata(Name, frozen=True):
+    """The metadata of a Node."""
+
+    labels: Topology = Topology()
+
+
 class Node(Object, frozen=True):
     """A Node. It has no version here, so that a heartbeat is no change."""
 
-    metadata: Name
+    metadata: NodeMetadata
     status: NodeStatus = NodeStatus()

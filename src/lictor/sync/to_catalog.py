@@ -26,7 +26,7 @@ from .api import Kubernetes
 from .catalog_plan import Change, Operation
 from .errors import Problem, SyncError
 from .informer import Informer
-from .instances import Desired, Translator, source_of
+from .instances import SOURCE, Desired, Translator, source_of
 from .mirror import Mirror
 from .objects import EndpointSlice, Node, Service
 from .options import Options
@@ -241,6 +241,9 @@ class ToCatalog:
         clusters = {service.meta.get(CLUSTER_KEY) for service in self._services.rows.values()}
         for other in clusters - {self._options.cluster_id, None}:
             yield Problem(self._node, f"it also has instances of the cluster {other}, which stay")
+        unowned = (each for each in self._services.rows.values() if CLUSTER_KEY not in each.meta)
+        if any(SOURCE.items() <= each.meta.items() for each in unowned):
+            yield Problem(self._node, "it also has instances of consul-k8s, which stay")
 
 
 def read_node(client: Client, node: str) -> NodeServices:

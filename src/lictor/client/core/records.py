@@ -54,6 +54,13 @@ class Weights(Record, frozen=True):
     warning: int = 1
 
 
+class Locality(Record, frozen=True):
+    """Where an instance runs."""
+
+    region: str = ""
+    zone: str = ""
+
+
 class NodeService(Record, frozen=True):
     """A service instance as it is registered, without its health."""
 
@@ -65,6 +72,7 @@ class NodeService(Record, frozen=True):
     meta: Mapping[str, str] = {}
     weights: Weights = Weights()
     modify_index: int = 0
+    locality: Locality | None = None
 
 
 class NodeServices(Record, frozen=True):
