@@ -38,7 +38,7 @@ behind a built-in caller, for the settings that decide whether a request is serv
 | `mesh` | `TLS`, `RequestNormalization` | yes |  |
 | `mesh` | `SanitizeXForwardedClientCert` | always | the caller is in the scope |
 | defaults | `builtin/ext-authz` | no, and fails closed |  |
-"""
+"""  # noqa: E501
 
 
 def page():
