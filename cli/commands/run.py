@@ -10,7 +10,6 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from lictor.cli.api.grpc_address import grpc_flags
-from lictor.cli.api.run_flags import keys_flags, keys_plan, login_flags, login_plan
 from lictor.cli.api.settings import Http
 from lictor.cli.console.errors import Failure
 from lictor.cli.console.flags import BOOL, DURATION, PAIR, TEXT, UINT, Flag, Kind, parse
@@ -18,6 +17,7 @@ from lictor.cli.console.platforms import require_linux
 from lictor.cli.daemon.proxy import launch
 from lictor.cli.daemon.run.credentials import SECRET_VARIABLES
 from lictor.cli.daemon.run.definition import program_address, sidecar_of, upstreams_of
+from lictor.cli.daemon.run.flags import keys_flags, keys_plan, login_flags, login_plan
 from lictor.cli.daemon.run.options import NOT_EXECUTABLE, NOT_FOUND, DataPlane, RunPlan
 from lictor.client.http.blocking import HTTPClient
 

@@ -8,7 +8,8 @@ from typing import Any, Final
 
 from lictor.cli.console.errors import Failure
 from lictor.cli.console.flags import BOOL, DURATION, PAIR, TEXT, Flag, Kind
-from lictor.cli.daemon.run.options import KeysPlan, LoginPlan
+
+from .options import KeysPlan, LoginPlan
 
 RESTART_TIMEOUT: Final = 60.0
 
@@ -47,7 +48,7 @@ def login_plan(values: Mapping[str, Any]) -> LoginPlan | None:
 
 
 def _folder(text: str) -> str:
-    from lictor.cli.daemon.run.variables import folder  # loads the client's core
+    from .variables import folder  # loads the client's core
 
     return folder(text)
 
