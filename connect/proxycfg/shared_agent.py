@@ -7,6 +7,7 @@ with the same token are sent once, and the watches that find no free connection 
 from __future__ import annotations
 
 import asyncio
+from contextlib import nullcontext
 from dataclasses import dataclass
 from functools import partial
 from typing import Final, Protocol, TypeAlias
@@ -21,6 +22,8 @@ URGENT: Final = ("/v1/connect/intentions/", "/v1/health/", "/v1/lictor/health/")
 URGENT_INTERVAL: Final = 1.0
 INTERVAL: Final = 3.0
 """Seconds between the polls of a watch without a connection."""
+ECONOMY_CONNECTIONS: Final = 3
+"""While it economizes: this many for urgent requests, and as many for the others."""
 NO_WAIT: Final = {"wait": "1ms"}
 
 _Key: TypeAlias = tuple[str, str, tuple[tuple[str, str], ...]]
@@ -67,8 +70,19 @@ class SharedAgent:
         self.max_short = connections // 4
         self._short = asyncio.Semaphore(self.max_short)
         self._max_blocking = connections - self.max_short
-        self._blocking = 0
+        self._blocking: dict[asyncio.Task[Reply], None] = {}
+        self._economy: dict[bool, asyncio.Semaphore] = {}
         self._flights: dict[_Key, _Flight] = {}
+
+    def economize(self) -> None:
+        """Poll over a few connections, and leave the budget to another process of this proxy."""
+        self._economy = {each: asyncio.Semaphore(ECONOMY_CONNECTIONS) for each in (True, False)}
+        for query in self._blocking:
+            query.cancel()
+
+    def use_whole_budget(self) -> None:
+        """Undo :meth:`economize`."""
+        self._economy = {}
 
     async def request(
         self,
@@ -105,14 +119,21 @@ class SharedAgent:
         if "wait" not in query:
             return await send_short(query)
         is_urgent = path.startswith(URGENT)
-        if self._blocking >= self._max_blocking // (1 if is_urgent else 2):
-            await self._clock.sleep(URGENT_INTERVAL if is_urgent else INTERVAL)
-            return await send_short({**query, **NO_WAIT})
-        self._blocking += 1
-        try:
-            return await self._agent.request("GET", path, query, timeout=timeout, token=token)
-        finally:
-            self._blocking -= 1
+        if not self._economy and len(self._blocking) < self._max_blocking // (
+            1 if is_urgent else 2
+        ):
+            request = self._agent.request("GET", path, query, timeout=timeout, token=token)
+            blocking = asyncio.ensure_future(request)
+            self._blocking[blocking] = None
+            try:
+                await asyncio.wait([blocking])
+            finally:
+                del self._blocking[blocking]
+                blocking.cancel()
+            if not blocking.cancelled():
+                return blocking.result()
+        await self._clock.sleep(URGENT_INTERVAL if is_urgent else INTERVAL)
+        return await send_short({**query, **NO_WAIT})
 
     async def _send_short(
         self,
@@ -123,7 +144,8 @@ class SharedAgent:
         query: Query,
         body: bytes = b"",
     ) -> Reply:
-        async with client.share(path), self._short:
+        economy = self._economy.get(path.startswith(URGENT)) or nullcontext()
+        async with client.share(path), economy, self._short:
             return await self._agent.request(
                 method, path, query, body=body, timeout=GRACE, token=token
             )

@@ -89,15 +89,15 @@ class _Service:
         """Drain, because the registration has gone.
 
         The connections at a shared upstream port may be those of another instance's application,
-        so they stay open for as long as such an instance is served.
+        so they stay open for as long as such an instance is registered.
         """
-        clock, proxy = self._node.runtime.clock, self.proxy
-        if proxy is not None and self._siblings():
+        node, clock, proxy = self._node, self._node.runtime.clock, self.proxy
+        if proxy is not None and node.has_instance(self.name):
             proxy.withdraw()
             if not proxy.is_retired:
                 await self._leave_upstreams(proxy)
-                while proxy.is_retired and self._siblings() and not self.stopping.is_set():
-                    await clock.wait(self.stopping, until=clock.now() + POLL_INTERVAL)
+            while proxy.is_retired and node.has_instance(self.name) and not self.stopping.is_set():
+                await clock.wait(self.stopping, until=clock.now() + POLL_INTERVAL)
         self.stopping.set()
 
     async def _leave_upstreams(self, proxy: ReplaceableProxy) -> None:
@@ -222,17 +222,29 @@ class NodeProxy:
         """The registrations that it serves."""
         return list(self._services)
 
+    def has_instance(self, name: str) -> bool:
+        """Whether a sidecar of the service ``name`` is registered."""
+        return name in self._registrations.sidecars.values()
+
     def instances_of(self, name: str) -> list[_Service]:
         """The services called ``name``, including those that are draining."""
         return [each for each in self._tasks.values() if each.name == name]
 
-    def has_started(self) -> bool:
-        """Whether it knows the registrations."""
-        return self._is_serving
+    async def take_over(self, took_over: Callable[[], None]) -> None:
+        """Replace any predecessor, and then answer successors. Raises HandoverFailed."""
+
+        def in_charge() -> None:
+            self.agent.use_whole_budget()
+            took_over()
+
+        self.agent.economize()  # two whole budgets would exceed the agent's limit
+        await self.generation.run(lambda: self._is_serving, in_charge)
 
     async def wait_until_replaced(self) -> None:
         """Return once a successor has every service, and the last connection has ended."""
         await self.generation.replaced.wait()
+        self.agent.economize()
+        self.client.close()  # only its idle connections
         while self._tasks:
             await asyncio.wait(self._tasks)
 
@@ -324,7 +336,7 @@ async def _serve(
         await generation.open(node.answer)
         tasks: list[asyncio.Task[Any]] = [
             asyncio.ensure_future(node.follow()),
-            asyncio.ensure_future(generation.run(node.has_started, took_over)),
+            asyncio.ensure_future(node.take_over(took_over)),
             asyncio.ensure_future(node.wait_until_replaced()),
             asyncio.ensure_future(wait_for_network_loss(runtime.clock, address.host)),
             asyncio.ensure_future(stopping.wait()),

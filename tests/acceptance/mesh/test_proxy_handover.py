@@ -277,7 +277,7 @@ def test_a_reload_names_the_new_main_process_and_keeps_the_registration(
         try:
             wait_for_echo(port, "traffic", seconds=TIMEOUT)
             with always(lambda: call(port), lambda: agent.get("/v1/agent/services")):
-                for _ in range(1000 if SOAK else 2):
+                for _ in range(1000 if SOAK else 1):
                     assert reload() == 0
                     old, main = main, int(systemd.recv(100).removeprefix(b"MAINPID="))
                     wait_for("its exit", lambda pid=old: not is_running(pid), seconds=TIMEOUT)

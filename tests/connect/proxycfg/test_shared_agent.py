@@ -81,3 +81,24 @@ def test_watches_beyond_the_budget_poll_and_slow_requests_delay_no_intention():
             task.cancel()
 
     in_virtual_time(main)
+
+
+def test_while_it_economizes_it_frees_its_connections_and_still_sees_changes():
+    async def main():
+        agent = Agent()
+        shared = SharedAgent(agent, LoopClock(), 128)
+        watches = [watching(proxy_agent(shared), f"{INTENTIONS}/{at}") for at in range(30)]
+        await asyncio.sleep(1)
+        shared.economize()
+        await asyncio.sleep(0.1)
+        agent.peak, agent.index = len(agent.open), 2
+        await asyncio.sleep(1.1)
+        assert {replies[-1].index for _, replies in watches} == {"2"}
+        assert agent.peak <= 3
+        shared.use_whole_budget()
+        await asyncio.sleep(3)
+        assert len(agent.open) == 30
+        for task, _ in watches:
+            task.cancel()
+
+    in_virtual_time(main)

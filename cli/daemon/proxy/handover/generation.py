@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
 from typing import Final
 
 import structlog
@@ -74,7 +75,7 @@ class Generation:
         if not self.is_in_charge and self._clock.now() >= self._greeted_at + SUCCESSOR_TIMEOUT:
             raise HandoverFailed("it has stopped waiting for this process")
         # before the takeover, so that the next successor cannot miss us
-        with rendezvous.listen(self._prefix) as listener:
+        with self._listen() as listener:
             if self._admin is not None:
                 self._admin.start()
             if not self.is_in_charge:
@@ -83,7 +84,7 @@ class Generation:
                 log.info("took over")
             took_over()
             rest = asyncio.ensure_future(self.successor.take_the_rest())
-            serving = asyncio.ensure_future(self._predecessor.serve(listener))
+            serving = asyncio.ensure_future(self._predecessor.serve(listener)) if listener else None
             try:
                 await self._stopping.wait()
             finally:
@@ -93,6 +94,13 @@ class Generation:
         """Close the admin address and the connections to predecessors."""
         self.successor.close()
         await self._close_admin()
+
+    def _listen(self) -> AbstractContextManager[socket.socket | None]:
+        try:
+            return rendezvous.listen(self._prefix)
+        except OSError as error:  # a sandbox may forbid Unix sockets
+            log.warning("this process cannot be replaced", error=str(error))
+            return nullcontext()
 
     async def _close_admin(self) -> None:
         admin, self._admin = self._admin, None
