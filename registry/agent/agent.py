@@ -125,6 +125,8 @@ class Agent:
             self.local, self._effects, self._persistence, runtime.clock
         )
         self._tasks: list[asyncio.Task[None]] = []
+        self._was_serving: set[str] = set()
+        """Until the first sync: the TTL checks that did not fail when the agent stopped."""
         self._syncing: asyncio.Task[None] | None = None
 
     # Lifecycle
@@ -169,14 +171,15 @@ class Agent:
         kinds = {each.check_id: each.type for each in checks if each.service_id in meshed}
         until = self._clock.now() + FIRST_RESULTS_TIMEOUT
         await self._runner.run_now(kinds, timeout=FIRST_RESULTS_TIMEOUT)
-        while self._clock.now() < until and any(self._awaits_heartbeat(it, until) for it in kinds):
+        alive, self._was_serving = self._was_serving & kinds.keys(), set()
+        while self._clock.now() < until and any(self._awaits_heartbeat(it, until) for it in alive):
             await self._clock.sleep(FIRST_RESULTS_TIMEOUT / 30)
         await self.sync.run_sync()
 
     def _awaits_heartbeat(self, check_id: str, until: float) -> bool:
         """Whether a restored short TTL has run out, or will by ``until``."""
         check = self.local.checks.get(check_id)
-        if check is None or check.source != "remote" or not 0 < check.ttl <= MAX_HEARTBEAT_TTL:
+        if check is None or not check.record.service_id or not 0 < check.ttl <= MAX_HEARTBEAT_TTL:
             return False
         return not check.has_run or check.ttl_at is None or check.ttl_at <= until
 
@@ -493,6 +496,7 @@ class Agent:
         persisted, refused = self._registrations.without_refused(persisted)
         if self._tokens is not None:
             self.sync.removals.restore(persisted.removals)
+        self._was_serving = {it.check_id for it in persisted.states if it.status != CRITICAL}
         self.proxy_listeners.restore(persisted.listeners)
         for check_id in refused:
             files.forget_check(check_id)

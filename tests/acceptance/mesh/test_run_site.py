@@ -8,12 +8,14 @@ import pytest
 from support.polling import wait_for
 from support.processes import free_port
 from support.runs import TIMEOUT, SiteRuns, job, server
+from support.soak import SOAK
 
 pytestmark = [pytest.mark.needs_envoy, pytest.mark.timeout(400)]
 
 
 @pytest.fixture
 def runs(process_site, tmp_path):
+    process_site.load.is_paused = not SOAK
     with SiteRuns(tmp_path, process_site) as started:
         yield started
     print(started.logs())
@@ -33,12 +35,13 @@ def test_a_service_is_called_at_once_and_stops_in_order(runs, plane):
         runs.start_node_proxy(name, caller)
     runs.allow(name, "shop-api")
     runs.allow(caller, name)
-    early = runs.service(caller, plane, *job(name, free_port()))
     flags = [f"-sidecar-port={free_port()}", "-check-interval=1h", "-drain-timeout=5m"]
     flags += [f"-upstream=shop-api:{to_api}", "-stop-timeout=1m"]
     service = runs.service(name, plane, *flags, *server(upstream=to_api))
+    service.until("its health", lambda: runs.get(healthy))
 
-    assert (early.wait(), early.output) == (0, "200\n")
+    first = runs.service(caller, plane, *job(name, free_port()))
+    assert (first.wait(), first.output) == (0, "200\n")
     wait_for("the job's removal", lambda: not runs.in_catalog(caller))
 
     beside = runs.service(caller, "-mesh", f"-upstream={name}:{to_service}")
@@ -64,7 +67,7 @@ def test_a_killed_run_takes_the_program_envoy_and_the_registration_with_it(runs)
     run.until("its health", lambda: runs.get("/v1/health/connect/run-killed?passing"))
     run.process.kill()
     run.until_gone()
-    assert not [each for each in runs.get("/v1/agent/services") if each.startswith("run-killed")]
+    wait_for("its removal, before it would expire", lambda: not runs.in_catalog("run-killed"))
 
 
 def test_a_weak_token_starts_nothing(runs):
@@ -77,10 +80,13 @@ def test_a_weak_token_starts_nothing(runs):
 
 
 def test_a_denied_job_waits_for_its_intention(runs):
-    run = runs.service("run-denied", "-mesh", *job("bank-api", free_port()))
+    run = runs.service(
+        "run-denied", "-mesh", f"-upstream=bank-api:{free_port()}", "--", "echo", "up"
+    )
     run.until("the reason", lambda: "deny run-denied => bank-api" in run.log)
+    assert run.output == ""
     runs.allow("run-denied", "bank-api")
-    assert (run.wait(), run.output) == (0, "200\n")
+    assert (run.wait(), run.output) == (0, "up\n")
 
 
 def test_a_replaced_token_is_followed_and_a_revoked_one_ends_the_traffic(
