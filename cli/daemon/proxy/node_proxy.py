@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import resource
 from collections.abc import Callable
-from contextlib import closing
+from contextlib import closing, suppress
 from http import HTTPStatus
 from pathlib import Path
 from typing import Any, Final
@@ -147,6 +147,15 @@ class _Service:
                 await proxy.run(self.stopping)
             finally:
                 self.proxy = None
+
+    def callees(self) -> set[str]:
+        """The other services to which its upstreams lead."""
+        snapshot = self.proxy.feed.snapshot if self.proxy else None
+        names = set()
+        for each in snapshot.upstreams if snapshot else ():
+            targets = each.chain.targets.values() if each.chain else ()
+            names |= {each.name, *(target.service for target in targets)}
+        return names - {self.name}
 
     def _access_log(self) -> str:
         path = self._node.plan.each.access_log
@@ -296,10 +305,30 @@ class NodeProxy:
         """Drain all services, and end the workers."""
         self._is_serving = False
         await cancel_and_wait(*self._removals)
+        with suppress(TimeoutError):
+            await asyncio.wait_for(self._drain_callers(), self.plan.each.drain_timeout / 2)
         for service in self._tasks.values():
             service.stopping.set()
         await asyncio.gather(*self._tasks)
         await self.pool.close()
+
+    async def _drain_callers(self) -> None:
+        """Stop each service after its callers here, whose inbound work may need it.
+
+        This leaves out the services in a cycle, and those that they call.
+        """
+        left = {each: each.callees() for each in self._tasks.values()}
+        while left:
+            called = {name for names in left.values() for name in names}
+            first = [each for each in left if each.name not in called]
+            if not first:
+                return
+            draining = []
+            for each in first:
+                each.stopping.set()
+                if left.pop(each) and each.proxy is not None:
+                    draining.append(each.proxy.supervisor.drain_inbound())
+            await asyncio.gather(*draining)
 
     async def answer(self, path: str) -> Response:
         """``/ready`` and ``/metrics``; with ``/PROXY_ID`` after them, of one service."""

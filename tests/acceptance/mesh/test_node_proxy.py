@@ -192,6 +192,35 @@ def test_a_dead_worker_is_replaced_and_sigterm_drains(agent, app, tmp_path):
         assert proxy.process.wait(timeout=30) == 0
 
 
+@pytest.mark.parametrize("cause", ["SIGTERM", "deregistration"])
+def test_a_draining_service_reaches_its_upstream_on_the_same_host(agent, app, tmp_path, cause):
+    to_stock = free_port()
+    register(agent, "stock", app)
+    public = register(agent, "cart", app, upstreams={"stock": to_stock})
+    to_cart = caller(agent, "front", "cart")
+
+    def is_closed(port):
+        with socket.socket() as probe:
+            return probe.connect_ex(("127.0.0.1", port)) != 0
+
+    with node_proxy(agent, tmp_path, "-workers=2", "-drain-timeout=5m") as proxy:
+        proxy.until_ready("stock", "cart", "front")
+        for port in (to_stock, to_cart):
+            wait_for("every worker", lambda at=port: all(outcome(at) for _ in range(12)))
+        with dial(to_cart) as work:
+            assert echoes(work)
+            if cause == "SIGTERM":
+                proxy.process.terminate()
+            else:
+                deregister(agent, "cart")
+            wait_for("the drain", lambda: is_closed(public))
+            assert [outcome(to_stock) for _ in range(12)] == [b"ping"] * 12
+            assert echoes(work)
+        wait_for("the end of the drain", lambda: is_closed(to_stock))
+        if cause == "SIGTERM":
+            assert proxy.process.wait(timeout=60) == 0
+
+
 def test_other_proxies_of_a_registration_do_not_share_its_port(agent, app, tmp_path):
     register(agent, "db", app)
     with node_proxy(agent, tmp_path, "-workers=2") as first, ExitStack() as stack:
