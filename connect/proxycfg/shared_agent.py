@@ -24,6 +24,8 @@ INTERVAL: Final = 3.0
 """Seconds between the polls of a watch without a connection."""
 ECONOMY_CONNECTIONS: Final = 3
 """While it economizes: this many for urgent requests, and as many for the others."""
+ECONOMY_INTERVAL: Final = 15.0
+"""Seconds between the polls of those others, which would delay a successor's first reads."""
 NO_WAIT: Final = {"wait": "1ms"}
 
 _Key: TypeAlias = tuple[str, str, tuple[tuple[str, str], ...]]
@@ -72,17 +74,20 @@ class SharedAgent:
         self._max_blocking = connections - self.max_short
         self._blocking: dict[asyncio.Task[Reply], None] = {}
         self._economy: dict[bool, asyncio.Semaphore] = {}
+        self._economy_ended = asyncio.Event()
         self._flights: dict[_Key, _Flight] = {}
 
     def economize(self) -> None:
         """Poll over a few connections, and leave the budget to another process of this proxy."""
         self._economy = {each: asyncio.Semaphore(ECONOMY_CONNECTIONS) for each in (True, False)}
+        self._economy_ended.clear()
         for query in self._blocking:
             query.cancel()
 
     def use_whole_budget(self) -> None:
         """Undo :meth:`economize`."""
         self._economy = {}
+        self._economy_ended.set()
 
     async def request(
         self,
@@ -132,7 +137,10 @@ class SharedAgent:
                 blocking.cancel()
             if not blocking.cancelled():
                 return blocking.result()
-        await self._clock.sleep(URGENT_INTERVAL if is_urgent else INTERVAL)
+        if self._economy and not is_urgent:
+            await self._clock.wait(self._economy_ended, until=self._clock.now() + ECONOMY_INTERVAL)
+        else:
+            await self._clock.sleep(URGENT_INTERVAL if is_urgent else INTERVAL)
         return await send_short({**query, **NO_WAIT})
 
     async def _send_short(

@@ -90,7 +90,7 @@ def always(*conditions):
     done = threading.Event()
 
     def repeat(condition):
-        while not done.wait(0.02):
+        while not done.wait(0.005 if SOAK else 0.05):
             assert condition()
         assert condition()
 
