@@ -1,0 +1,130 @@
+"""The records of hosts, invitations and the agent CA (``docs/decisions/0027``).
+
+Times are seconds since the epoch. A key ID is the SHA-256 of a public key's DER form, in hex.
+"""
+
+from __future__ import annotations
+
+from typing import Literal, TypeAlias
+
+from typing_extensions import override
+
+from .records import Record
+
+RotatedSecret: TypeAlias = Literal["gossip-key", "agent-ca"]
+RotationStep: TypeAlias = Literal["trust", "use", "retire"]
+
+
+class Host(Record, frozen=True, kw_only=True):
+    """An admitted agent. Primary key: the datacenter and the name, in lower case."""
+
+    name: str
+    datacenter: str
+    server: bool
+    key_id: str
+    former_key_id: str = ""
+    """Also admitted, while the host replaces its key."""
+    tokens: dict[str, str] = {}
+    """Accessor IDs, by the token's kind: ``agent``, ``dns`` or ``replication``."""
+    former_tokens: tuple[str, ...] = ()
+    """Accessor IDs of tokens that are deleted once the host has their successors."""
+    invitation_id: str = ""
+    """Empty for an adopted host, whose first certificate was issued outside the cluster."""
+    remove_after: int = 0
+    """Seconds of absence after which the host is removed; 0 for never."""
+    enrolled_at: int = 0
+    create_index: int = 0
+    modify_index: int = 0
+
+
+class HostStatus(Record, frozen=True, kw_only=True):
+    """What a host of this datacenter has confirmed. Primary key: the name, in lower case."""
+
+    name: str
+    generation: int = 0
+    """The :attr:`HostTrust.generation` that the host has stored and applied."""
+    certificate_expires_at: int = 0
+    absent_since: int = 0
+    create_index: int = 0
+    modify_index: int = 0
+
+
+class RemovedKey(Record, frozen=True, kw_only=True):
+    """The key of a removed server or adopted host. Primary key: the key ID."""
+
+    key_id: str
+    name: str
+    datacenter: str
+    server: bool
+    removed_at: int
+    create_index: int = 0
+    modify_index: int = 0
+
+
+class Invitation(Record, frozen=True, kw_only=True):
+    """The permission to enroll. Primary key: the ID."""
+
+    id: str
+    secret_hash: str
+    datacenter: str
+    server: bool = False
+    name: str = ""
+    """The only name that it admits; empty for any."""
+    name_prefix: str = ""
+    """That of a group; empty if the invitation is for one use."""
+    remove_after: int = 0
+    bootstrap_expect: int = 0
+    """For the first servers of a new datacenter."""
+    expires_at: int = 0
+    used_by: str = ""
+    create_index: int = 0
+    modify_index: int = 0
+
+
+class AgentRoot(Record, frozen=True, kw_only=True):
+    """A root certificate of the agent CA."""
+
+    key_id: str
+    certificate: str
+    expires_at: int
+
+
+class Rotation(Record, frozen=True, kw_only=True):
+    """A rotation in progress."""
+
+    secret: RotatedSecret
+    step: RotationStep
+    generation: int
+    """The hosts must confirm this generation before the next step."""
+    started_at: int
+
+
+class HostTrust(Record, frozen=True, kw_only=True):
+    """What all hosts trust. It has no secret, and exists once the cluster manages its hosts."""
+
+    generation: int
+    """Rises with each change that every host must fetch."""
+    roots: tuple[AgentRoot, ...]
+    signing_key_id: str
+    """The root that signs new certificates."""
+    cross_signed: tuple[str, ...] = ()
+    """Certificates that lead from the signing root to earlier ones, the newest first."""
+    certificate_ttl: int = 90 * 86_400
+    rotation: Rotation | None = None
+    create_index: int = 0
+    modify_index: int = 0
+
+
+class HostSecrets(Record, frozen=True, kw_only=True):
+    """The secrets that belong to :class:`HostTrust`. Only replication reads them."""
+
+    root_keys: dict[str, str]
+    """Private keys as PEM, by key ID."""
+    next_gossip_key: bytes = b""
+    """The new key while the gossip key is rotated."""
+    create_index: int = 0
+    modify_index: int = 0
+
+    @override
+    def __repr__(self) -> str:
+        return "HostSecrets(...)"
