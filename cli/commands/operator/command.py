@@ -21,6 +21,7 @@ from lictor.registry.model.responses import AutopilotConfiguration, Usage
 from lictor.runtime.escaping import escape
 
 from .federation import federation
+from .rotate import rotate
 
 operator = Group(
     "operator",
@@ -35,6 +36,7 @@ operator = Group(
 )
 
 operator.add_command(federation)
+operator.add_command(rotate)
 
 raft = Group(
     "raft",
