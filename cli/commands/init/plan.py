@@ -23,9 +23,9 @@ from typing import Final
 
 import msgspec
 
-from lictor.cli.commands.tls import certs as tls_certs
 from lictor.cli.console.errors import Failure
 from lictor.cli.console.files import GITIGNORE, IGNORE_ALL
+from lictor.registry.hosts import certificates as tls_certs
 
 from . import templates
 from .inventory import DOMAIN, LOOPBACK, Host, Inventory

@@ -18,7 +18,7 @@ from lictor.cli.console.terminal import echo, echo_block
 from lictor.runtime.os_text import open_error, os_reason
 
 if TYPE_CHECKING:
-    from .certs import Address, Pair
+    from lictor.registry.hosts.certificates import Address, Pair
 
 MAX_COMMON_NAME = 64
 """Source: RFC 5280, ub-common-name."""
@@ -83,7 +83,7 @@ def create_ca(
 
     $ lictor tls ca create -domain=consul
     """
-    from .certs import make_authority
+    from lictor.registry.hosts.certificates import make_authority
 
     _check_days(days)
     certificate, key = Path(f"{domain}-agent-ca.pem"), Path(f"{domain}-agent-ca-key.pem")
@@ -135,7 +135,14 @@ def create_cert(
     $ lictor tls cert create -server -node=server-1 -additional-dnsname=consul.example.com
     $ lictor tls cert create -client
     """
-    from .certs import CLIENT_AUTH, SERVER_AUTH, CannotIssue, CertificateSpec, Pair, issue
+    from lictor.registry.hosts.certificates import (
+        CLIENT_AUTH,
+        SERVER_AUTH,
+        CannotIssue,
+        CertificateSpec,
+        Pair,
+        issue,
+    )
 
     if sum((server, client, cli)) != 1:
         raise Failure("Error: choose exactly one kind of certificate: -server, -client or -cli")

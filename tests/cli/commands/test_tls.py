@@ -8,7 +8,13 @@ from cryptography import x509
 from cryptography.x509.oid import NameOID
 from support.mentions import Mentions
 
-from lictor.cli.commands.tls.certs import CannotIssue, CertificateSpec, Pair, issue, make_authority
+from lictor.registry.hosts.certificates import (
+    CannotIssue,
+    CertificateSpec,
+    Pair,
+    issue,
+    make_authority,
+)
 
 NOW = datetime(2026, 11, 24, tzinfo=UTC)
 

@@ -1,4 +1,4 @@
-"""A file-based certificate authority for agent TLS, separate from the mesh CA on the servers.
+"""X.509 for agent TLS, which is separate from the mesh CA.
 
 New keys are ECDSA P-256, and their identifiers SHA-256 of the public key. A CA from another tool
 may have an RSA key, and any identifier.
@@ -47,6 +47,7 @@ class CertificateSpec:
     names: Sequence[str]
     addresses: Sequence[Address]
     usages: Sequence[x509.ObjectIdentifier]
+    uris: Sequence[str] = ()
 
 
 def make_authority(
@@ -68,7 +69,7 @@ def make_authority(
             ),
         ]
     )
-    builder = _builder(name, name, key.public_key(), serial, days=days, now=now)
+    builder = _builder(name, name, key.public_key(), serial, now, now + timedelta(days=days))
     builder = builder.add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
     usage = _key_usage(signs_certificates=True)
     builder = builder.add_extension(usage, critical=True)
@@ -97,11 +98,24 @@ def issue(
         CannotIssue: the CA cannot be parsed, does not match its key, or is not a CA; or
             ``key_pem`` is unusable.
     """
-    issuer, issuer_key = _read(authority)
     key = ec.generate_private_key(ec.SECP256R1()) if key_pem is None else _read_key(key_pem, "its")
+    until = now + timedelta(days=days)
+    return _pair(certify(authority, spec, key.public_key(), since=now, until=until), key)
+
+
+def certify(
+    authority: Pair,
+    spec: CertificateSpec,
+    key: CertificatePublicKeyTypes,
+    *,
+    since: datetime,
+    until: datetime,
+) -> x509.Certificate:
+    """A certificate for the public ``key``. Raises CannotIssue if ``authority`` is unusable."""
+    issuer, issuer_key = _read(authority)
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, spec.names[0])])
     serial = x509.random_serial_number()
-    builder = _builder(name, issuer.subject, key.public_key(), serial, days=days, now=now)
+    builder = _builder(name, issuer.subject, key, serial, since, until)
     builder = builder.add_extension(
         x509.BasicConstraints(ca=False, path_length=None), critical=True
     )
@@ -111,8 +125,34 @@ def issue(
     builder = builder.add_extension(_identifier_of(issuer), critical=False)
     alternatives: list[x509.GeneralName] = [x509.DNSName(one) for one in spec.names]
     alternatives += [x509.IPAddress(one) for one in spec.addresses]
+    alternatives += [x509.UniformResourceIdentifier(one) for one in spec.uris]
     builder = builder.add_extension(x509.SubjectAlternativeName(alternatives), critical=False)
-    return _pair(builder.sign(issuer_key, hashes.SHA256()), key)
+    return builder.sign(issuer_key, hashes.SHA256())
+
+
+def cross_certify(authority: Pair, root: x509.Certificate) -> x509.Certificate:
+    """The CA ``root`` as an intermediate of ``authority``. Raises CannotIssue."""
+    issuer, issuer_key = _read(authority)
+    since, until = root.not_valid_before_utc, root.not_valid_after_utc
+    serial = x509.random_serial_number()
+    return (
+        _builder(root.subject, issuer.subject, root.public_key(), serial, since, until)
+        .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
+        .add_extension(_key_usage(signs_certificates=True), critical=True)
+        .add_extension(_identifier_of(issuer), critical=False)
+        .sign(issuer_key, hashes.SHA256())
+    )
+
+
+def extend_authority(authority: Pair, *, until: datetime) -> x509.Certificate:
+    """The same CA, by name and key, with another expiry. Raises CannotIssue."""
+    root, key = _read(authority)
+    serial, since = x509.random_serial_number(), root.not_valid_before_utc
+    builder = _builder(root.subject, root.subject, key.public_key(), serial, since, until)
+    for extension in root.extensions:
+        if not isinstance(extension.value, x509.SubjectKeyIdentifier):
+            builder = builder.add_extension(extension.value, extension.critical)
+    return builder.sign(key, hashes.SHA256())
 
 
 def expiry_under(authority: bytes, certificate: bytes) -> datetime | None:
@@ -141,7 +181,7 @@ def _read(authority: Pair) -> tuple[x509.Certificate, PrivateKey]:
     except ValueError as error:
         raise CannotIssue(f"Failed to parse the CA's certificate: {error}") from error
     key = _read_key(authority.key, "the CA's")
-    if _der(key.public_key()) != _der(certificate.public_key()):
+    if public_der(key.public_key()) != public_der(certificate.public_key()):
         raise CannotIssue("The CA's key does not belong to its certificate")
     try:
         authority_bit = certificate.extensions.get_extension_for_class(x509.BasicConstraints)
@@ -157,9 +197,8 @@ def _builder(
     issuer: x509.Name,
     key: CertificatePublicKeyTypes,
     serial: int,
-    *,
-    days: int,
-    now: datetime,
+    since: datetime,
+    until: datetime,
 ) -> x509.CertificateBuilder:
     return (
         x509.CertificateBuilder()
@@ -167,8 +206,8 @@ def _builder(
         .issuer_name(issuer)
         .public_key(key)
         .serial_number(serial)
-        .not_valid_before(now)
-        .not_valid_after(now + timedelta(days=days))
+        .not_valid_before(since)
+        .not_valid_after(until)
         .add_extension(x509.SubjectKeyIdentifier(_digest(key)), critical=False)
     )
 
@@ -201,10 +240,11 @@ def _identifier_of(issuer: x509.Certificate) -> x509.AuthorityKeyIdentifier:
 
 
 def _digest(key: CertificatePublicKeyTypes) -> bytes:
-    return hashlib.sha256(_der(key)).digest()
+    return hashlib.sha256(public_der(key)).digest()
 
 
-def _der(key: CertificatePublicKeyTypes) -> bytes:
+def public_der(key: CertificatePublicKeyTypes) -> bytes:
+    """``key`` as a SubjectPublicKeyInfo."""
     return key.public_bytes(
         serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo
     )
