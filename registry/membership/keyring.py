@@ -61,6 +61,8 @@ class Keyring:
         """Grows with each change."""
         self.on_confirmed: Callable[[], None] | None = None
         """Called once, by :meth:`confirm`."""
+        self.sealed = False
+        """Whether gossip queries may neither list nor change the keys."""
         for key in keys:
             self.install(key)
         if not self._ciphers:
@@ -116,6 +118,13 @@ class Keyring:
         if key == self.primary:
             raise KeyringError("that key is the primary; use another before you remove it")
         if self._ciphers.pop(key, None) is not None:
+            self.version += 1
+
+    def replace(self, keys: Iterable[bytes]) -> None:
+        """Hold exactly ``keys``, the primary first; raises KeyringError and changes nothing."""
+        other = Keyring(keys)
+        if other.keys != self.keys:
+            self._ciphers = other._ciphers
             self.version += 1
 
     def confirm(self) -> None:

@@ -93,10 +93,18 @@ class Rotation(Record, frozen=True, kw_only=True):
     """A rotation in progress."""
 
     secret: RotatedSecret
+    """``gossip-key`` or ``agent-ca``."""
     step: RotationStep
+    """``trust``: hosts accept the new secret too. ``use``: they use it. ``retire``: they drop the
+    old one."""
     generation: int
     """The hosts must confirm this generation before the next step."""
     started_at: int
+    """When the rotation began, in seconds since the epoch."""
+    forced: bool = False
+    """Whether it goes on without the hosts that cannot confirm."""
+    repeat: bool = False
+    """Whether another one follows, because a host that may know the new secret was removed."""
 
 
 class HostTrust(Record, frozen=True, kw_only=True):
@@ -110,6 +118,8 @@ class HostTrust(Record, frozen=True, kw_only=True):
     cross_signed: tuple[str, ...] = ()
     """Certificates that lead from the signing root to earlier ones, the newest first."""
     certificate_ttl: int = 90 * 86_400
+    gossip_key_generation: int = 0
+    """The generation that last retired a gossip key."""
     rotation: Rotation | None = None
     create_index: int = 0
     modify_index: int = 0
@@ -121,7 +131,7 @@ class HostSecrets(Record, frozen=True, kw_only=True):
     root_keys: dict[str, str]
     """Private keys as PEM, by key ID."""
     next_gossip_key: bytes = b""
-    """The new key while the gossip key is rotated."""
+    """The new key of the current or the latest rotation of the gossip key."""
     create_index: int = 0
     modify_index: int = 0
 

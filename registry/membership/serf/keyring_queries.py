@@ -106,6 +106,8 @@ def _answer_keys(name: str, payload: bytes, keyring: Keyring | None) -> KeyRespo
         empty = "it has no keys, because encrypt is not set"
         none = "its keys cannot be changed, because encrypt is not set"
         return KeyResponse(message=empty if name == LIST else none)
+    if keyring.sealed:
+        return KeyResponse(message="its keys are locked while the cluster rotates the gossip key")
     if name == LIST:
         keys = tuple([encode_key(key) for key in keyring.keys])
         return KeyResponse(result=True, keys=keys, primary_key=keys[0])
