@@ -13,6 +13,7 @@ from lictor.connect.discovery.config_entries import INTENTIONS, KIND_OF
 from lictor.registry.limits.budget import metered
 from lictor.registry.model import commands as c
 from lictor.registry.model.audit import MAX_OBJECTS, MAX_TEXT, shortened
+from lictor.registry.model.hosts import host_key
 from lictor.registry.model.records import destination_key
 from lictor.registry.state.commands.purge import audited_entry
 from lictor.registry.state.history.applied import Change
@@ -118,6 +119,10 @@ def _keys(write: Any) -> list[str]:
     return [f"kv/{write.key}{'*' * getattr(write, 'recurse', False)}"]
 
 
+def _host(write: Any) -> list[str]:
+    return [_name("hosts", host_key(write.datacenter, write.name))]
+
+
 _TARGETS: Final[dict[type[c.Command], Callable[[Any], Iterable[str]]]] = {
     **dict.fromkeys((c.SetKey, c.CompareAndSetKey, c.LockKey, c.UnlockKey, c.DeleteKey), _keys),
     **dict.fromkeys((c.CompareAndDeleteKey, c.RollBackKeys, c.PurgeHistory), _keys),
@@ -150,6 +155,10 @@ _TARGETS: Final[dict[type[c.Command], Callable[[Any], Iterable[str]]]] = {
     c.DeleteAuthMethod: lambda write: [f"acl-auth-methods/{write.name.lower()}"],
     c.SetBindingRule: lambda write: [f"acl-binding-rules/{write.rule.id}"],
     c.DeleteBindingRule: lambda write: [f"acl-binding-rules/{write.id}"],
+    **dict.fromkeys((c.EnrollHost, c.ReplaceHostKey, c.ConfirmHostKey, c.RemoveHost), _host),
+    **dict.fromkeys((c.AdoptHosts, c.SetHostTrust), lambda _: ["host-trust/"]),
+    c.SetInvitation: lambda write: [f"invitations/{write.invitation.id}"],
+    c.DeleteInvitations: lambda write: [f"invitations/{id_}" for id_ in write.ids[:MAX_OBJECTS]],
 }
 
 

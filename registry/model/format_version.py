@@ -132,7 +132,9 @@ ADDITIONS: Final[dict[int, Additions]] = {
         },
     ),
     10: Additions(
-        types=frozenset({"ReapTombstones", "RecordSeeds", "SetTokenVersion"}),
+        types=frozenset({"ReapTombstones", "RecordSeeds", "SetTokenVersion"})
+        | {"AdoptHosts", "SetHostTrust", "SetInvitation", "DeleteInvitations", "EnrollHost"}
+        | {"ReplaceHostKey", "ConfirmHostKey", "SetHostStatuses", "RecordAbsences", "RemoveHost"},
         optional_fields={"DeleteKeys": ("crowded",), "SetManualVirtualIPs": ("assigns",)},
     ),
 }
@@ -158,6 +160,8 @@ class Since:
     """Agents accept more than one trust domain."""
     REAPED_TOMBSTONES: Final = 10
     """A snapshot can have floors by name in place of old tombstones."""
+    HOSTS: Final = 10
+    """The cluster can manage its hosts."""
 
 
 class NeedsUpgrade(Exception):

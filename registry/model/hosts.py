@@ -5,14 +5,44 @@ Times are seconds since the epoch. A key ID is the SHA-256 of a public key's DER
 
 from __future__ import annotations
 
-from typing import Literal, TypeAlias
+from random import Random
+from typing import Final, Literal, TypeAlias
+from uuid import UUID
 
+import msgspec
 from typing_extensions import override
 
+from .acl import is_identity_name
 from .records import Record
 
 RotatedSecret: TypeAlias = Literal["gossip-key", "agent-ca"]
 RotationStep: TypeAlias = Literal["trust", "use", "retire"]
+TokenKind: TypeAlias = Literal["agent", "dns", "replication"]
+
+REPLICATION_POLICY: Final = "lictor-replication"
+REPLICATION_RULES: Final = 'acl = "write"'
+
+MAX_NAME: Final = 63
+"""Characters of a host's name, which is a label in DNS."""
+
+DEFAULT_MAX_HOSTS: Final = 1_000
+
+
+def host_key(datacenter: str, name: str) -> tuple[str, str]:
+    """The primary key of a host."""
+    return datacenter.lower(), name.lower()
+
+
+def name_problem(name: str) -> str:
+    """Why no host can enroll as ``name``; empty if one can."""
+    if len(name) <= MAX_NAME and is_identity_name(name):
+        return ""
+    return f"a host's name has up to {MAX_NAME} of a-z and 0-9, with '-' or '_' between them"
+
+
+def invitation_id(secret_hash: str) -> str:
+    """The ID of the invitation with this secret. It grants nothing."""
+    return secret_hash[:16]
 
 
 class Host(Record, frozen=True, kw_only=True):
@@ -24,10 +54,12 @@ class Host(Record, frozen=True, kw_only=True):
     key_id: str
     former_key_id: str = ""
     """Also admitted, while the host replaces its key."""
-    tokens: dict[str, str] = {}
+    tokens: dict[str, str] = msgspec.field(default_factory=dict)
     """Accessor IDs, by the token's kind: ``agent``, ``dns`` or ``replication``."""
     former_tokens: tuple[str, ...] = ()
     """Accessor IDs of tokens that are deleted once the host has their successors."""
+    addresses: tuple[str, ...] = ()
+    """The host names and IP addresses of an adopted certificate, which renewals keep."""
     invitation_id: str = ""
     """Empty for an adopted host, whose first certificate was issued outside the cluster."""
     remove_after: int = 0
@@ -36,15 +68,55 @@ class Host(Record, frozen=True, kw_only=True):
     create_index: int = 0
     modify_index: int = 0
 
+    @property
+    def key(self) -> tuple[str, str]:
+        """The primary key."""
+        return host_key(self.datacenter, self.name)
+
+    @property
+    def key_ids(self) -> tuple[str, ...]:
+        """The admitted keys; none for an adopted host whose key is not known yet."""
+        return tuple(filter(None, (self.key_id, self.former_key_id)))
+
+    @property
+    def accessors(self) -> tuple[str, ...]:
+        """The accessor IDs of all its tokens."""
+        return (*self.tokens.values(), *self.former_tokens)
+
+
+class NewToken(Record, frozen=True, kw_only=True):
+    """The random parts of a host's token. The command that creates it decides the permissions."""
+
+    kind: TokenKind
+    accessor: str
+    secret: str
+
+    @override
+    def __repr__(self) -> str:
+        return f"NewToken(accessor={self.accessor!r})"
+
+
+def new_tokens(rng: Random, *, replication: bool) -> tuple[NewToken, ...]:
+    """The tokens for one host. Only a secondary datacenter's server needs ``replication``."""
+
+    def new_id() -> str:
+        return str(UUID(int=rng.getrandbits(128), version=4))
+
+    kinds: list[TokenKind] = ["agent", "dns", "replication"] if replication else ["agent", "dns"]
+    return tuple(NewToken(kind=kind, accessor=new_id(), secret=new_id()) for kind in kinds)
+
 
 class HostStatus(Record, frozen=True, kw_only=True):
     """What a host of this datacenter has confirmed. Primary key: the name, in lower case."""
 
     name: str
+    datacenter: str = ""
     generation: int = 0
     """The :attr:`HostTrust.generation` that the host has stored and applied."""
     certificate_expires_at: int = 0
     absent_since: int = 0
+    absent_for: int = 0
+    """Seconds of its absence that count toward :attr:`Host.remove_after`."""
     create_index: int = 0
     modify_index: int = 0
 
@@ -72,6 +144,8 @@ class Invitation(Record, frozen=True, kw_only=True):
     """The only name that it admits; empty for any."""
     name_prefix: str = ""
     """That of a group; empty if the invitation is for one use."""
+    max_hosts: int = DEFAULT_MAX_HOSTS
+    """How many hosts the group may have at a time."""
     remove_after: int = 0
     bootstrap_expect: int = 0
     """For the first servers of a new datacenter."""

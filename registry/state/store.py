@@ -32,6 +32,14 @@ from lictor.registry.model.acl import (
     secret_digest,
 )
 from lictor.registry.model.history import Retention
+from lictor.registry.model.hosts import (
+    Host,
+    HostSecrets,
+    HostStatus,
+    HostTrust,
+    Invitation,
+    RemovedKey,
+)
 from lictor.registry.model.prepared_query import PreparedQuery
 from lictor.registry.model.records import (
     AutopilotSettings,
@@ -311,6 +319,45 @@ class State:
         )
         self.token_versions: Table[TokenVersion] = Table(
             "token-versions", record=TokenVersion, key_of=attrgetter("accessor"), since=10
+        )
+        self.hosts: Table[Host] = Table(
+            "hosts",
+            record=Host,
+            key_of=attrgetter("key"),
+            indexes={
+                "key-id": attrgetter("key_ids"),
+                "token": attrgetter("accessors"),
+                "invitation": lambda host: (host.invitation_id,) if host.invitation_id else (),
+                "server": lambda host: (host.datacenter.lower(),) if host.server else (),
+            },
+            private={"key-id", "token", "invitation", "server"},
+            has_journal=True,
+            since=10,
+        )
+        self.host_statuses: Table[HostStatus] = Table(
+            "host-statuses", record=HostStatus, key_of=lambda row: row.name.lower(), since=10
+        )
+        self.removed_keys: Table[RemovedKey] = Table(
+            "removed-keys",
+            record=RemovedKey,
+            key_of=attrgetter("key_id"),
+            rank=attrgetter("removed_at"),
+            has_journal=True,
+            since=10,
+        )
+        self.invitations: Table[Invitation] = Table(
+            "invitations",
+            record=Invitation,
+            key_of=attrgetter("id"),
+            rank=attrgetter("expires_at"),
+            has_journal=True,
+            since=10,
+        )
+        self.host_trust: Table[HostTrust] = Table(
+            "host-trust", record=HostTrust, key_of=lambda _: ONLY, since=10
+        )
+        self.host_secrets: Table[HostSecrets] = Table(
+            "host-secrets", record=HostSecrets, key_of=lambda _: ONLY, since=10
         )
         self.lock_delays: dict[str, int] = {}
         """The end of each key's lock delay, in log time (nanoseconds)."""

@@ -240,6 +240,44 @@ class ErrorCode(StrEnum):
         "Check Vault, and the CA's credentials and policy for it.",
     )
 
+    # -- hosts -------------------------------------------------------------------------------------
+
+    HOSTS_UNMANAGED = (
+        "hosts-unmanaged",
+        "The cluster does not manage its hosts, and has no agent CA.",
+        "If `lictor init` made it, run `lictor host adopt`.",
+    )
+    INVITATION_UNKNOWN = (
+        "invitation-unknown",
+        "The invitation was withdrawn, or expired long ago.",
+        "Make a new one with `lictor host invite`.",
+    )
+    INVITATION_EXPIRED = (
+        "invitation-expired",
+        "The invitation has expired.",
+        "Make a new one with `lictor host invite`.",
+    )
+    INVITATION_USED = (
+        "invitation-used",
+        "The invitation has admitted as many hosts as it may.",
+        "Make a new one with `lictor host invite`.",
+    )
+    INVITATION_MISMATCH = (
+        "invitation-mismatch",
+        "The invitation does not allow this name, role or datacenter.",
+        "Correct the agent's settings, or make another invitation.",
+    )
+    HOST_NAME_TAKEN = (
+        "host-name-taken",
+        "Another host, gossip member or catalog node has this name.",
+        "Choose another name, or remove the other host.",
+    )
+    HOST_REMOVED = (
+        "host-removed",
+        "The cluster has no host with this key.",
+        "Empty the data directory, and enroll with a new invitation.",
+    )
+
     # -- anything else -----------------------------------------------------------------------------
 
     INTERNAL = (

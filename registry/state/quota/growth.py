@@ -12,6 +12,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 from msgspec.structs import replace
 
 from lictor.registry.model import commands as c
+from lictor.registry.model.hosts import invitation_id
 from lictor.registry.model.records import (
     CRITICAL,
     NODE_MAINTENANCE,
@@ -53,7 +54,7 @@ class Growth(NamedTuple):
     size_bytes: int
     name: Name = ("", "")
     is_vital: bool = False
-    """Whether it is a lock, a session, an agent's liveness or maintenance mode."""
+    """Whether it is a lock, a session, a new server, an agent's liveness or maintenance mode."""
     may_deny: bool = False
     """Whether it is an intention that may take access away."""
 
@@ -251,6 +252,19 @@ def _policy(state: State, write: c.SetPolicy) -> Iterator[Growth]:
         yield from _new_acl_record(state.policies, write.policy)
 
 
+def _invitation(state: State, write: c.SetInvitation) -> Iterator[Growth]:
+    """A full cluster must be able to replace a server."""
+    invitation = write.invitation
+    yield Growth("acl", _added(state.invitations, invitation), is_vital=invitation.server)
+
+
+def _enrollment(state: State, write: c.EnrollHost) -> Iterator[Growth]:
+    if not state.hosts.count("key-id", write.key_id):
+        invitation = state.invitations.rows.get(invitation_id(write.secret_hash))
+        is_server = invitation is not None and invitation.server
+        yield Growth("acl", size_of_record(write) * (1 + len(write.tokens)), is_vital=is_server)
+
+
 ESTIMATES: Final[dict[type[c.Command], Callable[[State, Any], Iterable[Growth]]]] = {
     c.SetKey: _key,
     c.CompareAndSetKey: _key,
@@ -271,6 +285,8 @@ ESTIMATES: Final[dict[type[c.Command], Callable[[State, Any], Iterable[Growth]]]
     c.SetRole: lambda state, write: _new_acl_record(state.roles, write.role),
     c.SetAuthMethod: lambda state, write: _new_acl_record(state.auth_methods, write.method),
     c.SetBindingRule: lambda state, write: _new_acl_record(state.binding_rules, write.rule),
+    c.SetInvitation: _invitation,
+    c.EnrollHost: _enrollment,
 }
 
 EXEMPT: Final[frozenset[type[c.Command]]] = frozenset({
@@ -278,7 +294,10 @@ EXEMPT: Final[frozenset[type[c.Command]]] = frozenset({
     c.DeregisterEntity, c.DeleteKey, c.CompareAndDeleteKey, c.DeleteTree, c.DeleteKeys,
     c.DestroySession, c.DeleteIntention, c.DeleteQuery, c.DeleteConfigEntry, c.PruneRoot,
     c.PurgeHistory, c.PurgeEntry, c.DeleteToken, c.ExpireTokens, c.DeletePolicy, c.DeleteRole,
-    c.DeleteAuthMethod, c.DeleteBindingRule, c.ReapTombstones,
+    c.DeleteAuthMethod, c.DeleteBindingRule, c.ReapTombstones, c.DeleteInvitations, c.RemoveHost,
+    # the credentials of hosts that exist
+    c.AdoptHosts, c.SetHostTrust, c.ReplaceHostKey, c.ConfirmHostKey, c.SetHostStatuses,
+    c.RecordAbsences,
     # bounded by limits of their own
     c.UpdateCoordinates, c.RecordFlows, c.RecordAudit,
     # the cluster's own few records

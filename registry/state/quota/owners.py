@@ -33,6 +33,10 @@ _CATEGORIES: Final[dict[str, Category]] = {
     "acl-auth-methods": "acl",
     "acl-binding-rules": "acl",
     "token-versions": "acl",
+    "hosts": "acl",
+    "host-statuses": "acl",
+    "removed-keys": "acl",
+    "invitations": "acl",
 }
 """By table. All others are ``config``."""
 

@@ -1,0 +1,78 @@
+"""Writes of the agent CA, and the adoption of hosts whose certificates were issued elsewhere."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from lictor.error_codes import ErrorCode
+from lictor.registry.compat.durations import NANOSECONDS
+from lictor.registry.errors import Refused
+from lictor.registry.model.commands import AdoptHosts, SetHostTrust
+from lictor.registry.model.hosts import Host, HostSecrets, HostTrust
+from lictor.registry.state.declarations import command
+from lictor.registry.state.permissions.check import management
+from lictor.registry.state.store import ONLY, State, Transaction
+
+from .lookup import host_with_key, require_managed, trust_of
+
+
+@command(acl=management)
+def adopt(tx: Transaction, write: AdoptHosts) -> list[str]:
+    """Start to manage hosts, or add some. Return the names of those that were not admitted.
+
+    Raises:
+        Refused: the cluster has another agent CA.
+    """
+    state = tx.state
+    if (trust := trust_of(state)) is None:
+        _store(tx, write.trust, write.secrets)
+    elif trust.signing_key_id != write.trust.signing_key_id:
+        raise Refused(
+            "the cluster has another agent CA than this one; add hosts with `lictor host invite`",
+            code=ErrorCode.CONFLICT,
+        )
+    removed = [each for each in write.removed if _is_new_key(state, each.key_id)]
+    for each in removed:
+        tx.put(state.removed_keys, each)
+    if removed and trust is not None:
+        tx.put(state.host_trust, replace(trust, generation=trust.generation + 1))
+    return [host.name for host in write.hosts if not _admit(tx, host)]
+
+
+def _admit(tx: Transaction, host: Host) -> bool:
+    existing = tx.state.hosts.rows.get(host.key)
+    if existing is not None and existing.key_id == host.key_id:
+        # an old copy of the folder names tokens that have been deleted since
+        valid = {kind: id_ for kind, id_ in host.tokens.items() if id_ in tx.state.tokens.rows}
+        addresses = host.addresses or existing.addresses
+        tx.put(
+            tx.state.hosts, replace(existing, tokens=existing.tokens | valid, addresses=addresses)
+        )
+        return True
+    if existing is not None and (existing.key_id or not host.key_id):
+        return not host.key_id or host.key_id in existing.key_ids
+    if not _is_new_key(tx.state, host.key_id):
+        return False
+    tx.put(tx.state.hosts, replace(host, enrolled_at=tx.time // NANOSECONDS))
+    return True
+
+
+def _is_new_key(state: State, key_id: str) -> bool:
+    return key_id not in state.removed_keys.rows and host_with_key(state, key_id) is None
+
+
+@command(acl=management)
+def set_trust(tx: Transaction, write: SetHostTrust) -> bool:
+    """Replace the trust and its secrets; return ``False`` if they have changed since."""
+    state = tx.state
+    if require_managed(state).modify_index != write.index:
+        return False
+    _store(tx, write.trust, write.secrets or state.host_secrets.rows[ONLY])
+    for key_id in state.removed_keys.ranked_below(write.forget_removed_before):
+        tx.delete(state.removed_keys, key_id)
+    return True
+
+
+def _store(tx: Transaction, trust: HostTrust, secrets: HostSecrets) -> None:
+    tx.put(tx.state.host_trust, trust, anew=True)  # its index also guards the secrets
+    tx.put(tx.state.host_secrets, secrets)
