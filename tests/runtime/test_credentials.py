@@ -108,3 +108,14 @@ def test_a_rejected_credential_waits_ever_longer_and_a_new_one_does_not():
     assert (backoff.delay("new", now=now), backoff.since) == (1, 0)
     backoff.accepted()
     assert (backoff.delay("new", now=now), backoff.since) == (0, None)
+
+
+def test_a_replacement_during_the_first_load_is_no_error(path):
+    def load_certificate_and_key():
+        certificate = read_secret(path)
+        rename_with_the_same_time(path)
+        if read_secret(path) != certificate:
+            raise ValueError("the key is not the certificate's")
+        return certificate
+
+    assert FollowedFiles([path], load_certificate_and_key).current() == "new"

@@ -104,10 +104,20 @@ class FollowedFiles(Generic[T]):
         self._paths = paths if callable(paths) else list(paths).copy
         self._load = load
         self._on_error = on_error
-        # Stamps are taken first, so that a write during the load causes another one.
-        self._loaded = file_stamps(self._paths()), load()
+        self._loaded = self._first_load()
         self.error: Exception | None = None
         """Why the files that are there now are not in use."""
+
+    def _first_load(self) -> tuple[Stamps, T]:
+        # Stamps are taken first, so that a write during the load causes another one.
+        stamps = file_stamps(self._paths())
+        try:
+            return stamps, self._load()
+        except (OSError, ValueError):
+            later = file_stamps(self._paths())
+            if later == stamps or _STREAM in stamps.values():
+                raise
+        return later, self._load()  # it may have read the old certificate and the new key
 
     def current(self) -> T:
         """The value: the same object until a file changes. It costs one ``stat`` for each file."""
