@@ -12,6 +12,8 @@ import msgspec
 
 OUTBOUND_ONLY: Final = "lictor-outbound-only"
 """A key in the metadata of a proxy that accepts no connections. Mesh discovery leaves it out."""
+READY_CHECK: Final = "Program is ready"
+"""The name of the check to which ``lictor run`` reports its program's health."""
 
 GoDuration = NewType("GoDuration", str)
 """A duration as Go prints it, empty if unset; decoders recognize this type."""

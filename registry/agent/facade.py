@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 import structlog
 from typing_extensions import override
 
+from lictor.connect.records import READY_CHECK
 from lictor.connect.telemetry import StreamStatus
 from lictor.registry.backend.own_token import OwnTokenBackend
 from lictor.registry.client.client import RemoteServers
@@ -29,7 +30,8 @@ from lictor.registry.membership.events import UserEvent as GossipedEvent
 from lictor.registry.membership.pool import Pool
 from lictor.registry.model.operator import ChangeKeyrings, KeyringResponse, ListKeyrings, SelfCheck
 from lictor.registry.model.questions import ReadRights
-from lictor.registry.model.server_tags import FAILED_CHECKS
+from lictor.registry.model.records import CRITICAL
+from lictor.registry.model.server_tags import FAILED_CHECKS, RESTARTING
 from lictor.registry.server.server import Server
 from lictor.runtime.interfaces import Runtime
 
@@ -207,6 +209,26 @@ class AgentFacade(Agent):
                 rate=timings.sync_coordinate_rate_target,
             )
             self._begin(sending, "coordinates")
+
+    async def announce_restart(self) -> None:
+        """Before a stop without leaving: ask the leader to wait for this agent's return.
+
+        Only while a program serves under ``lictor run``. That withdraws its instance when the
+        host shuts down, so one that still serves shows that the agent stops alone.
+        """
+        if (pool := self._pool()) is None or not self._has_serving_program():
+            return
+        tags = dict(pool.tags)
+        try:
+            await pool.spread_tags(tags | {RESTARTING: "1"})
+            if not self._has_serving_program():  # they were stopped together with the agent
+                await pool.spread_tags(tags)
+        except MembershipError as error:
+            log.warning("restart not announced", error=str(error))
+
+    def _has_serving_program(self) -> bool:
+        checks = (each.record for each in self.local.checks.values())
+        return any(each.name == READY_CHECK and each.status != CRITICAL for each in checks)
 
     def _advertise_failures(self, value: str) -> None:
         if (pool := self._pool()) is None:

@@ -16,7 +16,7 @@ from lictor.registry.membership.events import MemberChange, MemberEvent, MemberS
 from lictor.registry.membership.pool import Pool
 from lictor.registry.model.commands import DeregisterEntity
 from lictor.registry.model.records import CRITICAL
-from lictor.registry.model.server_tags import FAILED_CHECKS, server_info
+from lictor.registry.model.server_tags import FAILED_CHECKS, RESTARTING, server_info
 from lictor.registry.server.reconcile import (
     GRPC_PORTS,
     Member,
@@ -33,6 +33,8 @@ log = structlog.get_logger("cluster")
 
 REJOIN_GRACE: Final = 60.0
 """Seconds after a restart in which gossip may lack live members: two push-pull intervals."""
+RESTART_GRACE: Final = 30.0
+"""Seconds for which a failed member stays healthy in the catalog, if it announced a restart."""
 
 ALIVE: Final = frozenset({MemberStatus.ALIVE, MemberStatus.LEAVING})
 GONE: Final = frozenset({MemberChange.LEAVE, MemberChange.REAP})
@@ -59,10 +61,13 @@ class Reconciler:
         """Members that left or were reaped, until they are deregistered."""
         self._touched: set[str] = set()
         """Members that changed and are not reconciled yet."""
+        self._due_back: dict[str, float] = {}
+        """When the grace of each restarting member ends."""
 
     def note(self, event: MemberEvent) -> None:
         """Queue a member for reconciliation."""
         member = event.member
+        self._due_back.pop(member.name, None)
         if event.change in GONE:
             self.gone[member.name] = member
             self._touched.discard(member.name)
@@ -74,6 +79,7 @@ class Reconciler:
         """Forget the queued members: a new leader starts with a full reconciliation."""
         self.gone.clear()
         self._touched.clear()
+        self._due_back.clear()
 
     async def reconcile(self, *, full: bool) -> None:
         """Update the catalog from gossip, for the changed members or with ``full`` for all."""
@@ -129,6 +135,8 @@ class Reconciler:
             if failures := gossiped_failures(desired, member.tags.get(FAILED_CHECKS, ""), state):
                 log.warning("checks failed for an agent without a token", member=member.name)
                 await self._server.write(failures)
+        elif member.status is MemberStatus.FAILED and self._is_restarting(member):
+            self._touched.add(member.name)  # for the next round
         elif member.status is MemberStatus.FAILED:
             check = health_of(member.name, state)
             if check is not None and check.status != CRITICAL:
@@ -136,6 +144,12 @@ class Reconciler:
                 await self._server.write(registration(dead, state))
         elif member.status is MemberStatus.LEFT:
             await self._deregister(member.name)
+
+    def _is_restarting(self, member: PoolMember) -> bool:
+        if RESTARTING not in member.tags:
+            return False
+        now = self._clock.now()
+        return now < self._due_back.setdefault(member.name, now + RESTART_GRACE)
 
     async def _deregister(self, name: str) -> None:
         if name.lower() == self._config.node_name.lower():

@@ -318,6 +318,15 @@ class Pool:
         self._tags = dict(tags)
         self._running.flush()
 
+    async def spread_tags(self, tags: Mapping[str, str]) -> None:
+        """:meth:`set_tags`, and wait until the broadcast has been sent."""
+        sent = asyncio.Event()
+        self._serf.describe(tags, now=self._now(), done=sent.set)
+        self._tags = dict(tags)
+        self._running.flush()
+        if self._serf.swim.has_others():
+            await self._wait(sent, self._config.broadcast_timeout)
+
     async def force_leave(self, name: str, *, prune: bool = False) -> None:
         """Mark the failed member ``name`` as left; ``prune`` removes it. A live one refutes.
 

@@ -22,7 +22,8 @@ FORMAT: Final = "lictor_format"
 CLUSTER_ID: Final = "lictor_cluster"
 FAILED_CHECKS: Final = "lictor_failed"
 MEMORY: Final = "lictor_memory"
-OWN_TAGS: Final = frozenset({FAILED_CHECKS, RAFT_ID, FORMAT, CLUSTER_ID, MEMORY})
+RESTARTING: Final = "lictor_restart"
+OWN_TAGS: Final = frozenset({FAILED_CHECKS, RAFT_ID, FORMAT, CLUSTER_ID, MEMORY, RESTARTING})
 """Lictor's own tags; hidden from clients."""
 
 CONSUL_SERVER: Final = phrases.CONSUL_SERVER

@@ -277,19 +277,12 @@ def main():
     parser.add_argument("--replacements", type=int, default=5, help="each of both node proxies")
     parser.add_argument("--agent-restarts", type=int, default=1, help="each of both client agents")
     parser.add_argument("--pause", type=float, default=0.0, help="seconds after each request")
-    parser.add_argument(
-        "--busy-machine",
-        action="store_true",
-        help="let an agent be away for a minute, and not about 4 s, before it is declared failed",
-    )
     options = vars(parser.parse_args())
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the site is stopped
     with tempfile.TemporaryDirectory(prefix="lictor-chain-") as root:
         site = ProcessSite(Path(root))
         for name in site.clients:  # as `lictor init` sets it
             site.overrides[name]["leave_on_terminate"] = False
-        for name in site.names if options.pop("busy_machine") else ():
-            site.overrides[name]["gossip_lan.suspicion_mult"] = 60
         with site:
             for plane in options.pop("plane") or PLANES:
                 (directory := Path(root, plane)).mkdir()

@@ -216,6 +216,8 @@ async def _serve(
         log.info("requesting shutdown", leaving=code == EXIT_LEFT)
         if code == EXIT_LEFT:
             await agent.leave()
+        else:
+            await agent.host.announce_restart()
         return code
     finally:
         for task in tasks:

@@ -14,7 +14,7 @@ from lictor import phrases
 from lictor.connect.proxycfg.registrations import OWN_PROXY
 from lictor.connect.proxycfg.snapshot import Address
 from lictor.connect.proxycfg.spec import ANY_ADDRESS, LOOPBACK
-from lictor.connect.records import OUTBOUND_ONLY
+from lictor.connect.records import OUTBOUND_ONLY, READY_CHECK
 
 from .options import DataPlane
 
@@ -40,7 +40,7 @@ class Definition:
         self.proxy_id = f"{self.id}-sidecar-proxy" if data_plane else ""
         self.ready_check = {
             "CheckID": f"service:{self.id}:ready",
-            "Name": "Program is ready",
+            "Name": READY_CHECK,
             "TTL": READY_TTL,
             "Status": "critical",
         }

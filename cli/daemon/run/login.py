@@ -82,7 +82,7 @@ class Login:
 
     async def keep_renewed(self, move: Callable[[], Awaitable[None]]) -> NoReturn:
         """Renew until cancelled. ``move`` registers with the stored token, or raises."""
-        reported = ""
+        previous: Exception | None = None
         while True:
             await self._clock.sleep(INTERVAL)
             try:
@@ -95,11 +95,11 @@ class Login:
                     await self._clock.sleep(OVERLAP)
                     await self._log_out(self._tokens[:-1])
             except (ClientError, OSError) as error:
-                if str(error) != reported:
+                if str(error) != str(previous):
                     log.warning("failed to renew the login", error=str(error))
-                reported = str(error)
+                previous = error
             else:
-                reported = ""
+                previous = None
 
     async def close(self) -> None:
         """Log out. A failure is logged: the program's own result matters more."""

@@ -39,6 +39,54 @@ async def test_a_restarted_agent_waits_for_heartbeats_of_the_mesh(cluster, *, do
     assert after == before if is_alive else after[0]["Status"] == "critical"
 
 
+async def start_host_with_program(cluster, status):
+    """Returns the agent, and the ID of the check of its program."""
+    agent = await cluster.start_client("c")
+    made = Definition({"Name": "web", "Port": 80}, "builtin", suffix="1", address="")
+    await register(cluster, "c", made.body())
+    check, report = made.ready_check["CheckID"], json.dumps({"Status": status}).encode()
+    assert await cluster.status("c", "PUT", f"/v1/agent/check/update/{check}", report) == 200
+    await asyncio.sleep(10)
+    return agent, check
+
+
+async def node_health(cluster):
+    checks = await cluster.get(await cluster.leader(), "/v1/health/node/c")
+    return next(each for each in checks if each["CheckID"] == "serfHealth")
+
+
+@simulated(3)
+async def test_a_slow_restart_keeps_programs_in_discovery_but_a_later_crash_does_not(cluster):
+    agent, _ = await start_host_with_program(cluster, "passing")
+    before = await node_health(cluster)
+    for _ in range(2):
+        await agent.host.announce_restart()
+        await cluster.stop("c")
+        await asyncio.sleep(25)
+        agent = await cluster.start_client("c")
+        await asyncio.sleep(20)
+    assert await node_health(cluster) == before
+    cluster.crash("c")
+    await asyncio.sleep(20)
+    assert (await node_health(cluster))["Status"] == "critical"
+
+
+@pytest.mark.parametrize(
+    ("status", "then", "seconds"),
+    [("passing", "pass", 50), ("passing", "fail", 20), ("critical", "fail", 20)],
+)
+@simulated(3)
+async def test_a_stopped_agent_fails_late_only_if_a_program_serves(
+    cluster, *, status, then, seconds
+):
+    agent, check = await start_host_with_program(cluster, status)
+    update = cluster.status("c", "PUT", f"/v1/agent/check/{then}/{check}")
+    await asyncio.gather(agent.host.announce_restart(), update)
+    await cluster.stop("c")
+    await asyncio.sleep(seconds)
+    assert (await node_health(cluster))["Status"] == "critical"
+
+
 @simulated(1)
 async def test_a_job_is_not_discovered_beside_the_service_of_its_name(cluster):
     name = await cluster.leader()
