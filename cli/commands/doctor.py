@@ -11,8 +11,9 @@ import msgspec
 from lictor.cli.api.settings import Http
 from lictor.cli.console.formats import format_flag, to_json, wants_json
 from lictor.cli.console.terminal import echo, echo_data, echo_styled
-from lictor.client.errors import AgentError
+from lictor.client.errors import AgentError, Unreachable
 from lictor.client.http.blocking import HTTPClient
+from lictor.client.http.settings import variable
 
 from .base import command, limit_arguments
 
@@ -64,6 +65,9 @@ def doctor(agent: HTTPClient, args: tuple[str, ...], format: str) -> int:
     Exits 0 without findings, 1 with warnings only, and 2 with errors, so it can
     run as a script check.
 
+    LICTOR_SERVER_ADDRS may list the servers' addresses, separated by spaces. If
+    the agent is one of them and is down, the others are asked in turn.
+
     $ lictor doctor
     $ lictor doctor -format=json
     """
@@ -84,9 +88,25 @@ def _diagnose(agent: HTTPClient) -> Diagnosis:
     except AgentError as error:
         fix = "Start the agent, or correct -http-addr, the TLS flags or the token."
         finding = Finding("error", "agent", str(error), fix)
-        return Diagnosis(
-            (Check("agent-unreachable", "agents", "The agent answers", "error", (finding,)),)
-        )
+        failed = Check("agent-unreachable", "agents", "The agent answers", "error", (finding,))
+        others = _checks_of_another_server(agent) if isinstance(error, Unreachable) else ()
+        return Diagnosis((failed, *others))
+
+
+def _checks_of_another_server(agent: HTTPClient) -> tuple[Check, ...]:
+    """An agent outside the list may be of another cluster, whose token must not go to these."""
+    addresses = variable("SERVER_ADDRS").split()
+    if agent.settings.address not in addresses:
+        return ()
+    addresses.remove(agent.settings.address)
+    for address in addresses:
+        echo(f"Trying the server at {address}", err=True)
+        server = HTTPClient(msgspec.structs.replace(agent.settings, address=address))
+        try:
+            return server.get(DOCTOR).decode(Diagnosis).checks
+        except AgentError as error:
+            echo(f"Warning: {error}", err=True)
+    return ()
 
 
 def _print(diagnosis: Diagnosis) -> None:

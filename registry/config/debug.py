@@ -82,6 +82,18 @@ def _cipher_suites(config: AgentConfig) -> list[str]:
     return [suite for suite in config.tls.defaults.tls_cipher_suites.split(",") if suite]
 
 
+def _certificate_files(config: AgentConfig) -> dict[str, dict[str, str]]:
+    tls = config.tls
+    return {
+        name: {"CAFile": each.ca_file, "CAPath": each.ca_path, "CertFile": each.cert_file}
+        for name, each in {
+            "GRPC": tls.grpc,
+            "HTTPS": tls.https,
+            "InternalRPC": tls.internal_rpc,
+        }.items()
+    }
+
+
 def _advertised_wan(config: AgentConfig) -> Listen | None:
     wan = config.listeners.serf_wan
     return Listen(config.advertise_wan, wan.port) if wan else None
@@ -283,6 +295,7 @@ _ROWS: Final[dict[str, Reading]] = {
     "StartJoinAddrsWAN": _value("start_join_wan"),
     "SyncCoordinateIntervalMin": _duration("timings.sync_coordinate_interval_min"),
     "SyncCoordinateRateTarget": _number("timings.sync_coordinate_rate_target"),
+    "TLS": _certificate_files,
     "TLSCipherSuites": _cipher_suites,
     "TLSMinVersion": _tls_version,
     "TLSPreferServerCipherSuites": _value("tls_prefer_server_cipher_suites"),

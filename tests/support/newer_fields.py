@@ -17,7 +17,7 @@ VERSIONS = {"1.22.0": "1.8.7", "1.22.0:": "1.8.7:"}
 NEWER_FIELDS = (
     (
         {"ACLsEnabled"},
-        {"DefaultIntentionPolicy", "AutoReloadConfig", "GRPCTLSAddrs", "GRPCTLSPort"},
+        {"DefaultIntentionPolicy", "AutoReloadConfig", "GRPCTLSAddrs", "GRPCTLSPort", "TLS"},
     ),
     ({"consul-network-segment"}, {"consul-version"}),
     ({"CheckID", "Definition"}, {"Interval", "Timeout", "ExposedPort"}),

@@ -303,4 +303,6 @@ def _retirement(directory: Path, inventory: Inventory, host: Host) -> Iterator[s
     if servers := inventory.servers(host.datacenter):
         yield "  or, if it is down:"
         yield f"    lictor force-leave -http-addr={shlex.quote(servers[0].url)} {host.name}"
-    yield f"  Disable its agent on the host. Delete its folder there, and {directory / host.name}."
+    is_replaced = any(each.name.lower() == host.name.lower() for each in inventory.hosts)
+    local = "" if is_replaced else f", and {directory / host.name}"
+    yield f"  Disable its agent on the host. Delete its folder there{local}."

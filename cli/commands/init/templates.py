@@ -117,8 +117,10 @@ def secret_settings(inventory: Inventory, host: Host) -> str:
 
 def operator_environment(inventory: Inventory, ca_file: Path) -> str:
     """``operator.env``, for a POSIX shell."""
+    urls = [server.url for server in inventory.servers(inventory.primary)]
     variables = {
-        "CONSUL_HTTP_ADDR": inventory.servers(inventory.primary)[0].url,
+        "CONSUL_HTTP_ADDR": urls[0],
+        "LICTOR_SERVER_ADDRS": " ".join(urls),
         "CONSUL_CACERT": str(ca_file),
         "CONSUL_HTTP_TOKEN": inventory.management.secret,
     }

@@ -272,4 +272,5 @@ def test_the_running_configuration_is_shown_as_consul_shows_it(tmp_path):
     assert (ours.pop("Version"), theirs.pop("Version")) == ("1.22.0", "1.8.7")
     assert (ours.pop("DefaultIntentionPolicy"), ours.pop("AutoReloadConfig")) == ("", False)
     assert (ours.pop("GRPCTLSAddrs"), ours.pop("GRPCTLSPort")) == ([], -1)
+    assert ours.pop("TLS")["InternalRPC"]["CertFile"] == theirs["CertFile"]
     assert ours == theirs

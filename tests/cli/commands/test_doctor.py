@@ -49,6 +49,18 @@ def test_an_agent_that_does_not_answer_is_a_finding(agent, lictor):
     assert (found.code, json.loads(found.stdout)["Checks"][0]["Code"]) == (2, "agent-unreachable")
 
 
+@pytest.mark.parametrize("is_listed", [True, False])
+def test_another_server_is_asked_only_in_place_of_a_listed_one(
+    agent, lictor, monkeypatch, tmp_path, is_listed
+):
+    agent.answers[DOCTOR] = {"Checks": [check("ok")]}
+    down, also_down = (f"unix://{tmp_path}/{name}" for name in "ab")
+    monkeypatch.setenv("LICTOR_SERVER_ADDRS", f"{down * is_listed} {also_down} {agent.address}")
+    found = lictor("doctor", "-format=json", f"-http-addr={down}")
+    codes = [each["Code"] for each in json.loads(found.stdout)["Checks"]]
+    assert (found.code, codes) == (2, ["agent-unreachable", *["c"] * is_listed])
+
+
 def test_stat_sums_the_edges_of_a_service(agent, lictor):
     edges = [edge("web", 540, 1), edge("batch", 60, 7, denied=60)]
     agent.answers[TRAFFIC] = {"Truncated": False, "Edges": edges}

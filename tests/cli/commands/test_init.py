@@ -279,6 +279,13 @@ def test_a_host_that_was_deleted_by_hand_can_be_added_with_another_address(clust
     assert Directory(cluster).inventory().finished.hosts == ("s1",)
 
 
+def test_the_new_folder_of_a_corrected_host_is_not_to_be_deleted(cluster, capsys):
+    shutil.rmtree(cluster / "s3")
+    assert init(cluster, "-remove=s3", "-remove=app", "-server=s3=10.0.0.9") == 0
+    steps = capsys.readouterr().out.rpartition("Next:")[2]
+    assert (str(cluster / "app") in steps, str(cluster / "s3") in steps) == (True, False)
+
+
 def test_a_removed_host_keeps_its_folder_and_its_tokens_are_to_be_deleted(cluster):
     s1, before = Directory(cluster).inventory().hosts[0], contents(cluster)
     assert init(cluster, "-remove=s1", "-remove=s2", "-remove=s3") == 1
