@@ -6,11 +6,14 @@ from collections.abc import Iterator
 from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from lictor.runtime.interfaces import Disk
 
 from .security import TLSConfig
+
+EXPIRY_WARNING: Final = 30 * 86_400
+"""Seconds before a certificate expires from which it is reported."""
 
 
 class TLSFiles(NamedTuple):
@@ -68,12 +71,14 @@ def periods(interfaces: tuple[TLSFiles, ...]) -> dict[str, tuple[int, int]]:
 
 def _periods(files: TLSFiles) -> Iterator[tuple[str, tuple[int, int]]]:
     if files.cert_path:
-        yield files.cert_path, _chain_period(files.chain)
+        yield files.cert_path, chain_period(files.chain)
     if files.ca_path:
         yield files.ca_path, (0, _trusted_until(files.authorities, files.chain))
 
 
-def _chain_period(pem: bytes) -> tuple[int, int]:
+@lru_cache(maxsize=8)
+def chain_period(pem: bytes) -> tuple[int, int]:
+    """From and until when all certificates of ``pem`` are valid; zeros if it is unreadable."""
     from lictor.connect.ca.certificates import chain_validity  # saves 7 MB without TLS
 
     try:

@@ -55,6 +55,8 @@ CHECKED_ELSEWHERE: Final = (
     "check deregistration blocked by ACLs",
     "check registration blocked by ACLs",
     "coordinate update blocked by ACLs",
+    "credential expires soon",
+    "credential has expired",
     "datacenter is not federated",
     "no token may confirm the health",
     "node info update blocked by ACLs",

@@ -12,15 +12,13 @@ from lictor.connect.discovery.gateway_entries import (
     FileSystemCertificate,
     InlineCertificate,
 )
+from lictor.registry.config.tls_files import EXPIRY_WARNING
 from lictor.registry.limits.budget import metered, spend
 from lictor.registry.model.operator import IN_USE
 
 from .cluster import self_checks
 from .facts import Facts, Finding, Skipped, Unknown, error, known, warning
 from .mesh import require_all_proxies
-
-EXPIRY_WARNING: Final = 30 * 86_400
-"""Seconds before a certificate expires from which it is reported."""
 
 LEAF_WARNING: Final = 300.0
 """Seconds. The shortest leaf lasts an hour and is renewed with at least six minutes left."""

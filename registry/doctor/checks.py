@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterable
 from typing import Final, Literal, TypeAlias
 
@@ -21,9 +22,12 @@ from . import (
     remote_upstreams,
     traffic,
 )
-from .facts import CheckResult, Facts, Finding, Skipped
+from .facts import CheckResult, Facts, Finding, Severity, Skipped
 
 Check: TypeAlias = Callable[[Facts], Iterable[Finding]]
+
+Series: TypeAlias = tuple[str, str, Severity]
+"""A group, a code and a severity."""
 
 MAX_FINDINGS: Final = 50
 """Findings that are listed for one check."""
@@ -136,6 +140,16 @@ def run_checks(facts: Facts) -> list[CheckResult]:
     ]
 
 
+def count_findings(facts: Facts) -> Counter[Series]:
+    """The number of findings, including those that :func:`run_checks` would omit."""
+    return Counter(
+        (group, code, finding.severity)
+        for group, checks in CHECKS.items()
+        for code, check in checks.items()
+        for finding in _run(group, code, check, facts, limit=None).findings
+    )
+
+
 def _require_permissions(facts: Facts, resources: Iterable[Resource]) -> None:
     """This depends on the rules alone, so it does not tell whether anything is hidden."""
     if lacking := [each for each in resources if not facts.authorizer.allows_all(each, "", "read")]:
@@ -143,7 +157,9 @@ def _require_permissions(facts: Facts, resources: Iterable[Resource]) -> None:
         raise Skipped(f"checked only as far as the token may read: it lacks {rights} on everything")
 
 
-def _run(group: str, code: str, check: Check, facts: Facts) -> CheckResult:
+def _run(
+    group: str, code: str, check: Check, facts: Facts, *, limit: int | None = MAX_FINDINGS
+) -> CheckResult:
     status: Literal["ok", "warning", "error", "skipped"]
     found: dict[Finding, None] = {}
     status, reason = "ok", ""
@@ -157,12 +173,13 @@ def _run(group: str, code: str, check: Check, facts: Facts) -> CheckResult:
     if findings:
         findings.sort(key=lambda finding: finding.severity != "error")
         status = findings[0].severity
+    listed = tuple(findings[:limit])
     return CheckResult(
         code=code,
         group=group,
         title=(check.__doc__ or code).rstrip("."),
         status=status,
-        findings=tuple(findings[:MAX_FINDINGS]),
-        omitted=max(0, len(findings) - MAX_FINDINGS),
+        findings=listed,
+        omitted=len(findings) - len(listed),
         reason=reason,
     )

@@ -88,10 +88,18 @@ class SnapshotScheduler:
         self._leads = leads
         self._cluster = cluster
         self._has_reported = False
+        self.interval = schedule.interval
+        self.failures = 0
+        self.last_saved_at = 0.0
+        """The Unix time of this cluster's newest file at the last look; 0 if there was none."""
 
     async def run(self) -> None:
         """Save whenever it is due, until cancelled."""
-        interval = self._schedule.interval
+        interval = self.interval
+        try:
+            await self._find_newest()
+        except OSError as error:  # it becomes an error once this server leads
+            log.warning("snapshot directory unreadable", error=str(error))
         while True:
             try:
                 wait = await self._until_due() if self._leads() else LEADER_POLL_INTERVAL
@@ -100,18 +108,25 @@ class SnapshotScheduler:
                     continue
                 await self.save()
             except (RegistryError, OSError) as error:
+                self.failures += 1
                 # the message is enough; a traceback would not help the operator
                 log.error("scheduled snapshot failed", error=str(error))  # noqa: TRY400
                 await self._clock.sleep(min(RETRY_INTERVAL, interval))
 
     async def _until_due(self) -> float:
         """Seconds until the next snapshot, from this cluster's newest file."""
+        await self._find_newest()
+        if not self.last_saved_at:
+            return 0.0
+        return self.last_saved_at + self.interval - self._clock.wall()
+
+    async def _find_newest(self) -> None:
         own = self._cluster().identity
         for at, name in reversed(await self._files()):
-            left = at + self._schedule.interval - self._clock.wall()
-            if left <= 0 or is_same_cluster(await self._meta(name), own):
-                return left
-        return 0.0
+            if is_same_cluster(await self._meta(name), own):
+                self.last_saved_at = at
+                return
+        self.last_saved_at = 0.0
 
     async def _files(self) -> list[tuple[float, str]]:
         names = await self._disk.run_aside(lambda: self._disk.names(self._schedule.directory))
@@ -135,7 +150,8 @@ class SnapshotScheduler:
             OSError: the disk failed; there is no new file.
         """
         export = await self._export()
-        path = self._schedule.directory / file_name(self._schedule, self._clock.wall())
+        wall = self._clock.wall()
+        path = self._schedule.directory / file_name(self._schedule, wall)
         try:
             file = await self._disk.run_aside(lambda: self._disk.replacing(path))
             try:
@@ -147,6 +163,7 @@ class SnapshotScheduler:
                 raise
         finally:
             await export.close()
+        self.last_saved_at = wall
         log.info("saved a scheduled snapshot", path=str(path), index=export.index)
         await self._prune(export.meta)
         return path

@@ -165,7 +165,8 @@ class Collection:
         names, found = self._names, []
         for alias, source in self._aliases("gauge"):
             if values := [one.value for one in source.samples if alias.matches(one.labels)]:
-                found.append(Sample(names.gauge(alias.name), max(values), names.labels(alias)))
+                value = min(values) if alias.is_lowest else max(values)
+                found.append(Sample(names.gauge(alias.name), value, names.labels(alias)))
         found += (Sample(names.gauge(f"runtime.{name}"), it) for name, it in self._runtime.items())
         return [one for one in found if self._keep(one.name)]
 

@@ -23,6 +23,8 @@ class Alias(NamedTuple):
     """A label that Consul fills in from the agent's configuration."""
     keeps: tuple[str, ...] = ()
     """Labels of the source that the alias has too."""
+    is_lowest: bool = False
+    """Whether a gauge takes the lowest series instead."""
 
     def matches(self, labels: Mapping[str, str]) -> bool:
         """Whether the source's series with these ``labels`` is a part of it."""
@@ -35,6 +37,10 @@ def _by(label: str, source: str, names: Mapping[str, str]) -> list[Alias]:
 
 
 ALIASES: Final = (
+    Alias(
+        "agent.tls.cert.expiry", "lictor_agent_credential_lifetime_seconds",
+        {"credential": ("cert_file", "host_certificate", "auto_encrypt")}, is_lowest=True,
+    ),
     Alias("autopilot.failure_tolerance", "lictor_autopilot_failure_tolerance"),
     Alias("autopilot.healthy", "lictor_autopilot_healthy"),
     Alias("server.isLeader", "lictor_raft_is_leader"),

@@ -58,10 +58,12 @@ meaning.
 |---|---|---|---|"""
 
 COMPONENTS = {
+    "agent": "Credentials and disk",
     "autopilot": "Autopilot",
     "caller": "Callers",
     "connect": "Mesh certificates",
     "dns": "DNS",
+    "doctor": "Doctor",
     "http": "HTTP",
     "membership": "Gossip",
     "proxy": "Sidecars",
@@ -69,6 +71,7 @@ COMPONENTS = {
     "registry": "Queries and caches",
     "replication": "Replication between datacenters",
     "rpc": "RPC",
+    "snapshot": "Scheduled snapshots",
     "sync": "Kubernetes sync",
     "xds": "xDS",
 }

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from pathlib import Path
 from ssl import SSLContext
 from typing import TYPE_CHECKING
@@ -33,7 +33,7 @@ from lictor.registry.membership.metrics import MembershipMetrics
 from lictor.registry.membership.pool import Pool
 from lictor.registry.model.server_tags import ServerInfo
 from lictor.registry.server.server import Server
-from lictor.registry.telemetry.collector import Telemetry
+from lictor.registry.telemetry.collector import Sample, Telemetry
 from lictor.registry.telemetry.federation_metrics import FederationMetrics
 from lictor.registry.telemetry.sinks import Sink, push_metrics
 from lictor.runtime.descriptors import Priority
@@ -42,6 +42,7 @@ from lictor.runtime.interfaces import Listener, Runtime
 from .caches import maintain_caches
 from .grpc_ports import GRPCPorts
 from .listeners import listener_errors, with_ipv4
+from .monitoring import Monitoring
 from .options import dns_options, quota_settings, recursors, rules
 from .rpc_port import RPCPort
 from .unix_socket import remove_stale_socket, set_permissions
@@ -94,6 +95,7 @@ class RunningAgent:
         self._gossip_runtime = port.budgeted(runtime, Priority.GOSSIP)
         self._telemetry = telemetry
         self._sinks = sinks
+        self._monitoring = Monitoring(config, http.context, port.security)
         self._cache_task: asyncio.Task[None] | None = None
         self._flushing: asyncio.Task[None] | None = None
         self.cluster: Cluster | None = None
@@ -287,10 +289,15 @@ class RunningAgent:
             workers=self._http.workers,
         )
         self._cache_task = asyncio.get_running_loop().create_task(maintain_caches(self._runtime))
+        self._monitoring.start()
         if self._sinks:
-            flushing = push_metrics(self._sinks, self._telemetry.measured, self._runtime)
+            flushing = push_metrics(self._sinks, self._measured, self._runtime)
             self._flushing = asyncio.get_running_loop().create_task(flushing)
         self._watch(self._watches_of(self.config))
+
+    def _measured(self) -> Iterator[Sample]:
+        self._monitoring.note_scrape()
+        return self._telemetry.measured()
 
     def _watches_of(self, config: AgentConfig) -> Sequence[Watch]:
         """The watch handlers of ``config``.
@@ -335,6 +342,7 @@ class RunningAgent:
                 task.cancel()
         await self._grpc.close()  # first, so that no proxy is configured by a half-closed agent
         steps: tuple[Callable[[], Awaitable[None]], ...] = (
+            self._monitoring.close,
             self._http.close,
             self._dns.close,
             self.host.close,

@@ -131,6 +131,12 @@ class AgentTokens:
         is_open = self._histories["agent"].is_unordered and self._given.agent != self.agent
         return self._given.agent if is_open else ""
 
+    def cluster_tokens(self) -> dict[str, str]:
+        """The secrets that are set, by name, except the recovery token, which no server knows."""
+        return {
+            name: self._now(name) for name in NAMES if name != "agent_recovery" and self._now(name)
+        }
+
     def reread(self) -> None:
         """Look for new tokens in the configuration files now, as after a denial."""
         self.on_reread()

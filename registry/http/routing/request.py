@@ -121,6 +121,8 @@ class ServerContext:
     acl_cache: ACLCache | None = None
     """Resolves tokens for agent-local authorization; ``None`` if ACLs are disabled."""
     audit: AuditReporter | None = None
+    scrape_listeners: list[Callable[[], None]] = field(default_factory=list)
+    """Called before the metrics are collected for Prometheus."""
 
 
 def token_of(headers: Mapping[str, str], query: Query | None = None) -> str:

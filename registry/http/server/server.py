@@ -100,7 +100,7 @@ class HTTPServer:
             )
         self._acl_cache = acl_cache
         self._audit = AuditReporter(server, runtime.clock, tokens)
-        context = ServerContext(
+        self.context = context = ServerContext(
             config=config,
             runtime=runtime,
             server=server,

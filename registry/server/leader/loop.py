@@ -96,9 +96,9 @@ class LeaderLoop:
         self._submit = submit
         self._member = member
         self._snapshots = snapshots
-        self._scheduler: SnapshotScheduler | None = None
+        self.scheduler: SnapshotScheduler | None = None
         if schedule is not None:
-            self._scheduler = SnapshotScheduler(
+            self.scheduler = SnapshotScheduler(
                 schedule,
                 runtime,
                 export=snapshots.export_as_leader,
@@ -139,8 +139,8 @@ class LeaderLoop:
         """Start Raft and follow its leadership changes. A single voter leads when this returns."""
         self._node.on_leadership(self._leadership)
         await self._node.start()
-        if self._scheduler is not None:
-            self._tasks.start(self._scheduler.run())
+        if self.scheduler is not None:
+            self._tasks.start(self.scheduler.run())
 
     def _leadership(self, leads: bool) -> None:  # noqa: FBT001  # the callback's whole content
         if leads:

@@ -47,6 +47,8 @@ def read_metrics(request: Request) -> Reply[Metrics | Text]:
                 'example to "60s"',
             )
         context = request.context
+        for listener in context.scrape_listeners:
+            listener()
         text = exposition(_collect(request), context.intervals, now=context.runtime.clock.now())
         return Reply(200, text, PROMETHEUS)
     return Reply.of(_now(request))

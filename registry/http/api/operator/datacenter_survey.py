@@ -14,7 +14,7 @@ from lictor.registry.acl.authorizer import Authorizer
 from lictor.registry.backend.interface import Backend
 from lictor.registry.doctor.facts import Datacenter, Unknown, is_healthy
 from lictor.registry.errors import RegistryError, Unavailable
-from lictor.registry.http.routing.request import Request
+from lictor.registry.http.routing.request import ServerContext
 from lictor.registry.model import questions as q
 from lictor.registry.model.federation import FederationStatus, StreamReport
 from lictor.registry.model.operator import ReadFederation, ReadReplication, Replication
@@ -27,11 +27,19 @@ TIMEOUT: Final = 5.0
 """Seconds that a datacenter has to answer."""
 
 
-async def survey(request: Request, authorizer: Authorizer) -> dict[str, Datacenter]:
-    """The datacenters by name. Raises ``RegistryError`` if no server lists them."""
-    own = request.config.datacenter
-    names = sorted({own, *(area.datacenter for area in await request.server.areas())})
-    found = await asyncio.gather(*(_visit(request, name, authorizer) for name in names))
+async def survey(
+    context: ServerContext, authorizer: Authorizer, remote_authorizer: Authorizer | None = None
+) -> dict[str, Datacenter]:
+    """The datacenters by name. Raises ``RegistryError`` if no server lists them.
+
+    ``remote_authorizer`` has the caller's rights in the other datacenters, if they differ.
+    """
+    own = context.config.datacenter
+    names = sorted({own, *(area.datacenter for area in await context.server.areas())})
+    remote = remote_authorizer or authorizer
+    found = await asyncio.gather(
+        *(_visit(context, name, authorizer if name == own else remote) for name in names)
+    )
     datacenters = dict(zip(names, found, strict=True))
     primary = datacenters[own].primary
     if isinstance(primary, str) and primary not in datacenters:
@@ -39,34 +47,34 @@ async def survey(request: Request, authorizer: Authorizer) -> dict[str, Datacent
     return datacenters
 
 
-async def instances_of(request: Request, name: str) -> Sequence[CheckServiceNode] | Unknown:
+async def instances_of(context: ServerContext, name: str) -> Sequence[CheckServiceNode] | Unknown:
     """The instances of another datacenter, unless one of them is hidden there."""
-    there = request.server.for_datacenter(name)
+    there = context.server.for_datacenter(name)
     if there is None:
         return Unknown(phrases.NO_PATH)
-    if request.context.tokens is not None:
-        rights = await _in_time(request, there.read(q.ReadRights()))
+    if context.tokens is not None:
+        rights = await _in_time(context, there.read(q.ReadRights()))
         if isinstance(rights, RegistryError) or not reads_catalog(rights.value.authorizer):
             return Unknown(f"the token cannot read all services and nodes in {name}")
-    answer = await _in_time(request, there.read(q.DumpServices()))
+    answer = await _in_time(context, there.read(q.DumpServices()))
     if isinstance(answer, RegistryError):
         return Unknown(f"{name}: {answer}")
     instances: Sequence[CheckServiceNode] = answer.value
     return instances
 
 
-async def _visit(request: Request, name: str, authorizer: Authorizer) -> Datacenter:
-    is_own = name == request.config.datacenter
-    there = request.server if is_own else request.server.for_datacenter(name)
+async def _visit(context: ServerContext, name: str, authorizer: Authorizer) -> Datacenter:
+    is_own = name == context.config.datacenter
+    there = context.server if is_own else context.server.for_datacenter(name)
     if there is None:
         return _silent(name, "failed", phrases.NO_PATH)
     anybody = there.with_token("")  # it may not know the caller's token
     answers: list[Any] = await asyncio.gather(
-        _in_time(request, anybody.read(q.ReadCARoots())),
-        _in_time(request, anybody.operate(ReadReplication())),
-        _in_time(request, there.operate(ReadFederation())),
-        _in_time(request, _has_gateway(there)),
-        _in_time(request, anybody.read(q.ReadRights())),
+        _in_time(context, anybody.read(q.ReadCARoots())),
+        _in_time(context, anybody.operate(ReadReplication())),
+        _in_time(context, there.operate(ReadFederation())),
+        _in_time(context, _has_gateway(there)),
+        _in_time(context, anybody.read(q.ReadRights())),
     )
     roots, acls, status, has_gateway, rights = answers
     if isinstance(acls, RegistryError):
@@ -136,9 +144,9 @@ def _silent(
     )
 
 
-async def _in_time(request: Request, call: Coroutine[Any, Any, T]) -> T | RegistryError:
+async def _in_time(context: ServerContext, call: Coroutine[Any, Any, T]) -> T | RegistryError:
     """The result of ``call``, or its error."""
     try:
-        return await within(request.context.runtime.clock, TIMEOUT, call, peer="it")
+        return await within(context.runtime.clock, TIMEOUT, call, peer="it")
     except RegistryError as error:
         return error

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 from dataclasses import replace
+from functools import partial
 from typing import Any, Final, TypedDict, TypeVar
 
 from lictor.registry.acl.agent_health import visible_report
-from lictor.registry.acl.authorizer import Authorizer, compile_rights
+from lictor.registry.acl.authorizer import MANAGEMENT, Authorizer, compile_rights
+from lictor.registry.agent.facade import AgentFacade
 from lictor.registry.doctor.checks import run_checks
 from lictor.registry.doctor.facts import CheckResult, Facts, Member, Unknown
 from lictor.registry.doctor.outcomes import called_datacenters
@@ -16,7 +18,7 @@ from lictor.registry.errors import PermissionDenied, RegistryError
 from lictor.registry.http.api.intentions.responses import intentions
 from lictor.registry.http.routing.options import check_datacenter
 from lictor.registry.http.routing.outcomes import Reply
-from lictor.registry.http.routing.request import Request
+from lictor.registry.http.routing.request import Request, ServerContext
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.model import questions as q
 from lictor.registry.model import sync_status
@@ -52,12 +54,39 @@ class Diagnosis(TypedDict):
 @route("GET", "/v1/lictor/doctor", acl="public", local_acl=True, since="lictor", forward="reads")
 async def diagnose(request: Request) -> Reply[Diagnosis]:
     """Check servers, certificates, services, proxies and federation, as far as the token may."""
-    server, config = request.server, request.config
-    check_datacenter(request.query, config.datacenter)
+    check_datacenter(request.query, request.config.datacenter)
     try:
         authorizer = request.authorizer
     except PermissionDenied as denial:
-        return Reply.of({"Checks": await _without_token(request, denial)})
+        return Reply.of({"Checks": await _without_token(request.context, denial)})
+    facts = await _read_facts(request.context, authorizer)
+    return Reply.of({"Checks": await request.offload(run_checks, facts)})
+
+
+async def leader_facts(context: ServerContext) -> Facts:
+    """What the leader sees without a token: its whole datacenter, and what is public of others."""
+    remote = MANAGEMENT if context.tokens is None else compile_rights((), "deny")
+    return await _read_facts(context, MANAGEMENT, remote)
+
+
+def own_facts(context: ServerContext) -> Facts:
+    """What an agent knows about itself, without a server."""
+    agent = _agent(context)
+    report = AgentReport(
+        node=context.config.node_name, state="reported", health=agent.reporter.health()
+    )
+    return replace(
+        _unknown_facts(context, MANAGEMENT, Unknown("the leader checks the datacenter")),
+        agent=agent.self_check(),
+        agents=[report],
+        postdated_leaves=agent.postdated_leaves(),
+    )
+
+
+async def _read_facts(
+    context: ServerContext, authorizer: Authorizer, remote_authorizer: Authorizer | None = None
+) -> Facts:
+    server, config = context.server, context.config
 
     async def read(question: q.Question) -> Any:
         return (await server.read(question)).value
@@ -70,11 +99,11 @@ async def diagnose(request: Request) -> Reply[Diagnosis]:
         _or_unknown(read(q.ListIntentions())),
         _or_unknown(read(q.ListConfigEntries(""))),
         _or_unknown(server.operate(ListProxies())),
-        _or_unknown(survey(request, authorizer)),
-        _agents(request, authorizer),
+        _or_unknown(survey(context, authorizer, remote_authorizer)),
+        _agents(context, authorizer),
         _or_unknown(read(q.ReadHistoryStatus())),
-        _or_unknown(request.server.operate(ReadTraffic())),
-        _or_unknown(_is_bootstrap_open(request)),
+        _or_unknown(context.server.operate(ReadTraffic())),
+        _or_unknown(_is_bootstrap_open(context)),
         _or_unknown(read(q.ListKeys(sync_status.PREFIX))),
         _or_unknown(server.operate(ReadQuota())),
     )
@@ -82,7 +111,7 @@ async def diagnose(request: Request) -> Reply[Diagnosis]:
     agents, past, traffic, is_bootstrap_open, sync_keys, quota = more
     elsewhere = Unknown("it is about the datacenter of the agent that is asked")
     facts = Facts(
-        now=request.context.runtime.clock.wall(),
+        now=context.runtime.clock.wall(),
         node=config.node_name,
         datacenter=config.datacenter,
         datacenters=datacenters,
@@ -95,10 +124,10 @@ async def diagnose(request: Request) -> Reply[Diagnosis]:
         sync_keys=sync_keys,
         intentions=rules
         if isinstance(rules, Unknown)
-        else await request.offload(intentions, rules),
+        else await _offload(context, intentions, rules),
         no_leader=leader,
-        agent=elsewhere if request.context.is_remote else _self_check(request, authorizer),
-        members=elsewhere if request.context.is_remote else _members(request, authorizer),
+        agent=elsewhere if context.is_remote else _self_check(context, authorizer),
+        members=elsewhere if context.is_remote else _members(context, authorizer),
         servers=servers,
         instances=instances,
         entries=entries,
@@ -107,27 +136,35 @@ async def diagnose(request: Request) -> Reply[Diagnosis]:
         proxies=proxies if isinstance(proxies, Unknown) else proxies.proxies,
         postdated_leaves={
             service: leaf
-            for service, leaf in request.agent.postdated_leaves().items()
-            if not request.context.is_remote and authorizer.allows("service", service, "read")
+            for service, leaf in _agent(context).postdated_leaves().items()
+            if not context.is_remote and authorizer.allows("service", service, "read")
         },
     )
 
-    others = sorted(await request.offload(called_datacenters, facts))
-    remote = await asyncio.gather(*(instances_of(request, each) for each in others))
-    facts = replace(facts, remote_instances=dict(zip(others, remote, strict=True)))
-    return Reply.of({"Checks": await request.offload(run_checks, facts)})
+    others = sorted(await _offload(context, called_datacenters, facts))
+    remote = await asyncio.gather(*(instances_of(context, each) for each in others))
+    return replace(facts, remote_instances=dict(zip(others, remote, strict=True)))
 
 
-async def _is_bootstrap_open(request: Request) -> bool:
-    if request.context.acl_cache is None:
+def _agent(context: ServerContext) -> AgentFacade:
+    assert context.agent is not None
+    return context.agent
+
+
+async def _offload(context: ServerContext, function: Callable[[Any], T], argument: object) -> T:
+    return await context.workers.run_whole(partial(function, argument), size_bytes=0)
+
+
+async def _is_bootstrap_open(context: ServerContext) -> bool:
+    if context.acl_cache is None:
         return False
-    return bool((await request.server.read(q.IsBootstrapOpen())).value)
+    return bool((await context.server.read(q.IsBootstrapOpen())).value)
 
 
-async def _agents(request: Request, authorizer: Authorizer) -> list[AgentReport] | Unknown:
+async def _agents(context: ServerContext, authorizer: Authorizer) -> list[AgentReport] | Unknown:
     """The live agents, and the failed client agents as unreachable."""
     live, failed = await asyncio.gather(
-        _live_agents(request, authorizer), _or_unknown(_failed_agents(request))
+        _live_agents(context, authorizer), _or_unknown(_failed_agents(context))
     )
     if isinstance(live, Unknown):
         return live
@@ -138,23 +175,25 @@ async def _agents(request: Request, authorizer: Authorizer) -> list[AgentReport]
     return [*live, *(AgentReport(node=name, state="unreachable") for name in readable)]
 
 
-async def _failed_agents(request: Request) -> set[str]:
+async def _failed_agents(context: ServerContext) -> set[str]:
     """From gossip; for another datacenter, from its catalog."""
-    if request.context.is_remote:
-        checks = (await request.server.read(q.ChecksInState(CRITICAL))).value
+    if context.is_remote:
+        checks = (await context.server.read(q.ChecksInState(CRITICAL))).value
         return {each.node for each in checks if each.check_id == SERF_HEALTH}
-    members = request.agent.members() or ()
+    members = _agent(context).members() or ()
     return {it.name for it in members if it.status == FAILED and it.tags.get("role") != "consul"}
 
 
-async def _live_agents(request: Request, authorizer: Authorizer) -> list[AgentReport] | Unknown:
+async def _live_agents(
+    context: ServerContext, authorizer: Authorizer
+) -> list[AgentReport] | Unknown:
     """The leader's list, in which this agent speaks for itself: it may be unable to report."""
-    if request.context.is_remote:
-        found = await _or_unknown(request.server.operate(ListAgents()))
+    if context.is_remote:
+        found = await _or_unknown(context.server.operate(ListAgents()))
         return found if isinstance(found, Unknown) else list(found.agents)
-    reporter, node = request.agent.reporter, request.config.node_name
+    reporter, node = _agent(context).reporter, context.config.node_name
     found, _ = await asyncio.gather(
-        _or_unknown(request.server.operate(ListAgents())), _or_unknown(reporter.check_tokens())
+        _or_unknown(context.server.operate(ListAgents())), _or_unknown(reporter.check_tokens())
     )
     own = visible_report(
         authorizer, AgentReport(node=node, state="reported", health=reporter.health())
@@ -165,19 +204,24 @@ async def _live_agents(request: Request, authorizer: Authorizer) -> list[AgentRe
     return [*filter(None, [own]), *(each for each in found.agents if each.node != node)]
 
 
-async def _without_token(request: Request, denial: PermissionDenied) -> list[CheckResult]:
+async def _without_token(context: ServerContext, denial: PermissionDenied) -> list[CheckResult]:
     """The public findings, if broken ACL replication may be why the token is not accepted."""
-    own = request.config.datacenter
+    own = context.config.datacenter
     nothing = compile_rights((), "deny")
-    datacenters = await _or_unknown(survey(request, nothing))
+    datacenters = await _or_unknown(survey(context, nothing))
     if isinstance(datacenters, Unknown) or datacenters[own].stopped_acls is None:
         raise denial
     hidden = Unknown(f"the token is not accepted here: {denial}")
-    facts = Facts(
-        now=request.context.runtime.clock.wall(),
-        node=request.config.node_name,
-        datacenter=own,
-        datacenters=datacenters,
+    facts = replace(_unknown_facts(context, nothing, hidden), datacenters=datacenters)
+    return await _offload(context, run_checks, facts)
+
+
+def _unknown_facts(context: ServerContext, authorizer: Authorizer, hidden: Unknown) -> Facts:
+    return Facts(
+        now=context.runtime.clock.wall(),
+        node=context.config.node_name,
+        datacenter=context.config.datacenter,
+        datacenters=hidden,
         no_leader="",
         agent=hidden,
         servers=hidden,
@@ -188,14 +232,13 @@ async def _without_token(request: Request, denial: PermissionDenied) -> list[Che
         entries=hidden,
         default_allow=False,
         agents=hidden,
-        authorizer=nothing,
+        authorizer=authorizer,
         proxies=hidden,
         postdated_leaves={},
         history=hidden,
         traffic=hidden,
         quota=hidden,
     )
-    return await request.offload(run_checks, facts)
 
 
 async def _or_unknown(fact: Awaitable[T]) -> T | Unknown:
@@ -215,13 +258,13 @@ async def _leader_error(read: Awaitable[object]) -> str:
     return ""
 
 
-def _self_check(request: Request, authorizer: Authorizer) -> Any:
-    if not authorizer.allows("agent", request.config.node_name, "read"):
+def _self_check(context: ServerContext, authorizer: Authorizer) -> Any:
+    if not authorizer.allows("agent", context.config.node_name, "read"):
         return Unknown("the token lacks operator:read and agent:read")
-    return request.agent.self_check()
+    return _agent(context).self_check()
 
 
-def _members(request: Request, authorizer: Authorizer) -> list[Member]:
+def _members(context: ServerContext, authorizer: Authorizer) -> list[Member]:
     return [
         Member(
             name=each.name,
@@ -229,6 +272,6 @@ def _members(request: Request, authorizer: Authorizer) -> list[Member]:
             is_failed=each.status == FAILED,
             version=each.tags.get("build", "").partition(":")[0],
         )
-        for each in request.agent.members() or ()
+        for each in _agent(context).members() or ()
         if each.status != LEFT and authorizer.allows("node", each.name, "read")
     ]

@@ -52,7 +52,7 @@ async def read_datacenters(request: Request) -> Reply[Datacenters]:
     """Ask every datacenter for its primary, its trust domain and the status of its replication."""
     request.require("operator", "", "read")
     check_datacenter(request.query, request.config.datacenter)
-    found = await survey(request, request.authorizer)
+    found = await survey(request.context, request.authorizer)
     return Reply.of(Datacenters(datacenters=tuple(_status(found[name]) for name in sorted(found))))
 
 
