@@ -91,7 +91,8 @@ class Handshake:
     ``encrypt_verify_incoming`` and ``encrypt_verify_outgoing``. Without keys both have no effect.
 
     ``cluster_id`` is for streams whose ends have no member id. It is sent in its place, and a peer
-    that sends another one is refused; 0 stands for an ID that is not known.
+    that sends another one is refused; 0 stands for an ID that is not known. ``address`` gives
+    the sender's address for such streams.
     """
 
     def __init__(
@@ -105,7 +106,9 @@ class Handshake:
         insist: bool = True,
         versions: Versions = RAFT_VERSIONS,
         cluster_id: Callable[[], int] = int,
+        address: Callable[[], str] = str,
     ) -> None:
+        self._address = address
         self.cluster_id = cluster_id
         self.purpose = purpose
         self.cluster = cluster
@@ -117,7 +120,7 @@ class Handshake:
 
     def open(self, *, sender: int = 0, to: int = 0, address: str = "") -> OutboundHandshake:
         """Start an outbound handshake with the member ``to``."""
-        sender = sender or self.cluster_id()
+        sender, address = sender or self.cluster_id(), address or self._address()
         return OutboundHandshake(
             self, Hello(self.cluster, sender, to, address, *self.versions, self.nonce())
         )

@@ -138,6 +138,11 @@ class Stream(asyncio.Protocol):
             self._arrival.leave()
         self._on_lost(self)
 
+    def check_address(self, address: str) -> None:
+        """Raise Rejected if the port does not admit the peer at the ``address`` that it claims."""
+        if self._arrival is not None and self._arrival.check_address is not None:
+            self._arrival.check_address(address)
+
     def establish(self, peer: int) -> None:
         """Complete the handshake with ``peer``."""
         self.peer = peer

@@ -317,6 +317,7 @@ class PeerTransport:
             assert hello is not None
             if answer.version == 1:  # it will name no cluster, and backs off only if refused now
                 self._check_cluster(hello.sender, 0)
+            stream.check_address(hello.address)
             self._admit(hello.sender, stream)
             stream.establish(hello.sender)
             receiver.introduce(hello.sender, hello.address)

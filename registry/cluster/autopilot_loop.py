@@ -67,10 +67,12 @@ class AutopilotLoop:
         server: Server,
         force_leave: Callable[[str], Awaitable[None]],
         on_foreign: Callable[[str, str, str], None],
+        may_join: Callable[[ServerInfo], bool],
         metrics: AutopilotMetrics,
     ) -> None:
         """``on_foreign`` gets the name, the address and the reason of a server that is refused."""
         self._on_foreign = on_foreign
+        self._may_join = may_join
         self._rng = runtime.rng
         self._identified: set[int] = set()
         """The members that this leader has sent the cluster ID."""
@@ -236,7 +238,7 @@ class AutopilotLoop:
         statuses = await self._statuses({each.raft_id: each.rpc_address for each in unproven})
         accepted = [each for each in alive if each not in unproven]
         for server in unproven:
-            if (status := statuses.get(server.raft_id)) is None:
+            if (status := statuses.get(server.raft_id)) is None or not self._may_join(server):
                 continue
             if 0 != server.cluster_id == configuration.cluster_id:
                 last_index = raft.last_index

@@ -47,6 +47,7 @@ from .autopilot import LEFT, ServerMember
 from .autopilot_loop import AutopilotLoop
 from .bootstrap import BootstrapPeers, bootstrap_peers
 from .cloud_join import join_addresses
+from .host_eviction import HostEviction
 from .identity import ClusterIdentity
 from .keyring import KeyringPool
 from .metrics import AutopilotMetrics
@@ -134,14 +135,21 @@ class Cluster:
         self._autopilot: AutopilotLoop | None = None
         self._clients = AgentReports(runtime.clock)
         self._health = health
+        self._eviction: HostEviction | None = None
         if server is not None:
-            self._reconciler = Reconciler(config, runtime.clock, pool, server, identity.excludes)
+            assert identity.gate is not None
+            self._eviction = HostEviction(server, runtime.clock, identity.gate, lan=pool, wan=wan)
+            admits = self._eviction.records.admits
+            self._reconciler = Reconciler(
+                config, runtime.clock, pool, server, identity.excludes, admits=admits
+            )
             self._autopilot = AutopilotLoop(
                 config,
                 runtime,
                 server=server,
                 force_leave=pool.force_leave,
                 on_foreign=identity.report,
+                may_join=self._eviction.may_join,
                 metrics=AutopilotMetrics(metrics or CollectorRegistry()),
             )
         self._tasks: list[asyncio.Task[None]] = []
@@ -163,6 +171,8 @@ class Cluster:
             self._older = (None, {})
             if self._reconciler is not None:
                 self._reconciler.note(event)
+            if self._eviction is not None:
+                self._eviction.note(event)
             if self._server is not None:
                 self._clients.note(event)
                 if RAFT_ID in member.tags:
@@ -185,6 +195,7 @@ class Cluster:
         """
         await self._pool.start()
         self._membership.attach(self)
+        self._follow_hosts()
         if self._server is not None:
             self._register_endpoints(self._server)
         if self._config.start_join:
@@ -207,6 +218,17 @@ class Cluster:
                 )
             self._server.raft.on_leadership(lambda _: self._changed.set())
             self._begin(self._run())
+
+    def _follow_hosts(self) -> None:
+        if self.identity.gate is not None:
+            self.identity.gate.on_change = self._on_host_keys
+        if self._eviction is not None:
+            self._eviction.start()
+
+    def _on_host_keys(self) -> None:
+        """This agent has a new key, or has learned of a removed one."""
+        self._servers = None
+        self._advertise()
 
     def _register_endpoints(self, server: Server) -> None:
         """Serve the operator requests that need gossip."""
@@ -240,16 +262,19 @@ class Cluster:
         self._advertise()
 
     def _advertise(self) -> None:
-        """Put the cluster ID into the gossip tags, if it is new."""
+        """Put the cluster ID and the host's key into the gossip tags, if they are new."""
         tags = self.identity.tagged(self._pool.tags)
         if tags != self._pool.tags and not self._is_closed:
-            log.info("cluster identified", cluster_id=tags[CLUSTER_ID])
+            if tags.get(CLUSTER_ID) != self._pool.tags.get(CLUSTER_ID):
+                log.info("cluster identified", cluster_id=tags[CLUSTER_ID])
             self._pool.set_tags(tags)
 
     async def close(self, *, leave: bool = False) -> None:
         """Stop; with ``leave``, announce a graceful leave first."""
         self._is_closed = True
         await cancel_and_wait(*self._tasks)
+        if self._eviction is not None:
+            await self._eviction.close()
         if self.federation is not None:
             await self.federation.close(leave=leave)
         if leave:
@@ -346,7 +371,9 @@ class Cluster:
 
     def wan_servers(self, datacenter: str) -> list[ServerInfo]:
         """The live servers of ``datacenter`` in the WAN pool."""
-        return self.federation.servers(datacenter) if self.federation else []
+        if self.federation is None or self._eviction is None:
+            return []
+        return self._eviction.without_removed(self.federation.servers(datacenter))
 
     def fire(self, name: str, payload: bytes) -> None:
         """Gossip a user event in the LAN pool."""
@@ -400,7 +427,8 @@ class Cluster:
             info = server_info(gone.name, gone.address, gone.tags)
             if info is not None and gone.status is not MemberStatus.FAILED:
                 left.add(info.raft_id)
-        return left - {each.raft_id for each in self.servers()}  # back under another name
+        left -= {each.raft_id for each in self.servers()}  # back under another name
+        return left | self._eviction.removed_servers() if self._eviction else left
 
     # -- server maintenance ------------------------------------------------------------------------
 
@@ -409,12 +437,14 @@ class Cluster:
         assert reconciler is not None
         assert server is not None
         assert autopilot is not None
+        assert self._eviction is not None
         next_look, restored_at = 0.0, 0
         while True:
             self._changed.clear()
             now = self._clock.now()
             wait = AUTOPILOT_INTERVAL
             self._advertise()
+            self._eviction.run_round()
             self._introduce(server)
             self._announce(leads=server.raft.is_leader)
             try:

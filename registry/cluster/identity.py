@@ -14,7 +14,14 @@ from typing import Final
 import structlog
 
 from lictor.registry.membership.events import Member, MemberChange, MemberEvent, MemberStatus
-from lictor.registry.model.server_tags import CLUSTER_ID, ServerInfo, cluster_id_of, server_info
+from lictor.registry.model.server_tags import (
+    CLUSTER_ID,
+    HOST_KEY,
+    ServerInfo,
+    cluster_id_of,
+    server_info,
+)
+from lictor.registry.rpc.host_gate import HostGate
 from lictor.runtime.interfaces import Clock
 from lictor.runtime.lru import LRUMap
 
@@ -41,6 +48,8 @@ class ClusterIdentity:
         """Gives a server's cluster ID, once Raft has started."""
         self.on_change: Callable[[], None] = lambda: None
         """Called when a client agent has adopted an ID."""
+        self.gate: HostGate | None = None
+        """Knows this agent's key, and those of removed hosts."""
         self.recheck_requested = asyncio.Event()
         """Set when there is a sign that a client agent's servers may be gone."""
         self._servers: dict[str, Member] = {}
@@ -53,7 +62,9 @@ class ClusterIdentity:
         return self.affiliation.cluster_id or self.of_raft()
 
     def tagged(self, tags: Mapping[str, str]) -> dict[str, str]:
-        """``tags`` with the cluster ID."""
+        """``tags`` with the cluster ID and the host's key."""
+        if self.gate is not None and self.gate.own_tag:
+            tags = {**tags, HOST_KEY: self.gate.own_tag}
         return {**tags, CLUSTER_ID: f"{self.cluster_id:016x}"} if self.cluster_id else dict(tags)
 
     @property
@@ -66,7 +77,9 @@ class ClusterIdentity:
     # -- foreign agents ----------------------------------------------------------------------------
 
     def excludes(self, member: Member) -> bool:
-        """Whether ``member`` belongs to another cluster."""
+        """Whether ``member`` belongs to another cluster, or was removed from this one."""
+        if self.gate is not None and member.tags.get(HOST_KEY) in self.gate.removed_tags:
+            return True
         theirs = cluster_id_of(member.tags)
         return theirs != 0 and self._boundary_id not in (0, theirs)
 

@@ -50,7 +50,11 @@ class Reconciler:
         pool: Pool,
         server: Server,
         excludes: Callable[[PoolMember], bool],
+        *,
+        admits: Callable[[PoolMember], bool] = lambda _: True,
     ) -> None:
+        """A live member waits until it ``admits`` it."""
+        self._admits = admits
         self._config = config
         self._clock = clock
         self._started_at = clock.now()
@@ -127,7 +131,9 @@ class Reconciler:
         state = self._server.machine.state
         if self._excludes(member):
             return  # it was new when it joined the pool, and has chosen another cluster since
-        if member.status in ALIVE:
+        if self._must_wait(member):
+            self._touched.add(member.name)  # for the next round
+        elif member.status in ALIVE:
             desired = self._as_member(member)
             if not is_registered(desired, state):
                 for command in registrations(desired, state):
@@ -135,8 +141,6 @@ class Reconciler:
             if failures := gossiped_failures(desired, member.tags.get(FAILED_CHECKS, ""), state):
                 log.warning("checks failed for an agent without a token", member=member.name)
                 await self._server.write(failures)
-        elif member.status is MemberStatus.FAILED and self._is_restarting(member):
-            self._touched.add(member.name)  # for the next round
         elif member.status is MemberStatus.FAILED:
             check = health_of(member.name, state)
             if check is not None and check.status != CRITICAL:
@@ -144,6 +148,11 @@ class Reconciler:
                 await self._server.write(registration(dead, state))
         elif member.status is MemberStatus.LEFT:
             await self._deregister(member.name)
+
+    def _must_wait(self, member: PoolMember) -> bool:
+        if member.status in ALIVE:
+            return not self._admits(member)
+        return member.status is MemberStatus.FAILED and self._is_restarting(member)
 
     def _is_restarting(self, member: PoolMember) -> bool:
         if RESTARTING not in member.tags:

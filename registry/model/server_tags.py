@@ -21,9 +21,12 @@ RAFT_ID: Final = "raft_id"
 FORMAT: Final = "lictor_format"
 CLUSTER_ID: Final = "lictor_cluster"
 FAILED_CHECKS: Final = "lictor_failed"
+HOST_KEY: Final = "lictor_key"
 MEMORY: Final = "lictor_memory"
 RESTARTING: Final = "lictor_restart"
-OWN_TAGS: Final = frozenset({FAILED_CHECKS, RAFT_ID, FORMAT, CLUSTER_ID, MEMORY, RESTARTING})
+OWN_TAGS: Final = frozenset(
+    {FAILED_CHECKS, RAFT_ID, FORMAT, CLUSTER_ID, HOST_KEY, MEMORY, RESTARTING}
+)
 """Lictor's own tags; hidden from clients."""
 
 CONSUL_SERVER: Final = phrases.CONSUL_SERVER

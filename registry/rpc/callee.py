@@ -160,6 +160,8 @@ class Callee(Framed):
     def _continue_handshake(self, call_id: int, payload: bytes) -> None:
         answer = self._accepting.answer(decode_handshake(call_id, payload))
         if isinstance(answer, Welcome):
+            if self._arrival.check_address is not None and self._accepting.hello is not None:
+                self._arrival.check_address(self._accepting.hello.address)
             self._establish()
             self._arrival.welcome()
         assert self.transport is not None

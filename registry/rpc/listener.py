@@ -17,6 +17,7 @@ from typing_extensions import override
 
 from lictor.raft.transport.frames import FIRST_BYTE, HANDSHAKE_FRAME_LIMIT, Refused, control_frame
 from lictor.raft.transport.handshake import Rejected
+from lictor.registry.hosts.admission import Use
 from lictor.runtime.admission import AdmissionControl, AdmittedConnection, close_gracefully
 from lictor.runtime.descriptors import DescriptorBudget, Priority
 from lictor.runtime.rejections import Reason
@@ -24,6 +25,7 @@ from lictor.runtime.tls import FIRST_BYTE as TLS_FIRST_BYTE
 from lictor.runtime.tls import SecureStream, describe_tls_error
 
 from .codec import PREFACE, handshake_frame
+from .host_gate import HostGate
 from .tls import AUTO_ENCRYPT_ALPN
 
 ProtocolFactory: TypeAlias = Callable[[AdmittedConnection], asyncio.Protocol]
@@ -68,7 +70,9 @@ class PortMultiplexer:
         arrivals: AdmissionControl,
         security: PortSecurity | None = None,
         descriptors: DescriptorBudget | None = None,
+        gate: HostGate | None = None,
     ) -> None:
+        self.gate = gate
         self.arrivals = arrivals
         self.descriptors = descriptors or DescriptorBudget(arrivals.refusals.clock)
         self._security = security
@@ -208,6 +212,8 @@ class _ProtocolDetector(asyncio.Protocol):
                 self._become(self._secured(context, arrival), transport, self._first)
                 return
             taker = self._multiplexer.choose(self._first, transport.get_extra_info("ssl_object"))
+            if taker is not None and not self._is_admitted(transport, arrival):
+                taker = None
             if taker is None and len(self._first) > WAITING_LIMIT:
                 raise Rejected(Reason.NOT_READY, "too much data before the port is open")
         except Rejected as error:
@@ -224,6 +230,17 @@ class _ProtocolDetector(asyncio.Protocol):
             self._become(taker(arrival), transport, self._first[len(PREFACE) :])
         else:
             self._multiplexer.forget(self)
+
+    def _is_admitted(self, transport: asyncio.Transport, arrival: AdmittedConnection) -> bool:
+        """Check the peer's key for Raft or RPC; ``False`` if that is decided later."""
+        gate, is_raft = self._multiplexer.gate, self._first[0] == FIRST_BYTE
+        if gate is None or not isinstance(transport, SecureStream):
+            return True
+        if is_raft or self._first.startswith(PREFACE):
+            if not gate.admit(transport, Use.RAFT if is_raft else Use.SERVE_RPC, self.decide):
+                return False
+            arrival.check_address = gate.address_check(transport)
+        return True
 
     def _become(self, chosen: asyncio.Protocol, transport: asyncio.Transport, rest: bytes) -> None:
         self._multiplexer.forget(self)

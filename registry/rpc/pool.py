@@ -10,6 +10,7 @@ from typing import Any, Final
 import structlog
 
 from lictor.raft.transport.handshake import Handshake
+from lictor.registry.hosts.admission import REFUSED_KEY
 from lictor.runtime.interfaces import Clock, Network
 from lictor.runtime.rejections import Reason, Rejections
 from lictor.runtime.tasks import cancel_and_wait
@@ -46,8 +47,13 @@ class ConnectionPool:
         preface: bytes = PREFACE,
         *,
         on_other_cluster: Callable[[], None] = lambda: None,
+        on_refused_key: Callable[[], None] = lambda: None,
     ) -> None:
-        """``on_other_cluster`` is called when an address turns out to belong to another cluster."""
+        """``on_other_cluster`` is called when an address turns out to belong to another cluster.
+
+        ``on_refused_key`` is called when a server does not admit this agent's key.
+        """
+        self._on_refused_key = on_refused_key
         self._on_other_cluster = on_other_cluster
         self._preface = preface
         self._network = network
@@ -159,6 +165,8 @@ class ConnectionPool:
             self._refusals.report("rpc handshake failed", address, reason, detail)
             if reason is Reason.CLUSTER:
                 self._on_other_cluster()
+            if REFUSED_KEY in detail:
+                self._on_refused_key()
             raise ConnectionRefusedError(detail)
         self._refusals.forget(address)
         earlier = (*self._retired, self._callers.get(address))

@@ -24,7 +24,7 @@ from lictor.registry.config.tls_files import TLSFiles, tls_paths
 from lictor.registry.errors import InvalidConfig
 from lictor.runtime.credentials import FollowedFiles
 from lictor.runtime.interfaces import Disk
-from lictor.runtime.tls import ObservedContext, Outgoing
+from lictor.runtime.tls import ObservedContext, Outgoing, SecureStream
 from lictor.runtime.tls_context import HTTP1, add_trust_anchors, load_identity, new_context
 
 from .tls_material import BAD_PAIR, TLSMaterial
@@ -105,10 +105,12 @@ class Security:
         domain: str,
         disk: Disk,
         for_checks: bool = False,
+        check_peer: Callable[[str, SecureStream], None] = lambda *_: None,
     ) -> None:
         """Load the configured files; raises InvalidConfig if one is unusable.
 
-        ``for_checks`` also prepares the contexts of :meth:`for_checks`.
+        ``for_checks`` also prepares the contexts of :meth:`for_checks`. ``check_peer`` may
+        refuse a verified peer; see :class:`OpenStreams`.
         """
         self._for_checks = for_checks
         self.before_auto_encrypt: Callable[[], None] = lambda: None
@@ -120,7 +122,7 @@ class Security:
         self.server_name = self._server_of(datacenter)
         """The name in the certificates of this datacenter's servers."""
         self._disk = disk
-        self._streams = OpenStreams()
+        self._streams = OpenStreams(check_peer)
         self._material = TLSMaterial(disk)
         self._follows = False
         self._failure = ""
@@ -248,13 +250,13 @@ class Security:
             return True
         if _is_auto_encrypt(stream):
             return False
-        return not rpc.verify_server_hostname or ("dns", self.server_name) in _names(stream)
+        return not rpc.verify_server_hostname or ("dns", self.server_name) in peer_names(stream)
 
     def is_agent(self, stream: ssl.SSLObject | None) -> bool:
         """Whether the peer of ``stream`` is authorized for RPC."""
         if not _is_auto_encrypt(stream):
             return True
-        return any(kind == "uri" and _AGENT_URI.match(name) for kind, name in _names(stream))
+        return any(kind == "uri" and _AGENT_URI.match(name) for kind, name in peer_names(stream))
 
     def _read(self, config: TLSConfig) -> _Contexts:
         rpc = config.internal_rpc
@@ -347,7 +349,7 @@ def _is_auto_encrypt(stream: ssl.SSLObject | None) -> bool:
     return stream is not None and stream.context.verify_mode == ssl.CERT_OPTIONAL
 
 
-def _names(stream: ssl.SSLObject | None) -> list[tuple[str, str]]:
+def peer_names(stream: ssl.SSLObject | None) -> list[tuple[str, str]]:
     """The kinds and values of the peer's SANs, in lower case."""
     certificate = stream.getpeercert() if stream is not None else None
     # its stub has one type for every field of a certificate

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import ssl
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import lru_cache, partial
 from math import inf
@@ -80,7 +80,9 @@ def _certificates(pem: bytes) -> frozenset[Certificate]:
 class OpenStreams:
     """The agent's TLS connections, each with the terms of its handshake."""
 
-    def __init__(self) -> None:
+    def __init__(self, check: Callable[[str, SecureStream], None]) -> None:
+        """``check`` gets each new connection and its role, and may raise ``ssl.SSLError``."""
+        self._check = check
         self._current: dict[str, Terms] = {}
         self._streams: WeakKeyDictionary[SecureStream, Terms] = WeakKeyDictionary()
         self._deadlines: dict[SecureStream, float] = {}
@@ -98,6 +100,7 @@ class OpenStreams:
 
     def _add(self, terms: Terms, stream: SecureStream) -> None:
         """Record a completed handshake, which may have begun under earlier terms."""
+        self._check(terms.role, stream)
         self._streams[stream] = terms
         self._is_reviewed &= terms is self._current.get(terms.role)
 

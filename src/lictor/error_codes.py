@@ -272,6 +272,11 @@ class ErrorCode(StrEnum):
         "Another host, gossip member or catalog node has this name.",
         "Choose another name, or remove the other host.",
     )
+    QUORUM_NEEDED = (
+        "quorum-needed",
+        "Without this server, the others would have no quorum.",
+        "First add a server, or start or remove those that are down.",
+    )
     HOST_REMOVED = (
         "host-removed",
         "The cluster has no host with this key.",

@@ -10,6 +10,7 @@ from prometheus_client import CollectorRegistry
 
 from lictor.raft.transport.handshake import RAFT_VERSIONS, Handshake
 from lictor.raft.transport.tcp import PeerTransport
+from lictor.registry.cluster.host_records import ServerHostRecords
 from lictor.registry.cluster.identity import ClusterIdentity
 from lictor.registry.config import AgentConfig, Listen
 from lictor.registry.config.exposure import self_check
@@ -18,6 +19,7 @@ from lictor.registry.membership.keyring import Keyring
 from lictor.registry.model.operator import SelfCheck
 from lictor.registry.rpc.admission import limited
 from lictor.registry.rpc.callee import Callee
+from lictor.registry.rpc.host_gate import HostGate
 from lictor.registry.rpc.listener import AUTO_ENCRYPT_PREFACE, PortMultiplexer, ProtocolFactory
 from lictor.registry.rpc.pool import ConnectionPool
 from lictor.registry.rpc.tls import Security
@@ -54,12 +56,14 @@ class RPCPort:
     ) -> None:
         self._config = config
         self.identity = identity
+        self.gate = identity.gate = HostGate(config.domain)
         self.security = Security(
             config.tls,
             datacenter=config.datacenter,
             domain=config.domain,
             disk=runtime.disk,
             for_checks=config.enable_agent_tls_for_checks,
+            check_peer=self.gate.check_handshake,
         )
         self._plain = runtime.network
         network = SecuredNetwork(runtime.network, runtime.clock, self.security.outgoing)
@@ -79,7 +83,9 @@ class RPCPort:
         metrics.register(self.limiter)
         self.descriptors = DescriptorBudget(runtime.clock)
         """Shared by all listeners of the agent."""
-        self.multiplexer = PortMultiplexer(self.arrivals, self.security, self.descriptors)
+        self.multiplexer = PortMultiplexer(
+            self.arrivals, self.security, self.descriptors, self.gate
+        )
         self._raft: ProtocolFactory | None = None
 
     def budgeted(self, runtime: Runtime, priority: Priority) -> Runtime:
@@ -102,6 +108,7 @@ class RPCPort:
             handshake,
             self._refusals,
             on_other_cluster=self.identity.request_recheck,
+            on_refused_key=self.gate.report_refusal,
         )
 
     def _outgoing(self, datacenter: str) -> Outgoing | None:
@@ -126,6 +133,7 @@ class RPCPort:
     def open_rpc(self, server: Server) -> None:
         """Start accepting RPC for ``server``, which must have started: before, it has no state."""
         assert self._raft is not None
+        self.gate.records = ServerHostRecords(server, self._runtime.clock, self._config.datacenter)
         handshake = self._handshake(RPC)
         begin = limited(server.rpc.begin, self.limiter, is_leader=lambda: server.raft.is_leader)
 
@@ -171,6 +179,7 @@ class RPCPort:
             insist=config.encrypt_verify_outgoing,
             versions=VERSIONS if purpose == RPC else RAFT_VERSIONS,
             cluster_id=lambda: self.identity.cluster_id if is_local_rpc else 0,
+            address=lambda: Listen(config.advertise_lan, 0).text if self.gate.own_tag else "",
         )
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
+from collections.abc import Callable
 from typing import Final
 
 from .rejections import Reason, Rejections
@@ -38,6 +39,8 @@ class AdmittedConnection:
         self.arrivals = arrivals
         self.held = 0
         """Bytes that it has buffered."""
+        self.check_address: Callable[[str], None] | None = None
+        """Gets the address that the peer claims in its handshake, and may raise to reject it."""
         self._end = end
         self._timer: asyncio.TimerHandle | None = None
 

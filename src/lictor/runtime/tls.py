@@ -33,6 +33,7 @@ class ObservedContext(ssl.SSLContext):
     """A context that is told of each :class:`SecureStream` that completes a handshake with it."""
 
     on_stream: Callable[[SecureStream], None] | None = None
+    """It may raise ``ssl.SSLError``, which fails the handshake."""
 
 
 class SecureStream(asyncio.Transport, asyncio.Protocol):
@@ -116,6 +117,8 @@ class SecureStream(asyncio.Transport, asyncio.Protocol):
     def _handshake(self) -> None:
         try:
             self._tls.do_handshake()
+            if isinstance(context := self._tls.context, ObservedContext) and context.on_stream:
+                context.on_stream(self)
         except ssl.SSLWantReadError:
             self._flush()
             return
@@ -124,8 +127,6 @@ class SecureStream(asyncio.Transport, asyncio.Protocol):
             return
         self._flush()
         self._handshake_done = True
-        if isinstance(context := self._tls.context, ObservedContext) and context.on_stream:
-            context.on_stream(self)
         self._inner.connection_made(self)
         self._ready()
         self._read()
