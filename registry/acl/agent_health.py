@@ -32,6 +32,9 @@ def visible_report(authorizer: Authorizer, report: AgentReport) -> AgentReport |
     if not authorizer.allows("agent", report.node, "read"):
         return None
     health = report.health
+    if health is not None and health.tokens and not authorizer.allows("acl", "", "write"):
+        health = replace(health, tokens=None)  # a weak secret could be guessed from its mark
+        report = replace(report, health=health)
     if health is None or reads_catalog(authorizer):
         return report
     hidden = "the token cannot read all services and nodes" if health.dns_rules else ""

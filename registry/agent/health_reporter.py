@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from itertools import islice
 from math import inf
 from typing import Final
 
@@ -16,12 +17,14 @@ from lictor.registry.model.agent_health import (
     MAX_CONDITIONS,
     MAX_DNS_RULES,
     MAX_LEAVES,
+    MAX_TOKENS,
     MAX_UNCONFIRMED,
     AgentHealth,
     LoggedCondition,
     ReadRule,
     SyncFault,
     report_interval,
+    token_mark,
 )
 from lictor.registry.model.operator import ReportAgent, SelfCheck
 from lictor.registry.model.questions import ReadRights
@@ -112,9 +115,29 @@ class HealthReporter:
             unconfirmed_omitted=len(ages[MAX_UNCONFIRMED:]),
             postdated_leaves=tuple((name, int(start), works) for name, (start, works) in leaves),
             conditions=tuple(conditions),
+            leaf_roots=self._leaves.root_ids(),
+            tokens=self._token_uses(),
             omitted=max(0, len(active) - MAX_CONDITIONS),
             sync=self._sync.fault or (NODE_DENIED if self._is_denied else None),
         )
+
+    def _token_uses(self) -> dict[str, str]:
+        if (tokens := self._tokens) is None:
+            return {}
+        kinds = {
+            "its default token": [tokens.default],
+            "its agent token": [tokens.agent],
+            "its DNS token": [tokens.dns],
+            "its replication token": [tokens.replication] if self._self_check is None else [],
+            "services in its files": [tokens.registration],
+            "a registered service": self._unconfirmed.registration_tokens(),
+            "a proxy or a native service": self._leaves.watcher_tokens(),
+        }
+        uses: dict[str, str] = {}
+        for use, secrets in kinds.items():
+            for secret in filter(None, dict.fromkeys(secrets)):
+                uses.setdefault(secret, use)
+        return {token_mark(secret): use for secret, use in islice(uses.items(), MAX_TOKENS)}
 
     def request(self) -> None:
         """Check and report soon: a token or the leader has changed."""
@@ -203,4 +226,5 @@ def _summary(health: AgentHealth) -> object:
     """What must differ for a report to be sent early."""
     sync = health.sync and (health.sync.kind, health.sync.instances)
     messages = [each.message for each in health.conditions]
-    return messages, sync, health.dns_fault, bool(health.postdated_leaves), len(health.unconfirmed)
+    leaves = bool(health.postdated_leaves), health.leaf_roots
+    return messages, sync, health.dns_fault, leaves, len(health.unconfirmed)

@@ -45,7 +45,10 @@ def root_certificate(facts: Facts) -> Iterator[Finding]:
     for root in known(facts.roots).roots:
         if root.active:
             expiry = datetime.fromisoformat(root.not_after).timestamp()
-            fix = "Rotate it with `lictor connect ca set-config`."
+            fix = (
+                "Run `lictor operator rotate mesh-root`, after raising a short RootCertTTL. "
+                "For Vault or your own CA, give `lictor connect ca set-config` a new root."
+            )
             yield from expiring(root.name, expiry, facts.now, fix)
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final, Literal
 
+from .acl import secret_digest
 from .records import Record
 
 MIN_INTERVAL: Final = 30.0
@@ -14,12 +15,18 @@ MAX_CONDITIONS: Final = 8
 MAX_LEAVES: Final = 4
 MAX_UNCONFIRMED: Final = 8
 MAX_DNS_RULES: Final = 32
+MAX_TOKENS: Final = 64
 MAX_REPORT_BYTES: Final = 16 << 10
 
 
 def report_interval(members: int) -> float:
     """Seconds between two unchanged reports of an agent, in a cluster of ``members``."""
     return max(MIN_INTERVAL, members / TARGET_RATE)
+
+
+def token_mark(secret: str) -> str:
+    """Stands for a token in a report."""
+    return secret_digest(secret)[:12]
 
 
 class LoggedCondition(Record, frozen=True, kw_only=True):
@@ -71,3 +78,7 @@ class AgentHealth(Record, frozen=True, kw_only=True):
     """Instances whose checks no token may write: the id, and the seconds since that was found."""
     unconfirmed_omitted: int = 0
     """Further such instances."""
+    leaf_roots: tuple[str, ...] | None = None
+    """The IDs of the roots above its leaves; ``None`` from an older release."""
+    tokens: dict[str, str] | None = None
+    """What it uses each token for, by :func:`token_mark`; ``None`` if older, or hidden."""

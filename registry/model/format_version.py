@@ -135,7 +135,11 @@ ADDITIONS: Final[dict[int, Additions]] = {
         types=frozenset({"ReapTombstones", "RecordSeeds", "SetTokenVersion"})
         | {"AdoptHosts", "SetHostTrust", "SetInvitation", "DeleteInvitations", "EnrollHost"}
         | {"ReplaceHostKey", "ConfirmHostKey", "SetHostStatuses", "RecordAbsences", "RemoveHost"},
-        optional_fields={"DeleteKeys": ("crowded",), "SetManualVirtualIPs": ("assigns",)},
+        optional_fields={
+            "CARoot": ("replaces",),
+            "DeleteKeys": ("crowded",),
+            "SetManualVirtualIPs": ("assigns",),
+        },
     ),
 }
 """By format version. Versions 1 and 2 have the same commands."""
@@ -158,6 +162,8 @@ class Since:
     """Servers replicate changes between datacenters."""
     SEVERAL_TRUST_DOMAINS: Final = 8
     """Agents accept more than one trust domain."""
+    ROOT_RETIREMENT: Final = 10
+    """A root of the mesh lists the roots that it retires."""
     REAPED_TOMBSTONES: Final = 10
     """A snapshot can have floors by name in place of old tombstones."""
     HOSTS: Final = 10

@@ -20,6 +20,7 @@ from .agent_health import AgentHealth
 from .commands import Origin
 from .federation import FederationStatus, StreamState
 from .join import JoinChoices, JoinPlan, Site
+from .mesh_rotation import MeshRotation
 from .quota import QuotaStatus
 from .records import CARoot, Record
 
@@ -457,6 +458,37 @@ class SignIntermediate(OperatorRequest, frozen=True, tag="SignIntermediate"):
     """Seconds. The CA's own ``IntermediateCertTTL`` is the default and the limit."""
 
 
+class ReadMeshRotation(OperatorRequest, frozen=True, tag="ReadMeshRotation"):
+    """Read how far the mesh has moved to its active root."""
+
+    result = MeshRotation
+    since_rpc = 12
+
+    root: str = ""
+    """Set if the primary asks about one datacenter: its active root."""
+    replaced: tuple[str, ...] = ()
+
+
+class RotateMeshRoot(OperatorRequest, frozen=True, tag="RotateMeshRoot"):
+    """Replace the active root; if ``root`` is given, only if it has that ID."""
+
+    result = MeshRotation
+    since_rpc = 12
+
+    root: str
+    origin: Origin
+
+
+class RetireMeshRoots(OperatorRequest, frozen=True, tag="RetireMeshRoots"):
+    """Stop trusting the roots that the active one has replaced."""
+
+    result = MeshRotation
+    since_rpc = 12
+
+    force: bool
+    origin: Origin
+
+
 class ReadFederation(OperatorRequest, frozen=True, tag="ReadFederation"):
     """Read the status of replication from the primary."""
 
@@ -632,6 +664,9 @@ AnyOperatorRequest: TypeAlias = (
     | ReportAgent
     | ListAgents
     | SignIntermediate
+    | ReadMeshRotation
+    | RotateMeshRoot
+    | RetireMeshRoots
     | ReadCallers
     | ReadQuota
     | ReportAudit

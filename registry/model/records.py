@@ -525,6 +525,8 @@ class CARoot(Record, frozen=True, kw_only=True):
     """The size of its key."""
     create_index: int
     modify_index: int
+    replaces: tuple[str, ...] = ()
+    """After ``lictor operator rotate mesh-root``, the IDs of the roots that it retires."""
 
 
 class CASigner(Record, frozen=True, kw_only=True):

@@ -43,6 +43,9 @@ class KeySearch(Record, frozen=True, kw_only=True):
 RENEWAL_SPREAD: Final = 30.0
 """Seconds within which agents renew their leaves after a change of the root or trust domain."""
 
+RENEWAL_PERIOD: Final = RENEWAL_SPREAD + 5.0
+"""Seconds after such a change until the new leaves can be expected to be in use."""
+
 
 class CARoots(Record, frozen=True, kw_only=True):
     """The CA root certificates (``/v1/connect/ca/roots``), by ID."""

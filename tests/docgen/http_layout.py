@@ -33,7 +33,7 @@ _PREFIXES = {
     "login": ("acl/log", "acl/auth-method", "acl/binding-rule"),
     "config": ("config", "discovery-chain", "exported-services", "apply"),
     "intentions": ("connect/intentions", "intentions", "flows"),
-    "connect": ("connect/ca", "agent/connect"),
+    "connect": ("connect/ca", "agent/connect", "mesh-root"),
     "proxies": ("traffic", "proxies", "xds", "listeners", "exposed-checks"),
     "status": ("status",),
     "operator": ("operator",),

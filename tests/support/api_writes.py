@@ -75,6 +75,8 @@ REQUESTS = [
     ("PUT /v1/acl/binding-rule/{id}", "$ID", RULE | {"BindName": "db"}),
     ("DELETE /v1/acl/binding-rule/{id}", "$ID", None),
     ("DELETE /v1/acl/auth-method/{name}", "m", None),
+    ("PUT /v1/lictor/mesh-root/rotate", "", None),
+    ("PUT /v1/lictor/mesh-root/retire", "?force", None),
     ("PUT /v1/acl/bootstrap", "", None),
     ("PUT /v1/lictor/federation/join", "", {"Digest": "d", "PrimaryToken": "hunter2"}),
     ("PUT /v1/snapshot", "", "$snapshot"),

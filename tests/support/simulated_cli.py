@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from lictor.cli.main import run
 from lictor.client.core.response import Response
-from lictor.client.errors import Refused, Unreachable
+from lictor.client.errors import Unreachable, refusal
 from lictor.client.http.blocking import HTTPClient
 
 TIMEOUT = 60.0
@@ -32,12 +32,13 @@ class SimulatedCLI:
 
         def request(client, method, path, query=None, *, body=b"", timeout=None):
             content = body if isinstance(body, bytes) else json.dumps(body).encode()
-            queues.requests.put((method, client.target(method, path, query), content))
+            target = client.target(method, path, query)
+            queues.requests.put((method, target, content, client.settings.read_token()))
             answer = queues.answers.get(timeout=TIMEOUT)
             if answer is None:
                 raise Unreachable("connection reset by peer")
             if answer[0] != 200:
-                raise Refused(answer[0], answer[1].decode())
+                raise refusal(answer[0], answer[1].decode(), {})
             return Response(answer[1], {})
 
         monkeypatch.setattr(HTTPClient, "request", request)
@@ -62,7 +63,7 @@ class SimulatedCLI:
         while isinstance(asked := requests.get(timeout=TIMEOUT), tuple):
 
             def send(asked=asked):
-                return cluster.request(at, *asked, token=token)
+                return cluster.request(at, *asked[:3], token=token or asked[3])
 
             answers.put(await (through(send, *asked[:2]) if through else send()))
         thread.join()

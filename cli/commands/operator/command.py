@@ -21,6 +21,8 @@ from lictor.registry.model.responses import AutopilotConfiguration, Usage
 from lictor.runtime.escaping import escape
 
 from .federation import federation
+from .management_token import management_token
+from .mesh_root import mesh_root
 from .rotate import rotate
 
 operator = Group(
@@ -37,6 +39,8 @@ operator = Group(
 
 operator.add_command(federation)
 operator.add_command(rotate)
+rotate.add_command(management_token)
+rotate.add_command(mesh_root)
 
 raft = Group(
     "raft",

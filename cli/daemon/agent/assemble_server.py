@@ -36,6 +36,7 @@ from lictor.registry.server.leader.loop import LeaderLoop
 from lictor.registry.server.operations.audit import AuditEndpoint
 from lictor.registry.server.operations.federation import FederationEndpoint
 from lictor.registry.server.operations.mesh import MeshEndpoint
+from lictor.registry.server.operations.mesh_root import MeshRootEndpoint
 from lictor.registry.server.operations.quota import QuotaEndpoint
 from lictor.registry.server.operations.tokens import TokenEndpoint
 from lictor.registry.server.reconcile import Member
@@ -128,8 +129,8 @@ def assemble_server(
     )
     primary = _primary(config, datacenters, tokens)
     authority = lifecycle = replicator = to_primary = None
+    survey = Survey(config.datacenter, membership, datacenters, lambda: leader.proxies.trust())
     if config.connect.enabled:
-        survey = Survey(config.datacenter, membership, datacenters, lambda: leader.proxies.trust())
         authority = _authority(
             config, runtime, machine, submit, port.metrics, primary=primary, survey=survey
         )
@@ -219,6 +220,9 @@ def assemble_server(
     server.operations.register(AuditEndpoint(leader.history))
     server.operations.register(FederationEndpoint(leader, joiner))
     server.operations.register(MeshEndpoint(leader.proxies))
+    server.operations.register(
+        MeshRootEndpoint(replica, runtime.clock, leader, survey, server.operations)
+    )
     server.operations.register(QuotaEndpoint(replica.quota))
     server.operations.register(TokenEndpoint(lifecycle))
     ServerMetrics(port.metrics, runtime.clock, replica=replica, leader=leader)

@@ -134,6 +134,15 @@ class LeafCerts:
         held = (entry.renewal.current for entry in self._entries.values())
         return [leaf.not_after - now for leaf in held if leaf]
 
+    def root_ids(self) -> tuple[str, ...]:
+        """The roots above the leaves that are in use. An idle leaf that fails to renew is not."""
+        used = (it for it in self._entries.values() if not (it.failures and self._is_idle(it)))
+        return tuple(sorted({held.root for entry in used if (held := entry.renewal.current)}))
+
+    def watcher_tokens(self) -> list[str]:
+        """The tokens of the proxies and services that wait for their next leaf."""
+        return [token for entry in self._entries.values() for token in entry.callers]
+
     def postdated(self) -> dict[str, tuple[float, bool]]:
         """By service, when its newest leaf begins, if in the future, and whether another works."""
         wall = self._clock.wall()

@@ -43,6 +43,10 @@ class UnconfirmedInstances:
         found = filter(self._is_unconfirmed, self._local.services)
         self._since = {id_: self._since.get(id_, self._now()) for id_ in found}
 
+    def registration_tokens(self) -> list[str]:
+        """The token with which each instance was registered."""
+        return [service.token for service in self._local.services.values()]
+
     def ages(self) -> list[tuple[str, int]]:
         """Their ids, with the seconds since each was found; the oldest first."""
         found = sorted((at, id_) for id_, at in self._since.items() if self._is_unconfirmed(id_))

@@ -11,7 +11,7 @@ Invariants
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Coroutine, Mapping
+from collections.abc import Awaitable, Coroutine, Iterable, Mapping
 from math import inf
 from typing import Any, Final
 
@@ -286,6 +286,26 @@ class CAManager:
                 await self._own.configure(desired, current, origin)
             self._recheck.set()
 
+    async def rotate(self, expected: str, origin: Origin) -> None:
+        """Create a new root with the current settings; see :meth:`OwnCA.rotate`."""
+        await self._await_initialization()
+        async with self._store.changing:
+            self._require_own_roots()
+            await self._own.rotate(expected, origin)
+            self._recheck.set()
+
+    async def retire(self, roots: Iterable[str], origin: Origin) -> None:
+        """Stop trusting the inactive roots with these IDs."""
+        self._require_own_roots()
+        for root in roots:
+            if root in self._store.state.ca_roots.rows:
+                await self._submit(PruneRoot(root), origin)
+                log.info("ca root retired", root=root)
+
+    def _require_own_roots(self) -> None:
+        if self._follower():
+            raise InvalidRequest(f"{self._datacenter} has the primary's roots; rotate them there")
+
     async def _validated(
         self, desired: CAConfiguration, current: CAConfiguration
     ) -> CAConfiguration:
@@ -326,6 +346,7 @@ class CAManager:
                     finally:
                         self._attempted.set()
                 await self._own.backdate_root()
+                await self._own.renew_root()
                 await self._check_roots()
                 due = await self._check_vault()
                 if self.secondary is None:  # last: if it fails, the intermediate goes on signing

@@ -24,7 +24,7 @@ from lictor.error_codes import ErrorCode
 from lictor.registry.errors import Refused, RegistryError
 from lictor.registry.model.commands import SERVER, Origin, SetTrustDomains
 from lictor.registry.model.records import CADomains, CARoot
-from lictor.registry.model.responses import RENEWAL_SPREAD, CARoots
+from lictor.registry.model.responses import RENEWAL_PERIOD, CARoots
 from lictor.registry.state.commands.mesh.ca import has_own_ca
 from lictor.registry.state.store import ONLY
 
@@ -45,9 +45,6 @@ TRUST_PERIOD: Final = 2 * REPORT_INTERVAL
 
 Every proxy reports meanwhile, and native services and gRPC clients, which do not confirm, catch up.
 """
-
-RENEWAL_PERIOD: Final = RENEWAL_SPREAD + 5.0
-"""Seconds of the second phase. The primary accepts only the new leaves."""
 
 ABSENCE: Final = 120.0
 """Seconds for which the first phase waits for a failed node that has mesh services."""

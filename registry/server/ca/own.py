@@ -10,14 +10,14 @@ import structlog
 
 from lictor.connect.ca import authority as rules
 from lictor.connect.ca import certificates
-from lictor.registry.errors import Refused
+from lictor.registry.errors import InvalidRequest, Refused
 from lictor.registry.model.commands import SERVER, Origin, SetAuthority
 from lictor.registry.model.records import CAConfiguration
 from lictor.registry.state.store import ONLY
 from lictor.runtime.interfaces import uuid4
 
 from .config import VAULT, ProviderConfig, read
-from .roots import cross_signed_of, records_of
+from .roots import cross_signed_of, is_due, records_of
 from .store import CAStore
 from .validation import checked, root_identity, settings_of, without_root_settings
 from .vault import check_root, is_issued_by, renewal_time
@@ -30,6 +30,12 @@ NO_CROSS_SIGNING: Final = (
     "the old CA cannot cross-sign the new root, so connections may fail until every proxy has a "
     "new certificate; set ForceWithoutCrossSigning to accept that"
 )
+
+MIN_RENEWED_TTL: Final = 86_400
+"""Seconds. Shorter roots are not renewed: each would stay trusted for twice a leaf's life."""
+
+MAX_INHERITED: Final = 8
+"""Retired roots that a new root lists again, for a secondary that has missed rotations."""
 
 
 class OwnCA:
@@ -104,6 +110,46 @@ class OwnCA:
             raise Refused("CA configuration was changed meanwhile; try again")
         if command.root is not None and (before is None or before[0].id != command.root.id):
             log.info("root rotated", root=command.root.id, provider=desired.provider)
+
+    async def rotate(self, expected: str, origin: Origin) -> None:
+        """Replace the root with the ID ``expected``, if it is active, and mark all for retirement.
+
+        The caller holds ``store.changing``.
+        """
+        old, _ = self._store.require_active()
+        if old.id != expected:
+            return
+        current, given = self._store.state.ca_config.rows[ONLY], self._store.settings()
+        if current.provider == VAULT:
+            raise InvalidRequest(
+                "Vault has the root's key; to rotate it, give `lictor connect ca set-config` "
+                "a new RootPKIPath"
+            )
+        if given.private_key:
+            raise InvalidRequest(
+                "the root's key is from the setting PrivateKey; to rotate it, give "
+                "`lictor connect ca set-config` another key, or none"
+            )
+        trusted = self._store.state.ca_roots.rows
+        replaces = tuple(dict.fromkeys([*trusted, *old.replaces[:MAX_INHERITED]]))
+        command = await self._rotation(current, given, current.modify_index)
+        assert command.root is not None
+        root = msgspec.structs.replace(command.root, replaces=replaces)
+        if not await self._store.submit(msgspec.structs.replace(command, root=root), origin):
+            raise Refused("CA configuration was changed meanwhile; try again")
+        log.info("root rotated", root=root.id, provider=current.provider)
+
+    async def renew_root(self) -> None:
+        """Replace a generated root that is near its end, or past it."""
+        async with self._store.changing:
+            active, current = self._store.active(), self._store.config
+            if active is None or current is None or active[1].provider or active[1].intermediate:
+                return
+            given = self._store.settings()
+            if given.private_key or 0 < given.root_ttl < MIN_RENEWED_TTL:
+                return
+            if is_due(active[0], now=self._store.now()):
+                await self.configure(current, current, SERVER, rotates=True)
 
     async def _rotation(
         self, desired: CAConfiguration, given: ProviderConfig, expected: int

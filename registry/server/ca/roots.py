@@ -4,14 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from datetime import UTC, datetime, timedelta
+from typing import Final
 
 from lictor.connect.ca import authority as rules
 from lictor.connect.ca import certificates
 from lictor.registry.model.records import CARoot, CASigner
+from lictor.registry.model.responses import RENEWAL_PERIOD
 from lictor.registry.state.commands.mesh.ca import active_signer
 from lictor.registry.state.store import State
 
 from .config import VAULT
+
+MAX_RENEWAL_LEAD: Final = 365 * 86_400
+"""Seconds before its end from which a long-lived root is due."""
 
 
 def records_of(
@@ -95,6 +100,23 @@ def unused_roots(state: State, *, now: float, leaf_ttl: float) -> set[str]:
         if gone and (is_redundant or log_time - gone / 1e9 > 2 * leaf_ttl):
             found.add(signer.root)
     return found
+
+
+def retirable_roots(state: State, successor: CARoot, *, now: float) -> set[str]:
+    """The roots that ``successor`` replaces, once the agents have had time to get new leaves."""
+    before = max(now, state.time / 1e9) - RENEWAL_PERIOD
+    return {
+        signer.root
+        for signer in state.ca_signers.rows.values()
+        if signer.root in successor.replaces and 0 < signer.rotated_out_at / 1e9 <= before
+    }
+
+
+def is_due(root: CARoot, *, now: float) -> bool:
+    """Whether ``root`` is in the last quarter of its life, and in its last year."""
+    end = expiry_of(root)
+    life = end - datetime.fromisoformat(root.not_before).timestamp()
+    return end - now <= min(life / 4, MAX_RENEWAL_LEAD)
 
 
 def supersedes(new: CARoot, old: CARoot) -> bool:

@@ -24,7 +24,7 @@ from lictor.runtime.backoff import Backoff
 
 from .config import VAULT, plain, read
 from .intermediate import Intermediate, IntermediateSteps, as_copy
-from .roots import bridges_of, unused_roots
+from .roots import bridges_of, retirable_roots, unused_roots
 from .store import CAStore
 from .validation import checked, root_identity, root_settings, without_root_settings
 from .vault import VaultCA, is_issued_by, is_named_as_primary, renewal_time, time_left
@@ -186,6 +186,7 @@ class SecondaryCA:
         state = store.state
         unused = unused_roots(state, now=self._clock.wall(), leaf_ttl=store.settings().leaf_ttl)
         unused |= {signer.root for signer in state.ca_signers.rows.values() if signer.is_copy}
+        unused |= retirable_roots(state, theirs, now=self._clock.wall())
         for root in sorted(unused - {root.id for root in listed}):
             await store.submit(PruneRoot(root), SERVER)
             log.info("ca root pruned", root=root)

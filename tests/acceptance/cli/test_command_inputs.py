@@ -166,6 +166,7 @@ COMMANDS = f"""
     operator federation status
     operator federation join -dry-run
     operator quota
+    operator rotate mesh-root -timeout=0s -force
     operator top
     operator usage instances
     snapshot save state.snap
@@ -196,6 +197,7 @@ SERVING = [
     "troubleshoot proxy -envoy-admin-endpoint=\x1b",
     "troubleshoot upstreams -envoy-admin-endpoint=\x1b",
     "sync kubernetes -kubeconfig=BAD -node-port-sync-type=\x1b",
+    "operator rotate management-token -env-file=BAD",
     "init BAD -server=\x1b",
     "peering \x1b",
     "resource \x1b",

@@ -348,3 +348,11 @@ async def test_a_root_near_its_end_is_counted_and_warned_of(mesh, *, capsys):
     left = mesh.registry.get_sample_value("lictor_connect_root_lifetime_seconds")
     assert 98 * 3600 < left < 100 * 3600
     assert "root expires soon" in capsys.readouterr().out
+
+
+@run_by(play, RootCertTTL="100h", LeafCertTTL="10h")
+async def test_a_generated_root_renews_itself(mesh):
+    for _ in range(35):
+        await asyncio.sleep(10 * 3600.0)
+        assert mesh.registry.get_sample_value("lictor_connect_root_lifetime_seconds") > 23 * 3600
+        await mesh.leaves.get("web")

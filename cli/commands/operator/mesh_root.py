@@ -1,0 +1,103 @@
+"""``lictor operator rotate mesh-root``."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from lictor.cli.api.settings import Http
+from lictor.cli.commands.base import command, limit_arguments
+from lictor.cli.console.errors import Failure, error_prefix
+from lictor.cli.console.flags import BOOL, DURATION, flag
+from lictor.cli.console.terminal import echo
+from lictor.client.http.blocking import HTTPClient
+from lictor.registry.model.federation import FederationStatus
+from lictor.registry.model.mesh_rotation import MeshRotation
+
+from .deadline import Deadline
+from .federation import FEDERATION
+
+MESH_ROOT: Final = "/v1/lictor/mesh-root"
+DOWN_POLLS: Final = 15
+"""How often to look again when only hosts that are down remain: they may be restarting."""
+
+
+@command("mesh-root", http=Http.CLIENT, summary="Replace the root of the service mesh")
+@flag("-force", BOOL, "Retire the old root although hosts are down, and at the timeout.")
+@flag("-timeout", DURATION, "How long to wait for new leaves.", default=600.0)
+def mesh_root(agent: HTTPClient, args: tuple[str, ...], force: bool, timeout: float) -> None:
+    """Creates a new root with the current settings, and retires the old one.
+
+    It first waits until every datacenter, agent and proxy has moved to the new
+    root, which takes at least 35 seconds. Afterwards the mesh refuses all that
+    the old key has signed. If it is interrupted, run it again to continue.
+
+    $ lictor operator rotate mesh-root
+    """
+    limit_arguments(args, 0)
+    with error_prefix("Error rotating the mesh root"):
+        status = agent.get(FEDERATION).decode(FederationStatus)
+        if not any(it.name == "ca" and it.state == "not-federated" for it in status.streams):
+            agent = HTTPClient(replace(agent.settings, datacenter=status.primary_datacenter))
+        rotation = _Rotation(agent, timeout, force=force)
+        rotation.begin()
+        rotation.await_leaves()
+        rotation.retire()
+
+
+class _Rotation:
+    def __init__(self, agent: HTTPClient, timeout: float, *, force: bool) -> None:
+        self._agent = agent
+        self._deadline = Deadline(timeout)
+        self._force = force
+        self._shown: set[str] = set()
+
+    def begin(self) -> None:
+        found = self._request("GET")
+        if found.retiring:
+            echo(f"Continuing the rotation to the root {found.root_id}")
+        else:
+            echo(f"Created the root {self._request('PUT', '/rotate', root=found.root_id).root_id}")
+
+    def await_leaves(self) -> None:
+        """Return once two looks in a row find nothing, so that the last leaf is in its proxy."""
+        quiet = 0
+        while (found := self._request("GET")).retiring:
+            self._show(found)
+            quiet = 0 if found.waiting else quiet + 1
+            is_blocked = bool(found.down) and not self._force
+            if is_blocked and quiet > DOWN_POLLS:
+                raise _unfinished(found)
+            if (quiet > 1 and not is_blocked) or not self._deadline.pause():
+                return
+
+    def retire(self) -> None:
+        """The leader checks the hosts again, and the secondaries follow it."""
+        query = {"force": "true"} if self._force else {}
+        while (found := self._request("PUT", "/retire", **query)).retiring:
+            self._show(found)
+            if not self._deadline.pause():
+                raise _unfinished(found)
+        echo("Retired the old root. The mesh refuses the certificates that it signed.")
+        if found.down:
+            echo("These may still trust it:", *(f"  {each}" for each in found.down))
+
+    def _request(self, method: str, path: str = "", **query: str) -> MeshRotation:
+        answer = self._deadline.retry(lambda: self._agent.request(method, MESH_ROOT + path, query))
+        return answer.decode(MeshRotation)
+
+    def _show(self, found: MeshRotation) -> None:
+        for label, texts in (("Waiting for", found.waiting), ("No confirmation from", found.down)):
+            for text in texts:
+                if text not in self._shown:
+                    self._shown.add(text)
+                    echo(f"{label} {text}")
+
+
+def _unfinished(found: MeshRotation) -> Failure:
+    return Failure(
+        "Error: the new root is in use, but the old one is still trusted",
+        *(f"  {each}" for each in (*found.down, *found.waiting)),
+        "Start or remove the hosts that are down, or add -force. Then run this command again.",
+    )

@@ -1,0 +1,129 @@
+"""``lictor operator rotate mesh-root`` against simulated datacenters."""
+
+import asyncio
+
+import pytest
+from support.polling import eventually
+from support.simulated_acl import MANAGED, ROOT
+from support.simulated_cli import SimulatedCLI
+from support.simulated_cluster import simulated
+
+from lictor.cli.commands.operator import deadline
+from lictor.connect.ca import certificates
+from lictor.registry.model.agent_health import AgentHealth
+from lictor.registry.model.operator import AgentReport
+from lictor.registry.server.operations.mesh_root import lagging_agents
+from simulated.datacenters.test_trust_domain_join import (
+    LEAF,
+    PRIMARY,
+    ROOTS,
+    accepts,
+    mutual_trust,
+)
+
+pytestmark = pytest.mark.slow
+
+MESH_ROOT = "/v1/lictor/mesh-root"
+
+
+@pytest.fixture
+def rotate(monkeypatch, capfd):
+    cli = SimulatedCLI(monkeypatch, capfd)
+    monkeypatch.setattr(deadline, "POLL_INTERVAL", 0)
+
+    def run(cluster, *flags, **options):
+        requests = iter(range(100, -1, -1))
+
+        async def slowly(send, *_):
+            await asyncio.sleep(2)
+            return await send() if next(requests) else (400, b"too many requests")
+
+        return cli(cluster, "operator", "rotate", "mesh-root", *flags, through=slowly, **options)
+
+    return run
+
+
+async def root_ids(cluster, name):
+    return [each["ID"] for each in (await cluster.get(name, ROOTS))["Roots"] or ()]
+
+
+async def add_agents(cluster):
+    await cluster.start_client()
+    await cluster.add_datacenter()
+    await eventually(lambda: root_ids(cluster, "far"))
+    await eventually(lambda: cluster.writes("c"))
+
+
+@simulated(1, **PRIMARY)
+async def test_leaves_stay_trusted_and_the_old_ones_are_refused_afterwards(cluster, rotate):
+    await add_agents(cluster)
+    old = [await cluster.get(name, f"{LEAF}web") for name in ("c", "far")]
+    settings = (await cluster.get("c", "/v1/connect/ca/configuration"))["Config"]
+    async with mutual_trust((cluster, "c"), (cluster, "far")):
+        done = await rotate(cluster, at="far")
+    assert done.code == 0, done.text
+    for name in ("c", "far"):
+        roots = await cluster.get(name, ROOTS)
+        assert not any(accepts(roots, leaf) for leaf in old)
+    assert (await cluster.get("c", "/v1/connect/ca/configuration"))["Config"] == settings
+
+
+@simulated(1, **PRIMARY)
+async def test_hosts_that_are_down_stop_it_and_a_repeat_continues(cluster, rotate):
+    await add_agents(cluster)
+    cluster.crash("c", "far")
+    done = await rotate(cluster)
+    assert done.code == 1
+    assert "dc1: c is down" in done.text
+    assert "dc2:" in done.text
+    await cluster.call("s0", "PUT", f"{MESH_ROOT}/rotate")
+    assert len(await root_ids(cluster, "s0")) == 2
+    new = (await cluster.get("s0", ROOTS))["ActiveRootID"]
+    await cluster.restart("s0")
+    assert (await rotate(cluster, "-force")).code == 0
+    await cluster.restart("far")
+    await asyncio.sleep(90)
+    assert await root_ids(cluster, "s0") == await root_ids(cluster, "far") == [new]
+
+
+@simulated(1, **PRIMARY)
+async def test_a_recent_change_of_settings_is_not_taken_for_a_rotation(cluster, rotate):
+    change = {"Provider": "consul", "Config": {"PrivateKeyBits": 384}}
+    await cluster.call("s0", "PUT", "/v1/connect/ca/configuration", change)
+    before = await root_ids(cluster, "s0")
+    assert (await rotate(cluster)).code == 0
+    assert set(await root_ids(cluster, "s0")).isdisjoint(before)
+
+
+@simulated(1, **PRIMARY)
+async def test_a_proxy_without_the_new_root_keeps_the_old_one_trusted(cluster):
+    await eventually(lambda: root_ids(cluster, "s0"))
+    await cluster.call("s0", "PUT", f"{MESH_ROOT}/rotate")
+    await asyncio.sleep(40)
+    report = {"ProxyID": "web-proxy", "Service": "web", "DataPlane": "builtin", "Trust": "old"}
+    await cluster.call("s0", "PUT", "/v1/lictor/proxies", report)
+    found = await cluster.call("s0", "PUT", f"{MESH_ROOT}/retire")
+    assert "web-proxy" in found["Waiting"][0]
+    assert len(await root_ids(cluster, "s0")) == 2
+
+
+@simulated(1, **PRIMARY | MANAGED)
+async def test_a_weak_token_and_a_supplied_key_are_refused(cluster, rotate):
+    await asyncio.sleep(1)
+    for rules in ('operator = "write"', 'agent_prefix "" { policy = "read" }'):
+        token = await cluster.create_token(rules)
+        assert await cluster.status("s0", "PUT", f"{MESH_ROOT}/rotate", token=token) == 403
+    change = {"Provider": "consul", "Config": {"PrivateKey": certificates.make_key()}}
+    await cluster.manage("PUT", "/v1/connect/ca/configuration", change)
+    done = await rotate(cluster, token=ROOT)
+    assert done.code == 1
+    assert "PrivateKey" in done.text
+
+
+@pytest.mark.parametrize(
+    ("roots", "counts"),
+    [((), [0, 0]), (("new",), [0, 0]), (("new", "old"), [1, 0]), (None, [0, 1])],
+)
+def test_an_agent_confirms_by_the_roots_of_its_leaves(roots, counts):
+    report = AgentReport(node="c", state="reported", health=AgentHealth(leaf_roots=roots))
+    assert list(map(len, lagging_agents([report], "new"))) == counts
