@@ -66,6 +66,7 @@ nav:
       - Keep it running:
           - guides/upgrading.md
           - guides/observability.md
+          - guides/alerts.md
           - guides/troubleshooting.md
           - guides/ui.md
           - guides/snapshots.md

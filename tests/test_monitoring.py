@@ -12,6 +12,8 @@ from docgen.metrics import declared
 from support import programs
 from support.markdown import ROOT
 
+from lictor.registry.doctor.checks import CHECKS
+
 FOLDER = ROOT / "docs" / "monitoring"
 SELECTOR = re.compile(r"(lictor_\w+)(?:\{([^}]*)\})?")
 ADDED_BY_PROMETHEUS = {"job", "instance"}
@@ -68,8 +70,47 @@ LEAF = 'lictor_connect_leaf_lifetime_seconds{job="dc1", instance="c"}'
 STATE = 'lictor_registry_state_bytes{{job="dc1", instance="a", category="{}"}}'.format
 QUOTA = 'lictor_registry_state_quota_bytes{job="dc1", instance="a"}'
 REFUSALS = 'lictor_registry_quota_refusals_total{job="dc1", instance="a"}'
+FINDINGS = 'lictor_doctor_findings{{job="dc1", instance="{}", code="{}", severity="{}"}}'.format
+RUNS = 'lictor_doctor_runs_total{{job="dc1", instance="a", outcome="{}"}}'.format
+CREDENTIAL = 'lictor_agent_credential_{}_seconds{{instance="a", credential="cert_file"}}'.format
+SAVED = 'lictor_snapshot_last_success_timestamp_seconds{{job="dc1", instance="{}"}}'.format
+SCHEDULE = {'lictor_snapshot_interval_seconds{job="dc1", instance="a"}': "900x70"}
+BACKUP_FAILURES = 'lictor_snapshot_failures_total{job="dc1", instance="a"}'
+FREE = 'lictor_agent_disk_free_bytes{job="dc1", instance="a"}'
 
 HISTORIES = {
+    "a finding of one run": (
+        None,
+        {FINDINGS("a", "x", "error"): "_x67 1 stale", RUNS("ok"): "0+1x70"},
+    ),
+    "a finding has ended": (None, {FINDINGS("a", "x", "error"): "1x65 stale"}),
+    "a finding under two leaders": (
+        "LictorDoctorError",
+        {FINDINGS("a", "x", "error"): "1x66 stale", FINDINGS("b", "x", "error"): "_x69 1 1"},
+    ),
+    "the doctor fails": ("LictorDoctorFailing", {RUNS("failed"): "0+1x70"}),
+    "a short certificate is renewed": (
+        None,
+        {CREDENTIAL("lifetime"): "3600-60x40 3600-60x29", CREDENTIAL("warning"): "600x70"},
+    ),
+    "a certificate expires soon": (
+        "LictorCredentialExpiring",
+        {CREDENTIAL("lifetime"): "900000-60x70", CREDENTIAL("warning"): "2592000x70"},
+    ),
+    "a token has expired": (
+        "LictorCredentialAlmostExpired",
+        {CREDENTIAL("lifetime"): "4080-60x70", CREDENTIAL("warning"): "60x70"},
+    ),
+    "another server has saved the backup": (
+        None,
+        SCHEDULE | {SAVED("a"): "0x70", SAVED("b"): "0+60x70", BACKUP_FAILURES: "0x65 1x4"},
+    ),
+    "backups have stopped": ("LictorBackupOverdue", SCHEDULE | {SAVED("a"): "0x14 900x55"}),
+    "no backup has succeeded": ("LictorBackupOverdue", SCHEDULE | {SAVED("a"): "0x70"}),
+    "backups fail": ("LictorBackupFailing", {BACKUP_FAILURES: "0x64 1+1x5"}),
+    "the disk has room": (None, {FREE: "9000000000-1000x70"}),
+    "the disk fills": ("LictorDiskFilling", {FREE: "9000000000-10000000x70"}),
+    "the disk is almost full": ("LictorDiskAlmostFull", {FREE: "100000000x70"}),
     "the state has room": (None, {STATE("keys"): "70x70", QUOTA: "100x70", REFUSALS: "3x70"}),
     "there is no quota": (None, {STATE("keys"): "70x70", QUOTA: "0x70"}),
     "the state is almost full": (
@@ -130,7 +171,25 @@ def test_each_fault_fires_its_alert_and_no_other(tmp_path):
         }
 
     cases = [case(name, *history) for name, history in HISTORIES.items()]
-    file = tmp_path / "alerts_test.yml"
+    run_promtool(tmp_path, cases)
+
+
+@pytest.mark.acceptance
+@pytest.mark.needs_promtool
+@pytest.mark.parametrize(("found", "alerted"), [("error", "critical"), ("warning", "warning")])
+def test_every_code_of_the_doctor_fires_an_alert(tmp_path, found, alerted):
+    codes = [code for group in CHECKS.values() for code in group]
+    series = [{"series": FINDINGS("a", code, found), "values": "1x20"} for code in codes]
+    query = f'count by (code) (ALERTS{{alertstate="firing", severity="{alerted}"}})'
+    firing = [{"labels": f'{{code="{code}"}}', "value": 1} for code in codes]
+    expected = {"expr": query, "eval_time": "20m", "exp_samples": firing}
+    run_promtool(
+        tmp_path, [{"interval": "1m", "input_series": series, "promql_expr_test": [expected]}]
+    )
+
+
+def run_promtool(directory, cases):
+    file = directory / "alerts_test.yml"
     file.write_text(yaml.safe_dump({"rule_files": [str(FOLDER / "alerts.yml")], "tests": cases}))
     command = [programs.find("promtool"), "test", "rules", file]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)

@@ -1,5 +1,44 @@
 # Prometheus alert rules for Lictor. They assume one scrape job for each datacenter.
 groups:
+  - name: lictor-doctor
+    # One alert for each code. The three minutes bridge a change of leader.
+    rules:
+      - alert: LictorDoctorError
+        expr: max by (job, group, code) (max_over_time(lictor_doctor_findings{severity="error"}[3m])) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The doctor finds the error {{ $labels.code }} in {{ $labels.job }}"
+          runbook: "Run lictor doctor, which names the subject and the fix."
+      - alert: LictorDoctorWarning
+        expr: max by (job, group, code) (max_over_time(lictor_doctor_findings{severity="warning"}[3m])) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The doctor warns of {{ $labels.code }} in {{ $labels.job }}"
+          runbook: "Run lictor doctor, which names the subject and the fix."
+      - alert: LictorDoctorFailing
+        expr: increase(lictor_doctor_runs_total{outcome="failed"}[30m]) > 2
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} fails to run the doctor, so its findings are outdated"
+          runbook: "Look for 'failed to run the doctor' in that agent's log."
+  - name: lictor-backups
+    rules:
+      - alert: LictorBackupFailing
+        expr: sum by (job) (increase(lictor_snapshot_failures_total[10m])) >= 3
+        labels: {severity: warning}
+        annotations:
+          summary: "The scheduled snapshots of {{ $labels.job }} fail"
+          runbook: "Look for 'scheduled snapshot failed' in the leader's log. Check the directory and its free space."
+      - alert: LictorBackupOverdue
+        # The timestamp is 0 if no snapshot has ever succeeded.
+        expr: time() - max by (job) (lictor_snapshot_last_success_timestamp_seconds) > 2 * max by (job) (lictor_snapshot_interval_seconds) + 60
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }} has no recent backup"
+          runbook: "Run lictor snapshot save. Then read the leader's log, and check that every server has the snapshot_agent block."
   - name: lictor-servers
     rules:
       - alert: LictorNoLeader
@@ -70,6 +109,35 @@ groups:
           summary: "Log writes on {{ $labels.instance }} take more than 100 ms"
   - name: lictor-agents
     rules:
+      - alert: LictorCredentialExpiring
+        # What renews itself does so before its warning period begins.
+        expr: lictor_agent_credential_lifetime_seconds < lictor_agent_credential_warning_seconds
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The {{ $labels.credential }} of {{ $labels.instance }} expires soon"
+          runbook: "Replace the file or the token. If it should renew itself, that agent's log says why it does not."
+      - alert: LictorCredentialAlmostExpired
+        expr: lictor_agent_credential_lifetime_seconds < lictor_agent_credential_warning_seconds / 10
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The {{ $labels.credential }} of {{ $labels.instance }} is about to expire, or has expired"
+          runbook: "Replace the file or the token. If it should renew itself, that agent's log says why it does not."
+      - alert: LictorDiskFilling
+        expr: predict_linear(lictor_agent_disk_free_bytes[6h], 86400) < 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} will be full within a day"
+          runbook: "Find what grows on the disk of its data_dir, or enlarge the disk."
+      - alert: LictorDiskAlmostFull
+        expr: lictor_agent_disk_free_bytes < 256 * 1024 * 1024
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} has less than 256 MiB free"
+          runbook: "Free space on the disk of its data_dir. Delete nothing in that directory."
       - alert: LictorMembersFlapping
         expr: increase(lictor_membership_flaps_total[15m]) > 5
         labels: {severity: warning}

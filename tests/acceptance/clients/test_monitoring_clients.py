@@ -3,18 +3,15 @@
 from __future__ import annotations
 
 import json
-import subprocess
-from contextlib import closing, suppress
+from contextlib import closing
 from http.client import HTTPConnection
-from urllib.parse import quote
-from urllib.request import urlopen
 
 import dnslib
 import pytest
-import yaml
 from prometheus_client.parser import text_string_to_metric_families
-from support import processes, programs
+from support import processes
 from support.polling import wait_for
+from support.prometheus import scraping
 
 SECRET = "8f2c0b1e-5a5e-4d0c-9d57-2f0f6c1f7a11"
 SETTINGS = (
@@ -79,33 +76,8 @@ def theirs(tmp_path):
 @pytest.fixture
 def query(ours, tmp_path):
     """Asks a Prometheus that scrapes ``ours``."""
-    job = {
-        "job_name": "consul",
-        "scrape_interval": "1s",
-        "metrics_path": "/v1/agent/metrics",
-        "params": {"format": ["prometheus"]},
-        "static_configs": [{"targets": [ours.address]}],
-    }
-    (tmp_path / "prometheus.yml").write_text(yaml.safe_dump({"scrape_configs": [job]}))
-    address, program = f"127.0.0.1:{processes.free_port()}", programs.find("prometheus")
-    command = [
-        program,
-        f"--config.file={tmp_path}/prometheus.yml",
-        f"--storage.tsdb.path={tmp_path}/data",
-        f"--web.listen-address={address}",
-    ]
-
-    def ask(expression):
-        url = f"http://{address}/api/v1/query?query={quote(expression)}"
-        with suppress(OSError), urlopen(url, timeout=10) as response:  # it may not be up yet
-            return json.load(response)["data"]["result"]
-        return []
-
-    with subprocess.Popen(command, env=programs.environment(program)) as server:
-        try:
-            yield ask
-        finally:
-            server.kill()
+    with scraping(tmp_path, ours) as ask:
+        yield ask
 
 
 @pytest.mark.needs_prometheus

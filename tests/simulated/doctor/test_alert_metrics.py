@@ -13,6 +13,8 @@ from support.simulated_metrics import SCRAPED, findings, keep_scraping, scrape
 from lictor.registry.agent import expiries
 from lictor.registry.doctor import checks, metrics
 
+pytestmark = pytest.mark.slow
+
 DAY = 86_400
 DEAD = ("service-no-healthy-instance", "error")
 RUNS = "lictor_doctor_runs_total"
@@ -62,6 +64,7 @@ async def test_the_metric_has_the_findings_of_the_command_also_the_omitted_ones(
 async def test_the_doctor_runs_only_for_scrapes_and_less_often_on_more_records(
     cluster, monkeypatch
 ):
+    monkeypatch.setattr(metrics, "MAX_SCRAPE_INTERVAL", 60.0)
     await scrape(cluster, "s0")
     await asyncio.sleep(metrics.MAX_SCRAPE_INTERVAL + 1)
     assert (await scrape(cluster, "s0"))[RUNS, "ok"] == 0
@@ -189,7 +192,7 @@ async def test_a_token_has_a_gauge_until_it_is_replaced(cluster, name):
 async def test_the_last_backup_is_known_after_a_restart_and_under_a_failing_leader(
     cluster, world, monkeypatch
 ):
-    def refuse(path):
+    def refuse(path, **_):
         raise PermissionError(13, "read-only", str(path))
 
     await asyncio.sleep(10)
