@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from math import ceil, log10
 from pathlib import Path
 from random import Random
@@ -20,7 +20,14 @@ from .addresses import Address, parse_address
 from .config import PoolConfig
 from .coordinates import Coordinate
 from .driver import Driver
-from .errors import InvalidAddress, JoinFailed, MembershipError, NotRunning, UnknownMember
+from .errors import (
+    InvalidAddress,
+    JoinFailed,
+    KeyringError,
+    MembershipError,
+    NotRunning,
+    UnknownMember,
+)
 from .events import Event, Member, MemberEvent, MemberStatus, NameConflict, QueryReceived
 from .join_errors import join_error, resolve_error
 from .key_file import KeyFile
@@ -91,8 +98,9 @@ class Pool:
         self._tags = dict(tags)
         self._keyring = keyring
         self._persist_keys: PersistKeys | None = None
+        self._key_file: KeyFile | None = None
         if keyring is not None and keyring_path is not None:
-            file = KeyFile(runtime.disk, keyring_path, keyring)
+            self._key_file = file = KeyFile(runtime.disk, keyring_path, keyring)
             self._persist_keys = lambda query, answer: self._running.spawn(
                 self._persist_and_respond(file, query, answer)
             )
@@ -416,6 +424,20 @@ class Pool:
         return None if ends[0] is None or ends[1] is None else ends[0].distance(ends[1])
 
     # -- keys ----------------------------------------------------------------------------------
+
+    async def set_keys(self, keys: Sequence[bytes], *, sealed: bool) -> None:
+        """Replace and store this member's own keys, the primary first. Needs encryption.
+
+        Raises:
+            KeyringError: a key is invalid, or this pool is not encrypted.
+            OSError: the keys are in use, but could not be stored.
+        """
+        if self._keyring is None:
+            raise KeyringError("gossip is not encrypted")
+        self._keyring.replace(keys)
+        self._keyring.sealed = sealed
+        if (file := self._key_file) is not None:
+            await self._runtime.disk.run(lambda: file.write(keys))
 
     async def list_keys(self, *, relay_factor: int = 0) -> KeyringReport:
         """Which keys the members have."""

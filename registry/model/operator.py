@@ -19,10 +19,12 @@ from .acl import ACLToken
 from .agent_health import AgentHealth
 from .commands import Origin
 from .federation import FederationStatus, StreamState
+from .hosts import RotatedSecret
 from .join import JoinChoices, JoinPlan, Site
 from .mesh_rotation import MeshRotation
 from .quota import QuotaStatus
 from .records import CARoot, Record
+from .rotation import RotationProgress, WaitingFor
 
 # -- results ---------------------------------------------------------------------------------------
 
@@ -650,6 +652,32 @@ class ReportAudit(OperatorRequest, frozen=True, tag="ReportAudit"):
     """How many more the agent could not queue."""
 
 
+class StartRotation(OperatorRequest, frozen=True, tag="StartRotation"):
+    """Begin to rotate a secret of the hosts, unless that rotation is in progress."""
+
+    result = RotationProgress
+    since_rpc = 12
+
+    secret: RotatedSecret
+    force: bool = False
+
+
+class ReadRotation(OperatorRequest, frozen=True, tag="ReadRotation"):
+    """Read how far the hosts of all datacenters have followed a rotation."""
+
+    result = RotationProgress
+    since_rpc = 12
+
+
+class SurveyHosts(OperatorRequest, frozen=True, tag="SurveyHosts"):
+    """List the hosts of one datacenter that have not confirmed ``generation``."""
+
+    result = list[WaitingFor]
+    since_rpc = 12
+
+    generation: int
+
+
 AnyOperatorRequest: TypeAlias = (
     ListPeers
     | ReadHealth
@@ -679,6 +707,9 @@ AnyOperatorRequest: TypeAlias = (
     | DescribeSite
     | PlanJoin
     | JoinPrimary
+    | StartRotation
+    | ReadRotation
+    | SurveyHosts
 )
 
 

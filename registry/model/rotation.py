@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, Literal, TypeAlias
 
+from msgspec.structs import replace
+
 from .hosts import HostSecrets, HostTrust, Rotation
 from .records import Record
 
@@ -68,3 +70,10 @@ def gossip_keys(
         return tuple(live)
     old = [key for key in live if key != new][:MAX_OLD_GOSSIP_KEYS]
     return {"trust": (*old, new), "use": (new, *old), "retire": (new,)}[rotation.step]
+
+
+def after_removal(trust: HostTrust, *, server: bool) -> HostTrust:
+    """``trust`` once a host is removed. If it may know the new secret, that is rotated again."""
+    if trust.rotation is None or not (server or is_keyring_sealed(trust)):
+        return trust
+    return replace(trust, rotation=replace(trust.rotation, repeat=True))

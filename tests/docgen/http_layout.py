@@ -36,7 +36,7 @@ _PREFIXES = {
     "connect": ("connect/ca", "agent/connect", "mesh-root"),
     "proxies": ("traffic", "proxies", "xds", "listeners", "exposed-checks"),
     "status": ("status",),
-    "operator": ("operator",),
+    "operator": ("operator", "rotation"),
     "snapshot": ("snapshot",),
     "federation": ("federation", "datacenters"),
     "history": ("history", "rollback", "stream", "audit"),

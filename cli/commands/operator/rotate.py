@@ -2,7 +2,16 @@
 
 from __future__ import annotations
 
+from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import Group
+from lictor.cli.console.errors import UsageError, error_prefix
+from lictor.cli.console.flags import BOOL, DURATION, flag
+from lictor.cli.console.terminal import echo
+from lictor.client.http.blocking import HTTPClient
+
+from .rotate_hosts import read_progress, rotate_hosts
+from .rotate_keyring import rotate_keyring
+from .rotate_requests import RetryingAgent
 
 rotate = Group(
     "rotate",
@@ -15,3 +24,51 @@ rotate = Group(
     $ lictor operator rotate agent-ca
     """,
 )
+
+force_flag = flag("-force", BOOL, "Go on without the hosts that are down or cannot take part.")
+wait_flag = flag("-wait", DURATION, "Give up after this long without progress.", default=120.0)
+
+
+@rotate.command("gossip-key", http=Http.CLIENT, summary="Replace the gossip encryption key")
+@force_flag
+@flag("-keyring", BOOL, "Send the key by gossip, to every member, even a removed host.")
+@wait_flag
+def gossip_key(
+    agent: HTTPClient, args: tuple[str, ...], force: bool, keyring: bool, wait: float
+) -> None:
+    """Replaces the gossip key on every agent, and retires all earlier keys.
+
+    $ lictor operator rotate gossip-key
+
+    If the cluster manages its hosts, only they get the new key. Otherwise every
+    member gets it by gossip, and you must send the command to a server.
+    """
+    _refuse_arguments(args)
+    retrying = RetryingAgent(agent, wait)
+    with error_prefix("Error rotating the gossip key"):
+        if not keyring and (progress := read_progress(retrying)).managed:
+            rotate_hosts(retrying, "gossip-key", progress, force=force)
+        else:
+            rotate_keyring(retrying, force=force)
+
+
+@rotate.command("agent-ca", http=Http.CLIENT, summary="Replace the CA of the agents' certificates")
+@force_flag
+@wait_flag
+def agent_ca(agent: HTTPClient, args: tuple[str, ...], force: bool, wait: float) -> None:
+    """Replaces the agent CA, and with it the key, certificate and tokens of every host.
+
+    $ lictor operator rotate agent-ca
+
+    The cluster must manage its hosts.
+    """
+    _refuse_arguments(args)
+    retrying = RetryingAgent(agent, wait)
+    with error_prefix("Error rotating the agent CA"):
+        rotate_hosts(retrying, "agent-ca", read_progress(retrying), force=force)
+    echo("Give HTTPS clients the new CA file, which `lictor host ca` prints.")
+
+
+def _refuse_arguments(args: tuple[str, ...]) -> None:
+    if args:  # a key given here would be ignored
+        raise UsageError("Error: this command takes no arguments; it generates the new secret")

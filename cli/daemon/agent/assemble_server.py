@@ -30,6 +30,8 @@ from lictor.registry.server.federation.join import Joiner
 from lictor.registry.server.federation.primary import Primary
 from lictor.registry.server.federation.replicator import Replicator
 from lictor.registry.server.forwarding import Forwarder
+from lictor.registry.server.hosts.rotation_survey import RotationSurvey
+from lictor.registry.server.hosts.rotator import Rotator
 from lictor.registry.server.leader.coordinates import CoordinateLimits
 from lictor.registry.server.leader.flows import Retention
 from lictor.registry.server.leader.loop import LeaderLoop
@@ -38,6 +40,7 @@ from lictor.registry.server.operations.federation import FederationEndpoint
 from lictor.registry.server.operations.mesh import MeshEndpoint
 from lictor.registry.server.operations.mesh_root import MeshRootEndpoint
 from lictor.registry.server.operations.quota import QuotaEndpoint
+from lictor.registry.server.operations.rotation import RotationEndpoint
 from lictor.registry.server.operations.tokens import TokenEndpoint
 from lictor.registry.server.reconcile import Member
 from lictor.registry.server.replica import Replica
@@ -169,6 +172,18 @@ def assemble_server(
             replicates_tokens=replicates_tokens(config),
         )
         to_primary = WriteForwarder(replica, replicator)
+
+    def current_primary() -> Primary | None:
+        return None if leader.replicator is None else leader.replicator.primary
+
+    hosts = RotationSurvey(config.datacenter, machine, membership, datacenters)
+    rotator = Rotator(
+        machine,
+        runtime.clock,
+        submit,
+        survey=hosts.everywhere,
+        is_primary=lambda: current_primary() is None,
+    )
     leader = LeaderLoop(
         replica,
         runtime,
@@ -192,6 +207,7 @@ def assemble_server(
         tokens=lifecycle,
         replicator=replicator,
         to_primary=to_primary,
+        rotator=rotator,
     )
     server = Server(
         datacenter=config.datacenter,
@@ -224,6 +240,15 @@ def assemble_server(
         MeshRootEndpoint(replica, runtime.clock, leader, survey, server.operations)
     )
     server.operations.register(QuotaEndpoint(replica.quota))
+    server.operations.register(
+        RotationEndpoint(
+            replica,
+            rotator,
+            hosts,
+            primary=current_primary,
+            has_gossip_key=port.keyring is not None,
+        )
+    )
     server.operations.register(TokenEndpoint(lifecycle))
     ServerMetrics(port.metrics, runtime.clock, replica=replica, leader=leader)
     port.open_raft(transport)

@@ -46,6 +46,7 @@ if TYPE_CHECKING:
     from lictor.registry.server.federation.forwarding import WriteForwarder
     from lictor.registry.server.federation.health import StreamHealth
     from lictor.registry.server.federation.replicator import Replicator
+    from lictor.registry.server.hosts.rotator import Rotator
 
 log = structlog.get_logger("server")
 
@@ -83,6 +84,7 @@ class LeaderLoop:
         tokens: TokenLifecycle | None,
         replicator: Replicator | None,
         to_primary: WriteForwarder | None,
+        rotator: Rotator,
     ) -> None:
         """``submit`` is the server's ``write``; ``schedule`` is that of automatic snapshots.
 
@@ -110,6 +112,7 @@ class LeaderLoop:
         )
         self._authority = authority
         self.replicator = replicator
+        self._rotator = rotator
         self._sessions = SessionExpiry(machine, runtime.clock, submit)
         self._coordinates = CoordinateBatcher(runtime.clock, submit, coordinates)
         self._flows = FlowBatcher(machine, runtime.clock, submit, flows)
@@ -128,6 +131,7 @@ class LeaderLoop:
             authority,
             tokens,
             replicator,
+            rotator,
             *batchers,
             self._bootstrap_entries,
         )
@@ -163,7 +167,9 @@ class LeaderLoop:
             await routine.step_down()
 
     def _on_change(self, topics: set[Topic]) -> None:
-        """After a restore, write again what a new leader writes."""
+        """Wake the rotator. After a restore, write again what a new leader writes."""
+        if not topics or ("host-trust",) in topics:
+            self._rotator.wake()
         if not topics and self._node.is_leader:
             self._replica.quota.reset()
             self._tasks.start(self._reconcile())
