@@ -26,15 +26,17 @@ rotate = Group(
 )
 
 force_flag = flag("-force", BOOL, "Go on without the hosts that are down or cannot take part.")
-wait_flag = flag("-wait", DURATION, "Give up after this long without progress.", default=120.0)
+timeout_flag = flag(
+    "-timeout", DURATION, "Give up after this long without progress.", default=120.0
+)
 
 
 @rotate.command("gossip-key", http=Http.CLIENT, summary="Replace the gossip encryption key")
 @force_flag
 @flag("-keyring", BOOL, "Send the key by gossip, to every member, even a removed host.")
-@wait_flag
+@timeout_flag
 def gossip_key(
-    agent: HTTPClient, args: tuple[str, ...], force: bool, keyring: bool, wait: float
+    agent: HTTPClient, args: tuple[str, ...], force: bool, keyring: bool, timeout: float
 ) -> None:
     """Replaces the gossip key on every agent, and retires all earlier keys.
 
@@ -44,7 +46,7 @@ def gossip_key(
     member gets it by gossip, and you must send the command to a server.
     """
     _refuse_arguments(args)
-    retrying = RetryingAgent(agent, wait)
+    retrying = RetryingAgent(agent, timeout)
     with error_prefix("Error rotating the gossip key"):
         if not keyring and (progress := read_progress(retrying)).managed:
             rotate_hosts(retrying, "gossip-key", progress, force=force)
@@ -54,8 +56,8 @@ def gossip_key(
 
 @rotate.command("agent-ca", http=Http.CLIENT, summary="Replace the CA of the agents' certificates")
 @force_flag
-@wait_flag
-def agent_ca(agent: HTTPClient, args: tuple[str, ...], force: bool, wait: float) -> None:
+@timeout_flag
+def agent_ca(agent: HTTPClient, args: tuple[str, ...], force: bool, timeout: float) -> None:
     """Replaces the agent CA, and with it the key, certificate and tokens of every host.
 
     $ lictor operator rotate agent-ca
@@ -63,7 +65,7 @@ def agent_ca(agent: HTTPClient, args: tuple[str, ...], force: bool, wait: float)
     The cluster must manage its hosts.
     """
     _refuse_arguments(args)
-    retrying = RetryingAgent(agent, wait)
+    retrying = RetryingAgent(agent, timeout)
     with error_prefix("Error rotating the agent CA"):
         rotate_hosts(retrying, "agent-ca", read_progress(retrying), force=force)
     echo("Give HTTPS clients the new CA file, which `lictor host ca` prints.")

@@ -18,17 +18,17 @@ FINAL: Final = frozenset(
 
 
 class RetryingAgent:
-    """Sends requests that are safe to repeat, each for at most ``wait`` seconds."""
+    """Sends requests that are safe to repeat, each for at most ``timeout`` seconds."""
 
-    def __init__(self, agent: HTTPClient, wait: float) -> None:
+    def __init__(self, agent: HTTPClient, timeout: float) -> None:
         self._agent = agent
-        self._wait = wait
+        self._timeout = timeout
         self._answered: set[str] = set()
         self._progress_at = monotonic()
 
     def send(self, method: str, path: str, body: object = b"") -> Response:
         """The response. The first request to a path is not repeated, so mistakes fail fast."""
-        until = monotonic() + self._wait
+        until = monotonic() + self._timeout
         while True:
             try:
                 response = self._agent.request(method, path, body=body)
@@ -45,7 +45,7 @@ class RetryingAgent:
         """Wait until the next look at the cluster; ``False`` after too long without progress."""
         if has_progressed:
             self._progress_at = monotonic()
-        if monotonic() >= self._progress_at + self._wait:
+        if monotonic() >= self._progress_at + self._timeout:
             return False
         sleep(INTERVAL)
         return True
