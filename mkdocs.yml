@@ -62,6 +62,7 @@ nav:
           - guides/acl-login.md
           - guides/acl-enforcement.md
           - guides/tls.md
+          - guides/hosts.md
           - guides/credentials.md
       - Keep it running:
           - guides/upgrading.md
@@ -138,6 +139,7 @@ nav:
           - reference/http/status.md
           - reference/http/operator.md
           - reference/http/snapshot.md
+          - reference/http/hosts.md
           - reference/http/federation.md
           - reference/http/history.md
           - reference/http/diagnostics.md

@@ -70,6 +70,7 @@ TASKS: Final[dict[str, dict[str, tuple[str, str]]]] = {
         "audit": ("audit", "List, export and verify the audit log"),
     },
     "Operate a cluster": {
+        "host": ("host.command", "Invite, list and remove the hosts of a cluster"),
         "members": ("members", "List the members of the cluster"),
         "join": ("membership", "Join the agent to a cluster"),
         "leave": ("membership", "Gracefully leave the cluster and stop the agent"),

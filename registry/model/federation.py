@@ -16,7 +16,9 @@ class StreamReport(Record, frozen=True, kw_only=True):
     """The replication of one group of records."""
 
     name: str
-    """``acl`` (policies and roles), ``tokens``, ``mesh`` (intentions, config entries) or ``ca``."""
+    """``acl`` (policies and roles), ``tokens``, ``mesh`` (intentions, config entries), ``hosts``
+    or ``ca``.
+    """
     state: StreamState
     """A ``failing`` stream resumes by itself once the cause is gone. ``not-federated`` (the
     secondary has records of its own) and ``halted`` (it followed another primary before) last until

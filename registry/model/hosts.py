@@ -5,6 +5,7 @@ Times are seconds since the epoch. A key ID is the SHA-256 of a public key's DER
 
 from __future__ import annotations
 
+import re
 from random import Random
 from typing import Final, Literal, TypeAlias
 from uuid import UUID
@@ -26,6 +27,11 @@ MAX_NAME: Final = 63
 """Characters of a host's name, which is a label in DNS."""
 
 DEFAULT_MAX_HOSTS: Final = 1_000
+INVITATION_ID: Final = re.compile(r"[0-9a-f]{16}")
+
+UNMANAGED: Final = (
+    "this cluster does not manage its hosts; if `lictor init` made it, run `lictor host adopt`"
+)
 
 
 def host_key(datacenter: str, name: str) -> tuple[str, str]:
@@ -125,10 +131,17 @@ class RemovedKey(Record, frozen=True, kw_only=True):
     """The key of a removed server or adopted host. Primary key: the key ID."""
 
     key_id: str
+    """The SHA-256 of the public key, in hex."""
     name: str
+    """The host that had it."""
     datacenter: str
+    """That host's datacenter."""
     server: bool
+    """Whether it was a server."""
     removed_at: int
+    """When it was removed, in seconds since the Unix epoch."""
+    accessors: tuple[str, ...] = ()
+    """The accessor IDs of its tokens, which a restore does not bring back."""
     create_index: int = 0
     modify_index: int = 0
 
@@ -159,8 +172,11 @@ class AgentRoot(Record, frozen=True, kw_only=True):
     """A root certificate of the agent CA."""
 
     key_id: str
+    """The SHA-256 of its public key, in hex."""
     certificate: str
+    """The certificate, as PEM."""
     expires_at: int
+    """When it expires, in seconds since the Unix epoch."""
 
 
 class Rotation(Record, frozen=True, kw_only=True):

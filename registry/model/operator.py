@@ -19,6 +19,7 @@ from .acl import ACLToken
 from .agent_health import AgentHealth
 from .commands import Origin
 from .federation import FederationStatus, StreamState
+from .host_api import InvitationRequest, NewInvitation
 from .hosts import RotatedSecret
 from .join import JoinChoices, JoinPlan, Site
 from .mesh_rotation import MeshRotation
@@ -641,6 +642,16 @@ class AuditedRequest(msgspec.Struct, frozen=True):
         return f"AuditedRequest({self.operation!r})"
 
 
+class InviteHost(OperatorRequest, frozen=True, tag="InviteHost"):
+    """Make an invitation."""
+
+    result = NewInvitation
+    since_rpc = 12
+
+    wanted: InvitationRequest
+    origin: Origin = Origin()
+
+
 class ReportAudit(OperatorRequest, frozen=True, tag="ReportAudit"):
     """Give the leader requests for the audit log."""
 
@@ -701,6 +712,7 @@ AnyOperatorRequest: TypeAlias = (
     | BootstrapToken
     | LogIn
     | LogOut
+    | InviteHost
     | ReportProxy
     | ListProxies
     | ReadTraffic

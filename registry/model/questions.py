@@ -592,6 +592,21 @@ class SearchAudit(Question, frozen=True, tag="SearchAudit"):
     """Numbers of records; both are excluded."""
 
 
+class ListHosts(Question, frozen=True, tag="ListHosts"):
+    """The hosts of all datacenters. Value: ``list[HostInfo]``."""
+
+    datacenter: str
+    """The one that is asked. It knows only the status of its own hosts."""
+
+
+class ListInvitations(Question, frozen=True, tag="ListInvitations"):
+    """The invitations. Value: ``list[InvitationInfo]``."""
+
+
+class ReadAgentCA(Question, frozen=True, tag="ReadAgentCA"):
+    """The agent CA. Value: ``AgentCA``, or ``None`` if the cluster does not manage its hosts."""
+
+
 class ReadReplicated(Question, frozen=True, tag="ReadReplicated"):
     """The changes of a stream after a secondary's cursor; all its records if they are not known.
 

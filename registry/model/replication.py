@@ -9,11 +9,13 @@ import msgspec
 from lictor.connect.discovery.config_entries import AnyEntry
 
 from .acl import ACLPolicy, ACLRole, ACLToken
+from .hosts import Host, HostSecrets, HostTrust, Invitation, RemovedKey
 from .records import Record, ServiceIntentions
 
-Stream: TypeAlias = Literal["acl", "tokens", "mesh"]
+Stream: TypeAlias = Literal["acl", "tokens", "mesh", "hosts"]
 """Records that are replicated together. ``acl``: policies, roles and the anonymous token.
-``tokens``: the other global tokens. ``mesh``: intentions and config entries.
+``tokens``: the other global tokens. ``mesh``: intentions and config entries. ``hosts``: hosts,
+invitations and the agent CA, if the primary has them.
 """
 
 
@@ -85,6 +87,16 @@ class Changes(msgspec.Struct, frozen=True, omit_defaults=True):
     """Records to delete, each as the name of one of the lists above and the record's key."""
 
 
+class HostChanges(Changes, frozen=True):
+    """The changes of the stream ``hosts``. Unlike the others, the HTTP API never shows them."""
+
+    hosts: tuple[Host, ...] = ()
+    removed_keys: tuple[RemovedKey, ...] = ()
+    invitations: tuple[Invitation, ...] = ()
+    host_trust: tuple[HostTrust, ...] = ()
+    host_secrets: tuple[HostSecrets, ...] = ()
+
+
 class Batch(msgspec.Struct, frozen=True):
     """What brings a stream to the primary's state at ``cursor``."""
 
@@ -96,3 +108,12 @@ class Batch(msgspec.Struct, frozen=True):
     """The token that made all these changes; empty if there were several, or that is unknown."""
     checksum: int | None = None
     """Of all records of the stream, on request."""
+    has_hosts: bool = False
+    """In the stream ``acl``: whether the primary manages its hosts."""
+    host_changes: HostChanges | None = None
+    """In the stream ``hosts``, in place of ``changes``."""
+
+    @property
+    def content(self) -> Changes:
+        """The changes, of whichever stream."""
+        return self.host_changes or self.changes

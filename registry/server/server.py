@@ -187,7 +187,8 @@ class Server(WriteAPI):
         call = request.call if isinstance(request, AuthenticatedCall) else request
         if self._to_primary is not None and authority_of(call) is not None:
             secret = request.secret if isinstance(request, AuthenticatedCall) else None
-            if secret is not None or self._acl is None:  # else this server's own
+            is_own = secret is None and self._acl is not None
+            if not is_own or authority_of(call) == "hosts":
                 self.leader.require_leadership()
                 if await self._to_primary.must_forward(call):
                     result = await self._to_primary.forward(call, secret)

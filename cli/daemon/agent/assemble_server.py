@@ -30,6 +30,7 @@ from lictor.registry.server.federation.join import Joiner
 from lictor.registry.server.federation.primary import Primary
 from lictor.registry.server.federation.replicator import Replicator
 from lictor.registry.server.forwarding import Forwarder
+from lictor.registry.server.hosts.invitations import InvitationEndpoint
 from lictor.registry.server.hosts.rotation_survey import RotationSurvey
 from lictor.registry.server.hosts.rotator import Rotator
 from lictor.registry.server.leader.coordinates import CoordinateLimits
@@ -235,6 +236,7 @@ def assemble_server(
     )
     server.operations.register(AuditEndpoint(leader.history))
     server.operations.register(FederationEndpoint(leader, joiner))
+    server.operations.register(InvitationEndpoint(server, runtime, membership))
     server.operations.register(MeshEndpoint(leader.proxies))
     server.operations.register(
         MeshRootEndpoint(replica, runtime.clock, leader, survey, server.operations)

@@ -10,7 +10,7 @@ from lictor.registry.errors import Refused
 from lictor.registry.model import questions as q
 from lictor.registry.model.acl import ANONYMOUS_ID
 from lictor.registry.model.format_version import NeedsUpgrade, for_version
-from lictor.registry.model.replication import Batch, Cursor, Stream
+from lictor.registry.model.replication import Batch, Changes, Cursor, HostChanges, Stream
 from lictor.registry.queries.acl_filter import Caller
 from lictor.registry.queries.declarations import During, Matches, query
 from lictor.registry.state.commands.federation.replicated_changes import Row, changes_of, checksum
@@ -35,6 +35,7 @@ def read_replicated(view: View, question: q.ReadReplicated) -> Batch:
     state, stream = view.state, question.stream
     identity = view.get(state.primary_identity, ONLY)
     floor = _watch(view, stream)
+    has_hosts = stream == "acl" and view.get(state.host_trust, ONLY) is not None
     cursor = Cursor(
         stream=stream,
         identity=identity.id if identity else "",
@@ -58,7 +59,10 @@ def read_replicated(view: View, question: q.ReadReplicated) -> Batch:
             _for_secondary(row, question.format_version) for row in rows(state, stream)
         )
     accessor = "" if is_complete else _author(state, found)
-    return Batch(cursor, changes_of(found), is_complete, accessor, total)
+    changes = changes_of(found, HostChanges if stream == "hosts" else Changes)
+    if isinstance(changes, HostChanges):
+        return Batch(cursor, Changes(), is_complete, accessor, total, host_changes=changes)
+    return Batch(cursor, changes, is_complete, accessor, total, has_hosts)
 
 
 def _watch(view: View, stream: Stream) -> int:

@@ -28,7 +28,7 @@ from .replicator import Replicator
 
 log = structlog.get_logger("replication")
 
-Authority: TypeAlias = Literal["acl", "mesh"]
+Authority: TypeAlias = Literal["acl", "mesh", "hosts"]
 """The stream that decides where a write goes. Global tokens go where the policies do."""
 
 COMMANDS: Final[dict[type[c.Command], Authority]] = {
@@ -36,6 +36,8 @@ COMMANDS: Final[dict[type[c.Command], Authority]] = {
     **dict.fromkeys((c.SetToken, c.DeleteToken), "acl"),
     **dict.fromkeys((c.SetIntention, c.DeleteIntention, c.ReplaceIntention), "mesh"),
     **dict.fromkeys((c.SetConfigEntry, c.DeleteConfigEntry, c.SetServiceIntentions), "mesh"),
+    **dict.fromkeys((c.AdoptHosts, c.SetHostTrust, c.SetInvitation, c.DeleteInvitations), "hosts"),
+    **dict.fromkeys((c.EnrollHost, c.ReplaceHostKey, c.ConfirmHostKey, c.RemoveHost), "hosts"),
 }
 """The commands with which users write replicated records."""
 
@@ -121,6 +123,8 @@ class WriteForwarder:
         authority = authority_of(call)
         if authority is None:
             return False
+        if authority == "hosts":
+            return True
         is_bootstrap = isinstance(call, Operate) and isinstance(call.order, BootstrapToken)
         if is_bootstrap and not self._replicator.primary.has_route:
             return False  # it is refused here, with a message that names the primary
@@ -139,6 +143,8 @@ class WriteForwarder:
         """
         authority, primary = authority_of(call), self._replicator.primary
         assert authority is not None
+        if authority == "hosts":
+            return await self._forward_host_write(call, secret)
         follower = self._replicator.streams[authority]
         if follower.health.state in {"halted", "not-federated"}:
             raise Refused(f"replication is stopped: {follower.health.status.last_error_message}")
@@ -158,4 +164,13 @@ class WriteForwarder:
         )
         result: object = await servers.execute(request, kind)
         await self._replicator.catch_up(authority, *(("tokens",) if authority == "acl" else ()))
+        return result
+
+    async def _forward_host_write(self, call: AuthenticatableCall, secret: str | None) -> object:
+        """The leader's own writes, which have no ``secret``, go with the replication token."""
+        primary = self._replicator.primary
+        servers = primary.servers_for_writes()
+        token = primary.token if secret is None else servers.forwarded_token(secret)
+        result: object = await servers.execute(AuthenticatedCall(token, call), Any)
+        await self._replicator.catch_up("tokens", "hosts")
         return result

@@ -172,7 +172,7 @@ class Joiner:
             ours=ours,
             theirs=_together(batch.changes for batch in theirs.values()),
             was_replicated=any(
-                it.stream != "mesh" and it.identity != identity
+                it.stream in {"acl", "tokens"} and it.identity != identity
                 for it in state.cursors.rows.values()
             ),
             replicates_tokens="tokens" in replicator.streams,
@@ -260,7 +260,7 @@ class Joiner:
         }
         if "acl" in followers and "tokens" not in cursors and any(rows(state, "tokens")):
             pending.add("tokens")
-        acls: tuple[Stream, ...] = ("acl", "tokens") if pending - {"mesh"} else ()
+        acls: tuple[Stream, ...] = ("acl", "tokens") if pending & {"acl", "tokens"} else ()
         return (*acls, "mesh") if "mesh" in pending else acls
 
     # -- the steps ---------------------------------------------------------------------------------

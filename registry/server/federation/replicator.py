@@ -9,21 +9,25 @@ from typing import Any, Final
 
 import structlog
 
-from lictor.registry.errors import RegistryError
+from lictor import phrases
+from lictor.error_codes import ErrorCode
+from lictor.registry.errors import Refused, RegistryError
 from lictor.registry.model.commands import SERVER, Origin, StopReplication
 from lictor.registry.model.federation import StreamReport
+from lictor.registry.model.format_version import Since
 from lictor.registry.model.operator import Replication
 from lictor.registry.model.replication import Batch, Changes, Stream
 from lictor.registry.rpc.timeouts import within
 from lictor.registry.server.leader.routine import LeaderRoutine
 from lictor.registry.server.replica import Replica
+from lictor.registry.state.commands.federation.replication import was_written_here
 from lictor.registry.state.table import Topic
 from lictor.runtime.interfaces import Runtime
 from lictor.runtime.tasks import TaskSet, cancel_and_wait
 
 from .older_servers import ListReplicator
 from .primary import Primary
-from .stream import MAX_RETRY, StreamFollower, Submit
+from .stream import MAX_RETRY, StreamFollower, Submit, report
 
 log = structlog.get_logger("replication")
 
@@ -32,7 +36,7 @@ CATCH_UP_TIMEOUT: Final = 3.0
 
 
 class Replicator:
-    """Follows the primary's ACLs, intentions and config entries."""
+    """Follows the primary's ACLs, hosts, intentions and config entries."""
 
     def __init__(
         self,
@@ -59,6 +63,8 @@ class Replicator:
             for name, is_enabled in enabled.items()
             if is_enabled
         }
+        self._hosts = StreamFollower("hosts", replica, runtime, submit, primary)
+        """Joins ``streams`` once the primary manages its hosts."""
         self._lists: ListReplicator | None = None
         if "tokens" in self.streams:
             healths = (self.streams["acl"].health, self.streams["tokens"].health)
@@ -96,6 +102,8 @@ class Replicator:
     async def _run(self) -> None:
         tasks = TaskSet()
         tasks.start(self.streams["mesh"].run())
+        if "acl" in self.streams:
+            tasks.start(self._follow_hosts())
         try:
             if self._lists is not None:
                 await self._lists.run()
@@ -107,6 +115,35 @@ class Replicator:
             await asyncio.gather(*tasks)
         finally:
             await cancel_and_wait(*tasks)
+
+    async def _follow_hosts(self) -> None:
+        """Hosts need no join: they are copied from whichever primary the ACLs come from."""
+        if "hosts" not in self._machine.state.cursors.rows:
+            await self.streams["acl"].primary_has_hosts.wait()
+        self.streams["hosts"] = self._hosts
+        while True:
+            try:
+                await self._prepare_hosts()
+                break
+            except RegistryError as error:
+                report(self._hosts.health, error)
+                await self._clock.sleep(MAX_RETRY)
+        await self._hosts.run(replaces_records=True)
+
+    async def _prepare_hosts(self) -> None:
+        """Drop a cursor from before a join or a promotion. Raises RegistryError."""
+        await self._replica.confirm()
+        if self._replica.format_version < Since.HOSTS:
+            raise Refused(
+                f"hosts cannot be replicated until {phrases.UNTIL_UPGRADED_HERE}",
+                code=ErrorCode.OLDER_SECONDARY,
+            )
+        state = self._machine.state
+        own, acl = state.cursors.rows.get("hosts"), state.cursors.rows.get("acl")
+        if own is None or acl is None:
+            return
+        if own.identity != acl.identity or was_written_here(state, "hosts", own.modify_index):
+            await self._submit(StopReplication("hosts"), SERVER)
 
     async def _delete_replicated_tokens(self) -> None:
         """After token replication is turned off: its copies would never be revoked.
@@ -189,7 +226,9 @@ class Replicator:
     def acl_status(self) -> Replication:
         """The status of the ACL streams, as Consul reports it."""
         name = self.primary.datacenter
-        found = {status.name: status for status in self.statuses if status.name != "mesh"}
+        found = {
+            status.name: status for status in self.statuses if status.name in {"acl", "tokens"}
+        }
         if not found:
             return Replication(primary_datacenter=name)
         indexes = dict.fromkeys(("policies", "roles"), found["acl"].index)

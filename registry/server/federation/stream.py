@@ -98,6 +98,7 @@ class StreamFollower:
         self.stream = stream
         self.health = StreamHealth(stream, runtime.clock)
         self.before_apply: Callable[[Changes], Awaitable[None]] | None = None
+        self.primary_has_hosts = asyncio.Event()
         self._replica = replica
         self._machine = replica.machine
         self._runtime = runtime
@@ -163,7 +164,7 @@ class StreamFollower:
         batch = await self._read(replace(question, with_checksum=True), TRANSFER_TIMEOUT)
         self._require_identity(batch.cursor)
         if batch.checksum is not None:
-            ours = partial(checksum_after, stream=self.stream, changes=batch.changes)
+            ours = partial(checksum_after, stream=self.stream, changes=batch.content)
             if await self._replica.compute(ours) != batch.checksum:
                 log.info("records differ from the primary's, reading all", stream=self.stream)
                 batch = await self._read(self._after(None), TRANSFER_TIMEOUT)
@@ -225,6 +226,8 @@ class StreamFollower:
         if stored is not None:
             self._reached = replace(batch.cursor, modify_index=stored.modify_index)
         self.health.succeeded(batch.cursor.index)
+        if batch.has_hosts:
+            self.primary_has_hosts.set()
         self._progress.set()
         self._progress = asyncio.Event()
 
@@ -234,7 +237,7 @@ class StreamFollower:
         Raises:
             RegistryError: nothing was changed, or the outcome is unknown.
         """
-        changes = batch.changes
+        changes = batch.content
         if size_of(changes) or batch.is_complete:
             changes = await self._replica.compute(partial(_missing, batch))
         if not size_of(changes) and not batch.is_complete:
@@ -265,7 +268,7 @@ class StreamFollower:
 
 
 def _missing(batch: Batch, state: State) -> Changes:
-    return difference(state, batch.cursor.stream, batch.changes, is_complete=batch.is_complete)
+    return difference(state, batch.cursor.stream, batch.content, is_complete=batch.is_complete)
 
 
 def _has_reached(position: Cursor | None, head: Cursor) -> bool:

@@ -29,7 +29,7 @@ def _portable(record: Any) -> Any:
     return plain(record, age_of(record), 0)
 
 
-def changes_of(changed: Iterable[Row]) -> Changes:
+def changes_of(changed: Iterable[Row], kind: type[Changes] = Changes) -> Changes:
     """The changes that write or delete these rows."""
     fields: dict[str, list[Any]] = {}
     for name, key, record in metered(changed):
@@ -37,7 +37,7 @@ def changes_of(changed: Iterable[Row]) -> Changes:
             fields.setdefault("deleted", []).append((name, key))
         else:
             fields.setdefault(name, []).append(_portable(record))
-    return Changes(**{name: tuple(items) for name, items in fields.items()})
+    return kind(**{name: tuple(items) for name, items in fields.items()})
 
 
 def checksum(all_rows: Iterable[Row]) -> int:
@@ -87,4 +87,4 @@ def difference(state: State, stream: Stream, changes: Changes, *, is_complete: b
     if is_complete:
         surplus = (row for row in rows(state, stream) if row[:2] not in wanted)
         missing += [(name, key, None) for name, key, _ in surplus if key not in BUILT_IN]
-    return changes_of(missing)
+    return changes_of(missing, type(changes))

@@ -24,7 +24,8 @@ from lictor.registry.model.commands import (
     StageChanges,
     StopReplication,
 )
-from lictor.registry.model.replication import Changes, PrimaryIdentity, Stream
+from lictor.registry.model.replication import Changes, HostChanges, PrimaryIdentity, Stream
+from lictor.registry.state.commands.hosts.records import delete_local_records
 from lictor.registry.state.commands.mesh import virtual_ips
 from lictor.registry.state.commands.mesh.ca import has_own_ca
 from lictor.registry.state.commands.mesh.route_age import put_with_age
@@ -37,6 +38,7 @@ TABLES: Final[dict[Stream, tuple[str, ...]]] = {
     "acl": ("policies", "roles", "tokens"),
     "tokens": ("tokens",),
     "mesh": ("intentions", "config_entries"),
+    "hosts": ("hosts", "removed_keys", "invitations", "host_trust", "host_secrets"),
 }
 """By stream, the names that its tables have in both :class:`State` and :class:`Changes`."""
 
@@ -45,7 +47,7 @@ BUILT_IN: Final = frozenset({MANAGEMENT_ID, READ_ONLY_ID, ANONYMOUS_ID})
 
 CHANGED_MEANWHILE: Final = "the records of this datacenter were changed meanwhile"
 
-_decoder: Final = msgspec.msgpack.Decoder(Changes)
+_decoder: Final = msgspec.msgpack.Decoder(HostChanges)  # it has the fields of every stream
 
 
 def belongs(stream: Stream, record: object) -> bool:
@@ -126,7 +128,11 @@ def has_own_records(state: State) -> bool:
     return (
         has_own_ca(state)
         or has_former_domain
-        or any(stream not in state.cursors.rows and has_records(state, stream) for stream in TABLES)
+        or any(
+            stream not in state.cursors.rows and has_records(state, stream)
+            for stream in TABLES
+            if stream != "hosts"
+        )
     )
 
 
@@ -190,6 +196,8 @@ def write_changes(
             if (old := table.rows.get(key)) is not None and belongs(stream, old):
                 tx.delete(table, key)
                 replaced += [(old, None)] if table is entries else []
+                if table is tx.state.hosts:
+                    delete_local_records(tx, old)
         for record in getattr(changes, name):
             old = table.rows.get(table.key_of(record))
             if (new := put(tx, table, record)) is not old and table is entries:

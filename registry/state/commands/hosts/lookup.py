@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from lictor.error_codes import ErrorCode
 from lictor.registry.errors import Refused
-from lictor.registry.model.hosts import Host, HostTrust, host_key
+from lictor.registry.model.hosts import UNMANAGED, Host, HostTrust, host_key
 from lictor.registry.state.store import ONLY, State
 
 
@@ -16,11 +16,7 @@ def trust_of(state: State) -> HostTrust | None:
 def require_managed(state: State) -> HostTrust:
     """What the hosts trust. Raises Refused unless the cluster manages its hosts."""
     if (trust := trust_of(state)) is None:
-        raise Refused(
-            "this cluster does not manage its hosts; if `lictor init` made it, run "
-            "`lictor host adopt`",
-            code=ErrorCode.HOSTS_UNMANAGED,
-        )
+        raise Refused(UNMANAGED, code=ErrorCode.HOSTS_UNMANAGED)
     return trust
 
 

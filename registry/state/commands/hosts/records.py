@@ -107,6 +107,7 @@ def remove(tx: Transaction, write: RemoveHost) -> bool:
                 datacenter=host.datacenter,
                 server=host.server,
                 removed_at=tx.time // NANOSECONDS,
+                accessors=host.accessors,
             )
             tx.put(state.removed_keys, removed)
         trust = require_managed(state)  # every host fetches the removed keys

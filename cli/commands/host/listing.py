@@ -1,0 +1,95 @@
+"""``lictor host list`` and ``lictor host ca``."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+from typing import Final
+
+import msgspec
+
+from lictor.cli.api.settings import Http
+from lictor.cli.commands.base import command, limit_arguments
+from lictor.cli.console.columns import columns
+from lictor.cli.console.errors import error_prefix
+from lictor.cli.console.formats import format_flag, to_json, wants_json
+from lictor.cli.console.terminal import echo, echo_block, echo_data
+from lictor.client.errors import AgentError
+from lictor.client.http.blocking import HTTPClient
+from lictor.registry.model.host_api import AgentCA, HostInfo
+
+HOSTS: Final = "/v1/lictor/hosts"
+AGENT_CA: Final = f"{HOSTS}/ca"
+REMOTE_TIMEOUT: Final = 10.0
+
+
+@command("list", http=Http.SERVER, summary="List the hosts of all datacenters")
+@format_flag
+def list_hosts(agent: HTTPClient, args: tuple[str, ...], format: str) -> None:
+    """Lists the hosts that the cluster admits, whether they run or not.
+
+    A host is absent if it has left or never joined. Its credentials are behind
+    until it has fetched the latest change, such as a step of a rotation.
+
+    $ lictor host list
+    """
+    limit_arguments(args, 0)
+    as_json = wants_json(format)
+    with error_prefix("Error listing the hosts"):
+        generation = agent.get(AGENT_CA).decode(AgentCA).generation
+        hosts = _with_remote_statuses(agent, agent.get(HOSTS).decode(list[HostInfo]))
+    if as_json:
+        echo_data(to_json(msgspec.to_builtins(hosts)))
+        return
+    head = ("Name", "Datacenter", "Role", "Status", "Credentials", "Expires", "Invitation")
+    echo_block(columns([head, *(_row(host, generation) for host in hosts)]))
+
+
+def _with_remote_statuses(agent: HTTPClient, hosts: list[HostInfo]) -> list[HostInfo]:
+    """Each datacenter knows only the status of its own hosts."""
+    found = {}
+    for name in sorted({host.datacenter for host in hosts if host.status == "unknown"}):
+        try:
+            theirs = agent.get(HOSTS, {"dc": name}, timeout=REMOTE_TIMEOUT).decode(list[HostInfo])
+        except AgentError as error:
+            echo(f"Warning: {name} does not answer: {error}", err=True)
+        else:
+            found |= {(name, host.name): host for host in theirs if host.datacenter == name}
+    return [found.get((host.datacenter, host.name), host) for host in hosts]
+
+
+def _row(host: HostInfo, generation: int) -> tuple[str, ...]:
+    credentials = "current" if host.generation >= generation else "behind"
+    return (
+        host.name,
+        host.datacenter,
+        "server" if host.server else "client",
+        host.status,
+        credentials if host.generation else "-",
+        time_text(host.certificate_expires_at) if host.certificate_expires_at else "-",
+        host.invitation_id or "(adopted)",
+    )
+
+
+def time_text(seconds: int) -> str:
+    """A time since the epoch, in RFC 3339."""
+    return f"{datetime.fromtimestamp(seconds, UTC):%Y-%m-%dT%H:%M:%SZ}"
+
+
+@command("ca", http=Http.SERVER, summary="Print the agent CA's certificates")
+@format_flag
+def show_ca(agent: HTTPClient, args: tuple[str, ...], format: str) -> None:
+    """Prints the roots of the agent CA as PEM, for HTTPS clients of the agents.
+
+    The JSON form adds their expiry, and any rotation in progress.
+
+    $ lictor host ca > new-ca.pem
+    """
+    limit_arguments(args, 0)
+    as_json = wants_json(format)
+    with error_prefix("Error reading the agent CA"):
+        answer = agent.get(AGENT_CA)
+        roots = answer.decode(AgentCA).roots
+    if as_json:
+        echo_data(to_json(answer.value()))
+    else:
+        echo_block("\n".join(root.certificate.strip() for root in roots))

@@ -1,0 +1,1 @@
+"""The routes of hosts, invitations and the agent CA."""

@@ -1,0 +1,73 @@
+"""Reads of hosts, invitations and the agent CA. None returns a secret."""
+
+from __future__ import annotations
+
+from operator import attrgetter
+
+from lictor.connect.records import recast
+from lictor.registry.limits.budget import metered
+from lictor.registry.model import questions as q
+from lictor.registry.model.host_api import AgentCA, HostInfo, InvitationInfo, Presence
+from lictor.registry.model.hosts import Host, HostStatus
+from lictor.registry.model.records import PASSING, SERF_HEALTH
+from lictor.registry.queries.acl_filter import requires
+from lictor.registry.queries.declarations import query
+from lictor.registry.state.store import ONLY
+from lictor.registry.state.view import View
+
+
+@query(acl=requires("operator"), since_rpc=12)
+def list_hosts(view: View, question: q.ListHosts) -> list[HostInfo]:
+    """See :class:`~.questions.ListHosts`."""
+    view.watch(view.state.host_statuses)
+    hosts = sorted(view.all(view.state.hosts), key=attrgetter("key"))
+    return [_info(view, host, question.datacenter) for host in metered(hosts)]
+
+
+def _info(view: View, host: Host, datacenter: str) -> HostInfo:
+    name = host.name.lower()
+    status = HostStatus(name=name)
+    presence: Presence = "unknown"
+    if host.datacenter == datacenter:
+        status = view.state.host_statuses.rows.get(name, status)
+        if (check := view.get(view.state.checks, (name, SERF_HEALTH))) is None:
+            presence = "absent"
+        else:
+            presence = "alive" if check.status == PASSING else "failed"
+    return recast(
+        host,
+        HostInfo,
+        status=presence,
+        generation=status.generation,
+        certificate_expires_at=status.certificate_expires_at,
+        absent_for=status.absent_for,
+    )
+
+
+@query(acl=requires("operator"), since_rpc=12)
+def read_agent_ca(view: View, _: q.ReadAgentCA) -> AgentCA | None:
+    """See :class:`~.questions.ReadAgentCA`."""
+    state = view.state
+    trust, secrets = view.get(state.host_trust, ONLY), view.get(state.host_secrets, ONLY)
+    if trust is None or secrets is None:
+        return None
+    removed = sorted(view.all(state.removed_keys), key=attrgetter("removed_at", "key_id"))
+    can_sign = trust.signing_key_id in secrets.root_keys
+    return recast(
+        trust,
+        AgentCA,
+        can_sign=can_sign,
+        rotating=trust.rotation.secret if trust.rotation else "",
+        removed_keys=tuple(removed),
+    )
+
+
+@query(acl=requires("acl"), since_rpc=12)
+def list_invitations(view: View, _: q.ListInvitations) -> list[InvitationInfo]:
+    """See :class:`~.questions.ListInvitations`."""
+    hosts = view.state.hosts
+    view.watch(hosts)
+    return [
+        recast(each, InvitationInfo, hosts=hosts.count("invitation", each.id))
+        for each in metered(sorted(view.all(view.state.invitations), key=attrgetter("id")))
+    ]
