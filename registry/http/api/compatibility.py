@@ -65,7 +65,8 @@ def adapted(route: Route) -> Route | None:
     """``route`` as today's Consul has it; ``None`` if it has removed it."""
     if route.path.startswith(REMOVED):
         return None
-    route = replace(route, reword=_reworded)
+    own = route.reword
+    route = replace(route, reword=(lambda error: own(_reworded(error))) if own else _reworded)
     change = CHANGES.get(f"{route.method} {route.path.partition('{')[0]}")
     if change is None:
         return route
