@@ -14,7 +14,7 @@ from lictor.runtime.interfaces import uuid4
 
 from . import sources, validation
 from .agent import AgentConfig, Listen, Listeners, Timings
-from .build import DEV, build
+from .build import DEV, build, duration_problems
 from .debug import debug_config
 from .ignored_settings import no_effect, warn_about_ignored
 from .legacy import migrate
@@ -89,16 +89,24 @@ def load(
     if warnings and not (layers or fragments or flags or dev):
         raise InvalidConfig(f"no configuration file was read: {warnings[0]}")
     layers += [
-        sources.parse(text, source=f"flags-{at}.hcl", kind="hcl", warn=warnings.append)
+        ("", sources.parse(text, source=f"flags-{at}.hcl", kind="hcl", warn=warnings.append))
         for at, text in enumerate(fragments)
     ]
     given: dict[str, Any] = {}
-    for layer in (*layers, sources.from_flags(flags or {})):
+    problems: list[str] = []
+    for file, layer in (*layers, ("", sources.from_flags(flags or {}))):
+        problems += duration_problems(layer, file)
         given = sources.merge(given, layer)
     _refuse_two_uis(given)
     migrate(given, warn=warnings.append)
     warn_about_ignored(given, sources.FILE, warn=warnings.append)
-    config = build(sources.merge(merged, given), dev=dev, hostname=hostname, interfaces=interfaces)
+    config = build(
+        sources.merge(merged, given),
+        dev=dev,
+        hostname=hostname,
+        interfaces=interfaces,
+        problems=problems,
+    )
     if dev and not config.node_id:
         config = msgspec.structs.replace(config, node_id=uuid4(rng))
     validation.check(config, read=read)

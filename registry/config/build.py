@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any, Final, TypeVar
 
 import msgspec
@@ -55,9 +55,14 @@ _DEV_TIMINGS: Final = Timings(
 
 
 def build(
-    merged: dict[str, Any], *, dev: bool, hostname: str, interfaces: Interfaces
+    merged: dict[str, Any],
+    *,
+    dev: bool,
+    hostname: str,
+    interfaces: Interfaces,
+    problems: Sequence[str],
 ) -> AgentConfig:
-    """Builds the configuration. May modify ``merged``.
+    """Builds the configuration. May modify ``merged``. ``problems`` were found in its sources.
 
     Raises:
         InvalidConfig: durations, addresses or ports are invalid; the message lists all of them.
@@ -66,9 +71,7 @@ def build(
     errors: list[str] = []
     config = _section(AgentConfig, merged, errors)
     services, checks = merged.get("services", []), merged.get("checks", [])
-    for kind, found in ((definitions.SERVICE, services), (definitions.CHECK, checks)):
-        for name, text in definitions.durations(found, ListOf(kind)):
-            _duration(f"check[].{name}", text, errors)
+    errors += problems
     resolved = _Resolver(config, interfaces, errors).resolve()
     if errors:
         raise InvalidConfig(problem_list(errors))
@@ -80,6 +83,15 @@ def build(
         checks=tuple(definitions.check(found) for found in checks),
         timings=_DEV_TIMINGS if dev else _timings(config.performance.raft_multiplier),
     )
+
+
+def duration_problems(settings: Mapping[str, Any], file: str) -> list[str]:
+    """The invalid durations in the checks of one source. ``file`` is empty for a flag."""
+    errors: list[str] = []
+    for key, kind in (("services", definitions.SERVICE), ("checks", definitions.CHECK)):
+        for name, text in definitions.durations(settings.get(key, []), ListOf(kind)):
+            _duration(f"check[].{name}", text, errors)
+    return [f"{file}: {each}" for each in errors] if file else errors
 
 
 def _fill_in(merged: dict[str, Any], *, hostname: str) -> None:

@@ -68,15 +68,15 @@ def collect(
     read: Callable[[Path], bytes],
     names: Callable[[Path], Sequence[str]],
     warn: Callable[[str], None],
-) -> list[dict[str, Any]]:
-    """Parses the files of ``paths`` in order; a directory expands to the files in it.
+) -> list[tuple[str, dict[str, Any]]]:
+    """The name and the settings of each file, in order; a directory expands to the files in it.
 
     Raises:
         InvalidConfig: a file cannot be read or parsed.
     """
     if config_format not in {None, "", *FORMATS}:
         raise InvalidConfig(f'-config-format takes hcl or json, not "{config_format}"')
-    found: list[dict[str, Any]] = []
+    found: list[tuple[str, dict[str, Any]]] = []
     for path in paths:
         for name, content in _expand(path, read=read, names=names):
             kind = config_format or path_format(name)
@@ -86,7 +86,7 @@ def collect(
             settings = parse(content, source=name, kind=kind, warn=warn)
             if settings.get("file_relative_paths"):
                 _anchor(settings, Path(name).absolute().parent)
-            found.append(settings)
+            found.append((name, settings))
     return found
 
 

@@ -171,6 +171,16 @@ def test_numbers_beyond_64_bits_are_refused(number):
         load_paths({"c.json": f'{{"ports": {{"http": {number}}}}}'}, "c.json")
 
 
+def test_a_bad_duration_of_a_check_names_its_file():
+    files = {
+        "/c/a.hcl": 'check { name = "a" ttl = "5x" }',
+        "/c/b.hcl": 'service { name = "b" check { ttl = "15" } }',
+    }
+    with pytest.raises(InvalidConfig) as raised:
+        load_paths(files, "/c")
+    assert str(raised.value) == Mentions('/c/a.hcl ... "5x" ... /c/b.hcl ... "15"')
+
+
 def test_every_bad_duration_is_named():
     assert refusal('retry_interval = "xx" check { ttl = "15" }') == Mentions(
         'retry_interval ... "xx" ... check[].ttl ... "15"'
