@@ -32,6 +32,8 @@ class Call(NamedTuple):
     source: str
     destination: str
     datacenter: str
+    follows_router: bool = True
+    """An API gateway has routes of its own, and takes only the default route of a router."""
 
     @property
     def subject(self) -> str:
@@ -104,14 +106,20 @@ def implied_upstreams(facts: Facts) -> list[Call]:
 
 def backends(facts: Facts) -> list[Call]:
     """Each gateway with each service that its bound routes or its listeners send traffic to."""
-    found: set[tuple[str, str]] = set()
+    found: set[Call] = set()
     for entry in metered(known(facts.entries)):
         if isinstance(entry, IngressGateway):
-            found.update((entry.name, each) for each in entry.linked_services() if each != WILDCARD)
+            names = (each for each in entry.linked_services() if each != WILDCARD)
+            found.update(Call(entry.name, name, facts.datacenter) for name in names)
         elif isinstance(entry, AnyRoute):
             bound = (each.resource for each in entry.status.conditions if each.reason == "Bound")
-            found.update((one.name, name) for one in bound if one for name in _served(entry))
-    return [Call(*ends, facts.datacenter) for ends in sorted(found)]
+            found.update(
+                Call(one.name, name, facts.datacenter, follows_router=False)
+                for one in bound
+                if one
+                for name in _served(entry)
+            )
+    return sorted(found)
 
 
 def _served(route: AnyRoute) -> Iterator[str]:
@@ -131,12 +139,12 @@ def branches(facts: Facts, calls: Iterable[Call]) -> Iterator[tuple[Call, list[T
             the token cannot read.
     """
     entries, home = ListedEntries(known(facts.entries)), facts.datacenter
-    by_start: dict[tuple[str, str], list[Call]] = defaultdict(list)
+    by_start: dict[tuple[str, str, bool], list[Call]] = defaultdict(list)
     for call in metered(calls):
-        by_start[call.destination, call.datacenter].append(call)
+        by_start[call.destination, call.datacenter, call.follows_router].append(call)
     conflict = ""
     unseen: list[str] = []
-    for (name, datacenter), callers in metered(by_start.items()):
+    for (name, datacenter, follows_router), callers in metered(by_start.items()):
         try:
             chain = compile_chain(entries, name, datacenter=datacenter, trust_domain="", home=home)
         except NoChain as error:
@@ -152,7 +160,8 @@ def branches(facts: Facts, calls: Iterable[Call]) -> Iterator[tuple[Call, list[T
         reached = [chain.start_node]
         for key in reached:
             node = chain.nodes[key]
-            below = [each.next_node for each in node.routes]
+            routes = node.routes if follows_router else node.routes[-1:]
+            below = [each.next_node for each in routes]
             below += (each.next_node for each in node.splits if each.weight)
             reached += (each for each in dict.fromkeys(below) if each not in reached)
             if node.resolver is not None:

@@ -6,6 +6,8 @@ from collections import defaultdict
 from collections.abc import Iterator
 from typing import Final
 
+from lictor import phrases
+from lictor.connect.discovery.compiler import protocol_of
 from lictor.connect.telemetry import NODE_PROXY, TOKEN_DENIED, ProxyStatus
 from lictor.registry.limits.budget import metered
 from lictor.registry.model.records import (
@@ -16,11 +18,17 @@ from lictor.registry.model.records import (
 )
 from lictor.registry.model.sync_status import SCALED_TO_ZERO_OUTPUT
 
+from .calls import PROXY, ListedEntries
 from .cluster import first_names
 from .facts import Facts, Finding, Skipped, Unknown, error, known, require_all_nodes, warning
 
 MAX_OUTPUT: Final = 200
 """Characters of a health check's output in a finding."""
+
+GATEWAY_ROUTER: Final = (
+    "Repeat the rules that the gateway needs in its http-route. Sidecars still follow the router, "
+    "so remove it only if none needs it."
+)
 
 UNSEEN_PROXY: Final = "not seen, registered as a proxy but no report arrives"
 
@@ -94,6 +102,27 @@ def uninitialized_ca(facts: Facts) -> Iterator[Finding]:
         raise Skipped("the service mesh is not enabled")
 
 
+def permissions_on_tcp(facts: Facts) -> Iterator[Finding]:
+    """Intentions have HTTP permissions only for HTTP services."""
+    entries = ListedEntries(known(facts.entries))
+    speaks_tcp: set[str] = set()
+    for instance in metered(known(facts.instances)):
+        if instance.service.kind == PROXY:
+            proxy = instance.service.proxy
+            name = proxy.destination_service_name
+            protocol = (proxy.config or {}).get("protocol") or protocol_of(entries, name)
+            if protocol == "tcp":
+                speaks_tcp.add(name.lower())
+    for rule in metered(known(facts.intentions)):
+        if rule.permissions and rule.destination.lower() in speaks_tcp:
+            yield warning(
+                f"{rule.source} => {rule.destination}",
+                "the intention has HTTP permissions for a tcp service, so it denies every call",
+                f'Set Protocol = "http" in the service-defaults of {rule.destination}, or give the '
+                "intention an Action instead.",
+            )
+
+
 def require_all_proxies(facts: Facts) -> None:
     """Raise Skipped unless every registered proxy and gateway reports."""
     reporting = {(each.node, each.proxy_id) for each in known(facts.proxies)}
@@ -116,7 +145,9 @@ def unsupported_settings(facts: Facts) -> Iterator[Finding]:
         other = ", or run it with `lictor connect envoy`" if proxy.data_plane == "builtin" else ""
         other += " and exclude it with the node proxy's -filter" if proxy.is_node_proxy else ""
         for setting in proxy.unsupported:
-            yield warning(_subject(proxy), setting, f"Remove the setting{other}.")
+            is_router = setting.endswith(phrases.ROUTER_IGNORED)
+            fix = GATEWAY_ROUTER if is_router else f"Remove the setting{other}."
+            yield warning(_subject(proxy), setting, fix)
     require_all_proxies(facts)
 
 

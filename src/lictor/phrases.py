@@ -151,6 +151,9 @@ PROTOCOL_RANGE: Final = "Protocol {default} spoken by default, understands {low}
 CONSUL_SERVER: Final = "is a server of Consul"
 """Ends the reason why a member was rejected."""
 
+ROUTER_IGNORED: Final = "has no effect at an API gateway"
+"""Ends a gateway's report of a service-router."""
+
 PROXY_DENIED: Final = "its token is denied "
 """Begins a proxy's report of a denied request."""
 

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
+from lictor import phrases
 from lictor.connect.discovery.config_entries import DirectionalTLS
 from lictor.connect.discovery.gateway_binding import bound_routes, served
 from lictor.connect.discovery.gateway_entries import (
@@ -141,7 +142,7 @@ def _listener_parts(
     known = gateway.upstreams
     for name, upstream in known.items():
         if upstream.chain and upstream.chain.nodes[upstream.chain.start_node].routes:
-            gateway.notes.append(f"service-router/{name} has no effect at an API gateway")
+            gateway.notes.append(f"service-router/{name} {phrases.ROUTER_IGNORED}")
     for name, found in {k: v for each in resolved for k, v in each.certificates.items()}.items():
         if found is None:
             gateway.notes.append(

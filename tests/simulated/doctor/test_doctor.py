@@ -400,6 +400,39 @@ async def test_faults_of_gateways(cluster, world):
     assert (await finds(cluster, "gateway-entry-invalid"))[0]["Subject"] == "http-route/shop"
 
 
+@simulated(1, **SAFE)
+async def test_an_api_gateway_needs_no_intention_for_the_targets_of_a_router(cluster):
+    await register(cluster, "api")
+    await intend(cluster, "front", "admin", "deny")
+    to_admin = {"Match": {"HTTP": {"PathPrefix": "/admin"}}, "Destination": {"Service": "admin"}}
+    listener = {"Name": "web", "Port": 8080, "Protocol": "http"}
+    route = {"Parents": [{"Name": "front"}], "Rules": [{"Services": [{"Name": "api"}]}]}
+    for entry in (
+        {"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}},
+        {"Kind": "service-router", "Name": "api", "Routes": [to_admin]},
+        {"Kind": "api-gateway", "Name": "front", "Listeners": [listener]},
+        {"Kind": "http-route", "Name": "shop", **route},
+    ):
+        await put(cluster, "config", entry)
+    await intend(cluster, "front", "api", "deny")
+    (found,) = await finds(cluster, "gateway-denied")
+    assert "admin" not in found["Fix"]
+
+    await intend(cluster, "front", "api", "allow")
+    await report(cluster, Unsupported=["service-router/api has no effect at an API gateway"])
+    assert "http-route" in (await finds(cluster, "proxy-unsupported-setting"))[0]["Fix"]
+
+
+@simulated(1, **SAFE)
+async def test_http_permissions_need_an_http_service(cluster):
+    await register(cluster, "api")
+    sources = [{"Name": "web", "Permissions": [{"Action": "allow", "HTTP": {"PathPrefix": "/"}}]}]
+    await put(cluster, "config", {"Kind": "service-intentions", "Name": "api", "Sources": sources})
+    assert (await finds(cluster, "intention-needs-http"))[0]["Subject"] == "web => api"
+    await put(cluster, "config", {"Kind": "service-defaults", "Name": "api", "Protocol": "http"})
+    await finds(cluster)
+
+
 @simulated(1, **SAFE, **{"history.max_bytes": 256 << 10})
 async def test_the_writer_that_cuts_the_history_short_is_named(cluster):
     await cluster.put("s0", "app/pool")
