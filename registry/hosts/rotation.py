@@ -4,8 +4,8 @@ Without I/O; ``registry/server/hosts/rotator.py`` runs it. Times are seconds sin
 
 Invariants
     R1  Hosts in two successive steps accept each other.
-    R2  A host that is down when the old secret is retired can fetch the new one by itself. So
-        ``forced`` passes over hosts, but never over a datacenter, which could not.
+    R2  ``forced`` passes over hosts, but never over a datacenter: its hosts may be running, and
+        would go on accepting the old secret.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 import asyncio
 
-from lictor.cli.commands.operator import rotate_requests
+from lictor.cli.commands.operator import deadline
 from support.simulated_cli import SimulatedCLI
 
 
@@ -10,8 +10,8 @@ class RotateCommand:
     def __init__(self, monkeypatch, capfd):
         self._cli = SimulatedCLI(monkeypatch, capfd)
         self._now = self._pause = 0.0
-        monkeypatch.setattr(rotate_requests, "monotonic", lambda: self._now)
-        monkeypatch.setattr(rotate_requests, "sleep", self._sleep)
+        monkeypatch.setattr(deadline, "monotonic", lambda: self._now)
+        monkeypatch.setattr(deadline, "sleep", self._sleep)
 
     def _sleep(self, seconds):
         self._pause += seconds

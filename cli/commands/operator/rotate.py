@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from lictor.cli.api.settings import Http
-from lictor.cli.commands.base import Group
-from lictor.cli.console.errors import UsageError, error_prefix
+from lictor.cli.commands.base import Group, limit_arguments
+from lictor.cli.console.errors import error_prefix
 from lictor.cli.console.flags import BOOL, DURATION, flag
 from lictor.cli.console.terminal import echo
 from lictor.client.http.blocking import HTTPClient
@@ -45,7 +45,7 @@ def gossip_key(
     If the cluster manages its hosts, only they get the new key. Otherwise every
     member gets it by gossip, and you must send the command to a server.
     """
-    _refuse_arguments(args)
+    limit_arguments(args, 0)
     retrying = RetryingAgent(agent, timeout)
     with error_prefix("Error rotating the gossip key"):
         if not keyring and (progress := read_progress(retrying)).managed:
@@ -64,13 +64,8 @@ def agent_ca(agent: HTTPClient, args: tuple[str, ...], force: bool, timeout: flo
 
     The cluster must manage its hosts.
     """
-    _refuse_arguments(args)
+    limit_arguments(args, 0)
     retrying = RetryingAgent(agent, timeout)
     with error_prefix("Error rotating the agent CA"):
         rotate_hosts(retrying, "agent-ca", read_progress(retrying), force=force)
     echo("Give HTTPS clients the new CA file, which `lictor host ca` prints.")
-
-
-def _refuse_arguments(args: tuple[str, ...]) -> None:
-    if args:  # a key given here would be ignored
-        raise UsageError("Error: this command takes no arguments; it generates the new secret")

@@ -2,19 +2,12 @@
 
 from __future__ import annotations
 
-from time import monotonic, sleep  # noqa: TID251 - a command has no Runtime
-from typing import Final
-
 from lictor.client.core.response import Response
 from lictor.client.errors import AgentError
 from lictor.client.http.blocking import HTTPClient
 from lictor.error_codes import ErrorCode
 
-INTERVAL: Final = 0.5
-FINAL: Final = frozenset(
-    {ErrorCode.PERMISSION_DENIED, ErrorCode.CONFLICT, ErrorCode.HOSTS_UNMANAGED}
-)
-"""Causes of a 500 that no repetition cures."""
+from .deadline import Deadline
 
 
 class RetryingAgent:
@@ -24,19 +17,19 @@ class RetryingAgent:
         self._agent = agent
         self._timeout = timeout
         self._answered: set[str] = set()
-        self._progress_at = monotonic()
+        self._next_progress = Deadline(timeout)
 
     def send(self, method: str, path: str, body: object = b"") -> Response:
         """The response. The first request to a path is not repeated, so mistakes fail fast."""
-        until = monotonic() + self._timeout
+        deadline = Deadline(self._timeout)
         while True:
             try:
                 response = self._agent.request(method, path, body=body)
             except AgentError as error:
-                may_pass = error.is_transient and error.code not in FINAL
-                if not may_pass or path not in self._answered or monotonic() >= until:
+                # Unlike Deadline.retry: a member that has just failed causes a plain 500.
+                may_pass = error.is_transient and error.code is not ErrorCode.PERMISSION_DENIED
+                if not may_pass or path not in self._answered or not deadline.pause():
                     raise
-                sleep(INTERVAL)
             else:
                 self._answered.add(path)
                 return response
@@ -44,8 +37,5 @@ class RetryingAgent:
     def pause(self, *, has_progressed: bool) -> bool:
         """Wait until the next look at the cluster; ``False`` after too long without progress."""
         if has_progressed:
-            self._progress_at = monotonic()
-        if monotonic() >= self._progress_at + self._timeout:
-            return False
-        sleep(INTERVAL)
-        return True
+            self._next_progress = Deadline(self._timeout)
+        return self._next_progress.pause()

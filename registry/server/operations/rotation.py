@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 from msgspec.structs import replace
 
+from lictor.error_codes import ErrorCode
 from lictor.registry.acl.authorizer import Authorizer
 from lictor.registry.errors import Refused
 from lictor.registry.model.operator import ReadRotation, StartRotation, SurveyHosts
@@ -53,7 +54,9 @@ class RotationEndpoint:
         if (primary := self._primary()) is not None:
             return await _ask(primary, request, sender)
         if request.secret == "gossip-key" and not self._has_gossip_key:  # noqa: S105 - its name
-            raise Refused("gossip is not encrypted, so there is no key to rotate")
+            raise Refused(
+                "gossip is not encrypted, so there is no key to rotate", code=ErrorCode.CONFLICT
+            )
         await self._rotator.start(request.secret, forced=request.force)
         return await self.read_rotation(ReadRotation(), sender)
 

@@ -81,7 +81,7 @@ async def test_what_cannot_be_rotated_is_refused_at_once(cluster, rotate):
     for arguments, expected in [
         (["gossip-key"], "encrypt is not set"),
         (["agent-ca"], "host adopt"),
-        (["gossip-key", OLD], "no arguments"),
+        (["gossip-key", OLD], "arguments"),
     ]:
         sent = count()
         outcome = await rotate(cluster, *arguments, before=lambda _, sent=sent: next(sent) < 2)

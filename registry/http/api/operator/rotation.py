@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from lictor.registry.http.api.hosts.records import as_conflict
 from lictor.registry.http.routing.errors import bad_request
 from lictor.registry.http.routing.options import check_datacenter
 from lictor.registry.http.routing.outcomes import Reply
@@ -11,7 +12,7 @@ from lictor.registry.model.operator import ReadRotation, StartRotation
 from lictor.registry.model.records import Record
 from lictor.registry.model.rotation import RotationProgress
 
-route = RouteTable("lictor", since="lictor", forward="all")
+route = RouteTable("lictor", since="lictor", forward="all", reword=as_conflict)
 
 
 class RotationBody(Record, frozen=True, kw_only=True):
