@@ -48,6 +48,7 @@ from .autopilot_loop import AutopilotLoop
 from .bootstrap import BootstrapPeers, bootstrap_peers
 from .cloud_join import join_addresses
 from .host_eviction import HostEviction
+from .host_removal import HostRemovalEndpoint
 from .identity import ClusterIdentity
 from .keyring import KeyringPool
 from .metrics import AutopilotMetrics
@@ -246,6 +247,12 @@ class Cluster:
         )
         server.operations.register(operator)
         server.operations.register(agents)
+        assert self._eviction is not None
+        server.operations.register(
+            HostRemovalEndpoint(
+                server, self._clock, operator=operator, eviction=self._eviction, seen=self._seen
+            )
+        )
 
     async def _start_join(self) -> None:
         try:

@@ -363,6 +363,44 @@ class RemovePeer(OperatorRequest, frozen=True, tag="RemovePeer"):
     address: str | None = None
 
 
+class HostRemoval(Record, frozen=True, kw_only=True):
+    """A host that is no longer admitted."""
+
+    name: str
+    """The host's name."""
+    datacenter: str
+    """Its datacenter."""
+    server: bool
+    """Whether it was a server."""
+    removed: bool
+    """``false`` if it had been removed before this request."""
+    known_secrets: tuple[str, ...]
+    """The shared secrets that it had, as ``lictor operator rotate`` names them, in the order in
+    which to rotate them."""
+
+
+class ExpelHost(OperatorRequest, frozen=True, tag="ExpelHost"):
+    """Remove a host of any datacenter, by default this one, unless that costs the quorum."""
+
+    result = HostRemoval
+    since_rpc = 12
+
+    name: str
+    origin: Origin
+    datacenter: str = ""
+    force: bool = False
+    """Also if its datacenter does not answer."""
+
+
+class ExpelVoter(OperatorRequest, frozen=True, tag="ExpelVoter"):
+    """The step of :class:`ExpelHost` that takes a server out of this datacenter's Raft."""
+
+    result = bool
+    since_rpc = 12
+
+    name: str
+
+
 class TransferLeader(OperatorRequest, frozen=True, tag="TransferLeader"):
     """Transfer leadership to this node ID, or to the most up-to-date server.
 
@@ -694,6 +732,8 @@ AnyOperatorRequest: TypeAlias = (
     | ReadHealth
     | ReadState
     | RemovePeer
+    | ExpelHost
+    | ExpelVoter
     | TransferLeader
     | ListKeyrings
     | ChangeKeyrings

@@ -43,6 +43,9 @@ from .tls import peer_names
 
 log = structlog.get_logger("agent")
 
+RESPONSE_GRACE: Final = 0.5
+"""Seconds until a removed host's RPC connection ends: the removal may have come through it."""
+
 _AUTO_ENCRYPT_URI: Final = re.compile(r"spiffe://[^/]+/agent/client/dc/[^/]+/id/([^/]+)")
 
 
@@ -187,7 +190,11 @@ class HostGate:
             if reason := self._refusal(stream, connection):
                 peer = stream.get_extra_info("peername") or ("",)
                 log.info("connection of a host closed", address=peer[0], reason=reason)
-                stream.abort()
+                del self._connections[stream]
+                if connection.use is Use.SERVE_RPC:
+                    asyncio.get_running_loop().call_later(RESPONSE_GRACE, stream.abort)
+                else:
+                    stream.abort()
 
     def _refusal(self, stream: SecureStream, connection: _Connection) -> str:
         records = self.records if self.records is not None and self.records.is_managed else None

@@ -37,7 +37,7 @@ _PREFIXES = {
     "proxies": ("traffic", "proxies", "xds", "listeners", "exposed-checks"),
     "status": ("status",),
     "operator": ("operator", "rotation"),
-    "hosts": ("hosts", "invitations"),
+    "hosts": ("host", "hosts", "invitations"),
     "snapshot": ("snapshot",),
     "federation": ("federation", "datacenters"),
     "history": ("history", "rollback", "stream", "audit"),

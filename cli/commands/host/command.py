@@ -6,6 +6,7 @@ from lictor.cli.commands.base import Group
 
 from .invitations import invite, list_invitations, withdraw
 from .listing import list_hosts, show_ca
+from .remove import remove
 
 host = Group(
     "host",
@@ -23,4 +24,5 @@ host.add_command(invite)
 host.add_command(list_invitations)
 host.add_command(withdraw)
 host.add_command(list_hosts)
+host.add_command(remove)
 host.add_command(show_ca)

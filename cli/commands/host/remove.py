@@ -1,0 +1,57 @@
+"""``lictor host remove``."""
+
+from __future__ import annotations
+
+from lictor.cli.api.settings import Http
+from lictor.cli.commands.base import command, limit_arguments
+from lictor.cli.console.errors import Failure, error_prefix
+from lictor.cli.console.flags import BOOL, TEXT, flag
+from lictor.cli.console.formats import format_flag, to_json, wants_json
+from lictor.cli.console.terminal import echo, echo_data
+from lictor.client.http.blocking import HTTPClient
+from lictor.registry.model.operator import HostRemoval
+
+
+@command("remove", http=Http.CLIENT, usage="[options] NAME", summary="Remove a host, and refuse it")
+@flag("-datacenter", TEXT, "The host's datacenter; by default the agent's.", default="")
+@flag("-force", BOOL, "Remove a server even if its datacenter does not answer.")
+@format_flag
+def remove(
+    agent: HTTPClient, args: tuple[str, ...], *, datacenter: str, force: bool, format: str
+) -> None:
+    """Ends a host's connections, vote and tokens, and refuses its key from now on.
+
+    It needs no access to the host. A server that the quorum needs stays.
+
+    $ lictor host remove web-1
+    """
+    limit_arguments(args, 1)
+    as_json = wants_json(format)
+    if not args or not args[0]:
+        raise Failure("Error: give the name of a host that `lictor host list` shows")
+    query = {"datacenter": datacenter} if datacenter else {}
+    if force:
+        query["force"] = ""
+    with error_prefix("Error removing the host"):
+        answer = agent.delete(f"/v1/lictor/host/{args[0]}", query)
+        removal = answer.decode(HostRemoval)
+    if as_json:
+        echo_data(to_json(answer.value()))
+    else:
+        _describe(removal)
+
+
+def _describe(removal: HostRemoval) -> None:
+    host = f"{'server' if removal.server else 'client'} {removal.name} of {removal.datacenter}"
+    echo(f"Removed the {host}" if removal.removed else f"The {host} was already removed")
+    echo("")
+    if removal.server:
+        echo("It knew the gossip key, the keys of both CAs, and all tokens and data.")
+    else:
+        echo("It knew the gossip key, and the tokens of the programs that used its agent.")
+    echo("If the host or its disk may be in other hands, run:")
+    echo("")
+    for secret in removal.known_secrets:
+        echo(f"    lictor operator rotate {secret}")
+    echo("")
+    echo("Replace the other tokens that it knew too.")
