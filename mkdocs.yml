@@ -64,6 +64,7 @@ nav:
           - guides/tls.md
           - guides/hosts.md
           - guides/credentials.md
+          - guides/rotation.md
       - Keep it running:
           - guides/upgrading.md
           - guides/observability.md

@@ -80,7 +80,8 @@ def keyring(
 ) -> None:
     """Manages the gossip encryption keys on all members at once.
 
-    To rotate the key, install the new one, use it, then remove the old one:
+    `lictor operator rotate gossip-key` replaces the key in one command. To choose
+    the key yourself, install the new one, use it, then remove the old one:
 
     $ lictor keyring -install="$KEY"
     $ lictor keyring -use="$KEY"

@@ -82,6 +82,7 @@ async def test_only_these_requests_need_no_permission(cluster):
     assert await admitted(UNKNOWN) == {o.BootstrapToken: False}
     assert await admitted("") == {
         **dict.fromkeys((o.BootstrapToken, o.LogIn, o.LogOut, o.ReadReplication), False),
+        o.SurveyHosts: True,  # only counts
         o.ReportAgent: False,  # only an empty one
         **dict.fromkeys((o.ListAgents, o.ListProxies, o.ReadTraffic), True),
     }

@@ -15,6 +15,7 @@ from lictor.registry.model.commands import (
     SetHostStatuses,
 )
 from lictor.registry.model.hosts import Host, HostStatus, RemovedKey
+from lictor.registry.model.rotation import after_removal
 from lictor.registry.state.commands.catalog import remove_node
 from lictor.registry.state.declarations import command
 from lictor.registry.state.permissions.check import management
@@ -99,6 +100,8 @@ def remove(tx: Transaction, write: RemoveHost) -> bool:
     tx.delete(state.hosts, host.key)
     delete_local_records(tx, host)
     tokens.delete_unused(tx, host.accessors)
+    if not write.key_id:  # an operator's removal; the cleanup of absent hosts names the key
+        tx.put(state.host_trust, after_removal(require_managed(state), server=host.server))
     if host.server or not host.invitation_id:
         for key_id in host.key_ids:
             removed = RemovedKey(
