@@ -151,6 +151,8 @@ def advance(current: Change, *, cross_signed: tuple[str, ...] = ()) -> Change:
             secrets = replace(secrets, root_keys={signing: secrets.root_keys[signing]})
         case "agent-ca", "retire":
             return Change(replace(trust, rotation=None), secrets)
+        case _:  # the step alone decides which gossip key is the primary
+            pass
     following = replace(rotation, step=step, generation=generation)
     return Change(replace(trust, generation=generation, rotation=following), secrets)
 

@@ -12,7 +12,7 @@ from lictor.registry.model.operator import ReadRotation, StartRotation
 from lictor.registry.model.records import Record
 from lictor.registry.model.rotation import RotationProgress
 
-route = RouteTable("lictor", since="lictor", forward="all", reword=as_conflict)
+route = RouteTable("lictor", since="lictor", forward="all")
 
 
 class RotationBody(Record, frozen=True, kw_only=True):
@@ -31,7 +31,7 @@ async def read_rotation(request: Request) -> Reply[RotationProgress]:
     return Reply.of(await request.server.operate(ReadRotation()))
 
 
-@route("PUT", "/v1/lictor/rotation", acl="operator:write", body=RotationBody)
+@route("PUT", "/v1/lictor/rotation", acl="operator:write", body=RotationBody, reword=as_conflict)
 async def start_rotation(request: Request) -> Reply[RotationProgress]:
     """Start to rotate the gossip key or the agent CA, unless that rotation is in progress."""
     check_datacenter(request.query, request.config.datacenter)
@@ -39,4 +39,5 @@ async def start_rotation(request: Request) -> Reply[RotationProgress]:
     match body.secret:
         case "gossip-key" | "agent-ca" as secret:
             return Reply.of(await request.server.operate(StartRotation(secret, body.force)))
-    raise bad_request('Secret must be "gossip-key" or "agent-ca"')
+        case _:
+            raise bad_request('Secret must be "gossip-key" or "agent-ca"')
