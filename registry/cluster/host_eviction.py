@@ -79,8 +79,10 @@ class HostEviction:
         self._probe_if_cut_off()
 
     def _review(self) -> None:
-        state = self._server.machine.state
-        version = (state.hosts.index, state.removed_keys.index, self.records.is_current)
+        state, records = self._server.machine.state, self.records
+        records.note_leadership()
+        leadership = (self._server.raft.leader_id, records.is_current, records.is_stalled)
+        version = (state.hosts.index, state.removed_keys.index, leadership)
         if version != self._reviewed and self.records.is_managed:
             self._reviewed = version
             self._gate.set_removed_keys(each.key_id for each in state.removed_keys.rows.values())

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, Final
 
+from lictor.registry.config import Listen
 from lictor.registry.errors import RegistryError
 from lictor.registry.hosts.admission import PeerKey, has_key
 from lictor.registry.membership.events import Member, MemberStatus
@@ -22,6 +23,9 @@ if TYPE_CHECKING:
 CATCH_UP_TIMEOUT: Final = 1.0
 """Seconds that a connection waits for the records. Its caller gives up after two."""
 
+STALL_TIMEOUT: Final = 10.0
+"""Seconds without a leader after which outdated records may be the cause."""
+
 
 class ServerHostRecords:
     """Implements :class:`~lictor.registry.rpc.host_gate.HostRecords` on the replicated state."""
@@ -33,6 +37,9 @@ class ServerHostRecords:
         self.datacenter = datacenter
         self.lan_member: Callable[[str], Member | None] = lambda _: None
         """Finds a member by name, once gossip has started."""
+        self.is_stalled = False
+        """Whether the records may lack the keys of a quorum, without which they cannot change."""
+        self._led_at = clock.now()
 
     @property
     def is_managed(self) -> bool:
@@ -52,6 +59,21 @@ class ServerHostRecords:
     def _stream(self) -> StreamFollower | None:
         replicator = self._server.leader.replicator
         return None if replicator is None else replicator.streams.get("hosts")
+
+    def note_leadership(self) -> None:
+        """Update :attr:`is_stalled`. Call it every second."""
+        raft, now = self._server.raft, self._clock.now()
+        follows = raft.leader_id not in (None, raft.node_id) and raft.last_contact() < STALL_TIMEOUT
+        if follows or raft.is_leader:
+            self._led_at = now
+        if follows or self.is_current:
+            self.is_stalled = False
+        elif now >= self._led_at + STALL_TIMEOUT:
+            self.is_stalled = True
+
+    def may_need(self, address: tuple[str, int]) -> bool:
+        """Whether the server at ``address`` is the leader, or may be needed to elect one."""
+        return self.is_stalled or Listen(*address[:2]).text == self._server.leader_address
 
     async def catch_up(self) -> bool:
         """Wait briefly for the latest records; return whether they are here."""

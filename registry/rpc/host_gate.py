@@ -63,6 +63,9 @@ class HostRecords(Protocol):
     async def catch_up(self) -> bool:
         """Wait briefly for the latest records; return whether they are here."""
 
+    def may_need(self, address: tuple[str, int]) -> bool:
+        """Whether Raft may need the server at ``address`` although its key is not known."""
+
     def host_of(self, key: str) -> Host | None:
         """The host that has the key with this ID."""
 
@@ -79,6 +82,8 @@ class HostRecords(Protocol):
 @dataclass(slots=True)
 class _Connection:
     use: Use
+    carries_log: bool = False
+    """Whether it is an outgoing Raft stream, which has the log as soon as this server leads."""
     peer: PeerKey | None = None
     host: Host | None = None
     """The record that it was admitted for (H2)."""
@@ -135,7 +140,7 @@ class HostGate:
             use = Use.SERVE_API
         else:
             return  # the server port calls admit() once it knows the protocol
-        connection = self._connections[stream] = _Connection(use)
+        connection = self._connections[stream] = _Connection(use, carries_log=use is Use.RAFT)
         if reason := self._refusal(stream, connection):
             error = ssl.SSLError(ssl.SSL_ERROR_SSL, reason)
             error.reason = reason
@@ -209,12 +214,11 @@ class HostGate:
         if host is None and connection.host is not None:  # H2
             return "" if records.exists(connection.host) else UNRECORDED
         connection.host = host
+        is_current = connection.caught_up or records.is_current
+        if connection.carries_log and host is None and not is_current:
+            is_current = not records.may_need(stream.get_extra_info("peername") or ("", 0))
         return refusal(
-            peer,
-            connection.use,
-            host,
-            is_removed=records.is_removed(peer),
-            is_current=connection.caught_up or records.is_current,
+            peer, connection.use, host, is_removed=records.is_removed(peer), is_current=is_current
         )
 
     def _peer_of(self, stream: SecureStream) -> PeerKey | None:

@@ -29,7 +29,7 @@ def remove(
     as_json = wants_json(format)
     if not args or not args[0]:
         raise Failure("Error: give the name of a host that `lictor host list` shows")
-    query = {"datacenter": datacenter} if datacenter else {}
+    query = {"host-dc": datacenter} if datacenter else {}
     if force:
         query["force"] = ""
     with error_prefix("Error removing the host"):

@@ -127,19 +127,19 @@ async def test_removals_that_would_cost_the_quorum_are_refused(cluster, tmp_path
 @simulated()
 async def test_a_secondary_decides_on_its_own_quorum(cluster, tmp_path):
     managed = await Managed(cluster, tmp_path).form(1, secondary=["t0", "t1", "t2"])
-    await managed.call("DELETE", HOST + "t2?datacenter=dc2")
+    await managed.call("DELETE", HOST + "t2?host-dc=dc2")
     await managed.call("DELETE", HOST + "t1", at="t0")
     assert voters(cluster, "t0") == 1
     assert list(managed.state("t0").nodes.rows) == ["t0"]
     await asyncio.sleep(2)
     assert [each.name for each in cluster.agents["s0"].cluster.wan_servers("dc2")] == ["t0.dc2"]
     assert (await managed.response("PUT", "/v1/kv/k?dc=dc1", at="t1")).status != 200
-    assert await refusal(managed, "t0?datacenter=dc2&force") == (409, "quorum-needed")
+    assert await refusal(managed, "t0?host-dc=dc2&force") == (409, "quorum-needed")
 
     cluster.crash("t0", "t1", "t2")
 
-    assert await refusal(managed, "t0?datacenter=dc2") == (409, "datacenter-unreachable")
-    assert (await managed.call("DELETE", HOST + "t0?datacenter=dc2&force"))["Removed"]
+    assert await refusal(managed, "t0?host-dc=dc2") == (409, "datacenter-unreachable")
+    assert (await managed.call("DELETE", HOST + "t0?host-dc=dc2&force"))["Removed"]
     wan = cluster.agents["s0"].cluster.federation.pool
     await eventually(lambda: names_in(wan) == {"s0.dc1"}, within=300, interval=1)
 

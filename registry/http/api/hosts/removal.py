@@ -24,7 +24,7 @@ _CONFLICTS: Final = {
 route = RouteTable(
     "lictor",
     {
-        "datacenter": ("string", "The host's datacenter; by default the agent's."),
+        "host-dc": ("string", "The host's datacenter; by default the agent's."),
         "force": ("flag", "Remove a server even if its datacenter does not answer."),
     },
     since="lictor",
@@ -35,7 +35,7 @@ route = RouteTable(
 )
 
 
-@route("DELETE", "/v1/lictor/host/{name}", acl="acl:write", query=("datacenter", "force"))
+@route("DELETE", "/v1/lictor/host/{name}", acl="acl:write", query=("host-dc", "force"))
 async def remove_host(request: Request) -> Reply[HostRemoval]:
     """End a host's connections, vote and tokens, and refuse its key; 409 if the quorum needs it."""
     check_datacenter(request.query, request.config.datacenter)
@@ -43,7 +43,7 @@ async def remove_host(request: Request) -> Reply[HostRemoval]:
     removal = ExpelHost(
         request.required("Missing host name"),
         request.origin,
-        datacenter=request.query.get("datacenter"),
+        datacenter=request.query.get("host-dc"),
         force="force" in request.query,
     )
     try:
