@@ -30,6 +30,7 @@ from lictor.registry.membership.pool import Pool
 from lictor.registry.model.agent_health import AgentHealth
 from lictor.registry.model.server_tags import (
     CLUSTER_ID,
+    HOST_GENERATION,
     RAFT_ID,
     ServerInfo,
     memory_of,
@@ -37,6 +38,7 @@ from lictor.registry.model.server_tags import (
 )
 from lictor.registry.rpc.protocol import Area
 from lictor.registry.server.server import Server
+from lictor.registry.state.commands.hosts.lookup import trust_of
 from lictor.runtime.backoff import backoff_delay
 from lictor.runtime.interfaces import Runtime
 from lictor.runtime.tasks import cancel_and_wait
@@ -109,6 +111,8 @@ class Cluster:
         self._on_user_event = on_event
         self._resized = resized
         self._met_server = met_server
+        self.on_server_change: Callable[[], None] = lambda: None
+        """Called when a server has come or gone, or has new tags."""
         self._config = config
         self._clock = runtime.clock
         self._offload = runtime.offload
@@ -179,6 +183,8 @@ class Cluster:
                 if RAFT_ID in member.tags:
                     self._server.quota.set_server_memory(self._server_memory())
             self._resized(self._pool.size)
+            if RAFT_ID in member.tags:
+                self.on_server_change()
             if event.change is MemberChange.JOIN and self._info(member) is not None:
                 self._met_server()
             if self.federation is not None:
@@ -452,6 +458,7 @@ class Cluster:
             wait = AUTOPILOT_INTERVAL
             self._advertise()
             self._eviction.run_round()
+            self._advertise_generation(server)
             self._introduce(server)
             self._announce(leads=server.raft.is_leader)
             try:
@@ -474,6 +481,14 @@ class Cluster:
             except (RaftError, RegistryError) as error:
                 log.warning("cluster maintenance failed", error=str(error))
             await self._clock.wait(self._changed, until=self._clock.now() + wait)
+
+    def _advertise_generation(self, server: Server) -> None:
+        """Let the hosts, and the other datacenters, see when there are new credentials to fetch."""
+        if (trust := trust_of(server.machine.state)) is None:
+            return
+        for pool in (self._pool, *([self.federation.pool] if self.federation else [])):
+            if pool.tags.get(HOST_GENERATION) != str(trust.generation):
+                pool.set_tags({**pool.tags, HOST_GENERATION: str(trust.generation)})
 
     def _introduce(self, server: Server) -> None:
         """Give Raft the servers' current addresses, which may have changed during an outage."""

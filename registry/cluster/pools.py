@@ -12,6 +12,7 @@ import msgspec
 
 from lictor.registry.config import AgentConfig, InvalidConfig, Listen
 from lictor.registry.config.sections import GossipLAN, GossipWAN
+from lictor.registry.hosts.credentials import Credentials
 from lictor.registry.membership.config import PoolConfig, lan, wan
 from lictor.registry.membership.errors import KeyringError
 from lictor.registry.membership.events import Event, Member
@@ -69,6 +70,7 @@ def wan_pool(
     runtime: Runtime,
     listen: Listen,
     *,
+    issued: Credentials | None = None,
     aliens: AlienFilter,
     tags: dict[str, str],
     events: Callable[[Event], None],
@@ -84,7 +86,7 @@ def wan_pool(
         runtime,
         name=f"{config.node_name}.{config.datacenter}",
         tags={name: value for name, value in tags.items() if name != "wan_join_port"},
-        keyring=load_keyring(config, runtime, WAN_KEYS),
+        keyring=load_keyring(config, runtime, WAN_KEYS, issued=issued),
         keyring_path=_gossip_file(config, WAN_KEYS),
         address=listen.host,
         port=listen.port,
@@ -164,14 +166,39 @@ def _address_refusal(member: Member, networks: tuple[str, ...]) -> str | None:
     return None
 
 
-def load_keyring(config: AgentConfig, runtime: Runtime, name: str = LAN_KEYS) -> Keyring | None:
+def load_keyring(
+    config: AgentConfig,
+    runtime: Runtime,
+    name: str = LAN_KEYS,
+    *,
+    issued: Credentials | None = None,
+) -> Keyring | None:
     """A pool's keyring: the stored one or the configured key, whichever is the later change.
+
+    Without a stored one, the keys that the cluster has ``issued`` come before the configured key.
 
     Raises:
         InvalidConfig: the gossip key or the keyring file is invalid.
         OSError: the key cannot be saved.
     """
-    path, stored = _gossip_file(config, name), None
+    path = _gossip_file(config, name)
+    if issued is None or not issued.grant.gossip_keys:
+        return _own_keyring(config, runtime, path)
+    keyring = None
+    if path is not None and path.name in runtime.disk.names(path.parent):
+        keyring = _own_keyring(config, runtime, path)
+    if keyring is None:
+        keyring = Keyring(issued.grant.gossip_keys)
+        if path is not None:
+            file = KeyFile(runtime.disk, path, keyring)
+            file.remember([decode_key(config.encrypt)] if config.encrypt else [])
+            file.write(keyring.keys)
+    keyring.sealed = issued.grant.is_keyring_sealed
+    return keyring
+
+
+def _own_keyring(config: AgentConfig, runtime: Runtime, path: Path | None) -> Keyring | None:
+    stored = None
     if path is not None:
         try:
             with suppress(FileNotFoundError):

@@ -58,6 +58,7 @@ def load(
     hostname: str,
     rng: Random,
     interfaces: Interfaces = _no_interfaces,
+    defaults: Callable[[Mapping[str, Any]], Mapping[str, object]] = lambda _: {},
 ) -> Loaded:
     """Reads, merges and validates all sources. Later sources override earlier ones.
 
@@ -73,12 +74,12 @@ def load(
         hostname: The default node name.
         rng: Generates the node ID in dev mode, which does not persist one.
         interfaces: Returns the host's addresses, ``lo`` included.
+        defaults: Takes the merged sources, and returns the values below them, like ``flags``.
 
     Raises:
         InvalidConfig: a source is unreadable or the result is invalid.
     """
     warnings: list[str] = []
-    merged: dict[str, Any] = sources.from_flags(DEV) if dev else {}
     layers = sources.collect(
         [*files, *directories],
         config_format=config_format,
@@ -100,6 +101,7 @@ def load(
     _refuse_two_uis(given)
     migrate(given, warn=warnings.append)
     warn_about_ignored(given, sources.FILE, warn=warnings.append)
+    merged = sources.from_flags(DEV if dev else defaults(given))
     config = build(
         sources.merge(merged, given),
         dev=dev,

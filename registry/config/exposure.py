@@ -34,6 +34,8 @@ def self_check(
     is_open = is_anonymous and not config.http_config.allow_write_http_from
     why = open_port_reason(config, disk.names)
     valid = periods(read_tls_files(config.tls, disk))
+    substituted = {path for files in in_use for path in files.substituted}
+    valid |= {path: used for path, used in periods(in_use).items() if path in substituted}
     loaded = ((path, used) for path, used in periods(in_use).items() if any(used))
     valid |= {path + IN_USE: used for path, used in loaded if used != valid.get(path)}
     return SelfCheck(

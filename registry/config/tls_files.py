@@ -24,6 +24,8 @@ class TLSFiles(NamedTuple):
     ca_path: str
     """Its ``ca_file``, or else its ``ca_path``."""
     authorities: bytes
+    substituted: tuple[str, ...] = ()
+    """Those of the two paths whose content the cluster has replaced by what it issued."""
 
 
 def tls_paths(config: TLSConfig) -> list[str]:

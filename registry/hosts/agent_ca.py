@@ -23,6 +23,8 @@ from .certificates import CertificateSpec, Pair, PrivateKey, public_der
 from .identity import HostIdentity, key_id, parse_uri
 
 ROOT_DAYS: Final = 3650
+LAST_EXPIRY: Final = 253_402_300_800
+"""The year 10000, which no certificate can name."""
 CLOCK_SKEW: Final = 3600
 """Certificates begin this many seconds early, for hosts whose clocks are behind."""
 

@@ -718,6 +718,8 @@ class EnrollHost(Command, frozen=True, tag="host-enroll"):
     """Whether the host asks to be a server."""
     name_in_use: bool = False
     """Whether its datacenter has a gossip member or a catalog node with this name."""
+    addresses: tuple[str, ...] = ()
+    """Of a server, so that the first ones of a datacenter find each other."""
 
 
 class ReplaceHostKey(Command, frozen=True, tag="host-key-replace"):

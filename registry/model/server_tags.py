@@ -24,8 +24,9 @@ FAILED_CHECKS: Final = "lictor_failed"
 HOST_KEY: Final = "lictor_key"
 MEMORY: Final = "lictor_memory"
 RESTARTING: Final = "lictor_restart"
+HOST_GENERATION: Final = "lictor_hosts"
 OWN_TAGS: Final = frozenset(
-    {FAILED_CHECKS, RAFT_ID, FORMAT, CLUSTER_ID, HOST_KEY, MEMORY, RESTARTING}
+    {FAILED_CHECKS, RAFT_ID, FORMAT, CLUSTER_ID, HOST_GENERATION, HOST_KEY, MEMORY, RESTARTING}
 )
 """Lictor's own tags; hidden from clients."""
 
@@ -51,6 +52,8 @@ class ServerInfo(msgspec.Struct, frozen=True, kw_only=True):
     cluster_id: int = 0
     read_replica: bool = False
     """Whether it is a permanent non-voter."""
+    host_generation: int = 0
+    """That of its ``HostTrust``; 0 if the cluster does not manage its hosts."""
 
     @property
     def rpc_address(self) -> str:
@@ -83,6 +86,7 @@ def server_info(name: str, address: str, tags: Mapping[str, str]) -> ServerInfo 
     try:
         port, raft_id = int(tags["port"]), int(tags[RAFT_ID])
         expect, format_version = int(tags.get("expect", "0")), int(tags.get(FORMAT, "2"))
+        host_generation = int(tags.get(HOST_GENERATION, "0"))
     except (KeyError, ValueError):
         return None
     if not 0 < port < 65536 or not 0 < raft_id < 1 << 63 or expect < 0:
@@ -100,4 +104,5 @@ def server_info(name: str, address: str, tags: Mapping[str, str]) -> ServerInfo 
         format_version=format_version,
         cluster_id=cluster_id_of(tags),
         read_replica="read_replica" in tags or "nonvoter" in tags,
+        host_generation=host_generation,
     )

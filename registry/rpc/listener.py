@@ -3,7 +3,8 @@
 TLS is detected in the same way, so a cluster can enable or disable it one server at a time.
 
 A client with ``auto_encrypt`` names :data:`~.tls.AUTO_ENCRYPT_ALPN` in its ClientHello, and gets
-another TLS context. Without a certificate it may only send :data:`AUTO_ENCRYPT_PREFACE`.
+another TLS context. Without a certificate it may only send :data:`AUTO_ENCRYPT_PREFACE`. A host
+that names :data:`~.tls.HOSTS_ALPN` needs none either, and reaches only ``host_channel.py``.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ from lictor.runtime.tls import SecureStream, describe_tls_error
 
 from .codec import PREFACE, handshake_frame
 from .host_gate import HostGate
-from .tls import AUTO_ENCRYPT_ALPN
+from .tls import AUTO_ENCRYPT_ALPN, HOSTS_ALPN
 
 ProtocolFactory: TypeAlias = Callable[[AdmittedConnection], asyncio.Protocol]
 """Creates the protocol for an admitted connection; the protocol reports its handshake and close."""
@@ -50,6 +51,9 @@ class PortSecurity(Protocol):
 
     def incoming_auto_encrypt(self) -> ssl.SSLContext | None:
         """The context for client agents with ``auto_encrypt``."""
+
+    def incoming_hosts(self) -> ssl.SSLContext | None:
+        """The context for the hosts' channel."""
 
     @property
     def required(self) -> bool:
@@ -79,6 +83,8 @@ class PortMultiplexer:
         self._raft: ProtocolFactory | None = None
         self._calls: ProtocolFactory | None = None
         self._auto_encrypt: ProtocolFactory | None = None
+        self.hosts: ProtocolFactory | None = None
+        """Serves the hosts' channel, once the cluster manages its hosts."""
         self._waiting: dict[_ProtocolDetector, None] = {}
 
     def open(
@@ -111,9 +117,13 @@ class PortMultiplexer:
 
     def needs_more(self, first: bytes) -> bool:
         """Whether :meth:`secure` needs the rest of the TLS record that ``first`` begins."""
-        if self._auto_encrypt is None or first[0] != TLS_FIRST_BYTE:
+        if not (self._auto_encrypt or self.hosts) or first[0] != TLS_FIRST_BYTE:
             return False
         return len(first) < TLS_HEADER + min(int.from_bytes(first[3:TLS_HEADER]), TLS_RECORD)
+
+    def hosts_channel(self, first: bytes) -> ProtocolFactory | None:
+        """:attr:`hosts`, if the ClientHello ``first`` asks for it."""
+        return self.hosts if HOSTS_ALPN.encode() in first else None
 
     def secure(self, first: bytes) -> ssl.SSLContext | None:
         """The TLS context for a connection that began with ``first``; ``None`` for plaintext.
@@ -124,7 +134,9 @@ class PortMultiplexer:
         security = self._security
         if first[0] == TLS_FIRST_BYTE:
             context = None
-            if security is not None:
+            if security is not None and self.hosts_channel(first):
+                context = security.incoming_hosts()
+            elif security is not None:
                 is_auto = self._auto_encrypt is not None and AUTO_ENCRYPT_ALPN.encode() in first
                 context = security.incoming_auto_encrypt() if is_auto else security.incoming()
             if context is None:
@@ -256,7 +268,8 @@ class _ProtocolDetector(asyncio.Protocol):
                 arrival.refuse(Reason.TLS, describe_tls_error(error))
             arrival.leave()
 
-        inner = _ProtocolDetector(self._multiplexer, arrival)
+        hosts = self._multiplexer.hosts_channel(self._first)
+        inner = hosts(arrival) if hosts else _ProtocolDetector(self._multiplexer, arrival)
         return SecureStream(context, inner, server_side=True, failed=failed)
 
     @override

@@ -17,6 +17,7 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 import structlog
+from msgspec.structs import replace
 from typing_extensions import override
 
 from lictor.registry.config.security import TLSConfig, TLSDefaults
@@ -27,7 +28,7 @@ from lictor.runtime.interfaces import Disk
 from lictor.runtime.tls import ObservedContext, Outgoing, SecureStream
 from lictor.runtime.tls_context import HTTP1, add_trust_anchors, load_identity, new_context
 
-from .tls_material import BAD_PAIR, TLSMaterial
+from .tls_material import BAD_PAIR, Substitute, TLSMaterial
 from .tls_streams import OpenStreams, Terms
 
 log = structlog.get_logger("agent")
@@ -43,6 +44,7 @@ POLLS_PER_RETRY: Final = 10
 POLLS_PER_REMINDER: Final = 60
 
 AUTO_ENCRYPT_ALPN: Final = "lictor-auto-encrypt"
+HOSTS_ALPN: Final = "lictor-hosts"
 _AGENT_URI: Final = re.compile(r"spiffe://[^/]+/agent/client/")
 
 SUITES: Final = {
@@ -105,6 +107,7 @@ class Security:
         domain: str,
         disk: Disk,
         for_checks: bool = False,
+        substitute: Substitute | None = None,
         check_peer: Callable[[str, SecureStream], None] = lambda *_: None,
     ) -> None:
         """Load the configured files; raises InvalidConfig if one is unusable.
@@ -123,7 +126,8 @@ class Security:
         """The name in the certificates of this datacenter's servers."""
         self._disk = disk
         self._streams = OpenStreams(check_peer)
-        self._material = TLSMaterial(disk)
+        self._material = TLSMaterial(disk, substitute)
+        self._for_hosts: ssl.SSLContext | None = None
         self._follows = False
         self._failure = ""
         self._failed_polls = 0
@@ -131,7 +135,8 @@ class Security:
 
     def apply_config(self, config: TLSConfig) -> None:
         """Reload the files; raises InvalidConfig and changes nothing if one is unusable."""
-        previous, self._material = self._material, TLSMaterial(self._disk)
+        previous = self._material
+        self._material = TLSMaterial(self._disk, previous.substitute)
         try:
             self._files = FollowedFiles(tls_paths(config), partial(self._load, config))
         except BaseException:
@@ -154,6 +159,10 @@ class Security:
             log.error("replaced TLS files are unusable; the previous ones stay", error=failure)
         if failure and self._failed_polls % POLLS_PER_RETRY == 1:
             self._files.refresh()  # the cause may be outside of the files
+        self.review_connections(now=now)
+
+    def review_connections(self, *, now: float) -> None:
+        """End the connections that the present certificates no longer allow."""
         self._streams.review(now=now)
 
     def _follow(self) -> None:
@@ -171,6 +180,7 @@ class Security:
     def _load(self, config: TLSConfig) -> _Contexts:
         self._material.failure = ""
         self._loaded = contexts = self._read(config)
+        self._for_hosts = None
         rpc, https, grpc = contexts.files
         own = rpc.chain or (self.auto_certificate.chain.encode() if self.auto_certificate else b"")
         with_mesh = b"\n".join((rpc.authorities, *map(str.encode, self._mesh_roots or ())))
@@ -188,6 +198,11 @@ class Security:
     def set_auto_certificate(self, certificate: AutoCertificate) -> None:
         """Present ``certificate`` wherever no file is configured. Raises as a reload does."""
         self.auto_certificate = certificate
+        self._load(self._config)
+
+    def set_substitute(self, substitute: Substitute) -> None:
+        """Use credentials that the cluster has issued. Raises as a reload does."""
+        self._material.substitute = substitute
         self._load(self._config)
 
     def set_mesh_roots(self, roots: tuple[str, ...]) -> None:
@@ -208,6 +223,14 @@ class Security:
         """:meth:`incoming` for client agents with a certificate from the Connect CA, or none."""
         self.before_auto_encrypt()
         return self._contexts.incoming_auto_encrypt or self._contexts.incoming
+
+    def incoming_hosts(self) -> ssl.SSLContext | None:
+        """:meth:`incoming` for the hosts' channel, which asks for no certificate."""
+        if self._contexts.incoming is not None and self._for_hosts is None:
+            self._for_hosts = self._server(
+                replace(self._config.internal_rpc, verify_incoming=False)
+            )
+        return self._for_hosts
 
     def anonymous(self) -> Outgoing | None:
         """:meth:`outgoing` without our certificate, which the servers may no longer accept."""

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import ssl
 from pathlib import Path
+from typing import Protocol
 
 from lictor.registry.config.security import TLSDefaults
 from lictor.registry.config.tls_files import TLSFiles, ca_names
@@ -18,10 +19,21 @@ from lictor.runtime.tls_context import add_trust_anchors, load_identity, new_con
 BAD_PAIR = "cert_file and key_file are unusable"
 
 
+class Substitute(Protocol):
+    """Credentials from the cluster, which take the place of some configured files."""
+
+    def identity(self, path: str, chain: bytes) -> tuple[str, str] | None:
+        """The chain and the key to use for the ``cert_file`` at ``path``; ``None`` to keep it."""
+
+    def authorities(self, bundle: bytes) -> bytes | None:
+        """The CAs to trust instead of ``bundle``; ``None`` to keep it."""
+
+
 class TLSMaterial:
     """The files of one configuration. One that was never usable raises InvalidConfig."""
 
-    def __init__(self, disk: Disk) -> None:
+    def __init__(self, disk: Disk, substitute: Substitute | None = None) -> None:
+        self.substitute = substitute
         self._disk = disk
         self._authorities: dict[str, bytes] = {}
         self._identities: dict[tuple[str, str], tuple[bytes, bytes]] = {}
@@ -32,7 +44,15 @@ class TLSMaterial:
         """What was last loaded for ``interface``."""
         ca_path = interface.ca_file or interface.ca_path
         chain, _ = self._identities.get((interface.cert_file, interface.key_file), (b"", b""))
-        return TLSFiles(interface.cert_file, chain, ca_path, self._authorities.get(ca_path, b""))
+        bundle, substituted = self._authorities.get(ca_path, b""), []
+        if self.substitute is not None:
+            if identity := self.substitute.identity(interface.cert_file, chain):
+                chain = identity[0].encode()
+                substituted.append(interface.cert_file)
+            if roots := self.substitute.authorities(bundle):
+                bundle = roots
+                substituted.append(ca_path)
+        return TLSFiles(interface.cert_file, chain, ca_path, bundle, tuple(substituted))
 
     def trust(self, context: ssl.SSLContext, interface: TLSDefaults) -> None:
         """Have ``context`` trust the CAs of ``interface``, if it has any."""
@@ -44,14 +64,16 @@ class TLSMaterial:
             if name not in self._authorities:
                 raise
             self.failure = str(error)
-        add_trust_anchors(context, self._authorities[name])
+        issued = self.substitute and self.substitute.authorities(self._authorities[name])
+        add_trust_anchors(context, issued or self._authorities[name])
 
     def identify(self, context: ssl.SSLContext, interface: TLSDefaults) -> None:
         """Have ``context`` present the certificate of ``interface``."""
         paths = interface.cert_file, interface.key_file
         try:
             content = self._read_pem(paths[0], "certificate"), self._read_pem(paths[1], "key")
-            _load_pair(context, *paths)
+            if not self._load_substitute(context, paths[0], content[0]):
+                _load_pair(context, *paths)
             if content == (
                 self._read_pem(paths[0], "certificate"),
                 self._read_pem(paths[1], "key"),
@@ -61,9 +83,15 @@ class TLSMaterial:
             if paths not in self._identities:
                 raise
             self.failure = f"{interface.cert_file}: {error}"
-            load_identity(
-                context, *(it.decode("ascii", "ignore") for it in self._identities[paths])
-            )
+            content = self._identities[paths]
+            if not self._load_substitute(context, paths[0], content[0]):
+                load_identity(context, *(it.decode("ascii", "ignore") for it in content))
+
+    def _load_substitute(self, context: ssl.SSLContext, path: str, chain: bytes) -> bool:
+        identity = self.substitute.identity(path, chain) if self.substitute else None
+        if identity is not None:
+            load_identity(context, *identity)
+        return identity is not None
 
     def _ca_files(self, interface: TLSDefaults) -> list[Path]:
         if interface.ca_file:

@@ -2,14 +2,20 @@
 
 import base64
 import json
+from pathlib import Path
 from random import Random
 
 from lictor.cli.commands.init import grants
+from lictor.cli.daemon.agent.hosts.enroll import enroll
+from lictor.registry.config import InterfaceAddress, sources
+from lictor.registry.config.enrolled import enrolled_defaults
 from lictor.registry.hosts import agent_ca, invitation_text
+from lictor.registry.hosts.credentials import read_credentials
 from lictor.registry.model.commands import EnrollHost
 from lictor.registry.model.hosts import new_tokens
 from support.polling import eventually
 from support.site.folders import Folders
+from support.virtual_tls import use_virtual_time
 
 ADOPT = "/v1/lictor/hosts/adopt"
 INVITATIONS = "/v1/lictor/invitations"
@@ -40,11 +46,36 @@ def enrollment(text, name, datacenter="dc1"):
     return EnrollHost(datacenter, name, rng.randbytes(32).hex(), secret_hash, tokens)
 
 
+async def enroll_host(cluster, name, text, **settings):
+    """Exchange the invitation ``text`` for credentials on the host ``name``, and start nothing."""
+    host, file = cluster.world.host(name), Path("/invitation")
+    host.disk.write_atomic(file, text.encode())
+    given = sources.from_flags({"data_dir": "/data"} | settings)
+    return await host.spawn(
+        enroll(file, given, host.runtime, hostname=name, interfaces=tuple, report=print)
+    )
+
+
+async def start_enrolled(cluster, name, text=None, **settings):
+    """Start an agent as with ``-enroll-file``. Its HTTP API is open to other hosts."""
+    host = cluster.world.host(name)
+    held = read_credentials("/data", host.disk.read)
+    held = held or await enroll_host(cluster, name, text, **settings)
+    given = sources.from_flags({"data_dir": "/data"} | settings)
+    defaults = enrolled_defaults(held, given, lambda: [InterfaceAddress("eth0", host.address)])
+    placed = {
+        key: it for key, it in defaults.items() if not key.startswith(("ports.", "addresses."))
+    }
+    placed["client_addr"] = host.address
+    return await cluster.start(name, **{"bootstrap_expect": None} | placed | settings)
+
+
 class Managed:
     """Runs init's folders on a ``SimulatedCluster``, with TLS files in the real ``directory``."""
 
     def __init__(self, cluster, directory, *, gossip_key=None):
         rng = cluster.world.child_rng(f"folders in {directory.name}")
+        use_virtual_time(cluster.world)
         self.cluster = cluster
         self.folders = Folders(gossip_key or base64.b64encode(rng.randbytes(32)).decode(), rng)
         self.token = self.folders.inventory.management.secret
@@ -115,6 +146,22 @@ class Managed:
     async def invite(self, *, at=None, **fields):
         """The text of a new invitation. ``fields`` have their JSON names."""
         return (await self.call("POST", INVITATIONS, fields, at=at))["Secret"]
+
+    async def enroll(self, name, **invitation):
+        """Invite a host, and start its agent."""
+        return await start_enrolled(self.cluster, name, await self.invite(**invitation))
+
+    async def until_confirmed(self, *, within=120):
+        """Wait until every running agent has confirmed the latest generation."""
+
+        def have_confirmed():
+            states = [server.machine.state for server in self.cluster.servers.values()]
+            latest = max(it.generation for state in states for it in state.host_trust.rows.values())
+            statuses = [it for state in states for it in state.host_statuses.rows.values()]
+            done = {it.name for it in statuses if it.generation == latest}
+            return all(agent.config.node_name in done for agent in self.cluster.agents.values())
+
+        await eventually(have_confirmed, within=within)
 
     async def hosts(self, *, at=None):
         """The listed hosts, by name."""

@@ -22,6 +22,8 @@ def _run(args: tuple[str, ...], **values: Any) -> int:
     $ lictor agent -dev
 
     $ lictor agent -server -bootstrap-expect 3 -data-dir /var/lib/lictor -retry-join 10.0.0.1
+
+    $ lictor agent -enroll-file invitation.txt -data-dir /var/lib/lictor
     """
     # Imported lazily, to keep `lictor agent -h` fast.
     from lictor.cli.daemon.agent.gc_tuning import paused
@@ -35,16 +37,19 @@ def _run(args: tuple[str, ...], **values: Any) -> int:
 
     if args:
         raise Failure(f'==> The agent takes flags and no arguments, but got "{args[0]}"')
+    if values["dev"] and values["enroll_file"]:
+        raise Failure("==> -dev is a cluster of its own, and cannot take -enroll-file")
 
     paths = [Path(path) for path in values[PATHS]]
 
-    def read() -> Loaded:
+    def read(enroll_file: str = "") -> Loaded:
         loaded = load_on_host(
             paths=paths,
             fragments=values["hcl"],
             flags=settings(values),
             dev=values["dev"],
             config_format=values["config_format"],
+            enroll_file=enroll_file,
         )
         check_settings(loaded.config)
         return Loaded(loaded.config, (*loaded.warnings, *startup_warnings(loaded.config)))
@@ -52,7 +57,7 @@ def _run(args: tuple[str, ...], **values: Any) -> int:
     with reloads_blocked():
         files = ConfigFiles(paths, values["hcl"], values["config_format"])
         try:
-            loaded = read()
+            loaded = read(values["enroll_file"] or "")
         except InvalidConfig as error:
             raise Failure(f"==> {error}") from error
         for warning in loaded.warnings:

@@ -156,6 +156,11 @@ def flags() -> list[Flag]:
             "config-format", text_named("string"), "Parse every file as this format: hcl or json."
         ),
         Flag("hcl", VALUE, "A configuration fragment in HCL. May be repeated.", multiple=True),
+        Flag(
+            "enroll-file",
+            VALUE,
+            "A file with an invitation. It is read only until this host has enrolled.",
+        ),
         Flag("dev", BOOL, "Development mode: one in-memory server with all features enabled."),
     ]
     for name, _, kind, text in SETTINGS:

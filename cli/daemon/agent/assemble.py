@@ -48,6 +48,7 @@ from .assemble_server import assemble_server
 from .caches import cache_budget
 from .diagnostics import Diagnostics
 from .grpc_ports import GRPCPorts
+from .hosts.keeper import stored_credentials, tls_substitute
 from .lifecycle import RunningAgent
 from .listeners import listener_errors
 from .options import agent_tokens, check_tls, dns_options, http_config, names, recursors, sinks
@@ -96,12 +97,14 @@ async def start_agent(
         disk.verify()
         runtime = replace(runtime, disk=disk)
     node_id = _node_id(config, runtime)
+    issued = stored_credentials(config, runtime)
     port = RPCPort(
         config,
         runtime,
-        keyring=load_keyring(config, runtime),
+        keyring=load_keyring(config, runtime, issued=issued),
         metrics=CollectorRegistry(),
         identity=_identity(config, runtime),
+        substitute=tls_substitute(issued, config),
     )
     tokens = agent_tokens(config, runtime)
     membership = MembershipView(config.datacenter)
@@ -156,6 +159,7 @@ async def start_agent(
             stop=stop,
             read_config=read_config,
         )
+        running.credentials.restore(issued)
         if config.auto_encrypt.tls and isinstance(server, RemoteServers):
             running.auto_encrypt = _auto_encrypt(running, runtime, server, tokens)
     except BaseException:

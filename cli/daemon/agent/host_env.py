@@ -10,11 +10,14 @@ import socket
 import struct
 import sys
 from collections.abc import Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from random import SystemRandom
 from typing import Final
 
 from lictor.registry.config import InterfaceAddress, Loaded, load
+
+from .hosts.defaults import host_defaults
 
 _SIOCGIFCONF: Final = 0x8912
 _SIOCGIFFLAGS: Final = 0x8913
@@ -33,8 +36,12 @@ def load_on_host(
     flags: Mapping[str, object] | None = None,
     dev: bool = False,
     config_format: str | None = None,
+    enroll_file: str = "",
 ) -> Loaded:
-    """Load the configuration from these sources. Raises InvalidConfig."""
+    """Load the configuration from these sources. Raises InvalidConfig.
+
+    With ``enroll_file``, a host that has no credentials enrolls first.
+    """
     return load(
         files=paths,
         fragments=fragments,
@@ -46,6 +53,7 @@ def load_on_host(
         hostname=socket.gethostname(),
         rng=SystemRandom(),
         interfaces=interface_addresses,
+        defaults=partial(host_defaults, interfaces=interface_addresses, enroll_file=enroll_file),
     )
 
 

@@ -41,6 +41,7 @@ from lictor.runtime.interfaces import Listener, Runtime
 
 from .caches import maintain_caches
 from .grpc_ports import GRPCPorts
+from .hosts.keeper import CredentialKeeper
 from .listeners import listener_errors, with_ipv4
 from .monitoring import Monitoring
 from .options import dns_options, quota_settings, recursors, rules
@@ -100,6 +101,8 @@ class RunningAgent:
         self._flushing: asyncio.Task[None] | None = None
         self.cluster: Cluster | None = None
         self.auto_encrypt: AutoEncrypt | None = None
+        self.credentials = CredentialKeeper(self, runtime, membership)
+        port.gate.on_refused = self.credentials.refresh_soon
         self._leaving: asyncio.Task[None] | None = None
         self._watches: Watches | None = None
         self._never: asyncio.Future[BaseException] = asyncio.get_running_loop().create_future()
@@ -212,6 +215,7 @@ class RunningAgent:
             metrics=self.port.metrics,
         )
         self.cluster = self.host.cluster = cluster
+        cluster.on_server_change = self.credentials.notice_servers
         if server is not None:
             FederationMetrics(
                 self.port.metrics,
@@ -220,6 +224,7 @@ class RunningAgent:
             )
         with listener_errors("gossip", self.config.listeners.serf_lan):
             await cluster.start(give_up=give_up)
+        self.credentials.start()
 
     async def _open_wan(self, tags: dict[str, str], metrics: MembershipMetrics) -> Pool | None:
         """Start a server's WAN pool; ``None`` if WAN gossip is disabled."""
@@ -230,6 +235,7 @@ class RunningAgent:
             self.config,
             self._gossip_runtime,
             listen,
+            issued=self.credentials.held,
             aliens=ConsulFilter(self.port.identity.report),
             tags=tags,
             events=_ignored,
@@ -252,6 +258,7 @@ class RunningAgent:
 
     async def _leave(self) -> None:
         if self.cluster is not None:
+            await self.credentials.close()
             await self.host.retire()
             if isinstance(self.server, Server):
                 await self.server.hand_over()
@@ -341,6 +348,7 @@ class RunningAgent:
             if task is not None:
                 task.cancel()
         await self._grpc.close()  # first, so that no proxy is configured by a half-closed agent
+        await self.credentials.close()
         steps: tuple[Callable[[], Awaitable[None]], ...] = (
             self._monitoring.close,
             self._http.close,

@@ -206,11 +206,15 @@ async def _serve(
         for line in banner(config, agent):
             write_stdout(line)
         notifier.ready()
-        ends: tuple[asyncio.Future[Any], ...] = (end.code, agent.failed)
+        removed = agent.credentials.removed
+        ends: tuple[asyncio.Future[Any], ...] = (end.code, agent.failed, removed)
         await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
         notifier.stopping()
         if agent.failed.done():
             log.error("server stopped on a fatal error", error=fatal_reason(agent.failed.result()))
+            return 1
+        if removed.done():
+            log.error("agent stopped: it is no longer a member", reason=removed.result())
             return 1
         code = end.code.result()
         log.info("requesting shutdown", leaving=code == EXIT_LEFT)

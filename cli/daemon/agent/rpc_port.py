@@ -23,6 +23,7 @@ from lictor.registry.rpc.host_gate import HostGate
 from lictor.registry.rpc.listener import AUTO_ENCRYPT_PREFACE, PortMultiplexer, ProtocolFactory
 from lictor.registry.rpc.pool import ConnectionPool
 from lictor.registry.rpc.tls import Security
+from lictor.registry.rpc.tls_material import Substitute
 from lictor.registry.rpc.versions import VERSIONS
 from lictor.registry.server.server import Server
 from lictor.runtime.admission import AdmissionControl, AdmittedConnection
@@ -53,6 +54,7 @@ class RPCPort:
         keyring: Keyring | None,
         metrics: CollectorRegistry,
         identity: ClusterIdentity,
+        substitute: Substitute | None = None,
     ) -> None:
         self._config = config
         self.identity = identity
@@ -62,6 +64,7 @@ class RPCPort:
             datacenter=config.datacenter,
             domain=config.domain,
             disk=runtime.disk,
+            substitute=substitute,
             for_checks=config.enable_agent_tls_for_checks,
             check_peer=self.gate.check_handshake,
         )

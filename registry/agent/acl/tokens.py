@@ -2,14 +2,15 @@
 
 The later change wins. A token that was set through the API stays until the configuration gets a new
 token of that kind; one that the agent has had before is not new. With token persistence that also
-holds across restarts.
+holds across restarts. A token that the cluster has issued to this host applies where there is none,
+or where there is one that it has replaced.
 
 Source: names of Consul 1.8, as observed.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -51,6 +52,8 @@ class AgentTokens:
         self._disk = disk
         self._store = None if directory is None else TokenStore(disk, directory)
         self._given = given
+        self._issued: Mapping[str, str] = {}
+        self._superseded: frozenset[str] = frozenset()
         self.listeners: list[Callable[[str], None]] = []
         self.on_reread: Callable[[], None] = lambda: None
         """Set by the task that follows the configuration files."""
@@ -92,7 +95,15 @@ class AgentTokens:
 
     def _now(self, name: str) -> str:
         found: str = self._set.get(name, getattr(self._given, name))
-        return found
+        return self._issued.get(name, found) if found in self._superseded else found
+
+    def set_issued(self, tokens: Mapping[str, str], replaced: Iterable[str]) -> None:
+        """Use the cluster's ``tokens`` instead of the secrets ``replaced``, and of missing ones."""
+        before = {name: self._now(name) for name in NAMES}
+        self._issued, self._superseded = tokens, frozenset(("", *replaced))
+        for name in NAMES:
+            if self._now(name) != before[name]:
+                self._notify(name)
 
     @property
     def default(self) -> str:

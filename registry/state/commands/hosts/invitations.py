@@ -55,6 +55,7 @@ def enroll(tx: Transaction, write: EnrollHost) -> bool:
         invitation_id=invitation.id,
         remove_after=invitation.remove_after,
         enrolled_at=now,
+        addresses=write.addresses,
     )
     accessors: dict[str, str] = {
         new.kind: tokens.create(tx, host, new)

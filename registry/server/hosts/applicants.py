@@ -1,0 +1,71 @@
+"""Turns a new host's application into the command that records it. Sans-IO."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from lictor.registry.errors import Refused, Unavailable
+from lictor.registry.hosts.certificate_names import valid_addresses
+from lictor.registry.hosts.identity import key_id
+from lictor.registry.hosts.invitation_text import hash_secret
+from lictor.registry.hosts.messages import Application, CredentialRequest
+from lictor.registry.membership.events import Member, MemberStatus
+from lictor.registry.model.commands import EnrollHost
+from lictor.registry.model.hosts import MAX_NAME, Invitation, invitation_id
+from lictor.registry.state.commands.hosts.invitations import check_enrollment, open_invitation
+from lictor.registry.state.commands.hosts.lookup import require_managed
+from lictor.registry.state.store import ONLY, State
+
+
+def chosen_name(invitation: Invitation, application: Application) -> str:
+    """The configured name, the invitation's, or the machine's behind the group's prefix."""
+    machine = application.hostname.partition(".")[0].lower().removeprefix(invitation.name_prefix)
+    return application.name or invitation.name or (invitation.name_prefix + machine)[:MAX_NAME]
+
+
+def with_name_checked(
+    state: State, request: CredentialRequest, datacenter: str, members: Sequence[Member]
+) -> CredentialRequest:
+    """``request``, with what only the applicant's own datacenter knows: is its name in use?"""
+    application = request.application
+    assert application is not None
+    invitation = state.invitations.rows.get(invitation_id(hash_secret(application.secret)))
+    in_use = None
+    if invitation is not None and invitation.datacenter == datacenter:
+        name = chosen_name(invitation, application).lower()
+        in_use = name in state.nodes.rows or any(
+            each.name.lower() == name and each.status is not MemberStatus.LEFT for each in members
+        )
+    return replace(request, application=replace(application, name_in_use=in_use))
+
+
+def enrollment(state: State, request: CredentialRequest, *, now: float) -> EnrollHost:
+    """The command that admits an applicant, without its tokens.
+
+    Raises:
+        Refused: its invitation does not admit it.
+        Unavailable: its datacenter has not checked the name.
+    """
+    application = request.application
+    assert application is not None
+    secret_hash = hash_secret(application.secret)
+    invitation = open_invitation(state, secret_hash, now=now)
+    if require_managed(state).signing_key_id not in state.host_secrets.rows[ONLY].root_keys:
+        raise Refused("the cluster lacks its CA's key; run `lictor operator rotate agent-ca` first")
+    write = EnrollHost(
+        datacenter=application.datacenter or invitation.datacenter,
+        name=chosen_name(invitation, application),
+        key_id=key_id(request.public_key),
+        secret_hash=secret_hash,
+        server=bool(application.server) or invitation.server,
+        name_in_use=bool(application.name_in_use),
+        addresses=tuple(valid_addresses(request.addresses)[:1] if invitation.server else ()),
+    )
+    check_enrollment(state, write, now=now)
+    if invitation.server and application.server is False:
+        raise Refused("the invitation is for a server, but this agent has server = false")
+    if application.name_in_use is None and not invitation.server:  # the first has none to ask
+        raise Unavailable(f"no server of {invitation.datacenter} has seen the invitation yet")
+    return write

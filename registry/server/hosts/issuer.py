@@ -1,0 +1,260 @@
+"""Answers the hosts' requests for credentials, from this server's state.
+
+The leader answers, and a follower refers to it. Without a leader any server renews the hosts that
+it knows. A secondary's leader relays to the primary what changes a host's record, or is news to it.
+
+Invariants
+    I1  Only the primary's leader says that a key has no record, unless it is a removed key.
+    I2  Tokens are sent only with a key that is new. One that was deleted is not created again.
+    I3  A secondary hands out a new key's credentials only after it has replicated them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Final, Protocol
+
+import structlog
+from msgspec.structs import replace
+
+from lictor import phrases
+from lictor.error_codes import ErrorCode
+from lictor.raft.errors import HandingOver, NotLeader
+from lictor.registry.backend.membership import MembershipView
+from lictor.registry.errors import NoLeader, Overloaded, Refused, Unavailable
+from lictor.registry.hosts import agent_ca
+from lictor.registry.hosts.identity import key_id
+from lictor.registry.hosts.messages import AskLeader, CredentialRequest, Grant, Placement
+from lictor.registry.membership.events import Member, MemberStatus
+from lictor.registry.model.commands import (
+    SERVER,
+    AnyCommand,
+    ConfirmHostKey,
+    ReplaceHostKey,
+    SetHostStatuses,
+)
+from lictor.registry.model.hosts import Host, HostStatus, HostTrust, new_tokens
+from lictor.registry.rpc.host_channel import Proven
+from lictor.registry.rpc.protocol import Write
+from lictor.registry.server.server import Server
+from lictor.registry.state.commands.hosts.lookup import host_with_key, trust_of
+from lictor.registry.state.store import State
+from lictor.runtime.interfaces import Runtime
+
+from . import applicants, grants
+
+log = structlog.get_logger("server")
+
+MAX_RELAYS: Final = 16
+"""Requests that a secondary's leader has open at the primary."""
+
+REPLICATION_WAIT: Final = 5.0
+REPLICATION_POLL: Final = 0.1
+"""Seconds."""
+
+
+class OwnHost(Protocol):
+    """The agent that the server runs in."""
+
+    @property
+    def generation(self) -> int:
+        """That of its own credentials."""
+
+    @property
+    def gossip_keys(self) -> Sequence[bytes]:
+        """Its live keyring."""
+
+    @property
+    def placement(self) -> Placement:
+        """Its own, without addresses."""
+
+    def wan_members(self) -> Sequence[Member]:
+        """The servers of all datacenters."""
+
+    def ask_primary(self, request: CredentialRequest) -> Awaitable[Grant]:
+        """Relay ``request``, signed with its own key."""
+
+
+class Issuer:
+    """The hosts' channel of one server."""
+
+    def __init__(
+        self, server: Server, runtime: Runtime, membership: MembershipView, own: OwnHost
+    ) -> None:
+        self._server = server
+        self._clock = runtime.clock
+        self._rng = runtime.rng
+        self._membership = membership
+        self._own = own
+        self._relays = asyncio.Semaphore(MAX_RELAYS)
+
+    @property
+    def _state(self) -> State:
+        return self._server.machine.state
+
+    async def answer(self, proven: Proven) -> Grant | AskLeader:
+        """The credentials of the host that has made this request.
+
+        Raises:
+            Refused: it gets none.
+            RegistryError: this server cannot tell now.
+        """
+        server = self._server
+        if not server.raft.is_leader:
+            if server.leader_address:
+                return AskLeader(address=server.leader_address)
+            return self._without_leader(proven)
+        try:
+            await server.confirm()
+            return await self._as_leader(proven)
+        except (NotLeader, HandingOver) as error:
+            raise NoLeader(phrases.NO_LEADER) from error
+
+    def _without_leader(self, proven: Proven) -> Grant:
+        request = proven.request
+        host = self._host(request.public_key)
+        if host is None or proven.relay_key or request.application or request.next_key:
+            raise NoLeader(phrases.NO_LEADER)
+        self._require_caught_up()
+        return self._grant(host, proven)
+
+    async def _as_leader(self, proven: Proven) -> Grant:
+        request, own = proven.request, self._own.placement
+        self._trust()
+        if proven.relay_key:
+            relay = self._host(proven.relay_key)
+            if relay is None or not relay.server or own.datacenter != own.primary_datacenter:
+                raise Unavailable("only a recorded server relays, and only to the primary")
+        if key_id(request.public_key) in self._state.removed_keys.rows:
+            raise Refused("this host was removed from the cluster", code=ErrorCode.HOST_REMOVED)
+        if request.application is not None and not proven.relay_key:
+            request = applicants.with_name_checked(
+                self._state, request, own.datacenter, self._membership.lan_members()
+            )
+        if own.datacenter == own.primary_datacenter:
+            await self._change_record(request, own.datacenter)
+            upstream, is_latest = None, True
+        else:
+            upstream = await self._relay(request) if self._needs_primary(request) else None
+            is_latest = upstream is not None and upstream.generation == self._trust().generation
+        is_confirmed = await self._record_status(request, own.datacenter)
+        if not is_latest:
+            self._require_caught_up()
+        host = self._recorded(request.next_key or request.public_key)  # after the last wait
+        grant = self._grant(host, proven)
+        if upstream is not None:
+            grant = replace(grant, tokens=upstream.tokens, replaced_tokens=upstream.replaced_tokens)
+        return replace(grant, is_from_leader=True, is_latest=is_latest, is_confirmed=is_confirmed)
+
+    # -- in the primary ----------------------------------------------------------------------------
+
+    async def _change_record(self, request: CredentialRequest, primary: str) -> None:
+        key = key_id(request.public_key)
+        if request.application is not None and self._host(request.public_key) is None:
+            await self._enroll(request, primary)
+        host = self._recorded(request.public_key)
+        if request.next_key and (new_key := key_id(request.next_key)) != host.key_id:
+            if key != host.key_id:
+                raise Refused("another copy of this host has replaced its key")
+            tokens = new_tokens(self._rng, replication=host.server)
+            await self._write(ReplaceHostKey(host.datacenter, host.name, key, new_key, tokens))
+        elif _finishes_replacement(host, request):
+            await self._write(ConfirmHostKey(host.datacenter, host.name, key))
+
+    async def _enroll(self, request: CredentialRequest, primary: str) -> None:
+        write = applicants.enrollment(self._state, request, now=self._clock.wall())
+        tokens = new_tokens(self._rng, replication=write.server and write.datacenter != primary)
+        if await self._write(replace(write, tokens=tokens)):
+            log.info("host enrolled", host=write.name, datacenter=write.datacenter)
+
+    # -- in a secondary ----------------------------------------------------------------------------
+
+    def _needs_primary(self, request: CredentialRequest) -> bool:
+        host = self._host(request.public_key)
+        return (
+            host is None
+            or bool(request.application or request.next_key)
+            or _finishes_replacement(host, request)
+            or request.generation > self._trust().generation
+        )
+
+    async def _relay(self, request: CredentialRequest) -> Grant:
+        if self._relays.locked():
+            raise Overloaded("too many hosts are waiting for the primary datacenter")
+        async with self._relays:
+            upstream = await self._own.ask_primary(request)
+        key = request.next_key or request.public_key
+
+        def is_replicated() -> bool:
+            host = self._host(key)
+            here = grants.secrets_of(self._state, host) if host else {}
+            return host is not None and upstream.tokens.items() <= here.items()
+
+        await self._wait_for(is_replicated)  # I3; without token replication they never arrive
+        return upstream
+
+    async def _wait_for(self, condition: Callable[[], bool]) -> None:
+        until = self._clock.now() + REPLICATION_WAIT
+        while not condition() and self._clock.now() < until:
+            await self._clock.sleep(REPLICATION_POLL)
+
+    # -- in both -----------------------------------------------------------------------------------
+
+    async def _record_status(self, request: CredentialRequest, datacenter: str) -> bool:
+        """Store what a host of this datacenter confirms; return whether that is up to date."""
+        host, generation = self._recorded(request.public_key), self._trust().generation
+        expiry = request.certificate_expires_at
+        if host.datacenter != datacenter or host.key_id != key_id(request.public_key):
+            return False
+        if request.generation != generation or not 0 < expiry < agent_ca.LAST_EXPIRY:
+            return False
+        known = self._state.host_statuses.rows.get(host.name.lower()) or HostStatus(name=host.name)
+        status = replace(known, generation=generation, certificate_expires_at=expiry)
+        if status != known:
+            await self._write(SetHostStatuses(datacenter, (status,)))
+        return True
+
+    def _grant(self, host: Host, proven: Proven) -> Grant:
+        own, state = self._own, self._state
+        lan = [each for each in self._membership.lan_members() if each.status is MemberStatus.ALIVE]
+        wan = [each for each in own.wan_members() if each.status is MemberStatus.ALIVE]
+        return grants.grant(
+            state,
+            host,
+            proven.request,
+            placement=grants.placement(state, host, own.placement, lan=lan, wan=wan),
+            source=proven.source,
+            members={each.name: each.address for each in lan},
+            live_keys=own.gossip_keys,
+            own_generation=own.generation,
+            now=self._clock.wall(),
+        )
+
+    def _host(self, public_key: bytes) -> Host | None:
+        return host_with_key(self._state, key_id(public_key))
+
+    def _recorded(self, public_key: bytes) -> Host:
+        if (host := self._host(public_key)) is not None:
+            return host
+        if self._own.placement.datacenter != self._own.placement.primary_datacenter:  # I1
+            raise Unavailable("this datacenter has not replicated the host's record yet")
+        raise Refused("the cluster has no host with this key", code=ErrorCode.NOT_FOUND)
+
+    def _trust(self) -> HostTrust:
+        if (trust := trust_of(self._state)) is None:
+            raise Unavailable("it has no records of hosts yet", code=ErrorCode.HOSTS_UNMANAGED)
+        return trust
+
+    def _require_caught_up(self) -> None:
+        """An old state may have a host that was removed before our keyring was replaced."""
+        if self._trust().generation < self._own.generation:
+            raise Unavailable("its records of hosts are not up to date")
+
+    async def _write(self, command: AnyCommand) -> object:
+        return await self._server.execute_here(Write(command, SERVER))
+
+
+def _finishes_replacement(host: Host, request: CredentialRequest) -> bool:
+    uses_new_key = host.key_id == key_id(request.public_key)
+    return bool(host.former_key_id and uses_new_key and request.certificate_expires_at)
