@@ -14,6 +14,8 @@ from lictor.registry.membership.events import Member
 from lictor.registry.model.server_tags import ServerInfo
 from lictor.registry.rpc.protocol import Area
 
+from .primary_view import PrimaryView
+
 
 class Gossip(Protocol):
     """An agent's running gossip pools; :class:`~lictor.registry.cluster.cluster.Cluster`."""
@@ -44,7 +46,8 @@ class Gossip(Protocol):
 class MembershipView:
     """The members of the cluster, before and after gossip has started."""
 
-    def __init__(self, datacenter: str) -> None:
+    def __init__(self, datacenter: str, primary: str = "") -> None:
+        self.primary = PrimaryView(primary or datacenter)
         self._datacenter = datacenter
         self._gossip: Gossip | None = None
 

@@ -55,6 +55,7 @@ from .identity import ClusterIdentity
 from .keyring import KeyringPool
 from .metrics import AutopilotMetrics
 from .operator import Operator
+from .primary_tag import PrimaryTag
 from .reconciler import ALIVE, Reconciler
 from .server_search import ServerSearch
 from .upgrade import older_servers
@@ -133,6 +134,7 @@ class Cluster:
         self._older: tuple[object, dict[str, int]] = (None, {})
         """:attr:`older_servers`, with the Raft configuration that it was computed for."""
         self._node_id = node_id
+        self._primary_tag = PrimaryTag(membership.primary, pool, wan)
         self._changed = asyncio.Event()
         self._servers: list[ServerInfo] | None = None
         """Cache of the live servers; ``None`` after a member event."""
@@ -182,6 +184,8 @@ class Cluster:
                 self._clients.note(event)
                 if RAFT_ID in member.tags:
                     self._server.quota.set_server_memory(self._server_memory())
+            elif RAFT_ID in member.tags:
+                self._primary_tag.learn(self.identity.excludes)
             self._resized(self._pool.size)
             if RAFT_ID in member.tags:
                 self.on_server_change()
@@ -205,6 +209,7 @@ class Cluster:
         self._follow_hosts()
         if self._server is not None:
             self._register_endpoints(self._server)
+            self._primary_tag.start()
         if self._config.start_join:
             await self._start_join()
         if self._search is not None:
@@ -272,6 +277,8 @@ class Cluster:
         """Switch a client agent to the servers of the cluster whose ID it has just taken."""
         self._servers = None
         self._met_server()
+        if self._server is None:
+            self._primary_tag.learn(self.identity.excludes)
         self._advertise()
 
     def _advertise(self) -> None:
@@ -285,6 +292,7 @@ class Cluster:
     async def close(self, *, leave: bool = False) -> None:
         """Stop; with ``leave``, announce a graceful leave first."""
         self._is_closed = True
+        self._primary_tag.close()
         await cancel_and_wait(*self._tasks)
         if self._eviction is not None:
             await self._eviction.close()

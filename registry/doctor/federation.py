@@ -95,8 +95,9 @@ def different_primaries(facts: Facts) -> Iterator[Finding]:
     """All datacenters name the same primary."""
     fix = (
         "Set the same primary_datacenter on all servers, and restart them "
-        "(docs/guides/datacenters.md)."
+        "(docs/guides/datacenters.md). After `lictor operator promote`, upgrade older servers."
     )
+    yield from _disagreeing_servers(facts, fix)
     for name, theirs in each_known(
         other.primary if isinstance(other.primary, Unknown) else (other.name, other.primary)
         for other in _others(facts)
@@ -114,6 +115,14 @@ def different_primaries(facts: Facts) -> Iterator[Finding]:
                 ),
                 fix,
             )
+
+
+def _disagreeing_servers(facts: Facts, fix: str) -> Iterator[Finding]:
+    servers = () if isinstance(facts.servers, Unknown) else facts.servers
+    named = {it.name: it.self_check.primary for it in servers if it.self_check}
+    if len(set(named.values()) - {""}) > 1:
+        listed = ", ".join(f"{name} names {it}" for name, it in sorted(named.items()) if it)
+        yield error(facts.datacenter, f"its primary depends on who leads: {listed}", fix)
 
 
 def different_default_policies(facts: Facts) -> Iterator[Finding]:

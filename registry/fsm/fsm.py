@@ -32,7 +32,7 @@ class FSM:
         """Have ``timer`` time the resolution of tokens in this state and its successors."""
         self.state.resolve_timer = self._resolve_timer = timer
 
-    def use_remote_tokens(self, tokens: RemoteTokens) -> None:
+    def use_remote_tokens(self, tokens: RemoteTokens | None) -> None:
         """Have queries find ``tokens`` in this state, and in each that replaces it."""
         self.state.remote_tokens = self._remote_tokens = tokens
 
@@ -43,6 +43,10 @@ class FSM:
         the topics of single KV keys are omitted.
         """
         self._listeners.append(listener)
+
+    def unlisten(self, listener: Callable[[set[Topic]], None]) -> None:
+        """End :meth:`listen` after the current batch. A listener may call this."""
+        self._listeners = [each for each in self._listeners if each != listener]
 
     def apply(self, entries: Sequence[tuple[int, bytes]]) -> Sequence[object]:
         """Apply committed entries, ascending by index; one result each, errors included."""

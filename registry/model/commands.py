@@ -24,6 +24,7 @@ from .audit import AuditEvent
 from .history import Retention
 from .hosts import Host, HostSecrets, HostStatus, HostTrust, Invitation, NewToken, RemovedKey
 from .prepared_query import PreparedQuery
+from .promotion import Promotion
 from .records import (
     AutopilotSettings,
     CAConfiguration,
@@ -640,6 +641,12 @@ class ApplyChanges(Command, frozen=True, tag="replicate"):
     """How many records it touches."""
     attempt: str = ""
     parts: int = 0
+
+
+class SetPrimary(Command, frozen=True, tag="primary-set"):
+    """Record the promotion of this datacenter or of another. False if a later one is known."""
+
+    promotion: Promotion
 
 
 class StopReplication(Command, frozen=True, tag="replicate-stop"):

@@ -132,7 +132,7 @@ ADDITIONS: Final[dict[int, Additions]] = {
         },
     ),
     10: Additions(
-        types=frozenset({"ReapTombstones", "RecordSeeds", "SetTokenVersion"})
+        types=frozenset({"ReapTombstones", "RecordSeeds", "SetPrimary", "SetTokenVersion"})
         | {"AdoptHosts", "SetHostTrust", "SetInvitation", "DeleteInvitations", "EnrollHost"}
         | {"ReplaceHostKey", "ConfirmHostKey", "SetHostStatuses", "RecordAbsences", "RemoveHost"},
         optional_fields={

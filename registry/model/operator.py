@@ -23,6 +23,7 @@ from .host_api import InvitationRequest, NewInvitation
 from .hosts import RotatedSecret
 from .join import JoinChoices, JoinPlan, Site
 from .mesh_rotation import MeshRotation
+from .promotion import PromotionResult, Standing
 from .quota import QuotaStatus
 from .records import CARoot, Record
 from .rotation import RotationProgress, WaitingFor
@@ -222,6 +223,8 @@ class SelfCheck(Record, frozen=True, kw_only=True):
     """By file, when its TLS certificate begins."""
     reset_file: str = ""
     """The path of a server's file that allows another ACL bootstrap; empty if it has none."""
+    primary: str = ""
+    """The datacenter that a server takes for the primary; empty from an older release."""
 
 
 class ServerReport(Record, frozen=True, kw_only=True):
@@ -537,6 +540,23 @@ class ReadFederation(OperatorRequest, frozen=True, tag="ReadFederation"):
     since_rpc = 10
 
 
+class ReadStanding(OperatorRequest, frozen=True, tag="ReadStanding"):
+    """Read which primary this datacenter follows, and how far."""
+
+    result = Standing
+    since_rpc = 12
+
+
+class Promote(OperatorRequest, frozen=True, tag="Promote"):
+    """Make this datacenter the primary."""
+
+    result = PromotionResult
+    since_rpc = 12
+
+    force: bool
+    origin: Origin
+
+
 class DescribeSite(OperatorRequest, frozen=True, tag="DescribeSite"):
     """Describe this datacenter to one that joins."""
 
@@ -756,6 +776,8 @@ AnyOperatorRequest: TypeAlias = (
     | ReportProxy
     | ListProxies
     | ReadTraffic
+    | ReadStanding
+    | Promote
     | DescribeSite
     | PlanJoin
     | JoinPrimary

@@ -23,10 +23,21 @@ CLUSTER_ID: Final = "lictor_cluster"
 FAILED_CHECKS: Final = "lictor_failed"
 HOST_KEY: Final = "lictor_key"
 MEMORY: Final = "lictor_memory"
+PRIMARY: Final = "lictor_primary"
 RESTARTING: Final = "lictor_restart"
 HOST_GENERATION: Final = "lictor_hosts"
 OWN_TAGS: Final = frozenset(
-    {FAILED_CHECKS, RAFT_ID, FORMAT, CLUSTER_ID, HOST_GENERATION, HOST_KEY, MEMORY, RESTARTING}
+    {
+        FAILED_CHECKS,
+        RAFT_ID,
+        FORMAT,
+        CLUSTER_ID,
+        HOST_GENERATION,
+        HOST_KEY,
+        MEMORY,
+        PRIMARY,
+        RESTARTING,
+    }
 )
 """Lictor's own tags; hidden from clients."""
 

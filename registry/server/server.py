@@ -74,9 +74,11 @@ from lictor.registry.snapshots.losses import LeftOut
 from lictor.registry.snapshots.remote import open_remote, restore_remote
 from lictor.registry.snapshots.save import ArchiveReader
 from lictor.registry.snapshots.service import Snapshots
+from lictor.runtime.tasks import TaskSet, cancel_and_wait
 
 from .acl.enforcer import ACLEnforcer, Authorized
 from .acl.global_reads import GlobalTokenReads
+from .acl.primary_tokens import PrimaryTokens
 from .datacenters import RemoteDatacenters
 from .federation.forwarding import COMMANDS as REPLICATED_WRITES
 from .federation.forwarding import WriteForwarder, authority_of
@@ -120,6 +122,7 @@ class Server(WriteAPI):
         self._membership = membership
         self._acl = acl
         self._to_primary = to_primary
+        self._retiring = TaskSet()
         self.operations = OperationDispatcher(replica.node)
         self.self_check = self_check
         self.raft = replica.node
@@ -159,11 +162,21 @@ class Server(WriteAPI):
         """Stop, and close all collaborators. Every acknowledged write is on disk."""
         await self.leader.close()
         await self.snapshots.close()
+        await cancel_and_wait(*self._retiring)
         if self._acl is not None and self._acl.remote is not None:
             await self._acl.remote.close()
         await self.pool.close()
         await self._datacenters.close()
         await self._replica.close()
+
+    def set_primary(self, to_primary: WriteForwarder | None, remote: PrimaryTokens | None) -> None:
+        """Send writes and token lookups to another primary; ``None`` if this is it."""
+        self._to_primary = to_primary
+        if self._acl is not None:
+            if self._acl.remote is not None:
+                self._retiring.start(self._acl.remote.retire())
+            self._acl.use_remote(remote)
+            self.answers.reset(self.machine.state)  # some rest on the former primary's tokens
 
     def with_token(self, secret: str) -> Backend:
         """This server, scoped to the token ``secret``."""

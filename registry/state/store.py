@@ -41,6 +41,7 @@ from lictor.registry.model.hosts import (
     RemovedKey,
 )
 from lictor.registry.model.prepared_query import PreparedQuery
+from lictor.registry.model.promotion import Promotion
 from lictor.registry.model.records import (
     AutopilotSettings,
     CAConfiguration,
@@ -358,6 +359,9 @@ class State:
         )
         self.host_secrets: Table[HostSecrets] = Table(
             "host-secrets", record=HostSecrets, key_of=lambda _: ONLY, since=10
+        )
+        self.promotion: Table[Promotion] = Table(
+            "promotion", record=Promotion, key_of=lambda _: ONLY, since=10
         )
         self.lock_delays: dict[str, int] = {}
         """The end of each key's lock delay, in log time (nanoseconds)."""

@@ -219,6 +219,11 @@ class ErrorCode(StrEnum):
         "The datacenter that is configured as the primary has a primary of its own.",
         "Set the same `primary_datacenter` on all servers.",
     )
+    PROMOTION_UNSAFE = (
+        "promotion-unsafe",
+        "The primary datacenter still answers, or a promotion would lose records.",
+        "Stop the primary, promote another secondary, or force the promotion.",
+    )
     OLDER_SECONDARY = (
         "older-secondary",
         "The primary datacenter has a record that the secondary's release cannot store.",

@@ -79,6 +79,7 @@ REQUESTS = [
     ("PUT /v1/lictor/mesh-root/retire", "?force", None),
     ("PUT /v1/acl/bootstrap", "", None),
     ("PUT /v1/lictor/federation/join", "", {"Digest": "d", "PrimaryToken": "hunter2"}),
+    ("PUT /v1/lictor/federation/promote", "", None),
     ("PUT /v1/snapshot", "", "$snapshot"),
     ("POST /v1/operator/raft/transfer-leader", "", None),
     ("PUT /v1/operator/raft/transfer-leader", "", None),

@@ -23,6 +23,7 @@ from lictor.runtime.escaping import escape
 from .federation import federation
 from .management_token import management_token
 from .mesh_root import mesh_root
+from .promote import promote
 from .rotate import rotate
 
 operator = Group(
@@ -38,6 +39,7 @@ operator = Group(
 )
 
 operator.add_command(federation)
+operator.add_command(promote)
 operator.add_command(rotate)
 rotate.add_command(management_token)
 rotate.add_command(mesh_root)

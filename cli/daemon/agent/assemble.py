@@ -107,7 +107,7 @@ async def start_agent(
         substitute=tls_substitute(issued, config),
     )
     tokens = agent_tokens(config, runtime)
-    membership = MembershipView(config.datacenter)
+    membership = MembershipView(config.datacenter, config.primary_datacenter)
     log_storage = rpc = None
     if config.server:
         log_storage = storage(config)
@@ -294,7 +294,9 @@ def _assemble_agent(
     process = Diagnostics(runtime.clock)
     telemetry = Telemetry(port.metrics, process.runtime_facts, names(config))
     http = HTTPServer(
-        http_config(config, node_id, telemetry.names),
+        msgspec.structs.replace(
+            http_config(config, node_id, telemetry.names), primary=lambda: membership.primary.name
+        ),
         runtime=port.budgeted(runtime, Priority.CLIENT),
         server=server,
         agent=host,

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+import structlog
 from msgspec.structs import replace
 from prometheus_client import CollectorRegistry
 
@@ -21,14 +23,11 @@ from lictor.registry.fsm.fsm import FSM
 from lictor.registry.model.commands import SERVER, AnyCommand, Origin
 from lictor.registry.model.join import Site
 from lictor.registry.server.acl.enforcer import ACLEnforcer
-from lictor.registry.server.acl.primary_tokens import PrimaryTokens
 from lictor.registry.server.acl.token_lifecycle import TokenLifecycle
 from lictor.registry.server.ca.join_survey import Survey
 from lictor.registry.server.datacenters import RemoteDatacenters
-from lictor.registry.server.federation.forwarding import WriteForwarder
 from lictor.registry.server.federation.join import Joiner
 from lictor.registry.server.federation.primary import Primary
-from lictor.registry.server.federation.replicator import Replicator
 from lictor.registry.server.forwarding import Forwarder
 from lictor.registry.server.hosts.invitations import InvitationEndpoint
 from lictor.registry.server.hosts.rotation_survey import RotationSurvey
@@ -40,6 +39,7 @@ from lictor.registry.server.operations.audit import AuditEndpoint
 from lictor.registry.server.operations.federation import FederationEndpoint
 from lictor.registry.server.operations.mesh import MeshEndpoint
 from lictor.registry.server.operations.mesh_root import MeshRootEndpoint
+from lictor.registry.server.operations.promotion import PromotionEndpoint
 from lictor.registry.server.operations.quota import QuotaEndpoint
 from lictor.registry.server.operations.rotation import RotationEndpoint
 from lictor.registry.server.operations.tokens import TokenEndpoint
@@ -60,10 +60,13 @@ from .options import (
     within_memory,
 )
 from .rpc_port import RPCPort
+from .secondary_parts import secondary_parts
 
 if TYPE_CHECKING:
     from lictor.registry.server.ca.authority import CAManager
     from lictor.registry.server.ca.store import Submit
+
+log = structlog.get_logger("server")
 
 
 def assemble_server(
@@ -131,8 +134,18 @@ def assemble_server(
         datacenter=config.datacenter,
         directory=directory,
     )
-    primary = _primary(config, datacenters, tokens)
-    authority = lifecycle = replicator = to_primary = None
+    parts_for = partial(
+        secondary_parts,
+        config=config,
+        runtime=runtime,
+        replica=replica,
+        datacenters=datacenters,
+        tokens=tokens,
+        submit=submit,
+        record=lambda write, secret: server.record_token_version(write, secret),
+    )
+    primary, remote_tokens, replicator, to_primary = parts_for(membership.primary.name)
+    authority = lifecycle = None
     survey = Survey(config.datacenter, membership, datacenters, lambda: leader.proxies.trust())
     if config.connect.enabled:
         authority = _authority(
@@ -151,28 +164,6 @@ def assemble_server(
             is_primary=not replicates_tokens(config),
             primary_datacenter=config.primary_datacenter,
         )
-    remote_tokens = None
-    if primary is not None and config.acl.enabled:
-        ttl, down_policy = config.acl.token_ttl, config.acl.down_policy
-        remote_tokens = PrimaryTokens(
-            machine,
-            runtime.clock,
-            primary,
-            budget=runtime.caches,
-            ttl=ttl,
-            down_policy=down_policy,
-            record=lambda write, secret: server.record_token_version(write, secret),
-        )
-    if primary is not None:
-        replicator = Replicator(
-            replica,
-            runtime,
-            submit,
-            primary,
-            acls_enabled=config.acl.enabled,
-            replicates_tokens=replicates_tokens(config),
-        )
-        to_primary = WriteForwarder(replica, replicator)
 
     def current_primary() -> Primary | None:
         return None if leader.replicator is None else leader.replicator.primary
@@ -220,22 +211,46 @@ def assemble_server(
         membership=membership,
         acl=None if settings is None else ACLEnforcer(settings, replica, remote_tokens),
         self_check=lambda: replace(
-            port.self_check(), reset_file=lifecycle.valid_reset_file() if lifecycle else ""
+            port.self_check(),
+            primary=membership.primary.name,
+            reset_file=lifecycle.valid_reset_file() if lifecycle else "",
         ),
         to_primary=to_primary,
     )
-    joiner = Joiner(
-        replica,
-        runtime,
-        _site(config),
-        replicator=replicator,
-        authority=authority,
-        datacenters=lambda: {
-            area.datacenter: datacenters.get(area.datacenter) for area in membership.areas()
-        },
+
+    def serve_federation() -> None:
+        joiner = Joiner(
+            replica,
+            runtime,
+            _site(config, membership.primary.name),
+            replicator=leader.replicator,
+            authority=authority,
+            datacenters=lambda: {
+                area.datacenter: datacenters.get(area.datacenter) for area in membership.areas()
+            },
+        )
+        server.operations.register(FederationEndpoint(leader, joiner))
+
+    def change_primary() -> None:
+        log.info("primary datacenter set by a promotion", primary=membership.primary.name)
+        parts = parts_for(membership.primary.name)
+        leader.set_primary(parts.replicator, parts.to_primary)
+        server.set_primary(parts.to_primary, parts.remote_tokens)
+        serve_federation()
+
+    serve_federation()
+    membership.primary.listeners.append(change_primary)
+    server.operations.register(
+        PromotionEndpoint(
+            replica,
+            runtime,
+            leader,
+            datacenter=config.datacenter,
+            membership=membership,
+            datacenters=datacenters,
+        )
     )
     server.operations.register(AuditEndpoint(leader.history))
-    server.operations.register(FederationEndpoint(leader, joiner))
     server.operations.register(InvitationEndpoint(server, runtime, membership))
     server.operations.register(MeshEndpoint(leader.proxies))
     server.operations.register(
@@ -257,24 +272,13 @@ def assemble_server(
     return server
 
 
-def _site(config: AgentConfig) -> Site:
+def _site(config: AgentConfig, primary: str) -> Site:
     return Site(
         name=config.datacenter,
-        primary=config.primary_datacenter or config.datacenter,
+        primary=primary,
         has_acls=config.acl.enabled,
         default_allow=config.default_allow,
     )
-
-
-def _primary(
-    config: AgentConfig, datacenters: RemoteDatacenters, tokens: AgentTokens | None
-) -> Primary | None:
-    """The link to the primary datacenter; ``None`` if this is it."""
-    name = config.primary_datacenter
-    if name in {"", config.datacenter}:
-        return None
-    token = None if tokens is None or not config.acl.enabled else lambda: tokens.replication
-    return Primary(name, lambda: datacenters.get(name), token)
 
 
 def _authority(

@@ -28,7 +28,6 @@ from lictor.registry.config.reload import reload
 from lictor.registry.config_entries.bootstrap import bootstrap_commands
 from lictor.registry.fsm.fsm import FSM
 from lictor.registry.http.server.server import HTTPServer
-from lictor.registry.membership.events import Event
 from lictor.registry.membership.metrics import MembershipMetrics
 from lictor.registry.membership.pool import Pool
 from lictor.registry.model.server_tags import ServerInfo
@@ -238,7 +237,7 @@ class RunningAgent:
             issued=self.credentials.held,
             aliens=ConsulFilter(self.port.identity.report),
             tags=tags,
-            events=_ignored,
+            events=self._membership.primary.observe_wan,
             metrics=metrics,
         )
         with listener_errors("WAN gossip", listen):
@@ -371,7 +370,3 @@ class RunningAgent:
     async def _stop_gossip(self) -> None:
         if self.cluster is not None:
             await self.cluster.close()
-
-
-def _ignored(event: Event) -> None:
-    """WAN events need no immediate reaction."""

@@ -144,7 +144,6 @@ def http_config(config: AgentConfig, node_id: str, metrics: MetricNames) -> HTTP
     given, usual = config.http_config, HTTPConfig()
     return HTTPConfig(
         datacenter=config.datacenter,
-        primary_datacenter=config.primary_datacenter,
         domain=config.domain,
         node_name=config.node_name,
         node_id=node_id,

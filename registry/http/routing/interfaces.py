@@ -61,7 +61,8 @@ class HTTPConfig(msgspec.Struct, frozen=True, kw_only=True):
     """Configuration of the HTTP API. Sizes are in bytes, durations in seconds."""
 
     datacenter: str = "dc1"
-    primary_datacenter: str = ""
+    primary: Callable[[], str] = str
+    """Gives :attr:`primary_datacenter`."""
     domain: str = "consul"
     """The DNS domain for service discovery."""
     node_name: str = ""
@@ -144,6 +145,11 @@ class HTTPConfig(msgspec.Struct, frozen=True, kw_only=True):
     """If above 0, metrics are also served in the Prometheus format."""
     answer_lane: bool = True
     """Whether the response cache serves repeated reads without parsing them."""
+
+    @property
+    def primary_datacenter(self) -> str:
+        """The name of the primary datacenter, which a promotion changes."""
+        return self.primary()
 
 
 # AgentAccess, HealthCheck and Mode are here only because a release offered them

@@ -95,9 +95,8 @@ class ACLEnforcer:
     ) -> None:
         """``remote`` is given in a secondary datacenter."""
         self.settings = settings
-        self.remote = remote
-        replica.evaluator.resolve = None if remote is None else remote.resolve
         self._replica = replica
+        self.use_remote(remote)
         self._node = replica.node
         self._in_flight = InFlight()
         self._acl_changes = 0
@@ -106,6 +105,13 @@ class ACLEnforcer:
         """By secret, since the last batch was applied."""
         replica.on_propose = self._proposed
         replica.machine.listen(lambda _: self._tokens.clear())
+
+    def use_remote(self, remote: PrimaryTokens | None) -> None:
+        """Resolve unknown tokens through ``remote``; ``None`` in the primary datacenter."""
+        self.remote = remote
+        self._replica.evaluator.resolve = None if remote is None else remote.resolve
+        if remote is None:
+            self._replica.machine.use_remote_tokens(None)
 
     def _proposed(self, state: State, command: AnyCommand, applied: asyncio.Future[object]) -> None:
         declared = COMMANDS[type(command)]

@@ -113,6 +113,14 @@ class PrimaryTokens:
         for digest in list(self._timers):
             self._cancel_timers(digest)
 
+    async def retire(self) -> None:
+        """Close once the requests that wait for the former primary have their answers."""
+        self._cache.is_down = True  # no further lookup begins
+        try:
+            await self._clock.sleep(2 * LOOKUP_TIMEOUT)
+        finally:
+            await self.close()
+
     async def resolve(self, secret: str) -> None:
         """Return when a query for ``secret`` can be evaluated, if need be by the down policy.
 

@@ -115,6 +115,10 @@ class TokenLifecycle:
         self._routine = LeaderRoutine("tokens")
         machine.listen(self._follow)
 
+    def set_primary(self, datacenter: str, *, replicates_tokens: bool) -> None:
+        """Take another primary datacenter, while the routine is stopped."""
+        self._primary_datacenter, self._is_primary = datacenter, not replicates_tokens
+
     def lead(self) -> None:
         """Start the routine."""
         self._is_initialized = False

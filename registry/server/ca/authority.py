@@ -107,21 +107,26 @@ class CAManager:
         """Set once this term's leader has tried to initialize the CA, with or without success."""
         self._routine = LeaderRoutine("authority")
         self._following = LeaderRoutine("secondary-ca")
+        self._joining = LeaderRoutine("ca-join")
+        self._survey = survey
+        self.set_primary(primary)
+        machine.listen(self._follow)
+
+    def set_primary(self, primary: Primary | None) -> None:
+        """Follow ``primary``, or nobody. The routines must be stopped."""
         self.secondary: SecondaryCA | None = None
         if primary is not None:
             self.secondary = SecondaryCA(
                 self._store,
                 primary,
-                datacenter=datacenter,
+                datacenter=self._datacenter,
                 initial=self._initial(),
                 on_attempt=self._attempted.set,
             )
         self.health = self.secondary.health if self.secondary else None
         """The status of the stream ``ca``; ``None`` in the primary."""
-        self.join = CAJoin(self._store, self.secondary, survey) if survey else None
+        self.join = CAJoin(self._store, self.secondary, self._survey) if self._survey else None
         """The change to the primary's trust domain; ``None`` without a ``survey``."""
-        self._joining = LeaderRoutine("ca-join")
-        machine.listen(self._follow)
 
     def lead(self) -> None:
         """Start the routine that initializes the CA and prunes its roots."""

@@ -19,6 +19,7 @@ from lictor.registry.model.operator import RESULTS, BootstrapToken, LogOut
 from lictor.registry.model.replication import Cursor
 from lictor.registry.rpc.protocol import AuthenticatableCall, AuthenticatedCall, Operate, Write
 from lictor.registry.server.replica import Replica
+from lictor.registry.state.commands.federation.promotion import was_replaced
 from lictor.registry.state.commands.federation.replication import follows
 from lictor.registry.state.coverage import Coverage
 from lictor.registry.state.store import State
@@ -114,6 +115,8 @@ class WriteForwarder:
         async with self._replicator.adopting:
             await self._replica.confirm()
         state = self._replica.machine.state
+        if was_replaced(state):
+            return True  # so they are refused until it is joined
         if authority in state.cursors.rows or (authority == "acl" and "tokens" in streams):
             return True
         return follows(state, authority) and self._replica.format_version >= Since.REPLICATION

@@ -86,6 +86,10 @@ class Replicator:
         """Stop; see :meth:`LeaderRoutine.end`."""
         return self._ended(self._routine.end())
 
+    def detach(self) -> None:
+        """Stop following the state: another datacenter is the primary now."""
+        self._machine.unlisten(self._on_change)
+
     async def _ended(self, routine: Coroutine[Any, Any, None]) -> None:
         await routine
         await asyncio.gather(*self._ending)

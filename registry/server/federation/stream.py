@@ -33,6 +33,7 @@ from lictor.registry.model.questions import ReadReplicated
 from lictor.registry.model.replication import Batch, Changes, Cursor, StagedPart, Stream
 from lictor.registry.rpc.timeouts import within
 from lictor.registry.server.replica import Replica
+from lictor.registry.state.commands.federation.promotion import was_replaced
 from lictor.registry.state.commands.federation.replicated_changes import (
     checksum_after,
     difference,
@@ -145,6 +146,8 @@ class StreamFollower:
         if position is None:
             if not replaces_records and not follows(state, self.stream):
                 reason = "this datacenter has a CA, ACLs, intentions or config entries of its own"
+                if was_replaced(state):
+                    reason = f'"{self._primary.datacenter}" was promoted in place of this primary'
                 raise NeedsJoin("not-federated", reason)
         elif was_written_here(state, self.stream, max(position.modify_index, self._checked)):
             raise NeedsJoin("halted", "replicated records were changed in this datacenter")

@@ -62,6 +62,10 @@ class BootstrapEntries:
         self._routine = LeaderRoutine("bootstrap entries")
         machine.listen(self._on_change)
 
+    def set_primary(self, to_primary: WriteForwarder | None) -> None:
+        """Take the way to another primary; ``None`` if this is it."""
+        self._to_primary = to_primary
+
     def lead(self) -> None:
         """Start the routine."""
         self._added = set()

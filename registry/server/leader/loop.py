@@ -111,6 +111,10 @@ class LeaderLoop:
             machine, runtime.clock, submit, bootstrap_entries, to_primary
         )
         self._authority = authority
+        self._tokens = tokens
+        self._leads = False
+        self.on_promotion: Callable[[], None] = lambda: None
+        """Called on every server when the stored promotion may have changed."""
         self.replicator = replicator
         self._rotator = rotator
         self._sessions = SessionExpiry(machine, runtime.clock, submit)
@@ -139,6 +143,34 @@ class LeaderLoop:
         self._tasks = TaskSet()
         machine.listen(self._on_change)
 
+    def add_routine(self, routine: Routine) -> None:
+        """Run one more routine. Call this before :meth:`start`."""
+        self._routines.append(routine)
+
+    def set_primary(self, replicator: Replicator | None, to_primary: WriteForwarder | None) -> None:
+        """Restart the routines that depend on the primary; both are ``None`` if this is it."""
+        kept = (self._authority, self._tokens, self._rotator, self._bootstrap_entries)
+        for routine in (*kept, self.replicator):
+            if routine is not None and self._leads:
+                self._tasks.start(routine.step_down())
+        if self.replicator is not None:
+            self.replicator.detach()
+            self._routines.remove(self.replicator)
+        self.replicator = replicator
+        if replicator is not None:
+            self._routines.append(replicator)
+        if self._authority is not None:
+            self._authority.set_primary(replicator.primary if replicator else None)
+        if self._tokens is not None:
+            self._tokens.set_primary(
+                replicator.primary.datacenter if replicator else self._member.datacenter,
+                replicates_tokens=replicator is not None and "tokens" in replicator.streams,
+            )
+        self._bootstrap_entries.set_primary(to_primary)
+        for routine in (*kept, replicator):
+            if routine is not None and self._leads:
+                routine.lead()
+
     async def start(self) -> None:
         """Start Raft and follow its leadership changes. A single voter leads when this returns."""
         self._node.on_leadership(self._leadership)
@@ -147,6 +179,7 @@ class LeaderLoop:
             self._tasks.start(self.scheduler.run())
 
     def _leadership(self, leads: bool) -> None:  # noqa: FBT001  # the callback's whole content
+        self._leads = leads
         if leads:
             log.info("became leader", term=self._node.term)
             self._replica.quota.reset()
@@ -162,12 +195,15 @@ class LeaderLoop:
 
     async def close(self) -> None:
         """Stop all routines."""
+        self._leads = False
         await cancel_and_wait(*self._tasks)
         for routine in self._routines:
             await routine.step_down()
 
     def _on_change(self, topics: set[Topic]) -> None:
         """Wake the rotator. After a restore, write again what a new leader writes."""
+        if not topics or ("promotion",) in topics:
+            self.on_promotion()
         if not topics or ("host-trust",) in topics:
             self._rotator.wake()
         if not topics and self._node.is_leader:

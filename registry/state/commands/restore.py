@@ -12,6 +12,7 @@ from lictor.registry.model.commands import (
     CompleteRestore,
     StageRestore,
 )
+from lictor.registry.state.commands.federation.promotion import keep_promotion
 from lictor.registry.state.declarations import Audit, command
 from lictor.registry.state.permissions.check import management
 from lictor.registry.state.store import Staged, Transaction
@@ -54,6 +55,7 @@ def complete(tx: Transaction, command: CompleteRestore) -> bool:
         restored = staged.loader.finish()
     except ValueError as error:
         raise Refused(f"the snapshot was not restored: {error}") from error
+    keep_promotion(tx.state, restored)
     tx.state.replace(restored, index=tx.index)
     return True
 

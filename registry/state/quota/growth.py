@@ -303,7 +303,7 @@ EXEMPT: Final[frozenset[type[c.Command]]] = frozenset({
     # the cluster's own few records
     c.SetAutopilot, c.EnableEntryVirtualIPs, c.TakeSerial, c.SetAuthority, c.TrustRoots,
     c.InstallIntermediate, c.SetTrustDomains, c.SetRetention, c.SetFairRetention, c.InitializeACL,
-    c.RecordSeeds, c.BootstrapACL, c.InitializeIdentity,
+    c.RecordSeeds, c.BootstrapACL, c.InitializeIdentity, c.SetPrimary,
     # stored data opens at any size
     c.BeginRestore, c.StageRestore, c.CompleteRestore, c.AbandonRestore,
     # what another datacenter has accepted

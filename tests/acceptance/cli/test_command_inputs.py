@@ -165,6 +165,7 @@ COMMANDS = f"""
     operator autopilot state
     operator federation status
     operator federation join -dry-run
+    operator promote
     operator quota
     operator rotate mesh-root -timeout=0s -force
     operator top

@@ -71,8 +71,8 @@ async def test_every_mutating_route_leaves_a_record_without_a_value_or_a_secret(
         )
         refusals = {"/v1/acl/bootstrap": 403, "/v1/lictor/federation/join": 500}
         assert status == refusals.get(path, 200), (route, text)
-        if status == 500:
-            continue  # only a secondary can be joined: see test_federation_join.py
+        if "/federation/" in path:
+            continue  # they change only a secondary: see test_federation_join.py, test_promotion.py
         known |= json.loads(text) if text.startswith(b"{") else {}
         await asyncio.sleep(3 if "/raft/" in path or "leave" in path else 0.3)
         new = await records(last)

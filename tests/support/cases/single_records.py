@@ -231,6 +231,7 @@ REASONS = {
     "joins or replicates a datacenter": """
         InitializeIdentity StageChanges ApplyChanges StopReplication ImportRecords PrepareACLs
         ReadReplicated /v1/lictor/federation/join /v1/lictor/federation/plan
+        SetPrimary /v1/lictor/federation/promote
     """,
     "sets up the cluster or its CA, of which there is one": """
         InitializeACL BootstrapACL RecordSeeds SetAutopilot SetAuthority TrustRoots

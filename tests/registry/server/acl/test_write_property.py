@@ -318,7 +318,7 @@ MANAGEMENT_ONLY = {
     c.SetAuthority, c.PruneRoot, c.TrustRoots, c.SetTrustDomains, c.InstallIntermediate,
     c.EnableEntryVirtualIPs, c.RecordSeeds, c.ReapTombstones,
     # replication
-    c.InitializeIdentity, c.StageChanges, c.ApplyChanges, c.StopReplication,
+    c.InitializeIdentity, c.StageChanges, c.ApplyChanges, c.StopReplication, c.SetPrimary,
     c.ImportRecords, c.PrepareACLs, c.SetTokenVersion,
     # restores
     c.BeginRestore, c.StageRestore, c.CompleteRestore, c.AbandonRestore,
