@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from lictor.cli.commands.base import Group
 
+from .adopt import adopt
 from .invitations import invite, list_invitations, withdraw
 from .listing import list_hosts, show_ca
 from .remove import remove
@@ -20,6 +21,7 @@ host = Group(
     """,
 )
 
+host.add_command(adopt)
 host.add_command(invite)
 host.add_command(list_invitations)
 host.add_command(withdraw)

@@ -13,10 +13,9 @@ from msgspec.structs import replace
 
 from lictor.cli.commands.base import command, limit_arguments
 from lictor.cli.commands.keyring import new_key
-from lictor.cli.console.errors import Failure, UsageError, error_prefix
+from lictor.cli.console.errors import Failure, UsageError
 from lictor.cli.console.flags import BOOL, DURATION, TEXT, flag, text_named
 from lictor.cli.console.terminal import echo
-from lictor.client.errors import BadConnectionSettings
 
 from .inventory import Host, Inventory, new_inventory, parse_host, with_hosts, without_hosts
 
@@ -45,11 +44,13 @@ HOST = text_named("name=address")
 @flag(
     "-remove",
     text_named("name"),
-    "Remove a host; the next -finish deletes its tokens. No data is deleted. May be repeated.",
+    "Remove a host; the next -finish revokes it. No data is deleted. May be repeated.",
     multiple=True,
 )
 @flag("-renew", BOOL, "Renew all certificates, not only those that expire within 90 days.")
-@flag("-finish", BOOL, "Create the tokens in the running cluster, and check each new agent.")
+@flag(
+    "-finish", BOOL, "Create the tokens in the running cluster, and admit and check each new agent."
+)
 @flag(
     "-recreate-tokens",
     BOOL,
@@ -90,8 +91,9 @@ def init(
 
     The agents get verified TLS, a gossip key, default deny, the mesh and the UI.
     Copy DIR/NAME to its host, and run `lictor agent -config-dir` on it. Then run
-    -finish. Run it again to add hosts or a datacenter, or to renew certificates:
-    it overwrites no secret and no file that you have edited.
+    -finish, after which the cluster renews its certificates, and `lictor host`
+    adds and removes hosts. Until the agent CA is rotated, this command can do so
+    too: it overwrites no secret and no file that you have edited.
 
     $ lictor init cluster -server s1=10.0.0.1 -server s2=10.0.0.2 -server s3=10.0.0.3
     $ lictor init cluster -client app=app.example.com
@@ -183,34 +185,16 @@ def _warn_of_unrecorded_tokens(
         echo(f"Warning: {path} has a token that -finish does not know. Delete that token yourself.")
 
 
-def _management_secrets(inventory: Inventory, token_file: str) -> list[str]:
-    """The secrets to try, in order. After a restore, only a former one may be valid."""
-    from lictor.client.http.settings import ConnectionSettings, with_environment
-
-    with error_prefix("Error"):
-        if token_file:
-            if not (secret := ConnectionSettings(token_file=token_file).read_token()):
-                raise Failure(f"Error: {token_file} has no token")
-            return [secret]
-    try:
-        ambient = with_environment({}).read_token()
-    except BadConnectionSettings as error:
-        echo(f"Warning: the environment's token is not used: {error}", err=True)
-        ambient = ""
-    own = (it.secret for it in (inventory.management, inventory.next_management) if it)
-    secrets = (*own, ambient, *(it.secret for it in inventory.retired))
-    return list(dict.fromkeys(filter(None, secrets)))
-
-
 def _finish(
     directory: Directory, timeout: float, token_file: str, *, recreate: bool, rotate: bool
 ) -> None:
+    from .access import management_secrets
     from .finish import finish
     from .plan import METRICS, OPERATOR
 
     if (inventory := directory.inventory()) is None:
         raise Failure(f"Error: {directory.path} has no cluster; write one with -server first")
-    secrets = _management_secrets(inventory, token_file)
+    secrets = management_secrets(inventory, token_file)
     if faults := finish(
         directory, inventory, timeout=timeout, secrets=secrets, recreate=recreate, rotate=rotate
     ):
@@ -252,6 +236,11 @@ def _cautions(inventory: Inventory, added: Sequence[Host]) -> Iterator[str]:
                 f"{datacenter} has {count} servers, which tolerate no more failures than "
                 f"{count - 1}. Three or five are usual."
             )
+    if inventory.finished.is_managed:
+        yield (
+            "This cluster renews its certificates itself. `lictor host invite` and "
+            "`lictor host remove` change its hosts without this directory."
+        )
     if by_name := [host.name for host in added if host.ip is None]:
         yield (
             f"{', '.join(by_name)}: an agent that is given by host name binds its host's private "
@@ -294,7 +283,7 @@ def _next_steps(
     yield "  Then, here:"
     yield f"    lictor init -finish {shlex.quote(str(directory))}"
     if len(added) == len(inventory.hosts):
-        yield f"  Keep {directory} private, and back it up: it has the CA's key and all tokens."
+        yield f"  Keep {directory} private: it has the CA's key and all tokens."
 
 
 def _retirement(directory: Path, inventory: Inventory, host: Host) -> Iterator[str]:
@@ -303,6 +292,5 @@ def _retirement(directory: Path, inventory: Inventory, host: Host) -> Iterator[s
     if servers := inventory.servers(host.datacenter):
         yield "  or, if it is down:"
         yield f"    lictor force-leave -http-addr={shlex.quote(servers[0].url)} {host.name}"
-    is_replaced = any(each.name.lower() == host.name.lower() for each in inventory.hosts)
-    local = "" if is_replaced else f", and {directory / host.name}"
+    local = "" if inventory.has_name(host.name) else f", and {directory / host.name}"
     yield f"  Disable its agent on the host. Delete its folder there{local}."

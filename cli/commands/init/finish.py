@@ -2,54 +2,35 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
-from queue import SimpleQueue
 from random import SystemRandom
-from threading import Event, Thread
+from threading import Event
 from time import monotonic  # noqa: TID251 - a command has no Runtime
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
-import msgspec
 from msgspec.structs import replace
 
 from lictor.cli.commands.doctor import DOCTOR, Diagnosis
-from lictor.cli.console.errors import Failure
+from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.terminal import echo
 from lictor.client.errors import AgentError, NotFound, PermissionDenied
 from lictor.client.http.blocking import HTTPClient
-from lictor.client.http.settings import ConnectionSettings
 from lictor.registry.model.acl import ANONYMOUS_ID
 
-from . import grants, management
+from . import admission, adoption, grants, management
+from .access import AGAIN, MAX_PARALLEL, Access, TokenInfo, retry
+from .admission import Admission
 from .directory import Directory
 from .inventory import Host, Inventory, Progress, Token, new_token
-from .plan import CA, INVENTORY, METRICS, SECRET, File, encode
-from .problems import Cause, Problem, explain, faults
+from .plan import CA, CA_KEY, INVENTORY, METRICS, OPERATOR, SECRET, File, encode
+from .problems import Cause, Problem, cause_of, explain, faults
 from .replaced import replacements, with_replacement
+from .standing import Records
 
-T = TypeVar("T")
-
-RETRY_INTERVAL: Final = 0.25
-REQUEST_TIMEOUT: Final = 10.0
-"""Above an agent's 7 s wait for a leader, so that its own error is reported."""
-MIN_TIMEOUT: Final = 2.0
-MAX_PARALLEL: Final = 32
-ALIVE: Final = 1
-AGAIN: Final = "Then run this command again."
 ROTATE: Final = "To get a new one, add -rotate-management-token."
-
-
-class _TokenInfo(msgspec.Struct, frozen=True, rename="pascal"):
-    create_time: str
-    accessor: str = msgspec.field(name="AccessorID")
-
-
-class _Member(msgspec.Struct, frozen=True, rename="pascal"):
-    name: str
-    status: int
 
 
 def finish(
@@ -75,16 +56,21 @@ def finish(
     host = run.await_leader(secrets)
     try:
         if rotate:
-            run.retry(partial(run.rotate_management, host), monotonic() + timeout)
-        run.retry(partial(run.delete_retired, host), monotonic() + timeout)
-        run.retry(partial(run.sync_tokens, host, recreate=recreate), monotonic() + timeout)
+            retry(partial(run.rotate_management, host), monotonic() + timeout)
+        retry(partial(run.delete_retired, host), monotonic() + timeout)
+        errors = run.remove_hosts(host, servers=False)
+        errors |= run.sync_until_admitted(host, recreate=recreate)
     except AgentError as error:
         details = explain(inventory, {host: error})
         raise Failure("Error: the tokens could not be created", *details, AGAIN) from error
-    pending = run.pending()
-    errors = run.activate_hosts(pending)
+    pending = [each for each in run.pending() if each not in errors]
+    errors |= run.activate_hosts(pending)
+    if host in inventory.leaving:  # it cannot confirm its own removal
+        successors = (it for it in inventory.servers(host.datacenter) if it not in errors)
+        host = next(successors, host)
+    errors |= run.remove_hosts(host, servers=True)
     others = []
-    for datacenter in dict.fromkeys(each.datacenter for each in inventory.hosts):
+    for datacenter in dict.fromkeys(each.datacenter for each in (host, *run.hosts())):
         active = [it for it in pending if it.datacenter == datacenter and it not in errors]
         failed, remarks = run.await_reports(host, datacenter, active)
         errors |= failed
@@ -92,6 +78,8 @@ def finish(
     if errors:
         names = ", ".join(each.name for each in errors)
         raise Failure(f"Error: not finished: {names}", *explain(inventory, errors), AGAIN)
+    with error_prefix("Error adopting the cluster; run this command again"):
+        retry(partial(run.adopt_if_new, host), monotonic() + timeout)
     return others
 
 
@@ -102,59 +90,29 @@ class _Run:
         self._timeout = timeout
         self._management = inventory.management
         """The token of this run's requests."""
-
-    @staticmethod
-    def retry(attempt: Callable[[float], T], deadline: float, stop: Event | None = None) -> T:
-        """Call ``attempt`` with a request timeout until it works. Raises its last AgentError."""
-        stop = stop or Event()
-        while True:
-            try:
-                return attempt(min(REQUEST_TIMEOUT, max(deadline - monotonic(), MIN_TIMEOUT)))
-            except AgentError:
-                if monotonic() >= deadline or stop.wait(RETRY_INTERVAL):
-                    raise
+        self._admission: Admission | None = None
+        """Set if the cluster manages its hosts."""
 
     def await_leader(self, secrets: Sequence[str]) -> Host:
-        """The first server that has a leader and accepts one of ``secrets``. Raises Failure."""
-        primary = self._inventory.primary
-        servers, deadline = self._inventory.servers(primary), monotonic() + self._timeout
-        outcomes: SimpleQueue[tuple[Host, Token | Exception]] = SimpleQueue()
-        stop = Event()
-
-        def ask(server: Host) -> None:
-            try:
-                token = self.retry(partial(self._accepted_token, server, secrets), deadline, stop)
-            except Exception as error:  # noqa: BLE001 - the waiting thread reports it
-                outcomes.put((server, error))
-            else:
-                outcomes.put((server, token))
-
-        for server in servers:  # daemons, so that a silent server does not delay the exit
-            Thread(target=ask, args=(server,), daemon=True).start()
-        errors: dict[Host, AgentError] = {}
-        try:
-            for _ in servers:
-                server, outcome = outcomes.get()
-                if isinstance(outcome, Token):
-                    self._management = outcome
-                    return server
-                if not isinstance(outcome, AgentError):
-                    raise outcome
-                errors[server] = outcome
-        finally:
-            stop.set()
-        raise Failure(
-            f"Error: no server of {primary} could create the tokens in {self._timeout:g} s",
-            *explain(self._inventory, {server: errors[server] for server in servers}),
-            AGAIN,
-        )
+        """A server of the primary that accepts one of ``secrets``. Raises Failure."""
+        server, self._management = self._access.await_leader(secrets, self._timeout)
+        if server.datacenter != self._inventory.primary:
+            self._inventory = replace(self._inventory, primary=server.datacenter)
+            self._record()
+            echo(
+                f"{server.datacenter} is now the primary datacenter. To point {OPERATOR} at it, "
+                "run `lictor init` without -finish, and -remove the hosts that are lost."
+            )
+        return server
 
     def rotate_management(self, host: Host, timeout: float) -> None:
         """Change to a new management token; see :mod:`.management`. Raises AgentError."""
         self._inventory, token = management.with_next_token(self._inventory)
         self._record()
-        if self._accessor(host, token, timeout) is None:
-            self._client(host, self._management).put("/v1/acl/token", body=grants.management(token))
+        if self._access.accessor(host, token, timeout) is None:
+            self._access.client(host, self._management).put(
+                "/v1/acl/token", body=grants.management(token)
+            )
         self._management = token
         self._inventory = management.switch_files(self._directory, self._inventory, token)
         self._record()
@@ -164,8 +122,8 @@ class _Run:
         for token in self._inventory.retired:
             if token.secret == self._management.secret:
                 raise Failure(f"Error: a replaced management token is valid again. {ROTATE}")
-            if accessor := self._accessor(host, token, timeout):
-                self._client(host, self._management).delete(f"/v1/acl/token/{accessor}")
+            if accessor := self._access.accessor(host, token, timeout):
+                self._access.client(host, self._management).delete(f"/v1/acl/token/{accessor}")
                 echo(f"Deleted the former management token {accessor}")
         if self._inventory.next_management is not None:
             echo(
@@ -173,7 +131,7 @@ class _Run:
                 "To complete it, add -rotate-management-token.",
                 err=True,
             )
-        elif self._accessor(host, self._inventory.management, timeout) is None:
+        elif self._access.accessor(host, self._inventory.management, timeout) is None:
             echo(f"Warning: the management token of {INVENTORY} was deleted. {ROTATE}", err=True)
 
     def sync_tokens(self, host: Host, timeout: float, *, recreate: bool) -> None:
@@ -183,31 +141,32 @@ class _Run:
             AgentError: a request failed.
             Failure: a token that was created is gone, and ``recreate`` is not set.
         """
-        server = self._client(host, self._management)
-        listed = server.get("/v1/acl/tokens", timeout=timeout).decode(list[_TokenInfo])
+        server = self._access.client(host, self._management)
+        records = self._records(server)
+        listed = server.get("/v1/acl/tokens", timeout=timeout).decode(list[TokenInfo])
         present = {token.accessor for token in listed}
         cluster = next((it.create_time for it in listed if it.accessor == ANONYMOUS_ID), "")
-        if cluster != self._progress.cluster and present.isdisjoint(self._progress.tokens):
-            self._record(tokens=self._progress.missing, hosts=())  # a new or a rebuilt cluster
+        self._follow(cluster, present, records)
+        managed = None
+        if records is not None:
+            managed = Admission(self._directory, self._inventory, records, self._root)
+        self._admission = managed
+        void = {it for it in self._accessors() if managed and not managed.allows(it)}
         gone = tuple(each for each in self._progress.tokens if each not in present)
-        self._record(cluster=cluster, missing=() if recreate else gone)
+        self._record(
+            cluster=cluster, missing=tuple(it for it in gone if not recreate or it in void)
+        )
         self._adopt_replacements(host, timeout, gone)
-        in_use = {body["AccessorID"] for body in grants.tokens(self._inventory)}
+        in_use = self._accessors()  # hosts may share a replacement
         for accessor, name in self._inventory.removed.items():
-            if accessor in present and accessor not in in_use:  # hosts may share a replacement
+            if accessor in present and accessor not in in_use:
                 server.delete(f"/v1/acl/token/{accessor}")
                 echo(f"Deleted the token {accessor} of {name}")
         if recreate:
-            self._forget(set(gone))
-        missing = []
-        for body in grants.tokens(self._inventory):
-            accessor = body["AccessorID"]
-            if accessor not in self._progress.tokens:
-                if accessor not in present:
-                    _create(server, body)
-                self._record(tokens=(*self._progress.tokens, accessor))
-            elif accessor not in present:
-                missing.append(f"  {accessor}  {body['Description']}")
+            self._forget(set(gone) - void)
+        missing = self._create_tokens(server, present, void)
+        if managed is not None:
+            managed.submit(server, self._inventory, present)
         if missing:
             raise Failure(
                 "Error: these tokens were deleted, or lost when a snapshot was restored:",
@@ -218,16 +177,95 @@ class _Run:
                 "secrets, so first -remove a host whose token was revoked on purpose.",
             )
 
+    def remove_hosts(self, host: Host, *, servers: bool) -> dict[Host, AgentError]:
+        """Tell the cluster of removed hosts; return the errors.
+
+        Servers go last, once their successors run, unless a successor needs the name.
+        """
+        server, errors = self._access.client(host, self._management), {}
+
+        def remove(leaving: Host, _timeout: float) -> AgentError | None:
+            try:
+                records = self._records(server)
+                if records and admission.remove(server, records, leaving, self._inventory.leaving):
+                    echo(f"Removed {leaving.name} from the cluster")
+            except Problem as problem:  # no retry helps
+                return problem
+            return None
+
+        deadline = monotonic() + self._timeout
+        for each in self._inventory.leaving:
+            if servers != (each.is_server and not self._inventory.has_name(each.name)):
+                continue
+            try:
+                error = retry(partial(remove, each), deadline)
+            except AgentError as last:
+                error = Problem(Cause.NOT_REMOVED, str(last))
+            if error is None:
+                rest = tuple(it for it in self._inventory.leaving if it != each)
+                self._inventory = replace(self._inventory, leaving=rest)
+                self._record()
+            else:
+                errors[each] = error
+        return errors
+
+    def sync_until_admitted(self, host: Host, *, recreate: bool) -> dict[Host, AgentError]:
+        """:meth:`sync_tokens`, repeated while only its agent can tell a new host's key.
+
+        Returns why new hosts were not admitted.
+        """
+        deadline = monotonic() + self._timeout
+
+        def attempt(timeout: float) -> None:
+            self.sync_tokens(host, timeout, recreate=recreate)
+            for error in self._admission.errors.values() if self._admission else ():
+                if cause_of(error) is Cause.DOWN:
+                    raise error
+
+        with suppress(Problem):  # it is among the errors
+            retry(attempt, deadline)
+        if self._admission is None:
+            return {}
+        for warning in self._admission.warnings:
+            echo(f"Warning: {warning}", err=True)
+        return self._admission.errors
+
+    def adopt_if_new(self, host: Host, _timeout: float) -> None:
+        """Let a cluster that this command has started manage its hosts. Raises AgentError."""
+        if not self._progress.is_new:
+            return
+        proposal = adoption.proposal_of(self._directory, self._inventory)
+        reasons: Sequence[str] = () if proposal.root_key else [f"  {CA_KEY} is missing"]
+        if not reasons:
+            try:
+                outcome = adoption.adopt(self._access.client(host, self._management), proposal)
+            except adoption.CannotAdopt as refusal:
+                reasons = refusal.details
+            else:
+                for name, reason in outcome.skipped.items():
+                    echo(f"Warning: {name} was not adopted: {reason}", err=True)
+        self._record(is_new=False, is_managed=not reasons)
+        if reasons:
+            head = "Warning: no certificate renews itself until you run `lictor host adopt`:"
+            echo(head, *reasons, err=True)
+        else:
+            echo("The cluster manages its hosts, and renews their certificates.")
+
+    def hosts(self) -> list[Host]:
+        """The hosts of the inventory, except those that the cluster knows better."""
+        managed = self._admission
+        return [it for it in self._inventory.hosts if not managed or it.name in managed.members]
+
     def pending(self) -> list[Host]:
         """The hosts that no run has finished."""
-        return [host for host in self._inventory.hosts if host.name not in self._progress.hosts]
+        return [host for host in self.hosts() if host.name not in self._progress.hosts]
 
     def activate_hosts(self, hosts: Sequence[Host]) -> dict[Host, AgentError]:
         """Activate ``hosts``; returns the latest error of each that failed."""
         errors, deadline, stop = {}, monotonic() + self._timeout, Event()
         with ThreadPoolExecutor(MAX_PARALLEL) as pool:
             results = [
-                pool.submit(self.retry, partial(self._activate, it), deadline, stop) for it in hosts
+                pool.submit(retry, partial(self._activate, it), deadline, stop) for it in hosts
             ]
             try:
                 for host, result in zip(hosts, results, strict=True):
@@ -248,7 +286,7 @@ class _Run:
 
         Returns the errors of the rest, and the faults of other agents.
         """
-        client = self._client(server, self._management)
+        client = self._access.client(server, self._management)
         names = {host.name for host in hosts}
         found: list[tuple[set[str], str]] = []
 
@@ -262,7 +300,7 @@ class _Run:
                 raise AgentError("not yet")
 
         with suppress(AgentError):  # `found` has the reasons
-            self.retry(ask, monotonic() + self._timeout)
+            retry(ask, monotonic() + self._timeout)
         errors: dict[Host, AgentError] = {}
         for host in hosts:
             if texts := [text for concerned, text in found if host.name in concerned]:
@@ -271,6 +309,35 @@ class _Run:
                 self._record(hosts=(*self._progress.hosts, host.name))
                 echo(f"{host.name} is ready")
         return errors, [text for concerned, text in found if not concerned]
+
+    def _follow(self, cluster: str, present: set[str], records: Records | None) -> None:
+        """Correct the progress by what the cluster has."""
+        if records is not None:
+            # These were created once, even if this copy of the directory is older than that.
+            made = (records.accessors & self._accessors()) | {self._inventory.metrics.accessor}
+            tokens = tuple(dict.fromkeys([*self._progress.tokens, *sorted(made)]))
+            self._record(tokens=tokens, is_new=False, is_managed=True)
+        elif cluster != self._progress.cluster and present.isdisjoint(self._progress.tokens):
+            is_new = present.isdisjoint(self._accessors())  # or rebuilt; else this copy is old
+            self._record(tokens=self._progress.missing, hosts=(), is_new=is_new, is_managed=False)
+
+    def _accessors(self) -> set[str]:
+        return {body["AccessorID"] for body in grants.tokens(self._inventory)}
+
+    def _create_tokens(self, server: HTTPClient, present: set[str], void: set[str]) -> list[str]:
+        """Create those that no run has created, and add them to ``present``; list the lost ones."""
+        missing = []
+        for body in grants.tokens(self._inventory):
+            if (accessor := body["AccessorID"]) in void:
+                continue
+            if accessor not in self._progress.tokens:
+                if accessor not in present:
+                    _create(server, body)
+                    present.add(accessor)
+                self._record(tokens=(*self._progress.tokens, accessor))
+            elif accessor not in present:
+                missing.append(f"  {accessor}  {body['Description']}")
+        return missing
 
     def _adopt_replacements(self, server: Host, timeout: float, gone: Sequence[str]) -> None:
         """Record the valid tokens that the files have instead of those that are ``gone``."""
@@ -281,7 +348,7 @@ class _Run:
         for found in replacements(self._inventory, self._directory.read):
             if found.old.accessor not in gone or found.new.secret in own:
                 continue
-            accessor = self._accessor(server, found.new, timeout)
+            accessor = self._access.accessor(server, found.new, timeout)
             if accessor and accessor != ANONYMOUS_ID and accessor not in self._inventory.removed:
                 self._inventory = with_replacement(self._inventory, found, accessor)
                 self._record()
@@ -308,55 +375,36 @@ class _Run:
             hosts=tuple(name for name in self._progress.hosts if name not in affected),
         )
 
-    def _accepted_token(self, server: Host, secrets: Sequence[str], timeout: float) -> Token:
-        client = self._client(server, server.recovery)
-        if not client.get("/v1/status/leader", timeout=timeout).decode(str):
-            self._require_joined(server, timeout)
-            raise Problem(Cause.NO_LEADER, "it runs, and has no leader")
-        for secret in secrets:
-            if accessor := self._accessor(server, Token("", secret), timeout):
-                return Token(accessor, secret)
-        raise Problem(Cause.DENIED, "it does not know the management token")
-
-    def _accessor(self, server: Host, token: Token, timeout: float) -> str | None:
-        """The cluster's accessor for the secret of ``token``; ``None`` if it has none."""
-        try:
-            response = self._client(server, token).get("/v1/acl/token/self", timeout=timeout)
-        except PermissionDenied:
-            return None
-        return response.decode(_TokenInfo).accessor
-
-    def _require_joined(self, host: Host, timeout: float) -> None:
-        """The recovery token works without servers, so the agent answers at once."""
-        response = self._client(host, host.recovery).get("/v1/agent/members", timeout=timeout)
-        alive = {each.name for each in response.decode(list[_Member]) if each.status == ALIVE}
-        others = {server.name for server in self._inventory.servers(host.datacenter)} - {host.name}
-        if others and alive <= {host.name}:
-            raise Problem(Cause.NOT_JOINED, "it runs, and has joined no other agent")
-
     def _activate(self, host: Host, timeout: float) -> None:
         """Set the tokens that the agent already has, which ends its wait for the next retry."""
-        recovery = self._client(host, host.recovery)
+        recovery = self._access.client(host, host.recovery)
 
         def set_token(kind: str, token: Token) -> None:
             body = {"Token": token.secret}
             recovery.request("PUT", f"/v1/agent/token/{kind}", body=body, timeout=timeout)
 
-        self._require_joined(host, timeout)
+        self._access.require_joined(host, timeout)
         if host.is_server and not recovery.get("/v1/status/leader", timeout=timeout).decode(str):
             raise Problem(Cause.NO_LEADER, "it runs, and has no leader")
         if token := self._replication_token(host):
             set_token("replication", token)
         for token in (host.agent, host.dns):  # it reaches servers, and they accept these
-            self._client(host, token).get("/v1/acl/token/self", timeout=timeout)
+            self._access.client(host, token).get("/v1/acl/token/self", timeout=timeout)
         set_token("agent", host.agent)
 
     def _replication_token(self, host: Host) -> Token | None:
         return self._inventory.replication.get(host.datacenter) if host.is_server else None
 
-    def _client(self, host: Host, token: Token) -> HTTPClient:
-        ca_file = str(self._directory.path / CA)
-        return HTTPClient(ConnectionSettings(address=host.url, ca_file=ca_file, token=token.secret))
+    def _records(self, server: HTTPClient) -> Records | None:
+        return adoption.read_records(server, self._root)
+
+    @property
+    def _root(self) -> str:
+        return (self._directory.read(CA) or b"").decode(errors="replace")
+
+    @property
+    def _access(self) -> Access:
+        return Access(self._directory, self._inventory)
 
     @property
     def _progress(self) -> Progress:

@@ -96,6 +96,9 @@ class Progress(msgspec.Struct, frozen=True):
     hosts: tuple[str, ...] = ()
     missing: tuple[str, ...] = ()
     """Those of ``tokens`` that the last run did not find. A rebuilt cluster does not get them."""
+    is_new: bool = False
+    """Set from the first run on a cluster until its adoption. Others need ``host adopt``."""
+    is_managed: bool = False
 
 
 class Inventory(msgspec.Struct, frozen=True, kw_only=True):
@@ -117,10 +120,35 @@ class Inventory(msgspec.Struct, frozen=True, kw_only=True):
     """Set while the management token is being replaced."""
     retired: tuple[Token, ...] = ()
     """Former management tokens, to delete by secret: a leader chooses the accessor of the first."""
+    leaving: tuple[Host, ...] = ()
+    """The removed hosts, until ``-finish`` has told the cluster."""
 
     def servers(self, datacenter: str) -> list[Host]:
         """The servers of ``datacenter``."""
         return [host for host in self.hosts if host.is_server and host.datacenter == datacenter]
+
+    def contacts(self) -> list[Host]:
+        """The servers that may get the management token.
+
+        A removed one may be stolen, so it is among them only if no other can admit its successor.
+        """
+        servers = [host for host in self.hosts if host.is_server]
+        has_member = any(it.name in self.finished.hosts for it in self.servers(self.primary))
+        if has_member:
+            return servers
+        former = (it for it in self.leaving if it.is_server and it.datacenter == self.primary)
+        return [*servers, *(it for it in former if not self.has_name(it.name))]
+
+    def has_name(self, name: str) -> bool:
+        """Whether a host has ``name``, in any letter case."""
+        return any(host.name.lower() == name.lower() for host in self.hosts)
+
+    def accessors(self, host: Host) -> dict[str, str]:
+        """Those of the tokens of ``host`` that the cluster stores, by kind."""
+        found = {"agent": host.agent.accessor, "dns": host.dns.accessor}
+        if host.is_server and (token := self.replication.get(host.datacenter)):
+            found["replication"] = token.accessor
+        return found
 
     @override
     def __repr__(self) -> str:
@@ -192,6 +220,7 @@ def with_hosts(inventory: Inventory, specs: Sequence[HostSpec], rng: Random) -> 
         inventory, hosts=tuple(hosts.values()), finished=replace(inventory.finished, hosts=done)
     )
     _check_addresses(grown.hosts)
+    grown = _with_remaining_primary(grown)
     replication = dict(inventory.replication)
     for datacenter in dict.fromkeys([grown.primary, *(host.datacenter for host in grown.hosts)]):
         if not grown.servers(datacenter):
@@ -213,7 +242,21 @@ def without_hosts(inventory: Inventory, names: Sequence[str]) -> Inventory:
         if (host := hosts.pop(name, None)) is None:
             raise Failure(f'Error: the cluster has no host "{name}"')
         removed |= {host.agent.accessor: host.name, host.dns.accessor: host.name}
-    return replace(inventory, hosts=tuple(hosts.values()), removed=removed)
+    leaving = (*inventory.leaving, *(it for it in inventory.hosts if it.name.lower() not in hosts))
+    return replace(inventory, hosts=tuple(hosts.values()), removed=removed, leaving=leaving)
+
+
+def _with_remaining_primary(inventory: Inventory) -> Inventory:
+    """If the whole primary is removed, a secondary was promoted. ``-finish`` checks that."""
+    remaining = {host.datacenter for host in inventory.hosts}
+    if inventory.primary in remaining or remaining.isdisjoint(inventory.replication):
+        return inventory
+    if len(remaining) > 1:
+        raise Failure(
+            f"Error: {inventory.primary} is the primary datacenter. Promote another, and run "
+            "-finish, before you remove it."
+        )
+    return replace(inventory, primary=remaining.pop())
 
 
 def _free_sidecar_port(hosts: Iterable[Host]) -> int:

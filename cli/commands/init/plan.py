@@ -55,6 +55,11 @@ RENEW_WITHIN: Final = timedelta(days=90)
 CLOCK_SKEW: Final = timedelta(hours=1)
 """Certificates begin this much earlier, for hosts whose clocks are behind."""
 
+WITHOUT_CA: Final = (
+    "A cluster that manages its hosts needs no CA here: see `lictor host invite` and "
+    "`lictor host adopt`."
+)
+
 
 @dataclass(frozen=True)
 class File:
@@ -216,7 +221,8 @@ class _Planner:
                 key_pem=self._content(key_path),
             )
         except tls_certs.CannotIssue as error:
-            raise Failure(f"Error issuing the certificate of {host.name}: {error}") from error
+            message = f"Error issuing the certificate of {host.name}: {error}"
+            raise Failure(message, WITHOUT_CA) from error
         self.create(key_path, pair.key, SECRET)
         self.write(f"{host.name}/tls/cert.pem", pair.certificate, PUBLIC)
 
@@ -225,5 +231,7 @@ class _Planner:
 
     def _required(self, path: str) -> bytes:
         if (content := self._content(path)) is None:
-            raise Failure(f"Error: certificates need {path}; put it back beside {INVENTORY}")
+            raise Failure(
+                f"Error: certificates need {path}; put it back beside {INVENTORY}", WITHOUT_CA
+            )
         return content

@@ -38,12 +38,23 @@ class Cause(Enum):
     )
     NOT_JOINED = (
         "Compare `encrypt` in its secrets.hcl with the cluster's gossip key, and open port 8301 "
-        "for TCP and UDP between the hosts. A key in data/serf/ overrides the setting."
+        "for TCP and UDP between the hosts. A key in data/serf/ overrides the setting. If the key "
+        "was rotated, add the host with `lictor host invite` instead."
     )
     NO_LEADER = (
         "An election needs port 8300 open between the servers, and the first one needs as many "
         "servers as bootstrap_expect in the cluster.hcl that they started with."
     )
+    NOT_PRIMARY = "If the primary datacenter is lost, run `lictor operator promote` first."
+    CA_ROTATED = (
+        "The agent CA was rotated, so this directory can no longer change the hosts. Use "
+        "`lictor host invite` and `lictor host remove`, and drop a new host here with -remove."
+    )
+    TAKEN = (
+        "Compare with `lictor host list`. Drop the host here with -remove, delete its folder, and "
+        "add it under a free name."
+    )
+    NOT_REMOVED = "It is still a member. See `lictor host remove -h`."
     DOCTOR = "Run `lictor doctor` for the fix."
     OTHER = "Read the agent's log."
 
