@@ -112,7 +112,7 @@ def remove(server: HTTPClient, records: Records, host: Host, leaving: Collection
     if standing is Standing.CA_ROTATED and record is not None and not record.invitation_id:
         raise Problem(Cause.CA_ROTATED, "it was not removed, since its key and tokens have changed")
     if standing is Standing.RECORDED:
-        query = {"datacenter": host.datacenter}
+        query = {"host-dc": host.datacenter}
         names = {each.name for each in leaving if each.datacenter == host.datacenter}
         if records.names_in(host.datacenter) <= names:  # it may not answer, and needs no quorum
             query["force"] = ""

@@ -200,6 +200,7 @@ SERVING = [
     "sync kubernetes -kubeconfig=BAD -node-port-sync-type=\x1b",
     "operator rotate management-token -env-file=BAD",
     "init BAD -server=\x1b",
+    "host adopt BAD",
     "peering \x1b",
     "resource \x1b",
     "services export \x1b",
