@@ -29,6 +29,9 @@ MAX_NAME: Final = 63
 DEFAULT_MAX_HOSTS: Final = 1_000
 INVITATION_ID: Final = re.compile(r"[0-9a-f]{16}")
 
+DORMANT: Final = "dormant"
+"""The primary key of a :class:`HostTrust` that is not in force."""
+
 UNMANAGED: Final = (
     "this cluster does not manage its hosts; if `lictor init` made it, run `lictor host adopt`"
 )
@@ -211,6 +214,12 @@ class HostTrust(Record, frozen=True, kw_only=True):
     gossip_key_generation: int = 0
     """The generation that last retired a gossip key."""
     rotation: Rotation | None = None
+    adopted_key_ids: tuple[str, ...] = ()
+    """The roots that came from outside the cluster, also after they are retired."""
+    is_dormant: bool = False
+    """It came with a snapshot, and waits for the adoption of the servers that restored that."""
+    restored_key_id: str = ""
+    """The root of that snapshot, until the leader has cross-signed the signing root with it."""
     create_index: int = 0
     modify_index: int = 0
 

@@ -66,7 +66,7 @@ def load(file: IO[bytes]) -> tuple[Meta, State, list[Loss]]:
 
 
 def json_lines(header: dict[str, Any], state: State) -> Iterator[bytes]:
-    """One JSON line for ``header`` and for each record. The CA's own keys are left out."""
+    """One JSON line for ``header`` and for each record. The CAs' own keys are left out."""
     yield _line("SnapshotHeader", header)
     for table in state.tables:
         kind = TYPES.get(table.name) or table.name.title().replace("-", "")
@@ -75,6 +75,10 @@ def json_lines(header: dict[str, Any], state: State) -> Iterator[bytes]:
                 yield _line(kind, {"Node": row.node, "Check": row})
             elif table.name == "ca-signers":
                 yield _line(kind, msgspec.structs.replace(row, private_key=""))
+            elif table.name == "host-secrets":
+                yield _line(kind, {"RootKeyIDs": list(row.root_keys)})
+            elif table.name == "invitations":
+                yield _line(kind, msgspec.structs.replace(row, secret_hash=""))
             else:
                 yield _line(kind, row)
 

@@ -115,6 +115,9 @@ class Rotator:
             if steps.is_root_due(current.trust, now=self._clock.wall()):
                 await self._store(self._begun(current, "agent-ca", forced=False))
             return IDLE_INTERVAL
+        if current.trust.restored_key_id:
+            await self._store(_linked_to_restored_root(current))
+            return MIN_INTERVAL
         waiting = await self._survey(rotation.generation)
         silence = self._silence(rotation.generation, waiting)
         if not steps.may_advance(current.trust, waiting, now=self._clock.wall(), silence=silence):
@@ -175,6 +178,20 @@ class Rotator:
             raise Overloaded("the hosts' records changed meanwhile; try again")
         if (step := trust.rotation) is not None:
             log.info("rotation step stored", of=step.secret, step=step.step, forced=step.forced)
+
+
+def _linked_to_restored_root(current: Change) -> Change:
+    """Cross-sign the root of rebuilt servers, so that the hosts of their snapshot accept them."""
+    from lictor.registry.hosts import agent_ca  # loads cryptography
+
+    trust, secrets = current
+    roots = {root.key_id: root for root in trust.roots}
+    chain: tuple[str, ...] = ()
+    if old_key := secrets.root_keys.get(trust.restored_key_id):
+        new, old = roots[trust.signing_key_id], roots[trust.restored_key_id]
+        chain = (agent_ca.cross_sign(new, old, old_key), *trust.cross_signed)
+    linked = replace(trust, cross_signed=chain[: steps.MAX_CROSS_SIGNED], restored_key_id="")
+    return Change(replace(linked, generation=trust.generation + 1), secrets)
 
 
 def _cross_sign(current: Change) -> tuple[str, ...]:

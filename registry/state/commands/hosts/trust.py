@@ -8,12 +8,13 @@ from lictor.error_codes import ErrorCode
 from lictor.registry.compat.durations import NANOSECONDS
 from lictor.registry.errors import Refused
 from lictor.registry.model.commands import AdoptHosts, SetHostTrust
-from lictor.registry.model.hosts import Host, HostSecrets, HostTrust
+from lictor.registry.model.hosts import DORMANT, Host, HostSecrets, HostTrust
 from lictor.registry.state.declarations import command
 from lictor.registry.state.permissions.check import management
 from lictor.registry.state.store import ONLY, State, Transaction
 
 from .lookup import host_with_key, require_managed, trust_of
+from .restore import revive
 
 
 @command(acl=management)
@@ -25,7 +26,7 @@ def adopt(tx: Transaction, write: AdoptHosts) -> list[str]:
     """
     state = tx.state
     if (trust := trust_of(state)) is None:
-        _store(tx, write.trust, write.secrets)
+        _begin(tx, write)
     elif trust.signing_key_id != write.trust.signing_key_id:
         raise Refused(
             "the cluster has another agent CA than this one; add hosts with `lictor host invite`",
@@ -37,6 +38,13 @@ def adopt(tx: Transaction, write: AdoptHosts) -> list[str]:
     if removed and trust is not None:
         tx.put(state.host_trust, replace(trust, generation=trust.generation + 1))
     return [host.name for host in write.hosts if not _admit(tx, host)]
+
+
+def _begin(tx: Transaction, write: AdoptHosts) -> None:
+    is_restored = DORMANT in tx.state.host_trust.rows
+    trust, secrets = revive(tx, write) if is_restored else (write.trust, write.secrets)
+    adopted = sorted({*trust.adopted_key_ids, write.trust.signing_key_id})
+    _store(tx, replace(trust, adopted_key_ids=tuple(adopted)), secrets)
 
 
 def _admit(tx: Transaction, host: Host) -> bool:
