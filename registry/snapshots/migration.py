@@ -85,6 +85,11 @@ class Restore:
             await self._upload.close()
         return left_out or counted(self.report.losses)
 
+    @property
+    def host_accessors(self) -> frozenset[object]:
+        """After a dry run, the accessor IDs of the tokens of the snapshot's hosts."""
+        return self._upload.host_accessors
+
     def revived_tokens(self, present: Sequence[ACLToken]) -> tuple[RevivedToken, ...]:
         """After a dry run, the snapshot's valid tokens whose secrets are not among ``present``."""
         secrets = {token.secret_id for token in metered(present)}

@@ -63,6 +63,7 @@ class Upload:
         self.losses: Sequence[Loss] = ()
         """What the conversion of a Consul snapshot could not keep."""
         self.tokens: Sequence[ACLToken] = ()
+        self.host_accessors: frozenset[object] = frozenset()
         self.format_version = 1
         self.has_history = self.has_intermediate = False
         """Set by :meth:`check`, like ``losses``."""
@@ -123,7 +124,9 @@ class Upload:
                 return
             state = State()
             loader = Loader(
-                state, store_records=False, always=(state.ca_signers.name, state.tokens.name)
+                state,
+                store_records=False,
+                always=(state.ca_signers.name, state.tokens.name, state.hosts.name),
             )
             for chunk in chain([first], chunks):
                 loader.feed(chunk)
@@ -131,6 +134,7 @@ class Upload:
                 yield True
             loader.finish()
             self.tokens = list(state.tokens.rows.values())
+            self.host_accessors = frozenset(state.hosts.entries("token"))
             self.has_intermediate = has_intermediate(state)
             self.format_version = loader.format_version
             self.has_history = bool(

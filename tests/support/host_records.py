@@ -3,6 +3,7 @@
 from hashlib import sha256
 from random import Random
 
+from lictor.registry.hosts import agent_ca
 from lictor.registry.model import commands as c
 from lictor.registry.model.hosts import (
     AgentRoot,
@@ -34,6 +35,13 @@ def adopt(*hosts, root="root"):
     roots = (AgentRoot(key_id=root, certificate="", expires_at=FAR_FUTURE),)
     trust = HostTrust(generation=1, roots=roots, signing_key_id=root)
     return c.AdoptHosts(trust, HostSecrets(root_keys={root: f"key of {root}"}), hosts)
+
+
+def adoption_body(now, *names):
+    """The body of an adoption with a new, real CA, for client agents that do not run."""
+    root, key = agent_ca.make_root(now=now)
+    hosts = [{"Name": name, "Datacenter": "dc1", "KeyID": digest(name)} for name in names]
+    return {"RootCertificate": root.certificate, "RootKey": key, "Hosts": hosts}
 
 
 def invite(secret="secret", **fields):

@@ -9,13 +9,20 @@ import sys
 
 import pytest
 from support.cases.acl_login_cases import method
+from support.host_records import adoption_body
 from support.simulated_acl import ROOT, form_with_acls, with_acls
 from support.simulated_cluster import simulated
 
 from lictor.registry.acl.authorizer import Grant, compile_rights
 from lictor.registry.http.api.table import GROUPS
 from lictor.registry.model import questions as q
-from lictor.registry.model.commands import InitializeIdentity, SetTrustDomains
+from lictor.registry.model.commands import (
+    InitializeIdentity,
+    RemoveHost,
+    SetHostStatuses,
+    SetTrustDomains,
+)
+from lictor.registry.model.hosts import HostStatus
 from lictor.registry.model.records import CADomains
 from lictor.registry.queries.acl_filter import public
 from lictor.registry.queries.declarations import QUERIES
@@ -120,12 +127,18 @@ async def create_objects(cluster):
     )
     await asyncio.sleep(40.0)  # until coordinates and flows are written
 
+    adoption = adoption_body(cluster.world.host("s0").runtime.clock.wall(), NAME, "former")
+    await cluster.manage("PUT", "/v1/lictor/hosts/adopt", adoption)
+    await cluster.apply(SetHostStatuses("dc1", (HostStatus(name=NAME),)))
+    await cluster.apply(RemoveHost("dc1", "former"))
+
     async def id_of(path, body, method="PUT"):
         return (await cluster.call("c", method, path, body, token=ROOT))["ID"]
 
     return {
         "/v1/session/": await id_of("/v1/session/create", {"Name": NAME, "Node": "c"}),
         "/v1/connect/intentions/": await id_of("/v1/connect/intentions", INTENTION, "POST"),
+        "/v1/lictor/invitations/": await id_of("/v1/lictor/invitations", {}, "POST"),
         "/v1/query/": await id_of("/v1/query", QUERY, "POST"),
         "/v1/acl/policy/{": await id_of("/v1/acl/policy", {"Name": NAME}),
         "/v1/acl/role/{": await id_of("/v1/acl/role", {"Name": NAME}),

@@ -14,6 +14,7 @@ from itertools import count
 import pytest
 from support.api_writes import REQUESTS, login_bodies
 from support.cases.single_records import EXEMPT, Subject, entry
+from support.host_records import adoption_body
 from support.simulated_acl import ROOT, form_with_acls
 from support.simulated_cluster import simulate
 from support.work_counts import count_visits, counted_work
@@ -63,6 +64,8 @@ class Sampler:
         await self.send("PUT /v1/acl/auth-method", "", method)
         await self.send("POST /v1/query", "", {"Name": "model", "Service": {"Service": "consul"}})
         await self._write(entry("terminating-gateway", "exit", Services=[{"Name": "*"}]))
+        now = self._cluster.world.host("s0").runtime.clock.wall()
+        await self.send("PUT /v1/lictor/hosts/adopt", "", adoption_body(now))
         [self._method] = self._state.auth_methods.rows.values()
         [self._query] = self._state.queries.rows.values()
 

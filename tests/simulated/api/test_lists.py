@@ -7,6 +7,7 @@ from contextlib import asynccontextmanager
 from urllib.parse import quote
 
 from support.cases.acl_login_cases import method
+from support.host_records import adoption_body
 from support.newer_api import ROOT, as_user
 
 from lictor.registry.filter import selectors_of
@@ -134,7 +135,10 @@ async def fill(user):
     offered = [{"Name": name, "Consumers": [{"Peer": "p"}]} for name in ("web", "a")]
     await user.entry("exported-services", "default", Services=offered)
     await asyncio.sleep(40.0)  # until coordinates and flows are written
+    now = user.cluster.world.host("s0").runtime.clock.wall()
+    await user.put("/lictor/hosts/adopt", adoption_body(now, "a", "b"))
     for name in ("q1", "q2"):
+        await user.ask("POST", "/lictor/invitations", {})
         await user.put("/session/create", {})
         await user.ask("POST", "/query", {"Name": name, "Service": {"Service": "web"}})
 

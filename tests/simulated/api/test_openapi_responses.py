@@ -7,6 +7,7 @@ import re
 import jsonschema_rs
 from formats.population import CONFIG_ENTRIES
 from support.api_writes import KEY, REQUESTS, login_bodies
+from support.host_records import adoption_body
 from support.schema.schema_state import ACCESSOR, LOCAL, OLD_TOKEN, SHARED
 from support.simulated_acl import ROOT
 from support.simulated_cluster import simulated
@@ -83,6 +84,8 @@ READS = [
     ("GET /v1/lictor/kv/search", "?text=a", None),
     ("GET /v1/lictor/rollback/kv/{key}", "app?recurse&to=$index", None),
     *((f"GET /v1/lictor/history/{kind}/{{prefix}}", "", None) for kind in ("folder", "deleted")),
+    ("PUT /v1/lictor/hosts/adopt", "", "$adoption"),
+    ("POST /v1/lictor/invitations", "", {"NamePrefix": "web-"}),
     ("GET /v1/lictor/stream", "?kv=app", None),
     ("GET /v1/acl/token/{accessor}", ACCESSOR, None),
     ("GET /v1/acl/token/{accessor}", f"{ACCESSOR}?expanded", None),
@@ -188,6 +191,7 @@ async def test_every_operation_responds_as_the_document_says(cluster, world):
         tokens = await send("GET /v1/acl/tokens")
         checker.known |= login_bodies(world.host("s0").runtime.clock.wall()) | {
             "index": index,
+            "adoption": adoption_body(world.host("s0").runtime.clock.wall(), "spare"),
             "legacy": next(each["AccessorID"] for each in tokens if each["SecretID"] == OLD_TOKEN),
             "peer": f"{world.host('s2').address}:8300",
             "snapshot": await send("GET /v1/snapshot"),

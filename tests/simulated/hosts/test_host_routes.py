@@ -135,7 +135,7 @@ async def test_no_read_and_no_audit_record_has_a_secret(cluster, tmp_path):
     site = await Managed(cluster, tmp_path).form()
     text = await site.invite()
     await cluster.apply(command := enrollment(text, "web"))
-    assert await cluster.status("s0", "DELETE", f"{INVITATIONS}/{text}") == 400
+    assert await cluster.status("s0", "DELETE", f"{INVITATIONS}/{text}") == 403
     await cluster.world.host("s0").runtime.clock.sleep(5)
     paths = ("/v1/lictor/hosts", CA, INVITATIONS, "/v1/lictor/audit")
     shown = repr([await site.call("GET", path) for path in paths])

@@ -113,9 +113,16 @@ async def invite_host(request: Request) -> Reply[NewInvitation]:
     return Reply.of(await request.server.operate(InviteHost(wanted, request.origin)))
 
 
-@route("DELETE", "/v1/lictor/invitations/{id}", acl="acl:write", audit=AUDIT_DENIED_SECRET_PATH)
+@route(
+    "DELETE",
+    "/v1/lictor/invitations/{id}",
+    acl="acl:write",
+    local_acl=True,
+    audit=AUDIT_DENIED_SECRET_PATH,
+)
 def withdraw_invitation(request: Request) -> Propose[bool]:
     """Withdraw an invitation. The hosts that have enrolled with it stay."""
+    request.require("acl", "", "write")
     if not INVITATION_ID.fullmatch(request.rest):
         raise bad_request("an invitation's ID has 16 hex digits", code=ErrorCode.INVALID_ID)
 

@@ -7,6 +7,7 @@ from typing import Annotated, Final
 
 from msgspec.structs import replace
 
+from lictor.registry.errors import Refused
 from lictor.registry.http.routing.errors import StatusError, bad_request
 from lictor.registry.http.routing.options import check_datacenter
 from lictor.registry.http.routing.outcomes import Empty, Reply, Stream
@@ -14,7 +15,7 @@ from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.response import index_headers
 from lictor.registry.http.routing.route_options import AUDIT_DENIED, NOT_AUDITED
 from lictor.registry.http.routing.routes import RouteTable
-from lictor.registry.model.questions import ListTokens
+from lictor.registry.model.questions import ListTokens, ReadAgentCA
 from lictor.registry.snapshots.losses import (
     ACCEPT_LOSS,
     OTHER_DATACENTER,
@@ -116,5 +117,14 @@ async def _restore(request: Request, *, dry_run: bool) -> tuple[Report, dict[str
     if dry_run and request.context.acl_cache is not None:
         present = (await request.server.read(ListTokens())).value
         revived = await request.offload(operation.revived_tokens, present)
+        if operation.host_accessors and await _manages_hosts(request):  # those stay deleted
+            revived = tuple(it for it in revived if it.accessor_id not in operation.host_accessors)
         report = replace(report, revived_tokens=revived)
     return report, {LEFT_OUT: listed(left_out)} if left_out else {}
+
+
+async def _manages_hosts(request: Request) -> bool:
+    try:
+        return (await request.server.read(ReadAgentCA())).value is not None
+    except Refused:  # an older server, or no operator:read; the report then warns of too much
+        return False
