@@ -33,6 +33,7 @@ from lictor.registry.model.acl import (
 )
 from lictor.registry.model.history import Retention
 from lictor.registry.model.hosts import (
+    DORMANT,
     Host,
     HostSecrets,
     HostStatus,
@@ -355,7 +356,10 @@ class State:
             since=10,
         )
         self.host_trust: Table[HostTrust] = Table(
-            "host-trust", record=HostTrust, key_of=lambda _: ONLY, since=10
+            "host-trust",
+            record=HostTrust,
+            key_of=lambda trust: DORMANT if trust.is_dormant else ONLY,
+            since=10,
         )
         self.host_secrets: Table[HostSecrets] = Table(
             "host-secrets", record=HostSecrets, key_of=lambda _: ONLY, since=10

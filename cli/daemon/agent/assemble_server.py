@@ -29,6 +29,7 @@ from lictor.registry.server.datacenters import RemoteDatacenters
 from lictor.registry.server.federation.join import Joiner
 from lictor.registry.server.federation.primary import Primary
 from lictor.registry.server.forwarding import Forwarder
+from lictor.registry.server.hosts.cleanup import HostCleanup
 from lictor.registry.server.hosts.invitations import InvitationEndpoint
 from lictor.registry.server.hosts.rotation_survey import RotationSurvey
 from lictor.registry.server.hosts.rotator import Rotator
@@ -200,6 +201,9 @@ def assemble_server(
         replicator=replicator,
         to_primary=to_primary,
         rotator=rotator,
+        cleanup=HostCleanup(
+            machine, runtime.clock, submit, datacenter=config.datacenter, membership=membership
+        ),
     )
     server = Server(
         datacenter=config.datacenter,

@@ -22,6 +22,7 @@ from lictor.registry.rpc.protocol import (
     SignLeaf,
     UpdateCoordinate,
 )
+from lictor.registry.server.hosts.cleanup import HostCleanup
 from lictor.registry.server.reconcile import Member, registrations
 from lictor.registry.server.replica import Replica
 from lictor.registry.snapshots.schedule import Schedule, SnapshotScheduler
@@ -85,6 +86,7 @@ class LeaderLoop:
         replicator: Replicator | None,
         to_primary: WriteForwarder | None,
         rotator: Rotator,
+        cleanup: HostCleanup,
     ) -> None:
         """``submit`` is the server's ``write``; ``schedule`` is that of automatic snapshots.
 
@@ -117,6 +119,7 @@ class LeaderLoop:
         """Called on every server when the stored promotion may have changed."""
         self.replicator = replicator
         self._rotator = rotator
+        self._cleanup = cleanup
         self._sessions = SessionExpiry(machine, runtime.clock, submit)
         self._coordinates = CoordinateBatcher(runtime.clock, submit, coordinates)
         self._flows = FlowBatcher(machine, runtime.clock, submit, flows)
@@ -136,6 +139,7 @@ class LeaderLoop:
             tokens,
             replicator,
             rotator,
+            cleanup,
             *batchers,
             self._bootstrap_entries,
         )
@@ -201,11 +205,12 @@ class LeaderLoop:
             await routine.step_down()
 
     def _on_change(self, topics: set[Topic]) -> None:
-        """Wake the rotator. After a restore, write again what a new leader writes."""
+        """Wake the hosts' routines. After a restore, write again what a new leader writes."""
         if not topics or ("promotion",) in topics:
             self.on_promotion()
         if not topics or ("host-trust",) in topics:
             self._rotator.wake()
+            self._cleanup.wake()
         if not topics and self._node.is_leader:
             self._replica.quota.reset()
             self._tasks.start(self._reconcile())

@@ -17,6 +17,8 @@ from lictor.registry.state.declarations import Audit, command
 from lictor.registry.state.permissions.check import management
 from lictor.registry.state.store import Staged, Transaction
 
+from .hosts.restore import keep_membership
+
 
 @command(acl=management, audit=None)
 def begin(tx: Transaction, command: BeginRestore) -> bool:
@@ -56,6 +58,7 @@ def complete(tx: Transaction, command: CompleteRestore) -> bool:
     except ValueError as error:
         raise Refused(f"the snapshot was not restored: {error}") from error
     keep_promotion(tx.state, restored)
+    keep_membership(tx.state, restored)
     tx.state.replace(restored, index=tx.index)
     return True
 

@@ -68,6 +68,7 @@ QUERY = {"Name": NAME, "Service": {"Service": NAME}}
 BINDING_RULE = {"AuthMethod": NAME, "BindType": "service", "BindName": NAME}
 SPIFFE = f"spiffe://{UNKNOWN}.consul/ns/default/dc/dc1/svc/web"
 BODIES = {
+    "/v1/lictor/rotation": {"Secret": "agent-ca"},
     "/v1/catalog/register": {
         "Node": "c", "Address": "10.0.0.9", "SkipNodeUpdate": True,
         "Check": {"Name": "new", "ServiceID": "@"},

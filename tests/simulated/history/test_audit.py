@@ -8,6 +8,7 @@ from collections import Counter
 
 import pytest
 from support.api_writes import KEY, REQUESTS, login_bodies
+from support.host_records import adoption_body
 from support.simulated_acl import (
     READER,
     ROOT,
@@ -55,6 +56,7 @@ async def test_every_mutating_route_leaves_a_record_without_a_value_or_a_secret(
     await asyncio.sleep(5)
     known = login_bodies(world.host("s0").runtime.clock.wall())
     known["index"] = (await records())[-1]["Index"]
+    known["adoption"] = adoption_body(world.host("s0").runtime.clock.wall(), "spare")
     known["peer"] = f"{world.host('s2').address}:8300"
     known["snapshot"] = await cluster.snapshot("s0", token=ROOT)
     for route, rest, body in REQUESTS:

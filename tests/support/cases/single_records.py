@@ -8,8 +8,9 @@ from lictor.registry.model import commands as c
 from lictor.registry.model import questions as q
 from lictor.registry.model.acl import ACLRole, BindingRule, Link
 from lictor.registry.model.audit import AuditEvent
+from lictor.registry.model.hosts import HostStatus
 from lictor.registry.model.replication import TokenVersion
-from support import catalog
+from support import catalog, host_records
 from support.catalog import NEW, SECOND, check, node, service, session, source_intention, uid
 
 JWKS = {"Remote": {"URI": "https://127.0.0.1:1/keys"}}
@@ -81,6 +82,9 @@ class Subject:
             c.SetAuthMethod(self.method),
             c.SetBindingRule(rule),
             c.SetTokenVersion(TokenVersion(accessor=id_, identity="primary", index=1)),
+            host_records.invite(name),
+            host_records.enroll(name, name),
+            c.SetHostStatuses("dc1", (HostStatus(name=name),)),
         ]
 
     def questions(self, index):
@@ -161,6 +165,11 @@ class Subject:
             c.DeregisterEntity(name, check_id=name),
             c.DeregisterEntity(name, service_id=name),
             c.DeregisterEntity(name),
+            c.RecordAbsences("dc1", {name: 60}),
+            c.ReplaceHostKey("dc1", name, name, id_, host_records.tokens_for(id_)),
+            c.ConfirmHostKey("dc1", name, id_),
+            c.RemoveHost("dc1", name),
+            c.DeleteInvitations((host_records.invite(name).invitation.id,)),
         ]
 
     def requests(self, index):
@@ -212,6 +221,7 @@ REASONS = {
     "lists, searches or sums up a whole table": """
         ListCoordinates ListPolicies ListAuthMethods ListNodes ReadUsage ChecksInState DumpNodes
         DumpServices KindInstances ListIntentions ListConfigEntries NameExported ListFlows
+        ListHosts ListInvitations
         ListQueries NameServices ListSessions /v1/health/state/{state} /v1/operator/usage
         /v1/lictor/kv/search /v1/lictor/doctor /v1/lictor/traffic /v1/lictor/quota
     """,
@@ -235,11 +245,12 @@ REASONS = {
     """,
     "sets up the cluster or its CA, of which there is one": """
         InitializeACL BootstrapACL RecordSeeds SetAutopilot SetAuthority TrustRoots
+        AdoptHosts SetHostTrust ReadAgentCA /v1/lictor/hosts/adopt /v1/lictor/hosts/ca
         InstallIntermediate SetTrustDomains PruneRoot /v1/acl/bootstrap
         /v1/lictor/mesh-root /v1/lictor/mesh-root/rotate /v1/lictor/mesh-root/retire
     """,
     "concerns agents, servers or datacenters, and no record": """
-        /v1/lictor/acl/token-users
+        /v1/lictor/acl/token-users /v1/lictor/host/{name} /v1/lictor/rotation
         /debug/pprof/{profile} /v1/agent/self /v1/agent/version /v1/agent/host /v1/agent/metrics
         /v1/agent/metrics/stream /v1/agent/monitor /v1/agent/join/{address} /v1/agent/reload
         /v1/agent/force-leave/{node} /v1/agent/leave /v1/lictor/version /v1/lictor/top

@@ -320,6 +320,9 @@ MANAGEMENT_ONLY = {
     # replication
     c.InitializeIdentity, c.StageChanges, c.ApplyChanges, c.StopReplication, c.SetPrimary,
     c.ImportRecords, c.PrepareACLs, c.SetTokenVersion,
+    # hosts
+    c.AdoptHosts, c.SetHostTrust, c.SetInvitation, c.DeleteInvitations, c.EnrollHost,
+    c.ReplaceHostKey, c.ConfirmHostKey, c.SetHostStatuses, c.RecordAbsences, c.RemoveHost,
     # restores
     c.BeginRestore, c.StageRestore, c.CompleteRestore, c.AbandonRestore,
     # ACLs
