@@ -177,7 +177,7 @@ def assemble_server(
         survey=hosts.everywhere,
         is_primary=lambda: current_primary() is None,
     )
-    leader = LeaderLoop(
+    leader: LeaderLoop = LeaderLoop(
         replica,
         runtime,
         submit,
@@ -205,7 +205,7 @@ def assemble_server(
             machine, runtime.clock, submit, datacenter=config.datacenter, membership=membership
         ),
     )
-    server = Server(
+    server: Server = Server(
         datacenter=config.datacenter,
         replica=replica,
         leader=leader,

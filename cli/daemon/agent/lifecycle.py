@@ -86,6 +86,7 @@ class RunningAgent:
         self._dns = dns
         self._rpc = rpc
         self._membership = membership
+        self.primary = membership.primary
         self._grpc = grpc
         self.tokens = tokens
         self.reloading = asyncio.Lock()

@@ -120,7 +120,7 @@ class LocalHost:
             name=config.node_name,
             datacenter=config.datacenter,
             server=config.server,
-            primary_datacenter=config.primary_datacenter,
+            primary_datacenter=self._agent.primary.name,
             domain=config.domain,
             acl_enabled=config.acl.enabled,
             acl_default_policy=config.acl.default_policy,
