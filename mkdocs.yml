@@ -63,6 +63,7 @@ nav:
           - guides/acl-enforcement.md
           - guides/tls.md
           - guides/hosts.md
+          - guides/init.md
           - guides/credentials.md
           - guides/rotation.md
       - Keep it running:

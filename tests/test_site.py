@@ -24,6 +24,15 @@ async def test_all_agents_are_members_with_a_gossip_key_and_verified_tls(site):
 
 
 @on_site
+async def test_every_host_is_recorded_and_has_fetched_its_credentials(site):
+    async def all_have_confirmed():
+        hosts = await site.api("c0").get("/v1/lictor/hosts")
+        return {each["Name"] for each in hosts if each["Generation"]} == set(site.names)
+
+    await site.until(all_have_confirmed)
+
+
+@on_site
 async def test_a_client_agent_without_a_certificate_reaches_no_server(simulated_site):
     site = simulated_site
     site.overrides["c1"] = {"tls.defaults.cert_file": "", "tls.defaults.key_file": ""}

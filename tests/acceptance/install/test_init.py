@@ -48,10 +48,10 @@ def test_the_tutorial_has_at_most_five_different_commands_until_the_doctor_is_cl
 @pytest.mark.needs_dig
 @pytest.mark.needs_curl
 def test_the_production_tutorial_works_word_for_word():
-    with hosts(ADDRESSES) as shell:
+    with hosts(ADDRESSES | {"db": "10.0.0.5"}) as shell:
         shell.check("ssh app mkdir lictor")  # a checkout
         for command in commands(TUTORIAL):
-            if re.search(r"\b(dig|curl|doctor)\b", command.text):
+            if re.search(r"\b(dig|curl|doctor|host list)\b", command.text):
                 until(shell, command.text, command.output)
             else:
                 output = shell.check(command.text)
@@ -59,6 +59,8 @@ def test_the_production_tutorial_works_word_for_word():
         for name in ADDRESSES:
             assert (shell.root / name / "lictor-agent/data/node-id").stat().st_uid == NOBODY
             assert (shell.root / name / "lictor.log").read_text().count("dns listener started") == 2
+        until(shell, "! ssh db curl -s 127.0.0.1:8500/v1/status/leader", "")  # it has stopped
+        assert "Host db" not in shell.check("lictor acl token list")
         copied = shell.check("ssh app ls -A lictor lictor-agent")
         assert shell.check("copy app; ssh app ls -A lictor lictor-agent") == copied
         assert not any((shell.root / "app/lictor").iterdir())

@@ -25,7 +25,7 @@ FOLLOWED_WITHIN = 3.0
 
 @pytest.fixture(scope="module")
 def table(tmp_path_factory):
-    site = ProcessSite(tmp_path_factory.mktemp("rotation"))
+    site = ProcessSite(tmp_path_factory.mktemp("rotation"), managed=False)
     hosts = Hosts(site, ExitStack())
     hosts.configure()
     with site, hosts.stack:

@@ -54,6 +54,7 @@ class Folder:
             signing_key_id="another" if rotated else root.key_id,
             can_sign=True,
             certificate_ttl=1,
+            rotating="",
             removed_keys=tuple(
                 recast(each, RemovedKey, removed_at=1, accessors=tuple(each.tokens.values()))
                 for each in removed

@@ -82,14 +82,16 @@ def interrupt(*_):
 def main():
     parser = argparse.ArgumentParser(prog="make site", description=__doc__)
     parser.add_argument("--command", type=shlex.split, help="the agents' executable")
-    command = parser.parse_args().command
+    parser.add_argument("--unmanaged", action="store_true", help="do not adopt the hosts")
+    arguments = parser.parse_args()
+    command = arguments.command
     commands = dict.fromkeys((*layout.SERVERS, *layout.CLIENTS), command) if command else None
     for number in STOP_SIGNALS:
         signal.signal(number, interrupt)
     print("Building the site ...", flush=True)
     with (
         tempfile.TemporaryDirectory(prefix="lictor-site-") as directory,
-        ProcessSite(Path(directory), commands=commands) as site,
+        ProcessSite(Path(directory), commands=commands, managed=not arguments.unmanaged) as site,
     ):
         script, path = site.directory / "ctl", str(site.directory / "control.sock")
         script.write_text(CONTROL_SCRIPT.format(python=sys.executable, path=path))

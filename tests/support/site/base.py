@@ -8,6 +8,7 @@ from abc import ABC, abstractmethod
 
 from lictor.cli.commands.init import grants as init_grants
 from lictor.connect.ca import certificates
+from support.managed import ADOPT, adoption
 from support.network_client import fetch, resolve
 from support.polling import eventually
 
@@ -61,8 +62,10 @@ class Site(ABC):
     with :func:`on_site`.
     """
 
-    def __init__(self, network, rng, *, servers=layout.SERVERS, clients=layout.CLIENTS):
+    def __init__(self, network, rng, *, managed, servers=layout.SERVERS, clients=layout.CLIENTS):
         self.network = network
+        self.is_managed = managed
+        """Whether the cluster adopts the hosts of its folders."""
         self.servers = servers
         self.clients = clients
         self.names = (*servers, *clients)
@@ -239,7 +242,7 @@ class Site(ABC):
             await self.set_agent_tokens(name)
 
     async def finish_init(self):
-        """Create the missing tokens of the folders, as ``lictor init -finish`` does."""
+        """Create the folders' missing tokens and admit their hosts, as ``lictor init -finish`` does."""
         api, inventory = self.api(self.servers[0], "management"), self.folders.inventory
         for body in init_grants.tokens(inventory):
             if body["SecretID"] not in self.tokens.values():
@@ -252,6 +255,8 @@ class Site(ABC):
             self.tokens["replication"] = token.secret
         for host in inventory.hosts:
             self.tokens |= {host.name: host.agent.secret, f"{host.name}-dns": host.dns.secret}
+        if self.is_managed:
+            assert await api.put(ADOPT, adoption(self.folders)) == {"Refused": []}
 
     async def set_agent_tokens(self, name):
         """Give an agent its tokens, which it stores in its data directory."""

@@ -44,13 +44,14 @@ class ProcessSite(Site):
     """Agents, sidecars and the gateway on free ports, with their files in ``directory``.
 
     Entering it as a context manager builds it. ``commands`` replaces the executable of the agents
-    that it names; to upgrade one, set ``agents[name].command`` and restart it.
+    that it names; to upgrade one, set ``agents[name].command`` and restart it. Such a site does
+    not manage its hosts, which earlier releases cannot. Nor must one with certificates of its own.
 
     Proxies reach their agents over HTTPS and gRPC with TLS. :meth:`api` uses the plain HTTP port.
     """
 
-    def __init__(self, directory, *, commands=None):
-        super().__init__(SystemNetwork(), SystemRandom())
+    def __init__(self, directory, *, commands=None, managed=True):
+        super().__init__(SystemNetwork(), SystemRandom(), managed=managed and not commands)
         self.directory = directory
         cluster = ProcessCluster(directory, len(self.servers), clients=len(self.clients))
         self.agents = dict(zip(self.names, cluster.agents, strict=True))

@@ -1,6 +1,7 @@
 """The reference site in virtual time."""
 
 from support.simulated_cluster import DNS, HTTP, SimulatedCluster
+from support.virtual_tls import use_virtual_time
 
 from . import layout
 from .base import Site
@@ -14,12 +15,15 @@ class SimulatedSite(Site):
     There are no applications, sidecars or Envoys: services and the gateway are only registered,
     and :meth:`visit` asks the agents what the proxies would ask. Agents have no HTTPS or gRPC
     port. They use TLS with each other only if there is a real ``directory``, from which OpenSSL can
-    read their keys. Sites in one world have the same gossip key.
+    read their keys. Only then are the hosts managed. Sites in one world have the same gossip key.
     """
 
     def __init__(self, world, directory=None, **names):
         self.cluster = SimulatedCluster(world)
-        super().__init__(self.cluster.network, world.child_rng("site"), **names)
+        if directory:
+            use_virtual_time(world)
+        rng = world.child_rng("site")
+        super().__init__(self.cluster.network, rng, managed=directory is not None, **names)
         self.world = world
         self.agents = self.cluster.agents
         self._directory = directory
