@@ -4,6 +4,7 @@ import json
 from functools import partial
 
 import pytest
+from structlog.testing import capture_logs
 from support.managed import Managed, enrollment
 from support.simulated_cli import SimulatedCLI
 from support.simulated_cluster import simulated
@@ -13,7 +14,8 @@ from lictor.cli.commands.host import invitations
 
 @pytest.fixture
 def cli(monkeypatch, capfd):
-    return SimulatedCLI(monkeypatch, capfd)
+    with capture_logs():  # the agents would log to the command's stdout
+        yield SimulatedCLI(monkeypatch, capfd)
 
 
 def table(outcome, key):
@@ -27,7 +29,9 @@ def table(outcome, key):
 async def test_invitations_are_shown_with_their_state(cluster, cli, tmp_path, monkeypatch):
     site = await Managed(cluster, tmp_path).form()
     host = partial(cli, cluster, "host", token=site.token)
-    monkeypatch.setattr(invitations, "time", lambda: cluster.world.host("s0").runtime.clock.wall() + 9)
+    monkeypatch.setattr(
+        invitations, "time", lambda: cluster.world.host("s0").runtime.clock.wall() + 9
+    )
     for name, flags in (("db", []), ("web-1", ["-name-prefix=web-", "-max-hosts=1"])):
         made = json.loads((await host("invite", "-format=json", *flags)).text)
         await cluster.apply(enrollment(made["Secret"], name))
