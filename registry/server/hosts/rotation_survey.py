@@ -13,7 +13,7 @@ from lictor.registry.membership.events import Member, MemberStatus
 from lictor.registry.model.format_version import Since
 from lictor.registry.model.operator import SurveyHosts
 from lictor.registry.model.rotation import WaitingFor
-from lictor.registry.model.server_tags import FORMAT
+from lictor.registry.model.server_tags import FORMAT, HOST_KEY
 from lictor.registry.server.datacenters import RemoteDatacenters
 
 
@@ -32,13 +32,14 @@ class RotationSurvey:
         """Those of this datacenter. Raises Refused before gossip starts."""
         state = self._machine.state
         done = {key for key, it in state.host_statuses.rows.items() if it.generation >= generation}
-        names = self._recorded()[self._datacenter]
+        confirmed = {name: name in done for name in self._recorded()[self._datacenter]}
         running = {
             member.name.lower(): _takes_part(member)
             for member in self._membership.lan_members()
             if member.status is MemberStatus.ALIVE
+            if member.name.lower() in confirmed or HOST_KEY not in member.tags  # else: removed
         }
-        return survey(self._datacenter, {name: name in done for name in names}, running)
+        return survey(self._datacenter, confirmed, running)
 
     async def everywhere(self, generation: int, token: str = "") -> tuple[WaitingFor, ...]:
         """Those of all datacenters. The others give names only to a ``token`` that may see them."""

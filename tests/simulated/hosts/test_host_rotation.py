@@ -9,6 +9,7 @@ from support.managed import Managed
 from support.polling import eventually
 from support.simulated_cluster import DAY, WRITTEN, simulated
 from support.simulated_rotation import RotateCommand
+from support.soak import sample
 
 from lictor.registry.hosts import rotation
 from lictor.registry.state.commands.hosts.lookup import trust_of
@@ -16,7 +17,7 @@ from lictor.registry.state.commands.hosts.lookup import trust_of
 pytestmark = pytest.mark.slow
 
 ROTATION, KEYRING = "/v1/lictor/rotation", "/v1/operator/keyring"
-each_secret = pytest.mark.parametrize("secret", ["gossip-key", "agent-ca"])
+SECRETS = ["gossip-key", "agent-ca"]
 until = partial(eventually, within=300)
 
 
@@ -61,7 +62,7 @@ class Site(Managed):
                 assert (
                     await self.cluster.put(name, f"k?dc={datacenter}", token=self.token) == WRITTEN
                 )
-                await asyncio.sleep(0.1)
+                await asyncio.sleep(0.25)
 
         is_done = False
         async with asyncio.TaskGroup() as group:
@@ -83,7 +84,7 @@ def form(tmp_path, monkeypatch, capfd):
     return formed
 
 
-@each_secret
+@pytest.mark.parametrize("secret", SECRETS)
 @simulated()
 async def test_two_datacenters_fail_no_write_and_old_files_undo_nothing(cluster, form, secret):
     site = await form(cluster, clients=["worker"], secondary=["t0"])
@@ -104,7 +105,7 @@ async def test_two_datacenters_fail_no_write_and_old_files_undo_nothing(cluster,
     await until(lambda: cluster.writes("worker", "k?dc=dc2", token=site.token))
 
 
-@each_secret
+@pytest.mark.parametrize("secret", sample(SECRETS, 2, 1))
 @simulated()
 async def test_a_rotation_outlasts_its_command_and_a_leader_in_each_step(cluster, form, secret):
     site = await form(cluster, 3)
@@ -118,7 +119,7 @@ async def test_a_rotation_outlasts_its_command_and_a_leader_in_each_step(cluster
     site.assert_replaced(secret, old)
 
 
-@each_secret
+@pytest.mark.parametrize("secret", sample(SECRETS, 2))
 @simulated()
 async def test_hosts_that_are_down_are_named_and_return_after_force(cluster, form, secret):
     site = await form(cluster, 3, clients=["worker"])
@@ -198,19 +199,17 @@ async def test_nothing_starts_with_an_unmanaged_member_or_a_lost_datacenter(clus
 
 
 @simulated()
-async def test_the_leader_renews_the_root_although_a_host_is_gone(cluster, form, monkeypatch):
+async def test_the_leader_renews_the_root_although_a_host_is_gone(cluster, form):
     site = await form(cluster, clients=["worker", "gone"])
     old = site.accepted("agent-ca")
     expiry = rotation.root_expiry(trust_of(site.state()))
-    # OpenSSL checks certificates by the real clock, so only the old root is made due.
-    monkeypatch.setattr(rotation, "is_root_due", lambda it, now: it.roots[0].expires_at == expiry)
     cluster.crash("gone")
 
     def let_pass(seconds):
         for name in cluster.agents:
             cluster.world.host(name).runtime.clock.wall_error += seconds
 
-    let_pass(DAY)
+    let_pass(expiry - 300 * DAY - cluster.world.host("s0").runtime.clock.wall())
     await asyncio.sleep(2 * rotation.SILENCE)
     assert site.step() == "trust"
     let_pass(rotation.UNATTENDED_WAIT)
