@@ -29,14 +29,16 @@ def certificate_names(
     """What the record of ``host`` has, and the ``claimed`` addresses that are evidently its own.
 
     A server is believed, since it has the CA's key. A client agent gets the address that it calls
-    from (``source``) or gossips at, unless another member has that. ``members`` has the address of
-    each live member by its name.
+    from (``source``), unless another member has that; on loopback the source can be any address.
+    ``members`` has the address of each live member by its name.
     """
-    own = {_normalized(source), members.get(host.name)}
+    wanted, own = valid_addresses(claimed), set(valid_addresses([source]))
+    if any(ip_address(each).is_loopback for each in own):
+        own = {each for each in wanted if ip_address(each).is_loopback}
     taken = {address for name, address in members.items() if name != host.name}
     recorded = {each: _normalized(each) for each in host.addresses}
     addresses = [address for address in recorded.values() if address]
-    addresses += [each for each in valid_addresses(claimed) if host.server or each in own - taken]
+    addresses += [each for each in wanted if host.server or each in own - taken]
     names = [name for name, address in recorded.items() if not address]
     return CertificateNames([name for name in names if not _is_role(name, domain)], addresses)
 

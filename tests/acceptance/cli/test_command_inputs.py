@@ -183,6 +183,7 @@ COMMANDS = f"""
 """.strip().split("\n    ")
 SERVING = [
     "agent -config-file=BAD",
+    "agent -enroll-file=BAD -data-dir=enrolled",
     "agent -dev -http-port=99999999999999999999",
     "agent -dev -node=\udcff -log-level=\x1b",
     "connect proxy -sidecar-for=\x1b",
