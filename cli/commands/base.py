@@ -68,7 +68,8 @@ class Command(click.Command):
         if self.http is not Http.NONE:
             from lictor.client.http.blocking import HTTPClient
 
-            ctx.params["agent"] = HTTPClient(settings_from(values))
+            connection = {name: value for name, value in values.items() if name not in own}
+            ctx.params["agent"] = HTTPClient(settings_from(connection))
         return []
 
     @override
