@@ -145,7 +145,7 @@ class Cluster:
         self._eviction: HostEviction | None = None
         if server is not None:
             assert identity.gate is not None
-            self._eviction = HostEviction(server, runtime.clock, identity.gate, lan=pool, wan=wan)
+            self._eviction = HostEviction(server, identity.gate, lan=pool, wan=wan)
             admits = self._eviction.records.admits
             self._reconciler = Reconciler(
                 config, runtime.clock, pool, server, identity.excludes, admits=admits

@@ -16,16 +16,12 @@ from lictor.registry.model.hosts import host_key
 from lictor.registry.model.server_tags import HOST_KEY, ServerInfo, server_info
 from lictor.registry.rpc.host_gate import HostGate
 from lictor.registry.server.server import Server
-from lictor.runtime.interfaces import Clock
 from lictor.runtime.lru import LRUMap
 from lictor.runtime.tasks import TaskSet, cancel_and_wait
 
 from .host_records import ServerHostRecords
 
 log = structlog.get_logger("cluster")
-
-PROBE_INTERVAL: Final = 5.0
-"""Seconds without a leader after which a server tries whether the others still admit it."""
 
 MAX_LOGGED: Final = 16
 """Refused servers that are remembered, so that each is logged once."""
@@ -34,13 +30,10 @@ MAX_LOGGED: Final = 16
 class HostEviction:
     """One server's reactions to the hosts' records. It does nothing in an unmanaged cluster."""
 
-    def __init__(
-        self, server: Server, clock: Clock, gate: HostGate, *, lan: Pool, wan: Pool | None
-    ) -> None:
+    def __init__(self, server: Server, gate: HostGate, *, lan: Pool, wan: Pool | None) -> None:
         assert isinstance(gate.records, ServerHostRecords)
         self.records = gate.records
         self._server = server
-        self._clock = clock
         self._gate = gate
         self._lan = lan
         self._wan = wan
@@ -49,7 +42,6 @@ class HostEviction:
         self._servers: dict[str, Member] = {}
         """Including those that the cluster excludes."""
         self._logged: LRUMap[int, bool] = LRUMap(MAX_LOGGED)
-        self._next_probe = 0.0
         self._tasks = TaskSet()
 
     def start(self) -> None:
@@ -76,7 +68,6 @@ class HostEviction:
         self._review()
         if self.records.is_current:
             self._prune_failed()
-        self._probe_if_cut_off()
 
     def _review(self) -> None:
         state, records = self._server.machine.state, self.records
@@ -118,19 +109,6 @@ class HostEviction:
         if tag := member.tags.get(HOST_KEY):
             return tag in self._gate.removed_tags
         return self.records.is_removed_name(member.tags.get("dc", ""), name)
-
-    def _probe_if_cut_off(self) -> None:
-        """A server without a leader makes no calls, and so would not learn of its removal."""
-        server, now = self._server, self._clock.now()
-        if now < self._next_probe or (server.known_leader and server.last_contact < PROBE_INTERVAL):
-            return
-        self._next_probe = now + PROBE_INTERVAL
-        for member in server.raft.configuration.members:
-            if member != server.raft.node_id and (address := server.raft.address_of(member)):
-                self._tasks.start(self._probe(address))
-
-    async def _probe(self, address: str) -> None:
-        await self._server.status_of(address)  # the pool reports a refusal of our key
 
     # -- gossip ------------------------------------------------------------------------------------
 

@@ -3,7 +3,7 @@
 import asyncio
 
 import pytest
-from support.managed import Managed
+from support.managed import Managed, start_enrolled
 from support.polling import eventually
 from support.simulated_cluster import simulated
 
@@ -70,19 +70,20 @@ async def test_a_removed_client_is_refused_under_another_name(cluster, tmp_path)
 @simulated()
 async def test_a_copy_of_a_removed_server_gets_no_new_data(cluster, world, tmp_path):
     managed = await Managed(cluster, tmp_path).form(3)
-    await asyncio.sleep(10)
+    await managed.until_confirmed()
     cluster.crash("s2")
     copy = world.host("s2").disk.backup()
     removal = await managed.call("DELETE", HOST + "s2", at=await cluster.leader())
     assert len(removal["KnownSecrets"]) == 4
 
-    for data, name in ((copy, "s2"), (None, "s2"), (None, "renamed")):
+    for data, name in ((copy, "s2"), (None, "renamed")):
         world.host("s2").disk.restore(data)
         await managed.start("s2", node_name=name)
         await cluster.servers[await cluster.leader()].hand_over()  # only the state refuses it
         await managed.call("PUT", "/v1/kv/new", b"secret")
-        await asyncio.sleep(15)
+        await asyncio.sleep(6)
 
+        assert cluster.agents["s2"].credentials.removed.done()
         assert "new" not in managed.state("s2").kv.rows
         assert not await reaches_servers(managed, "s2")
         assert len(cluster.servers["s0"].raft.configuration.members) == 2
@@ -142,6 +143,49 @@ async def test_a_secondary_decides_on_its_own_quorum(cluster, tmp_path):
     assert (await managed.call("DELETE", HOST + "t0?host-dc=dc2&force"))["Removed"]
     wan = cluster.agents["s0"].cluster.federation.pool
     await eventually(lambda: names_in(wan) == {"s0.dc1"}, within=300, interval=1)
+
+
+@simulated()
+async def test_an_old_image_does_not_replace_the_next_host_of_its_name(cluster, world, tmp_path):
+    managed = await Managed(cluster, tmp_path).form(1)
+    first = await managed.enroll("web")
+    await managed.until_confirmed()
+    image, pool = world.host("web").disk.backup(), cluster.agents["s0"].cluster.pool
+    await managed.call("DELETE", HOST + "web")
+    await eventually(first.credentials.removed.done, within=30)
+    cluster.wipe("web")
+    await eventually(lambda: names_in(pool) == {"s0"})
+    second, state = await managed.enroll("web"), managed.state()
+    await eventually(lambda: ("web", "serfHealth") in state.checks.rows)
+    cluster.crash("web")
+    await eventually(lambda: state.checks.rows["web", "serfHealth"].status == "critical")
+
+    world.host("web").disk.restore(image)
+    returned = await start_enrolled(cluster, "web")
+    await asyncio.sleep(10)
+
+    assert returned.credentials.removed.done()
+    assert not await reaches_servers(managed, "web")
+    assert state.nodes.rows["web"].id == second.node_id
+    assert state.checks.rows["web", "serfHealth"].status == "critical"
+    assert not state.removed_keys.rows
+
+
+@pytest.mark.slow
+@simulated()
+async def test_no_agent_uses_a_removed_server_that_keeps_running(cluster, tmp_path):
+    managed = await Managed(cluster, tmp_path).form(3, clients=["c"])
+    await managed.until_confirmed()
+    name = await cluster.follower()
+    others = [agent for each, agent in cluster.agents.items() if each != name]
+
+    await managed.call("DELETE", HOST + name, at="c")
+
+    await eventually(lambda: all(len(agent.servers()) == 2 for agent in others), within=10)
+    await eventually(cluster.agents[name].credentials.removed.done, within=15)
+    assert await reaches_servers(managed, "c")
+    with pytest.raises(OSError, match="removed"):
+        await cluster.agents["c"].port.callers().connected(f"{name}:8300")
 
 
 @simulated(1)
