@@ -9,7 +9,14 @@ from typing import Final, NamedTuple
 import structlog
 
 from lictor.registry.backend.interface import Registry
-from lictor.registry.config.tls_files import EXPIRY_WARNING, TLSFiles, chain_period, periods
+from lictor.registry.config.tls_files import (
+    EXPIRY_WARNING,
+    RENEWAL_WARNING,
+    TLSFiles,
+    chain_period,
+    is_issued,
+    periods,
+)
 from lictor.registry.errors import RegistryError
 from lictor.registry.model.acl import ACLToken
 from lictor.registry.model.questions import ReadOwnToken
@@ -47,10 +54,17 @@ class Expiry(NamedTuple):
 def file_expiries(interfaces: tuple[TLSFiles, ...]) -> Iterator[Expiry]:
     """Those of the certificates and CAs that an agent has loaded."""
     for files in interfaces:
-        for path, (_, end) in periods((files,)).items():
-            if end:
-                credential = "cert_file" if path == files.cert_path else "ca_file"
-                yield Expiry(credential, end, EXPIRY_WARNING, path)
+        is_managed = is_issued(files.chain)
+        for path, (start, end) in periods((files,)).items():
+            if not end:
+                continue
+            if path != files.cert_path:
+                is_agent_ca = is_managed or path in files.substituted
+                yield Expiry("agent_ca" if is_agent_ca else "ca_file", end, EXPIRY_WARNING, path)
+            elif is_managed:
+                yield Expiry("host_certificate", end, (end - start) * RENEWAL_WARNING)
+            else:
+                yield Expiry("cert_file", end, EXPIRY_WARNING, path)
 
 
 def token_expiry(kind: str, token: ACLToken) -> Expiry | None:

@@ -13,7 +13,7 @@ from lictor.registry.model.operator import IN_USE, SelfCheck
 from lictor.runtime.interfaces import Disk
 
 from .agent import AgentConfig
-from .tls_files import TLSFiles, periods, read_tls_files
+from .tls_files import TLSFiles, is_issued, periods, read_tls_files
 
 LAN_KEYRING: Final = Path("serf/local.keyring")
 
@@ -46,6 +46,7 @@ def self_check(
         foreign_agents=foreign,
         diverged=_diverged(config, disk),
         certificates={path: end for path, (_, end) in valid.items()},
+        issued_certificates=tuple(sorted({it.cert_path for it in in_use if is_issued(it.chain)})),
         certificate_starts={path: start for path, (start, _) in valid.items()},
     )
 

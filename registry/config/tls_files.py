@@ -15,6 +15,13 @@ from .security import TLSConfig
 EXPIRY_WARNING: Final = 30 * 86_400
 """Seconds before a certificate expires from which it is reported."""
 
+RENEWAL_WARNING: Final = 1 / 6
+"""The same for one that the cluster issued, as a share of its lifetime. It is renewed with at least
+a third left.
+"""
+
+_END_OF_CERTIFICATE: Final = b"-----END CERTIFICATE-----"
+
 
 class TLSFiles(NamedTuple):
     """The certificates of one interface as PEM, each with its path; empty if unreadable."""
@@ -71,8 +78,26 @@ def periods(interfaces: tuple[TLSFiles, ...]) -> dict[str, tuple[int, int]]:
     return found
 
 
+@lru_cache(maxsize=8)
+def is_issued(chain: bytes) -> bool:
+    """Whether the cluster has issued the first certificate of ``chain`` to a host."""
+    if not chain:
+        return False
+    from lictor.registry.hosts import agent_ca  # saves 7 MB without TLS
+
+    try:
+        return agent_ca.inspect(chain.decode("ascii", "ignore")).identity is not None
+    except ValueError:
+        return False
+
+
 def _periods(files: TLSFiles) -> Iterator[tuple[str, tuple[int, int]]]:
-    if files.cert_path:
+    if is_issued(files.chain):  # the rest of its chain leads to former roots, which may expire
+        yield (
+            files.cert_path,
+            chain_period(b"".join(files.chain.partition(_END_OF_CERTIFICATE)[:2])),
+        )
+    elif files.cert_path:
         yield files.cert_path, chain_period(files.chain)
     if files.ca_path:
         yield files.ca_path, (0, _trusted_until(files.authorities, files.chain))

@@ -14,6 +14,7 @@ from lictor.registry.model.agent_health import AgentHealth, LoggedCondition, Rea
 from .calls import PROXY
 from .cluster import first_names, require_all_agents
 from .facts import Facts, Finding, Skipped, error, is_healthy, known, warning
+from .host_advice import token_fix
 
 MAX_DNS_TOKENS: Final = 8
 """Distinct rule sets that are compared with the catalog; each agent may have its own."""
@@ -87,6 +88,8 @@ def unsynced_agents(facts: Facts) -> Iterator[Finding]:
     for node, health in _health(facts):
         if (fault := health.sync) is not None:
             cause, fix = SYNC_FAULTS[fault.kind]
+            if fault.kind == "denied":
+                fix = token_fix(facts, node, fix)
             if fault.instances:
                 cause += f" of {fault.instances} of its service instances"
             is_harmless = fault.kind == "denied" and not fault.instances
@@ -96,7 +99,7 @@ def unsynced_agents(facts: Facts) -> Iterator[Finding]:
     for report in metered(known(facts.agents)):
         if report.state == "denied":
             cause = "it has no agent token with node:write on its name, so it cannot sync its node"
-            yield error(report.node, cause, AGENT_SETUP)
+            yield error(report.node, cause, token_fix(facts, report.node, AGENT_SETUP))
         elif report.state == "silent":
             cause = "it is alive in gossip, but its reports do not reach the leader"
             yield error(report.node, cause, SYNC_FAULTS["failing"][1])
@@ -118,18 +121,18 @@ def _unconfirmed(node: str, health: AgentHealth) -> Iterator[Finding]:
 
 def unanswered_names(facts: Facts) -> Iterator[Finding]:
     """The DNS of every agent finds the healthy services."""
-    by_fault: dict[str, list[str]] = defaultdict(list)
+    by_fault: dict[tuple[str, str], list[str]] = defaultdict(list)
     by_rules: dict[tuple[ReadRule, ...], list[str]] = defaultdict(list)
     unknown = ""
     for node, health in _health(facts):
         if health.dns_fault:
-            by_fault[health.dns_fault].append(node)
+            by_fault[health.dns_fault, token_fix(facts, node, DNS_SETUP)].append(node)
         elif health.dns_rules:
             by_rules[health.dns_rules].append(node)
         elif health.dns_unknown:
             unknown = f"{node}: {health.dns_unknown}"
-    for fault, nodes in by_fault.items():
-        yield warning(first_names(nodes), f"DNS finds no service: {fault}", DNS_SETUP)
+    for (fault, fix), nodes in by_fault.items():
+        yield warning(first_names(nodes), f"DNS finds no service: {fault}", fix)
     commonest = sorted(by_rules.items(), key=lambda each: -len(each[1]))
     if len(commonest) > MAX_DNS_TOKENS:
         unknown = f"only {MAX_DNS_TOKENS} of {len(commonest)} restricted DNS tokens were checked"

@@ -18,6 +18,7 @@ from lictor.registry.model.operator import IN_USE
 
 from .cluster import self_checks
 from .facts import Facts, Finding, Skipped, Unknown, error, known, warning
+from .host_advice import is_recorded
 from .mesh import require_all_proxies
 
 LEAF_WARNING: Final = 300.0
@@ -31,9 +32,13 @@ def agent_certificates(facts: Facts) -> Iterator[Finding]:
     """The certificates and CAs of agents are valid for 30 more days."""
     for node, check in self_checks(facts):
         for path, expiry in check.certificates.items():
+            if path in check.issued_certificates:
+                continue  # see hosts.overdue_renewals
             subject, fix = f"{node}: {path}", "Replace the file; before 0.3.0, also reload."
             if path.endswith(IN_USE):
                 fix = "The new file is not in use. `lictor reload` there loads it, or says why not."
+            if is_recorded(facts, node):
+                fix += " If it is of the agent CA, `lictor operator rotate agent-ca` does that."
             if expiry:
                 yield from expiring(subject, expiry, facts.now, fix)
             else:

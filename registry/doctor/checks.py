@@ -15,6 +15,7 @@ from . import (
     federation,
     gateways,
     history,
+    hosts,
     kubernetes,
     mesh,
     outcomes,
@@ -69,6 +70,12 @@ CHECKS: Final[dict[str, dict[str, Check]]] = {
         "proxy-certificate-expiring": certificates.proxy_certificates,
         "gateway-certificate-expiring": certificates.gateway_certificates,
         "certificate-not-yet-valid": certificates.postdated_certificates,
+    },
+    "hosts": {
+        "host-renewal-overdue": hosts.overdue_renewals,
+        "agent-ca-needs-rotation": hosts.agent_ca,
+        "rotation-stuck": hosts.stuck_rotation,
+        "secrets-not-rotated": hosts.unrotated_secrets,
     },
     "services": {
         "service-no-healthy-instance": mesh.unhealthy_services,

@@ -12,6 +12,7 @@ from lictor.registry.model.operator import SelfCheck
 from lictor.registry.model.server_tags import CONSUL_SERVER
 
 from .facts import Facts, Finding, Skipped, Unknown, error, known, warning
+from .host_advice import removal
 
 MAX_NAMES: Final = 5
 
@@ -81,11 +82,12 @@ def unreachable_servers(facts: Facts) -> Iterator[Finding]:
     """The leader reaches every server."""
     for server in known(facts.servers):
         if not server.reachable:
+            remove_peer = f"`lictor operator raft remove-peer -address={server.address}`"
             yield error(
                 server.name or server.address,
                 f"it does not answer at {server.address}; gossip has it as {server.serf_status}",
                 "Start it or a replacement. To shrink the cluster instead, remove it with "
-                f"`lictor operator raft remove-peer -address={server.address}`.",
+                f"{removal(facts, server.name, remove_peer)}.",
             )
 
 
@@ -155,7 +157,7 @@ def failed_members(facts: Facts) -> Iterator[Finding]:
                 member.name,
                 "it does not answer gossip, and has not left",
                 "Start it and open its gossip port for TCP and UDP, or remove it with "
-                "`lictor force-leave`.",
+                f"{removal(facts, member.name, '`lictor force-leave`')}.",
             )
 
 

@@ -12,6 +12,7 @@ from lictor.connect.telemetry import ProxyStatus
 from lictor.registry.acl.authorizer import Authorizer
 from lictor.registry.model.federation import StreamReport
 from lictor.registry.model.history import HistoryStatus
+from lictor.registry.model.host_api import AgentCA, HostInfo
 from lictor.registry.model.operator import AgentReport, SelfCheck, ServerReport, Traffic
 from lictor.registry.model.quota import QuotaStatus
 from lictor.registry.model.records import (
@@ -22,6 +23,7 @@ from lictor.registry.model.records import (
     KVEntry,
 )
 from lictor.registry.model.responses import CARoots
+from lictor.registry.model.rotation import RotationProgress
 
 T = TypeVar("T")
 
@@ -91,6 +93,17 @@ class Member:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class ManagedHosts:
+    """The records of a cluster that manages its hosts."""
+
+    ca: AgentCA
+    local: Mapping[str, HostInfo]
+    """The hosts of this datacenter, by name in lower case."""
+    progress: RotationProgress | Unknown | None
+    """``None`` if no rotation is in progress."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Facts:
     """A datacenter as one token sees it."""
 
@@ -128,6 +141,8 @@ class Facts:
     sync_keys: Sequence[KVEntry] | Unknown = ()
     """The keys of the Kubernetes syncs."""
     is_bootstrap_open: bool | Unknown = False
+    hosts: ManagedHosts | Unknown | None = None
+    """``None`` if the cluster does not manage its hosts."""
 
 
 class Finding(Record, frozen=True, kw_only=True):

@@ -139,6 +139,8 @@ def advance(current: Change, *, cross_signed: tuple[str, ...] = ()) -> Change:
         case "gossip-key", "use":
             trust = replace(trust, gossip_key_generation=generation)
         case "gossip-key", "retire":  # one more generation, which unseals the keyrings
+            if trust.exposure is not None and not rotation.repeat:
+                trust = replace(trust, exposure=replace(trust.exposure, gossip_key=False))
             return Change(replace(trust, generation=generation, rotation=None), secrets)
         case "agent-ca", "trust":
             root = next_root(trust, secrets)

@@ -61,6 +61,12 @@ class AgentCA(Record, frozen=True, kw_only=True):
     """``gossip-key`` or ``agent-ca`` while that is being rotated; otherwise empty."""
     removed_keys: tuple[RemovedKey, ...]
     """The keys of removed servers and adopted hosts, until their root is retired."""
+    exposed_secrets: tuple[str, ...] = ()
+    """The secrets that a removed server has had and that are still valid, by their names in
+    ``lictor operator rotate``.
+    """
+    exposed_by: str = ""
+    """The last server that was removed, if ``ExposedSecrets`` is not empty."""
 
 
 class InvitationRequest(Record, frozen=True, kw_only=True):

@@ -200,6 +200,18 @@ class Rotation(Record, frozen=True, kw_only=True):
     """Whether another one follows, because a host that may know the new secret was removed."""
 
 
+class Exposure(Record, frozen=True, kw_only=True):
+    """The secrets that the last server to be removed has had."""
+
+    server: str
+    removed_at_ns: int
+    gossip_key: bool
+    """Whether it has the present gossip key."""
+    agent_roots: tuple[str, ...]
+    mesh_roots: tuple[str, ...]
+    """The IDs of the roots that were trusted then."""
+
+
 class HostTrust(Record, frozen=True, kw_only=True):
     """What all hosts trust. It has no secret, and exists once the cluster manages its hosts."""
 
@@ -214,6 +226,7 @@ class HostTrust(Record, frozen=True, kw_only=True):
     gossip_key_generation: int = 0
     """The generation that last retired a gossip key."""
     rotation: Rotation | None = None
+    exposure: Exposure | None = None
     adopted_key_ids: tuple[str, ...] = ()
     """The roots that came from outside the cluster, also after they are retired."""
     is_dormant: bool = False

@@ -223,6 +223,8 @@ class SelfCheck(Record, frozen=True, kw_only=True):
     """By file, when its TLS certificate begins."""
     reset_file: str = ""
     """The path of a server's file that allows another ACL bootstrap; empty if it has none."""
+    issued_certificates: tuple[str, ...] = ()
+    """Those of ``certificates`` that the cluster has issued, and so renews."""
     primary: str = ""
     """The datacenter that a server takes for the primary; empty from an older release."""
 

@@ -7,8 +7,9 @@ from operator import attrgetter
 from lictor.connect.records import recast
 from lictor.registry.limits.budget import metered
 from lictor.registry.model import questions as q
+from lictor.registry.model.acl import MANAGEMENT_ID
 from lictor.registry.model.host_api import AgentCA, HostInfo, InvitationInfo, Presence
-from lictor.registry.model.hosts import Host, HostStatus
+from lictor.registry.model.hosts import Host, HostStatus, HostTrust
 from lictor.registry.model.records import PASSING, SERF_HEALTH
 from lictor.registry.queries.acl_filter import requires
 from lictor.registry.queries.declarations import query
@@ -55,13 +56,30 @@ def read_agent_ca(view: View, _: q.ReadAgentCA) -> AgentCA | None:
         return None
     removed = sorted(view.all(state.removed_keys), key=attrgetter("removed_at", "key_id"))
     can_sign = trust.signing_key_id in secrets.root_keys
+    exposed = _exposed_secrets(view, trust)
     return recast(
         trust,
         AgentCA,
         can_sign=can_sign,
         rotating=trust.rotation.secret if trust.rotation else "",
         removed_keys=tuple(removed),
+        exposed_secrets=exposed,
+        exposed_by=trust.exposure.server if exposed and trust.exposure else "",
     )
+
+
+def _exposed_secrets(view: View, trust: HostTrust) -> tuple[str, ...]:
+    """In the order in which to rotate them."""
+    if (exposure := trust.exposure) is None:
+        return ()
+    managers = view.by(view.state.tokens, "policy", MANAGEMENT_ID)
+    is_valid = {
+        "management-token": any(each.created_at <= exposure.removed_at_ns for each in managers),
+        "gossip-key": exposure.gossip_key,
+        "agent-ca": any(root.key_id in exposure.agent_roots for root in trust.roots),
+        "mesh-root": any(root.id in exposure.mesh_roots for root in view.all(view.state.ca_roots)),
+    }
+    return tuple(name for name in is_valid if is_valid[name])
 
 
 @query(acl=requires("acl"), since_rpc=12)

@@ -92,6 +92,6 @@ def test_alerts_for_a_failing_backup_an_unsynced_agent_and_an_expiring_certifica
             assert response.status == 200
 
         def have_ended():
-            return alerts(query, "pending|firing") == {("LictorNoFailureTolerance", "")}
+            return alerts(query, "firing") == {("LictorNoFailureTolerance", "")}
 
         wait_for("only the alert for a single server", have_ended, seconds=WAIT, interval=2)

@@ -8,11 +8,12 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, Final, TypedDict, TypeVar
 
+from lictor.error_codes import ErrorCode
 from lictor.registry.acl.agent_health import visible_report
 from lictor.registry.acl.authorizer import MANAGEMENT, Authorizer, compile_rights
 from lictor.registry.agent.facade import AgentFacade
 from lictor.registry.doctor.checks import run_checks
-from lictor.registry.doctor.facts import CheckResult, Facts, Member, Unknown
+from lictor.registry.doctor.facts import CheckResult, Facts, ManagedHosts, Member, Unknown
 from lictor.registry.doctor.outcomes import called_datacenters
 from lictor.registry.errors import PermissionDenied, RegistryError
 from lictor.registry.http.api.intentions.responses import intentions
@@ -27,6 +28,7 @@ from lictor.registry.model.operator import (
     ListAgents,
     ListProxies,
     ReadQuota,
+    ReadRotation,
     ReadServers,
     ReadTraffic,
 )
@@ -106,9 +108,10 @@ async def _read_facts(
         _or_unknown(_is_bootstrap_open(context)),
         _or_unknown(read(q.ListKeys(sync_status.PREFIX))),
         _or_unknown(server.operate(ReadQuota())),
+        _or_unknown(_managed_hosts(context)),
     )
     leader, servers, instances, roots, rules, entries, proxies, datacenters, *more = found
-    agents, past, traffic, is_bootstrap_open, sync_keys, quota = more
+    agents, past, traffic, is_bootstrap_open, sync_keys, quota, hosts = more
     elsewhere = Unknown("it is about the datacenter of the agent that is asked")
     facts = Facts(
         now=context.runtime.clock.wall(),
@@ -121,6 +124,7 @@ async def _read_facts(
         is_bootstrap_open=is_bootstrap_open,
         traffic=traffic,
         quota=quota,
+        hosts=hosts,
         sync_keys=sync_keys,
         intentions=rules
         if isinstance(rules, Unknown)
@@ -159,6 +163,22 @@ async def _is_bootstrap_open(context: ServerContext) -> bool:
     if context.acl_cache is None:
         return False
     return bool((await context.server.read(q.IsBootstrapOpen())).value)
+
+
+async def _managed_hosts(context: ServerContext) -> ManagedHosts | None:
+    server, own = context.server, context.config.datacenter
+    try:
+        ca = (await server.read(q.ReadAgentCA())).value
+    except RegistryError as error:
+        if error.code is not ErrorCode.OLDER_SERVER:  # which manages no hosts
+            raise
+        return None
+    if ca is None:
+        return None
+    progress = await _or_unknown(server.operate(ReadRotation())) if ca.rotating else None
+    hosts = (await server.read(q.ListHosts(own))).value
+    local = {each.name.lower(): each for each in hosts if each.datacenter == own}
+    return ManagedHosts(ca=ca, local=local, progress=progress)
 
 
 async def _agents(context: ServerContext, authorizer: Authorizer) -> list[AgentReport] | Unknown:
@@ -238,6 +258,7 @@ def _unknown_facts(context: ServerContext, authorizer: Authorizer, hidden: Unkno
         history=hidden,
         traffic=hidden,
         quota=hidden,
+        hosts=hidden,
     )
 
 

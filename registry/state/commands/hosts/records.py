@@ -14,7 +14,7 @@ from lictor.registry.model.commands import (
     ReplaceHostKey,
     SetHostStatuses,
 )
-from lictor.registry.model.hosts import Host, HostStatus, RemovedKey
+from lictor.registry.model.hosts import Exposure, Host, HostStatus, RemovedKey
 from lictor.registry.model.rotation import after_removal
 from lictor.registry.state.commands.catalog import remove_node
 from lictor.registry.state.declarations import command
@@ -115,7 +115,21 @@ def remove(tx: Transaction, write: RemoveHost) -> bool:
             tx.put(state.removed_keys, removed)
         trust = require_managed(state)  # every host fetches the removed keys
         tx.put(state.host_trust, replace(trust, generation=trust.generation + 1))
+    if host.server:
+        _record_exposure(tx, host)
     return True
+
+
+def _record_exposure(tx: Transaction, server: Host) -> None:
+    trust = require_managed(tx.state)
+    exposure = Exposure(
+        server=server.name,
+        removed_at_ns=tx.time,
+        gossip_key=True,
+        agent_roots=tuple(root.key_id for root in trust.roots),
+        mesh_roots=tuple(sorted(root.id for root in tx.state.ca_roots.rows.values())),
+    )
+    tx.put(tx.state.host_trust, replace(trust, exposure=exposure))
 
 
 def delete_local_records(tx: Transaction, host: Host) -> None:
