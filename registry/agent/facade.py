@@ -195,7 +195,9 @@ class AgentFacade(Agent):
         self._begin(polling, "resync")
         self._begin(self.reporter.run(), "health reports")
         self._begin(self.leaves.run_sweeps(self._resolve_token), "leaf sweeps")
-        failures = self.sync.denied_failures.run(self._advertise_failures, self.sync.request_full)
+        failures = self.sync.denied_failures.run(
+            self._advertise_failures, self.sync.request_full, self._space_for_failures
+        )
         self._begin(failures, "denied failures")
         if self.cluster is not None and not self._config.disable_coordinates:
             timings = self._config.timings
@@ -229,6 +231,10 @@ class AgentFacade(Agent):
     def _has_serving_program(self) -> bool:
         checks = (each.record for each in self.local.checks.values())
         return any(each.name == READY_CHECK and each.status != CRITICAL for each in checks)
+
+    def _space_for_failures(self) -> int:
+        pool = self._pool()
+        return 0 if pool is None else pool.space_for_tag(FAILED_CHECKS)
 
     def _advertise_failures(self, value: str) -> None:
         if (pool := self._pool()) is None:

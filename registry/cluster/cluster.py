@@ -176,9 +176,8 @@ class Cluster:
             self.identity.observe(event)
             self._servers = None
             self._older = (None, {})
-            if self._reconciler is not None:
+            if self._reconciler is not None and self._eviction is not None:
                 self._reconciler.note(event)
-            if self._eviction is not None:
                 self._eviction.note(event)
             if self._server is not None:
                 self._clients.note(event)

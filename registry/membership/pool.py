@@ -37,8 +37,10 @@ from .packets import PacketCodec
 from .quarantine import AlienFilter
 from .serf.core import Admit, Boundary, PersistKeys, Serf
 from .serf.keyring_queries import INSTALL, LIST, REMOVE, USE, KeyringReport, report, request
+from .serf.messages import encode_tags
 from .serf.queries import INTERNAL
 from .snapshot import GossipSnapshot, MemberAddress, SnapshotFile, members_to_persist
+from .swim.member_state import MAX_META
 
 log = structlog.get_logger("membership")
 
@@ -319,6 +321,10 @@ class Pool:
     def tags(self) -> Mapping[str, str]:
         """The local member's tags."""
         return self._tags
+
+    def space_for_tag(self, name: str) -> int:
+        """The bytes that the other tags leave for this one."""
+        return MAX_META - len(encode_tags({k: v for k, v in self._tags.items() if k != name}))
 
     def set_tags(self, tags: Mapping[str, str]) -> None:
         """Replace and broadcast the local tags; raises MembershipError if they are too long."""

@@ -12,6 +12,14 @@ from hashlib import sha256
 from typing import Final
 
 MAX_CHECKS: Final = 8
+BYTES_PER_CHECK: Final = 13
+RESERVED_BYTES: Final = 64
+"""For the tag's name, and for tags that the agent adds later."""
+
+
+def capacity(free_bytes: int) -> int:
+    """How many checks the tag may name, if the other tags leave ``free_bytes``."""
+    return max(1, min(MAX_CHECKS, (free_bytes - RESERVED_BYTES) // BYTES_PER_CHECK))
 
 
 def check_digest(check_id: str) -> str:

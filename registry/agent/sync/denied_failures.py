@@ -52,10 +52,16 @@ class DeniedFailures:
             else:
                 log.info("failing check synced with the agent token", check=check_id)
 
-    async def run(self, advertise: Callable[[str], None], resync: Callable[[], None]) -> None:
+    async def run(
+        self,
+        advertise: Callable[[str], None],
+        resync: Callable[[], None],
+        free_bytes: Callable[[], int],
+    ) -> None:
         """Keep the tag current, until cancelled. More checks than it holds take turns.
 
         ``resync`` follows a recovery, which the leader may have overwritten because of the tag.
+        ``free_bytes`` is the space that the other tags leave.
         """
         while True:
             if not (self._advertised or self._waiting):
@@ -63,8 +69,9 @@ class DeniedFailures:
             self._wake.clear()
             before, still = self._advertised, self._critical(self._advertised)
             waiting = self._critical(self._waiting)
-            self._advertised = [*waiting, *still][: failed_checks.MAX_CHECKS]
-            self._waiting = dict.fromkeys(waiting[failed_checks.MAX_CHECKS :])
+            capacity = failed_checks.capacity(free_bytes())
+            self._advertised = [*waiting, *still][:capacity]
+            self._waiting = dict.fromkeys(waiting[capacity:])
             if self._advertised != before:
                 advertise(failed_checks.encode(self._advertised))
             await self._clock.sleep(HOLD)

@@ -210,6 +210,23 @@ async def test_https_refuses_the_certificate_of_a_removed_host(cluster, world, t
 
 
 @simulated()
+async def test_failing_checks_are_gossiped_beside_all_tags_of_a_managed_server(cluster, tmp_path):
+    managed = await Managed(cluster, tmp_path).form(1)
+    await managed.until_confirmed()
+    state, pool = managed.state(), cluster.agents["s0"].cluster.pool
+    pool.set_tags({**pool.tags, "grpc_ports_and_long_names": "x" * 70})
+    identity = {"ServiceIdentities": [{"ServiceName": "web"}]}
+    token = await managed.call("PUT", "/v1/acl/token", identity)
+    service = {"Name": "web", "Checks": [{"TTL": "5s", "Status": "passing"}] * 8}
+    await cluster.call("s0", "PUT", "/v1/agent/service/register", service, token=token["SecretID"])
+
+    for accessor in (token["AccessorID"], state.hosts.rows["dc1", "s0"].tokens["agent"]):
+        await managed.call("DELETE", f"/v1/acl/token/{accessor}")
+
+    await eventually(lambda: sum(it.status == "critical" for it in state.checks.rows.values()) == 8)
+
+
+@simulated()
 async def test_auto_encrypt_admits_any_agent_but_a_removed_one(cluster, tmp_path):
     managed = await Managed(cluster, tmp_path).form(1, clients=["c"])
     cluster.wipe("c")
