@@ -46,10 +46,12 @@ def age(world, days, *names):
 @simulated()
 async def test_only_a_host_that_does_not_renew_is_reported(cluster, world, tmp_path):
     cluster.settings["telemetry.prometheus_retention_time"] = "60s"
+    cluster.settings["telemetry.disable_hostname"] = True
     site = await Managed(cluster, tmp_path).form(1, clients=["c0"])
     await site.until_confirmed()
     await keep_scraping(cluster, "c0", token=site.token)
-    world.partition(["c0"])
+    world.cut("c0", "s0")
+    world.cut("s0", "c0")
     for _ in range(3):  # 69 days: less is left than a configured file may have
         age(world, 23, "s0", "c0")
         await asyncio.sleep(20)
