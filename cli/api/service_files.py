@@ -43,9 +43,9 @@ def _defined_at(path: Path) -> list[dict[str, Any]]:
     layers = sources.collect(
         [path], config_format=None, read=Path.read_bytes, names=os.listdir, warn=_warn
     )
-    given = [each for layer in layers for each in layer.get("services", ())]
+    given = [each for _, layer in layers for each in layer.get("services", ())]
     warn_about_ignored({"services": given}, sources.FILE, warn=_warn)
-    for key in sorted({key for layer in layers for key in layer} - {"services"}):
+    for key in sorted({key for _, layer in layers for key in layer} - {"services"}):
         _warn(no_effect(key, "This command reads only services."))
     defined = [service(each) for each in given]
     for each in defined:
