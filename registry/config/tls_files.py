@@ -83,12 +83,19 @@ def is_issued(chain: bytes) -> bool:
     """Whether the cluster has issued the first certificate of ``chain`` to a host."""
     if not chain:
         return False
-    from lictor.registry.hosts import agent_ca  # saves 7 MB without TLS
+    from cryptography import exceptions, x509  # saves 7 MB without TLS
+
+    from lictor.registry.hosts import agent_ca
 
     try:
         return agent_ca.inspect(chain.decode("ascii", "ignore")).identity is not None
-    except ValueError:
-        return False
+    except (
+        ValueError,
+        exceptions.UnsupportedAlgorithm,
+        x509.DuplicateExtension,
+        x509.UnsupportedGeneralNameType,
+    ):
+        return False  # OpenSSL loads more than this parser, but none of those is ours
 
 
 def _periods(files: TLSFiles) -> Iterator[tuple[str, tuple[int, int]]]:
