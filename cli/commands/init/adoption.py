@@ -18,6 +18,7 @@ import msgspec
 from msgspec.structs import replace
 
 from lictor.cli.console.errors import Failure
+from lictor.client.core.response import Response
 from lictor.client.errors import NotFound, Refused, Unreachable
 from lictor.client.http.blocking import HTTPClient
 from lictor.client.http.endpoint import endpoint_from
@@ -80,16 +81,26 @@ def proposal_of(directory: Directory, inventory: Inventory) -> Proposal:
 
 def read_records(server: HTTPClient, root: str) -> Records | None:
     """``None`` if the cluster does not manage its hosts. Raises AgentError."""
+    if (response := _get_if_known(server, f"{HOSTS}/ca")) is None:
+        return None
+    return Records(response.decode(AgentCA), listed_hosts(server), agent_ca.inspect(root).key_id)
+
+
+def listed_hosts(server: HTTPClient) -> list[HostInfo]:
+    """In an unmanaged cluster, those of a restored snapshot. Raises AgentError."""
+    response = _get_if_known(server, HOSTS)
+    return [] if response is None else response.decode(list[HostInfo])
+
+
+def _get_if_known(server: HTTPClient, path: str) -> Response | None:
     try:
-        ca = server.get(f"{HOSTS}/ca", timeout=REQUEST_TIMEOUT).decode(AgentCA)
+        return server.get(path, timeout=REQUEST_TIMEOUT)
     except NotFound:
         return None
     except Refused as error:
         if error.code in {ErrorCode.OLDER_SERVER, ErrorCode.UPGRADE_INCOMPLETE}:
             return None
         raise
-    hosts = server.get(HOSTS, timeout=REQUEST_TIMEOUT).decode(list[HostInfo])
-    return Records(ca, hosts, agent_ca.inspect(root).key_id)
 
 
 def submit(server: HTTPClient, adoption: Adoption) -> tuple[str, ...]:
@@ -125,7 +136,14 @@ def adopt(server: HTTPClient, proposal: Proposal) -> Outcome:
         raise CannotAdopt("The CA file has several certificates, so the cluster has its own PKI.")
     tokens = {each.accessor for each in server.get("/v1/acl/tokens").decode(list[TokenInfo])}
     new = [each for each in proposal.hosts if records is None or not records.named(each.spec)]
-    live = [each for each in new if not tokens.isdisjoint(_own_accessors(each))]
+    restored = listed_hosts(server) if records is None else []
+    rebuilt = _present_servers(server) if restored else {}  # the snapshot may lack their tokens
+    live = [
+        each
+        for each in new
+        if not tokens.isdisjoint(_own_accessors(each))
+        or host_key(each.spec.datacenter, each.spec.name) in rebuilt
+    ]
     skipped = {it.spec.name: "its tokens were deleted, or never created" for it in new}
     with ThreadPoolExecutor(MAX_PARALLEL) as pool:
         results = list(pool.map(partial(_identified, proposal.root), live))
@@ -141,8 +159,8 @@ def adopt(server: HTTPClient, proposal: Proposal) -> Outcome:
             obstacles.append(f"{name}: {result}, and a cluster with its own PKI stays as it is")
         elif each.spec.is_server:
             obstacles.append(f"{name}: {result}")
-    if records is None and (obstacles := obstacles or list(_lockouts(server, live, hosts))):
-        raise CannotAdopt(*obstacles)
+    if records is None and (found := obstacles or list(_lockouts(server, live, hosts, restored))):
+        raise CannotAdopt(*found)
     keys = {host.key_id for host in hosts}
     adoption = Adoption(
         root_certificate=agent_ca.split(proposal.root)[0],
@@ -150,7 +168,13 @@ def adopt(server: HTTPClient, proposal: Proposal) -> Outcome:
         hosts=tuple(hosts),
         removed=tuple(it for it in proposal.former if records is None and it.key_id not in keys),
     )
-    skipped |= dict.fromkeys(submit(server, adoption), "its key was removed, or is another host's")
+    try:
+        refused = submit(server, adoption)
+    except Refused as error:
+        if error.status in {400, 409}:
+            raise CannotAdopt(error.body) from error
+        raise
+    skipped |= dict.fromkeys(refused, "its key was removed, or is another host's")
     return Outcome([host.name for host in hosts if host.name not in skipped], skipped)
 
 
@@ -174,7 +198,10 @@ def _served_certificate(host: HostSpec) -> bytes:
 
 
 def _lockouts(
-    server: HTTPClient, candidates: Sequence[Candidate], hosts: Sequence[AdoptedHost]
+    server: HTTPClient,
+    candidates: Sequence[Candidate],
+    hosts: Sequence[AdoptedHost],
+    restored: Sequence[HostInfo],
 ) -> Iterator[str]:
     """Why some server would be cut off (I1)."""
     holders = Counter(host.key_id for host in hosts)
@@ -183,16 +210,18 @@ def _lockouts(
             yield f"{host.name}: it shares its key with another host"
     specs = (each.spec for each in candidates if each.spec.is_server)
     known = {host_key(spec.datacenter, spec.name): spec for spec in specs}
+    recorded = {host_key(each.datacenter, each.name) for each in restored if each.server}
     for (datacenter, name), version in _present_servers(server).items():
         if version < Since.HOSTS:
             yield f"{name}: this server runs an older release; upgrade it first"
-        elif (spec := known.get((datacenter, name))) is None:
+        elif spec := known.get((datacenter, name)):
+            if _has_own_rpc_certificate(server, spec):
+                yield f"{name}: it has other TLS files for RPC than for HTTPS, as with its own PKI"
+        elif (datacenter, name) not in recorded:
             yield (
                 f"{name}: this server of {datacenter} has no tokens from `lictor init`, and would "
                 "be locked out; run `init -finish`, or let it leave"
             )
-        elif _has_own_rpc_certificate(server, spec):
-            yield f"{name}: it has other TLS files for RPC than for HTTPS, as with its own PKI"
 
 
 def _present_servers(server: HTTPClient) -> dict[tuple[str, str], int]:

@@ -58,6 +58,7 @@ def finish(
         if rotate:
             retry(partial(run.rotate_management, host), monotonic() + timeout)
         retry(partial(run.delete_retired, host), monotonic() + timeout)
+        retry(partial(run.adopt_if_restored, host), monotonic() + timeout)
         errors = run.remove_hosts(host, servers=False)
         errors |= run.sync_until_admitted(host, recreate=recreate)
     except AgentError as error:
@@ -229,6 +230,22 @@ class _Run:
         for warning in self._admission.warnings:
             echo(f"Warning: {warning}", err=True)
         return self._admission.errors
+
+    def adopt_if_restored(self, host: Host, _timeout: float) -> None:
+        """Revive the records that a snapshot of this cluster has brought to rebuilt servers.
+
+        That comes before any token is created, since the records know which hosts were removed.
+
+        Raises:
+            CannotAdopt, AgentError: they stay dormant.
+        """
+        server = self._access.client(host, self._management)
+        if self._progress.is_new or self._records(server) is not None:
+            return
+        saved = {it for each in adoption.listed_hosts(server) for it in each.tokens.values()}
+        if saved and (self._progress.tokens or saved & self._accessors()):  # else a new directory
+            adoption.adopt(server, adoption.proposal_of(self._directory, self._inventory))
+            echo("The cluster manages the hosts of the restored snapshot.")
 
     def adopt_if_new(self, host: Host, _timeout: float) -> None:
         """Let a cluster that this command has started manage its hosts. Raises AgentError."""

@@ -173,10 +173,10 @@ def test_finish_follows_rotations_that_were_made_by_hand_or_interrupted():
 
 def test_finish_names_the_tokens_that_a_restore_lost_and_creates_them_on_request():
     with hosts({}) as shell:
-        shell.check("lictor init c -server s1=127.0.0.1")
+        shell.check("lictor init c -server s1=127.0.0.1 && mv c/ca-key.pem .")  # stays unmanaged
         start(shell, "s1")
         shell.check("lictor init -finish c && . c/operator.env && lictor snapshot save old.snap")
-        shell.check("lictor init c -client app=127.0.0.2")
+        shell.check("mv ca-key.pem c && lictor init c -client app=127.0.0.2")
         start(shell, "app")
         shell.check("lictor init -finish c && lictor snapshot restore old.snap")
         code, output = shell.run("lictor init -finish c")
@@ -184,6 +184,32 @@ def test_finish_names_the_tokens_that_a_restore_lost_and_creates_them_on_request
         assert "app" not in shell.check("lictor acl token list")
         assert "app is ready" in shell.check("lictor init -finish c -recreate-tokens")
         until(shell, "lictor catalog nodes", "...app ...")
+        served = "openssl s_client -connect 127.0.0.1:8501 2>&1 | openssl x509"
+        shell.check("lictor init c -renew && lictor reload")
+        until(shell, served, (shell.home / "c/s1/tls/cert.pem").read_text())
+        assert shell.run("lictor host list")[0] == 1  # only a new cluster is adopted unasked
+        shell.check("cp c/ca.pem . && lictor host adopt -lost-ca-key -ca-file=ca.pem")
+        until(shell, "lictor host list | grep -c current", "2")
+
+
+def test_an_old_copy_brings_back_no_host_also_on_rebuilt_servers():
+    with hosts({}) as shell:
+        shell.check("lictor init c -server s1=127.0.0.1")
+        start(shell, "s1")
+        shell.check("lictor init -finish c && . c/operator.env")
+        shell.check("lictor init c -client app=127.0.0.2 && cp -p c/init.json old.json")
+        start(shell, "app")
+        shell.check("lictor init -finish c")
+        assert "app" in shell.check("lictor host list")
+        shell.check("lictor init c -remove app && lictor init -finish c")
+        shell.check("lictor snapshot save backup.snap")
+        shell.close()
+        shell.check("rm -r c/s1/data && cp -p old.json c/init.json")
+        start(shell, "s1")
+        until(shell, "lictor acl token list", "...")
+        shell.check("lictor snapshot restore backup.snap")
+        shell.check("lictor init -finish c -recreate-tokens")
+        assert "app" not in shell.check("lictor host list && lictor acl token list")
 
 
 def test_finish_tells_the_causes_apart():
@@ -222,9 +248,8 @@ def test_a_cluster_on_one_machine_grows_renews_and_is_rebuilt():
         until(shell, "lictor operator raft list-peers | grep -c true", "5")
         until(shell, "lictor doctor", CLEAN)
         until(shell, "lictor doctor -datacenter dc2", "...")
-        served = "openssl s_client -connect 127.0.0.1:8501 2>&1 | openssl x509"
         shell.check("lictor init c -renew && lictor reload")
-        until(shell, served, (shell.home / "c/s1/tls/cert.pem").read_text())
+        until(shell, "lictor host list | grep -c current", "8")
         shell.close()
         shell.check("rm -r c/*/data")
         start(shell, "s1", "s2", "s3", "s4", "s5", "app", "t1", "d1")

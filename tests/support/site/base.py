@@ -242,7 +242,7 @@ class Site(ABC):
             await self.set_agent_tokens(name)
 
     async def finish_init(self):
-        """Create the folders' missing tokens and admit their hosts, as ``lictor init -finish`` does."""
+        """Create the folders' missing tokens and admit their hosts, as ``-finish`` does."""
         api, inventory = self.api(self.servers[0], "management"), self.folders.inventory
         for body in init_grants.tokens(inventory):
             if body["SecretID"] not in self.tokens.values():

@@ -25,6 +25,8 @@ class Folders:
     def __init__(self, gossip_key, rng):
         self.inventory = new_inventory("dc1", gossip_key=gossip_key, rng=rng)
         self.files = {}
+        self.begins, self.days = BEGINS, DAYS
+        """The validity of the next certificates."""
         self._rng = rng
 
     def add(self, *, servers=(), clients=(), datacenter="dc1"):
@@ -40,8 +42,8 @@ class Folders:
             read=self.files.get,
             named={*servers, *clients},
             renew=False,
-            now=BEGINS,
-            days=DAYS,
+            now=self.begins,
+            days=self.days,
         )
         self.files |= {file.path: file.content for file in planned.files}
 
