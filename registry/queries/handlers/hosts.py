@@ -20,8 +20,6 @@ from lictor.registry.state.view import View
 @query(acl=requires("operator"), since_rpc=12)
 def list_hosts(view: View, question: q.ListHosts) -> list[HostInfo]:
     """See :class:`~.questions.ListHosts`."""
-    if view.get(view.state.host_trust, ONLY) is None:  # restored records may be dormant
-        return []
     view.watch(view.state.host_statuses)
     hosts = sorted(view.all(view.state.hosts), key=attrgetter("key"))
     return [_info(view, host, question.datacenter) for host in metered(hosts)]

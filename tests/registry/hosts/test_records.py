@@ -178,7 +178,7 @@ def rebuilt_from(log):
     rebuilt = Log()
     restore(rebuilt, log.frames())
     rebuilt.commit(c.RegisterEntity(node("s0"), service("consul")))
-    assert (trust_of(rebuilt.state), names(rebuilt)) == (None, [])
+    assert (trust_of(rebuilt.state), names(rebuilt)) == (None, names(log))
     return rebuilt
 
 

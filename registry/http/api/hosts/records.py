@@ -61,7 +61,10 @@ route = RouteTable(
     ),
 )
 def list_hosts(request: Request) -> ListHosts:
-    """List the hosts of all datacenters."""
+    """List the hosts of all datacenters.
+
+    Rebuilt servers list those of a restored snapshot, also before the adoption that admits them.
+    """
     return ListHosts(request.config.datacenter)
 
 
