@@ -6,6 +6,8 @@ HTTPS or another CA in the bundle, stays in use.
 
 from __future__ import annotations
 
+from functools import lru_cache
+
 from . import agent_ca
 from .credentials import Credentials
 from .messages import Grant, Placement
@@ -20,13 +22,9 @@ class IssuedFiles:
 
     def identity(self, path: str, chain: bytes) -> tuple[str, str] | None:
         """The chain and the key to present for the ``cert_file`` at ``path``, if it is replaced."""
-        held, text = self._held, chain.decode("ascii", "ignore")
-        try:
-            key_id = agent_ca.inspect(text).key_id
-        except ValueError:
-            return None  # loading it fails with the reason
-        is_own = path == self._rpc_cert_file or key_id == held.adopted_key_id
-        is_replaced = is_own and agent_ca.chains_to(text, held.known_roots)
+        held = self._held
+        key_id = _certified_key(chain, held.known_roots)
+        is_replaced = key_id and (path == self._rpc_cert_file or key_id == held.adopted_key_id)
         return (held.chain, held.key) if is_replaced else None
 
     def authorities(self, bundle: bytes) -> bytes | None:
@@ -38,6 +36,16 @@ class IssuedFiles:
         except ValueError:
             return None  # OpenSSL reads some certificates that are not well-formed
         return None if others == given else "".join((self._held.authorities, *others)).encode()
+
+
+@lru_cache(maxsize=4)  # each TLS context of the agent asks
+def _certified_key(chain: bytes, roots: tuple[bytes, ...]) -> str:
+    """The ID of the key in ``chain``; empty unless one of ``roots`` has signed it."""
+    text = chain.decode("ascii", "ignore")
+    try:
+        return agent_ca.inspect(text).key_id if agent_ca.chains_to(text, roots) else ""
+    except ValueError:
+        return ""  # loading it fails with the reason
 
 
 def from_files(placement: Placement, *, chain: str, key: str, authorities: str) -> Credentials:

@@ -65,9 +65,11 @@ def read_credentials(data_dir: str, read: Callable[[Path], bytes]) -> Credential
     """
     path = Path(data_dir) / FILE
     try:
-        return msgspec.json.decode(read(path), type=Credentials)
+        content = read(path)
     except (FileNotFoundError, NotADirectoryError):
         return None
+    try:
+        return msgspec.json.decode(content, type=Credentials)
     except ValueError as error:
         raise damaged(path, error) from error
 

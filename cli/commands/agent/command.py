@@ -31,6 +31,7 @@ def _run(args: tuple[str, ...], **values: Any) -> int:
     with paused():
         from lictor.cli.daemon.agent.config_files import ConfigFiles
         from lictor.cli.daemon.agent.host_env import load_on_host
+        from lictor.cli.daemon.agent.hosts.defaults import HostDefaults
         from lictor.cli.daemon.agent.preflight import check_settings, startup_warnings
         from lictor.registry.config import Loaded
         from lictor.registry.errors import InvalidConfig
@@ -41,15 +42,16 @@ def _run(args: tuple[str, ...], **values: Any) -> int:
         raise Failure("==> -dev is a cluster of its own, and cannot take -enroll-file")
 
     paths = [Path(path) for path in values[PATHS]]
+    defaults = HostDefaults(values["enroll_file"] or "")
 
-    def read(enroll_file: str = "") -> Loaded:
+    def read() -> Loaded:
         loaded = load_on_host(
             paths=paths,
             fragments=values["hcl"],
             flags=settings(values),
             dev=values["dev"],
             config_format=values["config_format"],
-            enroll_file=enroll_file,
+            defaults=defaults,
         )
         check_settings(loaded.config)
         return Loaded(loaded.config, (*loaded.warnings, *startup_warnings(loaded.config)))
@@ -57,7 +59,7 @@ def _run(args: tuple[str, ...], **values: Any) -> int:
     with reloads_blocked():
         files = ConfigFiles(paths, values["hcl"], values["config_format"])
         try:
-            loaded = read(values["enroll_file"] or "")
+            loaded = read()
         except InvalidConfig as error:
             raise Failure(f"==> {error}") from error
         for warning in loaded.warnings:

@@ -17,7 +17,7 @@ from typing import Final
 
 from lictor.registry.config import InterfaceAddress, Loaded, load
 
-from .hosts.defaults import host_defaults
+from .hosts.defaults import HostDefaults
 
 _SIOCGIFCONF: Final = 0x8912
 _SIOCGIFFLAGS: Final = 0x8913
@@ -36,12 +36,9 @@ def load_on_host(
     flags: Mapping[str, object] | None = None,
     dev: bool = False,
     config_format: str | None = None,
-    enroll_file: str = "",
+    defaults: HostDefaults | None = None,
 ) -> Loaded:
-    """Load the configuration from these sources. Raises InvalidConfig.
-
-    With ``enroll_file``, a host that has no credentials enrolls first.
-    """
+    """Load the configuration from these sources. Raises InvalidConfig."""
     return load(
         files=paths,
         fragments=fragments,
@@ -53,7 +50,7 @@ def load_on_host(
         hostname=socket.gethostname(),
         rng=SystemRandom(),
         interfaces=interface_addresses,
-        defaults=partial(host_defaults, interfaces=interface_addresses, enroll_file=enroll_file),
+        defaults=partial((defaults or HostDefaults()).below, interfaces=interface_addresses),
     )
 
 

@@ -16,23 +16,28 @@ from lictor.registry.hosts.credentials import Credentials, read_credentials
 from lictor.runtime.system import SystemDisk, system_runtime
 
 
-def host_defaults(
-    given: Mapping[str, Any], *, interfaces: Interfaces, enroll_file: str
-) -> dict[str, object]:
-    """The settings below the ``given`` ones. Raises InvalidConfig."""
-    if not given.get("data_dir"):
-        if enroll_file:
-            raise InvalidConfig("-enroll-file needs -data-dir, which keeps the host's key")
-        return {}
-    try:
-        held = read_credentials(given["data_dir"], Path.read_bytes)
-        if held is None and enroll_file:
-            held = asyncio.run(_enroll(Path(enroll_file), given, interfaces))
-    except OSError as error:
-        if enroll_file:
-            raise InvalidConfig(f"Cannot enroll: {error}") from error
-        return {}  # `lictor validate` may run as another user; a start fails with the reason
-    return enrolled_defaults(held, given, interfaces)
+class HostDefaults:
+    """Those of one process. A reload gets the same, so new servers do not call for a restart."""
+
+    def __init__(self, enroll_file: str = "") -> None:
+        self._enroll_file = enroll_file
+        self._held: Credentials | None = None
+
+    def below(self, given: Mapping[str, Any], *, interfaces: Interfaces) -> dict[str, object]:
+        """The settings below the ``given`` ones. Raises InvalidConfig."""
+        if not given.get("data_dir"):
+            if self._enroll_file:
+                raise InvalidConfig("-enroll-file needs -data-dir, which keeps the host's key")
+            return {}
+        try:
+            self._held = self._held or read_credentials(given["data_dir"], Path.read_bytes)
+            if self._held is None and self._enroll_file:
+                self._held = asyncio.run(_enroll(Path(self._enroll_file), given, interfaces))
+        except (OSError, ValueError) as error:  # the latter for an impossible path
+            if self._enroll_file:
+                raise InvalidConfig(f"Cannot enroll: {error}") from error
+            return {}  # `lictor validate` may run as another user; a start fails with the reason
+        return enrolled_defaults(self._held, given, interfaces)
 
 
 async def _enroll(file: Path, given: Mapping[str, Any], interfaces: Interfaces) -> Credentials:
