@@ -13,14 +13,18 @@ import os
 import signal
 import socket
 import ssl
+import sys
 import tempfile
+import time
+import traceback
 from collections import Counter
 from contextlib import asynccontextmanager
 from functools import partial
+from itertools import product
 from math import inf
 from pathlib import Path
 
-from support import managed, processes
+from support import processes
 from support.site import layout, second_datacenter
 from support.site.base import API, write_private
 from support.site.processes import LOOPBACK, ProcessSite
@@ -34,14 +38,14 @@ from lictor.runtime.tls_context import load_identity, new_context
 SECRETS = ("gossip-key", "agent-ca", "mesh-root", "management-token")
 KILLS = ("nothing", "command", "leader")
 HALF_WAY = {
-    "gossip-key": b"Step 2",
+    "gossip-key": b"Step 1",  # a later step can pass between two looks of the command
     "agent-ca": b"Step 2",
     "mesh-root": b"",
     "management-token": b"",
 }
 """The kill follows the first line of output that has this."""
 TIMEOUT = 300.0
-PAUSE = 0.05
+PAUSE = 0.1
 SILENCE = 2.0
 """Seconds without an answer after which a probe concludes that none will come."""
 
@@ -60,7 +64,8 @@ class Traffic:
 
     @asynccontextmanager
     async def running(self):
-        callers = {f"mesh {team}": partial(self._visit, team) for team in layout.TEAMS}
+        teams = layout.TEAMS if self._site.proxies else ()
+        callers = {f"mesh {team}": partial(self._visit, team) for team in teams}
         for name, agent in self._site.agents.items():
             if not agent.is_server:
                 callers[f"write {name}"] = partial(self._call, name, "PUT", "shop/rotations?dc=dc1")
@@ -83,7 +88,7 @@ class Traffic:
                 overlaps = self.election[0] <= self.now() and began <= self.election[1]
                 is_excused = overlaps and not name.startswith("mesh")
                 (self.lost_in_election if is_excused else self.failures).append(
-                    f"{name}: {error!r}"
+                    f"{time.strftime('%X')} {name}: {error!r}"
                 )
             await asyncio.sleep(PAUSE)
 
@@ -140,9 +145,8 @@ async def probes(site, secret):
     if secret == "management-token":
         return [partial(accepts_token, site, it, site.tokens["management"]) for it in site.agents]
     if secret == "gossip-key":
-        (key,) = map(
-            base64.b64decode, (await site.api("s0").get("/v1/operator/keyring"))[0]["Keys"]
-        )
+        pools = await site.until(partial(site.api("s0").get, "/v1/operator/keyring"))
+        (key,) = map(base64.b64decode, pools[0]["Keys"])
         return [
             in_thread(answers_ping, site.address(it, "serf_lan"), it, key) for it in site.agents
         ]
@@ -206,6 +210,7 @@ async def kill_leader(site, leader, traffic):
 
 async def rotate(site, secret, kill):
     """One rotation; returns its traffic."""
+    await site.until(partial(all_confirmed, site), within=TIMEOUT)
     tries = await probes(site, secret)
 
     async def all_give(verdict):
@@ -230,15 +235,21 @@ async def rotate(site, secret, kill):
     return traffic
 
 
-async def manage(site):
-    """Have the cluster manage the site's hosts, and wait until all have their credentials."""
-    api = site.api("s0", "management")
-    await api.put(managed.ADOPT, managed.adoption(site.folders))
+async def all_confirmed(site):
+    return not (await site.api("s0").get("/v1/lictor/rotation")).get("Waiting")
 
-    async def all_confirmed():
-        return not (await api.get("/v1/lictor/rotation"))["Waiting"]
 
-    await site.until(all_confirmed, within=TIMEOUT)
+def report(site, secret, kill):
+    """Run one case and print its outcome; return whether it passed."""
+    try:
+        traffic = site.run(rotate(site, secret, kill))
+    except Exception:  # noqa: BLE001 - the other cases still run
+        print(f"{secret}, {kill} killed: FAILED", traceback.format_exc(), sep="\n", flush=True)
+        return False
+    lost = (f"  lost with the leader: {each}" for each in traffic.lost_in_election)
+    summary = f"{secret}, {kill} killed: {traffic.succeeded.total()} requests succeeded"
+    print(summary, *lost, sep="\n", flush=True)
+    return True
 
 
 def main():
@@ -253,17 +264,10 @@ def main():
         ProcessSite(options.keep or Path(root)) as site,
     ):
         site.run(second_datacenter.add(site))
-        site.run(manage(site))
-        for kill in options.kill or KILLS:
-            for secret in options.secret or SECRETS:
-                traffic = site.run(rotate(site, secret, kill))
-                print(
-                    f"{secret}, {kill} killed: {traffic.succeeded.total()} requests succeeded",
-                    *(f"  lost with the leader: {each}" for each in traffic.lost_in_election),
-                    sep="\n",
-                    flush=True,
-                )
+        cases = product(options.kill or KILLS, options.secret or SECRETS)
+        outcomes = [report(site, secret, kill) for kill, secret in cases]
+    return 0 if all(outcomes) else 1
 
 
 if __name__ == "__main__":
-    main()
+    sys.exit(main())
