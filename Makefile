@@ -86,6 +86,7 @@ soak: $(STAMP)  ## Run long randomized tests: fault injection, fuzzing and crash
 	PYTHONPATH=tests $(BIN)/python -m soak.locks
 	PYTHONPATH=tests $(BIN)/python -m soak.jobs
 	PYTHONPATH=tests $(BIN)/python -m soak.chain
+	PYTHONPATH=tests $(BIN)/python -m soak.rotations
 	PYTHONPATH=tests $(BIN)/python -m soak.kubernetes_sync
 	PYTHONPATH=tests $(BIN)/python -m soak.mutants
 	PYTHONPATH=tests $(BIN)/python -m support.damage_sweep --seed $(SEED)

@@ -167,6 +167,8 @@ COMMANDS = f"""
     operator federation join -dry-run
     operator promote
     operator quota
+    operator rotate gossip-key -timeout=0s
+    operator rotate agent-ca -timeout=0s
     operator rotate mesh-root -timeout=0s -force
     operator top
     operator usage instances
