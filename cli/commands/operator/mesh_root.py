@@ -19,6 +19,8 @@ from .deadline import Deadline
 from .federation import FEDERATION
 
 MESH_ROOT: Final = "/v1/lictor/mesh-root"
+FOLLOW_TIMEOUT: Final = 90.0
+"""Seconds for the secondaries to follow a forced retirement, which may come at the timeout."""
 DOWN_POLLS: Final = 15
 """How often to look again when only hosts that are down remain: they may be restarting."""
 
@@ -75,6 +77,8 @@ class _Rotation:
     def retire(self) -> None:
         """The leader checks the hosts again, and the secondaries follow it."""
         query = {"force": "true"} if self._force else {}
+        if self._force:
+            self._deadline = Deadline(FOLLOW_TIMEOUT)
         while (found := self._request("PUT", "/retire", **query)).retiring:
             self._show(found)
             if not self._deadline.pause():

@@ -2,6 +2,8 @@
 
 import asyncio
 import socket
+import ssl
+import subprocess
 from contextlib import ExitStack, closing
 
 import pytest
@@ -91,3 +93,65 @@ def test_connections_cross_in_both_directions_throughout_a_rotation(tmp_path, pl
         wait_for("new leaves", are_renewed, seconds=60, interval=0.2)
         assert natives_cross("after")
         assert both_cross()
+
+
+def context_with_leaf(agent, path):
+    leaf = agent.get("/v1/agent/connect/ca/leaf/caller")
+    path.write_text(leaf["CertPEM"] + leaf["PrivateKeyPEM"])
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE  # only the callee decides
+    context.load_cert_chain(path)
+    return context
+
+
+def is_served(context, port):
+    try:
+        with context.wrap_socket(socket.create_connection(("127.0.0.1", port), 10)) as connection:
+            return bool(connection.recv(3))
+    except OSError:
+        return False
+
+
+def rotate_under_traffic(agents, upstreams, callees, directory):
+    def both_cross():
+        return {name: answer(port) for name, port in upstreams.items()} == OTHER
+
+    def served(contexts):
+        return {is_served(context, port) for context in contexts for port in callees}
+
+    old = [context_with_leaf(it, directory / "old.pem") for it in agents.values()]
+    wait_for("connections", lambda: served(old) == {True} and all(both_cross() for _ in range(8)))
+    words = ["operator", "rotate", "mesh-root", "-timeout=3m", f"-http-addr={agents['dc2'].url}"]
+    with subprocess.Popen([*processes.lictor_command(), *words]) as command:
+
+        def has_ended():
+            assert both_cross()
+            return command.poll() is not None
+
+        wait_for("the rotation", has_ended, seconds=240, interval=0.2)
+    assert command.returncode == 0
+    wait_for("refusals", lambda: served(old) == {False})
+    assert served([context_with_leaf(it, directory / "new.pem") for it in agents.values()]) == {
+        True
+    }
+    assert both_cross()
+
+
+@pytest.mark.needs_envoy
+def test_both_data_planes_and_a_native_service_refuse_the_leaves_of_a_retired_root(tmp_path):
+    async def greet(_reader, writer, *_):
+        writer.write(b"own")
+        await writer.drain()
+        writer.close()
+
+    async def beside_a_native_service(port):
+        async with join("native", agents["dc1"].url) as native:
+            await native.serve(greet, "127.0.0.1", port)
+            callees = [*sidecars, port]
+            await asyncio.to_thread(rotate_under_traffic, agents, upstreams, callees, tmp_path)
+
+    with ExitStack() as stack:
+        agents, planes = start_both(stack, tmp_path, Envoy), {"dc1": Sidecar, "dc2": Envoy}
+        upstreams = {name: start_service(stack, it, planes[name]) for name, it in agents.items()}
+        sidecars = [it.get("/v1/agent/service/app-sidecar-proxy")["Port"] for it in agents.values()]
+        asyncio.run(beside_a_native_service(free_port()))

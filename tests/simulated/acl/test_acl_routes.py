@@ -20,9 +20,11 @@ from lictor.registry.model.commands import (
     InitializeIdentity,
     RemoveHost,
     SetHostStatuses,
+    SetPrimary,
     SetTrustDomains,
 )
 from lictor.registry.model.hosts import HostStatus
+from lictor.registry.model.promotion import Promotion
 from lictor.registry.model.records import CADomains
 from lictor.registry.queries.acl_filter import public
 from lictor.registry.queries.declarations import QUERIES
@@ -203,6 +205,9 @@ async def test_without_a_token_no_route_shows_or_changes_anything_or_says_what_e
     raft = cluster.agents["s0"].server.raft
     state = cluster.agents["s0"].server.machine.state
     await cluster.apply(InitializeIdentity(NAME))
+    former = {"former_names": (NAME,), "former_identities": (), "streams": ()}
+    promotion = Promotion(primary="dc1", epoch=1, identity=NAME, recorded_in="dc1", **former)
+    await cluster.apply(SetPrimary(promotion))
     await cluster.apply(SetTrustDomains(CADomains(first="former")))  # it is public, with the roots
     of_secondaries = (state.cursors, state.staged_parts, state.token_versions)  # never shown
     empty = [each.name for each in state.tables if not each.rows and each not in of_secondaries]

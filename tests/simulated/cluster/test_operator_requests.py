@@ -83,6 +83,7 @@ async def test_only_these_requests_need_no_permission(cluster):
     assert await admitted("") == {
         **dict.fromkeys((o.BootstrapToken, o.LogIn, o.LogOut, o.ReadReplication), False),
         o.SurveyHosts: True,  # only counts
+        o.ReadStanding: False,
         o.ReportAgent: False,  # only an empty one
         **dict.fromkeys((o.ListAgents, o.ListProxies, o.ReadTraffic), True),
     }

@@ -4,15 +4,15 @@
 """
 
 import asyncio
-from contextlib import asynccontextmanager, suppress
+from contextlib import suppress
 
 import pytest
 import trustme
-from cryptography import x509
+from support.mesh.trust import LEAF, ROOTS, accepts, domains_of, mutual_trust
 from support.polling import eventually
 from support.simulated_cluster import SimulatedCluster, simulated
 
-from lictor.connect.ca import certificates, spiffe
+from lictor.connect.ca import certificates
 from lictor.connect.telemetry import trust_digest
 from lictor.registry.cluster import tags
 from lictor.registry.errors import Refused, RegistryError
@@ -20,8 +20,6 @@ from lictor.registry.model.commands import SERVER
 
 pytestmark = pytest.mark.slow
 
-ROOTS = "/v1/agent/connect/ca/roots"
-LEAF = "/v1/agent/connect/ca/leaf/"
 CONFIGURATION = "/v1/connect/ca/configuration"
 PRIMARY = {"primary_datacenter": "dc1", "connect.enabled": True}
 IDS = ("11111111-2222-3333-4444-555555555555", "66666666-2222-3333-4444-555555555555")
@@ -68,39 +66,6 @@ async def until_state(far, state, within=60):
 
 async def message(far):
     return (await ca(far)).health.status.last_error_message
-
-
-def domains_of(roots):
-    return {roots["TrustDomain"], *roots.get("OtherTrustDomains", ())}
-
-
-def accepts(roots, leaf):
-    """Whether a proxy with these ``roots`` accepts ``leaf``."""
-    chain = x509.load_pem_x509_certificates(leaf["CertPEM"].encode())
-    anchors = [certificates.read_certificate(each["RootCert"]) for each in roots["Roots"]]
-    is_trusted = any(certificates.is_signed_by(each, root) for each in chain for root in anchors)
-    return is_trusted and spiffe.parse(leaf["ServiceURI"]).trust_domain in domains_of(roots)
-
-
-@asynccontextmanager
-async def mutual_trust(*agents):
-    """Check all the time that each agent's leaf is accepted by the roots that any had 2 s ago."""
-
-    async def watch():
-        views = []
-        for _ in range(1000):
-            views = [*views[-4:], [await cluster.get(name, ROOTS) for cluster, name in agents]]
-            for cluster, name in agents:
-                leaf = await cluster.call(name, "GET", f"{LEAF}web")
-                assert all(accepts(roots, leaf) for roots in (*views[0], *views[-1]))
-            await asyncio.sleep(0.5)
-
-    watching = asyncio.create_task(watch())
-    await asyncio.sleep(1)
-    yield
-    watching.cancel()
-    with suppress(asyncio.CancelledError):
-        await watching
 
 
 async def until_federated(primary, far, name="b0"):

@@ -3,6 +3,7 @@
 import asyncio
 
 import pytest
+from support.mesh.trust import LEAF, ROOTS, accepts, mutual_trust
 from support.polling import eventually
 from support.simulated_acl import MANAGED, ROOT
 from support.simulated_cli import SimulatedCLI
@@ -13,16 +14,10 @@ from lictor.connect.ca import certificates
 from lictor.registry.model.agent_health import AgentHealth
 from lictor.registry.model.operator import AgentReport
 from lictor.registry.server.operations.mesh_root import lagging_agents
-from simulated.datacenters.test_trust_domain_join import (
-    LEAF,
-    PRIMARY,
-    ROOTS,
-    accepts,
-    mutual_trust,
-)
 
 pytestmark = pytest.mark.slow
 
+PRIMARY = {"primary_datacenter": "dc1", "connect.enabled": True}
 MESH_ROOT = "/v1/lictor/mesh-root"
 
 
