@@ -46,7 +46,7 @@ def list_hosts(agent: HTTPClient, args: tuple[str, ...], format: str) -> None:
 
 def _with_remote_statuses(agent: HTTPClient, hosts: list[HostInfo]) -> list[HostInfo]:
     """Each datacenter knows only the status of its own hosts."""
-    found = {}
+    found: dict[tuple[str, str], HostInfo] = {}
     for name in sorted({host.datacenter for host in hosts if host.status == "unknown"}):
         try:
             theirs = agent.get(HOSTS, {"dc": name}, timeout=REMOTE_TIMEOUT).decode(list[HostInfo])

@@ -151,6 +151,7 @@ class Options(TypedDict, total=False):
     transaction: bool
     audit: Audit
     quirks: ConsulQuirks
+    reword: Callable[[RegistryError], RegistryError]
 
 
 class RouteTable:

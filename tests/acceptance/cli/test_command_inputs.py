@@ -18,10 +18,12 @@ import threading
 from base64 import b64encode
 from contextlib import chdir, redirect_stderr, redirect_stdout
 from pathlib import Path
+from time import time
 
 import click
 import pytest
 from support import processes
+from support.host_records import adoption_body
 from support.polling import wait_for
 from support.processes import MESH
 from support.soak import SOAK, sample
@@ -163,6 +165,11 @@ COMMANDS = f"""
     operator autopilot get-config
     operator autopilot set-config -min-quorum=1
     operator autopilot state
+    host invite -name-prefix=web- -ttl=1h -max-hosts=2 -remove-after=1h -address=localhost:1
+    host invitations
+    host withdraw {"0" * 16}
+    host list
+    host ca
     operator federation status
     operator federation join -dry-run
     operator promote
@@ -240,7 +247,7 @@ CANNED = {
 """Responses that the recorded agent never produces."""
 NOT_SENT = re.compile(
     r"PUT /v1/(agent/(join|leave|force-leave)|connect/ca|snapshot)|(?!GET)\w+ /v1/operator/raft"
-    r"|POST /v1/acl/logout"
+    r"|DELETE /v1/lictor/invitations|POST /v1/acl/logout"
 )
 
 POISON = "\x1b[2J\x07\x7f\x9b\u202e\r\nforged\tforged"
@@ -361,6 +368,8 @@ def recorded(tmp_path_factory):
     agent.start()
     try:
         wait_for("the CA", lambda: agent.get("/v1/connect/ca/roots")["Roots"])
+        adoption = adoption_body(time(), "spare")
+        agent.put(f"/v1/lictor/hosts/adopt?token={TOKEN}", adoption)
         for line in COMMANDS:
             words, exchanges = shlex.split(line.replace("LAST", last)), []
 
