@@ -102,7 +102,7 @@ class Traffic:
 
     async def _resolve(self, name):
         response = await self._site.dns(name, "shop-api.service.dc1.consul")
-        assert response.answer, response.rcode()
+        assert response.rr, response.header.rcode
 
 
 def answers_ping(address, name, key):

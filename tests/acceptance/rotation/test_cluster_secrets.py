@@ -13,9 +13,7 @@ class NewSite(ProcessSite):
         await self.api("c0", "shop").put(f"/v1/kv/{FIRST_KEY}", "1")
 
         async def is_in_dns():
-            return all(
-                [(await self.dns(it, "shop-api.service.consul")).answer for it in self.names]
-            )
+            return all([(await self.dns(it, "shop-api.service.consul")).rr for it in self.names])
 
         await self.until(is_in_dns)
 
