@@ -31,7 +31,7 @@ from lictor.registry.model.hosts import host_key
 from lictor.registry.model.server_tags import server_info
 
 from .access import ALIVE, FAILED, MAX_PARALLEL, REQUEST_TIMEOUT, Member, TokenInfo
-from .candidates import Candidate, OwnPKI, Unidentified, candidate_of, former_hosts
+from .candidates import Candidate, OwnPKI, Unidentified, candidate_of, former_hosts, is_from_init
 from .directory import Directory
 from .inventory import DOMAIN, HostSpec, Inventory
 from .plan import CA, CA_KEY
@@ -132,8 +132,8 @@ def adopt(server: HTTPClient, proposal: Proposal) -> Outcome:
     records = read_records(server, proposal.root)
     if records is not None and records.is_rotated:
         raise CannotAdopt("It has rotated this CA away. Add hosts with `lictor host invite`.")
-    if records is None and len(agent_ca.split(proposal.root)) != 1:
-        raise CannotAdopt("The CA file has several certificates, so the cluster has its own PKI.")
+    if records is None and not is_from_init(proposal.root):
+        raise CannotAdopt("The CA file has a CA of your own PKI, which stays in your hands.")
     tokens = {each.accessor for each in server.get("/v1/acl/tokens").decode(list[TokenInfo])}
     new = [each for each in proposal.hosts if records is None or not records.named(each.spec)]
     restored = listed_hosts(server) if records is None else []

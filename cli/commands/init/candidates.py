@@ -8,7 +8,10 @@ from contextlib import suppress
 from hashlib import sha256
 from typing import NamedTuple
 
+from cryptography import x509
+
 from lictor.registry.hosts import agent_ca
+from lictor.registry.hosts.certificates import ORGANIZATION
 from lictor.registry.model.host_api import AdoptedHost
 
 from .inventory import DOMAIN, LOOPBACK, Host, HostSpec, Inventory
@@ -60,6 +63,13 @@ class Candidate(NamedTuple):
             tokens=self.tokens,
             addresses=addresses,
         )
+
+
+def is_from_init(bundle: str) -> bool:
+    """Whether a CA file has only a CA that Lictor has made. Another's key may sign much else."""
+    first, *others = x509.load_pem_x509_certificates(bundle.encode())
+    names = first.subject.get_attributes_for_oid(x509.NameOID.ORGANIZATION_NAME)
+    return not others and [each.value for each in names] == [ORGANIZATION]
 
 
 def candidate_of(

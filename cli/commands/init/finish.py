@@ -30,6 +30,7 @@ from .problems import Cause, Problem, cause_of, explain, faults
 from .replaced import replacements, with_replacement
 from .standing import Records
 
+RENEWAL_TIMEOUT: Final = 15.0
 ROTATE: Final = "To get a new one, add -rotate-management-token."
 
 
@@ -243,7 +244,7 @@ class _Run:
         if self._progress.is_new or self._records(server) is not None:
             return
         saved = {it for each in adoption.listed_hosts(server) for it in each.tokens.values()}
-        if saved and (self._progress.tokens or saved & self._accessors()):  # else a new directory
+        if saved and (self._progress.is_managed or saved & self._accessors()):
             adoption.adopt(server, adoption.proposal_of(self._directory, self._inventory))
             echo("The cluster manages the hosts of the restored snapshot.")
 
@@ -263,10 +264,25 @@ class _Run:
                     echo(f"Warning: {name} was not adopted: {reason}", err=True)
         self._record(is_new=False, is_managed=not reasons)
         if reasons:
-            head = "Warning: no certificate renews itself until you run `lictor host adopt`:"
+            head = "Warning: the cluster does not renew its certificates (see `lictor host adopt`):"
             echo(head, *reasons, err=True)
         else:
+            self._await_first_renewals(host)
             echo("The cluster manages its hosts, and renews their certificates.")
+
+    def _await_first_renewals(self, host: Host) -> None:
+        """Agents reconnect with their new certificates. An older one never gets any."""
+        server = self._access.client(host, self._management)
+
+        def ask(_timeout: float) -> None:
+            hosts = adoption.listed_hosts(server)
+            if late := [it.name for it in hosts if it.status == "alive" and not it.generation]:
+                raise AgentError(f"no renewal yet on {', '.join(late)}")
+
+        try:
+            retry(ask, monotonic() + min(self._timeout, RENEWAL_TIMEOUT))
+        except AgentError as error:
+            echo(f"Warning: {error}; see `lictor host list`", err=True)
 
     def hosts(self) -> list[Host]:
         """The hosts of the inventory, except those that the cluster knows better."""

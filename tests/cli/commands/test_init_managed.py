@@ -179,6 +179,13 @@ def test_an_adoption_that_would_lock_out_a_host_names_it(folder, agent, server, 
         assert (outcome.adopted, list(outcome.skipped)) == (["s1", "app"], ["db"])
 
 
+def test_the_key_of_another_ca_is_not_handed_over(folder, server):
+    foreign = trustme.CA().cert_pem.bytes().decode()
+    for root in (foreign, folder.root + foreign):
+        with pytest.raises(adoption.CannotAdopt):
+            adoption.adopt(server, folder.proposal._replace(root=root))
+
+
 def test_a_removed_server_gets_the_management_token_only_if_it_was_the_last_member(folder):
     inventory = folder.init("-remove=s1", "-server=s2=10.0.0.9")
     assert [each.name for each in inventory.contacts()] == ["s2", "s1"]
