@@ -24,6 +24,7 @@ from lictor.runtime.descriptors import DescriptorBudget, Priority
 from lictor.runtime.rejections import Reason
 from lictor.runtime.tls import FIRST_BYTE as TLS_FIRST_BYTE
 from lictor.runtime.tls import SecureStream, describe_tls_error
+from lictor.runtime.work_queue import Steps
 
 from .codec import PREFACE, handshake_frame
 from .host_gate import HostGate
@@ -221,7 +222,7 @@ class _ProtocolDetector(asyncio.Protocol):
         try:
             context = None if self._is_secured else self._multiplexer.secure(self._first)
             if context is not None:
-                self._become(self._secured(context, arrival), transport, self._first)
+                self._begin_tls(context, arrival, transport)
                 return
             taker = self._multiplexer.choose(self._first, transport.get_extra_info("ssl_object"))
             if taker is not None and not self._is_admitted(transport, arrival):
@@ -262,14 +263,35 @@ class _ProtocolDetector(asyncio.Protocol):
         if rest:
             chosen.data_received(rest)
 
-    def _secured(self, context: ssl.SSLContext, arrival: AdmittedConnection) -> SecureStream:
+    def _begin_tls(
+        self, context: ssl.SSLContext, arrival: AdmittedConnection, transport: asyncio.Transport
+    ) -> None:
+        """Answer the ClientHello. Hosts enroll in crowds, so theirs wait for a shared turn."""
+        hosts = self._multiplexer.hosts_channel(self._first)
+        if hosts is None:
+            inner = _ProtocolDetector(self._multiplexer, arrival)
+            self._become(self._secured(context, arrival, inner), transport, self._first)
+            return
+
+        def handshake() -> Steps[None]:
+            yield
+            if not transport.is_closing():
+                secured = self._secured(context, arrival, hosts(arrival))
+                self._become(secured, transport, self._first)
+                transport.resume_reading()
+
+        self._multiplexer.forget(self)
+        transport.pause_reading()
+        arrival.arrivals.call_work.submit(HOSTS_ALPN, handshake())
+
+    def _secured(
+        self, context: ssl.SSLContext, arrival: AdmittedConnection, inner: asyncio.Protocol
+    ) -> SecureStream:
         def failed(error: Exception | None) -> None:
             if error is not None:
                 arrival.refuse(Reason.TLS, describe_tls_error(error))
             arrival.leave()
 
-        hosts = self._multiplexer.hosts_channel(self._first)
-        inner = hosts(arrival) if hosts else _ProtocolDetector(self._multiplexer, arrival)
         return SecureStream(context, inner, server_side=True, failed=failed)
 
     @override

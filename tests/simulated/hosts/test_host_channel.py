@@ -94,3 +94,25 @@ async def test_a_caller_without_a_proof_is_dropped_and_leaves_nothing(cluster, t
     assert all(stream.is_closing() for stream in streams)
     assert len(cluster.agents["s0"].port.arrivals) == 0
     assert (await ask(cluster, held)).certificate
+
+
+@simulated()
+async def test_a_crowd_of_handshakes_does_not_stall_the_server(cluster, world, tmp_path):
+    held = await with_client(cluster, tmp_path)
+    multiplexer = cluster.agents["s0"].port.multiplexer
+    accept, this_iteration, sizes = multiplexer.hosts, [], []
+
+    def costly(arrival):
+        world.host("s0").runtime.clock.block(0.01)
+        this_iteration.append(arrival)
+        sizes.append(len(this_iteration))
+        world.loop.call_soon(this_iteration.clear)
+        return accept(arrival)
+
+    multiplexer.hosts = costly
+    world.pause("s0")
+    asking = asyncio.gather(*(ask(cluster, held) for _ in range(30)))
+    await asyncio.sleep(0.2)
+    world.resume("s0")
+    assert all(grant.certificate for grant in await asking)
+    assert max(sizes) <= 6
