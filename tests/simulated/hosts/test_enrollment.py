@@ -7,7 +7,7 @@ import pytest
 from msgspec.structs import replace
 from support.managed import Managed, enroll_host, start_enrolled
 from support.polling import eventually
-from support.simulated_cluster import simulated
+from support.simulated_cluster import FEW, simulated
 
 from lictor.cli.daemon.agent.hosts.store import PENDING_KEY
 from lictor.error_codes import ErrorCode
@@ -33,7 +33,7 @@ async def until_synced(site, name, at="s0"):
 
 @simulated()
 async def test_a_client_enrolls_serves_and_restarts_without_its_invitation(cluster, tmp_path):
-    site = await Managed(cluster, tmp_path).form(3)
+    site = await Managed(cluster, tmp_path).form(FEW)
     agent = await site.enroll("web")
     await until_synced(site, "web")
     await site.until_confirmed()
@@ -51,6 +51,7 @@ async def test_a_client_enrolls_serves_and_restarts_without_its_invitation(clust
     assert again.credentials.held.chain == held.chain
 
 
+@pytest.mark.slow
 @simulated()
 async def test_enrolled_servers_vote_and_can_enroll_others(cluster, tmp_path):
     site = await Managed(cluster, tmp_path).form()

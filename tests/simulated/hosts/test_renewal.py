@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from support.managed import Managed, start_enrolled
 from support.polling import eventually
-from support.simulated_cluster import DAY, simulated
+from support.simulated_cluster import DAY, FEW, simulated
 
 from lictor.registry.hosts import agent_ca
 from lictor.registry.model.commands import RemoveHost
@@ -67,10 +67,12 @@ async def test_all_hosts_renew_also_while_the_primary_is_down(cluster, tmp_path)
     await until_renewed(cluster)
 
 
-@pytest.mark.parametrize("days", [200, 40_000], ids=["certificates", "root"])
+@pytest.mark.parametrize(
+    ("days", "servers"), [(200, 3), (40_000, FEW)], ids=["certificates", "root"]
+)
 @simulated()
-async def test_a_cluster_that_was_off_past_an_expiry_comes_back(cluster, tmp_path, days):
-    site = await Managed(cluster, tmp_path).form(3, secondary=["t0"])
+async def test_a_cluster_that_was_off_past_an_expiry_comes_back(cluster, tmp_path, days, servers):
+    site = await Managed(cluster, tmp_path).form(servers, secondary=["t0"])
     await site.enroll("web")
     await site.until_confirmed()
     names = list(cluster.agents)
