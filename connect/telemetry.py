@@ -29,6 +29,9 @@ MAX_PROBLEMS: Final = 8
 MAX_PROBLEM_LENGTH: Final = 300
 """The servers store this many of ``unsupported`` and of ``rejected``, cut to this length."""
 
+ROUTER_IGNORED: Final = phrases.ROUTER_IGNORED
+"""How an item of ``unsupported`` ends that is a service-router behind an API gateway."""
+
 TOKEN_DENIED: Final = phrases.PROXY_DENIED
 """How an item of ``rejected`` begins that is a watch which ACLs refuse."""
 NODE_PROXY: Final = " (node proxy)"

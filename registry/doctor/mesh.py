@@ -6,9 +6,8 @@ from collections import defaultdict
 from collections.abc import Iterator
 from typing import Final
 
-from lictor import phrases
 from lictor.connect.discovery.compiler import protocol_of
-from lictor.connect.telemetry import NODE_PROXY, TOKEN_DENIED, ProxyStatus
+from lictor.connect.telemetry import NODE_PROXY, ROUTER_IGNORED, TOKEN_DENIED, ProxyStatus
 from lictor.registry.limits.budget import metered
 from lictor.registry.model.records import (
     CRITICAL,
@@ -145,7 +144,7 @@ def unsupported_settings(facts: Facts) -> Iterator[Finding]:
         other = ", or run it with `lictor connect envoy`" if proxy.data_plane == "builtin" else ""
         other += " and exclude it with the node proxy's -filter" if proxy.is_node_proxy else ""
         for setting in proxy.unsupported:
-            is_router = setting.endswith(phrases.ROUTER_IGNORED)
+            is_router = setting.endswith(ROUTER_IGNORED)
             fix = GATEWAY_ROUTER if is_router else f"Remove the setting{other}."
             yield warning(_subject(proxy), setting, fix)
     require_all_proxies(facts)
