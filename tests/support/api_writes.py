@@ -77,11 +77,6 @@ REQUESTS = [
     ("DELETE /v1/acl/auth-method/{name}", "m", None),
     ("PUT /v1/lictor/mesh-root/rotate", "", None),
     ("PUT /v1/lictor/mesh-root/retire", "?force", None),
-    ("PUT /v1/lictor/hosts/adopt", "", "$adoption"),
-    ("POST /v1/lictor/invitations", "", {}),
-    ("DELETE /v1/lictor/invitations/{id}", "$ID", None),
-    ("DELETE /v1/lictor/host/{name}", "spare", None),
-    ("PUT /v1/lictor/rotation", "", {"Secret": "agent-ca"}),
     ("PUT /v1/acl/bootstrap", "", None),
     ("PUT /v1/lictor/federation/join", "", {"Digest": "d", "PrimaryToken": "hunter2"}),
     ("PUT /v1/lictor/federation/promote", "", None),
@@ -89,6 +84,12 @@ REQUESTS = [
     ("POST /v1/operator/raft/transfer-leader", "", None),
     ("PUT /v1/operator/raft/transfer-leader", "", None),
     ("DELETE /v1/operator/raft/peer", "?address=$peer", None),
+    # late, because a server without TLS cannot join Raft again after an adoption
+    ("PUT /v1/lictor/hosts/adopt", "", "$adoption"),
+    ("POST /v1/lictor/invitations", "", {}),
+    ("DELETE /v1/lictor/invitations/{id}", "$ID", None),
+    ("DELETE /v1/lictor/host/{name}", "spare", None),
+    ("PUT /v1/lictor/rotation", "", {"Secret": "agent-ca"}),
     ("PUT /v1/agent/leave", "", None),
 ]  # fmt: skip
 

@@ -170,6 +170,7 @@ COMMANDS = f"""
     host withdraw {"0" * 16}
     host list
     host ca
+    host remove spare
     operator federation status
     operator federation join -dry-run
     operator promote
@@ -235,6 +236,10 @@ CANNED = {
         ],
         "EffectCount": 1, "Authority": ["a"], "Warnings": ["w"], "Problems": [],
         "ReplacedLocal": {}, "ReplacedPrimary": {},
+    },
+    "/v1/lictor/rotation": {
+        "Managed": True, "Generation": 1, "Hosts": 2,
+        "Waiting": [{"Datacenter": "dc1", "Reason": "down", "Count": 2, "Names": ["n"]}],
     },
     "/v1/lictor/intentions/plan": {
         "Judged": 1,
