@@ -31,6 +31,7 @@ from lictor.registry.model.agent_health import AgentHealth
 from lictor.registry.model.server_tags import (
     CLUSTER_ID,
     HOST_GENERATION,
+    HOST_KEY,
     RAFT_ID,
     ServerInfo,
     memory_of,
@@ -233,11 +234,14 @@ class Cluster:
     def _follow_hosts(self) -> None:
         if self.identity.gate is not None:
             self.identity.gate.on_change = self._on_host_keys
+            self._pool.ban(HOST_KEY, self.identity.gate.removed_tags)
         if self._eviction is not None:
             self._eviction.start()
 
     def _on_host_keys(self) -> None:
         """This agent has a new key, or has learned of a removed one."""
+        assert self.identity.gate is not None
+        self._pool.ban(HOST_KEY, self.identity.gate.removed_tags)
         self._servers = None
         self._advertise()
 

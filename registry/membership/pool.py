@@ -322,6 +322,10 @@ class Pool:
         """The local member's tags."""
         return self._tags
 
+    def ban(self, tag: str, values: Iterable[str]) -> None:
+        """Ignore that a member is alive if its ``tag`` has one of ``values``; lift earlier bans."""
+        self._serf.banned = frozenset((tag, value) for value in values)
+
     def space_for_tag(self, name: str) -> int:
         """The bytes that the other tags leave for this one."""
         return MAX_META - len(encode_tags({k: v for k, v in self._tags.items() if k != name}))

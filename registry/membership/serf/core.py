@@ -63,6 +63,7 @@ from .messages import (
     UserEventMessage,
     decode,
     decode_state,
+    decode_tags,
     encode,
     encode_tags,
     read_relay,
@@ -124,6 +125,8 @@ class Serf:
         self.name = name
         self.tags = dict(tags)
         self.keyring = keyring
+        self.banned: frozenset[tuple[str, str]] = frozenset()
+        """Tags with their values. A member that has one can neither join nor refute its failure."""
         self.clock = LamportClock()
         self.event_clock = LamportClock()
         self.ignoring_old_events = False
@@ -325,7 +328,15 @@ class Serf:
 
     def admits(self, alive: Alive, source: Address | None) -> bool:
         """Whether ``alive`` counts; it came in a packet from ``source``, or else in a view."""
+        if self.banned and alive.node != self.name and self._is_banned(alive.meta):
+            return False
         return self.quarantine is None or self.quarantine.admits(alive, source)
+
+    def _is_banned(self, meta: bytes) -> bool:
+        try:
+            return len(meta) <= MAX_META and not self.banned.isdisjoint(decode_tags(meta).items())
+        except MalformedMessage:
+            return False  # malformed tags count as empty
 
     def merge_refusal(self, peers: Iterable[Peer]) -> Steps[str | None]:
         """Why the pool with the live members ``peers`` may not be merged; ``None`` when it may."""

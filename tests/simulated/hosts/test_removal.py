@@ -188,6 +188,22 @@ async def test_no_agent_uses_a_removed_server_that_keeps_running(cluster, tmp_pa
         await cluster.agents["c"].port.callers().connected(f"{name}:8300")
 
 
+@simulated()
+async def test_a_removed_host_that_restarts_does_not_return_to_gossip(cluster, tmp_path):
+    managed = await Managed(cluster, tmp_path).form(1, clients=["c"])
+    await managed.until_confirmed()
+    pool = cluster.agents["s0"].cluster.pool
+    await managed.call("DELETE", HOST + "c")
+    cluster.crash("c")
+    await eventually(lambda: names_in(pool) == {"s0"})
+
+    returned = await managed.start("c")
+    await eventually(returned.credentials.removed.done)
+    await asyncio.sleep(3)
+
+    assert names_in(pool) == {"s0"}
+
+
 @simulated(1)
 async def test_an_unmanaged_cluster_removes_no_host(cluster):
     response = await cluster.response("s0", "DELETE", HOST + "s0")
