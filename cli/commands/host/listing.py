@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from datetime import UTC, datetime
 from typing import Final
 
@@ -10,7 +11,7 @@ import msgspec
 from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import command, limit_arguments
 from lictor.cli.console.columns import columns
-from lictor.cli.console.errors import error_prefix
+from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.formats import format_flag, to_json, wants_json
 from lictor.cli.console.terminal import echo, echo_block, echo_data
 from lictor.client.errors import AgentError
@@ -20,6 +21,9 @@ from lictor.registry.model.host_api import AgentCA, HostInfo
 HOSTS: Final = "/v1/lictor/hosts"
 AGENT_CA: Final = f"{HOSTS}/ca"
 REMOTE_TIMEOUT: Final = 10.0
+_PEM: Final = re.compile(
+    r"-----BEGIN CERTIFICATE-----[A-Za-z0-9+/=\n]+-----END CERTIFICATE-----\n?"
+)
 
 
 @command("list", http=Http.SERVER, summary="List the hosts of all datacenters")
@@ -91,5 +95,7 @@ def show_ca(agent: HTTPClient, args: tuple[str, ...], format: str) -> None:
         roots = answer.decode(AgentCA).roots
     if as_json:
         echo_data(to_json(answer.value()))
+    elif not all(_PEM.fullmatch(root.certificate) for root in roots):
+        raise Failure("Error reading the agent CA: a root is not a certificate as PEM")
     else:
         echo_block("\n".join(root.certificate.strip() for root in roots))
