@@ -13,7 +13,7 @@ from lictor.registry.membership.errors import MembershipError
 from lictor.registry.membership.events import Member, MemberChange, MemberEvent, MemberStatus
 from lictor.registry.membership.pool import Pool
 from lictor.registry.model.hosts import host_key
-from lictor.registry.model.server_tags import HOST_KEY, ServerInfo, server_info
+from lictor.registry.model.server_tags import HOST_GENERATION, HOST_KEY, ServerInfo, server_info
 from lictor.registry.rpc.host_gate import HostGate
 from lictor.registry.server.server import Server
 from lictor.runtime.lru import LRUMap
@@ -101,14 +101,14 @@ class HostEviction:
 
     def removed_servers(self) -> set[int]:
         """The Raft ids of the removed servers that gossip still knows."""
-        removed = (each for each in self._servers.values() if self._is_removed(each, each.name))
+        removed = filter(self._is_removed, self._servers.values())
         infos = (server_info(each.name, each.address, each.tags) for each in removed)
         return {each.raft_id for each in infos if each is not None}
 
-    def _is_removed(self, member: Member, name: str) -> bool:
+    def _is_removed(self, member: Member) -> bool:
         if tag := member.tags.get(HOST_KEY):
             return tag in self._gate.removed_tags
-        return self.records.is_removed_name(member.tags.get("dc", ""), name)
+        return self.records.is_removed_name(self.records.datacenter, member.name)
 
     # -- gossip ------------------------------------------------------------------------------------
 
@@ -129,11 +129,17 @@ class HostEviction:
             if self.records.is_unknown(member):
                 del self._failed[member.name]
                 self._tasks.start(_prune(self._lan, member.name))
-        if self._wan is not None and self._gate.removed_tags:
+        if self._wan is not None:
             for member in self._wan.members():
-                name = member.name.rpartition(".")[0]
-                if member.status is MemberStatus.FAILED and self._is_removed(member, name):
+                if member.status is MemberStatus.FAILED and self._has_lost_record(member):
                     self._tasks.start(_prune(self._wan, member.name))
+
+    def _has_lost_record(self, wan_member: Member) -> bool:
+        """Also after a rotation of the CA, which forgets the removed keys."""
+        key = host_key(wan_member.tags.get("dc", ""), wan_member.name.rpartition(".")[0])
+        if HOST_GENERATION in wan_member.tags:
+            return key not in self._server.machine.state.hosts.rows
+        return self.records.is_removed_name(*key)
 
 
 async def _prune(pool: Pool, name: str) -> None:

@@ -17,7 +17,7 @@ from lictor import phrases
 from lictor.error_codes import ErrorCode
 from lictor.raft.errors import NotLeader
 from lictor.registry.errors import NotFound, PermissionDenied, Refused, RegistryError, Unavailable
-from lictor.registry.hosts.removal import known_secrets, quorum_refusal
+from lictor.registry.hosts.removal import exposed_invitations, known_secrets, quorum_refusal
 from lictor.registry.model.commands import RemoveHost
 from lictor.registry.model.hosts import Host, RemovedKey, host_key
 from lictor.registry.model.operator import (
@@ -85,7 +85,7 @@ class HostRemovalEndpoint:
         require_managed(state)
         host = host_named(state, request.datacenter, request.name)
         if host is None:
-            return _result(self._removed_earlier(request), removed=False)
+            return self._result(self._removed_earlier(request), removed=False)
         if host.server and host.datacenter == self._datacenter:
             await self.expel_voter(ExpelVoter(host.name), sender)
         elif host.server:
@@ -94,7 +94,18 @@ class HostRemovalEndpoint:
         scoped = self._server if sender.secret is None else self._server.with_token(sender.secret)
         removed = await scoped.write(write, request.origin)
         log.info("host removed", host=host.name, datacenter=host.datacenter)
-        return _result(host, removed=bool(removed))
+        return self._result(host, removed=bool(removed))
+
+    def _result(self, host: Host | RemovedKey, *, removed: bool) -> HostRemoval:
+        invitations = self._server.machine.state.invitations.rows.values()
+        return HostRemoval(
+            name=host.name,
+            datacenter=host.datacenter,
+            server=host.server,
+            removed=removed,
+            known_secrets=known_secrets(server=host.server),
+            invitations=exposed_invitations(host, invitations, now=self._clock.wall()),
+        )
 
     def _removed_earlier(self, request: ExpelHost) -> RemovedKey:
         key = host_key(request.datacenter, request.name)
@@ -172,13 +183,3 @@ class HostRemovalEndpoint:
             if seen.get(member) == name.lower()
             or (member not in seen and node and node.id and node.id == configuration.name(member))
         ]
-
-
-def _result(host: Host | RemovedKey, *, removed: bool) -> HostRemoval:
-    return HostRemoval(
-        name=host.name,
-        datacenter=host.datacenter,
-        server=host.server,
-        removed=removed,
-        known_secrets=known_secrets(server=host.server),
-    )

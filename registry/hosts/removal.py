@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from typing import Final
+
+from lictor.registry.model.hosts import Host, Invitation, RemovedKey
 
 CLIENT_SECRETS: Final = ("gossip-key",)
 SERVER_SECRETS: Final = ("management-token", "gossip-key", "agent-ca", "mesh-root")
@@ -13,6 +15,15 @@ SERVER_SECRETS: Final = ("management-token", "gossip-key", "agent-ca", "mesh-roo
 def known_secrets(*, server: bool) -> tuple[str, ...]:
     """The shared secrets that a host has had, in the order in which to rotate them."""
     return SERVER_SECRETS if server else CLIENT_SECRETS
+
+
+def exposed_invitations(
+    host: Host | RemovedKey, invitations: Iterable[Invitation], *, now: float
+) -> tuple[str, ...]:
+    """The IDs of the open invitations that ``host`` has, or could intercept with the CA's key."""
+    own = host.invitation_id if isinstance(host, Host) else ""
+    open_ids = (each.id for each in invitations if not each.used_by and now < each.expires_at)
+    return tuple(sorted(each for each in open_ids if host.server or each == own))
 
 
 def quorum_refusal(

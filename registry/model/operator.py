@@ -382,6 +382,9 @@ class HostRemoval(Record, frozen=True, kw_only=True):
     known_secrets: tuple[str, ...]
     """The shared secrets that it had, as ``lictor operator rotate`` names them, in the order in
     which to rotate them."""
+    invitations: tuple[str, ...]
+    """The IDs of the open invitations to withdraw before that: its group's, with which it could
+    enroll again, or all of them for a server, which has the CA key that they trust."""
 
 
 class ExpelHost(OperatorRequest, frozen=True, tag="ExpelHost"):

@@ -2,14 +2,36 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import command, limit_arguments
 from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.flags import BOOL, TEXT, flag
 from lictor.cli.console.formats import format_flag, to_json, wants_json
-from lictor.cli.console.terminal import echo, echo_data
+from lictor.cli.console.terminal import echo, echo_block, echo_data
 from lictor.client.http.blocking import HTTPClient
 from lictor.registry.model.operator import HostRemoval
+
+CLIENT_ADVICE: Final = """\
+It knew the gossip key, and the tokens of the programs that used its agent.{invitation}
+If the host or its disk may be in other hands, replace those tokens, and run:
+
+{commands}"""
+
+GROUP_NOTE: Final = "\nWith its group's invitation, it can enroll again under another name."
+
+SERVER_ADVICE: Final = """\
+It knew the gossip key, the keys of both CAs, and all tokens and data.
+If the host or its disk may be in other hands:
+
+1. Close the ports of all agents, in every datacenter, to all but trusted hosts.
+   Until step 3 is done, its management and replication tokens read each new secret.
+2. Delete the hosts, tokens and auth methods that you do not know, and replace
+   the tokens that you created.
+3. Run these commands. The one for agent-ca also replaces the replication tokens.
+
+{commands}"""
 
 
 @command("remove", http=Http.CLIENT, usage="[options] NAME", summary="Remove a host, and refuse it")
@@ -45,13 +67,8 @@ def _describe(removal: HostRemoval) -> None:
     host = f"{'server' if removal.server else 'client'} {removal.name} of {removal.datacenter}"
     echo(f"Removed the {host}" if removal.removed else f"The {host} was already removed")
     echo("")
-    if removal.server:
-        echo("It knew the gossip key, the keys of both CAs, and all tokens and data.")
-    else:
-        echo("It knew the gossip key, and the tokens of the programs that used its agent.")
-    echo("If the host or its disk may be in other hands, run:")
-    echo("")
-    for secret in removal.known_secrets:
-        echo(f"    lictor operator rotate {secret}")
-    echo("")
-    echo("Replace the other tokens that it knew too.")
+    commands = [f"    lictor host withdraw {each}" for each in removal.invitations]
+    commands += [f"    lictor operator rotate {each}" for each in removal.known_secrets]
+    advice = SERVER_ADVICE if removal.server else CLIENT_ADVICE
+    note = GROUP_NOTE if removal.invitations else ""
+    echo_block(advice.format(invitation=note, commands="\n".join(commands)))

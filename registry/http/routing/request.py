@@ -320,6 +320,10 @@ class Request(msgspec.Struct, eq=False):
         """A boolean parameter, parsed as Go does; ``None`` if it is not a boolean."""
         return parse_bool(self.query.get(name))
 
+    def is_on(self, name: str) -> bool:
+        """Whether a parameter is given without a value, or with a true one."""
+        return name in self.query and (not self.query.get(name) or bool(self.flag(name)))
+
     def number(self, name: str) -> int:
         """An unsigned 64-bit parameter; raises ``BadNumber`` if it is invalid."""
         try:

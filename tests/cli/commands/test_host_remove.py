@@ -8,7 +8,7 @@ from lictor.registry.hosts.removal import known_secrets
 
 
 def removal(*, server):
-    host = {"Name": "a", "Datacenter": "dc2", "Server": server}
+    host = {"Name": "a", "Datacenter": "dc2", "Server": server, "Invitations": []}
     return host | {"Removed": True, "KnownSecrets": list(known_secrets(server=server))}
 
 
@@ -20,6 +20,13 @@ def test_it_names_an_existing_command_for_each_shared_secret(lictor, agent, serv
     assert len(secrets) == rotations
     offered = lictor("operator", "rotate", "-help")
     assert all(secret in offered.stdout + offered.stderr for secret in secrets)
+
+
+@pytest.mark.parametrize("server", [False, True])
+def test_invitations_are_withdrawn_before_any_rotation(lictor, agent, server):
+    agent.answers["DELETE /v1/lictor/host/a"] = removal(server=server) | {"Invitations": ["1f"]}
+    text = lictor("host", "remove", "a").stdout
+    assert text.index("lictor host withdraw 1f") < text.index("lictor operator rotate")
 
 
 def test_the_request_is_not_forwarded_to_the_hosts_datacenter(lictor, agent):

@@ -3,9 +3,12 @@
 import asyncio
 
 import pytest
-from support.managed import Managed, start_enrolled
+from support.managed import Managed, enrollment, start_enrolled
 from support.polling import eventually
 from support.simulated_cluster import simulated
+
+from lictor.registry.hosts import invitation_text
+from lictor.registry.state.commands.hosts.lookup import trust_of
 
 HOST = "/v1/lictor/host/"
 
@@ -126,7 +129,7 @@ async def test_removals_that_would_cost_the_quorum_are_refused(cluster, tmp_path
 
 @pytest.mark.slow
 @simulated()
-async def test_a_secondary_decides_on_its_own_quorum(cluster, tmp_path):
+async def test_the_servers_of_a_secondary_are_removed_one_by_one(cluster, tmp_path):
     managed = await Managed(cluster, tmp_path).form(1, secondary=["t0", "t1", "t2"])
     await managed.call("DELETE", HOST + "t2?host-dc=dc2")
     await managed.call("DELETE", HOST + "t1", at="t0")
@@ -137,9 +140,17 @@ async def test_a_secondary_decides_on_its_own_quorum(cluster, tmp_path):
     assert (await managed.response("PUT", "/v1/kv/k?dc=dc1", at="t1")).status != 200
     assert await refusal(managed, "t0?host-dc=dc2&force") == (409, "quorum-needed")
 
-    cluster.crash("t0", "t1", "t2")
+    cluster.crash("t1", "t2")
+    state = managed.state()
+    shared = state.hosts.rows["dc2", "t0"].tokens["replication"]
+    assert shared in state.tokens.rows
+    await managed.call("PUT", "/v1/lictor/rotation", {"Secret": "agent-ca"})
+    await eventually(lambda: trust_of(state).rotation is None, within=300)
+    assert shared not in {*state.tokens.rows, *managed.state("t0").tokens.rows}
 
-    assert await refusal(managed, "t0?host-dc=dc2") == (409, "datacenter-unreachable")
+    cluster.crash("t0")
+
+    assert await refusal(managed, "t0?host-dc=dc2&force=false") == (409, "datacenter-unreachable")
     assert (await managed.call("DELETE", HOST + "t0?host-dc=dc2&force"))["Removed"]
     wan = cluster.agents["s0"].cluster.federation.pool
     await eventually(lambda: names_in(wan) == {"s0.dc1"}, within=300, interval=1)
@@ -202,6 +213,19 @@ async def test_a_removed_host_that_restarts_does_not_return_to_gossip(cluster, t
     await asyncio.sleep(3)
 
     assert names_in(pool) == {"s0"}
+
+
+@simulated()
+async def test_a_removal_names_the_open_invitations_that_the_host_endangers(cluster, tmp_path):
+    managed = await Managed(cluster, tmp_path).form(1)
+    group, unused = await managed.invite(NamePrefix="web-"), await managed.invite()
+    await cluster.apply(enrollment(group, "web-1"))
+    await cluster.apply(enrollment(await managed.invite(), "db"))
+    await cluster.apply(enrollment(await managed.invite(Server=True), "s1"))
+    ids = [invitation_text.decode(each).id for each in (group, unused)]
+
+    for name, expected in (("web-1", ids[:1]), ("db", []), ("s1", sorted(ids))):
+        assert (await managed.call("DELETE", HOST + name))["Invitations"] == expected
 
 
 @simulated(1)

@@ -44,7 +44,7 @@ async def remove_host(request: Request) -> Reply[HostRemoval]:
         request.required("Missing host name"),
         request.origin,
         datacenter=request.query.get("host-dc"),
-        force="force" in request.query,
+        force=request.is_on("force"),
     )
     try:
         return Reply.of(await request.server.operate(removal))

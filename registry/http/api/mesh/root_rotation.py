@@ -45,7 +45,7 @@ async def rotate_mesh_root(request: Request) -> Reply[MeshRotation]:
 @route("PUT", "/v1/lictor/mesh-root/retire", acl=ACL, query=("force",))
 async def retire_mesh_roots(request: Request) -> Reply[MeshRotation]:
     """Stop trusting the replaced roots, if ``Waiting`` and ``Down`` are empty."""
-    is_forced = "force" in request.query and request.query.get("force") in {"", "true", "1"}
+    is_forced = request.is_on("force")
     return await _operate(request, RetireMeshRoots(is_forced, request.origin))
 
 

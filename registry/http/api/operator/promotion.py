@@ -22,5 +22,5 @@ route = RouteTable(
 async def promote_datacenter(request: Request) -> Reply[PromotionResult]:
     """Make this datacenter the primary, whatever ``primary_datacenter`` says."""
     check_datacenter(request.query, request.config.datacenter)
-    is_forced = "force" in request.query and request.query.get("force") in {"", "true", "1"}
+    is_forced = request.is_on("force")
     return Reply.of(await request.server.operate(Promote(is_forced, request.origin)))
