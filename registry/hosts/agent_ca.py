@@ -81,6 +81,13 @@ def make_root(*, now: float, days: int = ROOT_DAYS) -> tuple[AgentRoot, str]:
     return root_of(made.certificate.decode()), made.key.decode()
 
 
+def make_successor(old: AgentRoot, *, now: float) -> tuple[AgentRoot, str]:
+    """A new root and its key. It begins when ``old`` did, so it works even if ``now`` is wrong."""
+    since = inspect(old.certificate).begins_at
+    age_days = max(0, int(now - since) // 86_400)
+    return make_root(now=since + CLOCK_SKEW, days=age_days + ROOT_DAYS)
+
+
 def extend_root(root: AgentRoot, key: str, *, until: float) -> AgentRoot:
     """``root`` with a later expiry. What either form has signed verifies under both."""
     return root_of(_pem(certificates.extend_authority(_pair(root, key), until=_instant(until))))

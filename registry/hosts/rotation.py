@@ -6,12 +6,14 @@ Invariants
     R1  Hosts in two successive steps accept each other.
     R2  ``forced`` passes over hosts, but never over a datacenter: its hosts may be running, and
         would go on accepting the old secret.
+    R3  One clock retires nothing that a host still needs. A host confirms only a certificate that
+        is valid by its own clock, so two hosts, and most of the running ones, must have confirmed.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
@@ -83,17 +85,23 @@ def is_root_due(trust: HostTrust, *, now: float) -> bool:
 
 
 def may_advance(
-    trust: HostTrust, waiting: Iterable[WaitingFor], *, now: float, silence: float
+    trust: HostTrust, waiting: Sequence[WaitingFor], *, hosts: int, now: float, silence: float
 ) -> bool:
-    """Whether the step is over. ``waiting`` has not changed for ``silence`` seconds."""
+    """Whether the step is over.
+
+    ``hosts`` counts the records. ``waiting`` has not changed for ``silence`` seconds.
+    """
     rotation = trust.rotation
     assert rotation is not None
     passed: set[WaitReason] = set()
     if rotation.forced or rotation.step == "retire":
         passed |= {"down", "older", "unmanaged"}  # R2
-    if silence >= SILENCE:  # also lets a new leader meet the hosts after an outage
-        if rotation.forced:
-            passed.add("pending")
+    is_silent = silence >= SILENCE  # also lets a new leader meet the hosts after an outage
+    if is_silent and rotation.forced:
+        passed.add("pending")
+    pending = sum(each.count for each in waiting if each.reason == "pending")
+    confirmed = hosts - sum(each.count for each in waiting if each.reason != "unmanaged")
+    if is_silent and (rotation.step != "use" or confirmed > max(1, pending)):  # R3
         if is_root_due(trust, now=now) and now >= rotation.started_at + UNATTENDED_WAIT:
             passed |= {"down", "pending"}
             if (rotation.secret, rotation.step) == ("agent-ca", "trust"):

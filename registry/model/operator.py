@@ -17,7 +17,7 @@ from lictor.connect.telemetry import Edge, ProxyReport, ProxyStatus
 
 from .acl import ACLToken
 from .agent_health import AgentHealth
-from .commands import Origin
+from .commands import SERVER, Origin
 from .federation import FederationStatus, StreamState
 from .host_api import InvitationRequest, NewInvitation
 from .hosts import RotatedSecret
@@ -734,6 +734,7 @@ class StartRotation(OperatorRequest, frozen=True, tag="StartRotation"):
 
     secret: RotatedSecret
     force: bool = False
+    origin: Origin = SERVER
 
 
 class ReadRotation(OperatorRequest, frozen=True, tag="ReadRotation"):

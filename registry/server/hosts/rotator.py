@@ -19,7 +19,7 @@ from lictor.registry.errors import Overloaded, Refused, RegistryError
 from lictor.registry.fsm.fsm import FSM
 from lictor.registry.hosts import rotation as steps
 from lictor.registry.hosts.rotation import Change
-from lictor.registry.model.commands import AnyCommand, SetHostTrust
+from lictor.registry.model.commands import SERVER, AnyCommand, Origin, SetHostTrust
 from lictor.registry.model.hosts import RotatedSecret
 from lictor.registry.model.rotation import WaitingFor, after_removal
 from lictor.registry.server.leader.routine import LeaderRoutine
@@ -43,7 +43,7 @@ class Rotator:
         self,
         machine: FSM,
         clock: Clock,
-        submit: Callable[[AnyCommand], Awaitable[object]],
+        submit: Callable[[AnyCommand, Origin], Awaitable[object]],
         *,
         survey: Callable[[int], Awaitable[tuple[WaitingFor, ...]]],
         is_primary: Callable[[], bool],
@@ -73,7 +73,7 @@ class Rotator:
         """Look at the state again, because the hosts' trust has changed."""
         self._changed.set()
 
-    async def start(self, secret: RotatedSecret, *, forced: bool) -> None:
+    async def start(self, secret: RotatedSecret, origin: Origin, *, forced: bool) -> None:
         """Begin a rotation, unless one of ``secret`` is in progress.
 
         Raises:
@@ -82,7 +82,7 @@ class Rotator:
         current = self._current()
         running = current.trust.rotation
         if running is None:
-            await self._store(self._begun(current, secret, forced=forced))
+            await self._store(self._begun(current, secret, forced=forced), origin)
         elif running.secret != secret:
             raise Refused(
                 "another rotation is in progress; finish it first, with "
@@ -91,7 +91,7 @@ class Rotator:
             )
         elif forced and not running.forced:
             trust = replace(current.trust, rotation=replace(running, forced=True))
-            await self._store(Change(trust, current.secrets))
+            await self._store(Change(trust, current.secrets), origin)
 
     async def _run(self) -> None:
         while True:
@@ -120,7 +120,8 @@ class Rotator:
             return MIN_INTERVAL
         waiting = await self._survey(rotation.generation)
         silence = self._silence(rotation.generation, waiting)
-        if not steps.may_advance(current.trust, waiting, now=self._clock.wall(), silence=silence):
+        hosts, now = len(self._machine.state.hosts.rows), self._clock.wall()
+        if not steps.may_advance(current.trust, waiting, hosts=hosts, now=now, silence=silence):
             return min(max(MIN_INTERVAL, silence / 10), MAX_INTERVAL)
         await self._advance(current)
         for each in waiting:
@@ -164,17 +165,20 @@ class Rotator:
             return steps.begin_gossip_key(current, key, now=now, forced=forced)
         from lictor.registry.hosts import agent_ca  # loads cryptography
 
-        change = steps.begin_agent_ca(current, *agent_ca.make_root(now=now), now=now, forced=forced)
+        root, key = agent_ca.make_successor(current.trust.roots[-1], now=now)
+        change = steps.begin_agent_ca(current, root, key, now=now, forced=forced)
         removed = self._machine.state.removed_keys.rows.values()
         if steps.next_root(*current) is not None and any(each.server for each in removed):
             # that server had the key of the prepared root
             return Change(after_removal(change.trust, server=True), change.secrets)
         return change
 
-    async def _store(self, change: Change, *, forget_removed_before: int = 0) -> None:
+    async def _store(
+        self, change: Change, origin: Origin = SERVER, *, forget_removed_before: int = 0
+    ) -> None:
         trust, secrets = change
         write = SetHostTrust(trust, trust.modify_index, secrets, forget_removed_before)
-        if not await self._submit(write):
+        if not await self._submit(write, origin):
             raise Overloaded("the hosts' records changed meanwhile; try again")
         if (step := trust.rotation) is not None:
             log.info("rotation step stored", of=step.secret, step=step.step, forced=step.forced)

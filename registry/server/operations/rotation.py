@@ -16,9 +16,14 @@ from lictor.registry.server.hosts.rotation_survey import RotationSurvey
 from lictor.registry.server.hosts.rotator import Rotator
 from lictor.registry.server.replica import Replica
 from lictor.registry.state.commands.hosts.lookup import require_managed, trust_of
-from lictor.registry.state.permissions.check import requires
+from lictor.registry.state.permissions.check import PermissionCheck, requires
 
 from .declarations import Sender, operation, public
+
+
+def _may_start(acl: PermissionCheck, request: StartRotation) -> None:
+    acl.require("operator", "")
+    acl.require("keyring" if request.secret == "gossip-key" else "acl", "")  # noqa: S105
 
 
 def _visible_names(authorizer: Authorizer, waiting: list[WaitingFor]) -> list[WaitingFor]:
@@ -46,7 +51,7 @@ class RotationEndpoint:
         self._primary = primary
         self._has_gossip_key = has_gossip_key
 
-    @operation(acl=requires("operator"), at="leader")
+    @operation(acl=_may_start, at="leader")
     async def start_rotation(self, request: StartRotation, sender: Sender) -> RotationProgress:
         """Begin the rotation, or join the one in progress."""
         await self._replica.confirm()
@@ -57,7 +62,8 @@ class RotationEndpoint:
             raise Refused(
                 "gossip is not encrypted, so there is no key to rotate", code=ErrorCode.CONFLICT
             )
-        await self._rotator.start(request.secret, forced=request.force)
+        origin = replace(request.origin, accessor=sender.accessor or "")
+        await self._rotator.start(request.secret, origin, forced=request.force)
         return await self.read_rotation(ReadRotation(), sender)
 
     @operation(acl=requires("operator", access="read"), at="leader")

@@ -35,10 +35,10 @@ def stages(secret, *, start=IDLE, now=0, forced=False):
     return found
 
 
-def passed_over(stage, *, now=0, silence=steps.SILENCE):
+def passed_over(stage, *, now=0, silence=steps.SILENCE, hosts=5):
     def may_advance(reason):
         waiting = [steps.waiting_for("dc1", reason, ["c0"])]
-        return steps.may_advance(stage.trust, waiting, now=now, silence=silence)
+        return steps.may_advance(stage.trust, waiting, hosts=hosts, now=now, silence=silence)
 
     return set(filter(may_advance, REASONS))
 
@@ -93,7 +93,7 @@ def test_the_root_that_an_adoption_prepared_is_taken():
 @pytest.mark.parametrize("secret", ["gossip-key", "agent-ca"])
 def test_nothing_is_retired_while_a_host_is_missing_unless_forced(secret):
     for stage in stages(secret)[1:3]:
-        assert steps.may_advance(stage.trust, [], now=0, silence=0)
+        assert steps.may_advance(stage.trust, [], hosts=5, now=0, silence=0)
         assert passed_over(stage, now=1000 * DAY) == set()
     for stage in stages(secret, forced=True)[1:4]:
         assert passed_over(stage, silence=0) == {"down", "older", "unmanaged"}
@@ -111,6 +111,13 @@ def test_nothing_holds_back_the_renewal_of_the_root_until_it_expires():
     assert passed_over(use, now=EXPIRY - DAY) == REASONS
     assert not steps.is_root_due(done.trust, now=EXPIRY)
     assert passed_over(stages("gossip-key")[1], now=DUE) == {"down", "pending"}
+
+
+def test_one_clock_retires_nothing():
+    use = stages("agent-ca", now=DUE)[2]
+    assert passed_over(use, now=2 * EXPIRY, hosts=1) == set()
+    most = [steps.waiting_for("dc1", "pending", ["a", "b", "c"])]
+    assert not steps.may_advance(use.trust, most, hosts=5, now=2 * EXPIRY, silence=DAY)
 
 
 def test_a_removal_repeats_the_rotation_of_a_secret_that_the_host_may_know():

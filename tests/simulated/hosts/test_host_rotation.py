@@ -9,7 +9,7 @@ from support.managed import Managed
 from support.polling import eventually
 from support.simulated_cluster import DAY, WRITTEN, simulated
 from support.simulated_rotation import RotateCommand
-from support.soak import sample
+from support.soak import SOAK, sample
 
 from lictor.registry.hosts import rotation
 from lictor.registry.state.commands.hosts.lookup import trust_of
@@ -216,3 +216,51 @@ async def test_the_leader_renews_the_root_although_a_host_is_gone(cluster, form)
     await until(lambda: site.step() is None)
     site.assert_replaced("agent-ca", old)
     await site.serves("worker")
+
+
+@pytest.mark.parametrize(
+    ("servers", "everywhere"), [(1, True), (1, False), *[(3, True), (3, False)] * SOAK]
+)
+@simulated()
+async def test_a_rotation_by_wrong_clocks_leaves_a_working_cluster(
+    cluster, form, servers, everywhere
+):
+    site = await form(cluster, servers, clients=["worker"])
+    (old,) = trust_of(site.state()).roots
+    wrong = list(cluster.agents) if everywhere else [await cluster.leader()]
+    clocks = [cluster.world.host(name).runtime.clock for name in wrong]
+    error = old.expires_at + 100 * DAY - clocks[0].wall()
+    for clock in clocks:
+        clock.wall_error += error
+    await asyncio.sleep(3 * rotation.SILENCE)
+    if servers == 1:
+        assert (old in trust_of(site.state()).roots) != everywhere
+    for clock in clocks:
+        clock.wall_error -= error
+    await site.settled()
+    for name in list(cluster.agents):
+        await cluster.restart(name)
+    await site.serves("worker")
+
+
+@simulated()
+async def test_a_rotation_needs_the_right_to_its_secret_and_is_audited(cluster, form):
+    site = await form(cluster)
+
+    async def start(secret, *resources):
+        name, rules = "-".join((secret, *resources)), [f'{it} = "write"' for it in resources]
+        await site.call("PUT", "/v1/acl/policy", {"Name": name, "Rules": "\n".join(rules)})
+        token = await site.call("PUT", "/v1/acl/token", {"Policies": [{"Name": name}]})
+        body = {"Secret": secret}
+        status = await cluster.status("s0", "PUT", ROTATION, body, token=token["SecretID"])
+        return status, token["AccessorID"]
+
+    for secret, needed, other in (("gossip-key", "keyring", "acl"), ("agent-ca", "acl", "keyring")):
+        assert (
+            (await start(secret, needed))[0] == (await start(secret, "operator", other))[0] == 403
+        )
+        status, accessor = await start(secret, "operator", needed)
+        assert status == 200
+        await site.settled()
+        records = await site.call("GET", "/v1/lictor/audit?limit=1000")
+        assert any("host-trust" in str(it) for it in records if it.get("Accessor") == accessor)

@@ -19,7 +19,8 @@ class RotationBody(Record, frozen=True, kw_only=True):
     """The rotation to start."""
 
     secret: str = ""
-    """Required. ``gossip-key`` or ``agent-ca``."""
+    """Required. ``gossip-key``, which also needs ``keyring:write``, or ``agent-ca``, which also
+    needs ``acl:write``."""
     force: bool = False
     """Go on without the hosts that cannot confirm a step."""
 
@@ -38,6 +39,7 @@ async def start_rotation(request: Request) -> Reply[RotationProgress]:
     body = await request.process_body(request.decode, RotationBody)
     match body.secret:
         case "gossip-key" | "agent-ca" as secret:
-            return Reply.of(await request.server.operate(StartRotation(secret, body.force)))
+            start = StartRotation(secret, body.force, request.origin)
+            return Reply.of(await request.server.operate(start))
         case _:
             raise bad_request('Secret must be "gossip-key" or "agent-ca"')
