@@ -551,6 +551,9 @@ class ReadStanding(OperatorRequest, frozen=True, tag="ReadStanding"):
     result = Standing
     since_rpc = 12
 
+    stale: bool = False
+    """Answer from this server's state, without asking the leader or the primary."""
+
 
 class Promote(OperatorRequest, frozen=True, tag="Promote"):
     """Make this datacenter the primary."""

@@ -252,6 +252,8 @@ def assemble_server(
             datacenter=config.datacenter,
             membership=membership,
             datacenters=datacenters,
+            callers=port.callers,
+            recorded_callers=port.recorded_callers,
         )
     )
     server.operations.register(AuditEndpoint(leader.history))

@@ -22,6 +22,7 @@ from lictor.registry.rpc.callee import Callee
 from lictor.registry.rpc.host_gate import HostGate
 from lictor.registry.rpc.listener import AUTO_ENCRYPT_PREFACE, PortMultiplexer, ProtocolFactory
 from lictor.registry.rpc.pool import ConnectionPool
+from lictor.registry.rpc.recorded_network import RecordedNetwork
 from lictor.registry.rpc.tls import Security
 from lictor.registry.rpc.tls_material import Substitute
 from lictor.registry.rpc.versions import VERSIONS
@@ -113,6 +114,14 @@ class RPCPort:
             on_other_cluster=self.identity.request_recheck,
             on_refused_key=self.gate.report_refusal,
         )
+
+    def recorded_callers(self, datacenter: str) -> ConnectionPool:
+        """As :meth:`callers`, but a server's key must have a record, if there are records."""
+        clock, outgoing = self._runtime.clock, partial(self._outgoing, datacenter)
+        network = RecordedNetwork(
+            self._plain, clock, outgoing, gate=self.gate, datacenter=datacenter
+        )
+        return ConnectionPool(network, clock, self._handshake(RPC, datacenter), self._refusals)
 
     def _outgoing(self, datacenter: str) -> Outgoing | None:
         config = self._config

@@ -1,24 +1,30 @@
 """Promotes this datacenter on request, and follows the promotion of another one.
 
-A gossip tag only says whom to ask. The promotion itself is read from that datacenter's leader, over
-the server port.
+A gossip tag only says whom to ask. The promotion itself is read from that datacenter's servers,
+whose keys must be recorded here: a removed server can still make a certificate.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from typing import Any, Final, cast
 
 import structlog
 from msgspec.structs import replace
 
+from lictor import phrases
 from lictor.error_codes import ErrorCode
 from lictor.registry.backend.membership import MembershipView
 from lictor.registry.errors import InvalidRequest, PermissionDenied, RegistryError, Unavailable
+from lictor.registry.model.acl_settings import ACLSettings
 from lictor.registry.model.commands import SERVER, SetPrimary
-from lictor.registry.model.operator import ListPeers, Promote, ReadStanding
+from lictor.registry.model.operator import DescribeSite, Promote, ReadStanding
 from lictor.registry.model.promotion import Promotion, PromotionResult, Standing
+from lictor.registry.queries.token_resolver import resolve
+from lictor.registry.rpc.codec import result_of
+from lictor.registry.rpc.pool import ConnectionPool
+from lictor.registry.rpc.protocol import Operate, Returned, Status
 from lictor.registry.rpc.timeouts import within
 from lictor.registry.server.datacenters import RemoteDatacenters
 from lictor.registry.server.federation.promotion_rules import must_follow, objections
@@ -28,6 +34,7 @@ from lictor.registry.server.leader.routine import LeaderRoutine
 from lictor.registry.server.replica import Replica
 from lictor.registry.state.commands.federation.promotion import identities, promotion_of
 from lictor.registry.state.permissions.check import PermissionCheck, management
+from lictor.registry.state.view import View
 from lictor.runtime.interfaces import Runtime, uuid4
 
 from .declarations import Sender, operation, public
@@ -57,7 +64,11 @@ class PromotionEndpoint:
         datacenter: str,
         membership: MembershipView,
         datacenters: RemoteDatacenters,
+        callers: Callable[[str], ConnectionPool],
+        recorded_callers: Callable[[str], ConnectionPool],
     ) -> None:
+        self._callers = callers
+        self._recorded_callers = recorded_callers
         self._replica = replica
         self._runtime = runtime
         self._leader = leader
@@ -70,9 +81,11 @@ class PromotionEndpoint:
         leader.add_routine(self)
         leader.on_promotion = self._read_state
 
-    @operation(acl=public, at="leader")
-    async def read_standing(self, _request: ReadStanding, _: Sender) -> Standing:
+    @operation(acl=public, at=lambda request: "any" if request.stale else "leader")
+    async def read_standing(self, request: ReadStanding, _: Sender) -> Standing:
         """Public, because a token may be unknown here while the primary is down."""
+        if request.stale:
+            return self._standing()
         await self._replica.confirm()
         return replace(self._standing(), reaches_primary=await self._reaches_primary())
 
@@ -84,7 +97,7 @@ class PromotionEndpoint:
             former, replicator = self._view.name, self._leader.replicator
             if replicator is None:
                 return PromotionResult(primary_datacenter=former, former_primary="", warnings=())
-            found, silent = await self._objections(replicator)
+            found, silent = await self._objections(replicator, sender)
             if found and not request.force:
                 message = f"{self._name} was not promoted: {'; '.join(found)}"
                 raise InvalidRequest(message, code=ErrorCode.PROMOTION_UNSAFE)
@@ -119,7 +132,9 @@ class PromotionEndpoint:
             recorded_in=self._name,
         )
 
-    async def _objections(self, replicator: Replicator) -> tuple[list[str], list[str]]:
+    async def _objections(
+        self, replicator: Replicator, sender: Sender
+    ) -> tuple[list[str], list[str]]:
         """The objections, and a warning for each other datacenter that does not answer."""
         others: dict[str, Standing] = {}
         found, silent = [], []
@@ -136,23 +151,59 @@ class PromotionEndpoint:
         names = {it.datacenter for it in self._membership.areas()} - {self._name, self._view.name}
         reaches, *_ = await asyncio.gather(self._reaches_primary(), *map(visit, sorted(names)))
         own = self._standing()
+        if reaches or any(
+            it.reaches_primary for it in others.values() if it.primary == own.primary
+        ):
+            await self._authorize_in_primary(replicator, sender)
         positions = (follower.position for follower in replicator.streams.values())
         indexes = own.indexes | {each.stream: each.index for each in positions if each}
         needed = ("acl", "tokens", "mesh") if "acl" in replicator.streams else ("mesh",)
         own = replace(own, indexes=indexes, reaches_primary=reaches)
         return [*objections(own, others, needed=needed), *sorted(found)], sorted(silent)
 
+    async def _authorize_in_primary(self, replicator: Replicator, sender: Sender) -> None:
+        """A running primary is deposed only by one of its own managers. Raises PermissionDenied."""
+        if sender.secret is None:
+            return
+        if sender.secret and not self._datacenters.outbound_token(sender.secret):
+            raise PermissionDenied(
+                f"{phrases.PERMISSION_DENIED}: {self._view.name} still runs, "
+                "so a promotion needs a global token"
+            )
+        try:  # this request needs the same permissions
+            asking = replicator.primary.servers().with_token(sender.secret).operate(DescribeSite())
+            await within(self._runtime.clock, TIMEOUT, asking)
+        except PermissionDenied:
+            raise
+        except RegistryError as error:  # without a leader there, its replicated policies decide
+            state = self._replica.machine.state
+            settings = ACLSettings(self._view.name, "deny")
+            rights = resolve(View(state), sender.secret, settings).authorizer
+            if "acl" not in state.cursors.rows or not rights.allows("acl", "", "write"):
+                raise PermissionDenied(
+                    f"{phrases.PERMISSION_DENIED}: {self._view.name} still runs, "
+                    f"and has not accepted the token: {error}"
+                ) from error
+
     async def _reaches_primary(self) -> bool:
         """Whether any server of the primary answers: without a leader, it may be electing one."""
         name = self._view.name
-        if name == self._name or (servers := self._datacenters.get(name)) is None:
+        if name == self._name:
             return False
+        pool = self._callers(name)
+
+        async def answers(address: str) -> bool:
+            try:
+                await within(self._runtime.clock, TIMEOUT, pool.call(address, Status()))
+            except (OSError, RegistryError):
+                return False
+            return True
+
         try:
-            asking = servers.with_token("").operate(ListPeers(stale=True))
-            await within(self._runtime.clock, TIMEOUT, asking)
-        except RegistryError as error:
-            return isinstance(error, PermissionDenied) or error.code is ErrorCode.OVERLOADED
-        return True
+            servers = self._membership.wan_servers(name)
+            return any(await asyncio.gather(*(answers(it.rpc_address) for it in servers)))
+        finally:
+            await pool.close()
 
     async def _ask(self, name: str) -> Standing:
         if (servers := self._datacenters.get(name)) is None:
@@ -199,8 +250,28 @@ class PromotionEndpoint:
         _, name = rank
         if name == self._name or rank <= (self._view.epoch, self._view.name):
             return
-        new = (await self._ask(name)).promotion
+        new = await self._verified(rank)
         async with self._changing:
             known = identities(self._replica.machine.state)
-            if new and new.primary == name and must_follow(new, self._standing(), known):
+            if must_follow(new, self._standing(), known):
                 await self._replica.write(SetPrimary(replace(new, recorded_in=self._name)), SERVER)
+
+    async def _verified(self, rank: tuple[int, str]) -> Promotion:
+        """The promotion, from any recorded server: its leader may have enrolled since."""
+        _, name = rank
+        pool, problem = self._recorded_callers(name), "none has it"
+        try:
+            for server in self._membership.wan_servers(name):
+                asking = pool.call(server.rpc_address, Operate(ReadStanding(stale=True)))
+                try:
+                    outcome = await within(self._runtime.clock, TIMEOUT, asking)
+                except (OSError, RegistryError) as error:
+                    problem = str(error)
+                    continue
+                if isinstance(outcome, Returned):
+                    found = cast(Standing, result_of(outcome, Standing)).promotion
+                    if found is not None and found.rank == rank:
+                        return found
+        finally:
+            await pool.close()
+        raise Unavailable(f"no server of {name} confirms its promotion: {problem}")

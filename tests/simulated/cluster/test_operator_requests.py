@@ -94,7 +94,7 @@ async def test_a_follower_redirects_what_only_the_leader_can_execute(cluster):
     follower = cluster.servers[await cluster.follower()]
     anywhere = (o.ListKeyrings, o.ChangeKeyrings, o.ReadCallers)
     disabled = (o.BootstrapToken, o.LogIn, o.LogOut, o.SignIntermediate)
-    local = (o.ListPeers(stale=True), o.ListAgents(local=True))
+    local = (o.ListPeers(stale=True), o.ReadStanding(stale=True), o.ListAgents(local=True))
     for request in sample_requests():
         is_answered = not isinstance(await follower.rpc.handle(Operate(request)), Redirect)
         assert is_answered == (isinstance(request, anywhere + disabled) or request in local), (

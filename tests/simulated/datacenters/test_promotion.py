@@ -186,3 +186,21 @@ async def test_an_older_server_prevents_it_and_one_that_disagrees_is_reported(cl
 def test_another_secondary_objects_if_it_is_ahead_or_reaches_the_primary(other, count):
     own = Standing(primary="dc1", indexes={"mesh": 7})
     assert len(list(objections(own, {"dc3": other}, needed=["mesh"]))) == count
+
+
+@pytest.mark.parametrize("is_local", [True, False])
+@simulated(2, **SETTINGS)
+async def test_a_manager_of_only_the_secondary_cannot_depose_a_running_primary(cluster, is_local):
+    far = await secondary(cluster)
+    rules = {
+        "Rules": 'acl = "write" operator = "write"',
+        "Datacenters": [] if is_local else ["dc2"],
+    }
+    await far.manage("PUT", "/v1/acl/policy", {"Name": "p", **rules})
+    body = {"Local": is_local, "Policies": [{"Name": "p"}]}
+    secret = (await far.manage("PUT", "/v1/acl/token", body))["SecretID"]
+    assert await far.status("b0", "PUT", f"{PROMOTE}?force", token=secret) == 403
+    cluster.crash("s1")  # the other server answers, but has no quorum
+    await asyncio.sleep(20)
+    assert await far.status("b0", "PUT", f"{PROMOTE}?force", token=secret) == 403
+    assert (await far.manage("PUT", f"{PROMOTE}?force"))["FormerPrimary"] == "dc1"

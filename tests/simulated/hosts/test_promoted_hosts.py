@@ -47,3 +47,16 @@ async def test_a_former_primary_learns_from_a_leader_that_it_has_no_record_of(cl
     await site.response("POST", "/v1/lictor/invitations", {}, at="s0")
     assert not site.state("s0").invitations.rows
     assert not any(agent.credentials.removed.done() for agent in cluster.agents.values())
+
+
+@simulated()
+async def test_a_promotion_is_not_believed_from_servers_without_a_record(cluster, tmp_path):
+    site = await promoted(cluster, tmp_path)
+    for name in ("t1", "t2"):
+        await start_enrolled(cluster, name, await site.invite(at="t0", Server=True))
+    await cluster.until_voters(3)
+    cluster.crash("t0")
+    former = await site.start("s0", retry_join_wan=[cluster.world.host("t1").address])
+    await asyncio.sleep(30)
+    assert former.primary.claims
+    assert former.primary.name == "dc1"

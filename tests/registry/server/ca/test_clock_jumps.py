@@ -182,3 +182,20 @@ async def test_a_supplied_root_that_is_not_valid_yet_is_refused(mesh):
     root = rules.new_root(rules.Settings(), cluster_id="a", label="b", serial=1, now=now + DAY)
     with pytest.raises(Refused, match="not valid yet"):
         await mesh.configure(PrivateKey=root.private_key, RootCert=root.certificate)
+
+
+def test_the_mesh_heals_after_a_leader_has_renewed_the_root_ten_years_early():
+    async def story(mesh):
+        await mesh.watch()
+        (first,) = mesh.roots
+        await mesh.set_clocks(3660 * DAY, 0, then=60)
+        assert mesh.is_valid()
+        assert first.id in {root.id for root in mesh.roots if not root.active}
+        await mesh.set_clocks(0, 0, then=60)
+        (active,) = (root.root_cert for root in mesh.roots if root.active)
+        assert mesh.is_valid()
+        assert mesh.is_valid(active)
+        pems = mesh.watched[-1].cert_pem, active
+        assert certificates.is_signed_by(*map(certificates.read_certificate, pems))
+
+    play(story)
