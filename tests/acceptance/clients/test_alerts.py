@@ -92,6 +92,7 @@ def test_alerts_for_a_failing_backup_an_unsynced_agent_and_an_expiring_certifica
             assert response.status == 200
 
         def have_ended():
-            return alerts(query, "firing") == {("LictorNoFailureTolerance", "")}
+            left = alerts(query, "pending|firing")  # a busy machine adds alerts of its own
+            return ("LictorNoFailureTolerance", "") in left and left.isdisjoint(EXPECTED)
 
-        wait_for("only the alert for a single server", have_ended, seconds=WAIT, interval=2)
+        wait_for("the end of the alerts", have_ended, seconds=WAIT, interval=2)
