@@ -138,7 +138,12 @@ class ConnectionPool:
             opening = asyncio.get_running_loop().create_task(self._open(address))
             self._opening[address] = opening
             opening.add_done_callback(partial(self._opened, address))
-        return await asyncio.shield(opening)
+        try:
+            return await asyncio.shield(opening)
+        except TimeoutError:
+            if caller is None or not caller.is_open:
+                raise
+            return caller  # retired, but it works while the server is too busy for a handshake
 
     def _opened(self, address: str, opening: asyncio.Task[Caller]) -> None:
         self._opening.pop(address, None)

@@ -45,9 +45,15 @@ HALF_WAY = {
 }
 """The kill follows the first line of output that has this."""
 TIMEOUT = 300.0
-PAUSE = 0.1
+PAUSE = 0.2
 SILENCE = 2.0
 """Seconds without an answer after which a probe concludes that none will come."""
+
+
+class Site(ProcessSite):
+    async def rotate_root(self):
+        """With a generated key: the command refuses to replace one that an operator gave."""
+        await self.api("s0", "management").put("/v1/lictor/mesh-root/rotate")
 
 
 class Traffic:
@@ -74,8 +80,10 @@ class Traffic:
         async with asyncio.TaskGroup() as group:
             for name, request in callers.items():
                 group.create_task(self._repeat(name, request))
-            yield self
-            self._is_done = True
+            try:
+                yield self
+            finally:
+                self._is_done = True
         assert self.succeeded.keys() == callers.keys(), self.failures
 
     async def _repeat(self, name, request):
@@ -191,6 +199,11 @@ async def command(site, secret):
         site.tokens["management"] = token_file.read_text().strip()
 
 
+async def succeeds(process):
+    output, _ = await process.communicate()
+    assert process.returncode == 0, output.decode()
+
+
 async def half_way(process, secret):
     lines = []
     async for line in process.stdout:
@@ -211,6 +224,9 @@ async def kill_leader(site, leader, traffic):
 async def rotate(site, secret, kill):
     """One rotation; returns its traffic."""
     await site.until(partial(all_confirmed, site), within=TIMEOUT)
+    if secret == "mesh-root" and (await site.api("s0").get("/v1/lictor/mesh-root"))["Retiring"]:
+        async with command(site, secret) as process:  # finishes the rotation that aged the site
+            await succeeds(process)
     tries = await probes(site, secret)
 
     async def all_give(verdict):
@@ -226,8 +242,7 @@ async def rotate(site, secret, kill):
             if kill == "leader":
                 await half_way(process, secret)
                 await kill_leader(site, leader, traffic)
-            output, _ = await process.communicate()
-            assert process.returncode == 0, output.decode()
+            await succeeds(process)
         await site.until(partial(all_give, verdict=False))
         await site.until(site.all_vote)
         await asyncio.sleep(2 * SILENCE)  # connections of the old secret have a grace period
@@ -261,7 +276,7 @@ def main():
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the site is stopped
     with (
         tempfile.TemporaryDirectory(prefix="lictor-rotations-") as root,
-        ProcessSite(options.keep or Path(root)) as site,
+        Site(options.keep or Path(root)) as site,
     ):
         site.run(second_datacenter.add(site))
         cases = product(options.kill or KILLS, options.secret or SECRETS)

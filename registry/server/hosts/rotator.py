@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
-from secrets import token_bytes
+from random import SystemRandom
 from typing import Any, Final
 
 import structlog
@@ -161,7 +161,7 @@ class Rotator:
     def _begun(self, current: Change, secret: RotatedSecret, *, forced: bool) -> Change:
         now = self._clock.wall()
         if secret == "gossip-key":  # noqa: S105 - its name
-            key = token_bytes(GOSSIP_KEY_BYTES)  # a key must never come from a seed
+            key = SystemRandom().randbytes(GOSSIP_KEY_BYTES)  # a key must never come from a seed
             return steps.begin_gossip_key(current, key, now=now, forced=forced)
         from lictor.registry.hosts import agent_ca  # loads cryptography
 

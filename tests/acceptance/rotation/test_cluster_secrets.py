@@ -1,4 +1,4 @@
-"""The short form of ``soak.rotations``: the two rotations of hosts, on a site without proxies."""
+"""The short form of ``soak.rotations``: the rotations of hosts, with one server and no proxy."""
 
 from soak import rotations
 from support.site.base import FIRST_KEY
@@ -19,6 +19,6 @@ class NewSite(ProcessSite):
 
 
 def test_a_killed_and_repeated_rotation_fails_no_request_and_retires_the_old_secret(tmp_path):
-    with NewSite(tmp_path) as site:
+    with NewSite(tmp_path, servers=("s0",)) as site:
         for secret in ("agent-ca", "gossip-key"):
             assert site.run(rotations.rotate(site, secret, "command")).failures == []

@@ -312,6 +312,26 @@ async def test_a_call_is_settled_once_unless_it_is_abandoned(world, *, end, expe
 
 
 @in_world(seed=1)
+async def test_a_retired_connection_serves_while_a_new_one_times_out(world, *, monkeypatch):
+    async def handle(call):
+        return returned("done")
+
+    async def too_slow(address):
+        raise TimeoutError(address)
+
+    address, _ = await served(world, handle)
+    callers = calling(world)
+    retired = await callers.connected(address)
+    retired.retire()
+    with monkeypatch.context() as patched:
+        patched.setattr(callers, "_open", too_slow)
+        call = reading_call(ReadKey("k"), mode="default", index=0, wait=0.0)
+        assert await callers.call(address, call) == returned("done")
+    assert await callers.connected(address) is not retired
+    await callers.close()
+
+
+@in_world(seed=1)
 async def test_a_frozen_server_is_detected(world):
     async def handle(call):
         await asyncio.sleep(float(call.session))

@@ -50,8 +50,8 @@ class ProcessSite(Site):
     Proxies reach their agents over HTTPS and gRPC with TLS. :meth:`api` uses the plain HTTP port.
     """
 
-    def __init__(self, directory, *, commands=None, managed=True):
-        super().__init__(SystemNetwork(), SystemRandom(), managed=managed and not commands)
+    def __init__(self, directory, *, commands=None, managed=True, **names):
+        super().__init__(SystemNetwork(), SystemRandom(), managed=managed and not commands, **names)
         self.directory = directory
         cluster = ProcessCluster(directory, len(self.servers), clients=len(self.clients))
         self.agents = dict(zip(self.names, cluster.agents, strict=True))
