@@ -41,12 +41,12 @@ def encode(invitation: InvitationText) -> str:
 
 
 def decode(text: str) -> InvitationText:
-    """The invitation in ``text``, which may be wrapped.
+    """The invitation in ``text``, which may be wrapped or quoted.
 
     Raises:
         ValueError: there is none. The message does not quote ``text``.
     """
-    word = "".join(text.split())
+    word = "".join(text.split()).strip("\"'")
     if not word.startswith(PREFIX):
         raise ValueError(f"it is not an invitation, which begins with {PREFIX}")
     try:

@@ -63,6 +63,8 @@ class Host(Record, frozen=True, kw_only=True):
     key_id: str
     former_key_id: str = ""
     """Also admitted, while the host replaces its key."""
+    key_root_id: str = ""
+    """The root that was signing when the key was recorded. A host gets one key for each root."""
     tokens: dict[str, str] = msgspec.field(default_factory=dict)
     """Accessor IDs, by the token's kind: ``agent``, ``dns`` or ``replication``."""
     former_tokens: tuple[str, ...] = ()

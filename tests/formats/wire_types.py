@@ -22,6 +22,8 @@ from lictor.registry.agent.mesh.listener_owners import OwnedListeners
 from lictor.registry.agent.persistence import CheckFile, PortsFile, ServiceFile, StateFile
 from lictor.registry.cluster.affiliation import Affiliation
 from lictor.registry.compat.encoding import encode_json
+from lictor.registry.hosts import messages as host_messages
+from lictor.registry.hosts.credentials import Credentials
 from lictor.registry.model import commands, operator
 from lictor.registry.model.records import Session
 from lictor.registry.model.responses import IssuedLeaf, Settled
@@ -129,6 +131,11 @@ FORMATS: dict[str, Format] = {
     "result/renew": result(Session | None),
     "result/sign-leaf": result(IssuedLeaf),
     "result/txn": result(Settled),
+    "hosts/challenge": plain(host_messages.Challenge),
+    "hosts/proof": plain(host_messages.Proof),
+    "hosts/request": plain(host_messages.CredentialRequest),
+    "hosts/reply": plain(host_messages.Reply),
+    "file/host-credentials": json_file(Credentials, msgspec.json.encode),
     "file/service": json_file(ServiceFile),
     "file/check": json_file(CheckFile),
     "file/check-state": json_file(StateFile),

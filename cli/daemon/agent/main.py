@@ -52,6 +52,9 @@ EXIT_NOT_LEFT: Final = 1
 """The exit code after a stop without leaving, as with Consul's servers, or after a failed join. A
 process supervisor may restart the agent."""
 
+EXIT_REMOVED: Final = 78
+"""The exit code of a removed host, which no restart helps. Source: ``EX_CONFIG`` of sysexits.h."""
+
 SWITCH_INTERVAL: Final = 0.0005
 """The GIL switch interval, in seconds. The Raft log's writer thread needs the GIL several times per
 write, and Python's default of 5 ms is longer than the write."""
@@ -215,7 +218,7 @@ async def _serve(
             return 1
         if removed.done():
             log.error("agent stopped: it is no longer a member", reason=removed.result())
-            return 1
+            return EXIT_REMOVED
         code = end.code.result()
         log.info("requesting shutdown", leaving=code == EXIT_LEFT)
         if code == EXIT_LEFT:

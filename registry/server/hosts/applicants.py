@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
+from lictor.error_codes import ErrorCode
 from lictor.registry.errors import Refused, Unavailable
 from lictor.registry.hosts.certificate_names import valid_addresses
 from lictor.registry.hosts.identity import key_id
@@ -15,7 +16,7 @@ from lictor.registry.membership.events import Member, MemberStatus
 from lictor.registry.model.commands import EnrollHost
 from lictor.registry.model.hosts import MAX_NAME, Invitation, invitation_id
 from lictor.registry.state.commands.hosts.invitations import check_enrollment, open_invitation
-from lictor.registry.state.commands.hosts.lookup import require_managed
+from lictor.registry.state.commands.hosts.lookup import host_with_key, require_managed
 from lictor.registry.state.store import ONLY, State
 
 
@@ -23,6 +24,24 @@ def chosen_name(invitation: Invitation, application: Application) -> str:
     """The configured name, the invitation's, or the machine's behind the group's prefix."""
     machine = application.hostname.partition(".")[0].lower().removeprefix(invitation.name_prefix)
     return application.name or invitation.name or (invitation.name_prefix + machine)[:MAX_NAME]
+
+
+def check_repetition(state: State, request: CredentialRequest) -> None:
+    """Raise Refused if a recorded key poses as new, unless it completes its enrollment."""
+    if request.next_key == request.public_key:
+        raise Refused("the new key is the old one")
+    host = host_with_key(state, key_id(request.public_key))
+    if host is None or request.application is None:
+        return
+    status = state.host_statuses.rows.get(host.name.lower())
+    has_confirmed = status and status.datacenter == host.datacenter and status.generation
+    presented = invitation_id(hash_secret(request.application.secret))
+    if has_confirmed or presented != host.invitation_id:
+        raise Refused(
+            f'this key has enrolled as "{host.name}" already; use the same invitation if that was '
+            "interrupted, or else remove that host",
+            code=ErrorCode.INVITATION_USED,
+        )
 
 
 def with_name_checked(

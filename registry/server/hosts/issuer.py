@@ -5,8 +5,9 @@ it knows. A secondary's leader relays to the primary what changes a host's recor
 
 Invariants
     I1  Only the primary's leader says that a key has no record, unless it is a removed key.
-    I2  Tokens are sent only with a key that is new. One that was deleted is not created again.
+    I2  Tokens are sent only for an invitation or a replaced key, until the host has confirmed them.
     I3  A secondary hands out a new key's credentials only after it has replicated them.
+    I4  A host causes few writes: one new key for each root, and statuses only as time passes.
 """
 
 from __future__ import annotations
@@ -48,6 +49,9 @@ log = structlog.get_logger("server")
 
 MAX_RELAYS: Final = 16
 """Requests that a secondary's leader has open at the primary."""
+
+STATUSES_PER_TTL: Final = 100
+"""How often a host can report a later expiry within a certificate's lifetime."""
 
 REPLICATION_WAIT: Final = 5.0
 REPLICATION_POLL: Final = 0.1
@@ -128,6 +132,7 @@ class Issuer:
                 raise Unavailable("only a recorded server relays, and only to the primary")
         if key_id(request.public_key) in self._state.removed_keys.rows:
             raise Refused("this host was removed from the cluster", code=ErrorCode.HOST_REMOVED)
+        applicants.check_repetition(self._state, request)  # I2
         if request.application is not None and not proven.relay_key:
             request = applicants.with_name_checked(
                 self._state, request, own.datacenter, self._membership.lan_members()
@@ -157,6 +162,8 @@ class Issuer:
         if request.next_key and (new_key := key_id(request.next_key)) != host.key_id:
             if key != host.key_id:
                 raise Refused("another copy of this host has replaced its key")
+            if host.key_root_id == self._trust().signing_key_id:  # I4
+                raise Refused("this host needs no new key", code=ErrorCode.CONFLICT)
             tokens = new_tokens(self._rng, replication=host.server)
             await self._write(ReplaceHostKey(host.datacenter, host.name, key, new_key, tokens))
         elif _finishes_replacement(host, request):
@@ -211,9 +218,15 @@ class Issuer:
             return False
         known = self._state.host_statuses.rows.get(host.name.lower()) or HostStatus(name=host.name)
         status = replace(known, generation=generation, certificate_expires_at=expiry)
-        if status != known:
+        if generation != known.generation or self._is_news(expiry, known.certificate_expires_at):
             await self._write(SetHostStatuses(datacenter, (status,)))
         return True
+
+    def _is_news(self, expiry: int, known: int) -> bool:
+        """Whether ``expiry`` is possible, and clearly later than ``known`` or corrects it (I4)."""
+        ttl = self._trust().certificate_ttl
+        latest = self._clock.wall() + ttl + agent_ca.CLOCK_SKEW
+        return expiry <= latest and (known > latest or expiry >= known + ttl / STATUSES_PER_TTL)
 
     def _grant(self, host: Host, proven: Proven) -> Grant:
         own, state = self._own, self._state

@@ -9,7 +9,8 @@ from support.managed import Managed, enroll_host, start_enrolled
 from support.polling import eventually
 from support.simulated_cluster import FEW, simulated
 
-from lictor.cli.daemon.agent.hosts.store import PENDING_KEY
+from lictor.cli.daemon.agent.hosts.enroll import enroll
+from lictor.cli.daemon.agent.hosts.store import PENDING_KEY, save
 from lictor.error_codes import ErrorCode
 from lictor.registry.errors import InvalidConfig
 from lictor.registry.hosts import agent_ca, invitation_text
@@ -167,3 +168,23 @@ async def test_200_hosts_enroll_at_once_without_an_election(cluster, tmp_path):
     assert len({each.grant.tokens["agent"] for each in hosts}) == 200
     assert len({each.renew_at // 86_400 for each in hosts}) > 25
     assert {server.raft.term for server in cluster.servers.values()} == {term}
+
+
+@simulated()
+async def test_an_invitation_may_be_quoted_and_in_utf_16(cluster, tmp_path):
+    site = await Managed(cluster, tmp_path).form()
+    host, file = cluster.world.host("web"), Path("/invitation")
+    host.disk.write_atomic(file, f'"{await site.invite()}"\r\n'.encode("utf-16"))
+    given = {"data_dir": "/data"}
+    await enroll(file, given, host.runtime, hostname="web", interfaces=tuple, report=print)
+    assert "web" in await site.hosts()
+
+
+@simulated()
+async def test_a_host_keeps_a_key_that_the_cluster_takes_for_new(cluster, tmp_path):
+    site = await Managed(cluster, tmp_path).form()
+    held = await enroll_host(cluster, "web", await site.invite())
+    save(cluster.world.host("web").disk, "/data", replace(held, key_root_id="an earlier root"))
+    agent = await start_enrolled(cluster, "web")
+    await site.until_confirmed()
+    assert (agent.credentials.held.key, agent.credentials.held.next_key) == (held.key, "")

@@ -5,11 +5,12 @@ import asyncio
 import msgspec
 import pytest
 from support.managed import Managed, enroll_host
+from support.polling import eventually
 from support.simulated_cluster import simulated
 
 from lictor.registry.errors import Refused, Unavailable
-from lictor.registry.hosts import agent_ca
-from lictor.registry.hosts.messages import CredentialRequest
+from lictor.registry.hosts import agent_ca, invitation_text
+from lictor.registry.hosts.messages import Application, CredentialRequest
 from lictor.registry.rpc.codec import PREFACE
 from lictor.registry.rpc.host_channel import HostChannel, Unverified, verify_proof
 from lictor.registry.rpc.tls import HOSTS_ALPN
@@ -58,12 +59,19 @@ async def test_a_client_gets_nothing_for_a_key_that_is_not_its_own(cluster, tmp_
 
 @simulated()
 async def test_an_old_copy_cannot_take_back_a_replaced_key(cluster, tmp_path):
-    held = await with_client(cluster, tmp_path)
+    site = await Managed(cluster, tmp_path).form()
+    held = await enroll_host(cluster, "web", await site.invite())
 
     def replace_by(key):
         return ask(cluster, held, {"next_key": agent_ca.public_key_of(key)}, next_key=key)
 
-    key = agent_ca.make_key()
+    key, server = agent_ca.make_key(), cluster.agents["s0"].credentials
+    with pytest.raises(Refused, match="no new key"):
+        await replace_by(key)
+    await site.call("PUT", "/v1/lictor/rotation", {"Secret": "agent-ca", "Force": True})
+    await eventually(
+        lambda: server.held and server.held.key_root_id != held.key_root_id, within=200
+    )
     assert (await replace_by(key)).tokens == (await replace_by(key)).tokens != held.grant.tokens
     with pytest.raises(Refused):
         await replace_by(agent_ca.make_key())
@@ -116,3 +124,24 @@ async def test_a_crowd_of_handshakes_does_not_stall_the_server(cluster, world, t
     world.resume("s0")
     assert all(grant.certificate for grant in await asking)
     assert max(sizes) <= 6
+
+
+@simulated()
+async def test_a_key_alone_gets_no_tokens_and_causes_few_writes(cluster, tmp_path):
+    site = await Managed(cluster, tmp_path).form()
+    text = await site.invite()
+    held = await enroll_host(cluster, "web", text)
+    again = {"application": Application(secret=invitation_text.decode(text).secret)}
+    assert (await ask(cluster, held, again)).tokens == held.grant.tokens
+    own = {"next_key": agent_ca.public_key_of(held.key)}
+    for request in (own, {"application": Application(secret="other")}):
+        with pytest.raises(Refused):
+            await ask(cluster, held, request, next_key=held.key)
+
+    expiry = agent_ca.inspect(held.chain).expires_at
+    for reported in (expiry, expiry + 1, 1, 2 * expiry):
+        report = {"generation": held.grant.generation, "certificate_expires_at": reported}
+        await ask(cluster, held, report)
+        assert site.state().host_statuses.rows["web"].certificate_expires_at == expiry
+    with pytest.raises(Refused):
+        await ask(cluster, held, again)

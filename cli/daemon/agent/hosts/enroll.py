@@ -20,6 +20,7 @@ from lictor.registry.hosts.messages import Application, CredentialRequest, Grant
 from lictor.registry.rpc.host_channel import HostChannel, Unverified
 from lictor.runtime.backoff import Backoff
 from lictor.runtime.interfaces import Disk, Runtime
+from lictor.runtime.text import split_encoding
 
 from .store import PENDING_KEY, save
 
@@ -78,8 +79,8 @@ async def enroll(
 
 def _read_invitation(file: Path, disk: Disk) -> InvitationText:
     try:
-        content = disk.read_start(file, MAX_FILE_BYTES)
-        return invitation_text.decode(content.decode("utf-8-sig", "replace"))
+        content, encoding = split_encoding(disk.read_start(file, MAX_FILE_BYTES))
+        return invitation_text.decode(content.decode(encoding, "replace"))
     except OSError as error:
         reason = (error.strerror or "it cannot be read").lower()
         if invitation_text.PREFIX in str(file):  # which must not reach a log

@@ -216,7 +216,16 @@ class Refresher:
         held = replace(held, next_key=held.next_key or agent_ca.make_key())
         await self._host.store(held)
         request = replace(self._host.request(held), next_key=agent_ca.public_key_of(held.next_key))
-        grant = await self._ask(held, request)
+        try:
+            grant = await self._ask(held, request)
+        except Refused as error:
+            if error.code is not ErrorCode.CONFLICT:
+                raise
+            # It enrolled at a secondary that had not heard of the new root yet.
+            await self._host.store(
+                replace(held, next_key="", key_root_id=held.grant.signing_key_id)
+            )
+            return
         if not grant.certificate:
             raise Unavailable("the cluster lacks its CA's key")
         await self._clock.sleep(KEY_ANNOUNCEMENT)

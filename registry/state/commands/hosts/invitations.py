@@ -52,6 +52,7 @@ def enroll(tx: Transaction, write: EnrollHost) -> bool:
         datacenter=invitation.datacenter,
         server=invitation.server,
         key_id=write.key_id,
+        key_root_id=require_managed(state).signing_key_id,
         invitation_id=invitation.id,
         remove_after=invitation.remove_after,
         enrolled_at=now,

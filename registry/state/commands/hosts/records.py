@@ -50,6 +50,7 @@ def replace_key(tx: Transaction, write: ReplaceHostKey) -> bool:
         host,
         key_id=write.new_key_id,
         former_key_id=write.key_id,
+        key_root_id=require_managed(state).signing_key_id,
         tokens=accessors,
         former_tokens=host.former_tokens if repeats else tuple(superseded),
     )

@@ -37,7 +37,8 @@ def adopt(tx: Transaction, write: AdoptHosts) -> list[str]:
         tx.put(state.removed_keys, each)
     if removed and trust is not None:
         tx.put(state.host_trust, replace(trust, generation=trust.generation + 1))
-    return [host.name for host in write.hosts if not _admit(tx, host)]
+    hosts = (replace(host, key_root_id=write.trust.signing_key_id) for host in write.hosts)
+    return [host.name for host in hosts if not _admit(tx, host)]
 
 
 def _begin(tx: Transaction, write: AdoptHosts) -> None:
