@@ -15,9 +15,9 @@ from lictor.registry.rpc.tls_material import Substitute
 from lictor.runtime.interfaces import Runtime
 from lictor.runtime.tasks import cancel_and_wait
 
-if TYPE_CHECKING:
-    from lictor.cli.daemon.agent.lifecycle import RunningAgent
+from .interfaces import AgentParts
 
+if TYPE_CHECKING:
     from .local_host import LocalHost
     from .refresh import Refresher
 
@@ -45,7 +45,7 @@ def tls_substitute(stored: Credentials | None, config: AgentConfig) -> Substitut
 class CredentialKeeper:
     """The credentials that the cluster has issued to one agent."""
 
-    def __init__(self, agent: RunningAgent, runtime: Runtime, membership: MembershipView) -> None:
+    def __init__(self, agent: AgentParts, runtime: Runtime, membership: MembershipView) -> None:
         self._agent = agent
         self._runtime = runtime
         self._membership = membership

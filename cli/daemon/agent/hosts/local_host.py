@@ -6,7 +6,6 @@ from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import structlog
 
@@ -31,10 +30,8 @@ from lictor.registry.server.server import Server
 from lictor.runtime.admission import AdmittedConnection
 from lictor.runtime.interfaces import Runtime
 
+from .interfaces import AgentParts
 from .store import save
-
-if TYPE_CHECKING:
-    from lictor.cli.daemon.agent.lifecycle import RunningAgent
 
 log = structlog.get_logger("agent")
 
@@ -42,7 +39,7 @@ log = structlog.get_logger("agent")
 class LocalHost:
     """Also implements :class:`~lictor.registry.server.hosts.issuer.OwnHost`."""
 
-    def __init__(self, agent: RunningAgent, runtime: Runtime) -> None:
+    def __init__(self, agent: AgentParts, runtime: Runtime) -> None:
         self._agent = agent
         self._runtime = runtime
         self.held: Credentials | None = None
