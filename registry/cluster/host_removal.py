@@ -73,7 +73,8 @@ class HostRemovalEndpoint:
         if (replicator := server.leader.replicator) is not None:
             replicator.primary.servers_for_writes()  # raises unless it is a reachable primary
             result: HostRemoval = await self._send(replicator.primary.datacenter, request, sender)
-            await self._eviction.records.catch_up()
+            if server.raft.is_leader:  # else it may be the removed one, and must answer at once
+                await self._eviction.records.catch_up()
         else:
             result = await self._expel(request, sender)
         self._eviction.run_round()

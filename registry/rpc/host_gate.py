@@ -40,6 +40,7 @@ from lictor.runtime.tasks import cancel_and_wait
 from lictor.runtime.tls import SecureStream
 
 from .tls import peer_names
+from .tls_streams import Retirable
 
 log = structlog.get_logger("agent")
 
@@ -196,7 +197,9 @@ class HostGate:
                 peer = stream.get_extra_info("peername") or ("",)
                 log.info("connection of a host closed", address=peer[0], reason=reason)
                 del self._connections[stream]
-                if connection.use is Use.SERVE_RPC:
+                if isinstance(protocol := stream.get_protocol(), Retirable):
+                    protocol.retire()
+                if connection.use in (Use.SERVE_RPC, Use.CALL_RPC):
                     asyncio.get_running_loop().call_later(RESPONSE_GRACE, stream.abort)
                 else:
                     stream.abort()

@@ -329,7 +329,9 @@ class Serf:
     def admits(self, alive: Alive, source: Address | None) -> bool:
         """Whether ``alive`` counts; it came in a packet from ``source``, or else in a view."""
         if self.banned and alive.node != self.name and self._is_banned(alive.meta):
-            return False
+            known = self.swim.peers.by_name.get(alive.node)
+            # The update that gives a live member the tag counts, so that it can be recognized.
+            return known is not None and not known.gone and not self._is_banned(known.meta)
         return self.quarantine is None or self.quarantine.admits(alive, source)
 
     def _is_banned(self, meta: bytes) -> bool:

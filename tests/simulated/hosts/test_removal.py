@@ -134,8 +134,8 @@ async def test_the_servers_of_a_secondary_are_removed_one_by_one(cluster, tmp_pa
     await managed.call("DELETE", HOST + "t2?host-dc=dc2")
     await managed.call("DELETE", HOST + "t1", at="t0")
     assert voters(cluster, "t0") == 1
-    assert list(managed.state("t0").nodes.rows) == ["t0"]
     await asyncio.sleep(2)
+    assert list(managed.state("t0").nodes.rows) == ["t0"]
     assert [each.name for each in cluster.agents["s0"].cluster.wan_servers("dc2")] == ["t0.dc2"]
     assert (await managed.response("PUT", "/v1/kv/k?dc=dc1", at="t1")).status != 200
     assert await refusal(managed, "t0?host-dc=dc2&force") == (409, "quorum-needed")
