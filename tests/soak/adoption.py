@@ -6,6 +6,7 @@ It needs root, for a network namespace. The hosts' folders are moved out of the 
 """
 
 import argparse
+import compileall
 import os
 import shlex
 import tempfile
@@ -86,6 +87,7 @@ def main():
     with tempfile.TemporaryDirectory() as name:
         Path(name).chmod(0o755)
         released = shlex.join([*as_nobody(), "env", *install(RELEASES[-1], Path(name))])
+        compileall.compile_dir(Path(name) / "source", quiet=1)  # its user cannot write there
         for lost in losses:
             with hosts({}) as shell:
                 adopt(shell, released, lost)

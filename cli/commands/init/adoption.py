@@ -25,10 +25,8 @@ from lictor.client.http.endpoint import endpoint_from
 from lictor.client.http.settings import ConnectionSettings
 from lictor.error_codes import ErrorCode
 from lictor.registry.hosts import agent_ca
-from lictor.registry.model.format_version import Since
 from lictor.registry.model.host_api import AdoptedHost, Adoption, AdoptionResult, AgentCA, HostInfo
 from lictor.registry.model.hosts import host_key
-from lictor.registry.model.server_tags import server_info
 
 from .access import ALIVE, FAILED, MAX_PARALLEL, REQUEST_TIMEOUT, Member, TokenInfo
 from .candidates import Candidate, OwnPKI, Unidentified, candidate_of, former_hosts, is_from_init
@@ -137,7 +135,7 @@ def adopt(server: HTTPClient, proposal: Proposal) -> Outcome:
     tokens = {each.accessor for each in server.get("/v1/acl/tokens").decode(list[TokenInfo])}
     new = [each for each in proposal.hosts if records is None or not records.named(each.spec)]
     restored = listed_hosts(server) if records is None else []
-    rebuilt = _present_servers(server) if restored else {}  # the snapshot may lack their tokens
+    rebuilt = _present_servers(server) if restored else set()  # the snapshot may lack their tokens
     live = [
         each
         for each in new
@@ -171,7 +169,7 @@ def adopt(server: HTTPClient, proposal: Proposal) -> Outcome:
     try:
         refused = submit(server, adoption)
     except Refused as error:
-        if error.status in {400, 409}:
+        if error.status in {400, 409} or error.code is ErrorCode.UPGRADE_INCOMPLETE:
             raise CannotAdopt(error.body) from error
         raise
     skipped |= dict.fromkeys(refused, "its key was removed, or is another host's")
@@ -211,12 +209,10 @@ def _lockouts(
     specs = (each.spec for each in candidates if each.spec.is_server)
     known = {host_key(spec.datacenter, spec.name): spec for spec in specs}
     recorded = {host_key(each.datacenter, each.name) for each in restored if each.server}
-    for (datacenter, name), version in _present_servers(server).items():
-        if version < Since.HOSTS:
-            yield f"{name}: this server runs an older release; upgrade it first"
-        elif spec := known.get((datacenter, name)):
-            if _has_own_rpc_certificate(server, spec):
-                yield f"{name}: it has other TLS files for RPC than for HTTPS, as with its own PKI"
+    for datacenter, name in sorted(_present_servers(server)):
+        if spec := known.get((datacenter, name)):
+            if obstacle := _obstacle_at(server, spec):
+                yield f"{name}: {obstacle}"
         elif (datacenter, name) not in recorded:
             yield (
                 f"{name}: this server of {datacenter} has no tokens from `lictor init`, and would "
@@ -224,27 +220,32 @@ def _lockouts(
             )
 
 
-def _present_servers(server: HTTPClient) -> dict[tuple[str, str], int]:
-    """The format version of each server that has not left, in all datacenters."""
-    found = {}
+def _present_servers(server: HTTPClient) -> set[tuple[str, str]]:
+    """The servers of all datacenters that have not left. Raises CannotAdopt if any is hidden."""
+    statuses, is_filtered = {}, False
     for query in ({"wan": "1"}, None):  # the LAN pool is the first to know that one has left
-        for member in server.get("/v1/agent/members", query).decode(list[Member]):
-            if (info := server_info(member.name, "", member.tags)) is None:
-                continue
-            name = member.name.removesuffix(f".{info.datacenter}") if query else member.name
-            key = host_key(info.datacenter, name)
-            found[key] = info.format_version
-            if member.status not in {ALIVE, FAILED}:
-                del found[key]
-    return found
+        response = server.get("/v1/agent/members", query)
+        is_filtered |= response.headers.get("x-consul-results-filtered-by-acls") == "true"
+        for member in response.decode(list[Member]) if response.value() else ():
+            if member.tags.get("role") == "consul":
+                datacenter = member.tags.get("dc", "")
+                name = member.name.removesuffix(f".{datacenter}") if query else member.name
+                statuses[host_key(datacenter, name)] = member.status
+    if is_filtered or not statuses:
+        raise CannotAdopt("The token does not see every server. Use a management token.")
+    return {key for key, status in statuses.items() if status in {ALIVE, FAILED}}
 
 
-def _has_own_rpc_certificate(server: HTTPClient, spec: HostSpec) -> bool:
+def _obstacle_at(server: HTTPClient, spec: HostSpec) -> str:
     name = f"server.{spec.datacenter}.{DOMAIN}"
     other = HTTPClient(replace(server.settings, address=spec.url, server_name=name, verify=True))
     try:
         response = other.get("/v1/agent/self", timeout=REQUEST_TIMEOUT)
     except Unreachable:  # it is down, and its folder has given its key
-        return False
+        return ""
     files = response.decode(_Self).debug_config.by_interface
-    return files.get("InternalRPC") != files.get("HTTPS")
+    if not files:  # they came with the same release as the hosts' records
+        return "this server runs an older release; upgrade it first"
+    if files.get("InternalRPC") != files.get("HTTPS"):
+        return "it has other TLS files for RPC than for HTTPS, as with its own PKI"
+    return ""

@@ -188,6 +188,9 @@ def test_finish_names_the_tokens_that_a_restore_lost_and_creates_them_on_request
         shell.check("lictor init c -renew && lictor reload")
         until(shell, served, (shell.home / "c/s1/tls/cert.pem").read_text())
         assert shell.run("lictor host list")[0] == 1  # only a new cluster is adopted unasked
+        shell.check("cp -a c renamed && sed -i s/s1/s9/ renamed/init.json")
+        code, output = shell.run("lictor host adopt renamed")
+        assert (code, "s1: " in output) == (1, True), output  # it would be locked out
         shell.check("cp c/ca.pem . && lictor host adopt -lost-ca-key -ca-file=ca.pem")
         until(shell, "lictor host list | grep -c current", "2")
 

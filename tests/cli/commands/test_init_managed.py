@@ -19,7 +19,6 @@ from lictor.connect.records import recast
 from lictor.registry.hosts import agent_ca
 from lictor.registry.model.host_api import AgentCA, HostInfo
 from lictor.registry.model.hosts import RemovedKey
-from lictor.registry.model.server_tags import FORMAT, RAFT_ID
 
 NO_STATUS = dict.fromkeys(
     ("enrolled_at", "remove_after", "generation", "certificate_expires_at", "absent_for"), 0
@@ -146,8 +145,8 @@ def test_a_certificate_proves_only_the_key_of_its_own_host(folder):
 
 @pytest.mark.parametrize("fault", ["", "older", "unknown", "keyless", "foreign", "rpc"])
 def test_an_adoption_that_would_lock_out_a_host_names_it(folder, agent, server, monkeypatch, fault):
-    def member(name, version="10", status=1):
-        tags = {"role": "consul", "dc": "dc1", "port": "8300", RAFT_ID: "1", FORMAT: version}
+    def member(name, status=1):
+        tags = {"role": "consul", "dc": "dc1"}
         return {"Name": name, "Status": status, "Tags": tags}
 
     s1, app, db = folder.hosts.values()
@@ -158,10 +157,10 @@ def test_an_adoption_that_would_lock_out_a_host_names_it(folder, agent, server, 
             {"AccessorID": each.tokens["agent"], "CreateTime": ""} for each in (s1, app, db)
         ),
         "GET /v1/agent/members": (
-            member("s1", "9" if fault == "older" else "10"),
+            member("s1"),
             member("s9", status=4 if fault == "unknown" else 3),
         ),
-        "GET /v1/agent/self": {"DebugConfig": {"TLS": files}},
+        "GET /v1/agent/self": {"DebugConfig": {} if fault == "older" else {"TLS": files}},
     }
     if fault == "keyless":
         s1 = s1._replace(certificate="")
