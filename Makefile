@@ -69,6 +69,7 @@ soak: $(STAMP)  ## Run long randomized tests: fault injection, fuzzing and crash
 	PYTHONPATH=tests $(BIN)/python -m soak.upgrade
 	PYTHONPATH=tests $(BIN)/python -m soak.upgrade_datacenters
 	PYTHONPATH=tests $(BIN)/python -m soak.adoption
+	PYTHONPATH=tests $(BIN)/python -m soak.init_changes
 	PYTHONPATH=tests $(BIN)/python -m soak.years --seed $(SEED)
 	PYTHONPATH=tests $(BIN)/python -m soak.lowest
 	PYTHONPATH=tests $(BIN)/python -m soak.first_calls
