@@ -7,6 +7,7 @@ import re
 import shutil
 import signal
 from collections.abc import Mapping
+from pathlib import Path
 from typing import Any, Final
 
 from lictor.cli.api.grpc_address import grpc_flags
@@ -115,7 +116,10 @@ def _service(values: Mapping[str, Any]) -> dict[str, Any]:
 
 def _read_definition(path: str) -> dict[str, Any]:
     from lictor.cli.api.service_files import read_definitions  # loads the agent's parser
+    from lictor.registry.config.sources import path_format
 
+    if path_format(path) is None and os.access(path, os.F_OK) and not Path(path).is_dir():
+        raise Failure(f"Error: -definition needs a file named *.hcl or *.json, not {path}")
     service, *others = read_definitions([path])
     if others:
         raise Failure(f"Error: {path} defines {len(others) + 1} services; -definition takes one")

@@ -7,7 +7,7 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from typing import Final, Literal
 
@@ -34,7 +34,8 @@ class Subprocess:
 
     With ``shell``, ``words`` are joined and run by the user's shell; without, they are the argv.
     In the ``role`` "foreground" it reads our stdin. In "background" it always has its own group,
-    and its output goes to stderr.
+    and its output goes to stderr. It inherits ``descriptors``. With ``siblings``, the pids of our
+    other children, the orphans that we adopt belong to its tree.
     """
 
     def __init__(
@@ -47,8 +48,10 @@ class Subprocess:
         grace: float = GRACE,
         deadline: float = NEVER,
         role: Literal["", "foreground", "background"] = "",
+        descriptors: Sequence[int] = (),
+        siblings: Container[int] | None = None,
     ) -> None:
-        shares_group = role != "background" and (stdin is None or _has_terminal())
+        shares_group = role != "background" and (stdin is None or has_terminal())
         arguments = (
             [os.environ.get("SHELL") or "/bin/sh", "-c", " ".join(words)] if shell else words
         )
@@ -57,12 +60,15 @@ class Subprocess:
             with ExitStack() as failing:
                 self._supervision = Supervision(grace=grace, deadline=deadline)
                 failing.enter_context(self._supervision)
+                if siblings is not None:
+                    self._supervision.include_orphans(siblings)
                 self._process = subprocess.Popen(  # noqa: S603  (to run what the user typed is the task)
                     list(arguments),
                     stdin=None if role == "foreground" else stdin,
                     stdout=sys.stderr if role == "background" else None,
                     env=self._supervision.environment({**os.environ, **variables}),
                     process_group=None if shares_group else 0,
+                    pass_fds=descriptors,
                 )
                 failing.pop_all()
         except (OSError, ValueError) as error:
@@ -133,9 +139,9 @@ class Subprocess:
         try:
             log(f"Sending SIGTERM to the child, process {pid}")
         finally:
-            while self._is_running() and now() < kill_at:
+            while self.is_running() and now() < kill_at:
                 time.sleep(POLL)
-            stubborn = self._is_running()
+            stubborn = self.is_running()
             gone = not stubborn or self._supervision.kill(self._process)
         if stubborn:
             log(f"The child still runs after {self._grace:g}s")
@@ -143,11 +149,12 @@ class Subprocess:
         if not gone:
             raise Failure(f"Error killing child pid {pid}: some of its processes cannot be killed")
 
-    def _is_running(self) -> bool:
+    def is_running(self) -> bool:
+        """Whether the child or any process of its tree is left."""
         return self._process.poll() is None or self._supervision.is_running()
 
 
-def _has_terminal() -> bool:
+def has_terminal() -> bool:
     """Whether this process has a controlling terminal."""
     try:
         os.close(os.open("/dev/tty", os.O_RDWR | os.O_NOCTTY))

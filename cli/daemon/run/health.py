@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import closing
 from http import HTTPStatus
+from math import inf
 from typing import Final, NamedTuple
 
 import structlog
@@ -22,6 +23,8 @@ PROBE_TIMEOUT: Final = 10.0
 RETRY_INTERVAL: Final = 0.5
 REFRESH_INTERVAL: Final = 10.0
 """Seconds between reports of an unchanged result."""
+QUIET_TIME: Final = 5.0
+"""Seconds for which a starting program may fail its check without a log line."""
 
 log = structlog.get_logger("run")
 
@@ -93,19 +96,24 @@ class Health:
         self._interval = interval
         self._changed = asyncio.Event()
         self._reported = asyncio.Event()
-        self.result = Result("critical", "The program has not started")
+        self.result = Result("critical", "The program has not yet passed its check")
         self.serving = asyncio.Event()
         """Set while the agent has a result that gives the instance traffic."""
 
     async def run_probes(self) -> None:
         """Probe until cancelled: at the interval while it passes, and sooner while it fails."""
         passed_at = self._clock.now()
+        log_at = passed_at + QUIET_TIME
         while True:
             self._set(await self._check())
             if self.result.gets_traffic:
+                log_at = inf
                 await self._clock.sleep(self._interval)
                 passed_at = self._clock.now()
             else:
+                if self._clock.now() >= log_at:
+                    log.info("the check has not passed yet", output=self.result.output)
+                    log_at = inf
                 await self._clock.sleep(pause_after(self._clock.now() - passed_at))
 
     async def run_reports(self) -> None:

@@ -11,7 +11,8 @@ from typing import Final
 import structlog
 from msgspec.structs import replace
 
-from lictor.client.errors import AgentError
+from lictor.client.core.registration import KeptRegistration, is_unknown
+from lictor.client.errors import AgentError, Refused
 from lictor.runtime.interfaces import Clock
 from lictor.runtime.tasks import cancel_and_wait
 
@@ -20,7 +21,7 @@ from .credentials import agent_variables
 from .definition import Definition
 from .health import Health, Result, probe
 from .options import RunPlan
-from .processes import Child
+from .processes import Child, inherited_descriptors
 from .sockets import connection_count, exposed_hosts, is_listening
 
 POLL_INTERVAL: Final = 0.1
@@ -36,12 +37,20 @@ class Instance:
     """A registered instance. Without a command in ``plan`` it only follows the program's health."""
 
     def __init__(
-        self, agent: AgentLink, clock: Clock, plan: RunPlan, definition: Definition, owned: set[int]
+        self,
+        agent: AgentLink,
+        clock: Clock,
+        plan: RunPlan,
+        definition: Definition,
+        owned: set[int],
+        *,
+        kept: KeptRegistration | None,
     ) -> None:
         self._agent = agent
         self._clock = clock
         self._plan = plan
         self._owned = owned
+        self._kept = kept
         self._probing: asyncio.Task[None] | None = None
         self._stopping: asyncio.Task[None] | None = None
         self._is_restarting = False
@@ -65,6 +74,7 @@ class Instance:
                 self._owned,
                 grace=plan.stop_timeout,
                 is_program=True,
+                descriptors=inherited_descriptors(withheld=self._secret_files()),
             )
             self.program.exited.add_done_callback(self._on_exit)
             log.info("program started", pid=self.program.pid)
@@ -109,6 +119,11 @@ class Instance:
     def is_running(self) -> bool:
         """Whether the program has started, and not exited."""
         return self.program is not None and not self.program.exited.done()
+
+    def _secret_files(self) -> list[str]:
+        login, settings = self._plan.login, self._agent.address.settings
+        files = [] if self._plan.pass_token else [settings.token_file, settings.client_key]
+        return [*files, login.bearer_token_file] if login else files
 
     def _on_exit(self, exited: asyncio.Future[int]) -> None:
         log.info("program exited", status=exited.result())
@@ -183,4 +198,10 @@ class Instance:
         check = self.definition.ready_check
         check["Status"] = result.status
         body = {"Status": result.status, "Output": result.output}
-        await self._agent.request("PUT", f"/v1/agent/check/update/{check['CheckID']}", body=body)
+        path = f"/v1/agent/check/update/{check['CheckID']}"
+        try:
+            await self._agent.request("PUT", path, body=body)
+        except Refused as error:
+            if self._kept is not None and is_unknown(error):
+                self._kept.mark_incomplete()
+            raise

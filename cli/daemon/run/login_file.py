@@ -15,6 +15,7 @@ from lictor.cli.console.files import saving
 from lictor.cli.daemon.proxy.options import AgentAddress
 from lictor.client.core.steps import Steps
 from lictor.client.errors import Refused
+from lictor.error_codes import ErrorCode
 from lictor.runtime.interfaces import Clock
 
 from .agent import AgentLink
@@ -48,7 +49,10 @@ async def logged_in(
             held.push_async_callback(login.close)
             await deadline.wait(attempt)
         except Refused as error:
-            raise RunFailed(f"the login at {plan.method} failed: {error.body}") from error
+            reason = error.body
+            if error.code is ErrorCode.ACL_NOT_FOUND:
+                reason += "; check that -login-method names an auth method of this datacenter"
+            raise RunFailed(f"the login at {plan.method} failed: {reason}") from error
         except OSError as error:
             raise RunFailed(f"cannot store the login's token; set TMPDIR: {error}") from error
         yield login, replace(address, settings=replace(address.settings, token_file=str(path)))

@@ -19,6 +19,7 @@ import msgspec
 import structlog
 from typing_extensions import override
 
+from lictor.cli.console.subprocess_runner import has_terminal
 from lictor.cli.console.terminal import echo, finish_streams, prepare_streams
 from lictor.cli.daemon.logs.output import LOGS
 from lictor.cli.daemon.proxy.access_log import AccessLogFailed
@@ -33,7 +34,7 @@ from lictor.runtime.tasks import cancel_and_wait
 from .agent import AgentLink
 from .instance import Instance
 from .options import RunFailed, RunPlan
-from .processes import exit_as, is_in_foreground, reap_orphans
+from .processes import adopt_orphans, exit_as, is_in_foreground, reap_orphans
 from .registration import define, register_again, registered, wait_for_agent
 from .sidecars import SIDECARS, Sidecar
 from .waiting import Deadline
@@ -45,7 +46,10 @@ if TYPE_CHECKING:
 STOPPING: Final = frozenset({signal.SIGTERM, signal.SIGINT})
 FORWARDED: Final = frozenset(
     {signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2, signal.SIGWINCH, signal.SIGALRM}
+    | {signal.SIGABRT, signal.SIGPWR, *range(signal.SIGRTMIN, signal.SIGRTMAX + 1)}
 )
+JOB_CONTROL: Final = frozenset({signal.SIGTTIN, signal.SIGTTOU})
+"""Forwarded only without a terminal. With one they must stop us, so that the shell notices."""
 FROM_TERMINAL: Final = frozenset({signal.SIGINT, signal.SIGQUIT, signal.SIGWINCH})
 """In the foreground the program gets these itself, and decides what they mean."""
 ERROR_PREFIXES: Final[dict[type[Exception], str]] = {
@@ -73,7 +77,7 @@ class Run:
 
     async def run(self) -> int:
         """Return the program's exit code, negative for a signal. Raises what ended the run."""
-        for number in STOPPING | FORWARDED:
+        for number in STOPPING | FORWARDED | (frozenset() if has_terminal() else JOB_CONTROL):
             if number != signal.SIGHUP or signal.getsignal(number) != signal.SIG_IGN:  # nohup
                 asyncio.get_running_loop().add_signal_handler(number, self._on_signal, number)
         signal.pthread_sigmask(signal.SIG_SETMASK, ())
@@ -91,8 +95,8 @@ class Run:
         """Start everything, and return when the program has exited."""
         plan, clock, stack = self._plan, self._runtime.clock, self._stack
         deadline = Deadline(clock, plan.start_timeout)
-        if os.getpid() == 1:
-            self._background(reap_orphans(clock, self._owned))
+        adopt_orphans()
+        self._background(reap_orphans(clock, self._owned))
         self._background(self._watch_network())
         login = await self._log_in(deadline)
         agent = await stack.enter_async_context(aclosing(AgentLink(self._address)))
@@ -102,7 +106,7 @@ class Run:
         kept = await stack.enter_async_context(registered(agent, clock, plan, definition, deadline))
         if login is not None:
             self._background(login.keep_renewed(lambda: register_again(agent, kept)))
-        instance = self._instance = Instance(agent, clock, plan, definition, self._owned)
+        instance = self._instance = Instance(agent, clock, plan, definition, self._owned, kept=kept)
         if definition.program is not None:
             self._background(instance.health.run_reports())
         if plan.data_plane:
@@ -171,7 +175,7 @@ class Run:
         program = instance.program if instance and instance.is_running else None
         if program and number in FROM_TERMINAL and is_in_foreground():
             return
-        if program and number in FORWARDED:
+        if program and number in FORWARDED | JOB_CONTROL:
             program.send(number)
         elif number in STOPPING or number == signal.SIGQUIT:
             log.info("stopping", signal=signal.Signals(number).name)

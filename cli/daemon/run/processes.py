@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+import ctypes
 import os
 import resource
+import shutil
 import signal
 import sys
 from collections.abc import Container, Mapping, Sequence
 from contextlib import suppress
+from pathlib import Path
 from typing import Final, NoReturn
 
 import structlog
@@ -20,6 +23,8 @@ from lictor.runtime.interfaces import Clock
 from .options import NOT_EXECUTABLE, NOT_FOUND, RunFailed
 
 REAP_INTERVAL: Final = 0.5
+PR_SET_CHILD_SUBREAPER: Final = 36
+"""Source: prctl(2)."""
 
 log = structlog.get_logger("run")
 
@@ -38,6 +43,7 @@ class Child:
         *,
         grace: float,
         is_program: bool,
+        descriptors: Sequence[int] = (),
     ) -> None:
         try:
             self._process = Subprocess(
@@ -46,10 +52,15 @@ class Child:
                 variables=variables,
                 grace=grace,
                 role="foreground" if is_program else "background",
+                descriptors=descriptors,
+                siblings=owned if is_program else None,
             )
         except CannotStart as error:
             code = NOT_FOUND if isinstance(error.__cause__, FileNotFoundError) else NOT_EXECUTABLE
-            raise RunFailed(str(error).removeprefix("Error "), code=code) from error
+            message = str(error).removeprefix("Error ")
+            if code == NOT_FOUND and shutil.which(command[0]):
+                message += "; its interpreter is missing, so check its #! line and its line endings"
+            raise RunFailed(message, code=code) from error
         self._grace = grace
         self.pid = self._process.pid
         owned.add(self.pid)
@@ -63,6 +74,9 @@ class Child:
 
     async def stop(self, number: int = signal.SIGTERM) -> None:
         """Signal it, kill it after the grace period, and end the processes that it leaves."""
+        has_succeeded = self.exited.done() and self.exited.result() == 0
+        if has_succeeded and await asyncio.to_thread(self._process.is_running):
+            log.warning("ending what the program has left; a server must stay in the foreground")
         self.send(number)
         await asyncio.wait([self.exited], timeout=self._grace)
         rest = signal.SIGTERM
@@ -78,8 +92,29 @@ class Child:
         await asyncio.wait([self.exited])
 
 
+def inherited_descriptors(*, withheld: Sequence[str]) -> list[int]:
+    """The descriptors above 2 that we were started with, except those of the ``withheld`` files."""
+    secrets = []
+    for path in filter(None, withheld):
+        with suppress(OSError):  # then no descriptor has that name
+            secrets.append(Path(path).stat())
+    found = []
+    for number in (int(each.name) for each in Path("/proc/self/fd").iterdir()):
+        with suppress(OSError):  # that of the listing is closed by now
+            is_secret = any(os.path.samestat(os.fstat(number), each) for each in secrets)
+            if number not in {0, 1, 2} and os.get_inheritable(number) and not is_secret:
+                found.append(number)
+    return found
+
+
+def adopt_orphans() -> None:
+    """Become the parent of our descendants whose own parent exits, as process 1 does."""
+    if ctypes.CDLL(None, use_errno=True).prctl(PR_SET_CHILD_SUBREAPER, ctypes.c_ulong(1)):
+        log.warning("a daemon may outlive the program", error=os.strerror(ctypes.get_errno()))
+
+
 async def reap_orphans(clock: Clock, owned: Container[int]) -> None:
-    """Reap the children that process 1 inherits, until cancelled. Others wait for ``owned``."""
+    """Reap the children that we adopt, until cancelled. Others wait for ``owned``."""
     while True:
         _reap(owned)
         await clock.sleep(REAP_INTERVAL)

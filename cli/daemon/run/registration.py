@@ -68,7 +68,9 @@ async def registered(
         ):
             yield None
         return
-    kept = KeptRegistration(body, ttl=TTL)
+    kept = KeptRegistration(
+        body, ttl=TTL, sidecar_id=definition.proxy_id if definition.program else ""
+    )
     async with AsyncExitStack() as held:
         ports = held.enter_context(closing(Reservations()))
         _reserve(ports, plan, definition)

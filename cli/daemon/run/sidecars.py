@@ -124,6 +124,11 @@ class EnvoySidecar(Sidecar):
         finally:
             await envoy.stop()
 
+    @override
+    async def _listeners(self) -> str:
+        closed = await super()._listeners()
+        return closed and f"{closed} (it must reach the agent at -grpc-addr, with https:// for TLS)"
+
 
 class BuiltinSidecar(Sidecar):
     """The built-in proxy. This process is the parent of its workers."""

@@ -14,12 +14,22 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from contextlib import suppress
 from typing import Final, Self
 
 from . import watchdog
-from .watchdog import KILL_TIMEOUT, NEVER, POLL, VARIABLE, Instruction, ProcessTree, now, status_of
+from .watchdog import (
+    KILL_TIMEOUT,
+    NEVER,
+    POLL,
+    VARIABLE,
+    Instruction,
+    Orphans,
+    ProcessTree,
+    now,
+    status_of,
+)
 
 GRACE: Final = 5.0
 """Seconds between SIGTERM and SIGKILL."""
@@ -117,6 +127,10 @@ class Supervision:
         """``variables`` with the token that marks the child and its descendants."""
         tokens = filter(None, (os.environ.get(VARIABLE), self._instruction.token))
         return {**variables, VARIABLE: ",".join(tokens)}
+
+    def include_orphans(self, own: Container[int]) -> None:
+        """Count our future children, except ``own``, into the tree. The watchdog does not."""
+        self._tree.orphans = Orphans(own)
 
     def started(self, pid: int) -> None:
         """Record the child's ``pid``."""

@@ -15,7 +15,7 @@ import os
 import select
 import signal
 import time
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from contextlib import suppress
 from typing import Final, NamedTuple
 
@@ -71,6 +71,26 @@ def _processes() -> Iterator[tuple[int, Status]]:
             yield int(name), status
 
 
+class Orphans:
+    """The processes that this one adopts from now on, as a subreaper or as process 1.
+
+    ``own`` has the pids of the children that it starts itself.
+    """
+
+    def __init__(self, own: Container[int]) -> None:
+        self._own = own
+        self._earlier = {(pid, it.started) for pid, it in _processes() if it.parent == os.getpid()}
+
+    def include(self, pid: int, status: Status) -> bool:
+        """Whether ``pid`` is one of them. A watchdog is adopted too, but does not count."""
+        return (
+            status.parent == os.getpid()
+            and pid not in self._own
+            and (pid, status.started) not in self._earlier
+            and os.fsencode(__file__) not in _read(pid, "cmdline").split(b"\0")
+        )
+
+
 class ProcessTree:
     """A child and all that it started. ``pid`` is 0 until the child exists."""
 
@@ -78,6 +98,8 @@ class ProcessTree:
         self.token = token
         self.pid = 0
         self.started = 0
+        self.orphans: Orphans | None = None
+        """Further members. The token misses a server that overwrites its environment."""
         self._seen: set[tuple[int, int]] = set()
         """Members found earlier: one whose parent has exited since is no longer a descendant."""
 
@@ -103,7 +125,11 @@ class ProcessTree:
         for pid, status in table.items():
             children.setdefault(status.parent, []).append(pid)
             known = root in {pid, status.group} or (pid, status.started) in self._seen
-            if known or self._is_marked(pid):
+            if (
+                known
+                or self._is_marked(pid)
+                or (self.orphans and self.orphans.include(pid, status))
+            ):
                 found.append(pid)
         for pid in found:
             found += children.pop(pid, ())

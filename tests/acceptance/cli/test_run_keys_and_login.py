@@ -134,3 +134,10 @@ def test_a_refused_login_is_an_error_at_once(runs, tmp_path):
     assert "login" in run.log
     assert "hunter" not in run.log
     assert list((tmp_path / "tmp").iterdir()) == []
+
+
+@pytest.mark.usefixtures("client")
+def test_an_unknown_auth_method_is_blamed_on_its_flag(runs, tmp_path):
+    run = runs.start("-name=job", *login_flags(tmp_path, "a.b.c"), "-login-method=no", "--", "true")
+    assert run.wait() == 1
+    assert "-login-method" in run.log

@@ -13,7 +13,7 @@ from support.envoy import get
 from support.namespaces import Namespace
 from support.polling import wait_for
 from support.processes import MESH, free_port
-from support.runs import JOB, Runs, job, python, server
+from support.runs import JOB, Runs, is_alive, job, python, server
 
 pytestmark = [pytest.mark.needs_linux, pytest.mark.timeout(300)]
 
@@ -63,6 +63,59 @@ def test_the_program_gets_signals_but_no_token_and_its_death_is_ours(runs, tmp_p
     run.until_gone()
 
 
+def test_other_signals_reach_the_program(runs):
+    numbers = [signal.SIGTTIN, signal.SIGTTOU, signal.SIGPWR, signal.SIGABRT, signal.SIGRTMIN + 3]
+    source = """
+import signal, sys
+numbers = [int(each) for each in sys.argv[1:]]
+signal.pthread_sigmask(signal.SIG_BLOCK, numbers)
+print("up", flush=True)
+sys.exit(not all(signal.sigtimedwait([each], 60) for each in numbers))
+"""
+    run = runs.start("-name=job", *python(source, *map(int, numbers)))
+    run.until("the program", lambda: run.output)
+    for number in numbers:
+        run.process.send_signal(number)
+    assert run.wait() == 0
+
+
+def test_a_daemon_that_has_overwritten_its_environment_is_ended(runs):
+    """nginx and Redis overwrite theirs with a process title."""
+    source = "import subprocess as s\n"
+    source += "print(s.Popen(['sleep', '100'], env={}, start_new_session=True).pid)"
+    sibling = ["sh", "-c", 'sleep 300 & echo $!; exec "$@"', "sh"]
+    run = runs.start("-name=job", "-stop-timeout=1h", *python(source), prefix=sibling)
+    assert run.wait() == 0
+    unrelated, daemon = map(int, run.output.split())
+    left = [each for each in (unrelated, daemon) if is_alive(each)]
+    for each in left:
+        os.kill(each, signal.SIGKILL)
+    assert left == [unrelated]
+    assert "foreground" in run.log
+    run.until_gone()
+
+
+def test_the_program_inherits_descriptors_but_not_ours_or_the_tokens(runs, tmp_path):
+    (token := tmp_path / "token").write_text("hush")
+    opening = ["sh", "-c", 'exec "$@" 7</dev/null 8<"$0"', str(token)]
+    source = "import os; print(*(n for n in range(99) if os.path.lexists(f'/dev/fd/{n}')))"
+    flags = ["-name=job", "-mesh", "-workers=2", "-token-file=/dev/fd/8"]
+    run = runs.start(*flags, *python(source), prefix=opening)
+    assert (run.wait(), run.output) == (0, "0 1 2 7\n")
+
+
+@pytest.mark.parametrize(
+    ("kind", "part"), [("service", "{}-sidecar-proxy"), ("check", "service:{}:ready")]
+)
+def test_a_lost_part_of_the_registration_comes_back(runs, node, kind, part):
+    run = runs.start(f"-name={kind}", *mesh(), *server())
+    (instance,) = run.until("its health", lambda: healthy(node, kind))
+    lost = part.format(instance["ID"])
+    node.put(f"/v1/agent/{kind}/deregister/{lost}")
+    run.until("its return", lambda: lost in node.get(f"/v1/agent/{kind}s"))
+    run.until("its sidecar", lambda: healthy(node, kind, "connect"))
+
+
 def test_a_program_that_ignores_the_stop_signal_is_killed(runs):
     script = "trap '' QUIT; echo $CONSUL_HTTP_TOKEN; sleep 600"
     flags = ["-token=given", "-pass-token", "-stop-signal=QUIT", "-stop-timeout=200ms"]
@@ -87,6 +140,7 @@ def test_a_program_that_cannot_start_leaves_nothing(runs, tmp_path):
     script.chmod(0o755)
     run = runs.start("-name=broken", *mesh(), f"-port={free_port()}", "--", str(script))
     assert run.wait() == 127
+    assert "#!" in run.log
     run.until_gone()
 
 

@@ -59,6 +59,7 @@ def test_outside_the_mesh_there_is_no_sidecar_and_a_job_is_not_registered(lictor
     ("line", "code", "named"),
     [
         ("-name= -port=1", 1, "-name"),
+        ("-definition=/dev/null", 1, "-definition"),
         ("-mesh", 1, "-port"),
         ("-- no-such-program", 127, "no-such-program"),
         ("-- /dev/null", 126, "/dev/null"),

@@ -9,6 +9,7 @@ from support.scenarios import in_world
 
 from lictor.cli.daemon.run.health import Health, Result
 from lictor.cli.daemon.run.options import RunFailed
+from lictor.cli.daemon.run.sidecars import EnvoySidecar
 from lictor.cli.daemon.run.upstreams import Upstreams
 from lictor.cli.daemon.run.waiting import Deadline
 from lictor.client.errors import Unreachable
@@ -94,3 +95,26 @@ async def test_health_is_reported_at_once_and_a_withdrawal_outlasts_an_outage(wo
     await health.withdraw("stopping")
     await cancel_and_wait(sender)
     assert reports == ["critical", "passing", "critical"]
+
+
+@in_world()
+async def test_a_check_that_never_passes_is_logged_once_with_its_reason(world, *, monkeypatch):
+    clock, outputs = LoopClock(), []
+    log = SimpleNamespace(info=lambda _, output: outputs.append(output))
+    monkeypatch.setattr("lictor.cli.daemon.run.health.log", log)
+
+    async def check():
+        return Result("critical", "GET /helth: 404")
+
+    probes = asyncio.ensure_future(Health(clock, check, None, interval=5).run_probes())
+    await clock.sleep(2)
+    assert outputs == []
+    await clock.sleep(100)
+    await cancel_and_wait(probes)
+    assert outputs == ["GET /helth: 404"]
+
+
+async def test_the_wait_for_envoy_names_the_flag_that_may_be_wrong(monkeypatch):
+    monkeypatch.setattr("lictor.cli.daemon.run.sidecars.is_listening", lambda _: False)
+    definition = SimpleNamespace(public=Address("h", 1), upstreams={})
+    assert "-grpc-addr" in await EnvoySidecar(None, None, None, definition, set())._listeners()

@@ -92,12 +92,16 @@ class KeptRegistration:
     """The resource behind :meth:`Client.register`.
 
     With a ``ttl`` it adds a TTL check and keeps that passing. If the process dies, the check fails,
-    and the agent later removes the service.
+    and the agent later removes the service. A lost ``sidecar_id`` counts as a lost service.
     """
 
-    def __init__(self, definition: Mapping[str, Any], *, ttl: float | None) -> None:
+    def __init__(
+        self, definition: Mapping[str, Any], *, ttl: float | None, sidecar_id: str = ""
+    ) -> None:
         self._id: str = definition["ID"]
         self._definition = dict(definition)
+        self._sidecar_id = sidecar_id
+        self._is_incomplete = False
         self._check = ""
         self._interval = CONFIRM_INTERVAL
         self._may_exist = False
@@ -140,9 +144,13 @@ class KeptRegistration:
         """Send the definition with the current token. Raises AgentError."""
         token = yield Ask.TOKEN
         yield from write("PUT", REGISTER, body=self._definition, timeout=TIMEOUT)
-        self._token = token
+        self._token, self._is_incomplete = token, False
         if self._check:  # an agent keeps the status of a check that it already has
             yield from write("PUT", f"/v1/agent/check/pass/{self._check}", timeout=TIMEOUT)
+
+    def mark_incomplete(self) -> None:
+        """Register again at the next heartbeat, because the agent has lost a check."""
+        self._is_incomplete = True
 
     def _maintain(self) -> Steps[None]:
         outage = Outage(f"heartbeat of {self._id}")
@@ -150,7 +158,7 @@ class KeptRegistration:
             try:
                 if (yield Ask.TOKEN) != self._token:
                     yield from self.register()
-                elif not (yield from self._confirm()):
+                elif self._is_incomplete or not (yield from self._confirm()):
                     yield from self.register()
                     log("info", "registered %s again: the agent had lost it", self._id)
             except ClientError as error:
@@ -167,11 +175,18 @@ class KeptRegistration:
                 yield Request("PUT", f"/v1/agent/check/pass/{self._check}", timeout=timeout)
             else:
                 yield Request("GET", f"/v1/agent/service/{self._id}", timeout=timeout)
+            if self._sidecar_id:
+                yield Request("GET", f"/v1/agent/service/{self._sidecar_id}", timeout=timeout)
         except Refused as error:
-            if error.status != 404 and error.code is not ErrorCode.UNKNOWN_CHECK:
+            if not is_unknown(error):
                 raise
             return False
         return True
+
+
+def is_unknown(error: Refused) -> bool:
+    """Whether the agent lacks the service or the check that a request named."""
+    return error.status == 404 or error.code is ErrorCode.UNKNOWN_CHECK
 
 
 def deregister(service_id: str, timeout: float | None = None) -> Steps[None]:
