@@ -169,6 +169,7 @@ class HostConnection(_Frames):
     @override
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
+        self._arrival.cancel_timer()  # the exchange has its own; H3
         self._task = asyncio.get_running_loop().create_task(self._serve())
 
     @override
@@ -197,7 +198,6 @@ class HostConnection(_Frames):
         except (OSError, ValueError, RecursionError):
             arrival.refuse(Reason.MALFORMED, "no proof of a host's key")
             return
-        arrival.cancel_timer()  # H3
         reply = await reply_to(proven._replace(source=arrival.source), self._answer)
         if isinstance(reply, Denial) and reply.is_final:
             arrival.refuse(Reason.WRONG_IDENTITY, reply.message)
@@ -278,7 +278,7 @@ class HostChannel:
             timeout=CONNECT_TIMEOUT,
         )
         try:
-            first = await frames.receive(CONNECT_TIMEOUT)
+            first = await frames.receive(REPLY_TIMEOUT)
             challenge = msgspec.msgpack.decode(first, type=Challenge)
             server_key = self._verify(transport.get_extra_info("ssl_object"), challenge)
             self.local_address = transport.get_extra_info("sockname")[0]

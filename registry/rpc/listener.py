@@ -40,6 +40,9 @@ TLS_HEADER: Final = 5
 TLS_RECORD: Final = 1 << 14
 """Bytes of a record's header, and the most that follow it. Source: RFC 8446, section 5.1."""
 
+MAX_QUEUED_HOSTS: Final = 32
+"""Handshakes that wait for their turn. With more, a busy server would answer each too late."""
+
 WAITING_LIMIT: Final = HANDSHAKE_FRAME_LIMIT + len(PREFACE)
 """Bytes buffered per connection until its protocol is known."""
 
@@ -86,6 +89,7 @@ class PortMultiplexer:
         self._auto_encrypt: ProtocolFactory | None = None
         self.hosts: ProtocolFactory | None = None
         """Serves the hosts' channel, once the cluster manages its hosts."""
+        self.queued_hosts = 0
         self._waiting: dict[_ProtocolDetector, None] = {}
 
     def open(
@@ -272,15 +276,19 @@ class _ProtocolDetector(asyncio.Protocol):
             inner = _ProtocolDetector(self._multiplexer, arrival)
             self._become(self._secured(context, arrival, inner), transport, self._first)
             return
+        if self._multiplexer.queued_hosts >= MAX_QUEUED_HOSTS:
+            raise Rejected(Reason.CROWDED, "too many hosts ask for credentials; they will retry")
 
         def handshake() -> Steps[None]:
             yield
+            self._multiplexer.queued_hosts -= 1
             if not transport.is_closing():
                 secured = self._secured(context, arrival, hosts(arrival))
                 self._become(secured, transport, self._first)
                 transport.resume_reading()
 
         self._multiplexer.forget(self)
+        self._multiplexer.queued_hosts += 1
         transport.pause_reading()
         arrival.arrivals.call_work.submit(HOSTS_ALPN, handshake())
 

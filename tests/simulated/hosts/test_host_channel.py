@@ -12,7 +12,7 @@ from lictor.registry.errors import Refused, Unavailable
 from lictor.registry.hosts import agent_ca, invitation_text
 from lictor.registry.hosts.messages import Application, CredentialRequest
 from lictor.registry.rpc.codec import PREFACE
-from lictor.registry.rpc.host_channel import HostChannel, Unverified, verify_proof
+from lictor.registry.rpc.host_channel import REPLY_TIMEOUT, HostChannel, Unverified, verify_proof
 from lictor.registry.rpc.tls import HOSTS_ALPN
 from lictor.runtime.tls import Outgoing, SecuredNetwork
 from lictor.runtime.tls_context import client_context
@@ -98,7 +98,7 @@ async def test_a_caller_without_a_proof_is_dropped_and_leaves_nothing(cluster, t
         stream, _ = await network.connect_stream(asyncio.Protocol, "s0", 8300, timeout=5)
         stream.write(content)
         streams.append(stream)
-    await asyncio.sleep(6)
+    await asyncio.sleep(REPLY_TIMEOUT + 1)
     assert all(stream.is_closing() for stream in streams)
     assert len(cluster.agents["s0"].port.arrivals) == 0
     assert (await ask(cluster, held)).certificate
@@ -119,10 +119,11 @@ async def test_a_crowd_of_handshakes_does_not_stall_the_server(cluster, world, t
 
     multiplexer.hosts = costly
     world.pause("s0")
-    asking = asyncio.gather(*(ask(cluster, held) for _ in range(30)))
+    asking = asyncio.gather(*(ask(cluster, held) for _ in range(50)), return_exceptions=True)
     await asyncio.sleep(0.2)
     world.resume("s0")
-    assert all(grant.certificate for grant in await asking)
+    assert 0 < sum(isinstance(each, Unavailable) for each in await asking) < 20
+    assert (await ask(cluster, held)).certificate
     assert max(sizes) <= 6
 
 

@@ -27,7 +27,7 @@ from .store import PENDING_KEY, save
 MAX_FILE_BYTES: Final = 64 * 1024
 
 FIRST_RETRY: Final = 0.5
-MAX_RETRY: Final = 10.0
+MAX_RETRY: Final = 30.0
 PATIENCE: Final = 120.0
 """Seconds after which a host gives up on servers that do not answer."""
 
@@ -119,4 +119,4 @@ async def _ask(
             if clock.now() >= until:
                 raise InvalidConfig(f"Cannot enroll: {error}", code=error.code) from error
             report(f"Not enrolled yet, trying again: {error}")
-        await clock.sleep(backoff.next() * rng.uniform(0.5, 1.0))
+        await clock.sleep(backoff.next() * rng.random())  # spreads hosts that started together
