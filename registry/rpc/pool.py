@@ -35,6 +35,10 @@ REFUTATION_TIME: Final = 3.0
 """Seconds that gossip may still call a server failed after it has accepted a connection."""
 
 
+class _HandshakeTimeout(ConnectionRefusedError):
+    """The server has accepted the connection, but not answered the handshake."""
+
+
 class ConnectionPool:
     """The connections of one agent, which identifies itself with ``handshake``."""
 
@@ -140,7 +144,7 @@ class ConnectionPool:
             opening.add_done_callback(partial(self._opened, address))
         try:
             return await asyncio.shield(opening)
-        except TimeoutError:
+        except (TimeoutError, _HandshakeTimeout):
             if caller is None or not caller.is_open:
                 raise
             return caller  # retired, but it works while the server is too busy for a handshake
@@ -172,7 +176,7 @@ class ConnectionPool:
                 self._on_other_cluster()
             if REFUSED_KEY in detail:
                 self._on_refused_key()
-            raise ConnectionRefusedError(detail)
+            raise ConnectionRefusedError(detail) if refusal else _HandshakeTimeout(detail)
         self._refusals.forget(address)
         earlier = (*self._retired, self._callers.get(address))
         self._retired = [each for each in earlier if each is not None and each.is_open]
