@@ -1,6 +1,6 @@
 """Twelve years of two datacenters in virtual time, with hosts that come and go and no operator.
 
-    PYTHONPATH=tests python -m soak.years [--years N] [--seed N]
+    PYTHONPATH=tests python -m soak.years [--years N] [--servers N] [--seed N]
 
 The operator starts the cluster, and makes one invitation for each datacenter's group. Then all wall
 clocks jump ahead in steps, and the agents run for some seconds after each. Expiries are checked at
@@ -21,7 +21,7 @@ from support.managed import Managed, start_enrolled
 from support.polling import eventually
 from support.simulated_cluster import DAY, simulate
 
-from lictor.cli.commands.init.plan import CERTIFICATE_DAYS
+from lictor.cli.commands.init.plan import CA_DAYS, CERTIFICATE_DAYS
 from lictor.raft.simulation.world import EPOCH
 from lictor.registry.hosts.invitation_rules import MIN_REMOVE_AFTER
 
@@ -184,32 +184,36 @@ class Years:
         return datetime.fromtimestamp(self.cluster.world.host("s0").clock.wall(), UTC)
 
 
-async def live(cluster, directory, years):
-    """The long form. The client ``c1`` is switched off for all but the first year."""
+async def live(cluster, directory, years, servers):
+    """The long form. The client ``c0`` is switched off for all but the first day."""
     world = Years(cluster, directory)
-    await world.begin(servers=3, clients=["c0", "c1"])
+    await world.begin(servers=servers, clients=["c0"])
+    cluster.crash("c0")
     for year in range(1, years + 1):
         await world.run(round(365.25 * year) - world.day)
         print(f"day {world.day}:", {kind: len(it) for kind, it in world.seen.items()}, flush=True)
-        if year == 1:
-            cluster.crash("c1")
-    await world.reboot("c1")
+    await world.reboot("c0")
     await world.end()
     await world.require_no_leftovers()
     for kind, serials in world.seen.items():
         print(f"{kind}: {len(serials)} used, at least {world.days_left[kind]:.0f} days left")
+        assert len(serials) > 1 or world.day < CA_DAYS, f"the {kind} was never replaced"
     print(dict(world.events))
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--years", type=int, default=12)
+    parser.add_argument("--servers", type=int, default=3, help="in each datacenter")
     parser.add_argument("--seed", type=int, default=1)
     arguments = parser.parse_args()
     structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.ERROR))
     with tempfile.TemporaryDirectory() as root:
         directory = Path(root) / "folders"  # its name is part of the seed
-        simulate(lambda cluster: live(cluster, directory, arguments.years), seed=arguments.seed)
+        simulate(
+            lambda cluster: live(cluster, directory, arguments.years, arguments.servers),
+            seed=arguments.seed,
+        )
 
 
 if __name__ == "__main__":
