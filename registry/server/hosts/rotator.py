@@ -165,8 +165,8 @@ class Rotator:
             return steps.begin_gossip_key(current, key, now=now, forced=forced)
         from lictor.registry.hosts import agent_ca  # loads cryptography
 
-        root, key = agent_ca.make_successor(current.trust.roots[-1], now=now)
-        change = steps.begin_agent_ca(current, root, key, now=now, forced=forced)
+        root, pem = agent_ca.make_successor(current.trust.roots[-1], now=now)
+        change = steps.begin_agent_ca(current, root, pem, now=now, forced=forced)
         removed = self._machine.state.removed_keys.rows.values()
         if steps.next_root(*current) is not None and any(each.server for each in removed):
             # that server had the key of the prepared root
