@@ -295,7 +295,8 @@ def _assemble_agent(
     telemetry = Telemetry(port.metrics, process.runtime_facts, names(config))
     http = HTTPServer(
         msgspec.structs.replace(
-            http_config(config, node_id, telemetry.names), primary=lambda: membership.primary.name
+            http_config(config, node_id, telemetry.names),
+            find_primary=lambda: membership.primary.name,
         ),
         runtime=port.budgeted(runtime, Priority.CLIENT),
         server=server,

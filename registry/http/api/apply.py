@@ -99,7 +99,7 @@ async def find_claims(request: Request) -> Reply[ClaimsResponse]:
     check_datacenter(request.query, config.datacenter)
     body = await request.process_body(request.decode, ClaimsBody)
     found = (await request.server.read(FindClaims(body.items, body.inventory))).value
-    primary = config.primary_datacenter if found.is_secondary else config.datacenter
+    primary = config.current_primary if found.is_secondary else config.datacenter
     fields = msgspec.structs.asdict(found)
     return Reply.of(
         ClaimsResponse(**fields, datacenter=config.datacenter, primary_datacenter=primary)

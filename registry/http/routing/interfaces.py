@@ -61,8 +61,8 @@ class HTTPConfig(msgspec.Struct, frozen=True, kw_only=True):
     """Configuration of the HTTP API. Sizes are in bytes, durations in seconds."""
 
     datacenter: str = "dc1"
-    primary: Callable[[], str] = str
-    """Gives :attr:`primary_datacenter`."""
+    primary_datacenter: str = ""
+    """As configured. See :attr:`current_primary`."""
     domain: str = "consul"
     """The DNS domain for service discovery."""
     node_name: str = ""
@@ -145,11 +145,12 @@ class HTTPConfig(msgspec.Struct, frozen=True, kw_only=True):
     """If above 0, metrics are also served in the Prometheus format."""
     answer_lane: bool = True
     """Whether the response cache serves repeated reads without parsing them."""
+    find_primary: Callable[[], str] = str
 
     @property
-    def primary_datacenter(self) -> str:
+    def current_primary(self) -> str:
         """The name of the primary datacenter, which a promotion changes."""
-        return self.primary()
+        return self.find_primary() or self.primary_datacenter
 
 
 # AgentAccess, HealthCheck and Mode are here only because a release offered them

@@ -80,9 +80,9 @@ async def _may_pass(route: Route, request: Request) -> bool:
     if route.acl_optional or may_be_allowed(route, await _authorizer(request.server)):
         return True
     config = request.config
-    if not route.in_primary or config.primary_datacenter in {"", config.datacenter}:
+    if not route.in_primary or config.current_primary in {"", config.datacenter}:
         return False
-    primary = request.server.for_datacenter(config.primary_datacenter)
+    primary = request.server.for_datacenter(config.current_primary)
     return primary is not None and may_be_allowed(route, await _authorizer(primary))
 
 

@@ -100,7 +100,7 @@ async def stored_record(request: Request, question: Question) -> Any:
     """The record that ``question`` reads; from the primary if it is not replicated yet."""
     found, config = (await request.server.read(question)).value, request.config
     is_global = isinstance(question, ReadPolicy | ReadRole | ReadToken)
-    if found is None and is_global and config.primary_datacenter not in {"", config.datacenter}:
-        primary = request.server.for_datacenter(config.primary_datacenter)
+    if found is None and is_global and config.current_primary not in {"", config.datacenter}:
+        primary = request.server.for_datacenter(config.current_primary)
         return None if primary is None else (await primary.read(question)).value
     return found

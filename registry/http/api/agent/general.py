@@ -75,7 +75,7 @@ def read_self(request: Request) -> Reply[AgentSelf]:
         AgentSelf(
             config=SelfConfig(
                 datacenter=config.datacenter,
-                primary_datacenter=config.primary_datacenter or config.datacenter,
+                primary_datacenter=config.current_primary or config.datacenter,
                 build_date=NO_DATE,
                 node_name=config.node_name,
                 node_id=config.node_id,

@@ -90,7 +90,7 @@ async def _write(request: Request, command: AnyCommand) -> bool:
     name = request.query.get("dc") or request.query.get("datacenter")
     if _cas(request) and name and name != own.datacenter:
         there = server.for_datacenter(name)
-        primary = own.primary_datacenter or own.datacenter
+        primary = own.current_primary or own.datacenter
         if there is not None and name != primary:
             with suppress(Refused):  # an unknown datacenter is ignored, as in Consul
                 found: Replication = await there.with_token("").operate(ReadReplication())
