@@ -84,7 +84,7 @@ class Recursors:
 
         Recursors are tried as by :meth:`relay`. A truncated reply is fetched again over TCP.
         """
-        query = wire.build_query(self._runtime.rng.getrandbits(16), target, qtype)
+        query = wire.build_query(self._runtime.secure_rng.getrandbits(16), target, qtype)
         for host, port in self._order():
             reply = await self._exchange(query, host, port, tcp=False)
             if reply is not None and int.from_bytes(reply[2:4]) & wire.TC:

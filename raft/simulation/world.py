@@ -357,11 +357,9 @@ class Host:
         context = contextvars.Context()
         context.run(world.loop.owner.set, (self.name, self.starts))
         self.network = SimulatedNetwork(world.wire, self.address, context, world.resolve)
+        rng = world.child_rng(f"host {self.name} {self.starts}")
         self._runtime = Runtime(
-            clock=self.clock,
-            rng=world.child_rng(f"host {self.name} {self.starts}"),
-            disk=self.disk,
-            network=self.network,
+            clock=self.clock, rng=rng, secure_rng=rng, disk=self.disk, network=self.network
         )
 
     def spawn(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:

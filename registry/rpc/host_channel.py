@@ -161,7 +161,7 @@ class HostConnection(_Frames):
     ) -> None:
         super().__init__(runtime.clock, MAX_REQUEST_BYTES)
         self._arrival = arrival
-        self._nonce = runtime.rng.randbytes(NONCE_BYTES)
+        self._nonce = runtime.secure_rng.randbytes(NONCE_BYTES)
         self._chain = chain
         self._answer = answer
         self._task: asyncio.Task[None] | None = None

@@ -212,7 +212,9 @@ class Fuzz:
         self.clock = ManualClock()
         self.network = Wires(self.rng)
         registry = shared_registry()
-        runtime = Runtime(clock=self.clock, rng=self.rng, disk=None, network=self.network)
+        runtime = Runtime(
+            clock=self.clock, rng=self.rng, secure_rng=self.rng, disk=None, network=self.network
+        )
         self.server = DNSServer(
             DNSOptions(), runtime=runtime, registry=registry, node_name="n1", datacenter="dc1",
             metrics=DNSMetrics(CollectorRegistry()), recursors=["192.0.2.53", "192.0.2.54"],

@@ -172,7 +172,7 @@ def assemble_server(
     hosts = RotationSurvey(config.datacenter, machine, membership, datacenters)
     rotator = Rotator(
         machine,
-        runtime.clock,
+        runtime,
         submit,
         survey=hosts.everywhere,
         is_primary=lambda: current_primary() is None,

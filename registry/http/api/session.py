@@ -90,7 +90,7 @@ def create_session(request: Request) -> Propose[IDResponse]:
         raise Refused(f'Behavior is "{body.behavior}"; use release or delete')
     _check_ttl(body.ttl, request.config.session_ttl_min)
     session = Session(
-        id=uuid4(request.context.runtime.rng),
+        id=uuid4(request.context.runtime.secure_rng),
         name=body.name,
         node=node,
         lock_delay=body.lock_delay,

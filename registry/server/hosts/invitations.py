@@ -41,7 +41,7 @@ class InvitationEndpoint:
         place = self._server.leader.federation_status()
         own, primary = place.datacenter, place.primary_datacenter
         wanted = replace(request.wanted, datacenter=request.wanted.datacenter.lower() or own)
-        secret = self._runtime.rng.randbytes(SECRET_BYTES).hex()
+        secret = self._runtime.secure_rng.randbytes(SECRET_BYTES).hex()
         invitation = new_invitation(wanted, hash_secret(secret), now=self._runtime.clock.wall())
         root_keys = self._root_keys()
         self._check_datacenter(invitation, running={own, primary})

@@ -88,7 +88,7 @@ class Issuer:
     ) -> None:
         self._server = server
         self._clock = runtime.clock
-        self._rng = runtime.rng
+        self._rng = runtime.secure_rng
         self._membership = membership
         self._own = own
         self._relays = asyncio.Semaphore(MAX_RELAYS)

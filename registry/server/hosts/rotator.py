@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
-from random import SystemRandom
 from typing import Any, Final
 
 import structlog
@@ -25,7 +24,7 @@ from lictor.registry.model.rotation import WaitingFor, after_removal
 from lictor.registry.server.leader.routine import LeaderRoutine
 from lictor.registry.state.commands.hosts.lookup import require_managed, trust_of
 from lictor.registry.state.store import ONLY
-from lictor.runtime.interfaces import Clock
+from lictor.runtime.interfaces import Runtime
 
 log = structlog.get_logger("leader")
 
@@ -42,7 +41,7 @@ class Rotator:
     def __init__(
         self,
         machine: FSM,
-        clock: Clock,
+        runtime: Runtime,
         submit: Callable[[AnyCommand, Origin], Awaitable[object]],
         *,
         survey: Callable[[int], Awaitable[tuple[WaitingFor, ...]]],
@@ -50,7 +49,8 @@ class Rotator:
     ) -> None:
         """``survey`` lists the hosts of all datacenters that have not confirmed a generation."""
         self._machine = machine
-        self._clock = clock
+        self._clock = runtime.clock
+        self._rng = runtime.secure_rng
         self._submit = submit
         self._survey = survey
         self._is_primary = is_primary
@@ -161,7 +161,7 @@ class Rotator:
     def _begun(self, current: Change, secret: RotatedSecret, *, forced: bool) -> Change:
         now = self._clock.wall()
         if secret == "gossip-key":  # noqa: S105 - its name
-            key = SystemRandom().randbytes(GOSSIP_KEY_BYTES)  # a key must never come from a seed
+            key = self._rng.randbytes(GOSSIP_KEY_BYTES)
             return steps.begin_gossip_key(current, key, now=now, forced=forced)
         from lictor.registry.hosts import agent_ca  # loads cryptography
 

@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from pathlib import Path
-from random import Random
+from random import Random, SystemRandom
 from typing import BinaryIO, Protocol, TypeVar, runtime_checkable
 
 from .cache_budget import CacheBudget
@@ -215,6 +215,7 @@ class Runtime:
 
     clock: Clock
     rng: Random
+    """Fast, but whoever sees its output can predict the rest. See ``secure_rng``."""
     disk: Disk
     network: Network
     pin: Callable[[bytes], Pinned | None] = lambda _: None
@@ -224,6 +225,8 @@ class Runtime:
     """The bytes of memory that this process may use now; 0 if unknown. It reads a few files."""
     caches: CacheBudget = field(default_factory=CacheBudget, compare=False, repr=False)
     """The memory for caches."""
+    secure_rng: Random = field(default_factory=SystemRandom, compare=False, repr=False)
+    """For secrets, nonces and IDs that give access. Only a simulation seeds it."""
 
 
 def uuid4(rng: Random) -> str:

@@ -348,7 +348,7 @@ def system_runtime(*, batched_udp: bool = True) -> Runtime:
         network = BatchedNetwork(network)
     return Runtime(
         clock=SystemClock(),
-        rng=Random(int.from_bytes(os.urandom(32), "big")),  # noqa: S311 - keys use `secrets`
+        rng=Random(int.from_bytes(os.urandom(32), "big")),  # noqa: S311 - not for secrets
         disk=SystemDisk(),
         network=network,
         offload=partial(offload, now=SystemClock.now),

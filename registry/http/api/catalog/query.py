@@ -162,7 +162,7 @@ def create_query(request: Request) -> Propose[IDResponse]:
     if body.id:
         raise Refused("remove ID, which the server assigns; to update a query, PUT to its ID")
     _defer_write_check(request, body)
-    query = _query(body, uuid4(request.context.runtime.rng))
+    query = _query(body, uuid4(request.context.runtime.secure_rng))
     command = SetQuery(query, problem=problem(query))
     return Propose(command, lambda made: Reply.of({"ID": str(made)}))
 
