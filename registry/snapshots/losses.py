@@ -18,6 +18,9 @@ from lictor.registry.errors import Refused
 LeftOut: TypeAlias = dict[str, int]
 """The number of losses, by their kind in words."""
 
+FORMER_HOSTS: Final = "of its hosts (a restore admits none; see docs/guides/hosts.md)"
+"""The kind for a snapshot's hosts that a managed cluster does not have."""
+
 ACCEPT_LOSS: Final = "accept-loss"
 """The flag and query parameter that allow a restore whose losses could widen access."""
 

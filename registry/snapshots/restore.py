@@ -64,6 +64,8 @@ class Upload:
         """What the conversion of a Consul snapshot could not keep."""
         self.tokens: Sequence[ACLToken] = ()
         self.host_accessors: frozenset[object] = frozenset()
+        self.hosts: frozenset[object] = frozenset()
+        """The primary keys of its hosts."""
         self.format_version = 1
         self.has_history = self.has_intermediate = False
         """Set by :meth:`check`, like ``losses``."""
@@ -135,6 +137,7 @@ class Upload:
             loader.finish()
             self.tokens = list(state.tokens.rows.values())
             self.host_accessors = frozenset(state.hosts.entries("token"))
+            self.hosts = frozenset(state.hosts.rows)
             self.has_intermediate = has_intermediate(state)
             self.format_version = loader.format_version
             self.has_history = bool(

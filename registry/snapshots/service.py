@@ -42,7 +42,7 @@ from lictor.runtime.interfaces import Runtime, uuid4
 from lictor.runtime.tasks import TaskSet, cancel_and_wait
 
 from .archive import Peer
-from .losses import LeftOut, LossNotAccepted, counted, report_of
+from .losses import FORMER_HOSTS, LeftOut, LossNotAccepted, counted, report_of
 from .restore import Upload, log_losses
 from .save import Cluster, Export
 
@@ -184,7 +184,10 @@ class Snapshots:
             self._is_restoring = False
         log_losses(report.losses)
         log.info("restored a snapshot", snapshot=meta.id, index=meta.index, size_bytes=meta.size)
-        return counted(report.losses)
+        left_out = counted(report.losses)
+        if missing := len(upload.hosts - self._machine.state.hosts.rows.keys()):
+            left_out[FORMER_HOSTS] = missing
+        return left_out
 
     async def _replicate(self, upload: Upload, origin: Origin) -> None:
         older = [name for name, has in self._older_servers().items() if has < upload.format_version]

@@ -158,6 +158,11 @@ class Issuer:
         key = key_id(request.public_key)
         if request.application is not None and self._host(request.public_key) is None:
             await self._enroll(request, primary)
+        if self._host(request.public_key) is None and self._predates_records(request):
+            raise Unavailable(
+                "the cluster has no host with this key, and none as old: the host was removed, or "
+                "the servers were rebuilt without their snapshot (docs/guides/hosts.md)"
+            )
         host = self._recorded(request.public_key)
         if request.next_key and (new_key := key_id(request.next_key)) != host.key_id:
             if key != host.key_id:
@@ -168,6 +173,11 @@ class Issuer:
             await self._write(ReplaceHostKey(host.datacenter, host.name, key, new_key, tokens))
         elif _finishes_replacement(host, request):
             await self._write(ConfirmHostKey(host.datacenter, host.name, key))
+
+    def _predates_records(self, request: CredentialRequest) -> bool:
+        """A host stops if it is told that it is unknown. A wrong rebuild must not stop them all."""
+        issued_at = request.certificate_expires_at - self._trust().certificate_ttl
+        return all(0 < issued_at < each.enrolled_at for each in self._state.hosts.rows.values())
 
     async def _enroll(self, request: CredentialRequest, primary: str) -> None:
         write = applicants.enrollment(self._state, request, now=self._clock.wall())

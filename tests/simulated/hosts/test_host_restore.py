@@ -1,5 +1,7 @@
 """Snapshot restores in a cluster that manages its hosts, and on its rebuilt servers."""
 
+import asyncio
+
 import pytest
 from support.managed import Managed, enrollment
 from support.polling import eventually
@@ -58,3 +60,27 @@ async def test_the_old_hosts_rejoin_rebuilt_servers(cluster, tmp_path, folder):
     await eventually(lambda: cluster.writes("web", token=site.token), within=120)
     await until_replicated(site, "later")
     assert len(trust_of(site.state("t0")).roots) == 1
+
+
+@simulated()
+async def test_a_rebuild_in_the_wrong_order_is_reported_and_stops_no_host(cluster, tmp_path):
+    site = await Managed(cluster, tmp_path).form()
+    web = await site.enroll("web")
+    await site.until_confirmed()
+    archive = await cluster.snapshot("s0", token=site.token)
+    cluster.wipe("s0")
+    await asyncio.sleep(10)
+    await site.start("s0")
+    await site.create_tokens()
+    await site.adopt()
+    restored = await site.response("PUT", "/v1/snapshot", archive)
+    await asyncio.sleep(200)
+    assert not web.credentials.removed.done()
+    assert restored.headers["x-lictor-left-out"].startswith("1 ")
+
+    cluster.wipe("s0")
+    await site.start("s0")
+    await eventually(lambda: cluster.writes("s0", token=site.token))
+    await site.call("PUT", "/v1/snapshot", archive)
+    await site.adopt()
+    await eventually(lambda: cluster.writes("web", token=site.token), within=300)
