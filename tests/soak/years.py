@@ -24,6 +24,8 @@ from support.simulated_cluster import DAY, simulate
 from lictor.cli.commands.init.plan import CA_DAYS, CERTIFICATE_DAYS
 from lictor.raft.simulation.world import EPOCH
 from lictor.registry.hosts.invitation_rules import MIN_REMOVE_AFTER
+from lictor.registry.hosts.rotation import SILENCE, UNATTENDED_WAIT
+from lictor.registry.state.commands.hosts.lookup import trust_of
 
 STEP_DAYS = 28
 """Less than the third of its lifetime that a host's certificate has left when it is renewed."""
@@ -75,6 +77,7 @@ class Years:
                 await self.reboot(self._rng.choice(sorted(self.cluster.agents)))
             await asyncio.sleep(STEP_SECONDS)
             await self._until_all_work()
+            await self._outlast_silence()
 
     async def reboot(self, *names):
         """Cut the power, and start the agents with the files of their first day."""
@@ -102,6 +105,13 @@ class Years:
             tokens = await self.site.call("GET", "/v1/acl/tokens", at=server)
             others = [it["Description"] for it in tokens if it["AccessorID"] not in owned]
             assert len(others) == 3, others  # anonymous, management and metrics
+
+    async def _outlast_silence(self):
+        """A rotation passes over hosts that are down only after a pause, which no jump shortens."""
+        trust = trust_of(self.site.state())
+        if trust.rotation and trust.rotation.started_at + UNATTENDED_WAIT < self._now.timestamp():
+            await asyncio.sleep(SILENCE + STEP_SECONDS)
+            await self._until_all_work()
 
     async def _replace_group_host(self, datacenter):
         if datacenter in self._group:
