@@ -175,6 +175,9 @@ for key, row in ROUTES.items():
     CASES.append(Case(f"URL: {key}", QUERY, partial(longest_url, row), callers, covers))
 
 WITHOUT_BODY = (
+    "PUT /v1/lictor/federation/promote",
+    "PUT /v1/lictor/mesh-root/retire",
+    "PUT /v1/lictor/mesh-root/rotate",
     "PUT /v1/lictor/rollback/config/{entry}",
     "PUT /v1/lictor/rollback/kv/{key}",
     "GET /v1/operator/keyring",
@@ -303,6 +306,9 @@ JSON_FIELDS = {
     "PUT /v1/connect/intentions/{id}": "Action",
     "PUT /v1/coordinate/update": "Segment",
     "PUT /v1/lictor/flows": "[Path",
+    "POST /v1/lictor/invitations": "Name",
+    "PUT /v1/lictor/hosts/adopt": "RootCertificate",
+    "PUT /v1/lictor/rotation": "Secret",
     "PUT /v1/lictor/listeners": "Service",
     "PUT /v1/lictor/proxies": "Service",
     "PUT /v1/operator/autopilot/configuration": "LastContactThreshold",
