@@ -50,12 +50,6 @@ SILENCE = 2.0
 """Seconds without an answer after which a probe concludes that none will come."""
 
 
-class Site(ProcessSite):
-    async def rotate_root(self):
-        """With a generated key: the command refuses to replace one that an operator gave."""
-        await self.api("s0", "management").put("/v1/lictor/mesh-root/rotate")
-
-
 class Traffic:
     """Requests through the mesh, and writes, reads and DNS queries at each client agent."""
 
@@ -276,7 +270,7 @@ def main():
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the site is stopped
     with (
         tempfile.TemporaryDirectory(prefix="lictor-rotations-") as root,
-        Site(options.keep or Path(root)) as site,
+        ProcessSite(options.keep or Path(root)) as site,
     ):
         site.run(second_datacenter.add(site))
         cases = product(options.kill or KILLS, options.secret or SECRETS)

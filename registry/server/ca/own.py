@@ -125,14 +125,15 @@ class OwnCA:
                 "Vault has the root's key; to rotate it, give `lictor connect ca set-config` "
                 "a new RootPKIPath"
             )
-        if given.private_key:
+        if given.root_certificate:
             raise InvalidRequest(
-                "the root's key is from the setting PrivateKey; to rotate it, give "
-                "`lictor connect ca set-config` another key, or none"
+                "the root is from the setting RootCert; to rotate it, give "
+                "`lictor connect ca set-config` another, or none"
             )
+        desired = without_root_settings(current)  # a supplied PrivateKey is replaced too
         trusted = self._store.state.ca_roots.rows
         replaces = tuple(dict.fromkeys([*trusted, *old.replaces[:MAX_INHERITED]]))
-        command = await self._rotation(current, given, current.modify_index)
+        command = await self._rotation(desired, read(desired.config), current.modify_index)
         assert command.root is not None
         root = msgspec.structs.replace(command.root, replaces=replaces)
         if not await self._store.submit(msgspec.structs.replace(command, root=root), origin):

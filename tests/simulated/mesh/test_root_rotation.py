@@ -103,16 +103,26 @@ async def test_a_proxy_without_the_new_root_keeps_the_old_one_trusted(cluster):
 
 
 @simulated(1, **PRIMARY | MANAGED)
-async def test_a_weak_token_and_a_supplied_key_are_refused(cluster, rotate):
+async def test_a_supplied_key_is_replaced_but_a_weak_token_or_supplied_root_is_refused(
+    cluster, rotate
+):
     await asyncio.sleep(1)
     for rules in ('operator = "write"', 'agent_prefix "" { policy = "read" }'):
         token = await cluster.create_token(rules)
         assert await cluster.status("s0", "PUT", f"{MESH_ROOT}/rotate", token=token) == 403
-    change = {"Provider": "consul", "Config": {"PrivateKey": certificates.make_key()}}
-    await cluster.manage("PUT", "/v1/connect/ca/configuration", change)
+    path, key = "/v1/connect/ca/configuration", certificates.make_key()
+    await cluster.manage("PUT", path, {"Provider": "consul", "Config": {"PrivateKey": key}})
+    [own] = (it for it in (await cluster.get("s0", ROOTS))["Roots"] if it["Active"])
+    assert (await rotate(cluster, token=ROOT)).code == 0
+    [new] = (await cluster.get("s0", ROOTS))["Roots"]
+    assert new["SigningKeyID"] != own["SigningKeyID"]
+    assert not (await cluster.get("s0", path, token=ROOT))["Config"].get("PrivateKey")
+
+    supplied = {"PrivateKey": key, "RootCert": own["RootCert"]}
+    await cluster.manage("PUT", path, {"Provider": "consul", "Config": supplied})
     done = await rotate(cluster, token=ROOT)
     assert done.code == 1
-    assert "PrivateKey" in done.text
+    assert "RootCert" in done.text
 
 
 @pytest.mark.parametrize(
