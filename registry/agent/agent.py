@@ -45,6 +45,7 @@ from .configured import Configured
 from .content_hash import fingerprint
 from .effects import Effects
 from .events import Event
+from .heartbeats import with_restarted_ttls
 from .identity import AgentIdentity
 from .local_state import LocalCheck, LocalService, LocalState
 from .mesh.assigned_ports import catalog_ports
@@ -494,6 +495,7 @@ class Agent:
         """Register what is on disk; return the checks whose service the configuration must add."""
         persisted = await self._runtime.disk.run(files.load)
         persisted, refused = self._registrations.without_refused(persisted)
+        persisted = with_restarted_ttls(persisted, wall=self._clock.wall())
         if self._tokens is not None:
             self.sync.removals.restore(persisted.removals)
         self._was_serving = {it.check_id for it in persisted.states if it.status != CRITICAL}

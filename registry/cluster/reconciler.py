@@ -16,7 +16,7 @@ from lictor.registry.membership.events import MemberChange, MemberEvent, MemberS
 from lictor.registry.membership.pool import Pool
 from lictor.registry.model.commands import DeregisterEntity
 from lictor.registry.model.records import CRITICAL
-from lictor.registry.model.server_tags import FAILED_CHECKS, RESTARTING, server_info
+from lictor.registry.model.server_tags import FAILED_CHECKS, RESTART_GRACE, RESTARTING, server_info
 from lictor.registry.server.reconcile import (
     GRPC_PORTS,
     Member,
@@ -33,8 +33,6 @@ log = structlog.get_logger("cluster")
 
 REJOIN_GRACE: Final = 60.0
 """Seconds after a restart in which gossip may lack live members: two push-pull intervals."""
-RESTART_GRACE: Final = 30.0
-"""Seconds for which a failed member stays healthy in the catalog, if it announced a restart."""
 
 ALIVE: Final = frozenset({MemberStatus.ALIVE, MemberStatus.LEAVING})
 GONE: Final = frozenset({MemberChange.LEAVE, MemberChange.REAP})

@@ -41,6 +41,9 @@ OWN_TAGS: Final = frozenset(
 )
 """Lictor's own tags; hidden from clients."""
 
+RESTART_GRACE: Final = 30.0
+"""Seconds for which a failed member stays healthy in the catalog, if it announced a restart."""
+
 CONSUL_SERVER: Final = phrases.CONSUL_SERVER
 """Why a server without a ``raft_id`` is foreign."""
 

@@ -5,9 +5,11 @@ import json
 
 import pytest
 from support.polling import eventually
+from support.simulated_client import SimulatedTransport
 from support.simulated_cluster import simulated
 
 from lictor.cli.daemon.run.definition import Definition
+from lictor.client.core.registration import KeptRegistration
 
 PASS = "/v1/agent/check/pass/beat"
 
@@ -37,6 +39,26 @@ async def test_a_restarted_agent_waits_for_heartbeats_of_the_mesh(cluster, *, do
     await asyncio.sleep(6)
     after = await cluster.get(name, "/v1/health/checks/web")
     assert after == before if is_alive else after[0]["Status"] == "critical"
+
+
+@pytest.mark.parametrize(
+    ("downtime", "status"), [(9, "passing"), (30, "passing"), (60, "critical")]
+)
+@simulated(1)
+async def test_a_short_restart_does_not_count_against_a_heartbeat_of_run(cluster, downtime, status):
+    name = await cluster.leader()
+    made = Definition({"Name": "web", "Port": 80}, "", suffix="1", address="")
+    kept = KeptRegistration(made.body(), ttl=15)
+    await SimulatedTransport(cluster).driver.run(kept.register())
+    await asyncio.sleep(1)
+    cluster.crash(name)
+    await asyncio.sleep(downtime)
+    await cluster.start(name)
+    for expected in (status, "critical"):
+        await asyncio.sleep(10)
+        assert (await cluster.get(name, "/v1/agent/checks"))["service:web-1:ttl"][
+            "Status"
+        ] == expected
 
 
 async def start_host_with_program(cluster, status):
