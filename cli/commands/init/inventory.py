@@ -173,6 +173,8 @@ def parse_host(text: str, *, datacenter: str, is_server: bool) -> HostSpec:
         raise Failure(f'Error: "{text}" is not NAME=ADDRESS, such as s1=10.0.0.1')
     if not _LABEL.fullmatch(name):
         raise Failure(f'Error: "{name}" is not a valid name: {_LABEL_RULE}, at most 63')
+    if name != name.lower():  # the node identity of its token has no upper case
+        raise Failure(f'Error: "{name}" is not a valid name: write it as {name.lower()}')
     if not _LABEL.fullmatch(datacenter) or len(datacenter) > MAX_DATACENTER:
         raise Failure(
             f'Error: "{datacenter}" is not a valid datacenter: {_LABEL_RULE}, '

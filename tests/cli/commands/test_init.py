@@ -159,6 +159,7 @@ BAD_HOSTS = [
     *(("-client", f"new={address}") for address in BAD_ADDRESSES),
     *(("-client", f"{name}=10.0.0.9") for name in ("s1", "S1", "", "..", "a/b", "a.b", "x" * 64)),
     ("-client", "new"),
+    ("-client", "New=10.0.0.9"),
     ("-remove", "unknown"),
     ("-remove", "app", "-finish"),
     ("-recreate-tokens",),
