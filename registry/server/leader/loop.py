@@ -153,7 +153,10 @@ class LeaderLoop:
 
     def set_primary(self, replicator: Replicator | None, to_primary: WriteForwarder | None) -> None:
         """Restart the routines that depend on the primary; both are ``None`` if this is it."""
-        kept = (self._authority, self._tokens, self._rotator, self._bootstrap_entries)
+        # A restore can confirm this primary. Restarting would forget which token was valid before.
+        stays_primary = replicator is None and self.replicator is None
+        tokens = None if stays_primary else self._tokens
+        kept = (self._authority, tokens, self._rotator, self._bootstrap_entries)
         for routine in (*kept, self.replicator):
             if routine is not None and self._leads:
                 self._tasks.start(routine.step_down())
@@ -165,8 +168,8 @@ class LeaderLoop:
             self._routines.append(replicator)
         if self._authority is not None:
             self._authority.set_primary(replicator.primary if replicator else None)
-        if self._tokens is not None:
-            self._tokens.set_primary(
+        if tokens is not None:
+            tokens.set_primary(
                 replicator.primary.datacenter if replicator else self._member.datacenter,
                 replicates_tokens=replicator is not None and "tokens" in replicator.streams,
             )

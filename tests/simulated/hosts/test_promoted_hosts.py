@@ -3,6 +3,7 @@
 import asyncio
 
 import pytest
+from msgspec.structs import replace
 from support.managed import Managed, start_enrolled
 from support.polling import eventually
 from support.simulated_cluster import simulated
@@ -60,3 +61,17 @@ async def test_a_promotion_is_not_believed_from_servers_without_a_record(cluster
     await asyncio.sleep(30)
     assert former.primary.claims
     assert former.primary.name == "dc1"
+
+
+@simulated()
+async def test_rebuilt_servers_keep_their_management_token_through_the_restore(cluster, tmp_path):
+    site = await promoted(cluster, tmp_path / "old")
+    archive = await cluster.snapshot("t0", token=site.token)
+    cluster.wipe("t0")
+    rebuilt = Managed(cluster, tmp_path / "new")
+    rebuilt.folders.inventory = replace(rebuilt.folders.inventory, primary="dc2")
+    rebuilt.folders.add(servers=["t0"], datacenter="dc2")
+    await rebuilt.start("t0")
+    await eventually(lambda: cluster.writes("t0", token=rebuilt.token))
+    await rebuilt.call("PUT", "/v1/snapshot", archive, at="t0")
+    await eventually(lambda: cluster.writes("t0", token=rebuilt.token))
