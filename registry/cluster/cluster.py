@@ -346,6 +346,9 @@ class Cluster:
                     await join_addresses(self._config.retry_join, self._offload)
                 )
             except (MembershipError, OSError) as error:
+                if self._has_joined_managed_cluster:
+                    log.info("joined without retry_join", error=str(error))
+                    return
                 log.warning("join failed", error=str(error), attempt=attempts)
             else:
                 if len(self._pool.members()) > 1 and not self._needs_bootstrap:
@@ -366,6 +369,12 @@ class Cluster:
         if self._config.retry_max:
             return self._config.retry_interval
         return backoff_delay(attempts - 1, FIRST_JOIN_INTERVAL, self._config.retry_interval)
+
+    @property
+    def _has_joined_managed_cluster(self) -> bool:
+        """Such a cluster tells its hosts of new servers, so ``retry_join`` may name none."""
+        others = (each for each in self.servers() if each.name != self._config.node_name)
+        return not self._needs_bootstrap and any(each.host_generation for each in others)
 
     @property
     def _needs_bootstrap(self) -> bool:

@@ -80,6 +80,13 @@ class WANPool:
     def _begin(self, work: Coroutine[Any, Any, None]) -> None:
         self._tasks.append(asyncio.get_running_loop().create_task(work))
 
+    @property
+    def _has_joined_managed_primary(self) -> bool:
+        """Such a primary tells its hosts of new servers, so ``retry_join_wan`` may name none."""
+        primary = self._config.primary_datacenter
+        is_secondary = primary != self._config.datacenter
+        return is_secondary and any(each.host_generation for each in self.servers(primary))
+
     async def _retry_join(self, give_up: Callable[[], None]) -> None:
         config = self._config
         attempts = 0
@@ -90,6 +97,9 @@ class WANPool:
                     await join_addresses(config.retry_join_wan, self._offload)
                 )
             except (MembershipError, OSError) as error:
+                if self._has_joined_managed_primary:
+                    log.info("joined without retry_join", pool="wan", error=str(error))
+                    return
                 log.warning("join failed", pool="wan", error=str(error), attempt=attempts)
             else:
                 log.info("joined", pool="wan", contacted=contacted)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import base64
 import hashlib
+import re
+from itertools import accumulate
 from typing import Final
 
 import msgspec
@@ -11,6 +13,8 @@ from typing_extensions import override
 
 PREFIX: Final = "lictor-invite-1-"
 CHECKSUM_BYTES: Final = 4
+MAX_LINES: Final = 256
+"""Of a wrapped invitation."""
 
 
 class InvitationText(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
@@ -41,25 +45,34 @@ def encode(invitation: InvitationText) -> str:
 
 
 def decode(text: str) -> InvitationText:
-    """The invitation in ``text``, which may be wrapped or quoted.
+    """The invitation in ``text``, which may be wrapped, quoted, or among other text.
 
     Raises:
         ValueError: there is none. The message does not quote ``text``.
     """
-    word = "".join(text.split()).strip("\"'")
-    if not word.startswith(PREFIX):
+    _, *found = re.split(r"\s*".join(PREFIX), text)
+    if not found:
         raise ValueError(f"it is not an invitation, which begins with {PREFIX}")
-    try:
-        content = base64.urlsafe_b64decode(word.removeprefix(PREFIX) + "==")
-    except ValueError:
-        content = b""
-    body, checksum = content[:-CHECKSUM_BYTES], content[-CHECKSUM_BYTES:]
-    if checksum != _checksum(body):
+    if len(found) > 1:
+        raise ValueError("it has more than one invitation")
+    pieces = re.findall(r"[\w-]+", found[0])[:MAX_LINES]
+    body = next(filter(None, map(_verified, accumulate(pieces))), None)
+    if body is None:
         raise ValueError("the invitation is mistyped or incomplete; copy it again")
     try:
         return msgspec.msgpack.decode(body, type=InvitationText)
     except msgspec.DecodeError:
         raise ValueError("this version of Lictor cannot read the invitation") from None
+
+
+def _verified(word: str) -> bytes | None:
+    """The body in ``word``, if that ends with its checksum."""
+    try:
+        content = base64.urlsafe_b64decode(word + "==")
+    except ValueError:
+        return None
+    body, checksum = content[:-CHECKSUM_BYTES], content[-CHECKSUM_BYTES:]
+    return body if checksum == _checksum(body) else None
 
 
 def _checksum(body: bytes) -> bytes:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Sequence
 
 from msgspec.structs import replace
@@ -15,15 +16,24 @@ from lictor.registry.hosts.messages import Application, CredentialRequest
 from lictor.registry.membership.events import Member, MemberStatus
 from lictor.registry.model.commands import EnrollHost
 from lictor.registry.model.hosts import MAX_NAME, Invitation, invitation_id
+from lictor.registry.model.server_tags import HOST_KEY
 from lictor.registry.state.commands.hosts.invitations import check_enrollment, open_invitation
-from lictor.registry.state.commands.hosts.lookup import host_with_key, require_managed
+from lictor.registry.state.commands.hosts.lookup import host_named, host_with_key, require_managed
 from lictor.registry.state.store import ONLY, State
 
 
 def chosen_name(invitation: Invitation, application: Application) -> str:
     """The configured name, the invitation's, or the machine's behind the group's prefix."""
     machine = application.hostname.partition(".")[0].lower().removeprefix(invitation.name_prefix)
-    return application.name or invitation.name or (invitation.name_prefix + machine)[:MAX_NAME]
+    return application.name or invitation.name or _shortened(invitation.name_prefix + machine)
+
+
+def _shortened(name: str) -> str:
+    """Generated host names differ at the end, so a hash stands for what is cut off."""
+    if len(name) <= MAX_NAME:
+        return name
+    digest = hashlib.sha256(name.encode()).hexdigest()[:8]
+    return name[: MAX_NAME - len(digest)] + digest
 
 
 def check_repetition(state: State, request: CredentialRequest) -> None:
@@ -47,16 +57,23 @@ def check_repetition(state: State, request: CredentialRequest) -> None:
 def with_name_checked(
     state: State, request: CredentialRequest, datacenter: str, members: Sequence[Member]
 ) -> CredentialRequest:
-    """``request``, with what only the applicant's own datacenter knows: is its name in use?"""
+    """``request``, with what only the applicant's own datacenter knows: is its name in use?
+
+    Raises:
+        Unavailable: the name is that of a removed host, which gossip has yet to find failed.
+    """
     application = request.application
     assert application is not None
     invitation = state.invitations.rows.get(invitation_id(hash_secret(application.secret)))
     in_use = None
     if invitation is not None and invitation.datacenter == datacenter:
         name = chosen_name(invitation, application).lower()
-        in_use = name in state.nodes.rows or any(
-            each.name.lower() == name and each.status is not MemberStatus.LEFT for each in members
-        )
+        present = (each for each in members if each.status is not MemberStatus.LEFT)
+        namesakes = [each for each in present if each.name.lower() == name]
+        was_host = any(HOST_KEY in each.tags for each in namesakes)
+        if was_host and not invitation.used_by and host_named(state, datacenter, name) is None:
+            raise Unavailable(f'an earlier agent named "{name}" is still in the gossip pool')
+        in_use = name in state.nodes.rows or bool(namesakes)
     return replace(request, application=replace(application, name_in_use=in_use))
 
 

@@ -145,3 +145,14 @@ def test_an_enrolled_host_has_the_settings_of_init(held):
     assert sources.merge(sources.from_flags(found), written) == sources.from_flags(found)
     assert enrolled_defaults(enrolled, given, tuple)["bind_addr"] != "10.0.0.5"
     assert enrolled_defaults(held, given, tuple) == {}
+
+
+@pytest.mark.parametrize(
+    "saved", ["%s\r\nInvitation 1 admits db.\r\n", "$ invite\n%s\n$ ", '{"Secret": "%s", "ID": 1}']
+)
+def test_an_invitation_is_found_in_all_that_the_command_printed(saved):
+    invitation = InvitationText(id="1", secret="hush", servers=("a:8300",), root_keys=(b"key",))
+    text = invitation_text.encode(invitation)
+    assert invitation_text.decode(saved % text) == invitation
+    with pytest.raises(ValueError, match="more than one"):
+        invitation_text.decode(saved % text * 2)

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
+from structlog.testing import capture_logs
 from support.managed import Managed, enroll_host, start_enrolled
 from support.polling import eventually
 from support.simulated_cluster import FEW, simulated
@@ -188,3 +189,53 @@ async def test_a_host_keeps_a_key_that_the_cluster_takes_for_new(cluster, tmp_pa
     agent = await start_enrolled(cluster, "web")
     await site.until_confirmed()
     assert (agent.credentials.held.key, agent.credentials.held.next_key) == (held.key, "")
+
+
+@simulated()
+async def test_a_machine_takes_the_name_of_a_host_that_was_just_removed(cluster, tmp_path):
+    site = await Managed(cluster, tmp_path).form()
+    await site.enroll("web")
+    await site.until_confirmed()
+    await site.call("DELETE", "/v1/lictor/host/web")
+    cluster.crash("web")
+    await start_enrolled(cluster, "rebuilt", await site.invite(Name="web"))
+    await until_synced(site, "web")
+
+
+@simulated()
+async def test_the_token_of_an_old_folder_does_not_spend_the_invitation(cluster, tmp_path):
+    site = await Managed(cluster, tmp_path).form()
+    text = await site.invite()
+    error = await refusal(cluster, "web", text, acl={"tokens": {"agent": "deleted"}})
+    assert "acl.tokens.agent" in str(error)
+    await enroll_host(cluster, "other", text)
+
+
+@simulated()
+async def test_retry_join_finds_servers_that_the_invitation_does_not_name(cluster, tmp_path):
+    site = await Managed(cluster, tmp_path).form()
+    text = await site.invite(Addresses=[f"{cluster.world.host('gone').address}:8300"])
+    await enroll_host(cluster, "web", text, retry_join=[f"{cluster.world.host('s0').address}:8301"])
+    assert "web" in await site.hosts()
+
+
+@simulated()
+async def test_long_host_names_that_differ_at_the_end_stay_different(cluster, tmp_path):
+    site = await Managed(cluster, tmp_path).form()
+    text = await site.invite(NamePrefix="web-")
+    for end in ("-aaaa", "-bbbb"):
+        await enroll_host(cluster, "x" * 58 + end, text)
+    assert sum(name.startswith("web-xxx") for name in await site.hosts()) == 2
+
+
+@pytest.mark.parametrize(("name", "setting"), [("c0", "retry_join"), ("t0", "retry_join_wan")])
+@simulated()
+async def test_a_member_stops_joining_a_replaced_server(cluster, tmp_path, name, setting):
+    site = await Managed(cluster, tmp_path).form(clients=["c0"], secondary=["t0"])
+    await site.until_confirmed()
+    cluster.crash(name)
+    await site.start(name, **{setting: [cluster.world.host("gone").address]})
+    await asyncio.sleep(40)
+    with capture_logs() as lines:
+        await asyncio.sleep(20)
+    assert not [each for each in lines if each["event"] == "join failed"]

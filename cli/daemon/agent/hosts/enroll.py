@@ -6,17 +6,22 @@ any point is repaired by the same command.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
+from lictor.registry.cluster.cloud_join import join_addresses
+from lictor.registry.config import Listen
 from lictor.registry.config.enrolled import given_addresses
+from lictor.registry.config.sections import Ports
 from lictor.registry.config.templates import Interfaces
 from lictor.registry.errors import InvalidConfig, Refused, Unavailable
 from lictor.registry.hosts import agent_ca, invitation_text, renewal
 from lictor.registry.hosts.credentials import Credentials, Enrollment, damaged
 from lictor.registry.hosts.invitation_text import InvitationText
 from lictor.registry.hosts.messages import Application, CredentialRequest, Grant
+from lictor.registry.membership.addresses import parse_address
+from lictor.registry.membership.errors import MembershipError
 from lictor.registry.rpc.host_channel import HostChannel, Unverified
 from lictor.runtime.backoff import Backoff
 from lictor.runtime.interfaces import Disk, Runtime
@@ -48,6 +53,12 @@ async def enroll(
         OSError: the data directory cannot be written.
     """
     invitation = _read_invitation(file, runtime.disk)
+    if given.get("acl", {}).get("tokens", {}).get("agent"):
+        raise InvalidConfig(
+            "Cannot enroll: acl.tokens.agent would override the token that the cluster issues. "
+            "Remove the setting. In a folder from `lictor init`, delete secrets.hcl, and the tls "
+            "block of agent.hcl."
+        )
     pending = Path(given["data_dir"]) / PENDING_KEY
     key = _stored_key(pending, runtime.disk)
     try:
@@ -65,7 +76,8 @@ async def enroll(
             server=given.get("server"),
         ),
     )
-    grant = await _ask(channel, invitation, request, runtime, report)
+    servers = [*invitation.servers, *await _configured_servers(given, runtime, report)]
+    grant = await _ask(channel, servers, request, runtime, report)
     wall = runtime.clock.wall()
     if abs(wall - grant.issued_at) > agent_ca.CLOCK_SKEW:
         report(f"Warning: {renewal.describe_skew(grant, wall)}, so TLS may fail")
@@ -99,14 +111,29 @@ def _stored_key(path: Path, disk: Disk) -> str:
     return key
 
 
+async def _configured_servers(
+    given: Mapping[str, Any], runtime: Runtime, report: Callable[[str], None]
+) -> list[str]:
+    """The server ports of the hosts in ``retry_join``: an invitation can outlive its servers."""
+    if not given.get("retry_join"):
+        return []
+    port = given.get("ports", {}).get("server", Ports().server)
+    try:
+        gossip = await join_addresses(given["retry_join"], runtime.offload)
+        return [Listen(parse_address(each, port)[0], port).text for each in gossip]
+    except (MembershipError, OSError, ValueError) as error:
+        report(f"Enrolling without retry_join: {error}")
+        return []
+
+
 async def _ask(
     channel: HostChannel,
-    invitation: InvitationText,
+    servers: Sequence[str],
     request: CredentialRequest,
     runtime: Runtime,
     report: Callable[[str], None],
 ) -> Grant:
-    clock, rng, servers = runtime.clock, runtime.rng, invitation.servers
+    clock, rng = runtime.clock, runtime.rng
     until, backoff = clock.now() + PATIENCE, Backoff(FIRST_RETRY, MAX_RETRY)
     while True:
         try:
