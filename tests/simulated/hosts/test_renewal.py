@@ -109,7 +109,8 @@ async def test_hosts_come_back_after_missing_rotations(cluster, tmp_path):
 
 @simulated()
 async def test_a_datacenter_comes_back_after_its_root_was_retired(cluster, tmp_path):
-    site = await Managed(cluster, tmp_path).form(secondary=["t0"])
+    # One clock alone retires no root, so the primary needs a second host.
+    site = await Managed(cluster, tmp_path).form(clients=["c0"], secondary=["t0"])
     await site.until_confirmed()
     (old,) = trust_of(site.state()).roots
     cluster.crash("t0")
