@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import Group, limit_arguments
-from lictor.cli.console.errors import error_prefix
+from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.flags import BOOL, DURATION, flag
 from lictor.cli.console.terminal import echo
 from lictor.client.http.blocking import HTTPClient
+from lictor.registry.model.host_api import AgentCA
 
 from .rotate_hosts import read_progress, rotate_hosts
 from .rotate_keyring import rotate_keyring
@@ -67,5 +68,24 @@ def agent_ca(agent: HTTPClient, args: tuple[str, ...], force: bool, timeout: flo
     limit_arguments(args, 0)
     retrying = RetryingAgent(agent, timeout)
     with error_prefix("Error rotating the agent CA"):
-        rotate_hosts(retrying, "agent-ca", read_progress(retrying), force=force)
+        if (progress := read_progress(retrying)).managed and agent.settings.ca_file:
+            _require_next_root(agent)
+        rotate_hosts(retrying, "agent-ca", progress, force=force)
     echo("Give HTTPS clients the new CA file, which `lictor host ca` prints.")
+
+
+def _require_next_root(agent: HTTPClient) -> None:
+    """Without the old CA's key the new root is not cross-signed, so an old CA file will fail."""
+    if (context := agent.endpoint.context) is None or not agent.settings.verify:
+        return
+    from ssl import PEM_cert_to_DER_cert  # slow to load, and only HTTPS needs it
+
+    ca = agent.get("/v1/lictor/hosts/ca").decode(AgentCA)
+    trusted = context.get_ca_certs(binary_form=True)
+    known = [each for each in ca.roots if PEM_cert_to_DER_cert(each.certificate) in trusted]
+    if not ca.can_sign and 0 < len(known) < len(ca.roots):
+        raise Failure(
+            f"Error: {agent.settings.ca_file} lacks the new root, so nothing was changed",
+            "Run `lictor host ca > new-ca.pem`, and give that file to every HTTPS client.",
+            "Then run this command with -ca-file=new-ca.pem.",
+        )

@@ -193,6 +193,9 @@ def test_finish_names_the_tokens_that_a_restore_lost_and_creates_them_on_request
         assert (code, "s1: " in output) == (1, True), output  # it would be locked out
         shell.check("cp c/ca.pem . && lictor host adopt -lost-ca-key -ca-file=ca.pem")
         until(shell, "lictor host list | grep -c current", "2")
+        code, output = shell.run("lictor operator rotate agent-ca -timeout=5s")
+        assert (code, "-ca-file" in output) == (1, True), output  # it would lock itself out
+        shell.check("lictor host ca > new.pem && lictor operator rotate agent-ca -ca-file=new.pem")
 
 
 def test_an_old_copy_brings_back_no_host_also_on_rebuilt_servers():
