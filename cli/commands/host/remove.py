@@ -16,8 +16,7 @@ from lictor.registry.model.operator import HostRemoval
 CLIENT_ADVICE: Final = """\
 It knew the gossip key, and the tokens of the programs that used its agent.{invitation}
 If the host or its disk may be in other hands, replace those tokens, and run:
-
-{commands}"""
+"""
 
 GROUP_NOTE: Final = "\nWith its group's invitation, it can enroll again under another name."
 
@@ -30,8 +29,7 @@ If the host or its disk may be in other hands:
 2. Delete the hosts, tokens and auth methods that you do not know, and replace
    the tokens that you created.
 3. Run these commands. The one for agent-ca also replaces the replication tokens.
-
-{commands}"""
+"""
 
 
 @command("remove", http=Http.CLIENT, usage="[options] NAME", summary="Remove a host, and refuse it")
@@ -71,4 +69,5 @@ def _describe(removal: HostRemoval) -> None:
     commands += [f"    lictor operator rotate {each}" for each in removal.known_secrets]
     advice = SERVER_ADVICE if removal.server else CLIENT_ADVICE
     note = GROUP_NOTE if removal.invitations else ""
-    echo_block(advice.format(invitation=note, commands="\n".join(commands)))
+    echo_block(advice.format(invitation=note))
+    echo(*commands)
