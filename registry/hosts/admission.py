@@ -17,6 +17,7 @@ REFUSED_KEY: Final = "the host's key is not admitted"
 REMOVED: Final = f"{REFUSED_KEY}: the host was removed"
 UNRECORDED: Final = f"{REFUSED_KEY}: no host has this key"
 OTHER_ROLE: Final = f"{REFUSED_KEY}: it is not that of a server of this datacenter"
+OTHER_CLIENT: Final = f"{REFUSED_KEY}: only servers know the keys of other client agents"
 
 TAG_LENGTH: Final = 16
 """Characters of a key ID in gossip. The tag only labels a member; TLS proves the key."""
@@ -71,6 +72,14 @@ def refusal(
     if use is Use.RAFT or peer.server_of:
         return UNRECORDED if is_current else ""
     return UNRECORDED if peer.is_marked else ""
+
+
+def client_refusal(peer: PeerKey, use: Use, *, is_removed: bool, is_own: bool) -> str:
+    """:func:`refusal` at a client agent, which never hears that an enrolled client was removed."""
+    if is_removed:
+        return REMOVED
+    is_other_client = peer.is_marked and not peer.server_of and not is_own
+    return OTHER_CLIENT if use is Use.SERVE_API and is_other_client else ""
 
 
 def key_tag(key_id: str) -> str:

@@ -29,6 +29,7 @@ from lictor.registry.hosts.admission import (
     UNRECORDED,
     PeerKey,
     Use,
+    client_refusal,
     key_tag,
     refusal,
     server_datacenters,
@@ -104,6 +105,8 @@ class HostGate:
         self.on_change: Callable[[], None] = lambda: None
         """Called when :attr:`own_tag` or :attr:`removed_tags` has changed."""
         self.own_tag = ""
+        self._own_keys: tuple[str, ...] = ()
+        """The present one and the one before, which local programs may still have."""
         self.removed_tags: frozenset[str] = frozenset()
         self._removed: frozenset[str] = frozenset()
         self._connections: WeakKeyDictionary[SecureStream, _Connection] = WeakKeyDictionary()
@@ -113,7 +116,7 @@ class HostGate:
     def set_own_key(self, key: str) -> None:
         """Have gossip label this agent with the key of this ID."""
         if self.own_tag != key_tag(key):
-            self.own_tag = key_tag(key)
+            self.own_tag, self._own_keys = key_tag(key), (key, *self._own_keys[:1])
             self.on_change()
 
     def set_removed_keys(self, keys: Iterable[str]) -> None:
@@ -206,13 +209,14 @@ class HostGate:
 
     def _refusal(self, stream: SecureStream, connection: _Connection) -> str:
         records = self.records if self.records is not None and self.records.is_managed else None
-        if records is None and not self._removed:
+        if records is None and not (self._removed or self._own_keys):
             return ""
         peer = connection.peer = connection.peer or self._peer_of(stream)
         if peer is None:
             return ""
         if records is None:
-            return REMOVED if peer.key_id in self._removed else ""
+            is_removed, is_own = peer.key_id in self._removed, peer.key_id in self._own_keys
+            return client_refusal(peer, connection.use, is_removed=is_removed, is_own=is_own)
         host = records.host_of(peer.key_id)
         if host is None and connection.host is not None:  # H2
             return "" if records.exists(connection.host) else UNRECORDED

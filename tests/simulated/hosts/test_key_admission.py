@@ -15,6 +15,7 @@ from lictor.registry.hosts.identity import HostIdentity
 from lictor.registry.model.commands import ConfirmHostKey, RemoveHost, ReplaceHostKey
 from lictor.registry.rpc.protocol import Returned, Status
 from lictor.runtime.tls import ObservedContext, Outgoing, SecuredNetwork
+from lictor.runtime.tls_context import load_identity
 
 HTTPS = 8501
 
@@ -207,6 +208,33 @@ async def test_https_refuses_the_certificate_of_a_removed_host(cluster, world, t
     await eventually(idle.closed.done, within=4)
     with pytest.raises(ConnectionError):
         await fetch(network, address, "GET", "/v1/status/leader")
+
+
+@simulated()
+async def test_a_client_agent_refuses_a_removed_enrolled_host_on_https(cluster, world, tmp_path):
+    cluster.settings |= {"ports.https": HTTPS, "tls.https.verify_incoming": True}
+    managed = await Managed(cluster, tmp_path).form(1, clients=["d"])
+    await managed.enroll("web")
+    await managed.until_confirmed()
+
+    async def status_for(name):
+        held, context = (
+            cluster.agents[name].credentials.held,
+            ObservedContext(ssl.PROTOCOL_TLS_CLIENT),
+        )
+        context.load_verify_locations(cadata=held.authorities)
+        load_identity(context, held.chain, held.key)
+        host = world.host("d")
+        network = SecuredNetwork(
+            cluster.network, host.clock, lambda: Outgoing(context, "localhost")
+        )
+        return (await fetch(network, (host.address, HTTPS), "GET", "/v1/status/leader")).status
+
+    await managed.call("DELETE", "/v1/lictor/host/web")
+
+    assert (await status_for("d"), await status_for("s0")) == (200, 200)
+    with pytest.raises(ConnectionError):
+        await status_for("web")
 
 
 @simulated()
