@@ -77,6 +77,9 @@ def lived(agent: Agent, url: str, news: list[list[object]], log: Path) -> list[o
     try:
         found = [until(news, "/key", "null"), until(news, "/service", "[]")]
         wait_for("the script's first run", lambda: log.exists(), seconds=40)
+        # Consul's leader can register the node without its metadata, until the next full sync
+        synced = "/v1/catalog/nodes?node-meta=consul-network-segment:"
+        wait_for("the node's metadata", lambda: agent.request("GET", synced).json(), seconds=180)
         agent.put("/v1/kv/w/one", b"1")
         agent.put(
             "/v1/agent/service/register",
