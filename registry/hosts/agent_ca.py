@@ -49,16 +49,12 @@ class Facts(NamedTuple):
 def inspect(certificate: str | bytes) -> Facts:
     """The facts of the first certificate in PEM text, or of one in DER bytes."""
     loaded = _load(certificate)
-    try:
-        names = loaded.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-    except x509.ExtensionNotFound:
-        names = x509.SubjectAlternativeName([])
-    uris = names.get_values_for_type(x509.UniformResourceIdentifier)
+    uris = _sans(loaded, x509.UniformResourceIdentifier)
     return Facts(
         public_key=public_der(loaded.public_key()),
         identity=next(filter(None, map(parse_uri, uris)), None),
-        names=tuple(names.get_values_for_type(x509.DNSName)),
-        addresses=tuple(map(str, names.get_values_for_type(x509.IPAddress))),
+        names=_sans(loaded, x509.DNSName),
+        addresses=_sans(loaded, x509.IPAddress),
         begins_at=int(loaded.not_valid_before_utc.timestamp()),
         expires_at=int(loaded.not_valid_after_utc.timestamp()),
     )
@@ -172,6 +168,14 @@ def verify(public_key: bytes, signature: bytes, message: bytes) -> bool:
     except (InvalidSignature, ValueError):
         return False
     return True
+
+
+def _sans(certificate: x509.Certificate, kind: type[x509.GeneralName]) -> tuple[str, ...]:
+    try:
+        names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    except x509.ExtensionNotFound:
+        return ()
+    return tuple(str(each.value) for each in names if isinstance(each, kind))
 
 
 def _is_signed_by(certificate: x509.Certificate, keys: Sequence[bytes]) -> bool:
