@@ -1,0 +1,1 @@
+"""A live migration from a real Consul."""
