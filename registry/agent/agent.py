@@ -56,6 +56,7 @@ from .persistence import PersistedState, Persistence
 from .registrations import Registrations, restore
 from .responses import AgentService, LocalHealth, agent_service, local_health_check
 from .sync.anti_entropy import AntiEntropy
+from .sync.first_results import FirstResults
 
 log = structlog.get_logger("agent")
 
@@ -64,11 +65,6 @@ SYNC_GRACE: Final = 0.5
 
 DEFAULT_WAIT: Final = 300.0
 MAX_WAIT: Final = 600.0
-
-FIRST_RESULTS_TIMEOUT: Final = 3.0
-"""Seconds that the first sync waits for the checks of the mesh."""
-MAX_HEARTBEAT_TTL: Final = 30.0
-"""Seconds. A check with a longer TTL is unlikely to be renewed during that wait."""
 
 
 class Agent:
@@ -152,37 +148,17 @@ class Agent:
         await self._load(services, checks)
         if later is not None:
             self._resume(later)
-        self._syncing = self._begin(self._run_sync(), "sync")
+        first = FirstResults(self.local, self._runner, self.sync, self._clock)
+        self._begin(first.probe(), "first probes")
+        self._syncing = self._begin(self._run_sync(first), "sync")
         self._begin(self.run_deadlines(), "deadlines")
         self._begin(self.proxy_listeners.run_sweeps(), "proxy listeners")
         self._begin(self._effects.run_retries(self._clock), "file retries")
 
-    async def _run_sync(self) -> None:
-        """Run anti-entropy, after a first result of the checks that proxies depend on.
-
-        Checks start out critical. Syncing that would take healthy instances out of the mesh, whose
-        proxies have kept serving while the agent restarted.
-        """
-        records = (each.record for each in self.local.services.values())
-        proxies = [each for each in records if each.kind]
-        meshed = {
-            name for one in proxies for name in (one.id, one.proxy.destination_service_id, "")
-        }
-        checks = (each.record for each in self.local.checks.values())
-        kinds = {each.check_id: each.type for each in checks if each.service_id in meshed}
-        until = self._clock.now() + FIRST_RESULTS_TIMEOUT
-        await self._runner.run_now(kinds, timeout=FIRST_RESULTS_TIMEOUT)
-        alive, self._was_serving = self._was_serving & kinds.keys(), set()
-        while self._clock.now() < until and any(self._awaits_heartbeat(it, until) for it in alive):
-            await self._clock.sleep(FIRST_RESULTS_TIMEOUT / 30)
+    async def _run_sync(self, first: FirstResults) -> None:
+        await first.wait(self._was_serving)
+        self._was_serving.clear()
         await self.sync.run_sync()
-
-    def _awaits_heartbeat(self, check_id: str, until: float) -> bool:
-        """Whether a restored short TTL has run out, or will by ``until``."""
-        check = self.local.checks.get(check_id)
-        if check is None or not check.record.service_id or not 0 < check.ttl <= MAX_HEARTBEAT_TTL:
-            return False
-        return not check.has_run or check.ttl_at is None or check.ttl_at <= until
 
     async def retire(self) -> None:
         """Stop syncing: this node is about to be removed from the catalog."""

@@ -134,6 +134,8 @@ class LocalState:
         self._rng = rng
         self.services: dict[str, LocalService] = {}
         self.checks: dict[str, LocalCheck] = {}
+        self.first_probes: set[str] = set()
+        """The checks that are being probed because the agent has started."""
         self._by_service: dict[str, dict[str, None]] = {}
         self._aliases: dict[str, str] = {}  # check id -> id of the local service it follows
         self._followers: dict[str, dict[str, None]] = {}  # the reverse mapping
@@ -145,10 +147,21 @@ class LocalState:
 
     def has_result(self, check: LocalCheck) -> bool:
         """Whether the status of ``check`` is more than the one that every check starts with."""
+        return any(each.has_run or each.rules is None for each in self._causes(check))
+
+    def awaits_first_probe(self, check_id: str) -> bool:
+        """Whether the status of a check comes only from ``first_probes`` that have not ended."""
+        if not self.first_probes or check_id not in self.checks:
+            return False
+        causes = self._causes(self.checks[check_id])
+        return all(not it.has_run and it.record.check_id in self.first_probes for it in causes)
+
+    def _causes(self, check: LocalCheck) -> list[LocalCheck]:
+        """The checks that keep an alias from passing; otherwise ``check`` itself."""
         followed = self._aliases.get(check.record.check_id)
         targets = [] if followed is None else [*self.checks_of(followed), *self.checks_of("")]
         causes = [each for each in targets if each is not check and each.record.status != PASSING]
-        return any(each.has_run or each.rules is None for each in causes or [check])
+        return causes or [check]
 
     # Registration
 

@@ -162,7 +162,7 @@ def _stale_checks(
     stale: dict[str, list[HealthCheck]] = {}
     for check_id, is_registered in changes.checks.items():
         check = local.checks.get(check_id)
-        if check is None:
+        if check is None or (local.awaits_first_probe(check_id) and check_id in catalog.checks):
             continue
         if is_registered or not _same_check(check.published, catalog.checks.get(check_id)):
             stale.setdefault(check.published.service_id, []).append(check.published)

@@ -14,11 +14,14 @@ from support.sidecars import Sidecar, register
 
 pytestmark = [pytest.mark.slow, pytest.mark.needs_envoy]
 
+SLOW_FAILURE_DETECTION = "-hcl=gossip_lan { suspicion_mult = 60 }"
+"""On a busy machine, a restart takes longer than gossip waits by default."""
+
 
 @pytest.mark.parametrize("on_server", [False, True])
 def test_a_restart_of_an_agent_that_does_not_leave_fails_no_request(tmp_path, on_server):
     with ExitStack() as stack:
-        agent = server = xds_agent(tmp_path / "server")
+        agent = server = xds_agent(tmp_path / "server", SLOW_FAILURE_DETECTION)
         stack.callback(server.kill)
         if not on_server:
             arguments = ["-server=false", "-bootstrap-expect=0", "-hcl=leave_on_terminate = false"]

@@ -36,6 +36,48 @@ async def test_a_restart_takes_only_dead_instances_out_of_the_mesh(status, expec
         assert {one.status for each in written for one in each.checks} - {"passing"} == expected
 
 
+async def restart_with_slow_check(w, seconds, status):
+    async def slowly(_):
+        await w.clock.sleep(seconds)
+        return answer(status)
+
+    w.http.answers["http://web/"] = answer()
+    probe = {"HTTP": "http://web/", "Interval": 600 * SECOND, "Timeout": 500 * SECOND}
+    sidecar = {"SidecarService": {"Checks": [{"AliasService": "web"}]}}
+    await w.agent.register_service(service(Name="web", Port=80, Check=probe, Connect=sidecar))
+    await w.clock.advance(601)
+    w.http.answers["http://web/"] = slowly
+    await w.restart()
+
+
+def statuses(w):
+    return {each.status for each in w.registry.checks().values()}
+
+
+@pytest.mark.parametrize(
+    ("seconds", "status", "expected"),
+    [(8, 200, "passing"), (8, 500, "critical"), (400, 200, "critical")],
+)
+async def test_a_slow_first_check_keeps_its_status_in_the_catalog(seconds, status, expected):
+    async with AgentHarness(data_dir=DATA) as w:
+        await restart_with_slow_check(w, seconds, status)
+        await w.clock.advance(7)
+        assert statuses(w) == {"passing"}
+        await w.clock.advance(min(seconds, 30) - 6)
+        assert statuses(w) == {expected}
+
+
+async def test_a_slow_first_check_delays_neither_other_services_nor_maintenance():
+    async with AgentHarness(data_dir=DATA) as w:
+        await restart_with_slow_check(w, 20, 200)
+        await w.clock.advance(4)
+        await w.agent.register_service(service(Name="db", Port=81))
+        await w.agent.service_maintenance("web", enable=True, reason="why")
+        await w.clock.advance(1)
+        assert "db" in w.registry.services()
+        assert w.registry.checks()["service:web-sidecar-proxy"].status == "critical"
+
+
 async def test_registrations_survive_a_restart():
     w = AgentHarness(data_dir=DATA)
     async with w:
