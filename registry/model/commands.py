@@ -23,6 +23,7 @@ from .acl import ACLPolicy, ACLRole, ACLToken, AuthMethod, BindingRule, Link
 from .audit import AuditEvent
 from .history import Retention
 from .hosts import Host, HostSecrets, HostStatus, HostTrust, Invitation, NewToken, RemovedKey
+from .migration import ConsulAccess, Phase
 from .prepared_query import PreparedQuery
 from .promotion import Promotion
 from .records import (
@@ -771,6 +772,20 @@ class RemoveHost(Command, frozen=True, tag="host-remove"):
     name: str
     key_id: str = ""
     """If given, a host with another key stays."""
+
+
+class SetMigrationPhase(Command, frozen=True, tag="migration-phase"):
+    """Move the migration ``id`` to its next phase. Result: whether it was in another."""
+
+    id: str
+    phase: Phase
+
+
+class SetMigrationAccess(Command, frozen=True, tag="migration-access"):
+    """Replace how the migration ``id`` reaches Consul. Empty access ends a finished one."""
+
+    id: str
+    consul: ConsulAccess
 
 
 if TYPE_CHECKING:

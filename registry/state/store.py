@@ -41,6 +41,7 @@ from lictor.registry.model.hosts import (
     Invitation,
     RemovedKey,
 )
+from lictor.registry.model.migration import Migration
 from lictor.registry.model.prepared_query import PreparedQuery
 from lictor.registry.model.promotion import Promotion
 from lictor.registry.model.records import (
@@ -366,6 +367,9 @@ class State:
         )
         self.promotion: Table[Promotion] = Table(
             "promotion", record=Promotion, key_of=lambda _: ONLY, since=10
+        )
+        self.migration: Table[Migration] = Table(
+            "migration", record=Migration, key_of=lambda _: ONLY, since=10
         )
         self.lock_delays: dict[str, int] = {}
         """The end of each key's lock delay, in log time (nanoseconds)."""

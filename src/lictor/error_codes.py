@@ -110,6 +110,11 @@ class ErrorCode(StrEnum):
         "The request conflicts with the current state. Nothing changed.",
         "Read the body. For a transaction, `Errors` lists the operations that failed.",
     )
+    OWNED_BY_CONSUL = (
+        "owned-by-consul",
+        "Consul owns this record during a migration, and the request cannot be passed on to it.",
+        "Send the request to Consul, or repeat it after `lictor migrate finish`.",
+    )
     HISTORY_GONE = (
         "history-gone",
         "The history no longer reaches back to the requested index or time.",

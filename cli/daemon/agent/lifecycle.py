@@ -30,6 +30,7 @@ from lictor.registry.fsm.fsm import FSM
 from lictor.registry.http.server.server import HTTPServer
 from lictor.registry.membership.metrics import MembershipMetrics
 from lictor.registry.membership.pool import Pool
+from lictor.registry.migration.endpoint import MigrationEndpoint
 from lictor.registry.model.server_tags import ServerInfo
 from lictor.registry.server.server import Server
 from lictor.registry.telemetry.collector import Sample, Telemetry
@@ -100,6 +101,7 @@ class RunningAgent:
         self._cache_task: asyncio.Task[None] | None = None
         self._flushing: asyncio.Task[None] | None = None
         self.cluster: Cluster | None = None
+        self.migration: MigrationEndpoint | None = None
         self.auto_encrypt: AutoEncrypt | None = None
         self.credentials = CredentialKeeper(self, runtime, membership)
         port.gate.on_refused = self.credentials.refresh_soon
@@ -224,6 +226,9 @@ class RunningAgent:
             )
         with listener_errors("gossip", self.config.listeners.serf_lan):
             await cluster.start(give_up=give_up)
+        if server is not None:
+            self.migration = MigrationEndpoint(self.config, self._runtime, server, pool)
+            self.migration.start()
         self.credentials.start()
 
     async def _open_wan(self, tags: dict[str, str], metrics: MembershipMetrics) -> Pool | None:
@@ -369,5 +374,7 @@ class RunningAgent:
             await step()
 
     async def _stop_gossip(self) -> None:
+        if self.migration is not None:
+            await self.migration.close()
         if self.cluster is not None:
             await self.cluster.close()

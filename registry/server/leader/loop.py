@@ -117,6 +117,8 @@ class LeaderLoop:
         self._leads = False
         self.on_promotion: Callable[[], None] = lambda: None
         """Called on every server when the stored promotion may have changed."""
+        self.on_migration: Callable[[], None] = lambda: None
+        """Called on every server when the record of a migration may have changed."""
         self.replicator = replicator
         self._rotator = rotator
         self._cleanup = cleanup
@@ -211,6 +213,8 @@ class LeaderLoop:
         """Wake the hosts' routines. After a restore, write again what a new leader writes."""
         if not topics or ("promotion",) in topics:
             self.on_promotion()
+        if not topics or ("migration",) in topics:
+            self.on_migration()
         if not topics or ("host-trust",) in topics:
             self._rotator.wake()
             self._cleanup.wake()

@@ -309,5 +309,7 @@ EXEMPT: Final[frozenset[type[c.Command]]] = frozenset({
     # what another datacenter has accepted
     c.CopyPolicies, c.CopyRoles, c.CopyTokens, c.SetTokenVersion, c.StageChanges, c.ApplyChanges,
     c.StopReplication, c.ImportRecords, c.PrepareACLs,
+    # a migration from Consul
+    c.SetMigrationPhase, c.SetMigrationAccess,
 })  # fmt: skip
 """The commands that are never refused."""

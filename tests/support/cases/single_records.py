@@ -243,6 +243,9 @@ REASONS = {
         ReadReplicated /v1/lictor/federation/join /v1/lictor/federation/plan
         SetPrimary /v1/lictor/federation/promote
     """,
+    "migrates from Consul": """
+        SetMigrationPhase SetMigrationAccess
+    """,
     "sets up the cluster or its CA, of which there is one": """
         InitializeACL BootstrapACL RecordSeeds SetAutopilot SetAuthority TrustRoots
         AdoptHosts SetHostTrust ReadAgentCA /v1/lictor/hosts/adopt /v1/lictor/hosts/ca

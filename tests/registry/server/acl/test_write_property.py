@@ -323,6 +323,8 @@ MANAGEMENT_ONLY = {
     # hosts
     c.AdoptHosts, c.SetHostTrust, c.SetInvitation, c.DeleteInvitations, c.EnrollHost,
     c.ReplaceHostKey, c.ConfirmHostKey, c.SetHostStatuses, c.RecordAbsences, c.RemoveHost,
+    # a migration from Consul
+    c.SetMigrationPhase, c.SetMigrationAccess,
     # restores
     c.BeginRestore, c.StageRestore, c.CompleteRestore, c.AbandonRestore,
     # ACLs

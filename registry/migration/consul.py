@@ -1,0 +1,213 @@
+"""The client of Consul's HTTP API, with failover between its servers."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Callable, Mapping
+from typing import Final
+
+from lictor.client.http.messages import OK, request_head
+from lictor.registry.errors import InvalidRequest, Refused, RegistryError, Unavailable
+from lictor.registry.model.migration import ConsulAccess
+from lictor.runtime.backoff import Backoff
+from lictor.runtime.interfaces import Runtime
+
+from .connections import Connection, ConnectionPool, Response, tls_context
+
+__all__ = ["ConsulClient", "ConsulRefused", "ConsulUnreachable", "Response"]
+
+TIMEOUT: Final = 30.0
+WATCH_WAIT: Final = 30
+"""Seconds that a watch blocks at a time."""
+WATCH_SPACING: Final = 0.05
+"""Seconds from one request of a watch to its next, at least."""
+PROBE_INTERVAL: Final = 2.0
+"""Seconds of silence after which a server with waiting requests must show that it is alive."""
+PROBE_TIMEOUT: Final = 3.0
+
+
+class ConsulUnreachable(Unavailable):
+    """No server of Consul responded."""
+
+    was_sent = True
+    """Whether Consul may have executed the request."""
+
+
+class ConsulRefused(Refused):
+    """Consul responded with an error, or with an incomplete list."""
+
+    status = 0
+
+
+class ConsulClient:
+    """Sends requests to one server of Consul until that fails, and then to the next."""
+
+    def __init__(self, runtime: Runtime, access: ConsulAccess) -> None:
+        """Raises ``InvalidRequest`` if the certificates are unusable."""
+        self._runtime = runtime
+        self._clock = runtime.clock
+        self._access = ConsulAccess()
+        self._pools: list[ConnectionPool] = []
+        """The server in use comes first."""
+        self.configure(access)
+
+    def configure(self, access: ConsulAccess) -> None:
+        """Use ``access`` from the next request on."""
+        if access != self._access:
+            context = tls_context(access)
+            self.close()
+            self._access = access
+            self._pools = [
+                ConnectionPool(self._runtime, url, context, access.server_name)
+                for url in access.addresses
+            ]
+
+    def close(self) -> None:
+        """Close the connections, each after its request."""
+        for pool in self._pools:
+            pool.close()
+
+    async def request(
+        self,
+        method: str,
+        target: str,
+        *,
+        body: bytes = b"",
+        token: str | None = None,
+        timeout: float = TIMEOUT,
+        headers: Mapping[str, str] | None = None,
+    ) -> Response:
+        """The response, of any status, to a request for ``target``, which is escaped already.
+
+        A ``token`` of ``None`` is the migration's own. An empty one is sent as the anonymous token,
+        or Consul's server would use its default token. Only a ``GET`` is ever sent twice.
+
+        Raises:
+            ConsulUnreachable: there was none within ``timeout`` seconds.
+            InvalidRequest: the target or a header has a line break.
+        """
+        secret = self._access.token if token is None else token
+        fields = {**(headers or {}), "X-Consul-Token": secret or "anonymous"}
+        until = self._clock.now() + timeout
+        problems: dict[str, str] = {}
+        was_sent = False
+        pools = list(self._pools)
+        while pools and self._clock.now() < until and (method == "GET" or not was_sent):
+            pool, connection = pools.pop(0), None
+            request = _encode(pool, method, target, fields, body)
+            try:
+                connection = await pool.take()
+                was_sent = True
+                connection.send(request)
+                return await self._response(pool, connection, until, can_repeat=method == "GET")
+            except OSError as error:
+                was_reused = connection is not None and connection.idle_since is not None
+                if was_reused and pool.url not in problems:  # the server may only have restarted
+                    pools.append(pool)
+                problems[pool.url] = f"{pool.url}: {str(error) or 'timed out'}"
+                self._leave(pool)
+            finally:
+                if connection is not None:
+                    pool.release(connection)
+        raise _unreachable("; ".join(problems.values()), was_sent=was_sent)
+
+    async def read(self, target: str, *, timeout: float = TIMEOUT) -> Response:
+        """A complete response with status 200 to a ``GET`` with the migration's token.
+
+        Raises:
+            ConsulUnreachable, ConsulRefused: there is none.
+        """
+        response = await self.request("GET", target, timeout=timeout)
+        if response.status != OK:
+            raise _refused(target, response, response.summary)
+        if response.headers.get("x-consul-results-filtered-by-acls") == "true":
+            raise _refused(target, response, "the migration's token may not see all of it")
+        return response
+
+    async def watch(
+        self, target: str, *, on_error: Callable[[RegistryError], None] = lambda _: None
+    ) -> AsyncGenerator[Response]:
+        """Yield a consistent :meth:`read` of ``target``, and another whenever its index changes.
+
+        A failure goes to ``on_error``, and is retried. The first response after it is yielded.
+        """
+        prefix = f"{target}{'&' if '?' in target else '?'}consistent&wait={WATCH_WAIT}s&index="
+        backoff, index = Backoff(0.1, 1.0), 0
+        while True:
+            began = self._clock.now()
+            try:
+                response = await self.read(f"{prefix}{index}", timeout=WATCH_WAIT + TIMEOUT)
+            except (ConsulUnreachable, ConsulRefused) as error:
+                on_error(error)
+                index = 0
+                await self._clock.sleep(backoff.next())
+                continue
+            backoff.reset()
+            previous, index = index, max(response.consul_index, 1)
+            if index != previous:
+                yield response
+            del response  # it can be large
+            await self._clock.sleep(max(0.0, began + WATCH_SPACING - self._clock.now()))
+
+    async def _response(
+        self, pool: ConnectionPool, connection: Connection, until: float, *, can_repeat: bool
+    ) -> Response:
+        """Wait for the response. A blocking query cannot tell a hung server from an idle one."""
+        clock = self._clock
+        while not await clock.wait(connection.done, until=min(until, clock.now() + PROBE_INTERVAL)):
+            if clock.now() >= until:
+                break
+            if len(self._pools) > 1 and clock.now() - pool.heard_at >= PROBE_INTERVAL:
+                await self._probe(pool)
+            if can_repeat and pool.is_suspect and not connection.received_bytes:
+                break
+        response = connection.response()
+        pool.heard_at, pool.is_suspect = clock.now(), False
+        if response.status >= 500 and not await self._knows_leader(pool):
+            self._leave(pool)
+        return response
+
+    async def _probe(self, pool: ConnectionPool) -> None:
+        pool.heard_at = self._clock.now()
+        pool.is_suspect = not await self._knows_leader(pool)
+        if pool.is_suspect:
+            self._leave(pool)
+
+    async def _knows_leader(self, pool: ConnectionPool) -> bool:
+        try:
+            connection = await pool.take()
+            try:
+                connection.send(_encode(pool, "GET", "/v1/status/leader", {}, b""))
+                await self._clock.wait(connection.done, until=self._clock.now() + PROBE_TIMEOUT)
+                response = connection.response()
+            finally:
+                pool.release(connection)
+        except OSError:
+            return False
+        return response.status == OK and response.body.strip() != b'""'
+
+    def _leave(self, pool: ConnectionPool) -> None:
+        """Prefer every other server to that of ``pool``."""
+        pool.drop_idle()
+        self._pools.sort(key=lambda each: each is pool)
+
+
+def _encode(
+    pool: ConnectionPool, method: str, target: str, headers: Mapping[str, str], body: bytes
+) -> bytes:
+    fields = {**headers, "Host": pool.authority, "Content-Length": str(len(body))}
+    try:
+        return request_head(method, target, fields) + body
+    except ValueError as error:
+        raise InvalidRequest(str(error)) from error
+
+
+def _unreachable(problems: str, *, was_sent: bool) -> ConsulUnreachable:
+    error = ConsulUnreachable(f"Consul did not respond: {problems or 'no server was tried'}")
+    error.was_sent = was_sent
+    return error
+
+
+def _refused(target: str, response: Response, reason: str) -> ConsulRefused:
+    error = ConsulRefused(f"cannot read {target.partition('?')[0]} from Consul: {reason}")
+    error.status = response.status
+    return error

@@ -1,0 +1,114 @@
+"""Runs the parts of a migration that its phase and this server's leadership call for."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Final, Protocol, TypeAlias
+
+import structlog
+
+from lictor.raft.errors import RaftError
+from lictor.registry.errors import RegistryError
+from lictor.registry.model.commands import SetMigrationPhase
+from lictor.registry.model.migration import ACTIVE, Phase
+from lictor.runtime.backoff import Backoff
+from lictor.runtime.tasks import TaskSet, cancel_and_wait
+
+from .context import Context
+
+log = structlog.get_logger("migration")
+
+Duty: TypeAlias = Callable[[], Awaitable[object]]
+
+MAX_RETRY_DELAY: Final = 2.0
+
+
+class Part(Protocol):
+    """Keeps one kind of records equal on both sides."""
+
+    async def run(self) -> None:
+        """Work until cancelled."""
+
+    async def catch_up(self) -> None:
+        """Return when all that either side had at the call is across."""
+
+    async def compare(self) -> Sequence[str]:
+        """The differences between the sides, a line each."""
+
+
+class Leadership:
+    """The parts that run at the leader. Each term has new ones."""
+
+    def __init__(self, driver: Driver) -> None:
+        self._context = context = driver.context
+        self.parts: dict[str, Part] = {}
+        context.problems.clear()
+        context.synced_at.clear()
+
+    def duties(self, phase: Phase) -> dict[str, Duty]:
+        """What runs in ``phase``. A duty that the next phase has too is not interrupted."""
+        duties: dict[str, Duty] = {}
+        if phase in ACTIVE:
+            duties |= {name: part.run for name, part in self.parts.items()}
+        if phase == "starting":
+            duties["start"] = self._complete_start
+        if phase == "aborting":
+            duties["abort"] = self._complete_abort
+        return duties
+
+    async def _complete_start(self) -> None:
+        for part in self.parts.values():
+            await part.catch_up()
+        await self._context.write(SetMigrationPhase(self._context.id, "mirroring"))
+
+    async def _complete_abort(self) -> None:
+        await self._context.write(SetMigrationPhase(self._context.id, "aborted"))
+
+
+class Driver:
+    """One migration on one server, until its credentials are erased."""
+
+    def __init__(self, context: Context) -> None:
+        self.context = context
+        self.leadership: Leadership | None = None
+        """``None`` on a follower."""
+        self._duties: dict[str, asyncio.Task[None]] = {}
+        self._tasks = TaskSet()
+
+    def update(self) -> None:
+        """Follow a change of the record or of the leadership."""
+        migration = self.context.migration
+        self.context.consul.configure(migration.consul)
+        if not self.context.server.raft.is_leader:
+            self.leadership = None
+        elif self.leadership is None:
+            self.leadership = Leadership(self)
+        wanted = self.leadership.duties(migration.phase) if self.leadership else {}
+        for name in [name for name in self._duties if name not in wanted]:
+            self._duties.pop(name).cancel()
+            self.context.report(name)
+        for name, duty in wanted.items():
+            if name not in self._duties:
+                self._duties[name] = self._tasks.start(self._run(name, duty), f"migration {name}")
+
+    async def close(self) -> None:
+        """Stop all parts."""
+        self.leadership = None
+        await cancel_and_wait(*self._tasks)
+        self.context.consul.close()
+
+    async def _run(self, name: str, duty: Duty) -> None:
+        """Repeat ``duty`` until it returns. Revocations need it, so a defect is retried too."""
+        backoff = Backoff(0.1, MAX_RETRY_DELAY)
+        while True:
+            try:
+                await duty()
+            except (RegistryError, RaftError) as error:
+                self.context.report(name, str(error))
+            except Exception as error:
+                log.exception("migration duty failed", duty=name)
+                self.context.report(name, f"internal error: {type(error).__name__}")
+            else:
+                return
+            await self.context.runtime.clock.sleep(backoff.next())

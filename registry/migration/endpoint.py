@@ -1,0 +1,72 @@
+"""A server's entry to the package: it loads the rest when a migration or a request needs it."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from lictor.raft.errors import NotLeader
+from lictor.registry.config import AgentConfig
+from lictor.registry.errors import Refused
+from lictor.registry.membership.pool import Pool
+from lictor.registry.server.server import Server
+from lictor.registry.state.commands.migration.lifecycle import migration_of
+from lictor.runtime.interfaces import Runtime
+from lictor.runtime.tasks import TaskSet
+
+if TYPE_CHECKING:
+    from .driver import Driver, Leadership
+
+
+class MigrationEndpoint:
+    """Has a driver while a migration runs, and serves the operator requests about it."""
+
+    def __init__(self, config: AgentConfig, runtime: Runtime, server: Server, lan: Pool) -> None:
+        self._config = config
+        self._runtime = runtime
+        self._server = server
+        self._lan = lan
+        self.driver: Driver | None = None
+        self._closing = TaskSet()
+        self._is_closed = False
+
+    def start(self) -> None:
+        """Follow the record and the leadership. Gossip has started."""
+        self._server.operations.register(self)
+        self._server.leader.on_migration = self._update
+        self._server.raft.on_leadership(lambda _: self._update())
+        self._update()
+
+    async def close(self) -> None:
+        """Stop the driver."""
+        self._is_closed = True
+        self._update()
+        for task in list(self._closing):
+            await task
+
+    def _update(self) -> None:
+        migration = migration_of(self._server.machine.state)
+        if migration is not None and (migration.has_ended or self._is_closed):
+            migration = None
+        if self.driver and (migration is None or migration.id != self.driver.context.id):
+            self._closing.start(self.driver.close())
+            self.driver = None
+        if migration is None:
+            return
+        if self.driver is None:
+            from .context import Context
+            from .driver import Driver
+
+            context = Context(self._config, self._runtime, self._server, self._lan, migration)
+            self.driver = Driver(context)
+        self.driver.update()
+
+    def _require_driver(self) -> Driver:
+        if self.driver is None:
+            raise Refused("no migration from Consul is running")
+        return self.driver
+
+    def _require_leadership(self) -> Leadership:
+        leadership = self._require_driver().leadership
+        if leadership is None:
+            raise NotLeader(self._server.raft.leader_id)
+        return leadership

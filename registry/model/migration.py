@@ -1,0 +1,62 @@
+"""The record of a live migration from Consul (``docs/decisions/0028``)."""
+
+from __future__ import annotations
+
+from typing import Final, Literal, TypeAlias
+
+from typing_extensions import override
+
+from .records import Record
+
+Phase: TypeAlias = Literal["starting", "mirroring", "finishing", "finished", "aborting", "aborted"]
+
+ACTIVE: Final[tuple[Phase, ...]] = ("starting", "mirroring", "finishing")
+"""The phases in which the leader mirrors the catalog and replicates Consul's records."""
+
+MIRROR_CHECK: Final = "lictorHealth"
+"""The liveness check, in Consul, of a node whose agent is Lictor's."""
+
+
+class ConsulAccess(Record, frozen=True, kw_only=True):
+    """How Lictor's servers reach the HTTP API of Consul's servers."""
+
+    addresses: tuple[str, ...] = ()
+    """The URL of each of Consul's servers, such as `https://10.0.0.1:8501`."""
+    token: str = ""
+    """A management token of Consul."""
+    ca_pem: str = ""
+    """The CA certificates that verify Consul's servers. Default: those of the system."""
+    cert_pem: str = ""
+    """The client certificate, if Consul asks for one."""
+    key_pem: str = ""
+    """The private key of the client certificate."""
+    server_name: str = ""
+    """The name in the certificates of Consul's servers. Default: the host of each URL."""
+
+    @override
+    def __repr__(self) -> str:
+        return f"ConsulAccess(addresses={self.addresses!r})"
+
+
+class Migration(Record, frozen=True, kw_only=True):
+    """The current or the last migration; a singleton."""
+
+    id: str
+    phase: Phase
+    consul: ConsulAccess = ConsulAccess()
+    """Empty once the migration has ended."""
+    started_at: int = 0
+    phase_since: int = 0
+    """Both are log times, in nanoseconds."""
+    create_index: int = 0
+    modify_index: int = 0
+
+    @property
+    def consul_owns(self) -> bool:
+        """Whether Consul owns keys, sessions, ACLs and the mesh's configuration."""
+        return self.phase != "finished"
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether nothing is left to do, and the credentials are erased."""
+        return self.phase in {"finished", "aborted"} and not self.consul.addresses

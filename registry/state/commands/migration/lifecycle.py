@@ -1,0 +1,64 @@
+"""The phases of a migration. Its record arrives with the imported snapshot."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from lictor.registry.errors import Refused
+from lictor.registry.model.commands import SetMigrationAccess, SetMigrationPhase
+from lictor.registry.model.migration import ACTIVE, ConsulAccess, Migration, Phase
+from lictor.registry.state.declarations import command
+from lictor.registry.state.permissions.check import management
+from lictor.registry.state.store import ONLY, State, Transaction
+
+_PREVIOUS: Final[dict[Phase, tuple[Phase, ...]]] = {
+    "starting": (),
+    "mirroring": ("starting", "finishing"),
+    "finishing": ("mirroring",),
+    "finished": (),  # only the cutover, which also takes over the keys
+    "aborting": ACTIVE,
+    "aborted": ("aborting",),
+}
+
+
+def migration_of(state: State) -> Migration | None:
+    """The current or the last migration."""
+    return state.migration.rows.get(ONLY)
+
+
+def require_phase(state: State, id_: str, *phases: Phase) -> Migration:
+    """The migration ``id_``; raises ``Refused`` unless it is in one of ``phases``."""
+    migration = migration_of(state)
+    if migration is None or migration.id != id_:
+        raise Refused("this migration from Consul is not the current one")
+    if migration.phase not in phases:
+        raise Refused(f'not possible while the migration from Consul is "{migration.phase}"')
+    return migration
+
+
+def enter_phase(tx: Transaction, migration: Migration, phase: Phase) -> None:
+    """Store ``migration`` in ``phase``. The caller has checked that it may enter it."""
+    tx.put(tx.state.migration, replace(migration, phase=phase, phase_since=tx.time))
+
+
+@command(acl=management)
+def set_phase(tx: Transaction, write: SetMigrationPhase) -> bool:
+    """Enter the next phase, and return whether it is new. Raises ``Refused``."""
+    migration = require_phase(tx.state, write.id, write.phase, *_PREVIOUS[write.phase])
+    if migration.phase == write.phase:
+        return False
+    if write.phase == "aborted":
+        migration = replace(migration, consul=ConsulAccess())
+    enter_phase(tx, migration, write.phase)
+    return True
+
+
+@command(acl=management)
+def set_access(tx: Transaction, write: SetMigrationAccess) -> bool:
+    """Replace the credentials, or erase those of a finished migration. Raises ``Refused``."""
+    phases: tuple[Phase, ...] = (*ACTIVE, "aborting") if write.consul.addresses else ("finished",)
+    migration = require_phase(tx.state, write.id, *phases)
+    tx.put(tx.state.migration, replace(migration, consul=write.consul))
+    return True
