@@ -27,6 +27,7 @@ from lictor.registry.server.reconcile import (
     registrations,
 )
 from lictor.registry.server.server import Server
+from lictor.registry.state.commands.catalog import owner_of
 from lictor.runtime.interfaces import Clock
 
 log = structlog.get_logger("cluster")
@@ -118,7 +119,7 @@ class Reconciler:
             name = node.name.lower()
             if name in present or health_of(node.name, state) is None:
                 continue
-            if name not in self._present():
+            if not self._is_consuls(name) and name not in self._present():
                 await self._deregister(node.name)
 
     def _present(self) -> set[str]:
@@ -148,9 +149,14 @@ class Reconciler:
             await self._deregister(member.name)
 
     def _must_wait(self, member: PoolMember) -> bool:
+        if self._is_consuls(member.name):
+            return True  # until the migration hands the node over, or prunes the member
         if member.status in ALIVE:
             return not self._admits(member)
         return member.status is MemberStatus.FAILED and self._is_restarting(member)
+
+    def _is_consuls(self, name: str) -> bool:
+        return owner_of(self._server.machine.state, name) == "consul"
 
     def _is_restarting(self, member: PoolMember) -> bool:
         if RESTARTING not in member.tags:
@@ -161,7 +167,7 @@ class Reconciler:
     async def _deregister(self, name: str) -> None:
         if name.lower() == self._config.node_name.lower():
             return  # a leader never deregisters itself
-        if name.lower() in self._server.machine.state.nodes.rows:
+        if name.lower() in self._server.machine.state.nodes.rows and not self._is_consuls(name):
             log.info("member deregistered", member=name)
             await self._server.write(DeregisterEntity(name))
 

@@ -19,7 +19,7 @@ from .audit_names import ID_SHOWN, key_text
 
 TRAFFIC: Final = frozenset(
     {"kv", "nodes", "services", "checks", "sessions", "queries", "coordinates", "flows"}
-    | {"virtual-addresses", "replication", "replication-parts"}
+    | {"virtual-addresses", "node-owners", "replication", "replication-parts"}
 )
 """The tables that applications keep changing. A change of any other has a protected record."""
 

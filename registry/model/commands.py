@@ -23,7 +23,7 @@ from .acl import ACLPolicy, ACLRole, ACLToken, AuthMethod, BindingRule, Link
 from .audit import AuditEvent
 from .history import Retention
 from .hosts import Host, HostSecrets, HostStatus, HostTrust, Invitation, NewToken, RemovedKey
-from .migration import ConsulAccess, Phase
+from .migration import ConsulAccess, Phase, Side
 from .prepared_query import PreparedQuery
 from .promotion import Promotion
 from .records import (
@@ -786,6 +786,35 @@ class SetMigrationAccess(Command, frozen=True, tag="migration-access"):
 
     id: str
     consul: ConsulAccess
+
+
+class MirrorNode(Command, frozen=True, tag="migration-node"):
+    """Change the copy of one of Consul's nodes, for the migration ``id``."""
+
+    id: str
+    node: Node
+    services: tuple[NodeService, ...] = ()
+    checks: tuple[HealthCheck, ...] = ()
+    removed_services: tuple[str, ...] = ()
+    removed_checks: tuple[str, ...] = ()
+
+
+class SetNodeOwner(Command, frozen=True, tag="migration-node-owner"):
+    """Record which side of the migration ``id`` owns ``node``, a name in lower case."""
+
+    id: str
+    node: str
+    side: Side | None
+    """``None`` if the node is not mirrored any more."""
+    removes_copy: bool = False
+    """Whether the node is first removed, if it is a copy of Consul's."""
+
+
+class ReleaseNodes(Command, frozen=True, tag="migration-release-nodes"):
+    """Stop mirroring ``nodes``, names in lower case, at the end of the migration ``id``."""
+
+    id: str
+    nodes: tuple[str, ...]
 
 
 if TYPE_CHECKING:

@@ -134,6 +134,7 @@ ADDITIONS: Final[dict[int, Additions]] = {
     10: Additions(
         types=frozenset({"ReapTombstones", "RecordSeeds", "SetPrimary", "SetTokenVersion"})
         | {"SetMigrationPhase", "SetMigrationAccess"}
+        | {"MirrorNode", "SetNodeOwner", "ReleaseNodes"}
         | {"AdoptHosts", "SetHostTrust", "SetInvitation", "DeleteInvitations", "EnrollHost"}
         | {"ReplaceHostKey", "ConfirmHostKey", "SetHostStatuses", "RecordAbsences", "RemoveHost"},
         optional_fields={

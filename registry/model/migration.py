@@ -38,6 +38,19 @@ class ConsulAccess(Record, frozen=True, kw_only=True):
         return f"ConsulAccess(addresses={self.addresses!r})"
 
 
+Side: TypeAlias = Literal["consul", "lictor"]
+
+
+class NodeOwner(Record, frozen=True, kw_only=True):
+    """The side that owns a mirrored node. It is stored before the other side gets a copy."""
+
+    node: str
+    """The node's name in lower case."""
+    side: Side
+    create_index: int = 0
+    modify_index: int = 0
+
+
 class Migration(Record, frozen=True, kw_only=True):
     """The current or the last migration; a singleton."""
 

@@ -41,7 +41,7 @@ from lictor.registry.model.hosts import (
     Invitation,
     RemovedKey,
 )
-from lictor.registry.model.migration import Migration
+from lictor.registry.model.migration import Migration, NodeOwner
 from lictor.registry.model.prepared_query import PreparedQuery
 from lictor.registry.model.promotion import Promotion
 from lictor.registry.model.records import (
@@ -370,6 +370,9 @@ class State:
         )
         self.migration: Table[Migration] = Table(
             "migration", record=Migration, key_of=lambda _: ONLY, since=10
+        )
+        self.node_owners: Table[NodeOwner] = Table(
+            "node-owners", record=NodeOwner, key_of=attrgetter("node"), since=10
         )
         self.lock_delays: dict[str, int] = {}
         """The end of each key's lock delay, in log time (nanoseconds)."""

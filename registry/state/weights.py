@@ -103,6 +103,11 @@ def of_deregistration(state: State, command: commands.DeregisterEntity) -> int:
     return _node(state, command.node)
 
 
+def of_nodes(state: State, names: Iterable[str]) -> int:
+    """All that goes with these nodes."""
+    return sum(_node(state, name) for name in names)
+
+
 def of_session(state: State, command: commands.DestroySession) -> int:
     """The locks and queries of the session."""
     session = state.sessions.rows.get(command.id)

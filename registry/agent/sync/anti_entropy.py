@@ -343,6 +343,8 @@ class AntiEntropy:
 
         The quota can refuse every instance, so only its first refusal after a read is logged.
         """
+        if error.code is ErrorCode.OWNED_BY_CONSUL:
+            raise error  # the whole sync fails until the migration has handed the node over
         subjects = _subjects(command)
         lacks_room = error.code is ErrorCode.QUOTA_EXCEEDED or (
             error.code is ErrorCode.UNKNOWN_SERVICE and subjects <= self._over_quota

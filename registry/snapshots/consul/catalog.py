@@ -24,7 +24,7 @@ from lictor.registry.snapshots.losses import Loss
 from lictor.registry.state.commands.mesh import virtual_ips
 from lictor.registry.state.store import State, Transaction
 
-from .fields import Fields, Raw, fit, incomplete, left_out, present, scope_problems, texts
+from .fields import Fields, Fitted, Raw, fit, incomplete, left_out, present, scope_problems, texts
 
 _NON_NODE_FIELDS: Final = frozenset({"Service", "Check", "Checks", "SkipNodeUpdate", "Token"})
 _DERIVED: Final = frozenset(
@@ -75,14 +75,11 @@ class CatalogImporter:
         return []
 
     def _service(self, node: str, stored: Fields, node_problems: list[str]) -> None:
-        name, proxy = f"{node}/{stored['ID']}", stored["Proxy"]
-        upstreams = proxy.get("Upstreams") or ()
-        proxy["Upstreams"] = [each for each in upstreams if not each.get("CentrallyConfigured")]
-        fitted = fit(stored, NodeService, ignored=_DERIVED)
+        name, fitted = f"{node}/{stored['ID']}", fit_service(stored)
         if problems := node_problems or fitted.foreign:
             self._losses.append(Loss("service instance", name, left_out(problems)))
             return
-        service = _service_of(fitted.fields)
+        service = service_of(fitted.fields)
         if (node.lower(), service.id) in self._state.services.rows:
             return
         if problems := fitted.removed + fitted.unknown:
@@ -146,7 +143,15 @@ class CatalogImporter:
                 self._losses.append(Loss("manual virtual IP", row.service, left_out([problem])))
 
 
-def _service_of(fields: Fields) -> NodeService:
+def fit_service(stored: Fields) -> Fitted:
+    """The fields of an instance that were registered, and that Lictor has a place for."""
+    proxy = stored["Proxy"]
+    upstreams = proxy.get("Upstreams") or ()
+    proxy["Upstreams"] = [each for each in upstreams if not each.get("CentrallyConfigured")]
+    return fit(stored, NodeService, ignored=_DERIVED)
+
+
+def service_of(fields: Fields) -> NodeService:
     """An instance in the form that a registration stores."""
     stored = {"Tags": None, "Meta": None, **present(fields)}
     for upstream in stored["Proxy"].get("Upstreams", ()):

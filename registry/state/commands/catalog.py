@@ -11,6 +11,7 @@ from lictor import phrases
 from lictor.error_codes import ErrorCode
 from lictor.registry.errors import Refused
 from lictor.registry.model.commands import DeregisterEntity, RegisterEntity
+from lictor.registry.model.migration import Side
 from lictor.registry.model.records import (
     CRITICAL,
     SERF_HEALTH,
@@ -23,7 +24,7 @@ from lictor.registry.state import weights
 from lictor.registry.state.declarations import Audit, command
 from lictor.registry.state.permissions import catalog as permissions
 from lictor.registry.state.permissions import claims
-from lictor.registry.state.store import Transaction
+from lictor.registry.state.store import State, Transaction
 
 from . import coordinates
 from .mesh import virtual_ips
@@ -43,6 +44,8 @@ def register(tx: Transaction, command: RegisterEntity) -> bool:
     Raises:
         Refused: the name belongs to a healthy node, or a check names an unknown instance.
     """
+    if tx.state.node_owners.rows:
+        refuse_copy(tx.state, command.node.name)
     node = ensure_node(tx, command)
     if command.service is not None:
         ensure_service(tx, node, command.service)
@@ -60,6 +63,8 @@ def register(tx: Transaction, command: RegisterEntity) -> bool:
 )
 def deregister(tx: Transaction, command: DeregisterEntity) -> bool:
     """Deregister a check, an instance or a node, if it exists."""
+    if tx.state.node_owners.rows:
+        refuse_copy(tx.state, command.node)
     node = command.node.lower()
     if command.service_id:
         remove_service(tx, node, command.service_id)
@@ -68,6 +73,24 @@ def deregister(tx: Transaction, command: DeregisterEntity) -> bool:
     else:
         remove_node(tx, node)
     return True
+
+
+def owner_of(state: State, node: str) -> Side | None:
+    """The side of a migration from Consul that owns ``node``; ``None`` if it is not mirrored."""
+    owner = state.node_owners.rows.get(node.lower())
+    return None if owner is None else owner.side
+
+
+def refuse_copy(state: State, node: str) -> None:
+    """Raise ``Refused`` if ``node`` is a copy of Consul's, which only the migration changes."""
+    if owner_of(state, node) != "consul":
+        return
+    has_agent = (node.lower(), SERF_HEALTH) in state.checks.rows
+    if has_agent or any(each.consul_owns for each in state.migration.rows.values()):
+        raise Refused(
+            f'the node "{node}" belongs to Consul until it moves or the migration is finished',
+            code=ErrorCode.OWNED_BY_CONSUL,
+        )
 
 
 def ensure_node(tx: Transaction, command: RegisterEntity) -> Node:
@@ -85,8 +108,16 @@ def ensure_node(tx: Transaction, command: RegisterEntity) -> Node:
         _claim_name(tx, desired, existing)
         for other in list(nodes.by("id", desired.id)):
             if other.name.lower() != desired.name.lower():
-                remove_node(tx, other.name.lower())
+                _give_up_id(tx, other)
     return tx.put(nodes, desired)
+
+
+def _give_up_id(tx: Transaction, renamed: Node) -> None:
+    """Remove a node under its old name. A copy of Consul's node stays while Consul has that."""
+    if owner_of(tx.state, renamed.name) == "consul":
+        tx.put(tx.state.nodes, msgspec.structs.replace(renamed, id=""))
+    else:
+        remove_node(tx, renamed.name.lower())
 
 
 def _claim_name(tx: Transaction, desired: Node, existing: Node | None) -> None:

@@ -70,6 +70,8 @@ def apply_operations(tx: Transaction, command: ApplyOperations) -> Settled:
 
     A lock delay fails the transaction before any operation runs, and no other error is reported.
     """
+    if tx.state.node_owners.rows:
+        _refuse_copies(tx, command)
     delayed = tuple(
         OperationFailed(
             op_index=at,
@@ -86,6 +88,19 @@ def apply_operations(tx: Transaction, command: ApplyOperations) -> Settled:
     if settled.errors:
         tx.rollback()
     return settled
+
+
+def _refuse_copies(tx: Transaction, command: ApplyOperations) -> None:
+    """Refuse the whole transaction if it writes to a node of Consul, so that it is forwarded."""
+    for step in command.operations:
+        if step.verb == "get":
+            continue
+        if isinstance(step, NodeOperation):
+            catalog.refuse_copy(tx.state, step.node.name)
+        elif isinstance(step, ServiceOperation):
+            catalog.refuse_copy(tx.state, step.node)
+        elif isinstance(step, CheckOperation):
+            catalog.refuse_copy(tx.state, step.check.node)
 
 
 def _step(tx: Transaction, step: Operation) -> list[StepResult]:

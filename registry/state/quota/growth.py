@@ -310,6 +310,7 @@ EXEMPT: Final[frozenset[type[c.Command]]] = frozenset({
     c.CopyPolicies, c.CopyRoles, c.CopyTokens, c.SetTokenVersion, c.StageChanges, c.ApplyChanges,
     c.StopReplication, c.ImportRecords, c.PrepareACLs,
     # a migration from Consul
+    c.MirrorNode, c.SetNodeOwner, c.ReleaseNodes,
     c.SetMigrationPhase, c.SetMigrationAccess,
 })  # fmt: skip
 """The commands that are never refused."""

@@ -8,22 +8,20 @@ Invariants
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 import msgspec
 
 from lictor.client.core.records import HealthCheck, NodeService
+from lictor.registry.compat import catalog_txn
+from lictor.registry.compat.catalog_txn import Operation
 from lictor.registry.model.sync_status import CLUSTER_KEY, EXPIRING_OUTPUT, SCALED_TO_ZERO_OUTPUT
 
 from .instances import NAMESPACE_KEY, SOURCE, Desired, Instance, source_of
 from .options import Options
 
-Operation: TypeAlias = dict[str, Any]
-
 MAX_OPERATIONS: Final = 127
 """Of a transaction, beside the check of the lock's session."""
-MAX_BYTES: Final = 256 << 10
-"""Half of the default ``txn_max_req_len``."""
 CHECK_NAME: Final = "Kubernetes Readiness Check"
 CHECK_TYPE: Final = "kubernetes-readiness"
 
@@ -71,8 +69,7 @@ def plan(
             continue
         is_watched = options.k8s_source_namespace in {"", found.meta.get(NAMESPACE_KEY)}
         if is_watched and source_of(found) not in desired.unknown:
-            body = {"ID": id_, "Service": found.name, "ModifyIndex": found.modify_index}
-            delete = {"Service": {"Verb": "delete-cas", "Node": node, "Service": body}}
+            delete = catalog_txn.service_deletion(node, id_, found.name, found.modify_index)
             changes.append(Change(found, [delete], is_delete=True))
     return changes
 
@@ -90,17 +87,7 @@ def _matches(found: NodeService, wanted: NodeService) -> bool:
 
 def batches(changes: Iterable[Change]) -> Iterator[list[Change]]:
     """``changes`` in order, in groups that fit a transaction."""
-    batch: list[Change] = []
-    count = size = 0
-    for change in changes:
-        length = len(msgspec.json.encode(change.operations))
-        if batch and (count + len(change.operations) > MAX_OPERATIONS or size + length > MAX_BYTES):
-            yield batch
-            batch, count, size = [], 0, 0
-        batch.append(change)
-        count, size = count + len(change.operations), size + length
-    if batch:
-        yield batch
+    return catalog_txn.batches(changes, lambda change: change.operations, MAX_OPERATIONS)
 
 
 def check_id(service: NodeService) -> str:

@@ -19,11 +19,12 @@ from lictor.client.core.requests import convert
 from lictor.client.errors import PermissionDenied, parsing_response
 from lictor.error_classifier import code_of_operation
 from lictor.error_codes import DENIALS, ErrorCode
+from lictor.registry.compat.catalog_txn import Operation
 from lictor.registry.model.sync_status import CLUSTER_KEY
 
 from . import catalog_plan
 from .api import Kubernetes
-from .catalog_plan import Change, Operation
+from .catalog_plan import Change
 from .errors import Problem, SyncError
 from .informer import Informer
 from .instances import SOURCE, Desired, Translator, source_of

@@ -244,6 +244,7 @@ REASONS = {
         SetPrimary /v1/lictor/federation/promote
     """,
     "migrates from Consul": """
+        MirrorNode SetNodeOwner ReleaseNodes
         SetMigrationPhase SetMigrationAccess
     """,
     "sets up the cluster or its CA, of which there is one": """

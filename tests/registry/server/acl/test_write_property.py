@@ -324,6 +324,7 @@ MANAGEMENT_ONLY = {
     c.AdoptHosts, c.SetHostTrust, c.SetInvitation, c.DeleteInvitations, c.EnrollHost,
     c.ReplaceHostKey, c.ConfirmHostKey, c.SetHostStatuses, c.RecordAbsences, c.RemoveHost,
     # a migration from Consul
+    c.MirrorNode, c.SetNodeOwner, c.ReleaseNodes,
     c.SetMigrationPhase, c.SetMigrationAccess,
     # restores
     c.BeginRestore, c.StageRestore, c.CompleteRestore, c.AbandonRestore,
