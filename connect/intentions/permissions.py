@@ -298,11 +298,12 @@ def _is_utf8(value: str) -> bool:
 
 def is_pattern(expression: str) -> bool:
     """Whether ``expression`` is a valid regular expression."""
-    return _compiled(expression) is not None
+    return compiled_pattern(expression) is not None
 
 
 @lru_cache(maxsize=256)
-def _compiled(expression: str) -> Callable[[str], object] | None:
+def compiled_pattern(expression: str) -> Callable[[str], object] | None:
+    """The function that matches a whole text; ``None`` if ``expression`` is invalid."""
     import re2  # only loaded if a permission has a regex
 
     if len(expression) > MAX_REGEX:
@@ -320,7 +321,7 @@ def _compiled(expression: str) -> Callable[[str], object] | None:
 
 def _matches(expression: str, text: str) -> bool:
     """Whether the whole ``text`` matches, as in Envoy."""
-    fullmatch = _compiled(expression)
+    fullmatch = compiled_pattern(expression)
     if fullmatch is None or len(text) > MAX_SUBJECT:
         return False
     try:

@@ -29,7 +29,7 @@ OTHER_DATACENTER: Final = "allow-other-datacenter"
 
 
 class Loss(msgspec.Struct, frozen=True, rename="pascal"):
-    """A record that was left out, or imported without a part."""
+    """A record that is left out, is imported without a part, or does not work as in Consul."""
 
     kind: str
     """What sort of record it is.
@@ -37,7 +37,7 @@ class Loss(msgspec.Struct, frozen=True, rename="pascal"):
     A singular noun from a fixed set, in ASCII: it also goes into a header.
     """
     name: str
-    """The record that is left out, or imported without a part."""
+    """The name of the record."""
     reason: str
     """What became of the record, and why."""
     widens_access: bool = False
@@ -57,13 +57,22 @@ class Report(msgspec.Struct, frozen=True, rename="pascal"):
     """The outcome of a restore or of a dry run."""
 
     refused: bool = False
-    """Whether a loss could widen access and was not accepted, or there is a ``Mismatch``."""
+    """Whether access could widen and that was not accepted, or there is a ``Mismatch``."""
     losses: tuple[Loss, ...] = ()
     """What cannot be imported from a Consul snapshot. Losses that could widen access come first."""
     mismatch: str = ""
     """Why it is refused as another datacenter's snapshot."""
     revived_tokens: tuple[RevivedToken, ...] = ()
     """In a dry run, the tokens that do not exist now and would be valid again."""
+    differences: tuple[Loss, ...] = ()
+    """What is imported from a Consul snapshot, but behaves differently here."""
+    interruptions: tuple[Loss, ...] = ()
+    """What ends because Consul's agents are not members here: nodes, maintenance and locks."""
+
+    @property
+    def findings(self) -> tuple[Loss, ...]:
+        """The losses and the differences. Either may widen access."""
+        return self.losses + self.differences
 
 
 class OtherDatacenter(Refused):
@@ -79,11 +88,17 @@ class LossNotAccepted(Refused):
         super().__init__("\n\t* ".join([verdict, *map(line, losses)]))
 
 
-def report_of(losses: Iterable[Loss], *, accept_loss: bool) -> Report:
-    """Decide on a restore with ``losses``."""
-    ordered = sorted(losses, key=lambda loss: (not loss.widens_access, loss.kind, loss.name))
-    refused = not accept_loss and any(loss.widens_access for loss in ordered)
-    return Report(refused, tuple(ordered))
+def report_of(
+    losses: Iterable[Loss], differences: Iterable[Loss] = (), *, accept_loss: bool
+) -> Report:
+    """Decide on a restore with ``losses`` and ``differences``."""
+    losses, differences = _ordered(losses), _ordered(differences)
+    refused = not accept_loss and any(each.widens_access for each in losses + differences)
+    return Report(refused, losses, differences=differences)
+
+
+def _ordered(losses: Iterable[Loss]) -> tuple[Loss, ...]:
+    return tuple(sorted(losses, key=lambda loss: (not loss.widens_access, loss.kind, loss.name)))
 
 
 def mismatch(saved_in: str, target: str) -> str:
@@ -101,7 +116,7 @@ def refusal(losses: Iterable[Loss]) -> str:
     """Why a restore is refused, and how to go on."""
     count = sum(loss.widens_access for loss in losses)
     return (
-        f"{count} of the losses could widen access, so nothing was changed. Change those records"
+        f"{count} of the findings could widen access, so nothing was changed. Change those records"
         f" in Consul, or accept the loss with -{ACCEPT_LOSS} (?{ACCEPT_LOSS} over HTTP)."
     )
 

@@ -133,7 +133,9 @@ class Restore:
 
     def _decide(self) -> None:
         """Set the report; return only if the archive is to be restored."""
-        self.report = report_of(self._upload.losses, accept_loss=self._accept_loss)
+        upload = self._upload
+        report = report_of(upload.losses, upload.differences, accept_loss=self._accept_loss)
+        self.report = replace(report, interruptions=tuple(upload.interruptions))
         if reason := self._mismatch(self._upload.meta.datacenter):
             self.report = replace(self.report, refused=True, mismatch=reason)
         if self._dry_run:  # I1
@@ -141,4 +143,4 @@ class Restore:
         if reason:
             raise OtherDatacenter(reason)
         if self.report.refused:
-            raise LossNotAccepted(self.report.losses)
+            raise LossNotAccepted(self.report.findings)

@@ -62,6 +62,9 @@ class Upload:
         self._digest = hashlib.sha256()
         self.losses: Sequence[Loss] = ()
         """What the conversion of a Consul snapshot could not keep."""
+        self.differences: Sequence[Loss] = ()
+        self.interruptions: Sequence[Loss] = ()
+        """Of a Consul snapshot, as in :class:`~.losses.Report`."""
         self.tokens: Sequence[ACLToken] = ()
         self.host_accessors: frozenset[object] = frozenset()
         self.hosts: frozenset[object] = frozenset()
@@ -147,6 +150,8 @@ class Upload:
             raise Damaged(_not_restored(str(error))) from error
 
     def _translate(self, chunks: Iterable[bytes]) -> Iterator[bool]:
+        from .consul.differences import differences
+        from .consul.interruptions import interruptions
         from .consul.reader import Reader  # loads OpenSSL
 
         reader = Reader(State())
@@ -155,6 +160,7 @@ class Upload:
                 reader.feed(chunk[start : start + CHUNK_BYTES])
                 yield True
         state = reader.finish()
+        self.differences, self.interruptions = differences(state), list(interruptions(state))
         copied, self.has_intermediate = StateCopy(state), has_intermediate(state)
         theirs, self._file = self._file, self._disk.scratch(self._directory)
         if theirs is not None:

@@ -176,9 +176,9 @@ class Snapshots:
         try:
             meta = await upload.check()
             # only an agent of an older release sends a Consul snapshot as it is
-            report = report_of(upload.losses, accept_loss=False)
+            report = report_of(upload.losses, upload.differences, accept_loss=False)
             if report.refused:
-                raise LossNotAccepted(report.losses, advice="Use an upgraded agent.")
+                raise LossNotAccepted(report.findings, advice="Use an upgraded agent.")
             await self._replicate(upload, origin)
         finally:
             self._is_restoring = False

@@ -192,9 +192,12 @@ def restore(
         if dry_run or (is_consul_archive(content) and _is_lictor(agent)):
             report = _dry_run(agent, content, query).decode(losses.Report)
             _echo_losses(report.losses)
+            _echo_section("Behaves differently than in Consul:", report.differences)
         if report.refused:
-            raise AgentError(report.mismatch or losses.refusal(report.losses))
+            raise AgentError(report.mismatch or losses.refusal(report.findings))
         if dry_run:
+            title = "A restore interrupts Consul's hosts, which `lictor migrate` avoids:"
+            _echo_section(title, report.interruptions)
             _echo_revived(report.revived_tokens)
             echo("Dry run: the snapshot can be restored. Nothing was changed.")
             return
@@ -246,11 +249,16 @@ def _echo_revived(tokens: Sequence[RevivedToken]) -> None:
 
 
 def _echo_losses(found: Sequence[Loss]) -> None:
-    from lictor.registry.snapshots.losses import counted, line, listed
+    from lictor.registry.snapshots.losses import counted, listed
+
+    _echo_section(f"Skipped unsupported data: {listed(counted(found))}", found)
+
+
+def _echo_section(title: str, found: Sequence[Loss]) -> None:
+    from lictor.registry.snapshots.losses import line
 
     if found:
-        summary = f"Skipped unsupported data: {listed(counted(found))}"
-        echo(summary, *(f"  {line(loss)}" for loss in found), err=True)
+        echo(title, *(f"  {line(each)}" for each in found), err=True)
 
 
 @snapshot.command("inspect", usage="[options] FILE", summary="Show a snapshot file's metadata")

@@ -23,6 +23,7 @@ from lictor.connect.discovery.gateway_entries import (
     TimeoutFilter,
     URLRewrite,
 )
+from lictor.connect.discovery.route_order import precedence
 from lictor.connect.discovery.traffic_entries import (
     HeaderMatch,
     HeaderModifiers,
@@ -44,7 +45,6 @@ from .api_spellings import Rules, Step, guarded
 from .edge import MISDIRECTED, UNAVAILABLE
 
 MILLION: Final = 1_000_000
-PATH_RANK: Final = {"exact": 0, "regex": 1}
 NOT_FOUND: Final[JSON] = {"match": {"prefix": "/"}, "direct_response": {"status": 404}}
 AMBIGUOUS: Final[JSON] = {
     "direct_response": {"status": 400, "body": {"inline_string": "the request is ambiguous"}}
@@ -91,7 +91,7 @@ def virtual_hosts(
             for each in candidates
             for match in each.rule.matches or (RuleMatch(),)
         ]
-        rules.sort(key=lambda each: (-_specificity(each[0]), _precedence(each[1], each[2].rule)))
+        rules.sort(key=lambda each: (-_specificity(each[0]), precedence(each[1], each[2].rule)))
         found.append(_host(domain, [each[1:] for each in rules], upstreams, providers))
     return found
 
@@ -118,18 +118,6 @@ def _host(
 
 def _specificity(host: str) -> int:
     return len(host) if not host or host.startswith("*") else 1000
-
-
-def _precedence(match: RuleMatch, rule: HTTPRule) -> tuple[int, ...]:
-    """Lower goes first. Source, but for the last two: the Kubernetes Gateway API."""
-    path = match.path
-    value = path.value.rstrip("/") if path.match == SEGMENT_PREFIX else path.value
-    length = len(value or "/") if path.match != "regex" else 0
-    conditions = (not match.method, -len(match.headers), -len(match.query))
-    redirect = rule.filters.request_redirect
-    passes_on = redirect is not None and redirect.path is None and not rule.services
-    by_segments = path.match == SEGMENT_PREFIX and bool(value)
-    return (PATH_RANK.get(path.match, 2), -length, *conditions, not passes_on, not by_segments)
 
 
 def _filtered(

@@ -50,13 +50,24 @@ async def test_a_loss_that_could_widen_access_needs_the_flag_at_every_agent(clus
             for query, body in (("", snapshot), ("?accept-loss", snapshot), ("", own))
         ]
         assert refused == {**accepted, "Refused": True}
-        assert clean == {"Refused": False, "Losses": [], "Mismatch": "", "RevivedTokens": []}
+        lists = ("Losses", "RevivedTokens", "Differences", "Interruptions")
+        assert clean == {"Refused": False, "Mismatch": ""} | {name: [] for name in lists}
         assert (state.restored_at, list(state.kv.rows)[-1]) == (restored_at, "ours")
 
         status, body = await cluster.request(name, "PUT", "/v1/snapshot?accept-loss", snapshot)
         assert (status, json.loads(body)) == (200, accepted)
         assert await cluster.get(name, "/v1/kv/?keys") == ["b/c"]
         assert await cluster.get(name, CHECK) == {"Allowed": False}
+
+
+@simulated(1)
+async def test_a_difference_that_could_widen_access_needs_the_flag_too(cluster):
+    firewall = {"EnvoyExtensions": [{"Name": "builtin/wasm"}]}
+    snapshot = archive(entry({"Kind": "service-defaults", "Name": "web", **firewall}))
+    status, text = await cluster.request("s0", "PUT", "/v1/snapshot", snapshot)
+    assert (status, b"builtin/wasm" in text) == (409, True)
+    status, body = await cluster.request("s0", "PUT", "/v1/snapshot?accept-loss", snapshot)
+    assert (status, json.loads(body)["Differences"][0]["Name"]) == (200, "service-defaults/web")
 
 
 @simulated(1)

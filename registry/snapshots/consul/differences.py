@@ -1,0 +1,176 @@
+"""The imported records that are whole, but would behave differently than in Consul. Pure.
+
+The sources are the tables of ``deviations.py`` and ``connect/discovery/support.py``.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from lictor.connect.discovery import support
+from lictor.connect.discovery.config_entries import (
+    GLOBAL,
+    KIND_OF,
+    WILDCARD,
+    AnyEntry,
+    Mesh,
+    ProxyDefaults,
+    ServiceDefaults,
+    TerminatingGateway,
+)
+from lictor.connect.discovery.gateway_entries import APIGateway, HTTPRoute
+from lictor.connect.discovery.traffic_entries import ServiceResolver
+from lictor.connect.intentions.jwt_claims import is_scope, literal
+from lictor.connect.intentions.jwt_config import ClaimVerification
+from lictor.registry.acl.proxy_settings import added_setting
+from lictor.registry.errors import Refused
+from lictor.registry.model.records import DEFAULT_WEIGHTS
+from lictor.registry.snapshots.losses import Loss
+from lictor.registry.state.commands.mesh.config_entries import LOCAL
+from lictor.registry.state.mesh_config import chain_of
+from lictor.registry.state.store import State
+from lictor.registry.state.view import View
+
+from . import deviations
+from .deviations import Deviation
+from .gateway_differences import in_gateway
+
+_ENTRY: Final = "config entry"
+_TRANSPARENT: Final = "transparent"
+_LEVEL: Final = re.compile(r'[=:]\s*"(read|write|list|deny)"', re.IGNORECASE)
+_JWT_LIMITS: Final = ("JWTSupportedAlgs", "BoundIssuer", "ClockSkewLeeway")
+
+
+def differences(state: State) -> list[Loss]:
+    """What the records of an imported ``state`` would do differently."""
+    found = (*_in_entries(state), *_in_proxies(state), *_in_acls(state))
+    return list(dict.fromkeys(found))
+
+
+def _in_entries(state: State) -> Iterator[Loss]:
+    entries = list(state.config_entries.rows.values())
+    routes = [each for each in entries if isinstance(each, HTTPRoute)]
+    gateways = (each for each in entries if isinstance(each, TerminatingGateway))
+    linked = {link.name.lower() for each in gateways for link in each.services or ()}
+    for entry in entries:
+        name = f"{KIND_OF[type(entry)]}/{entry.name}"
+        yield from _unsupported(_ENTRY, name, _uses(state, entry))
+        yield from (each.found_in(_ENTRY, name) for each in _deviations(state, entry, linked))
+        if isinstance(entry, APIGateway):
+            yield from in_gateway(entry, routes)
+    for each in state.intentions.rows.values():
+        if _has_typed_claim(each):
+            yield deviations.CLAIM_TYPES.found_in(_ENTRY, f"service-intentions/{each.name}")
+
+
+def _uses(state: State, entry: AnyEntry) -> Iterator[support.Use]:
+    """The settings of ``entry`` that a data plane lacks."""
+    if support.has_chain(entry):
+        try:
+            chain = chain_of(View(state), entry.name, datacenter=LOCAL)
+        except Refused:  # defaults alone may not compile; no proxy then has that chain
+            pass
+        else:
+            yield from support.in_chain(chain, chain.protocol)
+            if isinstance(entry, ServiceDefaults) and not entry.protocol:
+                entry = replace(entry, protocol=chain.protocol)
+    yield from support.in_entry(entry)
+    if isinstance(entry, ServiceDefaults | ProxyDefaults):  # also the extensions for gateways
+        anywhere = (replace(each, arguments=None) for each in entry.envoy_extensions)
+        uses = support.in_extensions(anywhere)
+        yield from (each for each in uses if each.setting is support.OTHER_EXTENSION)
+
+
+def _unsupported(kind: str, name: str, uses: Iterable[support.Use]) -> Iterator[Loss]:
+    """An extension that Consul runs and no data plane has may be a firewall."""
+    for use in uses:
+        widens = use.setting is support.OTHER_EXTENSION
+        yield from (Loss(kind, name, each, widens) for each in support.warnings([use]))
+
+
+def _deviations(state: State, entry: AnyEntry, linked: set[str]) -> Iterator[Deviation]:
+    """``linked`` has the services behind terminating gateways."""
+    if isinstance(entry, ServiceDefaults | ProxyDefaults):
+        yield from _in_defaults(state, entry)
+    elif isinstance(entry, ServiceResolver):
+        if entry.subsets and linked & {entry.name.lower(), WILDCARD}:
+            yield deviations.SUBSET_BEHIND_GATEWAY
+    elif isinstance(entry, HTTPRoute | APIGateway) and _has_typed_claim(entry):
+        yield deviations.CLAIM_TYPES
+    if isinstance(entry, HTTPRoute) and any(
+        not service.weight for rule in entry.rules for service in rule.services
+    ):
+        yield deviations.ZERO_WEIGHT
+
+
+def _in_defaults(state: State, entry: ServiceDefaults | ProxyDefaults) -> Iterator[Deviation]:
+    shared = state.config_entries.rows.get(("proxy-defaults", GLOBAL))
+    assert isinstance(shared, ProxyDefaults | None)
+    if isinstance(entry, ServiceDefaults) and not entry.protocol and shared is not None:
+        protocol = str((shared.config or {}).get("protocol", ""))
+        if protocol.lower() not in {"", "tcp"}:
+            yield deviations.INHERITED_PROTOCOL
+    if entry.mutual_tls_mode != "permissive":
+        return
+    mesh = state.config_entries.rows.get(("mesh", "mesh"))
+    if not (isinstance(mesh, Mesh) and mesh.allow_enabling_permissive_mutual_tls):
+        yield deviations.PERMISSIVE_FORBIDDEN
+    elif _proxy_modes(state, entry, shared.mode if shared else "") != {_TRANSPARENT}:
+        yield deviations.PERMISSIVE_DIRECT
+
+
+def _proxy_modes(state: State, entry: ServiceDefaults | ProxyDefaults, shared: str) -> set[str]:
+    """The modes of the registered sidecars that ``entry`` applies to, and of a future one."""
+    default = entry.mode or shared
+    if isinstance(entry, ServiceDefaults):
+        rows = state.services.by("connect", entry.name.lower())
+        return {default, *(row.service.proxy.mode or default for row in rows)}
+    defaults = state.config_entries.rows.values()
+    given = {each.mode for each in defaults if isinstance(each, ServiceDefaults)}
+    given |= {row.service.proxy.mode for row in state.services.rows.values()}
+    return {default, *filter(None, given)}
+
+
+def _has_typed_claim(value: object) -> bool:
+    """Whether a record or a part of one requires a claim that is matched as more than a string."""
+    if isinstance(value, ClaimVerification):
+        return is_scope(value) or literal(value) is not None
+    if isinstance(value, msgspec.Struct):
+        value = msgspec.structs.astuple(value)
+    return isinstance(value, tuple) and any(map(_has_typed_claim, value))
+
+
+def _in_proxies(state: State) -> Iterator[Loss]:
+    """Named by service, since a fleet has many equal instances."""
+    for row in state.services.rows.values():
+        service, proxy = row.service, row.service.proxy
+        if not service.kind:
+            continue
+        uses = [*support.in_extensions(proxy.envoy_extensions), *support.in_expose(proxy.expose)]
+        uses += support.in_config(proxy.config or {}, "Config.")
+        for upstream in proxy.upstreams:
+            uses += support.in_config(upstream.config or {}, f"{upstream.destination_name}: ")
+        yield from _unsupported("service", service.name, uses)
+        if state.tokens.rows and (setting := added_setting(service, [None])):
+            yield deviations.PRIVILEGED_SETTING.found_in("service", service.name, setting)
+        served = state.services.rows.get((row.node.lower(), proxy.destination_service_id))
+        if served and served.service.weights != DEFAULT_WEIGHTS == service.weights:
+            yield deviations.SIDECAR_WEIGHTS.found_in("service", served.service.name)
+
+
+def _in_acls(state: State) -> Iterator[Loss]:
+    rules = [("ACL policy", each.name, each.rules) for each in state.policies.rows.values()]
+    rules += [("ACL token", each.accessor_id, each.rules) for each in state.tokens.rows.values()]
+    for kind, name, text in rules:
+        for level in _LEVEL.findall(text):
+            if not level.islower():
+                row = deviations.DENY_CASE if level.lower() == "deny" else deviations.RULE_CASE
+                yield row.found_in(kind, name)
+    for method in state.auth_methods.rows.values():
+        if any(map((method.config or {}).get, _JWT_LIMITS)):
+            yield deviations.JWT_LIMITS.found_in("auth method", method.name)
