@@ -21,6 +21,7 @@ from lictor.connect.intentions.match import DEFAULT_NS
 
 from .acl import ACLPolicy, ACLRole, ACLToken, AuthMethod, BindingRule, Link
 from .audit import AuditEvent
+from .cutover import Baseline, CutoverOptions
 from .history import Retention
 from .hosts import Host, HostSecrets, HostStatus, HostTrust, Invitation, NewToken, RemovedKey
 from .migration import ConsulAccess, Phase, Side
@@ -33,6 +34,7 @@ from .records import (
     CARoot,
     CASigner,
     HealthCheck,
+    KVEntry,
     Node,
     NodeCoordinate,
     NodeService,
@@ -815,6 +817,53 @@ class ReleaseNodes(Command, frozen=True, tag="migration-release-nodes"):
 
     id: str
     nodes: tuple[str, ...]
+
+
+class BeginCutover(Command, frozen=True, tag="cutover-begin"):
+    """Ask the leader to finish the migration ``id``. Result: whether the attempt is new."""
+
+    id: str
+    options: CutoverOptions
+
+
+class FailCutover(Command, frozen=True, tag="cutover-fail"):
+    """Give up the attempt to finish the migration ``id``."""
+
+    id: str
+    reason: str
+
+
+class StageCutover(Command, frozen=True, tag="cutover-stage"):
+    """Change the copy of Consul's keys and sessions. The records keep their indexes."""
+
+    id: str
+    keys: tuple[KVEntry, ...] = ()
+    deleted_keys: tuple[str, ...] = ()
+    sessions: tuple[Session, ...] = ()
+    deleted_sessions: tuple[str, ...] = ()
+
+
+class CompleteCutover(Command, frozen=True, tag="cutover-complete"):
+    """Make Lictor the owner of all that Consul has owned in the migration ``id``."""
+
+    id: str
+    baseline: Baseline
+    keys: int
+    sessions: int
+    copied_at: int
+    """The numbers of records in the copy that was verified, and the index of its last change."""
+    delayed: tuple[str, ...] = ()
+    """The keys whose lock delay is running in Consul."""
+
+
+class UpdateCutover(Command, frozen=True, tag="cutover-update"):
+    """Record what has happened in Consul since the migration ``id`` was finished."""
+
+    id: str
+    ended_delays: tuple[str, ...] = ()
+    findings: tuple[str, ...] = ()
+    is_last: bool = False
+    """Whether Consul is no longer watched, so that only the findings are kept."""
 
 
 if TYPE_CHECKING:

@@ -135,6 +135,7 @@ ADDITIONS: Final[dict[int, Additions]] = {
         types=frozenset({"ReapTombstones", "RecordSeeds", "SetPrimary", "SetTokenVersion"})
         | {"SetMigrationPhase", "SetMigrationAccess"}
         | {"MirrorNode", "SetNodeOwner", "ReleaseNodes"}
+        | {"BeginCutover", "FailCutover", "StageCutover", "CompleteCutover", "UpdateCutover"}
         | {"AdoptHosts", "SetHostTrust", "SetInvitation", "DeleteInvitations", "EnrollHost"}
         | {"ReplaceHostKey", "ConfirmHostKey", "SetHostStatuses", "RecordAbsences", "RemoveHost"},
         optional_fields={

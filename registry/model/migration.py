@@ -6,6 +6,7 @@ from typing import Final, Literal, TypeAlias
 
 from typing_extensions import override
 
+from .cutover import CutoverRecord
 from .records import Record
 
 Phase: TypeAlias = Literal["starting", "mirroring", "finishing", "finished", "aborting", "aborted"]
@@ -61,6 +62,7 @@ class Migration(Record, frozen=True, kw_only=True):
     started_at: int = 0
     phase_since: int = 0
     """Both are log times, in nanoseconds."""
+    cutover: CutoverRecord = CutoverRecord()
     create_index: int = 0
     modify_index: int = 0
 

@@ -19,18 +19,19 @@ async def within(
     call: Coroutine[object, None, T],
     *,
     peer: str = "the primary datacenter",
+    late: str = "",
 ) -> T:
     """The result of a ``call`` to ``peer``.
 
     Raises:
-        Unavailable: it took more than ``seconds``, and was cancelled.
+        Unavailable: it took more than ``seconds``, and was cancelled. ``late`` is its message.
     """
     done = asyncio.Event()
     task = asyncio.get_running_loop().create_task(call)
     task.add_done_callback(lambda _: done.set())
     try:
         if not await clock.wait(done, until=clock.now() + seconds):
-            raise Unavailable(f"{peer} did not answer in time")
+            raise Unavailable(late or f"{peer} did not answer in time")
         return task.result()
     finally:
         await cancel_and_wait(task)

@@ -374,6 +374,9 @@ class State:
         self.node_owners: Table[NodeOwner] = Table(
             "node-owners", record=NodeOwner, key_of=attrgetter("node"), since=10
         )
+        self.staged_sessions: Table[Session] = Table(
+            "migration-sessions", record=Session, key_of=attrgetter("id"), since=10
+        )
         self.lock_delays: dict[str, int] = {}
         """The end of each key's lock delay, in log time (nanoseconds)."""
         self.lock_delay_ends: list[tuple[int, str]] | None = None

@@ -271,6 +271,7 @@ ESTIMATES: Final[dict[type[c.Command], Callable[[State, Any], Iterable[Growth]]]
     c.LockKey: _lock,
     c.UnlockKey: _lock,
     c.RollBackKeys: _rollback,
+    c.StageCutover: lambda state, write: (_entry(state, entry) for entry in write.keys),
     c.ApplyOperations: _operations,
     c.RegisterEntity: _registration,
     c.CreateSession: _session,
@@ -304,6 +305,7 @@ EXEMPT: Final[frozenset[type[c.Command]]] = frozenset({
     c.SetAutopilot, c.EnableEntryVirtualIPs, c.TakeSerial, c.SetAuthority, c.TrustRoots,
     c.InstallIntermediate, c.SetTrustDomains, c.SetRetention, c.SetFairRetention, c.InitializeACL,
     c.RecordSeeds, c.BootstrapACL, c.InitializeIdentity, c.SetPrimary,
+    c.BeginCutover, c.FailCutover, c.CompleteCutover, c.UpdateCutover,
     # stored data opens at any size
     c.BeginRestore, c.StageRestore, c.CompleteRestore, c.AbandonRestore,
     # what another datacenter has accepted

@@ -244,6 +244,7 @@ REASONS = {
         SetPrimary /v1/lictor/federation/promote
     """,
     "migrates from Consul": """
+        BeginCutover FailCutover StageCutover CompleteCutover UpdateCutover
         MirrorNode SetNodeOwner ReleaseNodes
         SetMigrationPhase SetMigrationAccess
     """,

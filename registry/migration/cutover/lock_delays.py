@@ -1,0 +1,55 @@
+"""Finds the keys whose lock delay is running in Consul.
+
+Consul keeps lock delays in memory, and no read shows them. But its leader checks every operation
+of a transaction before it writes to its log, and lists all that fail. A transaction of locks that
+ends with an invalid operation therefore names the delayed keys, and changes nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from itertools import islice
+from typing import Final
+
+import msgspec
+
+from lictor.registry.errors import Refused
+from lictor.registry.migration.consul import ConsulClient
+
+KEYS_PER_PROBE: Final = 63
+"""With the invalid operation, as many as Consul 1.8 allows in a transaction."""
+
+
+class _Error(msgspec.Struct, rename="pascal"):
+    op_index: int
+
+
+class _Refusal(msgspec.Struct, rename="pascal"):
+    errors: list[_Error]
+
+
+async def running(consul: ConsulClient, keys: Iterable[str]) -> set[str]:
+    """Those of ``keys`` that Consul would not let a session lock now. Raises ``RegistryError``."""
+    delayed: set[str] = set()
+    remaining = filter(None, keys)
+    while batch := list(islice(remaining, KEYS_PER_PROBE)):
+        delayed |= await _probe(consul, batch)
+    return delayed
+
+
+async def _probe(consul: ConsulClient, keys: list[str]) -> set[str]:
+    body = msgspec.json.encode([{"KV": {"Verb": "lock", "Key": key}} for key in (*keys, "")])
+    response = await consul.request("PUT", "/v1/txn", body=body)
+    if response.status == 413:  # long names
+        if len(keys) == 1:
+            return set(keys)
+        half = len(keys) // 2
+        return await _probe(consul, keys[:half]) | await _probe(consul, keys[half:])
+    problem = f"cannot ask Consul for its lock delays: {response.summary}"
+    try:
+        failed = {it.op_index for it in msgspec.json.decode(response.body, type=_Refusal).errors}
+    except msgspec.DecodeError as error:
+        raise Refused(problem) from error
+    if len(keys) not in failed:  # Consul stopped before it had checked all
+        raise Refused(problem)
+    return {key for number, key in enumerate(keys) if number in failed}
