@@ -8,9 +8,10 @@ import msgspec
 
 from lictor.connect.discovery.config_entries import AnyEntry
 
-from .acl import ACLPolicy, ACLRole, ACLToken
+from .acl import ACLPolicy, ACLRole, ACLToken, AuthMethod, BindingRule
 from .hosts import Host, HostSecrets, HostTrust, Invitation, RemovedKey
-from .records import Record, ServiceIntentions
+from .prepared_query import PreparedQuery
+from .records import CAConfiguration, CARoot, CASigner, CATrust, Record, ServiceIntentions
 
 Stream: TypeAlias = Literal["acl", "tokens", "mesh", "hosts"]
 """Records that are replicated together. ``acl``: policies, roles and the anonymous token.
@@ -95,6 +96,18 @@ class HostChanges(Changes, frozen=True):
     invitations: tuple[Invitation, ...] = ()
     host_trust: tuple[HostTrust, ...] = ()
     host_secrets: tuple[HostSecrets, ...] = ()
+
+
+class ConsulChanges(Changes, frozen=True):
+    """The changes that a migration replicates from Consul. Its tokens may be local."""
+
+    auth_methods: tuple[AuthMethod, ...] = ()
+    binding_rules: tuple[BindingRule, ...] = ()
+    queries: tuple[PreparedQuery, ...] = ()
+    ca_roots: tuple[CARoot, ...] = ()
+    ca_signers: tuple[CASigner, ...] = ()
+    ca_config: tuple[CAConfiguration, ...] = ()
+    ca_trust: tuple[CATrust, ...] = ()
 
 
 class Batch(msgspec.Struct, frozen=True):

@@ -8,7 +8,7 @@ an auth method that could issue such a token loses its binding rules.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Final, TypeVar
 
 import msgspec
@@ -45,7 +45,7 @@ from .fields import (
     texts,
     time_ns,
 )
-from .policy_rules import unsupported_rules
+from .policy_rules import UnsupportedRules, unsupported_rules
 
 Holder = TypeVar("Holder", ACLToken, ACLRole)
 
@@ -69,14 +69,21 @@ _VARIABLE: Final = re.compile(r"\$\{[^}]*\}")
 class ACLImporter:
     """Collects the ACL records, whose links are checked at the end."""
 
-    def __init__(self, state: State, losses: list[Loss]) -> None:
+    def __init__(
+        self,
+        state: State,
+        losses: list[Loss],
+        examine: Callable[[str], UnsupportedRules] = unsupported_rules,
+    ) -> None:
+        """``examine`` may remember the rules of an earlier import."""
+        self._examine = examine
         self._state = state
         self._losses = losses
         self._tokens: list[tuple[ACLToken, list[str]]] = []
         self._roles: list[tuple[ACLRole, list[str]]] = []
         self._rules: list[tuple[BindingRule, list[str]]] = []
         """Each record with its own problems."""
-        self._lost: dict[tuple[str, str], str] = {}
+        self.lost: dict[tuple[str, str], str] = {}
         """The names of the policies and roles that are not imported whole, by bind type and ID."""
         self._bindable: set[tuple[str, str]] = set()
         """The bind types and names of those that a binding rule here can mean."""
@@ -113,19 +120,19 @@ class ACLImporter:
         policy = msgspec.convert(present(fields), ACLPolicy)
         has_deny = "deny" in policy.rules.lower()
         if elsewhere := scope_problems(stored):
-            self._lost["policy", policy.id] = policy.name
+            self.lost["policy", policy.id] = policy.name
             self._losses.append(Loss("ACL policy", policy.name, left_out(elsewhere), has_deny))
             return
         try:
             if stored.get("Syntax") == _LEGACY_SYNTAX:
                 policy = replace(policy, rules=translated(policy.rules))
-            effective, idle = unsupported_rules(policy.rules)
+            effective, idle = self._examine(policy.rules)
         except Refused as error:
             effective, idle = [one_line(error)], []
         if policy.id in _BUILT_IN_RULES and (effective or idle):  # Enterprise's cover every scope
             policy, effective, idle = replace(policy, rules=_BUILT_IN_RULES[policy.id]), [], []
         if problems := foreign + unknown + effective:
-            self._lost["policy", policy.id] = policy.name
+            self.lost["policy", policy.id] = policy.name
             self._bindable.add(("policy", policy.name))
             self._losses.append(
                 Loss("ACL policy", policy.name, left_out(problems), widens_access=True)
@@ -141,7 +148,7 @@ class ACLImporter:
         fields, foreign, _, unknown = fit(stored, ACLRole, ignored=_BOOKKEEPING)
         role = msgspec.convert(present(fields), ACLRole)
         if elsewhere := scope_problems(stored):
-            self._lost["role", role.id] = role.name
+            self.lost["role", role.id] = role.name
             self._losses.append(Loss("ACL role", role.name, left_out(elsewhere)))
         else:
             self._roles.append((role, foreign + unknown))
@@ -179,7 +186,7 @@ class ACLImporter:
         for role, problems in self._roles:
             problems.extend(self._lost_grants(role))
             if problems:
-                self._lost["role", role.id] = role.name
+                self.lost["role", role.id] = role.name
                 self._bindable.add(("role", role.name))
             state.roles.extend([self._stored(role, problems)])
         for token, problems in self._tokens:
@@ -191,7 +198,7 @@ class ACLImporter:
         roles = holder.roles if isinstance(holder, ACLToken) else ()
         for kind, links in (("policy", holder.policies), ("role", roles)):
             for link in links:
-                if name := self._lost.get((kind, link.id)):
+                if name := self.lost.get((kind, link.id)):
                     yield f"its {kind} {quoted(name)} is not imported whole"
         yield from filter(None, map(templated_problem, holder.templated_policies))
 

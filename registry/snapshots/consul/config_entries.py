@@ -82,6 +82,10 @@ class ConfigEntryImporter:
         kind, content = text(named), request[b"Entry"]
         if isinstance(content, bytes):  # proxy-defaults are encoded twice
             (content,) = _unpacked(content, 1)
+        self.content(kind, content)
+
+    def content(self, kind: str, content: Raw) -> None:
+        """A config entry that is unpacked already."""
         if kind == INTENTIONS:
             self._intentions(content)
         elif kind in TYPE_OF:

@@ -224,3 +224,10 @@ def time_ns(value: bytes | None) -> int:
         return 0
     seconds, nanoseconds = int.from_bytes(value[1:9], "big"), int.from_bytes(value[9:13], "big")
     return max(0, (seconds - _YEAR_ONE_TO_EPOCH) * durations.NANOSECONDS + nanoseconds)
+
+
+def binary_time(nanoseconds: int) -> bytes:
+    """The inverse of :func:`time_ns`, in UTC."""
+    seconds, rest = divmod(nanoseconds, durations.NANOSECONDS)
+    seconds += _YEAR_ONE_TO_EPOCH if nanoseconds else 0
+    return b"\x01" + seconds.to_bytes(8, "big") + rest.to_bytes(4, "big") + b"\xff\xff"

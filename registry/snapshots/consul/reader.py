@@ -93,6 +93,10 @@ class Reader:
             self._ca.finish,
         )
 
+    def divert(self, takers: dict[int, Callable[[Any], None]]) -> None:
+        """Import nothing, and hand the records of these types to ``takers``."""
+        self._importers = takers
+
     def feed(self, chunk: bytes) -> None:
         """Consume the next bytes.
 

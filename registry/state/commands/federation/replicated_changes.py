@@ -24,7 +24,7 @@ Row: TypeAlias = tuple[str, Hashable, Any]
 _encode: Final = msgspec.msgpack.Encoder(order="deterministic").encode
 
 
-def _portable(record: Any) -> Any:
+def portable(record: Any) -> Any:
     """``record`` without the indexes that differ between datacenters."""
     return plain(record, age_of(record), 0)
 
@@ -36,13 +36,13 @@ def changes_of(changed: Iterable[Row], kind: type[Changes] = Changes) -> Changes
         if record is None:
             fields.setdefault("deleted", []).append((name, key))
         else:
-            fields.setdefault(name, []).append(_portable(record))
+            fields.setdefault(name, []).append(portable(record))
     return kind(**{name: tuple(items) for name, items in fields.items()})
 
 
 def checksum(all_rows: Iterable[Row]) -> int:
     """A checksum of the records, whatever their order and indexes."""
-    return sum(crc32(_encode(_portable(record))) for _, _, record in metered(all_rows))
+    return sum(crc32(_encode(portable(record))) for _, _, record in metered(all_rows))
 
 
 def checksum_after(state: State, stream: Stream, changes: Changes) -> int:
@@ -78,7 +78,7 @@ def difference(state: State, stream: Stream, changes: Changes, *, is_complete: b
         for record in metered(getattr(changes, name)):
             old = table.rows.get(key := table.key_of(record))
             wanted.add((name, key))
-            if old is None or _portable(old) != record:
+            if old is None or portable(old) != record:
                 missing.append((name, key, record))
     for name, key in changes.deleted:
         old = getattr(state, name).rows.get(key) if name in TABLES[stream] else None

@@ -153,7 +153,7 @@ def initialize_identity(tx: Transaction, command: InitializeIdentity) -> bool:
 def stage_changes(tx: Transaction, command: StageChanges) -> bool:
     """Stage one part. The first of an attempt discards those of earlier attempts."""
     if command.part.number == 0:
-        _discard_parts(tx, command.part.stream)
+        discard_parts(tx, command.part.stream)
     tx.put(tx.state.staged_parts, command.part)
     return True
 
@@ -171,13 +171,10 @@ def apply_changes(tx: Transaction, command: ApplyChanges) -> bool:
     )
     if moved_at > command.base or was_written_here(state, stream, command.base):
         raise Refused(CHANGED_MEANWHILE)
-    parts = [state.staged_parts.rows.get((stream, number)) for number in range(command.parts)]
-    staged = [part.content for part in parts if part and part.attempt == command.attempt]
-    if len(staged) < command.parts:
-        raise Refused("a part of the replicated changes is missing")
-    write_changes(tx, stream, _decoder.decode(b"".join([*staged, command.content])))
+    staged = staged_content(state, stream, command.attempt, command.parts)
+    write_changes(tx, stream, _decoder.decode(staged + command.content))
     tx.put(state.cursors, command.cursor, anew=True)
-    _discard_parts(tx, stream)
+    discard_parts(tx, stream)
     return True
 
 
@@ -206,7 +203,17 @@ def write_changes(
         virtual_ips.follow_entry(tx, old, new)
 
 
-def _discard_parts(tx: Transaction, stream: Stream) -> None:
+def staged_content(state: State, stream: Stream, attempt: str, count: int) -> bytes:
+    """The ``count`` parts of ``attempt``, joined. Raises ``Refused`` if one is missing."""
+    parts = [state.staged_parts.rows.get((stream, number)) for number in range(count)]
+    staged = [part.content for part in parts if part and part.attempt == attempt]
+    if len(staged) < count:
+        raise Refused("a part of the replicated changes is missing")
+    return b"".join(staged)
+
+
+def discard_parts(tx: Transaction, stream: Stream) -> None:
+    """Delete what is staged for ``stream``."""
     for key, part in list(tx.state.staged_parts.rows.items()):
         if part.stream == stream:
             tx.delete(tx.state.staged_parts, key)
@@ -223,5 +230,5 @@ def stop_replication(tx: Transaction, command: StopReplication) -> bool:
         for name, key, record in list(rows(tx.state, command.stream)):
             if record.modify_index <= cursor.modify_index:  # I2
                 tx.delete(getattr(tx.state, name), key)
-    _discard_parts(tx, command.stream)
+    discard_parts(tx, command.stream)
     return tx.has_changed
