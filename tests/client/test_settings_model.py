@@ -1,18 +1,29 @@
 """Keys become the fields of a dataclass, a Struct or a pydantic model alike."""
 
+import json
 from dataclasses import dataclass, field, make_dataclass
 from datetime import timedelta
+from enum import IntEnum
 from pathlib import Path
-from typing import Literal
+from typing import Annotated, Literal
 
 import msgspec
 import pydantic
 import pytest
+from pydantic import AliasChoices, AliasPath, BeforeValidator, Field
+from pydantic_settings import BaseSettings, NoDecode
 
 from lictor.client import InvalidSettings
+from lictor.client.core import settings_model
 from lictor.client.core.settings_model import build
 
+
+def base_settings(kind, **config):
+    return type("Model", (BaseSettings,), {"__annotations__": {"x": kind}, "model_config": config})
+
+
 MAKERS = {
+    "pydantic settings": lambda kind: base_settings(kind, extra="ignore"),
     "dataclass": lambda kind: make_dataclass("Model", [("x", kind)]),
     "struct": lambda kind: msgspec.defstruct("Model", [("x", kind)]),
     "pydantic": lambda kind: pydantic.create_model("Model", x=(kind, ...)),
@@ -109,3 +120,92 @@ def test_the_constraints_of_a_pydantic_dataclass_hold():
 
     with pytest.raises(InvalidSettings):
         build(Pool, "", {"size": b"-1"})
+
+
+class Database(pydantic.BaseModel):
+    host: str = ""
+    max_size: int = 0
+
+
+Level = IntEnum("Level", ["LOW", "HIGH"])
+NESTED = {"env_nested_delimiter": "__"}
+
+
+@pytest.mark.parametrize(
+    ("kind", "config", "variables"),
+    [
+        (int, {}, {"X": "1"}),
+        (int, {"env_prefix": "shop_"}, {"SHOP_X": "1"}),
+        (int, {"case_sensitive": True, "extra": "ignore"}, {"x": "1", "X": "2"}),
+        (Annotated[int, Field(default=5)], {"env_ignore_empty": True}, {"X": ""}),
+        (str | None, {"env_parse_none_str": "nil"}, {"X": "nil"}),
+        (Level, {"env_parse_enums": True}, {"X": "HIGH"}),
+        (bool, {"strict": True}, {"X": "true"}),
+        (Annotated[int, Field(alias="PoolSize")], {}, {"POOLSIZE": "1"}),
+        (Annotated[int, Field(validation_alias=AliasChoices("aa", "bb"))], {}, {"BB": "1"}),
+        (
+            Annotated[int, Field(default=0, validation_alias=AliasPath("aa", 1))],
+            {},
+            {"AA": "[1,2]"},
+        ),
+        (list[str] | str, {}, {"X": '["a"]'}),
+        (list[str] | str, {}, {"X": "a"}),
+        (Annotated[list[str], BeforeValidator(sorted)], {}, {"X": '["b", "a"]'}),
+        (Annotated[list[int], NoDecode, BeforeValidator(str.split)], {}, {"X": "1"}),
+        (pydantic.Json[list[int]], {}, {"X": "[1]"}),
+        (pydantic.SecretStr, {}, {"X": "123"}),
+        (pydantic.PostgresDsn, {}, {"X": "postgres://db/shop"}),
+        (Database, {}, {"X": '{"HOST": "a"}'}),
+        (Database | None, NESTED, {"X__HOST": "a", "X__MAX_SIZE": "1"}),
+        (Database, NESTED, {"X__HOST": "b", "X": '{"host": "a", "max_size": 1}'}),
+        (Database, {"env_nested_delimiter": "_", "env_nested_max_split": 1}, {"X_MAX_SIZE": "1"}),
+        (dict[str, Database], NESTED, {"X__a__HOST": "a"}),
+    ],
+)
+def test_keys_mean_what_variables_mean_to_pydantic_settings(monkeypatch, kind, config, variables):
+    model = base_settings(kind, **config)
+    built = build(model, "", {name: value.encode() for name, value in variables.items()})
+    for name, value in variables.items():
+        monkeypatch.setenv(name, value)
+    assert built.x == model().x
+
+
+def test_keys_override_the_environment_which_fills_the_rest(monkeypatch):
+    monkeypatch.setenv("X", '{"host": "a", "max_size": 1}')
+    built = build(base_settings(Database), "", {"x/HOST": b"b"})
+    assert built.x == Database(host="b", max_size=1)
+
+
+def test_an_error_names_the_key_as_it_is_spelled():
+    with pytest.raises(InvalidSettings) as caught:
+        build(base_settings(Database, **NESTED), "app/", {"X__MAX_SIZE": b"many"})
+    assert caught.value.key == "app/X__MAX_SIZE"
+
+
+def test_the_exact_spelling_of_a_field_wins():
+    assert build(base_settings(int), "", {"X": b"1", "x": b"2"}).x == 2
+
+
+def test_a_key_cannot_make_the_model_read_a_file(tmp_path):
+    (tmp_path / "x").write_text("secret")
+    with pytest.raises(InvalidSettings):
+        build(base_settings(str), "", {"_secrets_dir": bytes(tmp_path)})
+
+
+def test_a_validator_may_decode_the_text_itself():
+    model = base_settings(Annotated[list[int], BeforeValidator(lambda text: json.loads(text))])
+    assert build(model, "", {"x": b"[1]"}).x == [1]
+
+
+def test_a_strict_boolean_is_read():
+    assert build(MAKERS["pydantic"](pydantic.StrictBool), "", {"x": b"on"}).x is True
+
+
+@pytest.mark.parametrize(
+    ("kind", "value"), [(bool, b"on"), (timedelta, b"1m"), (list[int], b"[1]"), (int, b"1\n")]
+)
+def test_many_keys_take_no_more_passes_than_one(model, monkeypatch, kind, value):
+    passes, tree = [], settings_model._tree
+    monkeypatch.setattr(settings_model, "_tree", lambda *given: passes.append(1) or tree(*given))
+    assert len(build(model(dict[str, kind]), "", {f"x/{n}": value for n in range(50)}).x) == 50
+    assert len(passes) <= 2

@@ -2,17 +2,21 @@
 
 ``db/pool`` is the field ``pool`` of the field ``db``. A value is offered to the model as typed, so
 ``010`` stays text in a ``str`` field. If the model rejects it, it is offered without surrounding
-white space, as a boolean, a duration or JSON, and as bytes.
+white space, as a boolean, a duration or JSON, and as bytes. Where the field shows which reading it
+needs, that one comes first.
 """
 
 from __future__ import annotations
 
 import re
+import sys
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
-from dataclasses import is_dataclass
+from dataclasses import dataclass, is_dataclass
 from datetime import timedelta
-from typing import Any, Final, TypeAlias, TypeVar, get_origin
+from functools import partial
+from itertools import chain
+from typing import Any, Final, NamedTuple, TypeAlias, TypeVar, get_origin
 
 import msgspec
 from msgspec import inspect
@@ -39,12 +43,47 @@ _DURATION_PART: Final = re.compile(r"([0-9]+(?:\.[0-9]+)?)(ms|s|m|h)")
 _DURATION: Final = re.compile(f"(?:{_DURATION_PART.pattern})+")
 _ANY_KEY: Final = "[...]"
 """How msgspec names a key of a mapping."""
+_NEEDED: Final[dict[type, type]] = {
+    inspect.BoolType: bool,
+    inspect.IntType: int,
+    inspect.FloatType: float,
+    inspect.TimeDeltaType: timedelta,
+    **dict.fromkeys((inspect.ListType, inspect.SetType, inspect.FrozenSetType), list),
+    **dict.fromkeys((inspect.TupleType, inspect.VarTupleType), list),
+    **dict.fromkeys((inspect.DictType, inspect.StructType, inspect.DataclassType), dict),
+}
+"""The reading for each type of field. msgspec reports one error a pass, so trying is quadratic."""
+
+
+class _Fault(NamedTuple):
+    path: Path
+    reason: str
+    takes_booleans: bool = True
+    """Pydantic would take one for a number, and needs one only for a strict field."""
 
 
 class _Rejected(Exception):
-    def __init__(self, path: Path, reason: str) -> None:
-        self.path = path
-        self.reason = reason
+    """Its arguments are the first fault, and others that do not depend on it."""
+
+
+@dataclass(slots=True)
+class _Key:
+    """One key, and the reading of its value that the model is offered."""
+
+    name: str
+    reading: object
+    others: Iterator[object]
+    reason: str = ""
+
+    def advance(self, fault: _Fault, inside: Path) -> bool:
+        """Take the next reading, if there is one."""
+        if not self.reason or isinstance(self.reading, list | dict):
+            self.reason = fault.reason + (f" at {'.'.join(inside)}" if inside else "")
+        for reading in self.others:
+            if fault.takes_booleans or not isinstance(reading, bool):
+                self.reading = reading
+                return True
+        return False
 
 
 def require_model(model: object) -> None:
@@ -63,64 +102,100 @@ def _is_pydantic(model: object) -> bool:
 
 def build(model: type[T], prefix: str, values: Mapping[str, bytes]) -> T:
     """A ``model`` from ``values``, by key without ``prefix``. Raises InvalidSettings."""
-    is_pydantic = _is_pydantic(model)
-    fields = None if is_pydantic else inspect.type_info(model)
-    paths = {tuple(key.split("/")): value for key, value in values.items()}
-    readings = {
-        path: iter([value])
-        if _takes_bytes(fields, path)
-        else _readings(value, booleans=not is_pydantic)
-        for path, value in paths.items()
-        if path[-1]  # otherwise the key only marks a folder
-    }
-    for path in readings:
-        for length in range(1, len(path)):
-            if path[:length] in readings:
-                raise InvalidSettings(prefix + "/".join(path[:length]), "it also has keys below it")
-    chosen = {path: next(each) for path, each in readings.items()}
-    validate: Callable[[type[T], Tree], T] = _pydantic if is_pydantic else _msgspec
-    reasons: dict[Path, str] = {}
+    # A key that ends with a slash only marks a folder.
+    values = {name: value for name, value in values.items() if name.rpartition("/")[2]}
+    if not _is_pydantic(model):
+        return _search(partial(_msgspec, model), prefix, _keys(values, inspect.type_info(model)))
+    validate = partial(_pydantic, model)
+    library = sys.modules.get("pydantic_settings")
+    if library is None or not issubclass(get_origin(model) or model, library.BaseSettings):
+        return _search(validate, prefix, _keys(values, None))
+    try:
+        return _search(validate, prefix, _variables(model, values, decoded=True))
+    except InvalidSettings as error:
+        if error.__cause__ is None:
+            raise
+    # One of its validators has crashed, perhaps because it decodes the text itself.
+    return _search(validate, prefix, _variables(model, values, decoded=False))
+
+
+def _search(validate: Callable[[Tree], T], prefix: str, keys: Mapping[Path, _Key]) -> T:
+    """Replace the readings that ``validate`` rejects, until it accepts all."""
     while True:
+        tree = _tree(prefix, keys)
         try:
-            return validate(model, _tree(chosen))
+            return validate(tree)
         except _Rejected as rejected:
-            at = rejected.path
-            path = next((at[:n] for n in range(len(at), 0, -1) if at[:n] in readings), at)
-            if path not in reasons or isinstance(chosen.get(path), list | dict):
-                inside = f" at {'.'.join(at[len(path) :])}" if at != path else ""
-                reasons[path] = rejected.reason + inside
-            if (reading := next(readings.get(path, iter(())), ...)) is ...:
-                raise InvalidSettings(prefix + "/".join(path), reasons[path]) from None
-            chosen[path] = reading
+            faults: tuple[_Fault, ...] = rejected.args
         except Exception as error:  # the model's own checks may raise anything
             raise InvalidSettings(prefix, f"the model raised {error!r}") from error
+        by_key: dict[Path, _Fault] = {}
+        for fault in faults:
+            at = fault.path
+            path = next((at[:n] for n in range(len(at), 0, -1) if at[:n] in keys), at)
+            by_key.setdefault(path, fault)
+        for path, fault in by_key.items():
+            key = keys.get(path) or _Key("/".join(path), None, iter(()))
+            if not key.advance(fault, fault.path[len(path) :]) and fault is faults[0]:
+                raise InvalidSettings(prefix + key.name, key.reason)
 
 
-def _takes_bytes(kind: inspect.Type | None, path: Path) -> bool:
-    """Whether the field at ``path`` is of bytes, for which msgspec would read text as base64."""
+def _keys(values: Mapping[str, bytes], model: inspect.Type | None) -> dict[Path, _Key]:
+    keys = {}
+    for name, value in values.items():
+        path = tuple(name.split("/"))
+        kinds, readings = set(_kinds(model, path)), _readings(value)
+        if kinds & {inspect.BytesType, inspect.ByteArrayType}:  # msgspec would read text as base64
+            readings = iter([value])
+        elif len(kinds) == 1 and (needed := _NEEDED.get(kinds.pop())):
+            readings = iter(sorted(readings, key=lambda each: type(each) is not needed))
+        keys[path] = _Key(name, next(readings), readings)
+    return keys
+
+
+def _variables(model: type, values: Mapping[str, bytes], *, decoded: bool) -> dict[Path, _Key]:
+    from .settings_env import Variables
+
+    variables = Variables(model)
+    keys: dict[Path, _Key] = {}
+    # Of several keys for one field, the one that is spelled like the field wins.
+    for name, value in values.items():
+        if (variable := variables.read(name, value)) is None:
+            continue
+        if variable.path[0].startswith("_"):  # options of the constructor, such as _env_file
+            continue
+        if variable.path not in keys or name == "/".join(variable.path):
+            readings = chain(variable.readings if decoded else (), _readings(value))
+            keys[variable.path] = _Key(name, next(readings), readings)
+    return keys
+
+
+def _kinds(kind: inspect.Type | None, path: Path) -> Iterator[type]:
+    """The types of the field at ``path``, other than ``None``."""
     match kind:
         case inspect.UnionType():
-            return any(_takes_bytes(each, path) for each in kind.types)
+            for member in kind.types:
+                yield from _kinds(member, path)
         case inspect.Metadata():
-            return _takes_bytes(kind.type, path)
+            yield from _kinds(kind.type, path)
         case inspect.DictType() if path:
-            return _takes_bytes(kind.value_type, path[1:])
+            yield from _kinds(kind.value_type, path[1:])
         case inspect.StructType() | inspect.DataclassType() if path:
-            named = (each for each in kind.fields if each.encode_name == path[0])
-            return any(_takes_bytes(each.type, path[1:]) for each in named)
-        case _:
-            return isinstance(kind, inspect.BytesType | inspect.ByteArrayType)
+            for field in kind.fields:
+                if field.encode_name == path[0]:
+                    yield from _kinds(field.type, path[1:])
+        case inspect.Type() if not isinstance(kind, inspect.NoneType):
+            yield type(kind)
 
 
-def _readings(value: bytes, *, booleans: bool) -> Iterator[object]:
-    """Pydantic knows the words for ``booleans`` itself, and would take one for a number."""
+def _readings(value: bytes) -> Iterator[object]:
     with suppress(UnicodeDecodeError):
         text = value.decode("utf-8-sig")
         yield text
         if (word := text.strip()) != text:
             yield word
         if word.lower() in _BOOLEANS:
-            yield from [_BOOLEANS[word.lower()]] if booleans else ()
+            yield _BOOLEANS[word.lower()]
         elif _DURATION.fullmatch(word):
             with suppress(OverflowError):
                 parts = _DURATION_PART.findall(word)
@@ -131,13 +206,18 @@ def _readings(value: bytes, *, booleans: bool) -> Iterator[object]:
     yield value
 
 
-def _tree(chosen: Mapping[Path, object]) -> Tree:
+def _tree(prefix: str, keys: Mapping[Path, _Key]) -> Tree:
+    """The keys below a JSON object override its members."""
     tree: Tree = {}
-    for (*folders, name), value in chosen.items():
+    for path, key in sorted(keys.items()):
         folder = tree
-        for each in folders:
-            folder = folder.setdefault(each, {})
-        folder[name] = value
+        for depth, name in enumerate(path[:-1], 1):
+            if not isinstance(inner := folder.setdefault(name, {}), dict):
+                above = next(keys[path[:n]] for n in range(depth, 0, -1) if path[:n] in keys)
+                reason = above.reason or "it also has keys below it"
+                raise InvalidSettings(prefix + above.name, reason)
+            folder = inner
+        folder[path[-1]] = key.reading
     return tree
 
 
@@ -147,15 +227,25 @@ def _pydantic(model: type[T], tree: Tree) -> T:
     try:
         return pydantic.TypeAdapter(model).validate_python(tree)
     except pydantic.ValidationError as error:  # its text has the value, which may be a secret
-        first = error.errors()[0]
+        errors = error.errors()
+    faults: list[_Fault] = []
+    for each in errors:
+        names = tuple(map(str, each["loc"]))
+        path = _without_unions(names, tree)
+        # A validator or a member of a union may have failed only because of another key.
+        if not faults or (path == names and each["type"] not in {"value_error", "assertion_error"}):
+            faults.append(_Fault(path, each["msg"], takes_booleans=each["type"] == "bool_type"))
+    raise _Rejected(*faults)
+
+
+def _without_unions(names: Path, tree: Tree) -> Path:
+    """Pydantic's location also names the member of a union, which is no key."""
     path: Path = ()
     folder: object = tree
-    names = [str(each) for each in first["loc"]]
     for position, name in enumerate(names, 1):
-        # It also names the member of a union, which is no key.
         if not isinstance(folder, dict) or name in folder or position == len(names):
             path, folder = (*path, name), folder.get(name) if isinstance(folder, dict) else None
-    raise _Rejected(path, first["msg"])
+    return path
 
 
 def _msgspec(model: type[T], tree: Tree) -> T:
@@ -183,7 +273,7 @@ def _msgspec(model: type[T], tree: Tree) -> T:
             name = _culprit(folder, lambda: fails_alike(tree))
         path, folder = (*path, name), folder.get(name) if isinstance(folder, dict) else None
     field = _FIELD.match(reason)
-    raise _Rejected((*path, field[1]) if field else path, reason)
+    raise _Rejected(_Fault((*path, field[1]) if field else path, reason))
 
 
 def _culprit(folder: Tree, fails_alike: Callable[[], bool]) -> str:
