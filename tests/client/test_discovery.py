@@ -1,4 +1,4 @@
-"""aiohttp and httpx reach services by name."""
+"""aiohttp, httpx and requests reach services by name."""
 
 import asyncio
 import ssl
@@ -8,6 +8,7 @@ from contextlib import AsyncExitStack
 import aiohttp
 import httpx
 import pytest
+import requests
 import trustme
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
@@ -18,7 +19,9 @@ from lictor.client.aiohttp_resolver import ServiceResolver
 from lictor.client.core import balancer
 from lictor.client.core.balancer import Target, rotated, target_of
 from lictor.client.httpx_transport import AsyncDiscoveryTransport, DiscoveryTransport
+from lictor.client.requests_adapter import DiscoveryAdapter
 
+NOT_CONNECTED = (aiohttp.ClientConnectorError, httpx.ConnectError, requests.ConnectionError)
 URL = "http://web.service.consul/path"
 
 
@@ -72,7 +75,15 @@ class AsyncRebuilding(httpx.AsyncHTTPTransport):
         return await super().handle_async_request(rebuilt(request))
 
 
-@pytest.fixture(params=["aiohttp", "httpx", "async httpx"])
+@pytest.fixture
+def requests_session(lictor_agent):
+    with Client(lictor_agent.address) as client, requests.Session() as session:
+        for scheme in ("http://", "https://"):
+            session.mount(scheme, DiscoveryAdapter(client))
+        yield session
+
+
+@pytest.fixture(params=["aiohttp", "httpx", "async httpx", "requests"])
 async def post(request, c, lictor_agent, ca):
     """Sends a request, and returns the text of the response."""
     ca.configure_trust(tls := ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))
@@ -83,6 +94,13 @@ async def post(request, c, lictor_agent, ca):
 
             async def send(url):
                 return await (await session.post(url, data=b"body")).text()
+
+        elif request.param == "requests":
+            session = request.getfixturevalue("requests_session")
+            trusted = stack.enter_context(ca.cert_pem.tempfile())
+
+            async def send(url):
+                return (await asyncio.to_thread(session.post, url, b"body", verify=trusted)).text
 
         elif request.param.startswith("httpx"):
             inner = Rebuilding if "rebuilt" in request.param else httpx.HTTPTransport
@@ -144,8 +162,44 @@ async def test_requests_are_balanced_over_the_instances_that_are_healthy(c, star
     await until(lambda: names(post), {"b": 3, "c": 3})
     await b.close()  # it is still listed as healthy
     assert await names(post) == {"c": 6}
-    with pytest.raises((aiohttp.ClientConnectorError, httpx.ConnectError), match="no passing"):
+    with pytest.raises(NOT_CONNECTED, match="no passing"):
         await post("http://db.service.consul/")
+
+
+async def test_requests_keeps_the_name_for_redirects_and_cookies(c, requests_session):
+    async def answer(request):
+        if request.path == "/path":
+            return web.Response(status=302, headers={"Location": "/next", "Set-Cookie": "a=1"})
+        return web.Response(text=f"{request.url} {request.cookies['a']}")
+
+    async with RawTestServer(answer) as server:
+        await c.agent.register("web", port=server.port)
+        response = await asyncio.to_thread(requests_session.get, URL, timeout=(60, 60))
+    assert response.text == f"{response.url} 1" == "http://web.service.consul/next 1"
+
+
+async def test_requests_reaches_an_instance_without_the_proxy(start, requests_session):
+    await start("a")
+    proxies = {"http": str((await start("proxy")).make_url(""))}
+    url = "http://a.web.service.consul/"
+    response = await asyncio.to_thread(requests_session.get, url, proxies=proxies)
+    assert response.text.startswith("a ")
+
+
+async def test_a_request_that_was_sent_goes_to_no_second_instance(c, post):
+    received = []
+
+    async def hang_up(request):
+        received.append(await request.read())
+        request.transport.abort()
+        return web.Response()
+
+    async with RawTestServer(hang_up) as server:
+        for name in "ab":
+            await c.agent.register("web", port=server.port, service_id=name)
+        with pytest.raises((aiohttp.ClientError, httpx.TransportError, requests.ConnectionError)):
+            await post(URL)
+    assert received == [b"body"]
 
 
 @pytest.fixture
@@ -168,11 +222,11 @@ async def shared_port(c, ca):
                 handler.transport.abort()
 
 
-@pytest.mark.parametrize("post", ["httpx", "async httpx"], indirect=True)
+@pytest.mark.parametrize("post", ["httpx", "async httpx", "requests"], indirect=True)
 async def test_a_pooled_connection_serves_only_the_name_that_it_verified(post, shared_port):
     connection = await post("https://blog.service.consul/")
     for host in ("pay.service.consul", f"127.0.0.1:{shared_port}"):
-        with pytest.raises(httpx.ConnectError, match="CERTIFICATE_VERIFY_FAILED"):
+        with pytest.raises(NOT_CONNECTED, match="CERTIFICATE_VERIFY_FAILED"):
             await post(f"https://{host}/")
     assert await post("https://blog.service.consul/") == connection
 
