@@ -13,10 +13,12 @@ this package in every project, so the agent's code is loaded only when one start
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterator
 
 from .agent import START_TIMEOUT, TestAgent, background_agent, running_agent
 from .clusters import TestCluster, TestServer, cluster
+from .plain_imports import PlainImports
 from .settings import dev_config
 
 try:
@@ -24,6 +26,11 @@ try:
 except ImportError:  # only the fixtures need it
     pass
 else:
+
+    def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
+        """A pytest hook, which runs before the project imports anything."""
+        sys.meta_path.insert(0, finder := PlainImports())
+        early_config.add_cleanup(lambda: sys.meta_path.remove(finder))
 
     @pytest.fixture
     def lictor_agent() -> Iterator[TestAgent]:

@@ -5,9 +5,10 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import AsyncIterator, Iterator, Mapping
-from concurrent.futures import Future
+from concurrent.futures import Future, wait
 from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass
+from importlib import import_module
 from typing import TYPE_CHECKING
 
 from .settings import dev_config, tune_raft
@@ -72,6 +73,7 @@ async def running_agent(
 @contextmanager
 def background_agent(settings: Mapping[str, object] | None = None) -> Iterator[TestAgent]:
     """An agent on a loop in a thread of its own, until the block ends."""
+    import_module("lictor.cli.daemon.agent.assemble")  # slow on a busy host, so it is not timed
     started: Future[TestAgent] = Future()
     stop: Future[None] = Future()
 
@@ -88,7 +90,9 @@ def background_agent(settings: Mapping[str, object] | None = None) -> Iterator[T
     thread = threading.Thread(target=lambda: asyncio.run(live()), name="lictor-agent", daemon=True)
     thread.start()
     try:
-        yield started.result(START_TIMEOUT)
+        if not wait([started], START_TIMEOUT).done:
+            raise TimeoutError(f"the test agent did not start within {START_TIMEOUT:g} s")
+        yield started.result()
     finally:
         stop.set_result(None)
         thread.join(START_TIMEOUT)
