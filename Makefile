@@ -107,7 +107,7 @@ beside: $(STAMP)  ## Compare Lictor with a real Consul on generated API requests
 lock: $(STAMP)  ## Regenerate requirements.lock with the newest compatible versions
 	rm -rf $(VENV)-lock
 	$(PYTHON) -m venv $(VENV)-lock
-	$(VENV)-lock/bin/pip install --quiet -e '.[image,dev,docs,bench,bench-proxy,soak]'
+	$(VENV)-lock/bin/pip install --quiet -e '.[image,dev,docs,bench,bench-proxy,soak,test-uwsgi]'
 	$(VENV)-lock/bin/pip freeze --all --exclude pip --exclude-editable --exclude lictor | grep -v '^#' > requirements.lock
 	rm -rf $(VENV)-lock
 

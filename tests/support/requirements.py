@@ -16,6 +16,7 @@ from contextlib import closing
 from dataclasses import dataclass
 from functools import cache
 from importlib.util import find_spec
+from pathlib import Path
 
 import pytest
 
@@ -90,6 +91,10 @@ REQUIREMENTS = {
     "nginx": fetched("nginx", "nginx"),
     "redis": fetched("redis-server", "redis-server"),
     "gunicorn": Requirement(lambda: find_spec("gunicorn"), "run .venv/bin/pip install -e '.[dev]'"),
+    "uwsgi": Requirement(
+        Path(sys.executable).with_name("uwsgi").exists,
+        "install a C compiler, and run .venv/bin/pip install -e '.[test-uwsgi]'",
+    ),
     "serf": fetched("serf", "serf"),
     "prometheus": fetched("prometheus", "prometheus"),
     "promtool": fetched("promtool", "prometheus"),

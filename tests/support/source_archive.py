@@ -10,8 +10,8 @@ PACKAGES = ("cli", "connect", "dns", "raft", "registry")
 
 def without_links(target: Path) -> Path:
     """Copy what a build needs to ``target``, and return it."""
-    built = shutil.ignore_patterns("__pycache__", "*.egg-info")
-    for folder in (*PACKAGES, "src"):
+    built = shutil.ignore_patterns("__pycache__", "*.egg-info", "build", "dist")
+    for folder in (*PACKAGES, "src", "deploy/python-client"):
         shutil.copytree(REPOSITORY / folder, target / folder, symlinks=True, ignore=built)
     for name in ("pyproject.toml", "setup.py", "README.md", "LICENSE"):
         shutil.copy(REPOSITORY / name, target)

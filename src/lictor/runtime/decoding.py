@@ -16,9 +16,10 @@ import msgspec
 T = TypeVar("T")
 
 _LOCK: Final = threading.RLock()
-os.register_at_fork(
-    before=_LOCK.acquire, after_in_parent=_LOCK.release, after_in_child=_LOCK.release
-)
+if hasattr(os, "register_at_fork"):  # the client also runs on Windows
+    os.register_at_fork(
+        before=_LOCK.acquire, after_in_parent=_LOCK.release, after_in_child=_LOCK.release
+    )
 
 
 def compiled(shape: T) -> T:

@@ -29,12 +29,13 @@ MAX_WAIT: Final = 0.25
 KILL_TIMEOUT: Final = 10.0
 """Seconds for which SIGKILL is repeated. What is left then belongs to another user, or hangs."""
 
-_CLOCK: Final[int] = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
+_CLOCK: Final[int | None] = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", None))
+"""``None`` on Windows, where only the client runs."""
 
 
 def now() -> float:
     """Seconds on a monotonic clock that all processes share, and that counts a suspend."""
-    return time.clock_gettime(_CLOCK)
+    return time.monotonic() if _CLOCK is None else time.clock_gettime(_CLOCK)  # noqa: TID251
 
 
 class Status(NamedTuple):

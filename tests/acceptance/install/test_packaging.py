@@ -1,10 +1,9 @@
 """A wheel has every file of the packages, with and without symbolic links in the sources."""
 
-import subprocess
-import sys
 import zipfile
 
 import pytest
+from support import wheels
 from support.source_archive import PACKAGES, without_links
 
 
@@ -22,16 +21,5 @@ def test_the_wheel_is_complete(tmp_path, links):
     for name in PACKAGES if links else ():
         (package / name).unlink()
         (package / name).symlink_to(f"../../{name}")
-    build = f"from setuptools import build_meta; build_meta.build_wheel({str(tmp_path)!r})"
-    done = subprocess.run(
-        [sys.executable, "-P", "-c", build],
-        cwd=source,
-        capture_output=True,
-        text=True,
-        timeout=120,
-        check=False,
-    )
-    assert done.returncode == 0, done.stderr
-    (wheel,) = tmp_path.glob("*.whl")
-    with zipfile.ZipFile(wheel) as archive:
+    with zipfile.ZipFile(wheels.build(source)) as archive:
         assert {name for name in archive.namelist() if name.startswith("lictor/")} == expected
