@@ -54,8 +54,10 @@ loop.close()
 """
 
 BLOCKED = """
-import asyncio, sys, time
+import asyncio, logging, sys, time
 from lictor.client import AsyncClient
+
+logging.basicConfig(stream=sys.stdout, format="%(levelname)s")
 
 async def main():
     async with AsyncClient(sys.argv[1]) as c, c.lock("job", ttl=1) as held:
@@ -81,7 +83,7 @@ def test_a_holder_whose_loop_was_blocked_sees_its_loss_at_once():
     import lictor.testing
 
     with lictor.testing.cluster(1) as cluster:
-        assert run(BLOCKED, cluster.servers[0].address) == ""
+        assert run(BLOCKED, cluster.servers[0].address).startswith("WARNING")
 
 
 def test_the_client_loads_no_server_code():

@@ -18,6 +18,7 @@ from lictor.client.core import (
     sessions,
 )
 from lictor.client.core.client import BaseClient
+from lictor.client.http.pool import MAX_CONNECTIONS
 
 GROUPS = {
     "kv": kv.KV,
@@ -41,6 +42,7 @@ AS_CALLERS_SEE_THEM = [
     (r"\bMoment\b", "int | datetime"),
     (r"\bCheckLike\b", "Check | Mapping[str, Any]"),
     (r"\bE_co\b", "Event"),
+    (r"\bMAX_CONNECTIONS\b", str(MAX_CONNECTIONS)),
     (r"TIMING.ttl", "15.0"),
     (r"\bTIMEOUT\b", str(options.TIMEOUT)),
 ]
@@ -75,11 +77,13 @@ def arguments(function):
 def members(kind, prefix):
     body = definition(kind).body
     for node, following in zip(body, [*body[1:], None], strict=True):
-        if isinstance(node, ast.AnnAssign):
+        if isinstance(node, ast.AnnAssign) and not node.target.id.startswith("_"):
             is_documented = isinstance(following, ast.Expr)
             text = f": {prose(following.value.value)}" if is_documented else ""
             yield f"- `{node.target.id}: {typed(ast.unparse(node.annotation))}`{text}"
         elif isinstance(node, ast.FunctionDef) and not node.name.startswith("_"):
+            if any(isinstance(each, ast.Attribute) for each in node.decorator_list):
+                continue  # the setter or deleter of a property
             is_property = "property" in map(ast.unparse, node.decorator_list)
             call = "" if is_property else f"({arguments(node)})"
             result = typed(ast.unparse(node.returns))

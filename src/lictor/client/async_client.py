@@ -14,10 +14,15 @@ from .core.lease import TIMING
 from .core.live_settings import LiveSettings, SettingsFollower
 from .core.lock_holder import HeldLock, LockHolder
 from .core.registration import CheckLike, KeptRegistration, Registration, service_definition
+from .core.turns import Turns
+from .holder_file import HolderFile
 from .holds import AsyncHold
 from .http.aio import AsyncHTTPClient
-from .options import TIMEOUT, USER_AGENT, Options, connection_settings
+from .http.blocking import HTTPClient
+from .http.pool import MAX_CONNECTIONS
+from .options import TIMEOUT, USER_AGENT, Options, connection_settings, this_process
 from .tasks import AsyncLostEvent, TaskDriver
+from .threads import ThreadDriver
 
 T = TypeVar("T")
 
@@ -26,13 +31,27 @@ class AsyncClient(BaseClient[Async]):
     """:class:`Client` for asyncio. Await its methods, and use ``async with`` and ``async for``."""
 
     def __init__(
-        self, address: str | None = None, *, timeout: float = TIMEOUT, **options: Unpack[Options]
+        self,
+        address: str | None = None,
+        *,
+        timeout: float = TIMEOUT,
+        max_connections: int = MAX_CONNECTIONS,
+        **options: Unpack[Options],
     ) -> None:
         settings = connection_settings(address, options, timeout)
-        self.http = AsyncHTTPClient(settings, user_agent=USER_AGENT)
+        self.http = AsyncHTTPClient(
+            settings, max_connections=max_connections, user_agent=USER_AGENT
+        )
         """For the routes that have no method here."""
         self.http.check_settings()
-        self._tasks = TaskDriver(self.http, timeout, token=self.http.credentials.token)
+        blocking = HTTPClient(settings, max_idle=max_connections, user_agent=USER_AGENT)
+        blocking.credentials = self.http.credentials
+        self._threads = ThreadDriver(blocking, timeout)
+        """For the followers whose event loop has ended."""
+        self._tasks = TaskDriver(
+            self.http, timeout, token=self.http.credentials.token, fallback=self._threads.follow
+        )
+        self._lock_turns = Turns()
         super().__init__(self._tasks)
 
     async def __aenter__(self) -> Self:
@@ -50,6 +69,7 @@ class AsyncClient(BaseClient[Async]):
         try:
             await self._tasks.close()
         finally:
+            self._threads.close()
             await self.http.close()
 
     def register(
@@ -63,6 +83,8 @@ class AsyncClient(BaseClient[Async]):
         tags: Sequence[str] = (),
         meta: Mapping[str, str] | None = None,
         checks: Sequence[CheckLike] = (),
+        shared: bool = False,
+        retry: bool = False,
     ) -> AsyncHold[Registration]:
         """See :meth:`Client.register`. Its heartbeats stop while the event loop is blocked."""
         definition = service_definition(
@@ -74,14 +96,31 @@ class AsyncClient(BaseClient[Async]):
             meta=meta,
             checks=checks,
         )
-        make = partial(KeptRegistration, definition, ttl=ttl)
+
+        def make() -> KeptRegistration:
+            return KeptRegistration(
+                definition,
+                ttl=ttl,
+                retry=retry,
+                holders=HolderFile(self.http.endpoint.url, definition["ID"]),
+                follow=self._tasks.follow if shared else None,
+            )
+
         return AsyncHold(f"register({name!r})", self._tasks, make)
 
     def lock(
         self, name: str, *, timeout: float | None = None, ttl: float = TIMING.ttl
     ) -> AsyncHold[HeldLock[asyncio.Event]]:
         """See :meth:`Client.lock`. Its renewals stop while the event loop is blocked."""
-        make = partial(LockHolder, name, timeout=timeout, ttl=ttl, event=AsyncLostEvent)
+        make = partial(
+            LockHolder,
+            name,
+            timeout=timeout,
+            ttl=ttl,
+            event=AsyncLostEvent,
+            turns=self._lock_turns,
+            holder=this_process,
+        )
         return AsyncHold(f"lock({name!r})", self._tasks, make)
 
     async def settings(
@@ -93,10 +132,10 @@ class AsyncClient(BaseClient[Async]):
         on_change: Callable[[T], object] | None = None,
         on_error: Callable[[Exception], object] | None = None,
     ) -> LiveSettings[T]:
-        """See :meth:`Client.settings`. Callbacks run on the event loop."""
+        """See :meth:`Client.settings`. Callbacks run on the loop, or in a thread once it ends."""
         follower = SettingsFollower(
             prefix, model, cache=cache, on_change=on_change, on_error=on_error
         )
         await self._tasks.run(follower.start())
-        follower.stop_with(self._tasks.follow(follower.follow))
+        follower.followed_by(self._tasks.follow(follower.follow))
         return follower.settings

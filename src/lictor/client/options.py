@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import socket
 from typing import Final, TypedDict
 
 from lictor import __version__
@@ -31,6 +32,11 @@ class Options(TypedDict, total=False):
     verify: bool
     basic_auth: str | None
     """``user:password``, for a reverse proxy."""
+
+
+def this_process() -> str:
+    """How the key of a lock names its holder."""
+    return f"pid {os.getpid()} on {socket.gethostname()}"
 
 
 def connection_settings(

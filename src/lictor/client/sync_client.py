@@ -6,7 +6,7 @@ import threading
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from os import PathLike
-from typing import Final, Self, TypeVar, Unpack
+from typing import Self, TypeVar, Unpack
 
 from .core.api import Sync
 from .core.client import BaseClient
@@ -14,15 +14,15 @@ from .core.lease import TIMING
 from .core.live_settings import LiveSettings, SettingsFollower
 from .core.lock_holder import HeldLock, LockHolder
 from .core.registration import CheckLike, KeptRegistration, Registration, service_definition
+from .core.turns import Turns
+from .holder_file import HolderFile
 from .holds import Hold
 from .http.blocking import HTTPClient
-from .options import TIMEOUT, USER_AGENT, Options, connection_settings
+from .http.pool import MAX_CONNECTIONS
+from .options import TIMEOUT, USER_AGENT, Options, connection_settings, this_process
 from .threads import LostEvent, ThreadDriver
 
 T = TypeVar("T")
-
-MAX_IDLE: Final = 16
-"""Keep-alive connections. An agent accepts 200 from one address."""
 
 
 class Client(BaseClient[Sync]):
@@ -30,20 +30,31 @@ class Client(BaseClient[Sync]):
 
     ``address`` is ``host:port``, an ``http://`` or ``https://`` URL, or ``unix:///path``. It and
     the ``options`` default to the ``LICTOR_*`` and ``CONSUL_*`` variables. ``timeout`` is in
-    seconds.
+    seconds. Beyond ``max_connections`` at once, requests queue; watches and renewals never do.
 
     Raises:
         BadConnectionSettings: the address is invalid, or a file cannot be read.
     """
 
     def __init__(
-        self, address: str | None = None, *, timeout: float = TIMEOUT, **options: Unpack[Options]
+        self,
+        address: str | None = None,
+        *,
+        timeout: float = TIMEOUT,
+        max_connections: int = MAX_CONNECTIONS,
+        **options: Unpack[Options],
     ) -> None:
         settings = connection_settings(address, options, timeout)
-        self.http = HTTPClient(settings, max_idle=MAX_IDLE, user_agent=USER_AGENT)
+        self.http = HTTPClient(
+            settings,
+            max_idle=max_connections,
+            max_connections=max_connections,
+            user_agent=USER_AGENT,
+        )
         """For the routes that have no method here."""
         self.http.check_settings()
         self._threads = ThreadDriver(self.http, timeout)
+        self._lock_turns = Turns()
         super().__init__(self._threads)
 
     def __enter__(self) -> Self:
@@ -67,11 +78,17 @@ class Client(BaseClient[Sync]):
         tags: Sequence[str] = (),
         meta: Mapping[str, str] | None = None,
         checks: Sequence[CheckLike] = (),
+        shared: bool = False,
+        retry: bool = False,
     ) -> Hold[Registration]:
         """Keep a service registered during a ``with`` block, also if the agent forgets it.
 
         A check of ``ttl`` seconds is kept passing while this process lives. ``address`` defaults to
-        the node's.
+        the node's. Of the processes that hold one ID, the last to leave deregisters it.
+
+        A ``shared`` registration belongs to a server whose workers come and go. Forked children
+        keep it passing too, and nobody deregisters it: it fails ``ttl`` seconds after the last
+        heartbeat. With ``retry``, the program starts while the agent is down, and registers later.
         """
         definition = service_definition(
             name,
@@ -82,7 +99,16 @@ class Client(BaseClient[Sync]):
             meta=meta,
             checks=checks,
         )
-        make = partial(KeptRegistration, definition, ttl=ttl)
+
+        def make() -> KeptRegistration:
+            return KeptRegistration(
+                definition,
+                ttl=ttl,
+                retry=retry,
+                holders=HolderFile(self.http.endpoint.url, definition["ID"]),
+                follow=self._threads.follow if shared else None,
+            )
+
         return Hold(f"register({name!r})", self._threads, make)
 
     def lock(
@@ -95,7 +121,15 @@ class Client(BaseClient[Sync]):
         Raises:
             LockTimeout: a ``TimeoutError``, after ``timeout`` seconds; 0 makes one attempt.
         """
-        make = partial(LockHolder, name, timeout=timeout, ttl=ttl, event=LostEvent)
+        make = partial(
+            LockHolder,
+            name,
+            timeout=timeout,
+            ttl=ttl,
+            event=LostEvent,
+            turns=self._lock_turns,
+            holder=this_process,
+        )
         return Hold(f"lock({name!r})", self._threads, make)
 
     def settings(
@@ -119,5 +153,5 @@ class Client(BaseClient[Sync]):
             prefix, model, cache=cache, on_change=on_change, on_error=on_error
         )
         self._threads.run(follower.start())
-        follower.stop_with(self._threads.follow(follower.follow))
+        follower.followed_by(self._threads.follow(follower.follow))
         return follower.settings

@@ -6,8 +6,9 @@ import asyncio
 import os
 import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager, closing
+from contextlib import asynccontextmanager, closing, suppress
 from functools import partial
+from math import inf
 from random import SystemRandom
 from typing import Any, Final, Generic, Literal, Protocol, Self, TypeVar
 
@@ -17,7 +18,20 @@ from lictor.runtime.watchdog import now
 
 from .core.outage import log
 from .core.response import Response
-from .core.steps import Ask, Blocking, Effect, Request, Resource, Sleep, Spawn, Steps
+from .core.steps import (
+    Ask,
+    Blocking,
+    Effect,
+    Follow,
+    Follower,
+    Request,
+    Resource,
+    Sleep,
+    Spawn,
+    Steps,
+    Wait,
+)
+from .core.turns import Ticket
 from .core.watch import BlockingQuery
 from .errors import ClientClosed
 from .http.messages import Query
@@ -55,9 +69,17 @@ class AsyncLostEvent(asyncio.Event):
 
 
 class TaskGroup:
-    """Steps that run until they are cancelled together."""
+    """Steps that run until they are cancelled together. ``spawn`` overrides :meth:`spawn`."""
 
-    def __init__(self, http: Transport, timeout: float, token: Callable[[], str]) -> None:
+    def __init__(
+        self,
+        http: Transport,
+        timeout: float,
+        token: Callable[[], str],
+        *,
+        spawn: Callable[[Steps[None]], None] | None = None,
+    ) -> None:
+        self._spawn = spawn
         self._http = http
         self._timeout = timeout
         self._token = token
@@ -110,7 +132,7 @@ class TaskGroup:
         """End all tasks, and wait for those of this loop."""
         self.cancel()
         loop = asyncio.get_running_loop()
-        own = [task for task in self._tasks if task.get_loop() is loop]
+        own = [task for task in self._tasks.copy() if task.get_loop() is loop]
         if own and not self.is_inherited:
             await asyncio.wait(own)
 
@@ -122,8 +144,10 @@ class TaskGroup:
                 )
             case Sleep(seconds):
                 await asyncio.sleep(seconds)
+            case Wait(ticket, seconds):
+                await _wait(ticket, seconds)
             case Spawn(steps):
-                self.spawn(steps)
+                (self._spawn or self.spawn)(steps)
             case Blocking(function):
                 return await asyncio.to_thread(function)
             case Ask.TOKEN:
@@ -131,6 +155,20 @@ class TaskGroup:
             case Ask():
                 return now() if effect is Ask.NOW else _RANDOM.random()
         return None
+
+
+async def _wait(ticket: Ticket, seconds: float) -> None:
+    loop, woken = asyncio.get_running_loop(), asyncio.Event()
+
+    def wake() -> None:
+        with suppress(RuntimeError):  # the loop has ended
+            loop.call_soon_threadsafe(woken.set)
+
+    ticket.wake = wake
+    if not ticket.is_granted:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(None if seconds == inf else seconds):
+                await woken.wait()
 
 
 def _report(task: asyncio.Task[None]) -> None:
@@ -141,15 +179,24 @@ def _report(task: asyncio.Task[None]) -> None:
 class TaskDriver:
     """Runs the steps of one client, and ends them when it is closed.
 
-    ``token`` returns the token that ``http`` sends, if that can change.
+    ``token`` returns the token that ``http`` sends, if that can change. ``fallback`` takes over a
+    follower whose event loop has ended.
     """
 
-    def __init__(self, http: Transport, timeout: float, *, token: Callable[[], str] = str) -> None:
+    def __init__(
+        self,
+        http: Transport,
+        timeout: float,
+        *,
+        token: Callable[[], str] = str,
+        fallback: Follow | None = None,
+    ) -> None:
+        self._fallback = fallback
         self._new_group = partial(TaskGroup, http, timeout, token)
         self._is_closed = False
         self._groups: weakref.WeakSet[TaskGroup] = weakref.WeakSet()
         self._resources: dict[TaskGroup, Resource[object]] = {}
-        self._followers: set[TaskGroup] = set()
+        self._followers: set[TaskFollower] = set()
         """The loop has only weak references to tasks."""
         self._releases: set[asyncio.Task[None]] = set()
 
@@ -166,7 +213,7 @@ class TaskDriver:
 
     def watch(self, query: BlockingQuery[T]) -> TaskWatch[T]:
         """An iterator over the results of ``query``."""
-        return TaskWatch(self.group(), query)
+        return TaskWatch(self.group, query)
 
     @asynccontextmanager
     async def hold(self, resource: Resource[T]) -> AsyncIterator[T]:
@@ -191,16 +238,13 @@ class TaskDriver:
             await self._release(group)
             raise
 
-    def follow(self, steps: Callable[[], Steps[None]]) -> Callable[[], None]:
-        """Run ``steps`` in the background; return what stops that."""
-
-        def stop() -> None:
-            self._followers.discard(group)
-            group.cancel()
-
-        self._followers.add(group := self.group())
-        group.spawn(steps())
-        return stop
+    def follow(self, steps: Callable[[], Steps[None]]) -> TaskFollower:
+        """Run ``steps`` in the background."""
+        follower = TaskFollower(
+            steps, self.group(), fallback=self._fallback, on_stop=self._followers.discard
+        )
+        self._followers.add(follower)
+        return follower
 
     async def close(self) -> None:
         """Give up what is held, last first, and end watches and tasks."""
@@ -209,9 +253,10 @@ class TaskDriver:
             await group.close()
         for group in reversed(self._resources.copy()):
             await self._release(group)
-        self._followers.clear()
+        for follower in self._followers.copy():
+            follower.stop()
         loop = asyncio.get_running_loop()
-        if releases := [task for task in self._releases if task.get_loop() is loop]:
+        if releases := [task for task in self._releases.copy() if task.get_loop() is loop]:
             await asyncio.wait(releases)
 
     async def _release(self, group: TaskGroup) -> None:
@@ -219,23 +264,85 @@ class TaskDriver:
 
         async def release(resource: Resource[object]) -> None:
             await group.close()
-            await self._new_group().run(resource.close())
+            await self._new_group(spawn=self._retry).run(resource.close())
 
         if (resource := self._resources.pop(group, None)) and not group.is_inherited:
             self._releases.add(task := asyncio.create_task(release(resource)))
             task.add_done_callback(self._releases.discard)
             await asyncio.shield(task)
 
+    def _retry(self, steps: Steps[None]) -> None:
+        if not self._is_closed:
+            self.group().spawn(steps)
+
     def _require_open(self) -> None:
         if self._is_closed:
             raise ClientClosed("the client is closed")
 
 
+class TaskFollower:
+    """See ``Follower``. When its task can no longer run, ``fallback`` goes on with ``steps``.
+
+    The next loop would not do: that of an async view under WSGI lasts for one request.
+    """
+
+    def __init__(
+        self,
+        steps: Callable[[], Steps[None]],
+        group: TaskGroup,
+        *,
+        fallback: Follow | None,
+        on_stop: Callable[[TaskFollower], None],
+    ) -> None:
+        self._steps = steps
+        self._group = group
+        self._fallbacks = [fallback] if fallback else []
+        """The thread that pops it uses it. A fork could leave a lock held."""
+        self._on_stop = on_stop
+        self._is_stopped = False
+        self._successor: Follower | None = None
+        self._task = group.start(steps())
+        self._task.add_done_callback(_report)
+        self._task.add_done_callback(lambda _: self.revive())
+
+    def revive(self) -> None:
+        """Hand over to the fallback if the task has died."""
+        if self._successor is not None:
+            self._successor.revive()
+        elif not self._group.is_cancelled and self._has_died():
+            try:
+                self._successor = self._fallbacks.pop()(self._steps)
+            except (IndexError, ClientClosed):
+                return
+            self._group.cancel()
+            if self._is_stopped:  # by another thread, meanwhile
+                self._successor.stop()
+
+    def stop(self) -> None:
+        """End it for good."""
+        self._is_stopped = True
+        self._on_stop(self)
+        self._group.cancel()
+        if self._successor is not None:
+            self._successor.stop()
+
+    def _has_died(self) -> bool:
+        """A loop that has stopped may run again, unless the caller has gone on to another."""
+        loop = self._task.get_loop()
+        if self._task.done() or loop.is_closed() or self._group.is_inherited:
+            return True
+        try:
+            return not loop.is_running() and asyncio.get_running_loop() is not loop
+        except RuntimeError:
+            return False
+
+
 class TaskWatch(Generic[T]):
     """See ``AsyncWatch``. A query outlives a cancelled wait for it, so no result is lost."""
 
-    def __init__(self, group: TaskGroup, query: BlockingQuery[T]) -> None:
-        self._group = group
+    def __init__(self, new_group: Callable[[], TaskGroup], query: BlockingQuery[T]) -> None:
+        self._new_group = new_group
+        self._group = new_group()
         self._query = query
         self._pending: asyncio.Task[T] | None = None
 
@@ -245,8 +352,12 @@ class TaskWatch(Generic[T]):
     async def __anext__(self) -> T:
         if self._group.is_cancelled:
             raise StopAsyncIteration
+        if self._is_stranded():
+            self._group.cancel()
+            self._group, self._pending = self._new_group(), None
         self._pending = pending = self._pending or self._group.start(self._query.next())
-        await asyncio.wait([pending])
+        if not pending.done():
+            await asyncio.wait([pending])
         self._pending = None
         if pending.cancelled():
             raise StopAsyncIteration
@@ -261,3 +372,11 @@ class TaskWatch(Generic[T]):
     def close(self) -> None:
         """End the iteration."""
         self._group.cancel()
+
+    def _is_stranded(self) -> bool:
+        """Whether the query belongs to another loop or process, and will bring no result here."""
+        if (pending := self._pending) is None:
+            return self._group.is_inherited
+        if pending.done():
+            return pending.cancelled()
+        return pending.get_loop() is not asyncio.get_running_loop()

@@ -1,12 +1,14 @@
 """The driver of ``Client`` and of the CLI: requests block, and what is spawned gets a thread.
 
-After ``fork`` the child has no threads. It follows settings again. Locks and registrations stay the
-parent's: the child neither maintains nor ends them, and sees its locks as lost.
+A forked child starts the followers again. Resources stay the parent's: the child neither maintains
+nor ends them, and sees its locks as lost. Green threads survive a fork, and end at their next step.
 """
 
 from __future__ import annotations
 
+import _thread
 import os
+import socket
 import threading
 import weakref
 from collections.abc import Callable, Iterator
@@ -17,32 +19,24 @@ from typing_extensions import override
 
 from lictor.runtime.watchdog import now
 
-from .core.steps import Ask, Blocking, Effect, Request, Resource, Sleep, Spawn, Steps
+from . import forks
+from .core.outage import log
+from .core.steps import Ask, Blocking, Effect, Request, Resource, Sleep, Spawn, Steps, Wait
 from .core.watch import BlockingQuery
 from .errors import ClientClosed
 from .http.base import ANSWER_TIMEOUT
 from .http.blocking import HTTPClient
-from .http.connections import Cancellation, Cancelled
+from .http.connections import Cancellation, Cancelled, is_green
 
 T = TypeVar("T")
 
 JOIN_TIMEOUT: Final = 1.0
 """Seconds. Only a thread that is connecting cannot be interrupted, and it will send nothing."""
 
-_AFTER_FORK: Final[weakref.WeakSet[ThreadDriver | LostEvent]] = weakref.WeakSet()
-
 
 def _random() -> float:
     """From 0 to 1. ``random`` loads slowly, and a forked child could share its state."""
     return int.from_bytes(os.urandom(4)) / 2**32
-
-
-def _after_fork() -> None:
-    for each in list(_AFTER_FORK):
-        each.after_fork()
-
-
-os.register_at_fork(after_in_child=_after_fork)
 
 
 class LostEvent(threading.Event):
@@ -51,10 +45,11 @@ class LostEvent(threading.Event):
     def __init__(self, is_lost: Callable[[float], bool]) -> None:
         super().__init__()
         self._is_lost = is_lost
-        _AFTER_FORK.add(self)
+        forks.subscribe(self)
 
     @override
     def is_set(self) -> bool:
+        forks.notice()
         if not super().is_set() and self._is_lost(now()):
             self.set()
         return super().is_set()
@@ -70,14 +65,23 @@ class LostEvent(threading.Event):
 
 
 class ThreadGroup:
-    """Steps that run until they are cancelled together."""
+    """Steps that run until they are cancelled together. ``spawn`` overrides :meth:`spawn`."""
 
-    def __init__(self, http: HTTPClient, timeout: float = ANSWER_TIMEOUT) -> None:
+    def __init__(
+        self,
+        http: HTTPClient,
+        timeout: float = ANSWER_TIMEOUT,
+        *,
+        spawn: Callable[[Steps[None]], None] | None = None,
+    ) -> None:
+        self._spawn = spawn
         self._http = http
         self._timeout = timeout
         self._cancellation = Cancellation()
         self._threads: set[threading.Thread] = set()
         self._pid = os.getpid()
+        self.has_crashed = False
+        """Whether an exception has ended one of its threads."""
 
     @property
     def is_inherited(self) -> bool:
@@ -107,9 +111,14 @@ class ThreadGroup:
             try:
                 with suppress(Cancelled):
                     self.run(steps)
+            except BaseException:
+                self.has_crashed = True
+                raise
             finally:
                 self._threads.discard(threading.current_thread())
 
+        if self._cancellation.is_cancelled:
+            return
         thread = threading.Thread(target=run, name="lictor-client", daemon=True)
         self._threads.add(thread)
         thread.start()
@@ -123,6 +132,10 @@ class ThreadGroup:
         for thread in self._threads.copy():
             if thread.is_alive() and thread is not threading.current_thread():
                 thread.join(max(until - now(), 0))
+
+    def after_fork(self) -> None:
+        """In the child: let go of the parent's connections."""
+        self._cancellation.after_fork()
 
     def _perform(self, effect: Effect) -> object:
         match effect:
@@ -138,8 +151,10 @@ class ThreadGroup:
                 )
             case Sleep(seconds):
                 self._cancellation.sleep(seconds)
+            case Wait(ticket, seconds):
+                self._cancellation.wait(ticket, seconds)
             case Spawn(steps):
-                self.spawn(steps)
+                (self._spawn or self.spawn)(steps)
             case Blocking(function):
                 return function()
             case Ask.TOKEN:
@@ -158,12 +173,13 @@ class ThreadDriver:
         self._is_closed = False
         self._groups: weakref.WeakSet[ThreadGroup] = weakref.WeakSet()
         self._resources: dict[ThreadGroup, Resource[object]] = {}
-        self._followers: dict[Callable[[], Steps[None]], ThreadGroup] = {}
+        self._followers: set[ThreadFollower] = set()
         self._lock = threading.RLock()
-        _AFTER_FORK.add(self)
+        forks.subscribe(self)
 
     def group(self) -> ThreadGroup:
         """A new group, which :meth:`close` cancels. Raises ClientClosed."""
+        forks.notice()
         with self._lock:
             self._require_open()
             self._groups.add(group := ThreadGroup(self._http, self._timeout))
@@ -171,6 +187,7 @@ class ThreadDriver:
 
     def run(self, steps: Steps[T]) -> T:
         """The result of ``steps``, which spawn nothing."""
+        forks.notice()
         self._require_open()
         return ThreadGroup(self._http, self._timeout).run(steps)
 
@@ -202,26 +219,30 @@ class ThreadDriver:
         self._resources[group] = resource
         return opened, lambda: self._release(group)
 
-    def follow(self, steps: Callable[[], Steps[None]]) -> Callable[[], None]:
-        """Run ``steps`` in the background, also in forked children; return what stops that."""
-
-        def stop() -> None:
-            if group := self._followers.pop(steps, None):
-                group.cancel()
-
-        self._followers[steps] = group = self.group()
-        group.spawn(steps())
-        return stop
+    def follow(self, steps: Callable[[], Steps[None]]) -> ThreadFollower:
+        """Run ``steps`` in the background, also in forked children."""
+        follower = ThreadFollower(steps, self.group, on_stop=self._followers.discard)
+        self._followers.add(follower)
+        return follower
 
     def after_fork(self) -> None:
         """In the child: forget the parent's work, and follow again."""
-        self._lock, self._groups = threading.RLock(), weakref.WeakSet()
-        self._resources.clear()
-        for steps in list(self._followers):
-            self.follow(steps)
+        self._lock = threading.RLock()
+        for group in list(self._groups):
+            if group.is_inherited:
+                self._groups.discard(group)
+                self._resources.pop(group, None)
+                group.after_fork()
+        for follower in self._followers.copy():
+            if is_green(socket.socket):
+                # Thread.start would switch to an event loop that is still the parent's too.
+                _thread.start_new_thread(follower.revive, ())
+            else:
+                follower.revive()
 
     def close(self) -> None:
         """Give up what is held, last first, and end watches and threads."""
+        forks.notice()
         with self._lock:
             self._is_closed = True
             groups = list(self._groups)
@@ -233,13 +254,57 @@ class ThreadDriver:
         self._http.close()
 
     def _release(self, group: ThreadGroup) -> None:
-        if resource := self._resources.pop(group, None):
+        if (resource := self._resources.pop(group, None)) and not group.is_inherited:
             group.cancel()
-            ThreadGroup(self._http, self._timeout).run(resource.close())
+            ThreadGroup(self._http, self._timeout, spawn=self._retry).run(resource.close())
+
+    def _retry(self, steps: Steps[None]) -> None:
+        with suppress(RuntimeError):  # the client is closed, or the interpreter is exiting
+            self.group().spawn(steps)
 
     def _require_open(self) -> None:
         if self._is_closed:
             raise ClientClosed("the client is closed")
+
+
+class ThreadFollower:
+    """See ``Follower``. It gets a new thread after a fork, and if its thread has crashed."""
+
+    def __init__(
+        self,
+        steps: Callable[[], Steps[None]],
+        new_group: Callable[[], ThreadGroup],
+        *,
+        on_stop: Callable[[ThreadFollower], None],
+    ) -> None:
+        self._steps = steps
+        self._new_group = new_group
+        self._on_stop = on_stop
+        self._is_stopped = False
+        self._restartable: dict[ThreadGroup, bool] = {}
+        """The thread that pops the group restarts it. A fork could leave a lock held."""
+        self._start()
+
+    def revive(self) -> None:
+        """Start it again if it has died."""
+        group = self._group
+        if (group.has_crashed or group.is_inherited) and self._restartable.pop(group, False):
+            if group.has_crashed:
+                log("warning", "a thread of the client has ended, and is started again")
+            with suppress(ClientClosed):
+                self._start()
+
+    def stop(self) -> None:
+        """End it for good."""
+        self._is_stopped = True
+        self._on_stop(self)
+        self._group.cancel()
+
+    def _start(self) -> None:
+        self._group = group = self._new_group()
+        if not self._is_stopped:
+            self._restartable[group] = True
+            group.spawn(self._steps())
 
 
 class ThreadWatch(Generic[T]):

@@ -12,7 +12,7 @@ from types import MethodType
 from typing import Any, Concatenate, Generic, ParamSpec, Protocol, Self, TypeVar, overload
 
 from .requests import Read
-from .steps import Steps
+from .steps import Follower, Steps
 from .watch import BlockingQuery
 
 T = TypeVar("T")
@@ -62,8 +62,8 @@ class Driver(Protocol):
     def watch(self, query: BlockingQuery[Any]) -> Any:
         """A ``Watch`` or an ``AsyncWatch``."""
 
-    def follow(self, steps: Callable[[], Steps[None]]) -> Callable[[], None]:
-        """Run ``steps`` in the background; return what stops that."""
+    def follow(self, steps: Callable[[], Steps[None]]) -> Follower:
+        """Run ``steps`` in the background."""
 
 
 class API(Generic[Mode]):

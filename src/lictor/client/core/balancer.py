@@ -3,25 +3,24 @@
 from __future__ import annotations
 
 from bisect import bisect
-from collections.abc import Callable
 from copy import copy
 from itertools import accumulate, count
 from math import inf
 from typing import Final, NamedTuple
 
-from lictor.client.errors import ClientError, PermissionDenied
+from lictor.client.errors import PermissionDenied
 
 from .api import API, Driver, Mode, operation
 from .catalog import read_instances
 from .outage import Outage
 from .records import Instance
-from .steps import Ask, Steps, now
+from .steps import Ask, Follower, Steps, now
 from .watch import BlockingQuery
 
 MAX_ATTEMPTS: Final = 3
 """Instances that an HTTP client tries for one request."""
 MAX_WATCHED: Final = 64
-"""Each watch is a connection to the agent, which accepts 200 from one address."""
+"""Each watch is a connection to the agent, which limits those of one address."""
 DENIAL_GRACE: Final = 30.0
 """Seconds for which the last known instances serve while the agent denies the token."""
 GOLDEN: Final = 0.6180339887498949
@@ -65,7 +64,7 @@ class _Watched:
         )
         self.turns = count(first_turn)
         self.used: float = inf
-        self.stop: Callable[[], None] = lambda: None
+        self.follower: Follower | None = None
         self._outage = Outage(f"watch of the service {target.service}")
         self._denial: PermissionDenied | None = None
 
@@ -74,7 +73,7 @@ class _Watched:
             try:
                 # After a denial, a result that has not changed is news too.
                 yield from self.query.poll() if self._denial else self.query.next()
-            except ClientError as error:
+            except Exception as error:  # noqa: BLE001  (it is logged, and must not end the watch)
                 if isinstance(error, PermissionDenied):
                     self._denial = error
                 yield from self._outage.pause(error)
@@ -83,6 +82,8 @@ class _Watched:
                 self._outage.end()
 
     def instances(self) -> Steps[list[Instance]]:
+        if self.follower is not None:
+            self.follower.revive()
         denial, since = self._denial, self._outage.denials.since
         if denial and since is not None and (yield from now()) >= since + DENIAL_GRACE:
             raise copy(denial)  # raising one object again and again would grow its traceback
@@ -115,7 +116,7 @@ class Balancer(API[Mode]):
             fresh = _Watched(target, first_turn=int((yield Ask.RANDOM) * 2**16))
             yield from fresh.query.poll(timeout)
             if (watched := self._watched.setdefault(target, fresh)) is fresh:
-                fresh.stop = self._driver.follow(fresh.follow)
+                fresh.follower = self._driver.follow(fresh.follow)
                 self._evict()
         watched.used = next(self._uses)
         return rotated((yield from watched.instances()), next(watched.turns))
@@ -124,5 +125,5 @@ class Balancer(API[Mode]):
         watched = self._watched.copy()
         if len(watched) > MAX_WATCHED:
             oldest = min(watched, key=lambda target: watched[target].used)
-            if evicted := self._watched.pop(oldest, None):
-                evicted.stop()
+            if (evicted := self._watched.pop(oldest, None)) and evicted.follower is not None:
+                evicted.follower.stop()

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import lru_cache, partial
 from typing import Literal
 
 from msgspec import Raw
 
 from .api import API, Mode, operation, watching
+from .outage import log
 from .records import HealthCheck, Instance, Node, NodeService, NodeServices, Record, Status
 from .requests import Read, as_records, convert, get, required, switch
 from .response import Response, decode
@@ -41,8 +43,18 @@ def _instance(row: _Row) -> Instance:
     )
 
 
-def _instances(response: Response) -> list[Instance]:
-    return [_instance(row) for row in _rows(response)]
+def _instances(service: str, response: Response) -> list[Instance]:
+    instances = [_instance(row) for row in _rows(response)]
+    if not instances and response.is_filtered:
+        _warn_of_hidden(service)
+    return instances
+
+
+@lru_cache(maxsize=256)
+def _warn_of_hidden(service: str) -> None:
+    """Once for each service, however often it is read."""
+    needs = "service:read on it, and node:read on the nodes of its instances"
+    log("warning", "ACLs hide the instances of the service %s: the token needs %s", service, needs)
 
 
 def as_tags(tags: Sequence[str]) -> tuple[str, ...]:
@@ -57,7 +69,8 @@ def read_instances(
     query = {"passing": switch(passing), "tag": as_tags(tags), "filter": where or None}
     if datacenter:
         query["dc"] = datacenter
-    return Read(f"/v1/health/service/{required(service, 'service')}", _instances, query)
+    path = f"/v1/health/service/{required(service, 'service')}"
+    return Read(path, partial(_instances, service), query)
 
 
 def _services(response: Response) -> dict[str, tuple[str, ...]]:

@@ -16,7 +16,7 @@ from .outage import Outage, log
 from .requests import Read, fetch
 from .response import Response
 from .settings_model import build, require_model
-from .steps import Blocking, Sleep, Steps
+from .steps import Blocking, Follower, Sleep, Steps
 from .watch import MIN_INTERVAL, BlockingQuery
 
 T = TypeVar("T")
@@ -31,17 +31,32 @@ class LiveSettings(Generic[T]):
     Read ``current`` once for each unit of work, and its fields belong together.
     """
 
-    current: T
-    """The last settings that were valid."""
+    _current: T
     error: Exception | None = None
     """Why ``current`` may be outdated: an ``InvalidSettings``, or the failure of the agent."""
 
     def __init__(self) -> None:
-        self._stop: Callable[[], None] = lambda: None
+        self._follower: Follower | None = None
+
+    @property
+    def current(self) -> T:
+        """The last settings that were valid."""
+        if self._follower is not None:
+            self._follower.revive()
+        return self._current
+
+    @current.setter
+    def current(self, settings: T) -> None:
+        self._current = settings
+
+    @current.deleter
+    def current(self) -> None:  # ``mock.patch.object`` deletes it before it restores it
+        del self._current
 
     def close(self) -> None:
         """Stop following changes. Closing the client does that too."""
-        self._stop()
+        if self._follower is not None:
+            self._follower.stop()
 
     def __enter__(self) -> Self:
         return self
@@ -74,11 +89,12 @@ class SettingsFollower(Generic[T]):
         path, _, query, _ = self._entries
         self._query = BlockingQuery(Read(path, self._values, query, may_be_missing=True))
         self._applied: Mapping[str, bytes] | None = None
+        self._has_followed = False
         self.settings: LiveSettings[T] = LiveSettings()
 
-    def stop_with(self, stop: Callable[[], None]) -> None:
-        """Make ``stop`` what closing the settings does."""
-        self.settings._stop = stop  # noqa: SLF001
+    def followed_by(self, follower: Follower) -> None:
+        """Tell the settings what runs :meth:`follow`."""
+        self.settings._follower = follower  # noqa: SLF001
 
     def start(self) -> Steps[None]:
         """Load the settings; from the cache file, if the cluster is down or has a bad value.
@@ -107,17 +123,20 @@ class SettingsFollower(Generic[T]):
     def follow(self) -> Steps[None]:
         """Follow changes until cancelled."""
         outage = Outage(f"watch of the settings {self._prefix}")
+        if self._has_followed:  # an earlier run may have ended before it applied a response
+            self._query.reset()
+        self._has_followed = True
         while True:
             try:
                 yield from self._poll()
-            except ClientError as error:
+                yield from self._update(self._query.value)
+            except Exception as error:  # noqa: BLE001  (a model's own code may raise anything)
                 self._query.reset()
                 self._report(error, is_logged=True)
                 yield from outage.pause(error)
-                continue
-            outage.end()
-            yield from self._update(self._query.value)
-            yield Sleep(MIN_INTERVAL)
+            else:
+                outage.end()
+                yield Sleep(MIN_INTERVAL)
 
     def _poll(self, timeout: float | None = None) -> Steps[None]:
         yield from self._query.poll(timeout)

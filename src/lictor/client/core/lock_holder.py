@@ -17,10 +17,11 @@ from lictor.error_codes import ErrorCode
 from .kv import key_path
 from .lease import TIMING, Timing
 from .locks import Lock
-from .outage import Outage, log
+from .outage import Outage, clean_up, log
 from .requests import required
 from .sessions import RenewedSession, lock_options
-from .steps import Sleep, Spawn, Steps, limited, now
+from .steps import Sleep, Spawn, Steps, Wait, limited, now
+from .turns import Turns
 
 GRACE: Final = 1.0
 """Seconds that a request may take beyond the timeout, so that a timeout of 0 makes one attempt."""
@@ -64,6 +65,8 @@ class LockHolder(Generic[E]):
     """The resource behind :meth:`Client.lock`.
 
     ``event`` makes ``lost`` from a function that says whether the lock is lost at a given time.
+    Of the waiters that share ``turns``, only the first has a session and asks the agent.
+    ``holder`` describes this process, and becomes the value of the lock's key.
     """
 
     def __init__(
@@ -73,6 +76,8 @@ class LockHolder(Generic[E]):
         timeout: float | None,
         ttl: float,
         event: Callable[[Callable[[float], bool]], E],
+        turns: Turns | None = None,
+        holder: Callable[[], str] = str,
     ) -> None:
         if timeout is not None and not timeout >= 0:
             raise ValueError(f"timeout must be None or at least 0, not {timeout!r}")
@@ -80,6 +85,9 @@ class LockHolder(Generic[E]):
         self._timeout = inf if timeout is None else timeout
         self._timing = timing_for(ttl)
         self._event = event
+        self._turns = turns or Turns()
+        self._holder = holder
+        self._is_loss_logged = False
         self._session: RenewedSession | None = None
         self._lock: Lock | None = None
         self._lost: E | None = None
@@ -91,7 +99,29 @@ class LockHolder(Generic[E]):
             LockTimeout: it was not acquired in time; its cause is the last error, if any.
             AgentError: one that is not transient.
         """
-        until, outage = (yield from now()) + self._timeout, Outage(f"lock {self._prefix}")
+        until = (yield from now()) + self._timeout
+        ticket = self._turns.join(self._prefix)
+        try:
+            if not ticket.is_granted:
+                yield Wait(ticket, self._timeout)
+            if not ticket.is_granted:
+                raise self._timed_out("other callers in this process are waiting for it")
+            return (yield from self._acquire(until))
+        finally:
+            self._turns.leave(ticket)
+
+    def close(self) -> Steps[None]:
+        """Release the lock; while the agent fails, in the background."""
+        release = clean_up(f"release of the lock {self._prefix}", self._give_up)
+        if self._lost is None or self._session is None:
+            yield from limited(release, until=-inf, grace=GRACE)
+        else:
+            self._lost.set()
+            yield from self._log_expiry(self._session)  # a blocked loop has not noticed it
+            yield from release
+
+    def _acquire(self, until: float) -> Steps[HeldLock[E]]:
+        outage = Outage(f"lock {self._prefix}")
         while True:
             cause: AgentError | None = None
             try:
@@ -103,23 +133,18 @@ class LockHolder(Generic[E]):
                 cause = error
                 yield from outage.pause(error, at_most=until - (yield from now()))
             if (yield from now()) >= until:
-                message = f"the lock {self._prefix} was not acquired in {self._timeout:g} s"
-                raise LockTimeout(f"{message}: {cause}" if cause else message) from cause
+                raise self._timed_out(cause) from cause
 
-    def close(self) -> Steps[None]:
-        """Release the lock. If that fails, it is free after its session and the lock delay."""
-        if self._lost is None:
-            yield from limited(self._give_up(), until=-inf, grace=GRACE)
-        else:
-            self._lost.set()
-            yield from self._give_up()
+    def _timed_out(self, cause: object) -> LockTimeout:
+        message = f"the lock {self._prefix} was not acquired in {self._timeout:g} s"
+        return LockTimeout(f"{message}: {cause}" if cause else message)
 
     def _attempt(self, until: float) -> Steps[HeldLock[E] | None]:
         session, lock = self._session, self._lock
         if session is None or lock is None or session.lease.revoked:
             fields = {"Name": f"Lock {self._prefix}", **lock_options(self._timing)}
             self._session = session = yield from RenewedSession(fields, self._timing).open()
-            self._lock = lock = Lock(self._prefix, session.id)
+            self._lock = lock = Lock(self._prefix, session.id, self._holder().encode())
         try:
             if not (yield from lock.acquire(until)):
                 return None
@@ -131,34 +156,46 @@ class LockHolder(Generic[E]):
             return None
         yield from session.begin_use(until=min(until, (yield from now()) + self._timing.ttl))
         self._lost = lost = self._event(session.lease.is_lost)
-        yield Spawn(_monitor(lock, session, lost))
-        yield Spawn(_expire(session, lost))
+        yield Spawn(self._monitor(lock, session, lost))
+        yield Spawn(self._expire(session, lost))
         return HeldLock(lock.key, session.id, token, lost)
 
     def _give_up(self) -> Steps[None]:
+        """The session is kept for a retry: its end would start the lock delay."""
         if self._lock is not None and self._lock.may_be_held:
             try:
                 yield from self._lock.release()
                 yield from self._lock.clean_up()
             except ClientError as error:
+                if error.is_transient:
+                    raise
                 log("warning", "release of the lock %s failed: %s", self._prefix, error)
         if self._session is not None:
             yield from self._session.close()
 
+    def _monitor(self, lock: Lock, session: RenewedSession, lost: Flag) -> Steps[None]:
+        """Notice a key that someone else deleted or released. An outage is left to the lease."""
+        try:
+            yield from lock.wait_for_loss(retries=inf)
+        finally:
+            session.lease.revoked = True
+            lost.set()
+        self._log_loss("its key or its session was removed, or the token was denied")
 
-def _monitor(lock: Lock, session: RenewedSession, lost: Flag) -> Steps[None]:
-    """Notice a key that was deleted or released by someone else. An outage is left to the lease."""
-    try:
-        yield from lock.wait_for_loss(retries=inf)
-    finally:
-        session.lease.revoked = True
-        lost.set()
+    def _expire(self, session: RenewedSession, lost: Flag) -> Steps[None]:
+        lease = session.lease
+        try:
+            while not lease.is_lost(moment := (yield from now())):
+                yield Sleep(min(lease.expires - moment, MAX_SLEEP))
+        finally:
+            lost.set()
+        yield from self._log_expiry(session)
 
+    def _log_expiry(self, session: RenewedSession) -> Steps[None]:
+        if (yield from now()) >= session.lease.expires:
+            self._log_loss(f"no renewal was confirmed for {self._timing.ttl:g} s")
 
-def _expire(session: RenewedSession, lost: Flag) -> Steps[None]:
-    lease = session.lease
-    try:
-        while not lease.is_lost(moment := (yield from now())):
-            yield Sleep(min(lease.expires - moment, MAX_SLEEP))
-    finally:
-        lost.set()
+    def _log_loss(self, reason: str) -> None:
+        if not self._is_loss_logged:
+            self._is_loss_logged = True
+            log("warning", "the lock %s was lost: %s", self._prefix, reason)

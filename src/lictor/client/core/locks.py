@@ -153,7 +153,11 @@ def _pause(until: float) -> Steps[None]:
 
 
 class Lock(Exclusion):
-    """A mutual exclusion lock."""
+    """A mutual exclusion lock. While we hold it, its key has ``value``."""
+
+    def __init__(self, prefix: str, session: str, value: bytes = b"") -> None:
+        super().__init__(prefix, session)
+        self._value = value
 
     @override
     def acquire(self, until: float = inf) -> Steps[bool]:
@@ -172,7 +176,7 @@ class Lock(Exclusion):
             else:
                 index, self.may_be_held = None, True
                 query = {"acquire": self._session, "flags": str(LOCK_FLAGS)}
-                if (yield from self._write("PUT", self.key, query)):
+                if (yield from self._write("PUT", self.key, query, self._value)):
                     return True
                 # Another client was faster, which the next read shows, or the lock delay runs.
                 if not self._is_used((yield from self._read())[0]):

@@ -2,20 +2,23 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from math import inf
 from typing import Final
 
-from lictor.client.errors import PermissionDenied
+from lictor.client.errors import ClientError, PermissionDenied
 from lictor.runtime.backoff import Backoff
 from lictor.runtime.credentials import POLL_INTERVAL, RejectionBackoff
 
-from .steps import Ask, Sleep, Steps, jittered, now
+from .steps import Ask, Sleep, Spawn, Steps, jittered, now
 
 FIRST_RETRY: Final = 0.1
 MAX_RETRY: Final = 2.0
 """Seconds."""
 MAX_DENIED_RETRY: Final = 10.0
 """Seconds between two attempts with a denied token, and so until a new permission is noticed."""
+MAX_CLEANUP_TIME: Final = 300.0
+"""Seconds for which a release is retried. What is not released expires."""
 
 
 def log(level: str, message: str, *arguments: object, exc_info: bool = False) -> None:
@@ -60,3 +63,31 @@ class Outage:
         while (left := min(self.denials.delay((yield Ask.TOKEN), now=moment), until - moment)) > 0:
             yield Sleep(min(left, POLL_INTERVAL))
             moment = yield from now()
+
+
+def clean_up(what: str, attempt: Callable[[], Steps[None]]) -> Steps[None]:
+    """Make one ``attempt``, and after a transient failure more in the background.
+
+    Failures are logged and not raised: the result of the caller's block matters more.
+    """
+    try:
+        yield from attempt()
+    except ClientError as error:
+        log("warning", "%s failed: %s", what, error)
+        if error.is_transient:
+            yield Spawn(_retry(what, attempt))
+
+
+def _retry(what: str, attempt: Callable[[], Steps[None]]) -> Steps[None]:
+    backoff, until = Backoff(FIRST_RETRY, MAX_RETRY), (yield from now()) + MAX_CLEANUP_TIME
+    while True:
+        yield Sleep((yield from jittered(backoff.next())))
+        try:
+            yield from attempt()
+        except ClientError as error:
+            if not error.is_transient or (yield from now()) >= until:
+                log("warning", "%s is no longer retried: %s", what, error)
+                return
+        else:
+            log("info", "%s recovered", what)
+            return

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any, Final
+from functools import partial
+from typing import Any, Final, Protocol
 
 import msgspec
 
@@ -11,9 +12,9 @@ from lictor.client.errors import AgentError, ClientError, NotFound, OutcomeUnkno
 from lictor.error_codes import ErrorCode
 
 from .catalog import as_tags
-from .outage import Outage, log
+from .outage import Outage, clean_up, log
 from .requests import duration, required, write
-from .steps import Ask, Request, Sleep, Spawn, Steps
+from .steps import Ask, Follow, Follower, Request, Sleep, Spawn, Steps, now
 
 REGISTER: Final = "/v1/agent/service/register"
 CONFIRM_INTERVAL: Final = 3.0
@@ -22,6 +23,10 @@ TIMEOUT: Final = 10.0
 """Seconds. A registration may wait 7 s for a leader."""
 MIN_DEREGISTER_AFTER: Final = 60.0
 """Seconds. Agents do not remove a critical service sooner."""
+START_TIMEOUT: Final = 2.0
+"""Seconds that a program waits for the agent if it may start without it."""
+JOIN_INTERVAL: Final = 0.05
+"""Seconds between two looks at whether another process has finished deregistering."""
 
 
 class Check(msgspec.Struct, frozen=True, kw_only=True):
@@ -88,16 +93,46 @@ class Registration(msgspec.Struct, frozen=True):
     name: str
 
 
+class Holders(Protocol):
+    """The processes that hold one registration. No method blocks."""
+
+    def join(self) -> bool:
+        """Become one of them, unless another process is deregistering."""
+
+    def claim_last(self) -> bool:
+        """Stop being one. If there is no other, keep newcomers out until :meth:`leave`."""
+
+    def leave(self) -> None:
+        """Undo :meth:`join` or :meth:`claim_last`."""
+
+
 class KeptRegistration:
     """The resource behind :meth:`Client.register`.
 
     With a ``ttl`` it adds a TTL check and keeps that passing. If the process dies, the check fails,
     and the agent later removes the service. A lost ``sidecar_id`` counts as a lost service.
+
+    With ``holders``, only the last of them deregisters. With ``follow`` it is shared: forked
+    children send heartbeats too, and nobody deregisters. With ``retry``, a first attempt that fails
+    for now is repeated in the background.
     """
 
     def __init__(
-        self, definition: Mapping[str, Any], *, ttl: float | None, sidecar_id: str = ""
+        self,
+        definition: Mapping[str, Any],
+        *,
+        ttl: float | None,
+        sidecar_id: str = "",
+        retry: bool = False,
+        holders: Holders | None = None,
+        follow: Follow | None = None,
     ) -> None:
+        if follow is not None and ttl is None:
+            raise ValueError("a shared registration needs a ttl, because nothing else ends it")
+        self._retry = retry
+        self._holders = holders
+        self._follow = follow
+        self._follower: Follower | None = None
         self._id: str = definition["ID"]
         self._definition = dict(definition)
         self._sidecar_id = sidecar_id
@@ -105,7 +140,7 @@ class KeptRegistration:
         self._check = ""
         self._interval = CONFIRM_INTERVAL
         self._may_exist = False
-        self._token = ""
+        self._token: str | None = None
         """The token of the last registration, with which the agent writes to the catalog."""
         if ttl is not None:
             if not ttl >= 0.1:
@@ -122,35 +157,64 @@ class KeptRegistration:
 
     def open(self) -> Steps[Registration]:
         """Register the service. Raises AgentError."""
-        self._may_exist = True
+        yield from self._join()
         try:
-            yield from self.register()
+            yield from self.register(START_TIMEOUT if self._retry else TIMEOUT)
         except AgentError as error:
-            self._may_exist = isinstance(error, OutcomeUnknown)
-            raise
-        yield Spawn(self._maintain())
+            if not (self._retry and error.is_transient):
+                raise
+            log("warning", "registration of %s failed, and is retried: %s", self._id, error)
+        if self._follow is None:
+            yield Spawn(self._maintain())
+        else:
+            self._follower = self._follow(self._maintain)
         return Registration(self._id, self._definition["Name"])
 
     def close(self) -> Steps[None]:
         """Deregister it. A failure is logged: the block's own result matters more."""
-        if not self._may_exist:
-            return
-        try:
-            yield from deregister(self._id, timeout=TIMEOUT)
-        except ClientError as error:
-            log("warning", "deregistration of %s failed: %s", self._id, error)
+        if self._follower is not None:
+            self._follower.stop()
+        if self._follow is not None or not self._may_exist:
+            if self._holders is not None:
+                self._holders.leave()
+        elif self._holders is not None:
+            attempt = partial(self._deregister_if_last, self._holders)
+            yield from clean_up(f"deregistration of {self._id}", attempt)
+        else:
+            try:  # only once: a later attempt could remove a successor
+                yield from deregister(self._id, timeout=TIMEOUT)
+            except ClientError as error:
+                log("warning", "deregistration of %s failed: %s", self._id, error)
 
-    def register(self) -> Steps[None]:
+    def register(self, timeout: float = TIMEOUT) -> Steps[None]:
         """Send the definition with the current token. Raises AgentError."""
         token = yield Ask.TOKEN
-        yield from write("PUT", REGISTER, body=self._definition, timeout=TIMEOUT)
+        existed, self._may_exist = self._may_exist, True
+        try:
+            yield from write("PUT", REGISTER, body=self._definition, timeout=timeout)
+        except AgentError as error:
+            self._may_exist = existed or isinstance(error, OutcomeUnknown)
+            raise
         self._token, self._is_incomplete = token, False
         if self._check:  # an agent keeps the status of a check that it already has
-            yield from write("PUT", f"/v1/agent/check/pass/{self._check}", timeout=TIMEOUT)
+            yield from write("PUT", f"/v1/agent/check/pass/{self._check}", timeout=timeout)
 
     def mark_incomplete(self) -> None:
         """Register again at the next heartbeat, because the agent has lost a check."""
         self._is_incomplete = True
+
+    def _join(self) -> Steps[None]:
+        """Wait for a process that is deregistering, unless it hangs."""
+        until = (yield from now()) + TIMEOUT
+        while self._holders and not self._holders.join() and (yield from now()) < until:
+            yield Sleep(JOIN_INTERVAL)
+
+    def _deregister_if_last(self, holders: Holders) -> Steps[None]:
+        if holders.claim_last():
+            try:
+                yield from deregister(self._id, timeout=TIMEOUT)
+            finally:
+                holders.leave()
 
     def _maintain(self) -> Steps[None]:
         outage = Outage(f"heartbeat of {self._id}")

@@ -12,6 +12,8 @@ from typing import Any, NamedTuple, Protocol, TypeAlias, TypeVar
 
 from lictor.client.http.messages import Query
 
+from .turns import Ticket
+
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
 
@@ -30,6 +32,13 @@ class Request(NamedTuple):
 class Sleep(NamedTuple):
     """Pause."""
 
+    seconds: float
+
+
+class Wait(NamedTuple):
+    """Pause until ``ticket`` is granted, or for ``seconds``."""
+
+    ticket: Ticket
     seconds: float
 
 
@@ -53,7 +62,7 @@ class Ask(Enum):
     TOKEN = "the ACL token of the next request"  # noqa: S105 - a description
 
 
-Effect: TypeAlias = Request | Sleep | Spawn | Blocking | Ask
+Effect: TypeAlias = Request | Sleep | Wait | Spawn | Blocking | Ask
 Steps: TypeAlias = Generator[Effect, Any, T]
 
 
@@ -64,7 +73,24 @@ class Resource(Protocol[T_co]):
         """Acquire it, and spawn what maintains it."""
 
     def close(self) -> Steps[None]:
-        """Give it up, also after a failed :meth:`open`. What was spawned has been cancelled."""
+        """Give it up, also after a failed :meth:`open`. What was spawned has been cancelled.
+
+        What these steps spawn runs until the client is closed.
+        """
+
+
+class Follower(Protocol):
+    """Background work that outlives a fork and the end of its event loop."""
+
+    def revive(self) -> None:
+        """Start it again if it has died unnoticed. It is cheap: call it before each use."""
+
+    def stop(self) -> None:
+        """End it for good."""
+
+
+Follow: TypeAlias = Callable[[Callable[[], Steps[None]]], Follower]
+"""The method ``follow`` of a driver."""
 
 
 def now() -> Steps[float]:

@@ -61,9 +61,9 @@ class BlockingQuery(Generic[T]):
             raise AgentError("Unexpected answer: its index is not a number")
         # An index that went backwards means that the state was replaced: start over.
         was_reset = not self._by_hash and int(index) < int(self._since or 0)
-        self._since = "" if was_reset else index
         is_new = not self.index or value != self.value
         self.index, self.value = index, value
+        self._since = "" if was_reset else index  # last: another thread may fork at any moment
         return is_new
 
     def next(self) -> Steps[T]:

@@ -11,7 +11,7 @@ import aiohttp
 from yarl import URL
 
 from lictor.client.core.response import Response
-from lictor.client.errors import Unreachable
+from lictor.client.errors import ClientClosed, Unreachable
 
 from .base import (
     ANSWER_TIMEOUT,
@@ -22,19 +22,21 @@ from .base import (
     reason_of,
     require_size,
 )
-from .connections import MAX_IDLE_TIME
 from .credentials import TOKEN_HEADER
+from .loop_pool import LoopPool
 from .messages import OK, Query
+from .pool import MAX_CONNECTIONS, is_pooled, pool_size, pool_timeout
 from .settings import ConnectionSettings
 
 _INHERITED: Final[list[object]] = []
-"""The sessions of a parent process. Closing one would unregister the parent's sockets."""
+"""The pools of a parent process. Closing one would unregister the parent's sockets."""
 
 
 class AsyncHTTPClient(BaseHTTPClient):
-    """Sends any request to one agent. It has an aiohttp session for each event loop.
+    """Sends any request to one agent. It has a pool of connections for each event loop.
 
-    If it is given a ``session``, it uses that one and leaves it open.
+    Beyond ``max_connections`` at once, requests queue; blocking queries and renewals do not count.
+    If it is given a ``session``, it uses that one with its limits, and leaves it open.
     """
 
     def __init__(
@@ -43,17 +45,19 @@ class AsyncHTTPClient(BaseHTTPClient):
         *,
         user_agent: str,
         session: aiohttp.ClientSession | None = None,
+        max_connections: int = MAX_CONNECTIONS,
     ) -> None:
         super().__init__(settings, user_agent=user_agent)
         self._given = session
-        self._sessions: dict[asyncio.AbstractEventLoop, aiohttp.ClientSession] = {}
+        self._pool_size = pool_size(max_connections)
+        self._pools: dict[asyncio.AbstractEventLoop, LoopPool] = {}
         self._pid = os.getpid()
 
     async def close(self) -> None:
         """Close the connections of the running loop, and of the loops that have ended."""
-        sessions, running = self._own_sessions(), asyncio.get_running_loop()
-        for loop in [each for each in sessions if each is running or each.is_closed()]:
-            await sessions.pop(loop).close()
+        if pool := self._own_pools().pop(asyncio.get_running_loop(), None):
+            await pool.close()
+        await self._close_ended()
 
     async def request(
         self,
@@ -70,12 +74,40 @@ class AsyncHTTPClient(BaseHTTPClient):
             Unreachable: there was no response within ``timeout`` seconds.
             Refused: the status was not 200.
         """
+        if self._given is not None:
+            return await self._request(self._given, method, path, query, body=body, timeout=timeout)
+        pool = self._own_pools().get(asyncio.get_running_loop())
+        if pool is None or pool.session.closed:
+            pool = await self._new_pool()
+        if not is_pooled(method, path, query):
+            return await self._request(
+                pool.session, method, path, query, body=body, timeout=timeout
+            )
+        if (left := await pool.take_slot(timeout)) is None:
+            raise pool_timeout(self._where(method, path), self._pool_size)
+        try:
+            return await self._request(pool.session, method, path, query, body=body, timeout=left)
+        finally:
+            pool.release_slot()
+
+    async def _request(
+        self,
+        session: aiohttp.ClientSession,
+        method: str,
+        path: str,
+        query: Query | None,
+        *,
+        body: object,
+        timeout: float,
+    ) -> Response:
         target, content = self.target(method, path, query), encoded(body)
         repeats_left = MAX_REPEATS
         while True:
             sent, context = self.headers, self.endpoint.context
             try:
-                status, response = await self._send(method, target, sent, content, timeout)
+                status, response = await self._send(
+                    session, method, target, sent, content, timeout=timeout
+                )
             except Unreachable:
                 if not repeats_left or method != "GET" or self.endpoint.context is context:
                     raise
@@ -93,14 +125,23 @@ class AsyncHTTPClient(BaseHTTPClient):
         return response
 
     async def _send(
-        self, method: str, target: str, headers: dict[str, str], content: bytes, timeout: float
+        self,
+        session: aiohttp.ClientSession,
+        method: str,
+        target: str,
+        headers: dict[str, str],
+        content: bytes,
+        *,
+        timeout: float,
     ) -> tuple[int, Response]:
         if method != "GET":  # let the loop see that the agent has closed an idle connection
             await asyncio.sleep(0)
             await asyncio.sleep(0)
+        if session.closed and session is not self._given:  # while the request was queued
+            raise ClientClosed("the client was closed")
         limits = aiohttp.ClientTimeout(timeout, sock_connect=min(CONNECT_TIMEOUT, timeout * 0.9))
         try:
-            async with self._session().request(
+            async with session.request(
                 method,
                 URL(self._origin + target, encoded=True),
                 data=content or None,
@@ -138,27 +179,23 @@ class AsyncHTTPClient(BaseHTTPClient):
                 options["proxy_headers"] = {"Proxy-Authorization": proxy.authorization}
         return options
 
-    def _own_sessions(self) -> dict[asyncio.AbstractEventLoop, aiohttp.ClientSession]:
+    def _own_pools(self) -> dict[asyncio.AbstractEventLoop, LoopPool]:
         if self._pid != os.getpid():
-            _INHERITED.append(self._sessions)
-            self._sessions, self._pid = {}, os.getpid()
-        return self._sessions
+            _INHERITED.append(self._pools)
+            self._pools, self._pid = {}, os.getpid()
+        return self._pools
 
-    def _session(self) -> aiohttp.ClientSession:
-        if self._given is not None:
-            return self._given
-        sessions, loop = self._own_sessions(), asyncio.get_running_loop()
-        if loop not in sessions:
-            # No limit: a request must not wait behind blocking queries.
-            pool: dict[str, Any] = {"limit": 0, "keepalive_timeout": MAX_IDLE_TIME}
-            path = self.endpoint.path
-            connector = (
-                aiohttp.UnixConnector(path, **pool) if path else aiohttp.TCPConnector(**pool)
-            )
-            sessions[loop] = aiohttp.ClientSession(
-                connector=connector, cookie_jar=aiohttp.DummyCookieJar(), auto_decompress=False
-            )
-        return sessions[loop]
+    async def _new_pool(self) -> LoopPool:
+        pool = LoopPool(self.endpoint.path, self._pool_size)
+        self._pools[asyncio.get_running_loop()] = pool
+        await pool.close_with_loop()
+        await self._close_ended()
+        return pool
+
+    async def _close_ended(self) -> None:
+        for loop in list(self._pools):  # other threads have other loops, and do this too
+            if loop.is_closed() and (pool := self._pools.pop(loop, None)):
+                await pool.close()
 
 
 async def _send_once(

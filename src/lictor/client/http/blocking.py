@@ -8,12 +8,14 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from itertools import chain
 from math import inf
+from time import monotonic  # noqa: TID251 - a driver, and the runtime's clock loads slowly
 from typing import Any, Final
 
 import msgspec
 from typing_extensions import override
 
 from lictor.client.core.response import Response
+from lictor.client.core.turns import Turns
 from lictor.client.errors import AgentError, Unreachable
 
 from .base import (
@@ -29,6 +31,7 @@ from .base import (
 from .connections import Cancellation, IdleConnections
 from .credentials import TOKEN_HEADER
 from .messages import OK, Message, Query, request_head
+from .pool import MAX_CONNECTIONS, is_pooled, pool_size, pool_timeout
 from .settings import ConnectionSettings
 
 UPLOAD_CHUNK_BYTES: Final = 1 << 20
@@ -99,13 +102,22 @@ class HTTPClient(BaseHTTPClient):
     """Sends any request to one agent. It is safe across threads and after ``fork``.
 
     With ``max_idle`` it keeps that many connections for later requests, until :meth:`close`.
+    Beyond ``max_connections`` at once, requests queue; streams, blocking queries and renewals do
+    not count.
     """
 
     def __init__(
-        self, settings: ConnectionSettings, *, max_idle: int = 0, user_agent: str = "lictor-cli"
+        self,
+        settings: ConnectionSettings,
+        *,
+        max_idle: int = 0,
+        max_connections: int = MAX_CONNECTIONS,
+        user_agent: str = "lictor-cli",
     ) -> None:
         super().__init__(settings, user_agent=user_agent)
         self._idle = IdleConnections(max_idle)
+        self._pool_size = pool_size(max_connections)
+        self._turns = Turns(max_connections)
 
     def close(self) -> None:
         """Close the idle connections, and keep no more."""
@@ -149,14 +161,24 @@ class HTTPClient(BaseHTTPClient):
         cancellation: Cancellation | None = None,
     ) -> Response:
         """Send one request and read the whole response. Raises as :meth:`get`."""
-        with self.open(
-            method, path, query, body=body, timeout=timeout, cancellation=cancellation
-        ) as response:
-            content = bytearray()
-            while chunk := response.read1():
-                content += chunk
-                require_size(content)
-            return Response(bytes(content), response.headers)
+        ticket = self._turns.join() if is_pooled(method, path, query) else None
+        try:
+            if ticket is not None and not ticket.is_granted:
+                until = monotonic() + timeout
+                (cancellation or Cancellation()).wait(ticket, timeout)
+                if (timeout := until - monotonic()) <= 0 or not ticket.is_granted:
+                    raise pool_timeout(self._where(method, path), self._pool_size)
+            with self.open(
+                method, path, query, body=body, timeout=timeout, cancellation=cancellation
+            ) as response:
+                content = bytearray()
+                while chunk := response.read1():
+                    content += chunk
+                    require_size(content)
+                return Response(bytes(content), response.headers)
+        finally:
+            if ticket is not None:
+                self._turns.leave(ticket)
 
     @contextmanager
     def open(
