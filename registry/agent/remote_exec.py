@@ -21,13 +21,13 @@ from typing import Any, Final, Protocol
 import msgspec
 import structlog
 
-from lictor.registry.backend.interface import Registry
 from lictor.registry.compat.durations import NANOSECONDS
 from lictor.registry.errors import RegistryError
 from lictor.registry.model.commands import LockKey
-from lictor.registry.model.questions import ReadKey
 from lictor.runtime.interfaces import Clock
 from lictor.runtime.tasks import TaskSet, cancel_and_wait
+
+from .exec_keys import KeyStore, acquire, read_value
 
 EVENT: Final = "_rexec"
 
@@ -125,7 +125,7 @@ class JobReporter:
     """Reports a running command in keys below ``prefix``, for as long as ``session`` lives."""
 
     def __init__(
-        self, prefix: str, session: str, output: Output, registry: Registry, clock: Clock
+        self, prefix: str, session: str, output: Output, registry: KeyStore, clock: Clock
     ) -> None:
         self._prefix = prefix
         self._session = session
@@ -144,7 +144,7 @@ class JobReporter:
             RegistryError: the write failed, most likely because the session has ended.
         """
         command = LockKey(f"{self._prefix}/{name}", value, self._session)
-        return bool(await self._registry.write(command))
+        return await acquire(self._registry, command)
 
     async def take(self, data: bytes) -> None:
         """Buffer output, with backpressure if the servers are slower than the command."""
@@ -180,7 +180,7 @@ class JobReporter:
 class RemoteExec:
     """The remote ``exec`` jobs of one agent."""
 
-    def __init__(self, node: str, registry: Registry, clock: Clock, commands: Commands) -> None:
+    def __init__(self, node: str, registry: KeyStore, clock: Clock, commands: Commands) -> None:
         self._node = node
         self._registry = registry
         self._clock = clock
@@ -208,11 +208,11 @@ class RemoteExec:
             log.warning("exec reporting failed", error=str(error))
 
     async def _run(self, call: Call, directory: str) -> None:
-        found = (await self._registry.read(ReadKey(f"{directory}/job"))).value
+        found = await read_value(self._registry, f"{directory}/job")
         if found is None:
             log.warning("exec job not found", session=call.session)
             return
-        job = _job.decode(found.value or b"")
+        job = _job.decode(found)
         output = Output(silence=job.wait / NANOSECONDS, now=self._clock.now())
         prefix = f"{directory}/{self._node}"
         reporter = JobReporter(prefix, call.session, output, self._registry, self._clock)

@@ -10,6 +10,7 @@ from lictor import phrases
 from lictor.error_codes import ErrorCode
 from lictor.registry.errors import RegistryError
 from lictor.registry.model import commands
+from lictor.registry.state.consul_owned import refuse_owned
 from lictor.registry.state.declarations import COMMANDS
 from lictor.registry.state.history import audit_log
 from lictor.registry.state.history import changes as history
@@ -68,6 +69,8 @@ def apply_in_order(
                 break
         tx.begin(index, entry.time)
         try:
+            if state.migration.rows:
+                refuse_owned(state, command)
             result = declared.apply(tx, command)
         except RegistryError as error:
             tx.rollback()

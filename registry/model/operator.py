@@ -19,6 +19,7 @@ from .acl import ACLToken
 from .agent_health import AgentHealth
 from .commands import SERVER, Origin
 from .federation import FederationStatus, StreamState
+from .forwarding import ForwardedRequest, ForwardedResponse
 from .host_api import InvitationRequest, NewInvitation
 from .hosts import RotatedSecret
 from .join import JoinChoices, JoinPlan, Site
@@ -756,6 +757,15 @@ class SurveyHosts(OperatorRequest, frozen=True, tag="SurveyHosts"):
     generation: int
 
 
+class ForwardToConsul(OperatorRequest, frozen=True, tag="ForwardToConsul"):
+    """Send a request to Consul with the caller's token. ``None`` if Consul is not the owner."""
+
+    result = ForwardedResponse | None
+    since_rpc = 12
+
+    request: ForwardedRequest
+
+
 AnyOperatorRequest: TypeAlias = (
     ListPeers
     | ReadHealth
@@ -790,6 +800,7 @@ AnyOperatorRequest: TypeAlias = (
     | DescribeSite
     | PlanJoin
     | JoinPrimary
+    | ForwardToConsul
     | StartRotation
     | ReadRotation
     | SurveyHosts

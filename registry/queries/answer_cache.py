@@ -18,6 +18,7 @@ from typing import Any, Final
 
 from lictor.registry.limits.budget import is_offloaded, metered, spend, spent
 from lictor.registry.model.questions import Question, WithToken
+from lictor.registry.state.consul_owned import refuse_owned
 from lictor.registry.state.store import State
 from lictor.registry.state.table import Topic
 from lictor.registry.state.view import View
@@ -53,6 +54,8 @@ MAX_CHANGES: Final = 32_768
 
 def evaluate(state: State, question: Question, owner: AnswerCache) -> Answer:
     """The answer to ``question`` at ``state``, not cached yet; also from a worker thread."""
+    if state.migration.rows:
+        refuse_owned(state, question)
     view, before = View(state), spent()
     value = ask(view, question)
     weight = spent() - before
@@ -244,6 +247,8 @@ class AnswerCache:
             return None
         if question in self._answers:
             return self.cached(question)
+        if self.state.migration.rows:
+            refuse_owned(self.state, plain)
         view = View(self.state)
         if type(question) is WithToken:
             secret, settings = question.secret, question.manner
@@ -261,6 +266,8 @@ class AnswerCache:
         return answer
 
     def _from_rows(self, question: Question, plan: Plan, *, watched: bool) -> Answer | None:
+        if self.state.migration.rows:
+            refuse_owned(self.state, plan.plain)
         view = View(self.state)
         chain = self._results.read(view, plan, watched=watched)
         if chain is None:

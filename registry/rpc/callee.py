@@ -35,13 +35,12 @@ from .protocol import (
     AuthenticatedCall,
     Call,
     Fence,
-    Read,
     Response,
     Returned,
     Unwatch,
     Watch,
     Write,
-    plain_call,
+    read_index_of,
 )
 from .result_sender import LargeResult, ResultSender, Served
 from .sources import source_of, weight_of
@@ -251,7 +250,7 @@ class Callee(Framed):
         self._tasks.add(task)
         self._task_bytes += size_bytes
         task.add_done_callback(ended)
-        if isinstance(plain_call(call), Read):
+        if read_index_of(call) is not None:
             self._cancellable[call_id] = task.cancel
             task.add_done_callback(lambda _: self._cancellable.pop(call_id, None))
 

@@ -36,7 +36,6 @@ from .protocol import (
     AcceptResult,
     Call,
     Outcome,
-    Read,
     Response,
     ResultOffer,
     ResultPart,
@@ -44,7 +43,7 @@ from .protocol import (
     Status,
     Unwatch,
     Watch,
-    plain_call,
+    read_index_of,
 )
 from .result_receiver import IncomingResult, ResultMemory
 from .versions import is_known
@@ -257,8 +256,7 @@ class Caller(Framed):
     def _begin(self, call: Call, done: _Waiter) -> int:
         is_full = waits = False
         if len(self._calls) >= MAX_CALLS * 3 // 4:
-            inner = plain_call(call)
-            waits = isinstance(inner, Read) and inner.index > 0
+            waits = bool(read_index_of(call))
             is_full = waits or len(self._calls) >= MAX_CALLS
         call_id = self._start(call, is_full=is_full and (waits or not self._has_reserve()))
         self._calls[call_id] = done

@@ -13,7 +13,7 @@ from typing_extensions import override
 from lictor.connect.intentions.flows import Flow
 from lictor.registry.model import questions as q
 from lictor.registry.model.commands import AnyCommand, Origin
-from lictor.registry.model.operator import AnyOperatorRequest, SelfCheck
+from lictor.registry.model.operator import AnyOperatorRequest, ForwardToConsul, SelfCheck
 from lictor.registry.model.records import CAConfiguration, NodeCoordinate
 from lictor.registry.queries.evaluate import RESULTS
 
@@ -409,6 +409,15 @@ def plain_call(call: Call) -> Call:
     while type(call) is AuthenticatedCall or type(call) is Forward:
         call = call.call
     return call
+
+
+def read_index_of(call: Call) -> int | None:
+    """The index that a read blocks on, or 0; ``None`` for a call that is no read."""
+    while type(call) is AuthenticatedCall or type(call) is Forward:
+        call = call.call
+    if type(call) is Operate and type(call.order) is ForwardToConsul:
+        return call.order.request.index if call.order.request.method == "GET" else None
+    return call.index if isinstance(call, Read) else None
 
 
 def is_repeatable(call: Call) -> bool:

@@ -74,6 +74,7 @@ from lictor.registry.snapshots.losses import LeftOut
 from lictor.registry.snapshots.remote import open_remote, restore_remote
 from lictor.registry.snapshots.save import ArchiveReader
 from lictor.registry.snapshots.service import Snapshots
+from lictor.registry.state.consul_owned import CA, SESSIONS, consul_owns, refusal, refuse_owned
 from lictor.runtime.tasks import TaskSet, cancel_and_wait
 
 from .acl.enforcer import ACLEnforcer, Authorized
@@ -198,6 +199,8 @@ class Server(WriteAPI):
     async def execute_here(self, request: AuthenticatableCall | AuthenticatedCall) -> object:
         """Authorize and execute ``request``; raise ``NotLeader`` or ``HandingOver`` to redirect."""
         call = request.call if isinstance(request, AuthenticatedCall) else request
+        if self.machine.state.migration.rows and self.raft.is_leader:
+            self._refuse_owned(call)
         if self._to_primary is not None and authority_of(call) is not None:
             secret = request.secret if isinstance(request, AuthenticatedCall) else None
             is_own = secret is None and self._acl is not None
@@ -214,6 +217,14 @@ class Server(WriteAPI):
                 with await self.evaluator.workers.admit_command(records):
                     return await self._authorize_and_run(request)
         return await self._authorize_and_run(request)
+
+    def _refuse_owned(self, call: AuthenticatableCall) -> None:
+        """This precedes authorization: Consul may know a token that is not replicated yet."""
+        state = self.machine.state
+        if isinstance(call, Write | Operate):
+            refuse_owned(state, call.command if isinstance(call, Write) else call.order)
+        elif isinstance(call, Renew | ConfigureAuthority) and consul_owns(state):
+            raise refusal(state, SESSIONS if isinstance(call, Renew) else CA)
 
     async def _authorize_and_run(self, request: AuthenticatableCall | AuthenticatedCall) -> object:
         if not isinstance(request, AuthenticatedCall):
@@ -251,6 +262,8 @@ class Server(WriteAPI):
         self, command: AnyCommand, origin: Origin, secret: str | None = None
     ) -> asyncio.Future[object] | None:
         """Start a write without a task, for the token ``secret`` if one is given."""
+        if self.machine.state.migration.rows and self.raft.is_leader:
+            refuse_owned(self.machine.state, command)
         if self._to_primary is not None and type(command) in REPLICATED_WRITES:
             return None
         if self._acl is None or secret is None:

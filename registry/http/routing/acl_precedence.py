@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Awaitable
 from typing import Final, NoReturn
 
+from lictor.error_codes import ErrorCode
 from lictor.registry.acl.authorizer import Access
 from lictor.registry.acl.permissions import require
 from lictor.registry.errors import PermissionDenied, Refused
@@ -60,6 +61,7 @@ async def _awaited(request: Request, outcome: Awaitable[Outcome]) -> Outcome:
 async def _refuse(request: Request, refusal: Refused) -> NoReturn:
     """Raise ``refusal``, or the ACL denial that takes precedence."""
     is_first = isinstance(refusal, PermissionDenied | UnknownDatacenter)
+    is_first |= refusal.code is ErrorCode.OWNED_BY_CONSUL  # Consul authorizes it
     if request.deferred_check is not None and not is_first:
         request.deferred_check((await request.server.read(ReadRights())).value.authorizer)
     raise refusal

@@ -19,6 +19,7 @@ from typing import Any, Final, TypeVar
 
 from lictor.raft.errors import NotLeader
 from lictor.registry.compat.url import Query, parse_query
+from lictor.registry.errors import RegistryError
 from lictor.registry.filter import compile_units
 from lictor.registry.http.routing import datacenter, options, pagination, past
 from lictor.registry.http.routing.acl_precedence import call_with_acls
@@ -32,6 +33,7 @@ from lictor.registry.limits.rate_limits import RateLimiter
 from lictor.registry.limits.workers import CHEAP_UNITS
 from lictor.registry.model.commands import Command
 from lictor.registry.model.questions import Question
+from lictor.runtime.backoff import backoff_delay
 
 from . import large_bodies
 from .admission import operation_of
@@ -50,6 +52,9 @@ T = TypeVar("T")
 
 MAX_CONTEXTS: Final = 1024
 """Tokens whose scoped backend is kept. It holds no permissions."""
+
+MAX_FORWARDS: Final = 10
+"""Times that a request is dispatched again, while its server has not applied a migration's end."""
 
 _NO_QUERY: Final = parse_query("")
 
@@ -72,7 +77,7 @@ class Dispatcher:
         self._enter = context.workers.callers.enter
         self._resolver = RouteResolver(router, config)
         self._bodies = BodyReader(config, clock)
-        self._responder = Responder(context, metrics)
+        self._responder = Responder(context, metrics, self._forward)
         self._encoder = self._responder.encoder
         unlimited = RateLimiter(clock)
         self._limiter = (limiter if config.server else None) or unlimited
@@ -280,6 +285,27 @@ class Dispatcher:
         if type(reply) is LargeReply:
             return self._responder.large.encode(exchange, reply)
         return self._responder.encode(exchange, reply)
+
+    async def _forward(self, exchange: Exchange, refusal: RegistryError) -> Wire | Streamed:
+        """Have Consul respond. If it is no longer the owner, call the handler again."""
+        from .consul_forwarding import forward
+
+        request, route, responder = exchange.request, exchange.route, self._responder
+        if exchange.forwards >= MAX_FORWARDS:
+            return responder.error(exchange, refusal)
+        try:
+            sending = forward(request, route, refusal)
+            outcome = await (sending if route.method == "GET" else self._shielded(sending))
+        except Exception as error:  # noqa: BLE001 - becomes a response; logged if unexpected
+            return responder.error(exchange, error)
+        if outcome is None and exchange.forwards:
+            await self._context.runtime.clock.sleep(backoff_delay(exchange.forwards, 0.01, 2.0))
+        exchange.forwards += 1
+        try:
+            work = self._execute(exchange, outcome or self._call(route, request))
+        except Exception as error:  # noqa: BLE001 - as above
+            work = responder.failed(exchange, error)
+        return await finished(work)
 
     # -- writes -----------------------------------------------------------------------------------
 

@@ -31,6 +31,8 @@ class Exchange(msgspec.Struct):
     """The ACL token that was sent, if any."""
     pretty: bool
     """Whether JSON is indented."""
+    forwards: int = 0
+    """How often the servers have said that Consul owns its records."""
 
 
 class Pending(msgspec.Struct):

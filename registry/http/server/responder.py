@@ -46,7 +46,14 @@ SENT_BYTES_PER_UNIT: Final = 4096
 class Responder:
     """The last stage of every routed request. Whatever a continuation raises becomes a response."""
 
-    def __init__(self, context: ServerContext, metrics: HTTPMetrics) -> None:
+    def __init__(
+        self,
+        context: ServerContext,
+        metrics: HTTPMetrics,
+        forward: Callable[[Exchange, RegistryError], Work],
+    ) -> None:
+        """``forward`` continues a request whose records Consul owns."""
+        self._forward = forward
         self.encoder = ResponseEncoder(context.config, context.runtime.caches)
         self.large = LargeResponses(self.encoder, context.workers)
         self._config = context.config
@@ -118,7 +125,7 @@ class Responder:
         try:
             work = then(await awaitable)
         except Exception as error:  # noqa: BLE001 - becomes a response; logged if unexpected
-            return self.failed(exchange, error)
+            work = self.failed(exchange, error)
         return await finished(work)
 
     def after(
@@ -133,7 +140,14 @@ class Responder:
         except Exception as error:  # noqa: BLE001 - as in later()
             return self.failed(exchange, error)
 
-    def failed(self, exchange: Exchange, error: Exception) -> Wire:
+    def failed(self, exchange: Exchange, error: Exception) -> Work:
+        """Respond with ``error``, unless it says that the request belongs to Consul."""
+        if isinstance(error, RegistryError) and error.code is ErrorCode.OWNED_BY_CONSUL:
+            _drop_frames(error)
+            return self._forward(exchange, error)
+        return self.error(exchange, error)
+
+    def error(self, exchange: Exchange, error: Exception) -> Wire:
         """The error response. An unexpected error is logged, and is a 500 without details."""
         if isinstance(error, RegistryError):
             _drop_frames(error)

@@ -41,6 +41,7 @@ from lictor.registry.state.commands.acl.bootstrap import is_new_secret, reset_in
 from lictor.registry.state.commands.acl.tokens import MAX_TOKEN_TTL, is_replicated, require_reset
 from lictor.registry.state.commands.federation.replication import follows
 from lictor.registry.state.commands.seeds import SECONDARY, TRACKS_TOKENS, is_used, token_seed
+from lictor.registry.state.consul_owned import consul_owns
 from lictor.registry.state.store import ONLY
 from lictor.registry.state.table import Topic
 from lictor.runtime.interfaces import Runtime, uuid4
@@ -135,7 +136,7 @@ class TokenLifecycle:
         if not topics:  # a snapshot was restored
             self._is_initialized = False
             self._valid_before_restore = self._is_management_valid
-        if not topics or ("acl-tokens",) in topics:
+        if not topics or ("acl-tokens",) in topics or ("migration",) in topics:
             self._is_management_valid = self._has_management_token()
             self._changed.set()
 
@@ -155,7 +156,8 @@ class TokenLifecycle:
 
     async def _run_once(self) -> float:
         """Write the built-in records and expire tokens; return the seconds until the next round."""
-        if not self._is_initialized:
+        is_owner = not consul_owns(self._machine.state)
+        if is_owner and not self._is_initialized:
             self._expired_until = 0
             self._seeds = self._used_seeds()
             await self._submit(InitializeACL(self._token_to_create()), SERVER)
@@ -168,10 +170,10 @@ class TokenLifecycle:
         if self._until_next_expiry() <= 0:
             now = self._log_time()
             log.info("tokens expired", count=await self._submit(ExpireTokens(), SERVER))
-            if self._primary_datacenter == self._datacenter:
+            if is_owner and self._primary_datacenter == self._datacenter:
                 await self._delete_expired_copies()
             self._expired_until = now
-        longest = MAX_SLEEP if await self._record_seeds() else RETRY
+        longest = MAX_SLEEP if not is_owner or await self._record_seeds() else RETRY
         return min(longest, max(0.0, self._until_next_expiry()))
 
     def _used_seeds(self) -> tuple[str, ...]:

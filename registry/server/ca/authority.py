@@ -31,6 +31,7 @@ from lictor.registry.model.responses import IssuedLeaf
 from lictor.registry.server.federation.primary import Primary
 from lictor.registry.server.leader.routine import LeaderRoutine
 from lictor.registry.state.commands.mesh.ca import has_own_ca
+from lictor.registry.state.consul_owned import consul_owns
 from lictor.registry.state.store import ONLY
 from lictor.registry.state.table import Topic
 from lictor.runtime.backoff import Backoff
@@ -167,7 +168,7 @@ class CAManager:
             self._signers_index = signers.index
             self.secondary.recheck.set()
             self._recheck.set()
-        elif not topics:
+        elif not topics or ("migration",) in topics:
             self._recheck.set()
 
     async def _await_initialization(self) -> None:
@@ -344,6 +345,10 @@ class CAManager:
         backoff = Backoff(RETRY, MAX_RETRY)
         while True:
             self._recheck.clear()
+            if consul_owns(self._machine.state):  # it renews and prunes the roots
+                self._attempted.set()
+                await self._recheck.wait()
+                continue
             try:
                 if self.secondary is None:
                     try:

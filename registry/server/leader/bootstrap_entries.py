@@ -14,6 +14,7 @@ from lictor.registry.errors import RegistryError
 from lictor.registry.fsm.fsm import FSM
 from lictor.registry.model.commands import AnyCommand, RecordSeeds, SetConfigEntry
 from lictor.registry.state.commands.seeds import is_used
+from lictor.registry.state.consul_owned import consul_owns
 from lictor.registry.state.store import State
 from lictor.registry.state.table import Table, Topic
 from lictor.runtime.interfaces import Clock
@@ -83,12 +84,15 @@ class BootstrapEntries:
             self._changed.set()
 
     def _on_change(self, topics: set[Topic]) -> None:
-        if not topics:  # a snapshot was restored
+        if not topics or ("migration",) in topics:  # a restore, or perhaps a new owner
             self._changed.set()
 
     async def _run(self) -> None:
         while True:
             self._changed.clear()
+            if consul_owns(self._machine.state):
+                await self._changed.wait()
+                continue
             added, self._added = self._added, set()
             names = []
             for write in self._writes:

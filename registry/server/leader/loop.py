@@ -27,6 +27,7 @@ from lictor.registry.server.reconcile import Member, registrations
 from lictor.registry.server.replica import Replica
 from lictor.registry.snapshots.schedule import Schedule, SnapshotScheduler
 from lictor.registry.snapshots.service import Snapshots
+from lictor.registry.state.consul_owned import SESSIONS, consul_owns, refusal
 from lictor.registry.state.table import Topic
 from lictor.runtime.interfaces import Runtime
 from lictor.runtime.tasks import TaskSet, cancel_and_wait
@@ -301,6 +302,8 @@ class LeaderLoop:
         self.require_leadership()
         found = self._machine.state.sessions.rows.get(session)
         if found is None:
+            if consul_owns(self._machine.state):  # a new leader may only just have applied that
+                raise refusal(self._machine.state, SESSIONS)
             raise NotFound(phrases.NO_SESSION_TO_RENEW.format(id=session))
         self._sessions.renew(found)
         return found

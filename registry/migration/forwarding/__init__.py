@@ -1,0 +1,1 @@
+"""Forwards requests for the records that Consul owns to its servers."""

@@ -1,0 +1,128 @@
+"""Forwarded reads. Equal blocking queries share a request, and poll if no connection is left.
+
+Invariants
+    I1  A request is shared only by callers with the same token.
+    I2  A caller joins a request only after it has seen that its index is current. The shared
+        response then cannot lack a write that was acknowledged before the call.
+    I3  A watch runs to its end, also without callers: Consul counts its connection until then.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final, NamedTuple
+
+from lictor.registry.migration.consul import TIMEOUT, ConsulClient, Response
+from lictor.runtime.interfaces import Clock
+from lictor.runtime.tasks import cancel_and_wait
+
+from .slots import Shares, Slots
+from .translation import with_query
+
+MAX_WATCH_TIME: Final = 60.0
+POLL_INTERVAL: Final = 1.0
+LEADERLESS_PERIOD: Final = 5.0
+"""Seconds for which stale reads do not wait for Consul's leader, after it had none."""
+
+
+class Query(NamedTuple):
+    """A read, and all that must be equal for two of them to share a response."""
+
+    target: str
+    token: str
+    known_index: int = 0
+    stale: bool = False
+
+
+class _Shared(NamedTuple):
+    task: asyncio.Task[Response]
+    done: asyncio.Event
+
+
+class Reads:
+    """The forwarded reads of one server."""
+
+    def __init__(self, consul: ConsulClient, clock: Clock, shares: Shares) -> None:
+        self._consul = consul
+        self._clock = clock
+        self._shares = shares
+        self._watches: dict[Query, _Shared] = {}
+        self._polls: dict[Query, _Shared] = {}
+        self._leaderless_until = 0.0
+
+    async def close(self) -> None:
+        """End the shared requests."""
+        await cancel_and_wait(*(each.task for each in (self._watches | self._polls).values()))
+
+    async def read(self, query: Query, wait: float) -> Response:
+        """The response, once its index is not the known one or ``wait`` seconds have passed."""
+        clock = self._clock
+        until, blocks = clock.now() + wait, bool(query.known_index and wait > 0)
+        if not blocks or self._find(query) or not self._has_connection:
+            response = await self._get(query, self._shares.reads)  # I2
+            if not blocks or _is_news(query, response):
+                return response
+        while (left := until - clock.now()) > 0:
+            shared = self._find(query)
+            if shared is None:
+                shared = self._share(query, left)
+                await shared.done.wait()
+            elif not await clock.wait(shared.done, until=until):
+                break
+            response = shared.task.result()
+            if _is_news(query, response) or clock.now() >= until:
+                return response
+        return await self._get(query, self._shares.reads)
+
+    @property
+    def _has_connection(self) -> bool:
+        return len(self._watches) < self._shares.max_watches
+
+    def _find(self, query: Query) -> _Shared | None:
+        return self._watches.get(query) or self._polls.get(query)
+
+    def _share(self, query: Query, wait: float) -> _Shared:
+        if self._has_connection:
+            running, work = self._watches, self._request(query, min(wait, MAX_WATCH_TIME))
+        else:
+            running, work = self._polls, self._poll(query, min(wait, POLL_INTERVAL))
+        shared = running[query] = _Shared(asyncio.create_task(work), asyncio.Event())
+
+        def end(task: asyncio.Task[Response]) -> None:
+            running.pop(query).done.set()
+            if not task.cancelled():
+                task.exception()  # mark it retrieved: all callers may have left
+
+        shared.task.add_done_callback(end)
+        return shared
+
+    async def _poll(self, query: Query, delay: float) -> Response:
+        await self._clock.sleep(delay)
+        return await self._get(query, self._shares.polls)
+
+    async def _get(self, query: Query, slots: Slots) -> Response:
+        async with slots.take():
+            return await self._request(query, 0.0)
+
+    async def _request(self, query: Query, wait: float) -> Response:
+        """Ask Consul's leader, also for a stale read: a follower could give an older index."""
+        target = query.target
+        if wait:
+            target = with_query(target, f"index={query.known_index}&wait={int(wait * 1000) + 1}ms")
+        if query.stale and self._clock.now() < self._leaderless_until:
+            response = await self._send(with_query(target, "stale"), query.token, wait)
+            has_leader = response.headers.get("x-consul-knownleader") != "false"
+            self._leaderless_until = 0.0 if has_leader else self._clock.now() + LEADERLESS_PERIOD
+            if not has_leader and response.consul_index >= query.known_index:
+                return response
+        response = await self._send(target, query.token, wait)
+        if response.status >= 500:  # the agent asks again
+            self._leaderless_until = self._clock.now() + LEADERLESS_PERIOD
+        return response
+
+    async def _send(self, target: str, token: str, wait: float) -> Response:
+        return await self._consul.request("GET", target, token=token, timeout=wait + TIMEOUT)
+
+
+def _is_news(query: Query, response: Response) -> bool:
+    return response.status not in {200, 404} or response.consul_index != query.known_index
