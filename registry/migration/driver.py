@@ -8,14 +8,17 @@ from typing import Final, Protocol, TypeAlias
 
 import structlog
 
-from lictor.raft.errors import RaftError
+from lictor.raft.errors import NotLeader, RaftError
 from lictor.registry.errors import RegistryError
 from lictor.registry.model.commands import SetMigrationPhase
+from lictor.registry.model.forwarding import Copy
 from lictor.registry.model.migration import ACTIVE, Phase
+from lictor.registry.state.commands.migration.lifecycle import require_phase
 from lictor.runtime.backoff import Backoff
 from lictor.runtime.tasks import TaskSet, cancel_and_wait
 
 from .context import Context
+from .forwarding.forwarder import Forwarder
 
 log = structlog.get_logger("migration")
 
@@ -73,6 +76,7 @@ class Driver:
         self.context = context
         self.leadership: Leadership | None = None
         """``None`` on a follower."""
+        self.forwarder = Forwarder(context, self)
         self._duties: dict[str, asyncio.Task[None]] = {}
         self._tasks = TaskSet()
 
@@ -80,6 +84,8 @@ class Driver:
         """Follow a change of the record or of the leadership."""
         migration = self.context.migration
         self.context.consul.configure(migration.consul)
+        if not migration.consul_owns:
+            self.forwarder.stop()
         if not self.context.server.raft.is_leader:
             self.leadership = None
         elif self.leadership is None:
@@ -95,8 +101,27 @@ class Driver:
     async def close(self) -> None:
         """Stop all parts."""
         self.leadership = None
+        await self.forwarder.close()
         await cancel_and_wait(*self._tasks)
         self.context.consul.close()
+
+    async def catch_up(self, copy: Copy) -> None:
+        """Return when Lictor has what Consul had of these records at the call."""
+        leadership = self._active_leadership()
+        if copy == "catalog":
+            await leadership.mirror.catch_up()
+        else:
+            await leadership.replicator.catch_up(copy)
+
+    async def ensure_node(self, name: str) -> bool:
+        """Whether the node is Lictor's. If so, it is in Consul's catalog on return."""
+        return await self._active_leadership().mirror.ensure_node(name)
+
+    def _active_leadership(self) -> Leadership:
+        if self.leadership is None:
+            raise NotLeader(self.context.server.raft.leader_id)
+        require_phase(self.context.state, self.context.id, *ACTIVE)
+        return self.leadership
 
     async def _run(self, name: str, duty: Duty) -> None:
         """Repeat ``duty`` until it returns. Revocations need it, so a defect is retried too."""

@@ -6,10 +6,14 @@ from typing import TYPE_CHECKING
 
 from lictor.raft.errors import NotLeader
 from lictor.registry.config import AgentConfig
-from lictor.registry.errors import Refused
+from lictor.registry.errors import NoLeader, Refused
 from lictor.registry.membership.pool import Pool
+from lictor.registry.model.forwarding import ForwardedResponse
+from lictor.registry.model.operator import ForwardToConsul
+from lictor.registry.server.operations.declarations import Sender, ignores_token, operation
 from lictor.registry.server.server import Server
 from lictor.registry.state.commands.migration.lifecycle import migration_of
+from lictor.registry.state.consul_owned import refusal
 from lictor.runtime.interfaces import Runtime
 from lictor.runtime.tasks import TaskSet
 
@@ -59,6 +63,21 @@ class MigrationEndpoint:
             context = Context(self._config, self._runtime, self._server, self._lan, migration)
             self.driver = Driver(context)
         self.driver.update()
+
+    @operation(acl=ignores_token, at=lambda order: "leader" if order.request.is_write else "any")
+    async def forward(self, order: ForwardToConsul, sender: Sender) -> ForwardedResponse | None:
+        """Send a request to Consul, which authorizes it."""
+        if self.driver is not None:
+            response = await self.driver.forwarder.forward(order.request, sender.secret)
+            if response is not None:
+                return response
+        state = self._server.machine.state
+        migration = migration_of(state)
+        if migration is None or not migration.consul_owns:
+            return None
+        if migration.has_ended:
+            raise refusal(state, "these records")
+        raise NoLeader("this server is shutting down")
 
     def _require_driver(self) -> Driver:
         if self.driver is None:
