@@ -19,6 +19,7 @@ from lictor.runtime.tasks import TaskSet, cancel_and_wait
 
 from .context import Context
 from .forwarding.forwarder import Forwarder
+from .replication.replicator import Replicator
 
 log = structlog.get_logger("migration")
 
@@ -46,6 +47,7 @@ class Leadership:
     def __init__(self, driver: Driver) -> None:
         self._context = context = driver.context
         self.parts: dict[str, Part] = {}
+        self.parts["replication"] = self.replicator = Replicator(context)
         context.problems.clear()
         context.synced_at.clear()
 

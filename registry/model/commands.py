@@ -783,6 +783,18 @@ class SetMigrationPhase(Command, frozen=True, tag="migration-phase"):
     phase: Phase
 
 
+class ApplyConsulChanges(Command, frozen=True, tag="migration-replicate"):
+    """Atomically write what the migration ``id`` has read from Consul."""
+
+    id: str
+    content: bytes
+    """The encoded ``ConsulChanges``, or what follows their staged parts."""
+    weight: int = 0
+    """How many records it touches."""
+    attempt: str = ""
+    parts: int = 0
+
+
 class SetMigrationAccess(Command, frozen=True, tag="migration-access"):
     """Replace how the migration ``id`` reaches Consul. Empty access ends a finished one."""
 

@@ -134,6 +134,7 @@ ADDITIONS: Final[dict[int, Additions]] = {
     10: Additions(
         types=frozenset({"ReapTombstones", "RecordSeeds", "SetPrimary", "SetTokenVersion"})
         | {"SetMigrationPhase", "SetMigrationAccess"}
+        | {"ApplyConsulChanges"}
         | {"MirrorNode", "SetNodeOwner", "ReleaseNodes"}
         | {"BeginCutover", "FailCutover", "StageCutover", "CompleteCutover", "UpdateCutover"}
         | {"AdoptHosts", "SetHostTrust", "SetInvitation", "DeleteInvitations", "EnrollHost"}

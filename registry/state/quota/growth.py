@@ -314,5 +314,6 @@ EXEMPT: Final[frozenset[type[c.Command]]] = frozenset({
     # a migration from Consul
     c.MirrorNode, c.SetNodeOwner, c.ReleaseNodes,
     c.SetMigrationPhase, c.SetMigrationAccess,
+    c.ApplyConsulChanges,
 })  # fmt: skip
 """The commands that are never refused."""

@@ -247,6 +247,7 @@ REASONS = {
         BeginCutover FailCutover StageCutover CompleteCutover UpdateCutover
         MirrorNode SetNodeOwner ReleaseNodes
         SetMigrationPhase SetMigrationAccess
+        ApplyConsulChanges
     """,
     "sets up the cluster or its CA, of which there is one": """
         InitializeACL BootstrapACL RecordSeeds SetAutopilot SetAuthority TrustRoots

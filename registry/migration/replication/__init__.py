@@ -1,0 +1,1 @@
+"""Replicates ACLs, intentions, config entries, prepared queries and the CA from Consul."""

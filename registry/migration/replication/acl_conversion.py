@@ -1,0 +1,105 @@
+"""Converts Consul's ACL records again and again, at the cost of what has changed. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Mapping, Sequence
+from typing import Final, NamedTuple
+
+from lictor.registry.limits.budget import metered, spend
+from lictor.registry.model.acl import ACLToken, Link
+from lictor.registry.snapshots.consul.acl import DENY_ALL, ACLImporter
+from lictor.registry.snapshots.consul.fields import Raw
+from lictor.registry.snapshots.consul.policy_rules import UnsupportedRules, unsupported_rules
+from lictor.registry.snapshots.losses import Loss
+from lictor.registry.state.store import State
+
+from .copies import Copy, copy_of, wider_access
+
+RECORD_UNITS: Final = 32
+"""The work of converting one record."""
+
+_DENIED: Final = (Link(id=DENY_ALL.id),)
+
+
+class Grants(NamedTuple):
+    """All ACL records but the tokens, in their stored form."""
+
+    policies: Sequence[Raw] = ()
+    roles: Sequence[Raw] = ()
+    auth_methods: Sequence[Raw] = ()
+    binding_rules: Sequence[Raw] = ()
+
+
+class _Converted(NamedTuple):
+    source: Raw
+    token: ACLToken | None
+    loss: Loss | None
+
+
+class ACLConversion:
+    """Remembers its last results. One call runs at a time."""
+
+    def __init__(self) -> None:
+        self._grants: Grants | None = None
+        self._importer = ACLImporter(State(), [])
+        self._copy = Copy({})
+        self._rules: dict[str, UnsupportedRules] = {}
+        self._tokens: dict[str, _Converted] = {}
+
+    def convert(self, grants: Grants, tokens: Mapping[str, Raw]) -> Copy:
+        """What the import makes of ``grants``, and of ``tokens`` by accessor ID."""
+        if grants is not self._grants:
+            self._convert_grants(grants)
+        self._convert_tokens(tokens)
+        kept: dict[Hashable, ACLToken] = {}
+        policies, losses = dict(self._copy.tables["policies"]), list(self._copy.losses)
+        for accessor, (_, token, loss) in metered(self._tokens.items()):
+            if token is not None:
+                kept[accessor] = token
+            if loss is not None:
+                losses.append(loss)
+                if token is not None and token.policies == _DENIED:
+                    policies[DENY_ALL.id] = DENY_ALL
+        return Copy({**self._copy.tables, "policies": policies, "tokens": kept}, losses)
+
+    def _convert_grants(self, grants: Grants) -> None:
+        state = State()
+        losses: list[Loss] = []
+        rules: dict[str, UnsupportedRules] = {}
+
+        def examine(text: str) -> UnsupportedRules:
+            rules[text] = self._rules.get(text) or unsupported_rules(text)
+            return rules[text]
+
+        importer = ACLImporter(state, losses, examine)
+        adders = (importer.policy, importer.role, importer.auth_method, importer.binding_rule)
+        for add, records in zip(adders, grants, strict=True):
+            for raw in records:
+                spend(RECORD_UNITS)
+                add(raw)
+        importer.finish()
+        if importer.lost != self._importer.lost:
+            self._tokens = {}
+        self._grants, self._importer, self._rules = grants, importer, rules
+        self._copy = copy_of(state, losses + wider_access(state), *Grants._fields)
+
+    def _convert_tokens(self, tokens: Mapping[str, Raw]) -> None:
+        state = State()
+        losses: list[Loss] = []
+        importer = ACLImporter(state, losses)
+        importer.lost = self._importer.lost
+        converted, changed = {}, []
+        for accessor, raw in metered(tokens.items()):
+            known = self._tokens.get(accessor)
+            if known is not None and known.source is raw:
+                converted[accessor] = known
+            else:
+                spend(RECORD_UNITS)
+                importer.token(raw)
+                changed.append(accessor)
+        importer.finish()
+        lost = {loss.name: loss for loss in losses + wider_access(state)}
+        for accessor in metered(changed):
+            token = state.tokens.rows.get(accessor)
+            converted[accessor] = _Converted(tokens[accessor], token, lost.get(accessor))
+        self._tokens = converted

@@ -1,0 +1,90 @@
+"""How the sources of replication read from Consul, and compute off the event loop."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final, TypeVar
+
+import msgspec
+
+from lictor.registry.errors import Refused
+from lictor.registry.limits.budget import metered, offloaded
+from lictor.registry.migration.consul import ConsulClient, ConsulRefused
+from lictor.registry.migration.context import Context
+from lictor.registry.model.acl import MANAGEMENT_ID
+from lictor.registry.snapshots.archive import CHUNK_BYTES, Damaged, Unpacker
+from lictor.registry.snapshots.consul.fields import Fields, Raw
+from lictor.registry.snapshots.consul.reader import Reader
+from lictor.registry.state.store import State
+
+T = TypeVar("T")
+
+SNAPSHOT_TIMEOUT: Final = 120.0
+
+_split: Final = msgspec.json.Decoder(list[msgspec.Raw] | None).decode
+
+
+def items(body: bytes, type_: Any = Fields) -> list[Any]:
+    """The items of a JSON list, decoded one by one so that a thread can pause."""
+    return list(map(msgspec.json.Decoder(type_).decode, metered(_split(body) or ())))
+
+
+def is_mesh_disabled(error: ConsulRefused) -> bool:
+    """Whether Consul has no such records, because it runs without the mesh."""
+    return "connect must be enabled" in str(error).lower()
+
+
+async def require_management(consul: ConsulClient) -> tuple[str, int]:
+    """The accessor ID and modify index of the migration's token.
+
+    Raises:
+        Refused: it may not see everything. Older releases shorten a list without saying so.
+    """
+    token = msgspec.json.decode((await consul.read("/v1/acl/token/self?consistent")).body)
+    policies = [link["ID"] for link in token.get("Policies") or ()]
+    if policies != [MANAGEMENT_ID] or token.get("Roles"):
+        raise Refused(
+            "the token for Consul needs global-management as its only policy, and no role"
+        )
+    return token["AccessorID"], token["ModifyIndex"]
+
+
+async def computed(context: Context, function: Callable[[State], T]) -> T:
+    """``function`` of the current state, from a thread."""
+    fork = context.state.fork()
+    try:
+        return await aside(context, partial(function, fork))
+    finally:
+        fork.release()
+
+
+async def aside(context: Context, action: Callable[[], T]) -> T:
+    """The result of ``action``, from a thread. It does not queue behind callers' requests."""
+    return await context.runtime.offload(partial(offloaded, action))
+
+
+async def snapshot_records(context: Context, *types: int) -> dict[int, list[Raw]]:
+    """The records of these types in a new snapshot of Consul, by type."""
+    archive = (await context.consul.read("/v1/snapshot", timeout=SNAPSHOT_TIMEOUT)).body
+
+    def extract(pause: Callable[[], None]) -> dict[int, list[Raw]]:
+        found: dict[int, list[Raw]] = defaultdict(list)
+        reader = Reader(State())
+        reader.divert({number: found[number].append for number in types})
+
+        def feed(chunk: bytes) -> None:
+            reader.feed(chunk)
+            pause()
+
+        unpacker = Unpacker(feed)
+        for start in range(0, len(archive), CHUNK_BYTES):
+            unpacker.feed(archive[start : start + CHUNK_BYTES])
+        unpacker.finish()
+        return found
+
+    try:
+        return await context.runtime.offload(extract)
+    except (Damaged, ValueError) as error:
+        raise Refused(f"cannot read Consul's snapshot: {error}") from error

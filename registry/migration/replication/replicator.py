@@ -1,0 +1,121 @@
+"""Runs the streams of replication at the leader, writes their changes and reports their state."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from functools import partial
+from typing import Final, Literal, TypeAlias
+
+import msgspec
+import structlog
+
+from lictor.registry.errors import RegistryError
+from lictor.registry.migration.context import Context
+from lictor.registry.model.commands import ApplyConsulChanges, StageChanges
+from lictor.registry.model.replication import ConsulChanges, StagedPart
+from lictor.registry.server.federation.stream import PART_BYTES
+from lictor.registry.snapshots.losses import line, report_of
+from lictor.registry.state.commands.federation.replicated_changes import Row, changes_of, weight_of
+from lictor.registry.state.commands.migration.replication import STAGED_AS
+from lictor.registry.state.store import State
+from lictor.runtime.interfaces import uuid4
+
+from .acl import ACLSource
+from .ca import CASource
+from .mesh import MeshSource
+from .queries import QuerySource
+from .reads import computed
+from .stream import Source, Stream
+
+log = structlog.get_logger("migration")
+
+StreamName: TypeAlias = Literal["acl", "mesh", "queries", "ca"]
+
+PART: Final = "replication"
+LOSSES: Final = "losses"
+"""The names under which problems are reported."""
+
+MAX_LOSSES: Final = 20
+"""Losses that are reported by name."""
+
+
+class Replicator:
+    """Follows what Consul owns, other than keys and sessions. A failing stream stops no other."""
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self._staging = asyncio.Lock()
+        sources: dict[StreamName, Source] = {
+            "mesh": MeshSource(context),
+            "queries": QuerySource(context),
+            "ca": CASource(context),
+        }
+        if context.config.acl.enabled:
+            sources["acl"] = ACLSource(context)
+        self._streams = {
+            name: Stream(context, source, partial(self._write, name), self._report)
+            for name, source in sources.items()
+        }
+
+    async def run(self) -> None:
+        """Replicate until cancelled."""
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                for stream in self._streams.values():
+                    tasks.create_task(stream.run())
+        finally:
+            self._context.report(LOSSES)
+
+    async def catch_up(self, *names: StreamName) -> None:
+        """Wait until Lictor has what Consul has now, of the named streams or of all.
+
+        Raises:
+            RegistryError: it could not be read or written.
+        """
+        streams = [stream for name, stream in self._streams.items() if name in names or not names]
+        for stream, ended in [(stream, stream.request_round()) for stream in streams]:
+            await stream.wait(ended)
+
+    async def compare(self) -> list[str]:
+        """The records that differ, a line each."""
+        lines = []
+        for name, stream in self._streams.items():
+            try:
+                lines += await stream.compare()
+            except RegistryError as error:
+                lines.append(f"{name}: not compared: {error}")
+        return lines
+
+    async def _write(self, name: StreamName, rows: Sequence[Row]) -> None:
+        """Apply ``rows`` in one command, however many they are."""
+        context = self._context
+        content, weight = await computed(context, partial(_encoded, rows))
+        *parts, last = (content[at : at + PART_BYTES] for at in range(0, len(content), PART_BYTES))
+        if parts:
+            async with self._staging:
+                attempt = uuid4(context.runtime.rng)
+                for at, part in enumerate(parts):
+                    staged = StagedPart(stream=STAGED_AS, attempt=attempt, number=at, content=part)
+                    await context.write(StageChanges(staged))
+                await context.write(
+                    ApplyConsulChanges(context.id, last, weight, attempt, len(parts))
+                )
+        else:
+            await context.write(ApplyConsulChanges(context.id, last, weight))
+        log.debug("replicated from consul", stream=name, records=len(rows))
+
+    def _report(self) -> None:
+        context, streams = self._context, self._streams.values()
+        context.report(PART, *dict.fromkeys(str(each.error) for each in streams if each.error))
+        if all(each.is_synced for each in streams):
+            context.note_synced(PART)
+        new = (loss for each in streams for loss in each.losses)
+        losses = report_of(new, accept_loss=True).losses
+        more = ["there are more losses"] if len(losses) > MAX_LOSSES else []
+        context.report(LOSSES, *map(line, losses[:MAX_LOSSES]), *more)
+
+
+def _encoded(rows: Sequence[Row], state: State) -> tuple[bytes, int]:
+    changes = changes_of(rows, ConsulChanges)
+    return msgspec.msgpack.encode(changes), weight_of(state, changes)
