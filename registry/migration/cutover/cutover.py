@@ -194,7 +194,8 @@ class _Attempt:
         members = await readiness.read_members(self._context.consul)
         readiness.require_moved(members)
         left = readiness.left_behind(self._context.state, members)
-        objections = [*left, *map(line, delta.losses), *differences]
+        unreplicated = self._context.problems.get("losses", ())
+        objections = [*left, *map(line, delta.losses), *unreplicated, *differences]
         readiness.require_accepted(objections, force=self._options.force)
 
     async def _give_up(self, reason: str) -> None:

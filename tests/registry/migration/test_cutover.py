@@ -1,0 +1,343 @@
+"""The cutover against a model of Consul: what it takes over, and how an attempt fails."""
+
+import asyncio
+from functools import partial
+from itertools import count
+
+import pytest
+from support.catalog import SECOND, check, node, service, uid
+from support.consul_snapshots import record
+from support.cutover import HEAD_START, LATENCY, Leader, lock
+from support.scenarios import in_world
+
+from lictor.registry.errors import Gone, Refused, Unavailable
+from lictor.registry.migration.cutover import monitor
+from lictor.registry.migration.cutover.delta import MAX_KEY_BYTES
+from lictor.registry.migration.cutover.monitor import MAX_FINDINGS, SCAN_INTERVAL
+from lictor.registry.model import commands as c
+from lictor.registry.model import questions as q
+from lictor.registry.state.quota.growth import growth_of
+from lictor.registry.state.store import State
+
+
+def raw_key(name, value=b"raw"):
+    indexes = {"CreateIndex": 1, "ModifyIndex": 1, "LockIndex": 0}
+    return record(2, {"Key": name, "Value": value, "Flags": 0, "Session": "", **indexes})
+
+
+def client(name, status):
+    return {"Name": name, "Status": status, "Tags": {"role": "node"}}
+
+
+@in_world()
+async def test_keys_locks_and_sessions_arrive_with_their_indexes(world):
+    async with Leader(world) as leader:
+        consul = leader.consul
+        consul.commit(*(c.SetKey(f"k/{n}", b"v" * (n % 3), 2**64 - 1) for n in range(2100)))
+        consul.lock("job", 1, ttl="10s")
+        assert not await leader.finish()
+        theirs, ours = consul.log.state, State.restored(leader.log.frames())
+        assert ours.kv.rows == theirs.kv.rows
+        assert ours.sessions.rows[uid(1)].create_index == theirs.sessions.rows[uid(1)].create_index
+        assert not ours.staged_sessions.rows
+        assert not leader.can_lock("job")
+        failed = check("host", "serfHealth", status="critical")
+        leader.commit(c.RegisterEntity(node("host"), checks=(failed,)))
+        assert not leader.state.kv.rows["job"].session
+
+
+@pytest.mark.parametrize("consul_index", [10, 5 * HEAD_START])
+@in_world()
+async def test_no_index_goes_back(world, *, consul_index):
+    async with Leader(world) as leader:
+        leader.consul.log.index = consul_index
+        leader.consul.commit(c.SetKey("a/1", b""), c.SetKey("a/2", b""), c.DeleteKey("a/2"))
+        assert not await leader.finish()
+        questions = [q.ReadKey("a/1"), q.ReadKey("a/2"), q.ListKeys("a/"), q.ListSessions()]
+        indexes = [leader.log.answers.get(each).index for each in questions]
+        assert min(indexes) > leader.consul.log.index
+        leader.commit(c.SetKey("a/1", b"new"))
+        assert leader.state.kv.rows["a/1"].modify_index > max(indexes)
+
+
+@in_world()
+async def test_the_history_begins_at_the_switch(world):
+    async with Leader(world) as leader:
+        leader.consul.commit(c.SetKey("a", b"old"))
+        before = leader.state.index
+        assert not await leader.finish()
+        switched = leader.state.index
+        leader.commit(c.SetKey("a", b"new"))
+        back = partial(c.RollBackKeys, key="", recurse=True, expected=leader.state.index)
+        assert isinstance(leader.log.do(back(to=before)), Gone)
+        leader.commit(back(to=switched))
+        assert leader.state.kv.rows["a"].value == b"old"
+
+
+@pytest.mark.parametrize("steps", range(22))
+@in_world()
+async def test_a_new_leader_resumes_from_any_step_and_loses_no_write(world, *, steps):
+    async with Leader(world) as leader:
+        consul = leader.consul
+        consul.lock("job", 1)
+
+        async def forward_writes():
+            for number in range(1000):
+                if leader.migration.phase == "finished":
+                    return
+                if not leader.is_holding:
+                    consul.commit(c.SetKey(f"k{number}", b"v"), c.DeleteKey(f"k{number - 3}"))
+                await leader.clock.sleep(LATENCY / 2)
+
+        writer = asyncio.create_task(forward_writes())
+        await leader.begin()
+        await leader.clock.sleep(steps * LATENCY)
+        await leader.elect()
+        await writer
+        assert leader.migration.phase == "finished"
+        assert leader.state.kv.rows == consul.log.state.kv.rows
+        assert not leader.can_lock("job")
+
+
+@pytest.mark.parametrize("behavior", ["release", "delete"])
+@pytest.mark.parametrize("ends_while_held", [False, True])
+@in_world()
+async def test_a_lock_delay_lasts_as_long_as_in_consul(world, *, behavior, ends_while_held):
+    async with Leader(world) as leader:
+        consul, end = leader.consul, c.DestroySession(uid(1))
+        consul.commit(c.SetKey("free", b""))
+        consul.lock("job", 1, behavior=behavior, lock_delay=20 * SECOND)
+        if ends_while_held:
+            consul.after_snapshot = lambda: leader.is_holding and consul.commit(end)
+        else:
+            consul.commit(end)
+        assert not await leader.finish()
+        assert uid(1) not in leader.state.sessions.rows
+        assert leader.can_lock("free")
+        await leader.elect()
+        await leader.clock.sleep(19)
+        assert not leader.can_lock("job")
+        await leader.clock.sleep(2)
+        assert leader.can_lock("job")
+
+
+@in_world()
+async def test_without_consul_a_lock_delay_lasts_as_long_as_one_can(world):
+    async with Leader(world) as leader:
+        leader.consul.lock("job", 1)
+        leader.consul.commit(c.DestroySession(uid(1)), c.SetKey("job", b"resets the lock index"))
+        assert not await leader.finish()
+        leader.consul.is_down = True
+        await leader.clock.sleep(59)
+        assert not leader.can_lock("job")
+        await leader.clock.sleep(2)
+        assert leader.can_lock("job")
+        assert not leader.problems
+
+
+@in_world()
+async def test_a_session_whose_host_has_just_died_ends_with_its_lock_delay(world):
+    async with Leader(world) as leader:
+        leader.consul.lock("job", 1)
+        leader.commit(c.DeregisterEntity("host", check_id="serfHealth"))
+        assert not await leader.finish()
+        assert not leader.state.sessions.rows
+        assert not leader.state.kv.rows["job"].session
+        assert leader.commit(lock("job", 2)) is False
+
+
+@in_world()
+async def test_direct_writes_that_do_not_stop_fail_the_attempt_and_leave_no_copy(world):
+    async with Leader(world) as leader:
+        consul, numbers = leader.consul, count()
+        consul.lock("job", 1)
+        consul.after_snapshot = lambda: consul.commit(c.SetKey("busy", b"%d" % next(numbers)))
+        assert "busy" in await leader.finish(force=True)
+        await leader.clock.sleep(60)
+        assert (leader.migration.phase, leader.holds) == ("mirroring", 1)
+        assert not leader.state.kv.rows
+        assert not leader.state.staged_sessions.rows
+        consul.after_snapshot = lambda: None
+        assert not await leader.finish()
+        assert leader.state.kv.rows == consul.log.state.kv.rows
+
+
+@in_world()
+async def test_the_hold_is_bounded(world):
+    async with Leader(world) as leader:
+        leader.catch_up = lambda: leader.clock.sleep(1000 * leader.is_holding)
+        began = leader.clock.now()
+        assert "-max-hold" in await leader.finish(max_hold_seconds=3)
+        assert 3 < leader.clock.now() - began < 3.5
+
+
+@pytest.mark.parametrize("is_committed", [False, True])
+@in_world()
+async def test_writes_are_held_until_the_outcome_of_the_switch_is_known(world, *, is_committed):
+    async with Leader(world) as leader:
+        write, lost = leader.write, []
+
+        async def without_quorum(command, *origin):
+            if lost or isinstance(command, c.CompleteCutover):
+                lost.append(command)
+                raise Unavailable("unknown outcome")
+            return await write(command, *origin)
+
+        leader.write = without_quorum
+        await leader.begin()
+        await leader.clock.sleep(30)
+        assert leader.is_holding
+        leader.write = write
+        if is_committed:
+            leader.commit(lost[0])
+        await leader.clock.sleep(1)
+        assert not leader.is_holding
+        assert isinstance(leader.log.do(lost[0]), Refused)
+        assert leader.migration.phase == ("finished" if is_committed else "mirroring")
+
+
+@in_world()
+async def test_an_abort_during_the_hold_prevents_the_switch(world):
+    async with Leader(world) as leader:
+        abort = c.SetMigrationPhase(leader.id, "aborting")
+        leader.consul.lock("job", 1)
+        leader.consul.after_snapshot = lambda: leader.is_holding and leader.commit(abort)
+        await leader.begin()
+        await leader.clock.sleep(5)
+        await leader.cutover.discard()
+        assert (leader.migration.phase, leader.is_holding) == ("aborting", False)
+        assert not leader.state.kv.rows
+        assert not leader.state.sessions.rows
+
+
+@in_world()
+async def test_a_host_that_swaps_back_during_the_hold_prevents_the_switch(world):
+    async with Leader(world) as leader:
+        consul = leader.consul
+        consul.after_snapshot = lambda: leader.is_holding and consul.members.append(client("c1", 1))
+        assert "c1" in await leader.finish(force=True)
+        with pytest.raises(Refused, match="c1"):
+            await leader.begin(force=True)
+
+
+@in_world()
+async def test_an_empty_list_of_members_does_not_count_as_moved_hosts(world):
+    async with Leader(world) as leader:
+        leader.consul.members.clear()
+        with pytest.raises(Refused, match="token"):
+            await leader.begin(force=True)
+
+
+@in_world()
+async def test_a_damaged_snapshot_fails_the_attempt(world):
+    async with Leader(world) as leader:
+        whole = leader.consul.archive()
+        leader.consul.archive = lambda: whole[:-20]
+        assert "snapshot" in await leader.finish(force=True)
+
+
+LEFT_BEHIND = {
+    "crashed": lambda it: it.consul.members.append(client("crashed", 4)),
+    "backup": lambda it: it.consul.lock("job", 1, on="old", name="backup"),
+    "exporter": lambda it: it.commit(c.RegisterEntity(node("old"), service("exporter"))),
+    "differs": lambda it: it.differences.append("differs"),
+    "lost": lambda it: it.report("losses", "lost"),
+    "huge": lambda it: it.consul.records.append(raw_key("huge", bytes(MAX_KEY_BYTES))),
+    "latin": lambda it: it.consul.records.append(raw_key(b"latin\xe9")),
+}
+
+
+@pytest.mark.parametrize("name", LEFT_BEHIND)
+@in_world()
+async def test_what_would_be_left_behind_is_named_and_needs_force(world, *, name):
+    async with Leader(world) as leader:
+        leader.consul.members.append(client("departed", 3))
+        LEFT_BEHIND[name](leader)
+        failure = await leader.finish()
+        assert name in failure
+        assert "departed" not in failure
+        assert not leader.holds
+        assert not await leader.finish(force=True)
+
+
+@in_world()
+async def test_a_key_that_is_not_utf_8_displaces_no_other(world):
+    async with Leader(world) as leader:
+        leader.consul.records += [raw_key(b"a\x80"), raw_key(b"b\x80"), raw_key(b"b\x81", b"2nd")]
+        leader.consul.commit(c.SetKey("a\ufffd", b"valid"))
+        assert not await leader.finish(force=True)
+        values = {key: entry.value for key, entry in leader.state.kv.rows.items()}
+        assert values == {"a\ufffd": b"valid", "b\ufffd": b"raw"}
+
+
+@in_world()
+async def test_the_copy_counts_against_the_quota_and_its_removal_does_not(world):
+    leader = Leader(world)
+    leader.consul.commit(c.SetKey("a", bytes(5000)))
+    keys = tuple(leader.consul.log.state.kv.rows.values())
+    [growth] = growth_of(leader.state, c.StageCutover(leader.id, keys=keys))
+    assert growth.size_bytes > 5000
+    assert not growth_of(leader.state, c.StageCutover(leader.id, deleted_keys=("a",)))
+
+
+async def finish_with_locks_and_tokens(leader):
+    consul = leader.consul
+    consul.commit(c.SetKey("plain", b""))
+    consul.lock("released", 1)
+    consul.lock("deleted", 2, behavior="delete")
+    consul.records += [record(17, {"ModifyIndex": 1, "ExpirationTime": at}) for at in (None, "t")]
+    assert not await leader.finish()
+
+
+@in_world()
+async def test_what_ends_by_itself_is_not_reported_and_the_credentials_are_erased(
+    world, *, monkeypatch
+):
+    monkeypatch.setattr(monitor, "WATCH_TIME", 200)
+    async with Leader(world) as leader:
+        await finish_with_locks_and_tokens(leader)
+        leader.consul.commit(c.DestroySession(uid(1)), c.DestroySession(uid(2)))
+        leader.consul.records.pop()
+        await leader.clock.sleep(190)
+        await leader.elect()
+        assert not leader.migration.has_ended
+        await leader.clock.sleep(20)
+        assert leader.migration.has_ended
+        assert not leader.migration.cutover.findings
+        assert not leader.migration.cutover.locks
+        assert leader.state.kv.rows["deleted"].session == uid(2)
+
+
+LATE = {
+    "new": lambda it: it.commit(c.SetKey("new", b"")),
+    "plain": lambda it: it.commit(c.DeleteKey("plain")),
+    "released": lambda it: it.commit(c.DestroySession(uid(1)), c.SetKey("released", b"other")),
+    "session": lambda it: it.lock("job", 3),
+    "token": lambda it: it.records.pop(0),
+    "intention": lambda it: it.records.append(
+        record(16, {"Key": "connect-intentions", "Value": 99})
+    ),
+    "returned": lambda it: it.members.append(client("returned", 1)),
+}
+
+
+@pytest.mark.parametrize("name", LATE)
+@in_world()
+async def test_a_use_of_consul_after_the_switch_is_reported_by_every_leader(world, *, name):
+    async with Leader(world) as leader:
+        await finish_with_locks_and_tokens(leader)
+        LATE[name](leader.consul)
+        await leader.clock.sleep(SCAN_INTERVAL + 5)
+        leader.consul.is_down = True
+        await leader.elect()
+        await leader.clock.sleep(1)
+        assert name in leader.problems["cutover"][0]
+
+
+@in_world()
+async def test_the_findings_are_bounded(world):
+    async with Leader(world) as leader:
+        assert not await leader.finish()
+        leader.consul.commit(*(c.SetKey(f"k{n}", b"") for n in range(2 * MAX_FINDINGS)))
+        await leader.clock.sleep(10)
+        assert len(leader.migration.cutover.findings) == MAX_FINDINGS
