@@ -134,10 +134,12 @@ class Agent:
         checks: Sequence[CheckDefinition] = (),
         *,
         has_run: bool = False,
+        replaces_consul: bool = False,
     ) -> None:
         """Load the persisted and configured definitions, then start checks and anti-entropy.
 
-        ``has_run`` says that the data directory is not new.
+        ``has_run`` says that the data directory is not new. An agent that ``replaces_consul`` runs
+        every check before its first sync, to shorten the time for which its host gets no traffic.
 
         Raises:
             RegistryError: a configured definition is invalid.
@@ -148,7 +150,10 @@ class Agent:
         await self._load(services, checks)
         if later is not None:
             self._resume(later)
-        first = FirstResults(self.local, self._runner, self.sync, self._clock)
+            self._resume_configured_ttls(later)
+        first = FirstResults(
+            self.local, self._runner, self.sync, self._clock, all_checks=replaces_consul
+        )
         self._begin(first.probe(), "first probes")
         self._syncing = self._begin(self._run_sync(first), "sync")
         self._begin(self.run_deadlines(), "deadlines")
@@ -509,6 +514,20 @@ class Agent:
             persisted, self.local, self.identity.node_name, now=now, wall=self._clock.wall()
         )
         self._effects.apply(events, now=now, known=True)
+
+    def _resume_configured_ttls(self, persisted: PersistedState) -> None:
+        """Give the TTL checks of the configuration their last update, while it lasts."""
+        now, wall = self._clock.now(), self._clock.wall()
+        for state in persisted.states:
+            id_, remaining = state.check_id, state.expires - wall
+            check = self.local.checks.get(id_)
+            if check is not None and check.source == "local" and check.ttl and remaining > 0:
+                self._apply(
+                    self.local.restore(
+                        id_, state.status, state.output, remaining=remaining, now=now
+                    )
+                )
+                self._effects.save_state(id_, expires=state.expires)  # registering deleted the file
 
 
 def _log_end(task: asyncio.Task[None]) -> None:

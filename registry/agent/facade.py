@@ -184,7 +184,11 @@ class AgentFacade(Agent):
 
     async def begin(self, *, has_run: bool = False) -> None:
         """Start with the configured definitions; raises RegistryError for an invalid one."""
-        await self.start(*configured_definitions(self._config), has_run=has_run)
+        await self.start(
+            *configured_definitions(self._config),
+            has_run=has_run,
+            replaces_consul=bool(self._config.consul_data_dir),
+        )
         polling = sync_on_new_epoch(
             self._server.epoch,
             self.sync,

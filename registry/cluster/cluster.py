@@ -271,7 +271,10 @@ class Cluster:
     async def _start_join(self) -> None:
         try:
             await self._pool.join(self._config.start_join)
-        except MembershipError:
+        except MembershipError as error:
+            if self._config.consul_data_dir and self._config.retry_join:  # it names Consul's agents
+                log.warning("start_join failed; using retry_join", error=str(error))
+                return
             search = self._search if self.identity.recheck_requested.is_set() else None
             if search is None or not await search.search():  # the servers may have been rebuilt
                 raise

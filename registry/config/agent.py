@@ -114,6 +114,13 @@ class AgentConfig(Section, frozen=True):
     read_replica: Annotated[bool, Key("Run as a non-voting server.")] = False
     bootstrap_expect: Annotated[int, Key("Servers to wait for at the first start.")] = 0
     data_dir: Annotated[str, Key("Data directory.", default="required, except in dev mode")] = ""
+    consul_data_dir: Annotated[
+        str,
+        Key(
+            "Data directory of the Consul client agent that this agent replaces. It is only read: "
+            "the agent copies the node ID, services, checks, maintenance and tokens."
+        ),
+    ] = ""
     domain: Annotated[str, Key("DNS zone.")] = "consul."
     alt_domain: Annotated[str, Key("Second DNS zone.")] = ""
     locality: Locality = Locality()
@@ -132,8 +139,8 @@ class AgentConfig(Section, frozen=True):
     file_relative_paths: Annotated[
         bool,
         Key(
-            "In this file, `data_dir`, `log_file`, `pid_file` and the paths under `tls` are "
-            "relative to its directory, not to the working directory."
+            "In this file, `data_dir`, `consul_data_dir`, `log_file`, `pid_file` and the paths "
+            "under `tls` are relative to its directory, not to the working directory."
         ),
     ] = False
     pid_file: Annotated[str, Key("Write the process id here.")] = ""

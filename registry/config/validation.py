@@ -15,6 +15,7 @@ from lictor.registry.errors import InvalidConfig, InvalidRequest
 
 from .addresses import is_any
 from .agent import AgentConfig
+from .consul_directory import shared_directory
 
 MIN_LEAF_TTL: Final = 3600.0
 MAX_LEAF_TTL: Final = 8760 * 3600.0
@@ -134,6 +135,7 @@ def _identity(config: AgentConfig, read: Callable[[Path], bytes]) -> Iterator[st
         )
     if not config.dev and _is_file(Path(config.data_dir), read):
         yield f'data_dir "{config.data_dir}" is a file; give a directory'
+    yield from _consul_data_dir(config, read)
     if not _DATACENTER.fullmatch(config.primary_datacenter):
         yield (
             f'primary_datacenter is "{config.primary_datacenter}"; use letters, digits, dashes '
@@ -151,6 +153,13 @@ def _identity(config: AgentConfig, read: Callable[[Path], bytes]) -> Iterator[st
         yield (
             f'ui_config.content_path is "{path}", but a "v" before a digit is reserved for the API'
         )
+
+
+def _consul_data_dir(config: AgentConfig, read: Callable[[Path], bytes]) -> Iterator[str]:
+    if config.consul_data_dir and (config.server or config.dev):
+        yield "consul_data_dir is for client agents; `lictor migrate start` moves the servers' data"
+    if problem := shared_directory(config.data_dir, config.consul_data_dir, read):
+        yield problem
 
 
 def _is_file(path: Path, read: Callable[[Path], bytes]) -> bool:

@@ -32,6 +32,12 @@ SETTINGS: Final = (
     ),
     ("check_output_max_size", "check_output_max_size", "number", "Check output limit, in bytes."),
     ("client", "client_addr", "text", "Bind addresses for HTTP, DNS and gRPC, space-separated."),
+    (
+        "consul-data-dir",
+        "consul_data_dir",
+        "text",
+        "The data directory of the Consul agent to take over from. It is only read.",
+    ),
     ("data-dir", "data_dir", "text", "The directory that stores the agent's state."),
     ("datacenter", "datacenter", "text", "The agent's datacenter."),
     ("default-query-time", "default_query_time", "text", "The default wait of a blocking query."),

@@ -92,10 +92,14 @@ async def start_agent(
     runtime = replace(runtime, caches=cache_budget(config, runtime))
     has_run = False
     if config.data_dir and not config.dev:
-        has_run = "node-id" in runtime.disk.names(Path(config.data_dir))
         disk = ChecksummedDisk(runtime.disk, Path(config.data_dir))
         disk.verify()
         runtime = replace(runtime, disk=disk)
+        if config.consul_data_dir:
+            from lictor.registry.agent.takeover.swap import take_over  # only during a migration
+
+            await take_over(config, runtime)
+        has_run = "node-id" in runtime.disk.names(Path(config.data_dir))
     node_id = _node_id(config, runtime)
     issued = stored_credentials(config, runtime)
     port = RPCPort(

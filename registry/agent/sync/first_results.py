@@ -28,12 +28,23 @@ POLL_INTERVAL: Final = 0.1
 class FirstResults:
     """Runs the checks that proxies depend on, and keeps their initial status out of the catalog."""
 
-    def __init__(self, local: LocalState, runner: Runner, sync: AntiEntropy, clock: Clock) -> None:
+    def __init__(
+        self,
+        local: LocalState,
+        runner: Runner,
+        sync: AntiEntropy,
+        clock: Clock,
+        *,
+        all_checks: bool,
+    ) -> None:
+        """With ``all_checks``, it also runs those that no proxy depends on."""
         self._local = local
         self._runner = runner
         self._sync = sync
         self._clock = clock
         self._kinds = _mesh_checks(local)
+        if all_checks:
+            self._kinds = {id_: each.record.type for id_, each in local.checks.items()}
         self._probed = asyncio.Event()
 
     async def probe(self) -> None:

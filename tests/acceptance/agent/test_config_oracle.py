@@ -213,6 +213,7 @@ NEWER_GROUPS = ("limits.request_limits", "locality", "peering", "raft_logstore",
                 "ui_config", "xds")  # fmt: skip
 OURS = (
     "api_compatibility",
+    "consul_data_dir",
     "file_relative_paths",
     "limits.state_max_bytes",
     "http_config.path_prefix",

@@ -194,6 +194,7 @@ COMMANDS = f"""
 SERVING = [
     "agent -config-file=BAD",
     "agent -enroll-file=BAD -data-dir=enrolled",
+    "agent -consul-data-dir=BAD -data-dir=swapped -bind=127.0.0.1",
     "agent -dev -http-port=99999999999999999999",
     "agent -dev -node=\udcff -log-level=\x1b",
     "connect proxy -sidecar-for=\x1b",

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from lictor.cli.console.terminal import echo
+from lictor.registry.config.consul_directory import shared_directory
 from lictor.registry.config.enrolled import enrolled_defaults
 from lictor.registry.config.templates import Interfaces
 from lictor.registry.errors import InvalidConfig
@@ -29,6 +30,9 @@ class HostDefaults:
             if self._enroll_file:
                 raise InvalidConfig("-enroll-file needs -data-dir, which keeps the host's key")
             return {}
+        consul_data_dir = given.get("consul_data_dir", "")
+        if problem := shared_directory(given["data_dir"], consul_data_dir, Path.read_bytes):
+            raise InvalidConfig(problem)  # before enrolling writes there
         try:
             self._held = self._held or read_credentials(given["data_dir"], Path.read_bytes)
             if self._held is None and self._enroll_file:
