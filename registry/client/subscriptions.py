@@ -217,7 +217,7 @@ class Subscriptions:
             copy.caller.unwatch((copy.call_id,))
             self._end(copy, Overloaded(f"{phrases.RPC_CALL_FAILED}the watch was not answered"))
         if copy.error is not None:
-            raise type(copy.error)(str(copy.error))
+            raise copy.error.detached()
         if copy.answer is None:
             raise NoLeader(phrases.NO_LEADER)
         copy.answer.was_read = True
