@@ -76,6 +76,7 @@ TASKS: Final[dict[str, dict[str, tuple[str, str]]]] = {
         "leave": ("membership", "Gracefully leave the cluster and stop the agent"),
         "force-leave": ("membership", "Force a failed member into the left state"),
         "reload": ("membership", "Reload the agent's configuration"),
+        "migrate": ("migrate.command", "Move a running Consul fleet to Lictor"),
         "operator": ("operator.command", "Manage Raft peers, autopilot and federation"),
         "snapshot": (
             "snapshot.command",

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Callable, Mapping
-from typing import Final
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
+from typing import Final, TypeVar
+
+import msgspec
 
 from lictor.client.http.messages import OK, request_head
 from lictor.registry.errors import InvalidRequest, Refused, RegistryError, Unavailable
@@ -13,7 +15,16 @@ from lictor.runtime.interfaces import Runtime
 
 from .connections import Connection, ConnectionPool, Response, tls_context
 
-__all__ = ["ConsulClient", "ConsulRefused", "ConsulUnreachable", "Response"]
+__all__ = [
+    "ConsulClient",
+    "ConsulRefused",
+    "ConsulUnreachable",
+    "Response",
+    "decode_response",
+    "refusal_of",
+]
+
+T = TypeVar("T")
 
 TIMEOUT: Final = 30.0
 WATCH_WAIT: Final = 30
@@ -48,6 +59,8 @@ class ConsulClient:
         self._access = ConsulAccess()
         self._pools: list[ConnectionPool] = []
         """The server in use comes first."""
+        self.guard: Callable[[str, Response], Awaitable[None]] | None = None
+        """Gets the target and the response of each :meth:`read`, and raises to reject it."""
         self.configure(access)
 
     def configure(self, access: ConsulAccess) -> None:
@@ -118,10 +131,16 @@ class ConsulClient:
         """
         response = await self.request("GET", target, timeout=timeout)
         if response.status != OK:
-            raise _refused(target, response, response.summary)
+            raise refusal_of(target, response, response.summary)
         if response.headers.get("x-consul-results-filtered-by-acls") == "true":
-            raise _refused(target, response, "the migration's token may not see all of it")
+            raise refusal_of(target, response, "the migration's token may not see all of it")
+        if self.guard is not None:
+            await self.guard(target, response)
         return response
+
+    async def read_json(self, target: str, kind: type[T]) -> T:
+        """:meth:`read`, decoded on the loop: only for short responses."""
+        return decode_response(target, await self.read(target), kind)
 
     async def watch(
         self, target: str, *, on_error: Callable[[RegistryError], None] = lambda _: None
@@ -207,7 +226,16 @@ def _unreachable(problems: str, *, was_sent: bool) -> ConsulUnreachable:
     return error
 
 
-def _refused(target: str, response: Response, reason: str) -> ConsulRefused:
+def decode_response(target: str, response: Response, kind: type[T]) -> T:
+    """The JSON of ``response`` as a ``kind``. Raises ``ConsulRefused``."""
+    try:
+        return msgspec.json.decode(response.body, type=kind)
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        raise refusal_of(target, response, f"unexpected response: {error}") from error
+
+
+def refusal_of(target: str, response: Response, reason: str) -> ConsulRefused:
+    """The error for a ``response`` to a read of ``target`` that cannot be used."""
     error = ConsulRefused(f"cannot read {target.partition('?')[0]} from Consul: {reason}")
     error.status = response.status
     return error

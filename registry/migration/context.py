@@ -23,6 +23,7 @@ from lictor.registry.state.table import Topic
 from lictor.runtime.interfaces import Runtime
 
 from .consul import ConsulClient
+from .continuity import ContinuityGuard, read_fingerprint
 
 log = structlog.get_logger("migration")
 
@@ -42,6 +43,12 @@ class Context:
         self.members = lan.members
         self.force_leave = lan.force_leave
         self.consul = ConsulClient(runtime, migration.consul)
+        self.consul.guard = ContinuityGuard(
+            runtime.clock,
+            migration=lambda: self.migration,
+            fingerprint=lambda: read_fingerprint(self.consul, has_acls=config.acl.enabled),
+            write=self.write,
+        ).check
         self.problems: dict[str, tuple[str, ...]] = {}
         """By part, what keeps it from working now."""
         self.synced_at: dict[str, float] = {}

@@ -2,23 +2,55 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import TYPE_CHECKING
 
+from msgspec.structs import replace
+
+from lictor.error_codes import ErrorCode
+from lictor.plurals import counted
 from lictor.raft.errors import NotLeader
+from lictor.registry.acl.authorizer import Authorizer
 from lictor.registry.config import AgentConfig
 from lictor.registry.errors import NoLeader, Refused
 from lictor.registry.membership.pool import Pool
 from lictor.registry.model.forwarding import ForwardedResponse
-from lictor.registry.model.operator import ForwardToConsul
+from lictor.registry.model.migration_api import MigrationPlan, MigrationStatus
+from lictor.registry.model.operator import (
+    AbortMigration,
+    ForwardToConsul,
+    ReadMigration,
+    StartMigration,
+)
 from lictor.registry.server.operations.declarations import Sender, ignores_token, operation
 from lictor.registry.server.server import Server
 from lictor.registry.state.commands.migration.lifecycle import migration_of
 from lictor.registry.state.consul_owned import refusal
+from lictor.registry.state.permissions.check import PermissionCheck, management
 from lictor.runtime.interfaces import Runtime
 from lictor.runtime.tasks import TaskSet
 
 if TYPE_CHECKING:
     from .driver import Driver, Leadership
+
+
+def _may_read(acl: PermissionCheck, request: ReadMigration) -> None:
+    acl.require("operator", "", "read")
+    if request.compare:
+        management(acl, request)
+
+
+def _visible_status(authorizer: Authorizer, status: MigrationStatus) -> MigrationStatus:
+    """A problem can name any record."""
+    if authorizer.allows("acl", "", "write"):
+        return status
+    parts = (
+        replace(part, problems=(f"{counted(len(part.problems), 'problem')}, shown with acl:write",))
+        if part.problems
+        else part
+        for part in status.parts
+    )
+    return replace(status, parts=tuple(parts))
 
 
 class MigrationEndpoint:
@@ -30,6 +62,7 @@ class MigrationEndpoint:
         self._server = server
         self._lan = lan
         self.driver: Driver | None = None
+        self._starting = asyncio.Lock()
         self._closing = TaskSet()
         self._is_closed = False
 
@@ -46,6 +79,40 @@ class MigrationEndpoint:
         self._update()
         for task in list(self._closing):
             await task
+
+    @operation(acl=management, at="leader")
+    async def start_migration(self, request: StartMigration, sender: Sender) -> MigrationPlan:
+        """Plan, start or resume a migration. One at a time, as each may hold a whole snapshot."""
+        from .start.starter import Starter, target_of
+
+        origin = replace(request.origin, accessor=sender.accessor or "")
+        async with self._starting:
+            target = target_of(self._config, self._server, self._lan)
+            return await Starter(self._runtime, self._server, target, request, origin).run()
+
+    @operation(acl=_may_read, at="leader", filters=_visible_status)
+    async def read_migration(self, request: ReadMigration, _: Sender) -> MigrationStatus:
+        """The status. The doctor asks every cluster for it."""
+        migration = migration_of(self._server.machine.state)
+        if migration is None:
+            return MigrationStatus()
+        from .status import status_of
+
+        return await status_of(migration, self.driver, compare=request.compare)
+
+    @operation(acl=management, at="leader")
+    async def abort_migration(self, request: AbortMigration, sender: Sender) -> MigrationStatus:
+        """Begin the abort, unless it is done."""
+        from .abort import begin_abort
+
+        migration = migration_of(self._server.machine.state)
+        if migration is not None and migration.phase == "finished":
+            reason = "the migration has finished: Consul no longer has the current keys"
+            raise Refused(reason, code=ErrorCode.CONFLICT)
+        if migration is None or migration.phase != "aborted":
+            origin = replace(request.origin, accessor=sender.accessor or "")
+            await begin_abort(self._require_driver().context, request, origin)
+        return await self.read_migration(ReadMigration(), sender)
 
     def _update(self) -> None:
         migration = migration_of(self._server.machine.state)
@@ -81,7 +148,7 @@ class MigrationEndpoint:
 
     def _require_driver(self) -> Driver:
         if self.driver is None:
-            raise Refused("no migration from Consul is running")
+            raise Refused("no migration from Consul is running", code=ErrorCode.CONFLICT)
         return self.driver
 
     def _require_leadership(self) -> Leadership:

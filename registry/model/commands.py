@@ -24,7 +24,7 @@ from .audit import AuditEvent
 from .cutover import Baseline, CutoverOptions
 from .history import Retention
 from .hosts import Host, HostSecrets, HostStatus, HostTrust, Invitation, NewToken, RemovedKey
-from .migration import ConsulAccess, Phase, Side
+from .migration import ConsulAccess, Fingerprint, Phase, Side
 from .prepared_query import PreparedQuery
 from .promotion import Promotion
 from .records import (
@@ -800,6 +800,16 @@ class SetMigrationAccess(Command, frozen=True, tag="migration-access"):
 
     id: str
     consul: ConsulAccess
+    fingerprint: Fingerprint | None = None
+    """If given, the migration follows this Consul from now on, and a halt ends."""
+
+
+class HaltMigration(Command, frozen=True, tag="migration-halt"):
+    """Stop copying from Consul. Result: false if the operator has accepted another meanwhile."""
+
+    id: str
+    reason: str
+    accepted: int
 
 
 class MirrorNode(Command, frozen=True, tag="migration-node"):

@@ -52,6 +52,15 @@ class NodeOwner(Record, frozen=True, kw_only=True):
     modify_index: int = 0
 
 
+class Fingerprint(Record, frozen=True, kw_only=True):
+    """Tells a Consul cluster from one that was rebuilt or restored."""
+
+    origin: str = ""
+    """Differs between any two clusters; empty without ACLs and a mesh."""
+    key_index: int = 0
+    token_index: int = 0
+
+
 class Migration(Record, frozen=True, kw_only=True):
     """The current or the last migration; a singleton."""
 
@@ -62,6 +71,12 @@ class Migration(Record, frozen=True, kw_only=True):
     started_at: int = 0
     phase_since: int = 0
     """Both are log times, in nanoseconds."""
+    fingerprint: Fingerprint | None = None
+    """Of the Consul that the operator last accepted."""
+    accepted: int = 0
+    """How often the operator has accepted another."""
+    halted: str = ""
+    """Why nothing is copied from Consul until then."""
     cutover: CutoverRecord = CutoverRecord()
     create_index: int = 0
     modify_index: int = 0

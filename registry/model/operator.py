@@ -24,6 +24,8 @@ from .host_api import InvitationRequest, NewInvitation
 from .hosts import RotatedSecret
 from .join import JoinChoices, JoinPlan, Site
 from .mesh_rotation import MeshRotation
+from .migration import ConsulAccess
+from .migration_api import MigrationPlan, MigrationStatus
 from .promotion import PromotionResult, Standing
 from .quota import QuotaStatus
 from .records import CARoot, Record
@@ -730,6 +732,38 @@ class ReportAudit(OperatorRequest, frozen=True, tag="ReportAudit"):
     """How many more the agent could not queue."""
 
 
+class StartMigration(OperatorRequest, frozen=True, tag="StartMigration"):
+    """Check both clusters, and start a migration from Consul or replace its credentials."""
+
+    result = MigrationPlan
+    since_rpc = 12
+
+    consul: ConsulAccess
+    accept_loss: bool = False
+    dry_run: bool = False
+    origin: Origin = SERVER
+
+
+class ReadMigration(OperatorRequest, frozen=True, tag="ReadMigration"):
+    """Read how far the migration from Consul is."""
+
+    result = MigrationStatus
+    since_rpc = 12
+
+    compare: bool = False
+
+
+class AbortMigration(OperatorRequest, frozen=True, tag="AbortMigration"):
+    """Begin to end the migration, and leave everything with Consul."""
+
+    result = MigrationStatus
+    since_rpc = 12
+
+    force: bool = False
+    abandon: bool = False
+    origin: Origin = SERVER
+
+
 class StartRotation(OperatorRequest, frozen=True, tag="StartRotation"):
     """Begin to rotate a secret of the hosts, unless that rotation is in progress."""
 
@@ -801,6 +835,9 @@ AnyOperatorRequest: TypeAlias = (
     | PlanJoin
     | JoinPrimary
     | ForwardToConsul
+    | StartMigration
+    | ReadMigration
+    | AbortMigration
     | StartRotation
     | ReadRotation
     | SurveyHosts

@@ -139,6 +139,7 @@ class Server(WriteAPI):
         self.may_be_stale = replica.may_be_stale
         self.confirm = replica.confirm
         self.for_datacenter = datacenters.get
+        self.older_servers = membership.older_servers
         self.known_areas = membership.areas
         self.rpc = IncomingRPC(
             self,

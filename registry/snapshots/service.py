@@ -38,6 +38,7 @@ from lictor.registry.rpc.protocol import (
     WriteChunk,
 )
 from lictor.registry.state.snapshots import StateCopy
+from lictor.registry.state.store import State
 from lictor.runtime.interfaces import Runtime, uuid4
 from lictor.runtime.tasks import TaskSet, cancel_and_wait
 
@@ -188,6 +189,26 @@ class Snapshots:
         if missing := len(upload.hosts - self._machine.state.hosts.rows.keys()):
             left_out[FORMER_HOSTS] = missing
         return left_out
+
+    async def restore_state(self, state: State, origin: Origin) -> None:
+        """:meth:`restore` of a ``state`` that this server has built."""
+        export = Export(
+            StateCopy(state),
+            self.cluster(),
+            self._runtime,
+            directory=self._directory,
+            known_leader=True,
+            last_contact=0.0,
+        )
+        upload = self.upload()
+        try:
+            await export.prepare(in_memory=True)
+            while chunk := await export.next():
+                await upload.feed(chunk)
+            await self.restore(upload, origin)
+        finally:
+            await export.close()
+            await upload.close()
 
     async def _replicate(self, upload: Upload, origin: Origin) -> None:
         older = [name for name, has in self._older_servers().items() if has < upload.format_version]

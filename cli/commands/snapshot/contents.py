@@ -8,6 +8,7 @@ from typing import IO, Any, Final
 import msgspec
 
 from lictor.registry.compat.encoding import encode_json
+from lictor.registry.model.migration import ConsulAccess
 from lictor.registry.snapshots.archive import PROBE_BYTES, Damaged, Meta, is_consul_archive, verify
 from lictor.registry.snapshots.consul.reader import Reader
 from lictor.registry.snapshots.losses import Loss
@@ -77,6 +78,8 @@ def json_lines(header: dict[str, Any], state: State) -> Iterator[bytes]:
                 yield _line(kind, msgspec.structs.replace(row, private_key=""))
             elif table.name == "host-secrets":
                 yield _line(kind, {"RootKeyIDs": list(row.root_keys)})
+            elif table.name == "migration":
+                yield _line(kind, msgspec.structs.replace(row, consul=ConsulAccess()))
             elif table.name == "invitations":
                 yield _line(kind, msgspec.structs.replace(row, secret_hash=""))
             else:

@@ -18,6 +18,7 @@ from lictor.registry.state.permissions.check import management
 from lictor.registry.state.store import Staged, Transaction
 
 from .hosts.restore import keep_membership
+from .migration.restore import keep_migration
 
 
 @command(acl=management, audit=None)
@@ -49,7 +50,7 @@ def complete(tx: Transaction, command: CompleteRestore) -> bool:
     """Swap in the staged state.
 
     Raises:
-        Refused: parts are missing. The state is unchanged.
+        Refused: parts are missing, or a migration from Consul forbids it. The state is unchanged.
     """
     staged = _staged_restore(tx, command.id, command.parts)
     tx.state.staged = None
@@ -57,6 +58,7 @@ def complete(tx: Transaction, command: CompleteRestore) -> bool:
         restored = staged.loader.finish()
     except ValueError as error:
         raise Refused(f"the snapshot was not restored: {error}") from error
+    keep_migration(tx.state, restored, time=tx.time)
     keep_promotion(tx.state, restored)
     keep_membership(tx.state, restored)
     tx.state.replace(restored, index=tx.index)

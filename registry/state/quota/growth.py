@@ -313,6 +313,7 @@ EXEMPT: Final[frozenset[type[c.Command]]] = frozenset({
     c.StopReplication, c.ImportRecords, c.PrepareACLs,
     # a migration from Consul
     c.MirrorNode, c.SetNodeOwner, c.ReleaseNodes,
+    c.HaltMigration,
     c.SetMigrationPhase, c.SetMigrationAccess,
     c.ApplyConsulChanges,
 })  # fmt: skip

@@ -246,6 +246,8 @@ REASONS = {
     "migrates from Consul": """
         BeginCutover FailCutover StageCutover CompleteCutover UpdateCutover
         MirrorNode SetNodeOwner ReleaseNodes
+        /v1/lictor/migration /v1/lictor/migration/plan /v1/lictor/migration/start
+        /v1/lictor/migration/abort HaltMigration
         SetMigrationPhase SetMigrationAccess
         ApplyConsulChanges
     """,

@@ -7,7 +7,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from lictor.registry.errors import Refused
-from lictor.registry.model.commands import SetMigrationAccess, SetMigrationPhase
+from lictor.registry.model.commands import HaltMigration, SetMigrationAccess, SetMigrationPhase
 from lictor.registry.model.migration import ACTIVE, ConsulAccess, Migration, Phase
 from lictor.registry.state.declarations import command
 from lictor.registry.state.permissions.check import management
@@ -50,7 +50,7 @@ def set_phase(tx: Transaction, write: SetMigrationPhase) -> bool:
     if migration.phase == write.phase:
         return False
     if write.phase == "aborted":
-        migration = replace(migration, consul=ConsulAccess())
+        migration = replace(migration, consul=ConsulAccess(), halted="")
     enter_phase(tx, migration, write.phase)
     return True
 
@@ -60,5 +60,18 @@ def set_access(tx: Transaction, write: SetMigrationAccess) -> bool:
     """Replace the credentials, or erase those of a finished migration. Raises ``Refused``."""
     phases: tuple[Phase, ...] = (*ACTIVE, "aborting") if write.consul.addresses else ("finished",)
     migration = require_phase(tx.state, write.id, *phases)
+    if write.fingerprint is not None:
+        accepted = migration.accepted + 1
+        migration = replace(migration, fingerprint=write.fingerprint, accepted=accepted, halted="")
     tx.put(tx.state.migration, replace(migration, consul=write.consul))
+    return True
+
+
+@command(acl=management)
+def halt(tx: Transaction, write: HaltMigration) -> bool:
+    """Record why nothing more is copied. Raises ``Refused`` in a wrong phase."""
+    migration = require_phase(tx.state, write.id, *ACTIVE)
+    if migration.accepted != write.accepted:
+        return False
+    tx.put(tx.state.migration, replace(migration, halted=write.reason))
     return True

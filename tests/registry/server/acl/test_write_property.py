@@ -325,6 +325,7 @@ MANAGEMENT_ONLY = {
     c.ReplaceHostKey, c.ConfirmHostKey, c.SetHostStatuses, c.RecordAbsences, c.RemoveHost,
     # a migration from Consul
     c.MirrorNode, c.SetNodeOwner, c.ReleaseNodes,
+    c.HaltMigration,
     c.SetMigrationPhase, c.SetMigrationAccess,
     c.ApplyConsulChanges,
     c.BeginCutover, c.FailCutover, c.StageCutover, c.CompleteCutover, c.UpdateCutover,

@@ -1,0 +1,48 @@
+"""``lictor migrate abort``."""
+
+from __future__ import annotations
+
+from typing import Unpack
+
+from lictor.cli.api.settings import Http
+from lictor.cli.commands.base import command, limit_arguments
+from lictor.cli.console.errors import error_prefix
+from lictor.cli.console.flags import BOOL, flag
+from lictor.cli.console.terminal import echo
+from lictor.client.http.blocking import HTTPClient
+
+from .client import ConsulFlags, MigrationClient, access_of, consul_flags, timeout_flag
+
+
+@command("abort", http=Http.SERVER, summary="Stay with Consul, and remove Lictor's nodes from it")
+@consul_flags
+@flag("-force", BOOL, "Abort although client agents of Lictor are alive.")
+@flag("-abandon", BOOL, "End at once, and leave Lictor's nodes in a Consul that does not answer.")
+@timeout_flag
+def abort(
+    agent: HTTPClient,
+    args: tuple[str, ...],
+    force: bool,
+    abandon: bool,
+    timeout: float,
+    **consul: Unpack[ConsulFlags],
+) -> None:
+    """Ends a migration that has not finished. Swap the moved hosts back first.
+
+    Consul keeps all its data. Lictor goes on refusing keys and sessions, so that
+    a forgotten host cannot take a lock that is held in Consul.
+
+    $ lictor migrate abort
+    """
+    limit_arguments(args, 0)
+    client = MigrationClient(agent, access_of(consul), timeout=timeout)
+    with error_prefix("Error aborting the migration"):
+        if client.reach().phase == "aborted":
+            echo("The migration is aborted already.")
+            return
+        client.request("PUT", "/abort", "force" if force else "", "abandon" if abandon else "")
+        client.wait_while("aborting")
+    if abandon:
+        echo("The migration is aborted. Deregister the nodes of Lictor that Consul still has.")
+    else:
+        echo("The migration is aborted, and Consul has no records of Lictor.")

@@ -1,0 +1,131 @@
+"""``lictor migrate plan`` and ``lictor migrate start``."""
+
+from __future__ import annotations
+
+from typing import Final, Unpack
+
+import msgspec
+
+from lictor.cli.api.settings import Http
+from lictor.cli.commands.base import command, limit_arguments
+from lictor.cli.console.errors import Failure, error_prefix
+from lictor.cli.console.flags import BOOL, flag
+from lictor.cli.console.formats import format_flag, to_json, wants_json
+from lictor.cli.console.terminal import echo, echo_data
+from lictor.client.core.response import Response
+from lictor.client.errors import Refused
+from lictor.client.http.blocking import HTTPClient
+from lictor.registry.model.migration import ConsulAccess
+from lictor.registry.model.migration_api import MigrationPlan
+
+from .client import ConsulFlags, MigrationClient, access_of, consul_flags, timeout_flag
+from .output import echo_clients, echo_section
+
+_ACCEPT_LOSS: Final = "Go on although access could widen, or the migration is halted."
+
+
+@command("plan", http=Http.SERVER, summary="Show what a migration would lose, change or refuse")
+@consul_flags
+@flag("-accept-loss", BOOL, _ACCEPT_LOSS)
+@format_flag
+def plan(
+    agent: HTTPClient,
+    args: tuple[str, ...],
+    accept_loss: bool,
+    format: str,
+    **consul: Unpack[ConsulFlags],
+) -> None:
+    """Checks both clusters, and changes nothing.
+
+    It lists the hosts to move, and Consul's records that would be lost or would
+    behave differently. It exits with 1 if the start would be refused.
+
+    $ lictor migrate plan -consul-addr=10.0.0.1:8500 -consul-token-file=token
+    """
+    limit_arguments(args, 0)
+    as_json, access = wants_json(format), _required_access(consul)
+    with error_prefix("Error planning the migration"):
+        client = MigrationClient(agent, access, timeout=0)
+        found = _send(client, "/plan", access, accept_loss=accept_loss)
+    if as_json:
+        echo_data(to_json(msgspec.to_builtins(found)))
+    else:
+        _echo_plan(found)
+    _require_no_refusals(found)
+    if not as_json:
+        verdict = "is running already" if found.resumed else "can start"
+        echo(f"The migration {verdict}. Nothing was changed.")
+
+
+@command("start", http=Http.SERVER, summary="Import Consul's state, and mirror both catalogs")
+@consul_flags
+@flag("-accept-loss", BOOL, _ACCEPT_LOSS)
+@timeout_flag
+def start(
+    agent: HTTPClient,
+    args: tuple[str, ...],
+    accept_loss: bool,
+    timeout: float,
+    **consul: Unpack[ConsulFlags],
+) -> None:
+    """Imports Consul's state into a new Lictor cluster, and keeps both in sync.
+
+    Consul's tokens replace Lictor's. The command ends when hosts can move.
+    Repeat it to replace the addresses, the token or the certificates.
+
+    $ lictor migrate start -consul-addr=10.0.0.1:8500 -consul-token-file=token
+    """
+    limit_arguments(args, 0)
+    access = _required_access(consul)
+    client = MigrationClient(agent, access, timeout=timeout)
+    with error_prefix("Error starting the migration"):
+        client.reach()
+        found = _send(client, "/start", access, accept_loss=accept_loss)
+        _echo_plan(found)
+        _require_no_refusals(found)
+        phase = client.wait_while("starting").phase
+    if client.has_changed_token:
+        echo("Lictor now accepts Consul's tokens, and no longer the one that you gave it.")
+    if phase == "mirroring":
+        echo("The migration is running. Swap the agents of the hosts, one at a time.")
+    elif found.resumed:
+        echo(f"The migration is {phase}.")
+    else:
+        raise Failure(f"Error: the migration has started, but is now {phase}.")
+
+
+def _required_access(flags: ConsulFlags) -> ConsulAccess:
+    if not flags["consul_addr"]:
+        raise Failure("Error: -consul-addr is required")
+    return access_of(flags)
+
+
+def _send(
+    client: MigrationClient, path: str, access: ConsulAccess, *, accept_loss: bool
+) -> MigrationPlan:
+    flags = ["accept-loss"] if accept_loss else []
+    try:
+        return client.request("PUT", path, *flags, body=access).decode(MigrationPlan)
+    except Refused as error:
+        if error.status != 409:
+            raise
+        return Response(error.body.encode(), error.headers).decode(MigrationPlan)
+
+
+def _echo_plan(found: MigrationPlan) -> None:
+    if not found.consul_version:
+        return
+    servers = ", ".join(host.name for host in found.hosts if host.server)
+    echo(f"Consul {found.consul_version}, with the servers {servers}")
+    echo_section("Records", [f"{table}: {count}" for table, count in found.records.items()])
+    echo_clients("Hosts to move", found.hosts)
+    echo_section("Not imported whole", found.losses)
+    echo_section("Behaves differently", found.differences)
+    echo_section("Warnings", found.warnings)
+    echo("")
+
+
+def _require_no_refusals(found: MigrationPlan) -> None:
+    if found.refusals:
+        reasons = (f"  {reason}" for reason in found.refusals)
+        raise Failure("Error: the start is refused. Nothing was changed.", *reasons)

@@ -1,0 +1,69 @@
+"""``lictor migrate status``."""
+
+from __future__ import annotations
+
+from typing import Unpack
+
+from lictor.cli.api.settings import Http
+from lictor.cli.commands.base import command, limit_arguments
+from lictor.cli.commands.host.listing import time_text
+from lictor.cli.console.errors import error_prefix
+from lictor.cli.console.formats import format_flag, to_json, wants_json
+from lictor.cli.console.terminal import echo, echo_data
+from lictor.client.http.blocking import HTTPClient
+from lictor.plurals import counted
+from lictor.registry.model.migration_api import MigrationPart, MigrationStatus
+
+from .client import ConsulFlags, MigrationClient, access_of, consul_flags
+from .output import echo_clients, echo_section
+
+
+@command("status", http=Http.SERVER, summary="Compare both sides, and list the hosts that are left")
+@consul_flags
+@format_flag
+def show_status(
+    agent: HTTPClient, args: tuple[str, ...], format: str, **consul: Unpack[ConsulFlags]
+) -> None:
+    """Shows the phase of the migration, its problems, and the hosts on each side.
+
+    It compares Lictor's records with Consul's, and lists those that differ.
+
+    $ lictor migrate status
+    """
+    limit_arguments(args, 0)
+    as_json = wants_json(format)
+    client = MigrationClient(agent, access_of(consul), timeout=0)
+    with error_prefix("Error reading the migration"):
+        answer = client.request("GET", "", "compare")
+        status = answer.decode(MigrationStatus)
+    if as_json:
+        echo_data(to_json(answer.value()))
+    elif status.phase == "none":
+        echo("This cluster has no migration from Consul.")
+    else:
+        _echo_status(status)
+
+
+def _echo_status(status: MigrationStatus) -> None:
+    echo(f"The migration is {status.phase}, since {time_text(status.phase_since)}.")
+    if status.halted:
+        echo(f"It is halted: {status.halted}.", "To go on, repeat the start with -accept-loss.")
+    if status.in_sync is not None:
+        echo("Both sides are in sync." if status.in_sync else "The two sides are not in sync.")
+    echo_section("Parts", [f"{part.name}: {_summary(part)}" for part in status.parts])
+    for part in status.parts:
+        echo_section(f"Problems of {part.name}", part.problems)
+        echo_section(f"Differences in {part.name}", part.differences)
+    if status.lictor_hosts is not None:
+        echo_clients("Hosts on Lictor", status.lictor_hosts)
+        if status.consul_hosts is None:
+            echo("", "Hosts left on Consul: unknown")
+        else:
+            echo_clients("Hosts left on Consul", status.consul_hosts)
+
+
+def _summary(part: MigrationPart) -> str:
+    health = counted(len(part.problems), "problem") if part.problems else "working"
+    if part.synced_seconds_ago is None:
+        return health
+    return f"{health}, last round {part.synced_seconds_ago:.0f}s ago"

@@ -1,0 +1,84 @@
+"""``/v1/lictor/migration``: the live migration from Consul."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from lictor.registry.http.api.hosts.records import as_conflict
+from lictor.registry.http.routing.options import check_datacenter
+from lictor.registry.http.routing.outcomes import Reply
+from lictor.registry.http.routing.request import Request
+from lictor.registry.http.routing.route_options import NOT_AUDITED
+from lictor.registry.http.routing.routes import RouteTable
+from lictor.registry.model.migration import ConsulAccess
+from lictor.registry.model.migration_api import MigrationPlan, MigrationStatus
+from lictor.registry.model.operator import AbortMigration, ReadMigration, StartMigration
+from lictor.registry.snapshots.losses import ACCEPT_LOSS
+
+MIGRATION: Final = "/v1/lictor/migration"
+
+route = RouteTable(
+    "lictor",
+    {
+        "compare": ("flag", "Compare both sides, and list their hosts. Needs `acl:write`."),
+        ACCEPT_LOSS: ("flag", "Go on although access could widen, or the migration is halted."),
+        "force": ("flag", "Abort although client agents of Lictor are alive."),
+        "abandon": ("flag", "End at once, and leave Lictor's nodes in Consul's catalog."),
+    },
+    since="lictor",
+    forward="all",
+    namespaced=False,
+    reword=as_conflict,
+)
+
+
+@route("GET", MIGRATION, acl="operator:read", query=("compare",))
+async def read_migration(request: Request) -> Reply[MigrationStatus]:
+    """Read how far the migration from Consul is."""
+    check_datacenter(request.query, request.config.datacenter)
+    return Reply.of(await request.server.operate(ReadMigration(request.is_on("compare"))))
+
+
+@route(
+    "PUT",
+    f"{MIGRATION}/plan",
+    acl="acl:write",
+    query=(ACCEPT_LOSS,),
+    body=ConsulAccess,
+    audit=NOT_AUDITED,
+)
+async def plan_migration(request: Request) -> Reply[MigrationPlan]:
+    """Report what a migration from Consul would lose, change or refuse; change nothing."""
+    return Reply.of(await _start(request, dry_run=True))
+
+
+@route("PUT", f"{MIGRATION}/start", acl="acl:write", query=(ACCEPT_LOSS,), body=ConsulAccess)
+async def start_migration(request: Request) -> Reply[MigrationPlan]:
+    """Import Consul's state and begin to mirror, or replace the credentials for Consul.
+
+    The import replaces the ACL tokens with Consul's. A refusal is a 409 with only ``Refusals``.
+    """
+    plan = await _start(request, dry_run=False)
+    if plan.refusals:  # clients cut a long error short
+        return Reply.of(MigrationPlan(refusals=plan.refusals), status=409)
+    return Reply.of(plan)
+
+
+@route("PUT", f"{MIGRATION}/abort", acl="acl:write", query=("force", "abandon"))
+async def abort_migration(request: Request) -> Reply[MigrationStatus]:
+    """Begin to remove Lictor's nodes from Consul. That is done when the phase is `aborted`."""
+    check_datacenter(request.query, request.config.datacenter)
+    abort = AbortMigration(request.is_on("force"), request.is_on("abandon"), request.origin)
+    return Reply.of(await request.server.operate(abort))
+
+
+async def _start(request: Request, *, dry_run: bool) -> MigrationPlan:
+    check_datacenter(request.query, request.config.datacenter)
+    start = StartMigration(
+        request.decode(ConsulAccess),
+        accept_loss=request.is_on(ACCEPT_LOSS),
+        dry_run=dry_run,
+        origin=request.origin,
+    )
+    plan: MigrationPlan = await request.server.operate(start)
+    return plan

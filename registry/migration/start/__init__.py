@@ -1,0 +1,1 @@
+"""``lictor migrate plan`` and ``start``: the checks of both clusters, and the import."""

@@ -1,0 +1,176 @@
+"""Plans, starts or resumes a migration, at the leader."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from contextlib import closing
+from itertools import chain
+from typing import Final
+
+import structlog
+from msgspec.structs import replace
+
+from lictor.registry.config import AgentConfig
+from lictor.registry.errors import Refused
+from lictor.registry.membership.pool import Pool
+from lictor.registry.migration.consul import ConsulClient, ConsulRefused, ConsulUnreachable
+from lictor.registry.migration.continuity import break_between, read_fingerprint
+from lictor.registry.migration.hosts import hosts_of
+from lictor.registry.model.commands import Origin, SetMigrationAccess
+from lictor.registry.model.migration import Fingerprint, Migration
+from lictor.registry.model.migration_api import MigrationPlan
+from lictor.registry.model.operator import StartMigration
+from lictor.registry.server.server import Server
+from lictor.registry.snapshots.consul.differences import differences
+from lictor.registry.snapshots.losses import ACCEPT_LOSS, Loss, line, report_of
+from lictor.registry.state.commands.migration.lifecycle import migration_of
+from lictor.registry.state.store import State
+from lictor.runtime.interfaces import Runtime, uuid4
+
+from . import preflight
+from .initial_state import fetch_state, import_state
+from .survey import Survey, normalized, survey
+
+log = structlog.get_logger("migration")
+
+FINISHED: Final = "this cluster has finished a migration, and another would overwrite its data"
+_COUNTED: Final = (
+    "nodes", "services", "kv", "sessions", "acl-tokens", "intentions", "config-entries", "queries",
+)  # fmt: skip
+
+
+def target_of(config: AgentConfig, server: Server, lan: Pool) -> preflight.Target:
+    """The cluster that ``server`` leads."""
+    datacenters = {area.datacenter for area in server.known_areas()}
+    datacenters.add(server.leader.federation_status().primary_datacenter)
+    return preflight.Target(
+        config=config,
+        hosts=hosts_of(lan.members()),
+        other_datacenters=tuple(datacenters - {config.datacenter}),
+        older_servers=server.older_servers(),
+        quota_bytes=server.quota.max_bytes,
+    )
+
+
+class Starter:
+    """One request to plan or to start."""
+
+    def __init__(
+        self,
+        runtime: Runtime,
+        server: Server,
+        target: preflight.Target,
+        request: StartMigration,
+        origin: Origin,
+    ) -> None:
+        """Raises ``InvalidRequest`` if an address or the token is malformed."""
+        self._runtime = runtime
+        self._server = server
+        self._target = target
+        self._request = request
+        self._origin = origin
+        self._access = normalized(request.consul)
+
+    async def run(self) -> MigrationPlan:
+        """The plan. Unless it has refusals or is a dry run, it has been carried out."""
+        await self._server.confirm("consistent")
+        current = migration_of(self._server.machine.state)
+        if current is not None and current.phase == "finished":
+            return MigrationPlan(refusals=(FINISHED,))
+        try:
+            if current is None or current.phase == "aborted":
+                return await self._begin()
+            return await self._resume(current)
+        except ConsulRefused as error:
+            advice = (preflight.NEEDS_MANAGEMENT,) if error.status == 403 else ()
+            return MigrationPlan(refusals=(str(error), *advice))
+        except (Refused, ConsulUnreachable) as error:
+            return MigrationPlan(refusals=(str(error),))
+
+    async def _begin(self) -> MigrationPlan:
+        found = await survey(self._runtime, self._access)
+        own = preflight.target_refusals(self._target, self._server.machine.state)
+        plan = _with(self._plan_of(found), refusals=own)
+        if preflight.NEEDS_MANAGEMENT in plan.refusals:
+            return plan
+        fingerprint = await self._fingerprint(found)  # first, so that it covers the snapshot
+        with closing(ConsulClient(self._runtime, self._access)) as consul:
+            theirs, losses = await fetch_state(self._runtime, consul)
+        plan = await self._with_import(plan, found, theirs, losses)
+        if not (plan.refusals or self._request.dry_run):
+            migration = Migration(
+                id=uuid4(self._runtime.rng),
+                phase="starting",
+                consul=self._access,
+                fingerprint=fingerprint,
+            )
+            await import_state(self._runtime, self._server, theirs, migration, self._origin)
+            log.info("migration from Consul started", version=plan.consul_version)
+        return plan
+
+    async def _resume(self, current: Migration) -> MigrationPlan:
+        """Replace the credentials; with ``accept_loss``, also go on after a halt."""
+        if self._access == current.consul and not (current.halted or self._request.dry_run):
+            return MigrationPlan(resumed=True)
+        found = await survey(self._runtime, self._access, known=current.consul.addresses)
+        plan = replace(self._plan_of(found), resumed=True)
+        if plan.refusals:
+            return plan
+        now = await self._fingerprint(found)
+        reason = current.halted or break_between(current.fingerprint or now, now)
+        if reason and not self._request.accept_loss:
+            advice = f"to replace Lictor's copies with what this Consul has, add -{ACCEPT_LOSS}"
+            return _with(plan, refusals=[f"{reason}; {advice}"])
+        if not self._request.dry_run:
+            write = SetMigrationAccess(current.id, self._access, now if reason else None)
+            await self._server.write(write, self._origin)
+        return plan
+
+    def _plan_of(self, found: Survey) -> MigrationPlan:
+        version = next(iter(found.agents.values())).config.version
+        return _with(
+            MigrationPlan(consul_version=version, hosts=found.hosts),
+            refusals=preflight.server_refusals(found, self._target.config),
+            warnings=preflight.server_warnings(found, self._target.config),
+        )
+
+    async def _fingerprint(self, found: Survey) -> Fingerprint:
+        with closing(ConsulClient(self._runtime, self._access)) as consul:
+            return await read_fingerprint(consul, has_acls=found.token is not None)
+
+    async def _with_import(
+        self, plan: MigrationPlan, found: Survey, theirs: State, losses: list[Loss]
+    ) -> MigrationPlan:
+        """``plan``, with what follows from Consul's state."""
+        ours = self._server.machine.state.fork()
+
+        def examine(_: Callable[[], None]) -> MigrationPlan:
+            changed = differences(theirs)
+            records = {it.name: len(it.rows) for it in theirs.tables if it.name in _COUNTED}
+            return _with(
+                replace(plan, losses=_lines(losses), differences=_lines(changed), records=records),
+                refusals=preflight.import_refusals(
+                    self._target, theirs, losses + changed, accept_loss=self._request.accept_loss
+                ),
+                warnings=preflight.import_warnings(self._target, found, ours, theirs),
+            )
+
+        try:
+            return await self._runtime.offload(examine)
+        finally:
+            ours.release()
+
+
+def _with(
+    plan: MigrationPlan, *, refusals: Iterable[str], warnings: Iterable[str] = ()
+) -> MigrationPlan:
+    """``plan`` with more lines. Servers with equal settings give equal ones."""
+    return replace(
+        plan,
+        refusals=tuple(dict.fromkeys(chain(plan.refusals, refusals))),
+        warnings=tuple(dict.fromkeys(chain(plan.warnings, warnings))),
+    )
+
+
+def _lines(losses: Iterable[Loss]) -> tuple[str, ...]:
+    return tuple(map(line, report_of(losses, accept_loss=True).losses))

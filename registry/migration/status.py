@@ -1,0 +1,91 @@
+"""The status of a migration, at the leader."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
+
+from lictor.registry.compat.durations import NANOSECONDS
+from lictor.registry.errors import RegistryError
+from lictor.registry.model.migration import ACTIVE, Migration
+from lictor.registry.model.migration_api import MigratingHost, MigrationPart, MigrationStatus
+from lictor.registry.rpc.timeouts import within
+
+from .hosts import consul_hosts, hosts_of
+
+if TYPE_CHECKING:  # the doctor asks long after the end
+    from .context import Context
+    from .driver import Driver, Part
+
+MAX_LINES: Final = 100
+COMPARE_TIMEOUT: Final = 120.0
+SETTLE_TIME: Final = 2.0
+"""Seconds that a change gets to cross before it counts as a difference."""
+
+
+async def status_of(
+    migration: Migration, driver: Driver | None, *, compare: bool
+) -> MigrationStatus:
+    """The status. Only with ``compare`` does it ask Consul."""
+    status = MigrationStatus(
+        phase=migration.phase,
+        id=migration.id,
+        started_at=migration.started_at // NANOSECONDS,
+        phase_since=migration.phase_since // NANOSECONDS,
+        halted=migration.halted,
+    )
+    if driver is None or driver.leadership is None:
+        return status
+    context = driver.context
+    parts = driver.leadership.parts if migration.phase in ACTIVE else {}
+    found: dict[str, Sequence[str]] = {}
+    if compare and parts:
+        results = await asyncio.gather(*(_differences(context, it) for it in parts.values()))
+        found = dict(zip(parts, results, strict=True))
+        status = replace(
+            status,
+            in_sync=not any(results),
+            consul_hosts=await _hosts_left(context),
+            lictor_hosts=hosts_of(context.members()),
+        )
+    names = dict.fromkeys([*parts, *context.problems])
+    return replace(status, parts=tuple(_part(context, it, found.get(it, ())) for it in names))
+
+
+async def _differences(context: Context, part: Part) -> Sequence[str]:
+    """Those that last. A busy fleet always has changes under way."""
+    clock = context.runtime.clock
+    try:
+        first = set(await within(clock, COMPARE_TIMEOUT, part.compare(), peer="Consul"))
+        if not first:
+            return ()
+        await clock.sleep(SETTLE_TIME)
+        second = await within(clock, COMPARE_TIMEOUT, part.compare(), peer="Consul")
+    except RegistryError as error:
+        return [f"not compared: {error}"]
+    return [each for each in second if each in first]
+
+
+async def _hosts_left(context: Context) -> tuple[MigratingHost, ...] | None:
+    try:
+        return await consul_hosts(context.consul)
+    except RegistryError:  # the parts say why
+        return None
+
+
+def _part(context: Context, name: str, differences: Sequence[str]) -> MigrationPart:
+    synced_at, now = context.synced_at.get(name), context.runtime.clock.now()
+    return MigrationPart(
+        name=name,
+        synced_seconds_ago=None if synced_at is None else round(now - synced_at, 1),
+        problems=_bounded(context.problems.get(name, ())),
+        differences=_bounded(differences),
+    )
+
+
+def _bounded(lines: Sequence[str]) -> tuple[str, ...]:
+    more = [f"and {len(lines) - MAX_LINES} more"] if len(lines) > MAX_LINES else []
+    return (*lines[:MAX_LINES], *more)
