@@ -17,7 +17,6 @@ from contextlib import closing
 from pathlib import Path
 
 from support import machines
-from support.polling import wait_for
 from support.processes import consul_binary
 
 from soak import programs
@@ -28,7 +27,12 @@ from .vaults import Vaults
 from .workload import Workload
 
 RUNS = [ending + side for side in ("", "-lictor", "-consul") for ending in ("finish", "abort")]
-PHASES = {"start": "starting", "finish": "finishing", "abort": "aborting"}
+CHANGING = ("start", "finish", "abort")
+"""The steps that begin a phase."""
+
+
+def _phase(server):
+    return (server.get("/v1/lictor/migration") or {}).get("Phase")
 
 
 class Story:
@@ -108,15 +112,16 @@ class Story:
     def _step(self, step):
         """Run a command. If a leader is killed meanwhile, it may be repeated once."""
         fleet, began = self.fleet, self.journal.now()
-        victim = fleet.leader(self._victim) if self._victim and step in PHASES else None
-        mirror, process = fleet.leader("lictor"), fleet.migrate(step)
+        victim = fleet.leader(self._victim) if self._victim and step in CHANGING else None
+        mirror = fleet.leader("lictor")
+        before = phase = _phase(mirror)
+        process = fleet.migrate(step)
         if victim is not None:
-            wait_for(
-                PHASES[step],
-                lambda: PHASES[step] in mirror.log("agent", 20) or process.poll() is not None,
-                seconds=SECONDS,
-                interval=0.002,
-            )
+            deadline = time.monotonic() + SECONDS
+            while process.poll() is None and time.monotonic() < deadline:  # it lasts milliseconds
+                if (phase := _phase(mirror)) not in (before, None):
+                    break
+            self.journal.say(f"the migration is {phase}")
             self._kill(victim)
             if process.wait(SECONDS):
                 self.journal.say(f"repeating {step} after: {fleet.operator.log(step, 1)}")
