@@ -75,6 +75,7 @@ soak: $(STAMP)  ## Run long randomized tests: fault injection, fuzzing and crash
 	PYTHONPATH=tests $(BIN)/python -m soak.first_calls
 	PYTHONPATH=tests $(BIN)/python -m soak.vault_ca
 	PYTHONPATH=tests $(BIN)/python -m soak.ecosystem
+	PYTHONPATH=tests $(BIN)/python -m soak.migration
 	PYTHONPATH=tests $(BIN)/python -m soak.dns --seed $(SEED)
 	PYTHONPATH=tests $(BIN)/python -m soak.dns_live --seed $(SEED)
 	@if $(BIN)/pip install --quiet --disable-pip-version-check -c requirements.lock --only-binary atheris -e '.[soak]'; \

@@ -55,6 +55,7 @@ nav:
           - guides/datacenters.md
           - guides/datacenter-join.md
           - guides/migrating.md
+          - guides/migrating-offline.md
           - guides/snapshot-import.md
       - Secure it:
           - guides/acl.md

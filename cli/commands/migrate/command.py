@@ -5,6 +5,7 @@ from __future__ import annotations
 from lictor.cli.commands.base import Group
 
 from .abort import abort
+from .diff import diff
 from .start import plan, start
 from .status import show_status
 
@@ -26,4 +27,5 @@ migrate = Group(
 migrate.add_command(plan)
 migrate.add_command(start)
 migrate.add_command(show_status)
+migrate.add_command(diff)
 migrate.add_command(abort)
