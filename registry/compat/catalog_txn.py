@@ -32,11 +32,6 @@ def batches(
         yield batch
 
 
-def node_deletion(node: str, index: int) -> Operation:
-    """Delete a node with all that is on it, if it was last changed at ``index``."""
-    return {"Node": {"Verb": "delete-cas", "Node": {"Node": node, "ModifyIndex": index}}}
-
-
 def service_deletion(node: str, id_: str, name: str, index: int) -> Operation:
     """Delete an instance with its checks, if it was last changed at ``index``."""
     service = {"ID": id_, "Service": name, "ModifyIndex": index}

@@ -1,0 +1,1 @@
+"""Mirrors the catalog between Consul and Lictor, one node at a time."""
