@@ -17,6 +17,7 @@ from lictor.registry.state.commands.migration.lifecycle import require_phase
 from lictor.runtime.backoff import Backoff
 from lictor.runtime.tasks import TaskSet, cancel_and_wait
 
+from .catalog.mirror import CatalogMirror
 from .context import Context
 from .forwarding.forwarder import Forwarder
 from .replication.replicator import Replicator
@@ -47,6 +48,7 @@ class Leadership:
     def __init__(self, driver: Driver) -> None:
         self._context = context = driver.context
         self.parts: dict[str, Part] = {}
+        self.parts["catalog"] = self.mirror = CatalogMirror(context)
         self.parts["replication"] = self.replicator = Replicator(context)
         context.problems.clear()
         context.synced_at.clear()
@@ -68,6 +70,7 @@ class Leadership:
         await self._context.write(SetMigrationPhase(self._context.id, "mirroring"))
 
     async def _complete_abort(self) -> None:
+        await self.mirror.remove_all()
         await self._context.write(SetMigrationPhase(self._context.id, "aborted"))
 
 

@@ -16,6 +16,7 @@ import msgspec
 
 from lictor.registry.compat import catalog_txn
 from lictor.registry.migration.consul import ConsulClient, ConsulRefused, Response
+from lictor.registry.migration.replication.reads import require_management
 from lictor.registry.model.records import HealthCheck, Node, NodeService, Record
 
 from . import bodies
@@ -29,17 +30,7 @@ MAX_OPERATIONS: Final = 64
 MAX_REQUESTS: Final = 12
 """Requests at a time, and so connections."""
 PARALLEL_REGISTRATIONS: Final = 8
-_MANAGEMENT: Final = "00000000-0000-0000-0000-000000000001"
 _GENERAL_FAILURES: Final = frozenset({403, 429, 502, 503, 504})
-
-
-class _Link(Record, frozen=True):
-    id: str
-
-
-class _Token(Record, frozen=True):
-    policies: list[_Link] | None = None
-    modify_index: int = 0
 
 
 class _Listing(Record, frozen=True):
@@ -49,7 +40,8 @@ class _Listing(Record, frozen=True):
 class ConsulCatalog:
     """Every method raises ``ConsulUnreachable`` or ``ConsulRefused`` if it cannot do its work."""
 
-    def __init__(self, consul: ConsulClient) -> None:
+    def __init__(self, consul: ConsulClient, *, has_acls: bool) -> None:
+        self._has_acls = has_acls
         self._consul = consul
         self._slots = asyncio.Semaphore(MAX_REQUESTS)
         self._unknown_fields: set[str] = set()
@@ -61,16 +53,10 @@ class ConsulCatalog:
 
         Consul 1.8 does not say that it has filtered a list.
         """
-        try:
-            token = await self._read_as("/v1/acl/token/self?consistent", _Token)
-        except ConsulRefused as error:
-            if error.status == HTTPStatus.UNAUTHORIZED:  # ACLs are off
-                return True
-            raise
-        if _Link(_MANAGEMENT) not in (token.policies or ()):
-            raise ConsulRefused("the migration's token is no longer a management token of Consul")
-        self.token_index = token.modify_index
-        return token.modify_index == token_index
+        if self._has_acls:
+            async with self._slots:
+                _, self.token_index = await require_management(self._consul)
+        return self.token_index == token_index
 
     async def read(self, name: str) -> bytes | None:
         """The node as the dump has it; ``None`` if it is missing or hidden."""

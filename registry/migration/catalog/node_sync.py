@@ -59,7 +59,7 @@ class NodeSync:
     def __init__(self, context: Context) -> None:
         self._context = context
         self._clock = context.runtime.clock
-        self.consul = ConsulCatalog(context.consul)
+        self.consul = ConsulCatalog(context.consul, has_acls=context.config.acl.enabled)
         self.consul_members = ConsulMembers(context)
         self.members = LictorMembers(context)
         self.digests: dict[str, int] = {}
@@ -88,6 +88,8 @@ class NodeSync:
 
     async def is_current(self, name: str, dumped: bytes | None) -> bool:
         """Whether there is nothing to do, if Consul has the node as ``dumped``."""
+        if dumped is None:
+            return False
         try:
             facts = self._facts(name, await self._decode(dumped))
         except msgspec.DecodeError:
@@ -95,7 +97,7 @@ class NodeSync:
         if facts.needs_consul_agent or decide(facts).step not in {Step.IMPORT, Step.EXPORT}:
             return False
         desired, writes = await self._plan(name, facts)
-        self.digests.setdefault(name, hash(dumped))
+        self.digests.setdefault(name, _digest(dumped))
         return writes.is_empty and not desired.problems
 
     async def withdraw(self, name: str) -> None:
@@ -109,7 +111,7 @@ class NodeSync:
 
     def has_changed(self, name: str, dumped: bytes | None) -> bool:
         """Whether ``dumped`` differs from the last read of the node."""
-        return self.digests.get(name) != (None if dumped is None else hash(dumped))
+        return self.digests.get(name) != (None if dumped is None else _digest(dumped))
 
     async def compute(self, action: Callable[[], T]) -> T:
         """The result of a pure ``action``, from another thread if it takes long."""
@@ -147,7 +149,7 @@ class NodeSync:
         if dumped is None:
             self.digests.pop(name, None)
         else:
-            self.digests[name] = hash(dumped)
+            self.digests[name] = _digest(dumped)
         return await self._decode(dumped)
 
     async def _decode(self, dumped: bytes | None) -> NodeRecords | None:
@@ -249,6 +251,11 @@ class NodeSync:
             return
         if refused:
             raise ConsulRefused(_describe("Consul", refused)[0])
+
+
+def _digest(dumped: bytes) -> int:
+    """An agent in development mode indents a node differently in the dump."""
+    return hash(msgspec.json.format(dumped, indent=-1) if b"\n" in dumped else dumped)
 
 
 def _describe(side: str, refused: dict[Key, str]) -> list[str]:

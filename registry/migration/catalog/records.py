@@ -21,7 +21,12 @@ MIRROR_KEY: Final = "lictor-mirror"
 register further instances on such a node, and those are never removed."""
 
 _FIT_UNITS: Final = 32
-_OMITTED: Final = {"Port": 0, "Address": "", "Weights": {"Passing": 1, "Warning": 1}, "Connect": {}}
+_OMITTED: Final[dict[str, Any]] = {
+    "Port": 0,
+    "Address": "",
+    "Weights": {"Passing": 1, "Warning": 1},
+    "Connect": {},
+}
 """What Consul's JSON may leave out of an instance."""
 
 
