@@ -22,6 +22,7 @@ FOLDERS = [path.parent.resolve() for path in ROOT.glob("src/lictor/*/__init__.py
 MODULES = sorted(path for folder in FOLDERS for path in folder.rglob("*.py"))
 
 RUNTIMES = {
+    "connect/client/shared_socket.py",
     "connect/proxy/io/epoll.py",
     "connect/proxy/io/nested.py",
     "connect/proxy/io/packets.py",

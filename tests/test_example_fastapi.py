@@ -90,3 +90,15 @@ async def test_a_registration_has_its_fields_and_returns_when_the_agent_forgets_
         assert (cart["Tags"], cart["Meta"]) == (["a"], {"version": "2"})
         assert {each["Type"] for each in agent.get("/v1/agent/checks").values()} == {"tcp", "ttl"}
     assert agent.get("/v1/agent/services") == {}
+
+
+async def test_instances_with_one_port_are_told_apart_by_their_addresses(agent):
+    def addresses():
+        return {each["Address"] for each in agent.get("/v1/agent/services").values()}
+
+    async with join("cart", agent.url) as first:
+        await first.register(8443, address="127.0.0.2")
+        async with join("cart", agent.url) as second:
+            await second.register(8443, address="127.0.0.3")
+            assert addresses() == {"127.0.0.2", "127.0.0.3"}
+        assert addresses() == {"127.0.0.2"}

@@ -18,7 +18,8 @@ from typing import TYPE_CHECKING
 from . import errors
 from .agent import HTTPAgent
 from .aiohttp_adapter import MeshConnector, serve_app
-from .asgi import caller, serve_asgi
+from .asgi import caller, current_mesh, serve_asgi
+from .asgi_workers import Workers
 from .errors import MeshFailure, NoEndpoint, NotReached, NotReady
 from .mesh import Mesh, join
 from .tls import Unwelcome
@@ -32,7 +33,9 @@ __all__ = [
     "NotReached",
     "NotReady",
     "Unwelcome",
+    "Workers",
     "caller",
+    "current_mesh",
     "join",
     "serve_app",
     "serve_asgi",

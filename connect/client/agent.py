@@ -32,6 +32,10 @@ class ClientAgent:
         self._http = http
         self._prefix = prefix
 
+    def route(self) -> tuple[ConnectionSettings, str, bool]:
+        """For another process: the settings, the prefix, and whether a proxy is in between."""
+        return self._http.settings, self._prefix, self._http.endpoint.proxy is not None
+
     def credential(self) -> Credential:
         """See :class:`~lictor.connect.proxycfg.agent_api.Authenticated`."""
         return Credential(self._http.credentials.token(), self._http.endpoint.context)

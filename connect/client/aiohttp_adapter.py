@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from http import HTTPStatus
 from typing import TYPE_CHECKING, Any
 from weakref import WeakKeyDictionary, WeakSet
 
@@ -113,10 +114,18 @@ async def serve_app(mesh: Mesh, app: web.Application, host: str, port: int) -> L
             response: web.StreamResponse = await handler(request)
             return response
 
+    async def close_if_draining(_: web.Request, response: web.StreamResponse) -> None:
+        if mesh.drain.has_begun and response.status != HTTPStatus.SWITCHING_PROTOCOLS:
+            response.force_close()
+            response.headers["Connection"] = "close"
+
     app.middlewares.insert(0, authorize)
-    app.on_response_prepare.append(_close_if_ambiguous)
+    app.on_response_prepare.extend((_close_if_ambiguous, close_if_draining))
     runner = web.AppRunner(app, access_log=None)
     await runner.setup()
     assert runner.server is not None
     mesh.on_close(runner.cleanup)
-    return await mesh.listen_for_adapter(runner.server, host, port)
+    listener = await mesh.listen_for_adapter(runner.server, host, port)
+    mesh.on_close(mesh.drain.wait_for_connections)
+    mesh.on_close(listener.close)
+    return listener

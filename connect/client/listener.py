@@ -24,6 +24,7 @@ from lictor.runtime.rejections import Rejections
 
 from .authorizer import RequestAuthorizer
 from .dialer import READ_LIMIT
+from .drain import Drain
 from .http_requests import Decision, Received
 from .state import MeshState
 from .streams import Incoming
@@ -37,6 +38,8 @@ SETTINGS_TIMEOUT: Final = 5.0
 Handler: TypeAlias = Callable[
     [asyncio.StreamReader, asyncio.StreamWriter, ServiceIdentity], Awaitable[None]
 ]
+Accept: TypeAlias = Callable[[Callable[[], asyncio.BaseProtocol]], Awaitable[Listener]]
+"""Starts to accept connections, each with a new protocol."""
 
 
 class MeshListener:
@@ -58,6 +61,7 @@ class MeshListener:
             per_source=0,
             ungreeted_limit=bounds.max_handshakes,
         )
+        self.drain = Drain(clock, self._arrivals)
         state.on_policy = self._reauthorize
 
     async def serve(self, handler: Handler, host: str, port: int) -> Listener:
@@ -95,15 +99,24 @@ class MeshListener:
         requests: bool = False,
     ) -> Listener:
         """:meth:`serve` for protocols; for ``requests`` see :meth:`server_context`."""
-        return await self._listen(self.server_context(requests=requests), factory, host, port)
+        accept = partial(self._state.runtime.network.serve_stream, host=host, port=port)
+        return await self._listen(self.server_context(requests=requests), factory, accept)
 
     async def listen_for_adapter(
         self, factory: Callable[[], asyncio.BaseProtocol], host: str, port: int
     ) -> Listener:
         """:meth:`listen` for an adapter that puts every request through :meth:`authorizing`."""
-        return await self._listen(
-            self._inbound_context(requests=True, gated=False), factory, host, port
+        network = self._state.runtime.network
+        return await self.accept_for_adapter(
+            factory, partial(network.serve_stream, host=host, port=port)
         )
+
+    async def accept_for_adapter(
+        self, factory: Callable[[], asyncio.BaseProtocol], accept: Accept
+    ) -> Listener:
+        """:meth:`listen_for_adapter` on the socket of ``accept``."""
+        context = self._inbound_context(requests=True, gated=False)
+        return await self._listen(context, factory, accept)
 
     def server_context(self, *, requests: bool = False) -> ssl.SSLContext:
         """An asyncio TLS context for other frameworks that accepts only authorized services.
@@ -191,15 +204,14 @@ class MeshListener:
         self,
         context: ssl.SSLContext,
         factory: Callable[[], asyncio.BaseProtocol],
-        host: str,
-        port: int,
+        accept: Accept,
     ) -> Listener:
         limit = self._state.bounds.max_connections
 
         def incoming() -> asyncio.BaseProtocol:
             return Incoming(context, factory(), self._arrivals, limit=limit)
 
-        listener = await self._state.runtime.network.serve_stream(incoming, host, port)
+        listener = await accept(incoming)
         self._listeners.append(listener)
         return listener
 
@@ -215,6 +227,7 @@ class MeshListener:
                 log.info("connection denied", source=identity.service, reason=admission.reason)
                 raise Unwelcome(admission.reason)
             self._authorized[stream] = requests
+            self.drain.arrivals += 1
             if gated:
                 send = partial(AuthorizedStream.send, proxy(stream))  # no reference cycle
                 admit_preface = partial(self._admit_preface, identity.service, ref(stream))
@@ -239,6 +252,7 @@ class MeshListener:
         return self._requests.received(_peer(stream).service, method, target, headers)
 
     def _decide(self, stream: AuthorizedStream, received: Received) -> Decision:
+        self.drain.arrivals += 1
         is_counted = stream.gate is not None
         return self._requests.decide(received) if is_counted else self._requests.admit(received)
 

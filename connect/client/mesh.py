@@ -9,6 +9,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Final, Self
 
 import aiohttp
+import msgspec
 
 from lictor.client import AsyncClient, ClientError
 from lictor.client.core.registration import CheckLike, KeptRegistration, service_definition
@@ -34,6 +35,18 @@ from .state import MeshState
 
 STARTUP_TIMEOUT: Final = 10.0
 """Seconds to wait for the first leaf certificate and roots."""
+
+
+class Membership(msgspec.Struct, frozen=True):
+    """The arguments of a :class:`Mesh`, with which another process joins as the same service."""
+
+    settings: ConnectionSettings
+    prefix: str
+    uses_proxy: bool
+    service: str
+    bounds: Bounds
+    fail_closed_after: float | None
+    credential_grace: float
 
 
 class Mesh(Dialer, MeshListener):
@@ -69,10 +82,12 @@ class Mesh(Dialer, MeshListener):
         MeshListener.__init__(self, state)
         self.runtime = runtime
         self._agent = agent
+        self._fail_closed_after = fail_closed_after
+        self._credential_grace = credential_grace
         self._client = TaskDriver(
             AgentTransport(agent), STARTUP_TIMEOUT, token=lambda: credential_of(agent).token
         )
-        self._registrations: dict[int, AsyncExitStack] = {}
+        self._registrations: dict[str, AsyncExitStack] = {}
         self._tasks: list[asyncio.Task[None]] = []
         self._endings = AsyncExitStack()
 
@@ -97,6 +112,8 @@ class Mesh(Dialer, MeshListener):
         return self
 
     async def __aexit__(self, *_: object) -> None:
+        if self._registrations:
+            self.on_close(self.drain.wait_for_callers)
         for held in self._registrations.values():  # first, so that callers turn away
             self.on_close(held.aclose)
         self._registrations.clear()
@@ -110,6 +127,7 @@ class Mesh(Dialer, MeshListener):
         port: int,
         *,
         address: str = "",
+        service_id: str = "",
         ttl: float | None = None,
         checks: Sequence[CheckLike] = (),
         tags: Sequence[str] = (),
@@ -119,35 +137,49 @@ class Mesh(Dialer, MeshListener):
 
         It is registered again if the agent forgets it, and deregistered when the block ends. With
         ``ttl`` it has a check that is kept passing, and fails that many seconds after the process
-        dies or its event loop blocks. The agent runs the ``checks``.
+        dies or its event loop blocks. The agent runs the ``checks``. The default ``service_id``
+        tells apart the instances on one node.
 
         Raises:
             MeshFailure: the agent refused, or did not answer.
             ValueError: an argument is invalid.
         """
         name = self._state.service
+        service_id = service_id or "-".join(filter(None, (name, "native", address, str(port))))
         definition = service_definition(
             name,
             port=port,
             address=address,
-            service_id=f"{name}-native-{port}",
+            service_id=service_id,
             tags=tags,
             meta=meta,
             checks=checks,
         )
         kept = KeptRegistration(definition | {"Connect": {"Native": True}}, ttl=ttl)
-        if earlier := self._registrations.pop(port, None):  # or it would restore its definition
+        if earlier := self._registrations.pop(service_id, None):  # it would restore its definition
             await earlier.aclose()
         held = AsyncExitStack()
         try:
             await held.enter_async_context(self._client.hold(kept))
         except ClientError as error:
             raise MeshFailure(f"registration of {name}: {error}") from error
-        self._registrations[port] = held
+        self._registrations[service_id] = held
 
     def on_close(self, end: Callable[[], Awaitable[None]]) -> None:
         """Await ``end`` when the block ends, before the listeners close; last added runs first."""
         self._endings.push_async_callback(end)
+
+    def membership(self) -> Membership:
+        """What :func:`rejoin` needs. Raises TypeError if only this process can reach the agent."""
+        if not isinstance(self._agent, ClientAgent):
+            raise TypeError("workers need a mesh from join(), whose agent they can reach too")
+        return Membership(
+            *self._agent.route(),
+            self._state.service,
+            self._state.bounds,
+            self._fail_closed_after,
+            self._credential_grace,
+        )
 
     @property
     def identity(self) -> str:
@@ -204,6 +236,26 @@ async def join(
         yield await stack.enter_async_context(mesh)
     finally:
         await _complete(stack.aclose())
+
+
+@asynccontextmanager
+async def rejoin(membership: Membership) -> AsyncIterator[Mesh]:
+    """Join as the process did that gave ``membership``. Raises as :func:`join`."""
+    http = AsyncHTTPClient(membership.settings, user_agent=USER_AGENT)
+    if not membership.uses_proxy:
+        http.endpoint.proxy = None
+    try:
+        async with Mesh(
+            ClientAgent(http, membership.prefix),
+            membership.service,
+            runtime=system_runtime(),
+            bounds=membership.bounds,
+            fail_closed_after=membership.fail_closed_after,
+            credential_grace=membership.credential_grace,
+        ) as mesh:
+            yield mesh
+    finally:
+        await http.close()
 
 
 async def _complete(cleanup: Awaitable[object]) -> None:

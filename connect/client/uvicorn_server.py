@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import socket
-from collections.abc import Awaitable, Callable, Generator
-from contextlib import contextmanager
+from collections.abc import Awaitable, Callable, Generator, Mapping
+from contextlib import contextmanager, suppress
 from typing import Any, Final, cast
 
 import uvicorn
@@ -24,17 +24,21 @@ class EmbeddedServer(uvicorn.Server):
     """
 
     def __init__(
-        self, app: Callable[..., Awaitable[None]], stream_key: str, *, drain_timeout: int
+        self,
+        app: Callable[..., Awaitable[None]],
+        stream_key: str,
+        *,
+        drain_timeout: float,
+        options: Mapping[str, Any],
     ) -> None:
+        defaults = {"log_config": None, "server_header": False, "timeout_keep_alive": IDLE_TIMEOUT}
+        chosen: dict[str, Any] = {**defaults, **options, "timeout_graceful_shutdown": drain_timeout}
         config = uvicorn.Config(
             app,
             interface="asgi3",
             http="h11",  # with httptools, trailers become headers and the target is not as sent
             proxy_headers=False,  # the peer is the caller, which must not choose its address
-            log_config=None,
-            server_header=False,
-            timeout_keep_alive=IDLE_TIMEOUT,
-            timeout_graceful_shutdown=drain_timeout,
+            **chosen,
         )
         super().__init__(config)
         self._stream_key = stream_key
@@ -55,6 +59,7 @@ class EmbeddedServer(uvicorn.Server):
             raise
         if not self.started:
             await self._serving
+            raise RuntimeError("the application's startup failed; uvicorn has logged why")
 
     async def stop(self) -> None:
         """Let open requests finish, and end the application's lifespan."""
@@ -78,9 +83,8 @@ class EmbeddedServer(uvicorn.Server):
 
     async def _run(self) -> None:
         try:
-            await self.serve(sockets=[])
-        except SystemExit:  # how uvicorn reports it
-            raise RuntimeError("the application's startup failed; uvicorn has logged why") from None
+            with suppress(SystemExit):  # how some versions report a failed startup
+                await self.serve(sockets=[])
         finally:
             self._startup_ended.set()
 

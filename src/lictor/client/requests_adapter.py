@@ -118,4 +118,5 @@ def _was_not_sent(error: requests.ConnectionError) -> bool:
             return isinstance(cause, ssl.SSLCertVerificationError)
         case [failures.MaxRetryError(reason=reason)]:
             return isinstance(reason, failures.NewConnectionError | failures.ConnectTimeoutError)
-    return False
+        case _:
+            return False

@@ -17,11 +17,23 @@ import h2.events
 import httpx
 import pytest
 import uvicorn
+from aiohttp import web as aiohttp_web
 from support.jwt_issuer import Issuer
 from support.mesh.agent import MATCH
 from support.mesh.native_services import Authority, agent_of, health_path, instance, leaf_path, rule
+from support.polling import eventually
 
-from lictor.connect.client import Mesh, MeshConnector, MeshTransport, Unwelcome, caller, serve_asgi
+from lictor.connect.client import (
+    Mesh,
+    MeshConnector,
+    MeshTransport,
+    Unwelcome,
+    caller,
+    current_mesh,
+    drain,
+    serve_app,
+    serve_asgi,
+)
 from lictor.runtime.system import system_runtime
 
 ALL = {"Action": "allow", "HTTP": {"PathPrefix": "/"}}
@@ -64,6 +76,11 @@ class Recorder:
             await send({"type": "http.response.body", "body": line, "more_body": True})
         await send({"type": "http.response.body", "body": body})
         self.events.append("response")
+
+
+@pytest.fixture(autouse=True)
+def _short_drain(monkeypatch):
+    monkeypatch.setattr(drain, "QUIET", 0)
 
 
 @pytest.fixture(scope="module")
@@ -324,6 +341,67 @@ async def test_a_request_that_outlasts_the_drain_is_ended(authority):
         with pytest.raises(httpx.TransportError):
             await response.aread()
     assert scene.app.events == ["lifespan.startup", "lifespan.shutdown"]
+
+
+@pytest.mark.parametrize("framework", ["asgi", "aiohttp"])
+async def test_a_caller_that_has_not_seen_the_deregistration_is_served(
+    authority, monkeypatch, framework
+):
+    monkeypatch.setattr(drain, "QUIET", 60)
+    monkeypatch.setattr(drain, "MAX_WAIT", 60)
+    async with two_services(authority, ALLOWED) as scene:
+        for path in ("register", "deregister/one"):
+            scene.agent.set(f"/v1/agent/service/{path}", None)
+        if framework == "asgi":
+            listener = await serve_asgi(scene.api, Recorder(), "127.0.0.1", 0)
+        else:
+            listener = await serve_app(scene.api, aiohttp_web.Application(), "127.0.0.1", 0)
+        scene.announce(listener.address)
+        await scene.api.register(listener.address[1], service_id="one")
+        before = await scene.client.post("/")
+        assert "connection" not in before.headers
+        leaving = asyncio.create_task(scene.api.__aexit__())
+        await eventually(lambda: scene.api.drain.has_begun)
+        for _ in ("the pooled connection", "a new one"):
+            response = await scene.client.post("/")
+            assert response.status_code == before.status_code
+            assert response.headers["connection"] == "close"
+        monkeypatch.setattr(drain, "QUIET", 0)
+        await leaving
+
+
+async def test_options_reach_uvicorn_and_a_root_path_does_not_hide_a_denied_path(authority):
+    async with served(authority, NO_ADMIN, root_path="/v1", headers=[("x-a", "1")]) as scene:
+        assert (await scene.client.get("/admin/users")).status_code == 403
+        assert (await scene.client.get("/users")).headers["x-a"] == "1"
+    (scope,) = scene.app.scopes
+    assert (scope["root_path"], scope["path"]) == ("/v1", "/v1/users")
+
+
+@pytest.mark.parametrize(
+    "name", ["http", "proxy_headers", "ssl_keyfile", "reload", "limit_max_requests", "workers", "x"]
+)
+async def test_an_option_that_cannot_work_is_refused_by_name(name):
+    with pytest.raises(TypeError, match=name):
+        await serve_asgi(None, Recorder(), "127.0.0.1", 0, **{name: 1})
+
+
+async def test_a_successor_takes_over_a_shared_port(authority):
+    meshes = []
+
+    async def successor(*arguments):
+        meshes.append(current_mesh())
+        await Recorder()(*arguments)
+
+    async with two_services(authority, ALLOWED) as scene:
+        first = await serve_asgi(scene.api, Recorder(), "127.0.0.1", 0, reuse_port=True)
+        await serve_asgi(scene.api, successor, *first.address, reuse_port=True)
+        await first.close()
+        scene.announce(first.address)
+        await scene.client.get("/")
+    assert meshes == [scene.api, scene.api]  # the lifespan and the request
+    with pytest.raises(RuntimeError):
+        current_mesh()
 
 
 async def test_signals_and_logging_stay_as_they_are(authority):

@@ -184,7 +184,9 @@ def _kinds(kind: inspect.Type | None, path: Path) -> Iterator[type]:
             for field in kind.fields:
                 if field.encode_name == path[0]:
                     yield from _kinds(field.type, path[1:])
-        case inspect.Type() if not isinstance(kind, inspect.NoneType):
+        case inspect.NoneType() | None:
+            return
+        case _:
             yield type(kind)
 
 
