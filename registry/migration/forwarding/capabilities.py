@@ -31,7 +31,7 @@ class _Feature(NamedTuple):
 
 
 async def _settings(consul: ConsulClient) -> _Settings:
-    return msgspec.json.decode((await consul.read("/v1/agent/self")).body, type=_Self).settings
+    return (await consul.read_json("/v1/agent/self", _Self)).settings
 
 
 async def connection_limit(consul: ConsulClient) -> int:

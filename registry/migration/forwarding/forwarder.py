@@ -3,7 +3,7 @@
 Invariants
     I1  A write is acknowledged only by a server that led from before it was sent until after its
         response, and had no hold in between. So every cutover copies it.
-    I2  No write is sent while a command that was proposed during a hold may still be applied.
+    I2  A new leader sends no write before it has applied its predecessor's switch, if any.
     I3  A read returns Consul's response only if Consul was still the owner after it.
     I4  ``NoLeader`` and ``NotLeader`` mean that a write was not sent, so callers repeat it.
 """
@@ -11,8 +11,8 @@ Invariants
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Coroutine
-from contextlib import asynccontextmanager
+from collections.abc import Coroutine
+from contextlib import AbstractAsyncContextManager
 from functools import partial
 from typing import Final, Protocol, TypeVar
 
@@ -49,8 +49,6 @@ log = structlog.get_logger("migration")
 CATCH_UP_TIMEOUT: Final = 10.0
 RENEWAL_TIMEOUT: Final = 4.0
 """Seconds; it leaves time to try another of Consul's servers within the shortest TTL."""
-APPLY_INTERVAL: Final = 0.01
-"""Seconds between two checks of whether the commands of a hold are applied."""
 
 
 class Copies(Protocol):
@@ -73,8 +71,6 @@ class Forwarder:
         self._raft = context.server.raft
         self._clock = context.runtime.clock
         self._gate = WriteGate()
-        self._last_held = (0, 0)
-        """The term and the last log index at the end of the latest hold."""
         self._connections: tuple[Shares, Reads] | None = None
         self._connecting = asyncio.Lock()
         self._is_stopped = False
@@ -93,14 +89,12 @@ class Forwarder:
         if self._connections is not None:
             await self._connections[1].close()
 
-    @asynccontextmanager
-    async def hold(self) -> AsyncIterator[None]:
-        """Wait for the writes in flight, and keep others waiting. Reads and renewals go on."""
-        async with self._gate.hold():
-            try:
-                yield
-            finally:
-                self._last_held = (self._raft.term, self._raft.last_index)
+    def hold(self) -> AbstractAsyncContextManager[None]:
+        """Wait for the writes in flight, and keep others waiting. Reads and renewals go on.
+
+        The holder must stay in the context until its switch is applied, or can no longer be.
+        """
+        return self._gate.hold()
 
     async def forward(
         self, request: ForwardedRequest, secret: str | None
@@ -196,11 +190,9 @@ class Forwarder:
             raise NoLeader(str(error)) from error
 
     async def _confirm_leadership(self) -> int:
-        """This leader's term, once its state shows the outcome of every cutover so far (I2)."""
+        """This leader's term, once its state is current (I2)."""
         raft, term = self._raft, self._raft.term
         await self._context.server.confirm()
-        while raft.is_leader and (raft.term, raft.applied_index) < self._last_held:
-            await self._clock.sleep(APPLY_INTERVAL)
         if not raft.is_leader or raft.term != term:
             raise NotLeader(raft.leader_id)
         return term

@@ -30,7 +30,7 @@ from lictor.registry.model.records import SERF_HEALTH
 ANONYMOUS: Final = "anonymous"
 """The anonymous token's secret. Without a token, Consul's server would use its own default one."""
 
-_HEADERS: Final = (
+_HEADERS: Final[tuple[str, ...]] = (
     "content-type",
     "content-security-policy",
     "x-content-type-options",

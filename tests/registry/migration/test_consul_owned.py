@@ -1,0 +1,94 @@
+"""While Consul is the owner, no command writes its records, and no query reads keys or sessions."""
+
+from contextlib import suppress
+from functools import cache
+
+import pytest
+from formats.samples import decoded, stored_samples
+from support import catalog
+from support.cases.single_records import Subject
+
+from lictor.error_codes import ErrorCode
+from lictor.registry.errors import Refused, RegistryError
+from lictor.registry.migration.endpoint import MigrationEndpoint
+from lictor.registry.model import commands as c
+from lictor.registry.model import questions as q
+from lictor.registry.model.migration import Migration
+from lictor.registry.model.operator import OperatorRequest
+from lictor.registry.queries.answer_cache import evaluate
+from lictor.registry.queries.evaluate import QUERIES
+from lictor.registry.rpc.protocol import Read, plain_call
+from lictor.registry.server.operations.declarations import DECLARATIONS
+from lictor.registry.state.consul_owned import OWNED
+from lictor.registry.state.declarations import COMMANDS
+from lictor.registry.state.store import Transaction
+
+ALLOWED = """
+    RegisterEntity DeregisterEntity UpdateCoordinates RecordFlows SetAutopilot SetManualVirtualIPs
+    EnableEntryVirtualIPs ApplyOperations TakeSerial SetRetention SetFairRetention PurgeHistory
+    PurgeEntry RecordAudit ReapTombstones BeginRestore StageRestore CompleteRestore AbandonRestore
+    RecordSeeds ExpireTokens SetTokenVersion StageChanges SetHostTrust SetInvitation
+    DeleteInvitations EnrollHost ReplaceHostKey ConfirmHostKey SetHostStatuses RecordAbsences
+    RemoveHost
+
+    ListPeers ReadHealth ReadState RemovePeer ExpelHost ExpelVoter TransferLeader ListKeyrings
+    ChangeKeyrings ReadReplication ReadMeshRotation ReadFederation ReadStanding DescribeSite
+    PlanJoin ReadServers ReadCallers ReadQuota ReportAgent ListAgents ReportProxy ListProxies
+    ReadTraffic InviteHost ReportAudit StartRotation ReadRotation SurveyHosts
+"""
+"""The commands and operator requests that run during a migration, besides its own."""
+
+
+@cache
+def samples(format_):
+    return [decoded(each) for each in stored_samples() if each["format"] == format_]
+
+
+def sample_commands():
+    return {type(entry.command): entry.command for entry in samples("log-entry")}
+
+
+def subject():
+    return Subject(1, sample_commands()[c.SetQuery].query, catalog.auth_method("m"))
+
+
+def log_in_phase(phase):
+    log = catalog.Log().with_history()
+    for command in subject().creations():
+        log.do(command)
+    Transaction(log.state).put(log.state.migration, Migration(id="m", phase=phase))
+    return log
+
+
+def test_every_command_and_operator_request_is_refused_or_allowed_on_purpose():
+    own = {kind for kind, each in COMMANDS.items() if ".migration." in each.apply.__module__}
+    endpoint = vars(MigrationEndpoint).values()
+    own |= {kind for kind, each in DECLARATIONS.items() if each.handler in endpoint}
+    others = {*COMMANDS, *OperatorRequest.__subclasses__()} - own - OWNED.keys()
+    assert {kind.__name__ for kind in others} == set(ALLOWED.split())
+
+
+@pytest.mark.parametrize("phase", ["starting", "mirroring", "finishing", "aborting", "aborted"])
+def test_a_command_that_reaches_the_log_is_refused_when_applied(phase):
+    log, commands = log_in_phase(phase), sample_commands()
+    transaction = c.ApplyOperations((c.KeyOperation("set", "a"),))
+    for command in (transaction, *(commands[kind] for kind in COMMANDS if kind in OWNED)):
+        assert log.do(command).code is ErrorCode.OWNED_BY_CONSUL, command
+
+
+def test_every_query_of_keys_or_sessions_is_refused_until_the_finish():
+    finished, mirroring = log_in_phase("finished"), log_in_phase("mirroring")
+    calls = map(plain_call, samples("rpc-call"))
+    questions = [call.question for call in calls if isinstance(call, Read)]
+    questions += [*subject().questions(finished.index), q.ReadChanges(("a",), (), None)]
+    assert set(map(type, questions)) >= QUERIES.keys()
+    readers = []
+    for question in questions:
+        with suppress(RegistryError, ValueError):  # a sample need not make sense
+            topics = evaluate(finished.state, question, finished.answers).topics
+            if any(topic[0] in {"kv", "sessions"} for topic in topics):
+                readers.append(question)
+    assert {q.ReadKey, q.ListSessions, q.At, q.ReadChanges} <= set(map(type, readers))
+    for question in readers:
+        with pytest.raises(Refused):
+            mirroring.answers.get(question)

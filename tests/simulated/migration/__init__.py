@@ -1,0 +1,1 @@
+"""Live migration from Consul, in virtual time."""
