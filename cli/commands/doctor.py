@@ -11,7 +11,7 @@ import msgspec
 from lictor.cli.api.settings import Http
 from lictor.cli.console.formats import format_flag, to_json, wants_json
 from lictor.cli.console.terminal import echo, echo_data, echo_styled
-from lictor.client.errors import AgentError, Unreachable
+from lictor.client.errors import AgentError, RateLimited, Unreachable
 from lictor.client.http.blocking import HTTPClient
 from lictor.client.http.settings import variable
 
@@ -86,11 +86,21 @@ def _diagnose(agent: HTTPClient) -> Diagnosis:
     try:
         return agent.get(DOCTOR).decode(Diagnosis)
     except AgentError as error:
-        fix = "Start the agent, or correct -http-addr, the TLS flags or the token."
-        finding = Finding("error", "agent", str(error), fix)
+        finding = Finding("error", "agent", str(error), _fix_for(error))
         failed = Check("agent-unreachable", "agents", "The agent answers", "error", (finding,))
         others = _checks_of_another_server(agent) if isinstance(error, Unreachable) else ()
         return Diagnosis((failed, *others))
+
+
+def _fix_for(error: AgentError) -> str:
+    if isinstance(error, RateLimited):
+        return "The agent runs, but is at the limit that it names. Try again, or raise that limit."
+    if isinstance(error, Unreachable) and error.sent:
+        return (
+            "The port accepts connections. Check -http-addr and the TLS flags, and whether the "
+            "agent hangs, is out of open files or is at limits.http_max_conns_per_client."
+        )
+    return "Start the agent, or correct -http-addr, the TLS flags or the token."
 
 
 def _checks_of_another_server(agent: HTTPClient) -> tuple[Check, ...]:

@@ -118,7 +118,15 @@ def _fill_in(merged: dict[str, Any], *, hostname: str) -> None:
         put(merged, "connect.enabled", True)  # noqa: FBT003 - the setting's value
     if lookup(merged, "auto_encrypt.tls"):
         put(merged, "tls.internal_rpc.verify_outgoing", True)  # noqa: FBT003 - likewise
+    _fill_in_local_limit(merged)
     _fold_numbers(merged)
+
+
+def _fill_in_local_limit(merged: dict[str, Any]) -> None:
+    """A limit that is set for every address binds the agent's own host too."""
+    per_client = lookup(merged, "limits.http_max_conns_per_client")
+    if per_client is not None and lookup(merged, "limits.http_max_conns_per_local_client") is None:
+        put(merged, "limits.http_max_conns_per_local_client", per_client)
 
 
 def _fold_numbers(merged: dict[str, Any]) -> None:

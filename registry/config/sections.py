@@ -174,6 +174,14 @@ class Limits(Section, frozen=True):
     """Limits on connections, request rates and sizes."""
 
     http_max_conns_per_client: Annotated[int, Key("HTTP connections per IP.", reload=True)] = 200
+    http_max_conns_per_local_client: Annotated[
+        int,
+        Key(
+            "HTTP connections per IP of the agent's own host; 0: any number. "
+            "If only `http_max_conns_per_client` is set, that applies.",
+            reload=True,
+        ),
+    ] = 4096
     https_handshake_timeout: Annotated[Duration, Key("TLS handshake timeout.")] = 5.0
     rpc_handshake_timeout: Annotated[Duration, Key("RPC handshake timeout.")] = 5.0
     rpc_max_conns_per_client: Annotated[int, Key("RPC connections per IP.", reload=True)] = 100

@@ -130,7 +130,10 @@ class RunningAgent:
         self.port.apply_config(reloaded.config)
         await self.host.apply_config(reloaded.config)
         self._dns.configure(dns_options(reloaded.config), others)
-        self._http.admit(reloaded.config.limits.http_max_conns_per_client)
+        self._http.admit(
+            reloaded.config.limits.http_max_conns_per_client,
+            reloaded.config.limits.http_max_conns_per_local_client,
+        )
         self._grpc.limit(reloaded.config.limits.grpc_max_conns_per_client)
         if isinstance(self.server, Server):
             self.server.leader.set_bootstrap_entries(bootstrap_entries)

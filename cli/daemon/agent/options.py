@@ -189,6 +189,7 @@ def http_config(config: AgentConfig, node_id: str, metrics: MetricNames) -> HTTP
         max_header_bytes=given.max_header_bytes or usual.max_header_bytes,
         handshake_timeout=config.limits.https_handshake_timeout,
         max_connections_per_client=config.limits.http_max_conns_per_client,
+        max_connections_per_local_client=config.limits.http_max_conns_per_local_client,
         session_ttl_min=config.session_ttl_min or MIN_SESSION_TTL,
         enable_debug=config.enable_debug,
         metrics=metrics,

@@ -124,6 +124,8 @@ class HTTPConfig(msgspec.Struct, frozen=True, kw_only=True):
     max_body_size: int = input_limits.BODY.maximum
     """The size limit of every other body."""
     max_connections_per_client: int = 200
+    max_connections_per_local_client: int | None = None
+    """For an address of the agent's own host; ``None`` for the same limit."""
     handshake_timeout: float = 5.0
     """Seconds for the TLS handshake of an HTTPS client."""
     head_timeout: float = 10.0

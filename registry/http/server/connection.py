@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import re
 from collections.abc import Callable
+from functools import partial
 from math import inf
 from typing import Any, Final, cast
 
@@ -27,6 +28,7 @@ from .encode import Streamed, rejection
 from .exchange import Pending, Work, abandon, finished
 from .headers import BadRequest
 from .limits import ConnectionLimiter
+from .over_limit import is_essential
 from .parser import Body, Message, RequestParser
 from .request_log import log_request
 
@@ -58,6 +60,12 @@ _BLOCKING: Final = re.compile(r"[?&](?:index|hash)=[^&]")
 _dates: Final = Dates()
 
 
+def _handle_if_essential(handle: Callable[[Message], Work], refusal: Wire, sent: Message) -> Work:
+    return (
+        handle(sent) if is_essential(sent.target) and not _BLOCKING.search(sent.target) else refusal
+    )
+
+
 class Connection(asyncio.Protocol):
     """One client connection. ``handle`` responds to a request, or starts to."""
 
@@ -86,7 +94,7 @@ class Connection(asyncio.Protocol):
         self._began = 0.0
         """When the head of the current request was parsed."""
         self._transport: asyncio.Transport | None = None
-        """``None`` before the connection is made, after it is lost, and if it was not admitted."""
+        """``None`` before the connection is made, and after it is lost."""
         self._request: Message | None = None
         """The current request, until it is answered and its body has arrived."""
         self._waiting: asyncio.Future[Any] | None = None
@@ -120,11 +128,14 @@ class Connection(asyncio.Protocol):
         made = cast(asyncio.Transport, transport)
         self._peer = peer = transport.get_extra_info("peername")
         self._address = str(peer[0]) if peer else ""
-        if not self._limiter.admit(self, self._address):
-            made.abort()
-            return
         self._transport = made
         self._used_at = self._clock.now()
+        own = transport.get_extra_info("sockname")
+        if refusal := self._limiter.admit(self, self._address, str(own[0]) if own else ""):
+            self._handle = partial(_handle_if_essential, self._handle, refusal)
+            self._reusable, self.head_since = False, self._used_at
+            if not self._limiter.admit_to_reserve(self, self._address, refusal):
+                self.turn_away(refusal)
 
     @override
     def connection_lost(self, exc: BaseException | None) -> None:
@@ -449,6 +460,18 @@ class Connection(asyncio.Protocol):
         if self.body_since is not None:
             return now - self.body_since > config.body_timeout
         return self._waiting is None and now - self._used_at > config.idle_timeout
+
+    def turn_away(self, refusal: Wire) -> bool:
+        """Close with ``refusal`` unless a request is being served; return whether it closed."""
+        if (transport := self._transport) is None:
+            return True
+        if self._waiting is not None or self._scheduled or transport.get_write_buffer_size():
+            return False
+        if self._linger is None and not transport.is_closing():  # it has had no response
+            date, end = _dates.line(self._clock.wall()), b"Connection: close\r\n\r\n"
+            transport.write(b"".join((refusal.head, date, refusal.tail, end, refusal.body)))
+        transport.close()
+        return True
 
     def retire(self) -> None:
         """Make the next response the last, and tell the client so."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import ssl
 from collections.abc import Callable, Iterable
-from functools import lru_cache, partial
+from functools import cached_property, lru_cache, partial
 
 from prometheus_client.registry import CollectorRegistry
 
@@ -29,7 +29,7 @@ from lictor.registry.limits.workers import Workers
 from lictor.registry.telemetry.intervals import Intervals
 from lictor.runtime.admission import AdmissionControl
 from lictor.runtime.interfaces import Listener, Runtime
-from lictor.runtime.rejections import Rejections
+from lictor.runtime.rejections import Reason, Rejections
 from lictor.runtime.tasks import cancel_and_wait
 
 from .batch import Batch
@@ -80,8 +80,12 @@ class HTTPServer:
             max_entries=MAX_ENTRIES if config.answer_lane else 0,
         )
         self.router = Router(groups, adapted if config.api_compatibility == "1.22" else None)
+        local = config.max_connections_per_local_client
         self.connection_limiter = ConnectionLimiter(
-            runtime.clock, max_per_client=config.max_connections_per_client
+            runtime.clock,
+            max_per_client=config.max_connections_per_client,
+            max_per_local_client=config.max_connections_per_client if local is None else local,
+            on_excess=lambda: self._refusals.count(Reason.CROWDED),
         )
         self.metrics = HTTPMetrics(
             CollectorRegistry() if metrics is None else metrics,
@@ -142,22 +146,26 @@ class HTTPServer:
         self._listeners.append(listener)
         return listener
 
-    def admit(self, limit: int) -> None:
-        """Limit each client address to ``limit`` connections from now on; 0 for no limit."""
+    def admit(self, limit: int, local_limit: int | None = None) -> None:
+        """Limit each client address to ``limit`` connections from now on; 0 for no limit.
+
+        ``local_limit`` replaces it for the addresses of this host.
+        """
+        self.connection_limiter.max_per_local_client = limit if local_limit is None else local_limit
         self.connection_limiter.max_per_client = limit
         if self._arrivals is not None:
             self._arrivals.per_source = limit
 
+    @cached_property
+    def _refusals(self) -> Rejections:
+        metric = "lictor_http_refused_connections_total"
+        return Rejections(self._runtime.clock, self.metrics.registry, metric=metric)
+
     def _handshakes(self) -> AdmissionControl:
         """Admission control for TLS handshakes, shared by all listeners."""
         if self._arrivals is None:
-            refusals = Rejections(
-                self._runtime.clock,
-                self.metrics.registry,
-                metric="lictor_http_refused_connections_total",
-            )
             self._arrivals = AdmissionControl(
-                refusals,
+                self._refusals,
                 handshake_timeout=self._config.handshake_timeout,
                 per_source=self.connection_limiter.max_per_client,
             )

@@ -67,6 +67,9 @@ PROVOKED: Final = frozenset(
 )
 """Messages about one request, which any caller can have logged again and again."""
 
+CONNECTION_LIMIT: Final = "HTTP connection limit reached"
+"""A condition from its first line on, because callers are being refused already."""
+
 _SECRETS: Final = re.compile(
     r"-----BEGIN.*|[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}|\bhv[sbr]\.[\w-]+"
     r"|(?<=://)[^/\s]*(?=@)|(?<=\?)\w+=[^\s\"']*",
@@ -106,6 +109,8 @@ class Streak:
 
     def _silence(self) -> float:
         """Seconds without a line that end it; 0 if it is no condition."""
+        if self.message == CONNECTION_LIMIT:
+            return MIN_SILENCE
         gaps = [later - earlier for earlier, later in pairwise(self.occurrences)]
         if len(gaps) < OCCURRENCES - 1:
             return 0.0

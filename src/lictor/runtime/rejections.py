@@ -83,8 +83,12 @@ class Rejections:
 
     def note(self, source: str, reason: Reason, detail: str) -> None:
         """Count a rejected stream from ``source``, and log it within the rate limit."""
-        self._counter.labels(reason.value).inc()
+        self.count(reason)
         self.report(self._event, source, reason, detail)
+
+    def count(self, reason: Reason) -> None:
+        """Count a rejected stream that the caller logs."""
+        self._counter.labels(reason.value).inc()
 
     def report(self, event: str, source: str, reason: Reason, detail: str) -> None:
         """Log ``event`` for ``source``, within the rate limit."""

@@ -215,6 +215,7 @@ OURS = (
     "api_compatibility",
     "consul_data_dir",
     "file_relative_paths",
+    "limits.http_max_conns_per_local_client",
     "limits.state_max_bytes",
     "http_config.path_prefix",
     "http_config.trusted_origins",

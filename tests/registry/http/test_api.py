@@ -426,11 +426,10 @@ async def test_one_client_has_a_bounded_number_of_connections(runtime):
         assert (await first.request("GET", "/v1/status/peers")).status == 200
         assert (await second.request("GET", "/v1/status/peers")).status == 200
         third = await agent.connect()
-        with pytest.raises((ConnectionError, asyncio.IncompleteReadError)):
-            await third.request("GET", "/v1/status/peers")
+        assert (await third.request("GET", "/v1/catalog/nodes")).status == 429
         await first.close()
         await until(lambda: len(agent.http.connection_limiter) < 2)
-        assert (await agent.get("/v1/status/peers")).status == 200
+        assert (await agent.get("/v1/catalog/nodes")).status == 200
         await second.close()
         await third.close()
 

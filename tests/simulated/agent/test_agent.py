@@ -57,8 +57,7 @@ async def test_a_reload_applies_every_setting_that_it_reports(cluster, world):
         "rack": "7",
     }
     idle = await cluster.connect("s0")
-    with pytest.raises(ConnectionError):
-        await cluster.request("s0", "GET", "/v1/status/leader")
+    assert await cluster.status("s0", "GET", "/v1/catalog/nodes") == 429
     idle[0].close()
 
 
