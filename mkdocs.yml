@@ -119,6 +119,7 @@ nav:
       - reference/limits.md
       - reference/data-planes.md
       - reference/deviations.md
+      - reference/migration.md
       - reference/formats.md
       - CHANGES.md
       - HTTP API:
@@ -144,6 +145,7 @@ nav:
           - reference/http/snapshot.md
           - reference/http/hosts.md
           - reference/http/federation.md
+          - reference/http/migration.md
           - reference/http/history.md
           - reference/http/diagnostics.md
           - reference/http/internal.md

@@ -18,6 +18,7 @@ from . import (
     hosts,
     kubernetes,
     mesh,
+    migration,
     outcomes,
     quota,
     remote_upstreams,
@@ -47,6 +48,9 @@ CHECKS: Final[dict[str, dict[str, Check]]] = {
         "server-log-diverged": cluster.diverged_logs,
         "history-short": history.short_reach,
         "state-near-quota": quota.near_quota,
+        "migration-stopped": migration.stopped,
+        "migration-not-syncing": migration.not_syncing,
+        "migration-consul-in-use": migration.consul_in_use,
     },
     "agents": {
         "member-failed": cluster.failed_members,

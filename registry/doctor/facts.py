@@ -13,6 +13,7 @@ from lictor.registry.acl.authorizer import Authorizer
 from lictor.registry.model.federation import StreamReport
 from lictor.registry.model.history import HistoryStatus
 from lictor.registry.model.host_api import AgentCA, HostInfo
+from lictor.registry.model.migration_api import MigrationStatus
 from lictor.registry.model.operator import AgentReport, SelfCheck, ServerReport, Traffic
 from lictor.registry.model.quota import QuotaStatus
 from lictor.registry.model.records import (
@@ -140,6 +141,7 @@ class Facts:
     """Those of the other datacenters in which a call can end."""
     sync_keys: Sequence[KVEntry] | Unknown = ()
     """The keys of the Kubernetes syncs."""
+    migration: MigrationStatus | Unknown = field(default_factory=MigrationStatus)
     is_bootstrap_open: bool | Unknown = False
     hosts: ManagedHosts | Unknown | None = None
     """``None`` if the cluster does not manage its hosts."""

@@ -53,26 +53,31 @@ class ConsulClient:
     """Sends requests to one server of Consul until that fails, and then to the next."""
 
     def __init__(self, runtime: Runtime, access: ConsulAccess) -> None:
-        """Raises ``InvalidRequest`` if the certificates are unusable."""
         self._runtime = runtime
         self._clock = runtime.clock
         self._access = ConsulAccess()
         self._pools: list[ConnectionPool] = []
         """The server in use comes first."""
+        self._unusable = "the migration has no credentials for it"
+        """Why there are no pools."""
         self.guard: Callable[[str, Response], Awaitable[None]] | None = None
         """Gets the target and the response of each :meth:`read`, and raises to reject it."""
         self.configure(access)
 
     def configure(self, access: ConsulAccess) -> None:
-        """Use ``access`` from the next request on."""
-        if access != self._access:
+        """Use ``access`` from the next request on. It never raises, as the FSM calls it."""
+        if access == self._access:
+            return
+        self.close()
+        self._access, self._pools = access, []
+        try:
             context = tls_context(access)
-            self.close()
-            self._access = access
             self._pools = [
                 ConnectionPool(self._runtime, url, context, access.server_name)
                 for url in access.addresses
             ]
+        except (InvalidRequest, ValueError) as error:  # this OpenSSL may differ from the leader's
+            self._unusable = str(error)
 
     def close(self) -> None:
         """Close the connections, each after its request."""
@@ -98,6 +103,8 @@ class ConsulClient:
             ConsulUnreachable: there was none within ``timeout`` seconds.
             InvalidRequest: the target or a header has a line break.
         """
+        if not self._pools:
+            raise _unreachable(self._unusable, was_sent=False)
         secret = self._access.token if token is None else token
         fields = {**(headers or {}), "X-Consul-Token": secret or "anonymous"}
         until = self._clock.now() + timeout
@@ -221,7 +228,7 @@ def _encode(
 
 
 def _unreachable(problems: str, *, was_sent: bool) -> ConsulUnreachable:
-    error = ConsulUnreachable(f"Consul did not respond: {problems or 'no server was tried'}")
+    error = ConsulUnreachable(f"cannot reach Consul: {problems or 'timed out'}")
     error.was_sent = was_sent
     return error
 

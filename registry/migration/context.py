@@ -94,7 +94,7 @@ class Context:
         known = set(self.problems.pop(part, ()))
         for problem in problems:
             if problem not in known:
-                log.warning("migration has a problem", part=part, reason=problem)
+                log.warning("migration has a problem", part=part, problem=problem)
         if problems:
             self.problems[part] = problems
 

@@ -740,6 +740,7 @@ class StartMigration(OperatorRequest, frozen=True, tag="StartMigration"):
 
     consul: ConsulAccess
     accept_loss: bool = False
+    resync: bool = False
     dry_run: bool = False
     origin: Origin = SERVER
 

@@ -176,6 +176,7 @@ for key, row in ROUTES.items():
 
 WITHOUT_BODY = (
     "PUT /v1/lictor/federation/promote",
+    "PUT /v1/lictor/migration/abort",
     "PUT /v1/lictor/mesh-root/retire",
     "PUT /v1/lictor/mesh-root/rotate",
     "PUT /v1/lictor/rollback/config/{entry}",
@@ -277,6 +278,8 @@ JSON_FIELDS = {
     "POST /v1/lictor/apply/dry-run": "Delete",
     "POST /v1/lictor/federation/plan": "Keep",
     "PUT /v1/lictor/federation/join": "Keep",
+    "PUT /v1/lictor/migration/plan": "Token",
+    "PUT /v1/lictor/migration/start": "Token",
     "POST /v1/lictor/intentions/plan": "Kind",
     "POST /v1/operator/keyring": "Key",
     "POST /v1/query": "Session",

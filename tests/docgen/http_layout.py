@@ -40,6 +40,7 @@ _PREFIXES = {
     "hosts": ("host", "hosts", "invitations"),
     "snapshot": ("snapshot",),
     "federation": ("federation", "datacenters"),
+    "migration": ("migration",),
     "history": ("history", "rollback", "stream", "audit"),
     "diagnostics": ("doctor", "top", "quota", "dns", "/debug", "openapi"),
     "internal": ("internal",),

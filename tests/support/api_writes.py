@@ -8,6 +8,7 @@ RULE = {"AuthMethod": "m", "BindType": "service", "BindName": "web"}
 CA = {"Provider": "consul", "Config": {"LeafCertTTL": "9h"}}
 AUTOPILOT = {"MaxTrailingLogs": 300, "LastContactThreshold": "1s"}
 QUERY = {"Name": "p", "Service": {"Service": "web"}}
+NO_CONSUL = {"Addresses": ["127.0.0.1:1"], "Token": "hunter2"}
 
 # method and route, the rest of the request ($name: an earlier response), its body
 REQUESTS = [
@@ -80,6 +81,8 @@ REQUESTS = [
     ("PUT /v1/acl/bootstrap", "", None),
     ("PUT /v1/lictor/federation/join", "", {"Digest": "d", "PrimaryToken": "hunter2"}),
     ("PUT /v1/lictor/federation/promote", "", None),
+    ("PUT /v1/lictor/migration/start", "", NO_CONSUL),
+    ("PUT /v1/lictor/migration/abort", "", None),
     ("PUT /v1/snapshot", "", "$snapshot"),
     ("POST /v1/operator/raft/transfer-leader", "", None),
     ("PUT /v1/operator/raft/transfer-leader", "", None),

@@ -21,17 +21,20 @@ from lictor.registry.model.migration_api import MigrationPlan
 from .client import ConsulFlags, MigrationClient, access_of, consul_flags, timeout_flag
 from .output import echo_clients, echo_section
 
-_ACCEPT_LOSS: Final = "Go on although access could widen, or the migration is halted."
+_ACCEPT_LOSS: Final = "Go on although losses could widen access."
+_RESYNC: Final = "End a halt, and replace Lictor's copies with what Consul has now."
 
 
 @command("plan", http=Http.SERVER, summary="Show what a migration would lose, change or refuse")
 @consul_flags
 @flag("-accept-loss", BOOL, _ACCEPT_LOSS)
+@flag("-resync", BOOL, _RESYNC)
 @format_flag
 def plan(
     agent: HTTPClient,
     args: tuple[str, ...],
     accept_loss: bool,
+    resync: bool,
     format: str,
     **consul: Unpack[ConsulFlags],
 ) -> None:
@@ -46,7 +49,7 @@ def plan(
     as_json, access = wants_json(format), _required_access(consul)
     with error_prefix("Error planning the migration"):
         client = MigrationClient(agent, access, timeout=0)
-        found = _send(client, "/plan", access, accept_loss=accept_loss)
+        found = _send(client, "/plan", access, accept_loss=accept_loss, resync=resync)
     if as_json:
         echo_data(to_json(msgspec.to_builtins(found)))
     else:
@@ -60,11 +63,13 @@ def plan(
 @command("start", http=Http.SERVER, summary="Import Consul's state, and mirror both catalogs")
 @consul_flags
 @flag("-accept-loss", BOOL, _ACCEPT_LOSS)
+@flag("-resync", BOOL, _RESYNC)
 @timeout_flag
 def start(
     agent: HTTPClient,
     args: tuple[str, ...],
     accept_loss: bool,
+    resync: bool,
     timeout: float,
     **consul: Unpack[ConsulFlags],
 ) -> None:
@@ -80,7 +85,7 @@ def start(
     client = MigrationClient(agent, access, timeout=timeout)
     with error_prefix("Error starting the migration"):
         client.reach()
-        found = _send(client, "/start", access, accept_loss=accept_loss)
+        found = _send(client, "/start", access, accept_loss=accept_loss, resync=resync)
         _echo_plan(found)
         _require_no_refusals(found)
         phase = client.wait_while("starting").phase
@@ -101,9 +106,9 @@ def _required_access(flags: ConsulFlags) -> ConsulAccess:
 
 
 def _send(
-    client: MigrationClient, path: str, access: ConsulAccess, *, accept_loss: bool
+    client: MigrationClient, path: str, access: ConsulAccess, *, accept_loss: bool, resync: bool
 ) -> MigrationPlan:
-    flags = ["accept-loss"] if accept_loss else []
+    flags = ("accept-loss" if accept_loss else "", "resync" if resync else "")
     try:
         return client.request("PUT", path, *flags, body=access).decode(MigrationPlan)
     except Refused as error:

@@ -47,7 +47,7 @@ def show_status(
 def _echo_status(status: MigrationStatus) -> None:
     echo(f"The migration is {status.phase}, since {time_text(status.phase_since)}.")
     if status.halted:
-        echo(f"It is halted: {status.halted}.", "To go on, repeat the start with -accept-loss.")
+        echo(f"It is halted: {status.halted}.", "To go on, repeat the start with -resync.")
     if status.in_sync is not None:
         echo("Both sides are in sync." if status.in_sync else "The two sides are not in sync.")
     echo_section("Parts", [f"{part.name}: {_summary(part)}" for part in status.parts])

@@ -22,7 +22,8 @@ from lictor.registry.model.migration_api import MigrationPlan
 from lictor.registry.model.operator import StartMigration
 from lictor.registry.server.server import Server
 from lictor.registry.snapshots.consul.differences import differences
-from lictor.registry.snapshots.losses import ACCEPT_LOSS, Loss, line, report_of
+from lictor.registry.snapshots.losses import Loss, line, report_of
+from lictor.registry.snapshots.restore import log_losses
 from lictor.registry.state.commands.migration.lifecycle import migration_of
 from lictor.registry.state.store import State
 from lictor.runtime.interfaces import Runtime, uuid4
@@ -105,11 +106,12 @@ class Starter:
                 fingerprint=fingerprint,
             )
             await import_state(self._runtime, self._server, theirs, migration, self._origin)
+            log_losses(losses)
             log.info("migration from Consul started", version=plan.consul_version)
         return plan
 
     async def _resume(self, current: Migration) -> MigrationPlan:
-        """Replace the credentials; with ``accept_loss``, also go on after a halt."""
+        """Replace the credentials; with ``resync``, also go on after a halt."""
         if self._access == current.consul and not (current.halted or self._request.dry_run):
             return MigrationPlan(resumed=True)
         found = await survey(self._runtime, self._access, known=current.consul.addresses)
@@ -118,8 +120,8 @@ class Starter:
             return plan
         now = await self._fingerprint(found)
         reason = current.halted or break_between(current.fingerprint or now, now)
-        if reason and not self._request.accept_loss:
-            advice = f"to replace Lictor's copies with what this Consul has, add -{ACCEPT_LOSS}"
+        if reason and not self._request.resync:
+            advice = "to replace Lictor's copies with what this Consul has, add -resync"
             return _with(plan, refusals=[f"{reason}; {advice}"])
         if not self._request.dry_run:
             write = SetMigrationAccess(current.id, self._access, now if reason else None)

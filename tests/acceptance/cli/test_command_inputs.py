@@ -171,6 +171,10 @@ COMMANDS = f"""
     host list
     host ca
     host remove spare
+    migrate plan -consul-addr=localhost:1 -consul-token-file=secret.txt
+    migrate start -consul-addr=localhost:1 -consul-ca-file=secret.txt -timeout=0s
+    migrate status
+    migrate abort -timeout=0s
     operator federation status
     operator federation join -dry-run
     operator promote
@@ -222,7 +226,20 @@ SERVING = [
     "example -upstream=\x1b",
 ]
 """Commands that would go on running: only lines that they refuse."""
+HOSTS = [{"Name": "n", "Address": "a", "Server": each, "Alive": True} for each in (True, False)]
+MIGRATION_PLAN = {
+    "ConsulVersion": "1", "Warnings": ["w"], "Losses": ["l"], "Differences": ["d"], "Hosts": HOSTS,
+    "Records": {"kv": 1},
+}  # fmt: skip
 CANNED = {
+    "/v1/lictor/migration/plan": MIGRATION_PLAN,
+    "/v1/lictor/migration/start": MIGRATION_PLAN,
+    "/v1/lictor/migration/abort": {"Phase": "aborting"},
+    "/v1/lictor/migration": {
+        "Phase": "mirroring", "PhaseSince": 1, "Halted": "h", "InSync": False,
+        "Parts": [{"Name": "p", "SyncedSecondsAgo": 1, "Problems": ["p"], "Differences": ["d"]}],
+        "ConsulHosts": HOSTS, "LictorHosts": HOSTS,
+    },
     "/v1/acl/bootstrap": {"AccessorID": "a", "SecretID": "s", "CreateTime": "2020-01-01T00:00:00Z"},
     "/v1/acl/login": {"SecretID": "s"},
     "/v1/agent/monitor": "a line",

@@ -6,7 +6,7 @@ import re
 
 import jsonschema_rs
 from formats.population import CONFIG_ENTRIES
-from support.api_writes import KEY, REQUESTS, login_bodies
+from support.api_writes import KEY, NO_CONSUL, REQUESTS, login_bodies
 from support.host_records import adoption_body
 from support.schema.schema_state import ACCESSOR, LOCAL, OLD_TOKEN, SHARED
 from support.simulated_acl import ROOT
@@ -17,6 +17,8 @@ from lictor.registry.http.api.table import GROUPS
 ROUTES = {f"{row.method} {row.path}": row for group in GROUPS for row in group.rows}
 NOT_SIMULATED = {"GET /v1/internal/ui/metrics-proxy/{path}"}
 """It passes on whatever another server sends."""
+NEED_CONSUL = {f"PUT /v1/lictor/migration/{step}" for step in ("start", "abort")}
+"""Only their refusals are validated here."""
 
 SETTINGS = {
     "acl.enabled": True, "acl.tokens.agent": ROOT, "connect.enabled": True, "encrypt": KEY,
@@ -105,6 +107,7 @@ READS = [
     ("PUT /v1/txn", "", [{"KV": {"Verb": "get", "Key": "no"}}]),
     ("PUT /v1/coordinate/update", "", {"Node": "far", "Coord": {"Vec": [0.5] * 8}}),
     ("PUT /v1/lictor/snapshot/dry-run", "", "$snapshot"),
+    ("PUT /v1/lictor/migration/plan", "", NO_CONSUL),
     ("PUT /v1/lictor/listeners", "", {"ProxyID": "web-sidecar-proxy", "Service": "web"}),
     ("PUT /v1/lictor/proxies", "", {"ProxyID": "p", "Service": "web", "DataPlane": "builtin",
                                     "Edges": [{**EDGE, "Direction": "outbound", "Requests": 1}]}),
@@ -209,4 +212,4 @@ async def test_every_operation_responds_as_the_document_says(cluster, world):
         for request in REQUESTS:
             await send(*request)
             await asyncio.sleep(0.5)
-    assert ROUTES.keys() - checker.succeeded == NOT_SIMULATED
+    assert ROUTES.keys() - checker.succeeded == NOT_SIMULATED | NEED_CONSUL

@@ -71,6 +71,9 @@ async def test_every_mutating_route_leaves_a_record_without_a_value_or_a_secret(
         status, text = await cluster.request(
             "s0", method, path, b"" if body is None else body, token=secret
         )
+        if "/migration/" in path:
+            assert status == 409, (route, text)
+            continue  # they need a Consul: see tests/simulated/migration/test_lifecycle.py
         refusals = {"/v1/acl/bootstrap": 403, "/v1/lictor/federation/join": 500}
         assert status == refusals.get(path, 200), (route, text)
         if "/federation/" in path:

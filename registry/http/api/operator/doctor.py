@@ -23,10 +23,12 @@ from lictor.registry.http.routing.request import Request, ServerContext
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.model import questions as q
 from lictor.registry.model import sync_status
+from lictor.registry.model.migration_api import MigrationStatus
 from lictor.registry.model.operator import (
     AgentReport,
     ListAgents,
     ListProxies,
+    ReadMigration,
     ReadQuota,
     ReadRotation,
     ReadServers,
@@ -109,9 +111,10 @@ async def _read_facts(
         _or_unknown(read(q.ListKeys(sync_status.PREFIX))),
         _or_unknown(server.operate(ReadQuota())),
         _or_unknown(_managed_hosts(context)),
+        _or_unknown(_migration(context)),
     )
     leader, servers, instances, roots, rules, entries, proxies, datacenters, *more = found
-    agents, past, traffic, is_bootstrap_open, sync_keys, quota, hosts = more
+    agents, past, traffic, is_bootstrap_open, sync_keys, quota, hosts, migration = more
     elsewhere = Unknown("it is about the datacenter of the agent that is asked")
     facts = Facts(
         now=context.runtime.clock.wall(),
@@ -125,6 +128,7 @@ async def _read_facts(
         traffic=traffic,
         quota=quota,
         hosts=hosts,
+        migration=migration,
         sync_keys=sync_keys,
         intentions=rules
         if isinstance(rules, Unknown)
@@ -179,6 +183,16 @@ async def _managed_hosts(context: ServerContext) -> ManagedHosts | None:
     hosts = (await server.read(q.ListHosts(own))).value
     local = {each.name.lower(): each for each in hosts if each.datacenter == own}
     return ManagedHosts(ca=ca, local=local, progress=progress)
+
+
+async def _migration(context: ServerContext) -> MigrationStatus:
+    try:
+        status: MigrationStatus = await context.server.operate(ReadMigration())
+    except RegistryError as error:
+        if error.code is not ErrorCode.OLDER_SERVER:  # which runs no migration
+            raise
+        return MigrationStatus()
+    return status
 
 
 async def _agents(context: ServerContext, authorizer: Authorizer) -> list[AgentReport] | Unknown:
@@ -259,6 +273,7 @@ def _unknown_facts(context: ServerContext, authorizer: Authorizer, hidden: Unkno
         traffic=hidden,
         quota=hidden,
         hosts=hidden,
+        migration=hidden,
     )
 
 

@@ -21,7 +21,8 @@ route = RouteTable(
     "lictor",
     {
         "compare": ("flag", "Compare both sides, and list their hosts. Needs `acl:write`."),
-        ACCEPT_LOSS: ("flag", "Go on although access could widen, or the migration is halted."),
+        ACCEPT_LOSS: ("flag", "Go on although losses could widen access."),
+        "resync": ("flag", "End a halt, and follow what Consul has now."),
         "force": ("flag", "Abort although client agents of Lictor are alive."),
         "abandon": ("flag", "End at once, and leave Lictor's nodes in Consul's catalog."),
     },
@@ -43,7 +44,7 @@ async def read_migration(request: Request) -> Reply[MigrationStatus]:
     "PUT",
     f"{MIGRATION}/plan",
     acl="acl:write",
-    query=(ACCEPT_LOSS,),
+    query=(ACCEPT_LOSS, "resync"),
     body=ConsulAccess,
     audit=NOT_AUDITED,
 )
@@ -52,7 +53,9 @@ async def plan_migration(request: Request) -> Reply[MigrationPlan]:
     return Reply.of(await _start(request, dry_run=True))
 
 
-@route("PUT", f"{MIGRATION}/start", acl="acl:write", query=(ACCEPT_LOSS,), body=ConsulAccess)
+@route(
+    "PUT", f"{MIGRATION}/start", acl="acl:write", query=(ACCEPT_LOSS, "resync"), body=ConsulAccess
+)
 async def start_migration(request: Request) -> Reply[MigrationPlan]:
     """Import Consul's state and begin to mirror, or replace the credentials for Consul.
 
@@ -77,6 +80,7 @@ async def _start(request: Request, *, dry_run: bool) -> MigrationPlan:
     start = StartMigration(
         request.decode(ConsulAccess),
         accept_loss=request.is_on(ACCEPT_LOSS),
+        resync=request.is_on("resync"),
         dry_run=dry_run,
         origin=request.origin,
     )
