@@ -19,6 +19,7 @@ from lictor.runtime.tasks import TaskSet, cancel_and_wait
 
 from .catalog.mirror import CatalogMirror
 from .context import Context
+from .cutover.cutover import Cutover
 from .forwarding.forwarder import Forwarder
 from .replication.replicator import Replicator
 
@@ -50,6 +51,7 @@ class Leadership:
         self.parts: dict[str, Part] = {}
         self.parts["catalog"] = self.mirror = CatalogMirror(context)
         self.parts["replication"] = self.replicator = Replicator(context)
+        self.cutover = Cutover(context, self.mirror, self.replicator, driver.forwarder.hold)
         context.problems.clear()
         context.synced_at.clear()
 
@@ -58,6 +60,8 @@ class Leadership:
         duties: dict[str, Duty] = {}
         if phase in ACTIVE:
             duties |= {name: part.run for name, part in self.parts.items()}
+        if phase in {"mirroring", "finishing", "finished"}:
+            duties["cutover"] = self.cutover.run
         if phase == "starting":
             duties["start"] = self._complete_start
         if phase == "aborting":
@@ -70,6 +74,7 @@ class Leadership:
         await self._context.write(SetMigrationPhase(self._context.id, "mirroring"))
 
     async def _complete_abort(self) -> None:
+        await self.cutover.discard()
         await self.mirror.remove_all()
         await self._context.write(SetMigrationPhase(self._context.id, "aborted"))
 

@@ -18,6 +18,7 @@ from lictor.registry.model.forwarding import ForwardedResponse
 from lictor.registry.model.migration_api import MigrationPlan, MigrationStatus
 from lictor.registry.model.operator import (
     AbortMigration,
+    FinishMigration,
     ForwardToConsul,
     ReadMigration,
     StartMigration,
@@ -50,7 +51,7 @@ def _visible_status(authorizer: Authorizer, status: MigrationStatus) -> Migratio
         else part
         for part in status.parts
     )
-    return replace(status, parts=tuple(parts))
+    return replace(status, parts=tuple(parts), finish_failure="", late_uses=())
 
 
 class MigrationEndpoint:
@@ -99,6 +100,15 @@ class MigrationEndpoint:
         from .status import status_of
 
         return await status_of(migration, self.driver, compare=request.compare)
+
+    @operation(acl=management, at="leader")
+    async def finish_migration(self, request: FinishMigration, sender: Sender) -> MigrationStatus:
+        """Begin the cutover, unless it has begun or is done."""
+        migration = migration_of(self._server.machine.state)
+        if migration is None or migration.phase != "finished":
+            origin = replace(request.origin, accessor=sender.accessor or "")
+            await self._require_leadership().cutover.begin(request.options, origin)
+        return await self.read_migration(ReadMigration(), sender)
 
     @operation(acl=management, at="leader")
     async def abort_migration(self, request: AbortMigration, sender: Sender) -> MigrationStatus:

@@ -36,6 +36,8 @@ async def status_of(
         started_at=migration.started_at // NANOSECONDS,
         phase_since=migration.phase_since // NANOSECONDS,
         halted=migration.halted,
+        finish_failure=migration.cutover.failure,
+        late_uses=migration.cutover.findings,
     )
     if driver is None or driver.leadership is None:
         return status

@@ -18,6 +18,7 @@ from lictor.connect.telemetry import Edge, ProxyReport, ProxyStatus
 from .acl import ACLToken
 from .agent_health import AgentHealth
 from .commands import SERVER, Origin
+from .cutover import CutoverOptions
 from .federation import FederationStatus, StreamState
 from .forwarding import ForwardedRequest, ForwardedResponse
 from .host_api import InvitationRequest, NewInvitation
@@ -754,6 +755,16 @@ class ReadMigration(OperatorRequest, frozen=True, tag="ReadMigration"):
     compare: bool = False
 
 
+class FinishMigration(OperatorRequest, frozen=True, tag="FinishMigration"):
+    """Begin to take over Consul's keys and sessions."""
+
+    result = MigrationStatus
+    since_rpc = 12
+
+    options: CutoverOptions
+    origin: Origin = SERVER
+
+
 class AbortMigration(OperatorRequest, frozen=True, tag="AbortMigration"):
     """Begin to end the migration, and leave everything with Consul."""
 
@@ -838,6 +849,7 @@ AnyOperatorRequest: TypeAlias = (
     | ForwardToConsul
     | StartMigration
     | ReadMigration
+    | FinishMigration
     | AbortMigration
     | StartRotation
     | ReadRotation

@@ -27,7 +27,7 @@ class ModelConsul:
 
     def __init__(self, clock):
         self.clock, self.log = clock, Log()
-        self.members = [{"Name": "old", "Status": 1, "Tags": {"role": "consul"}}]
+        self.members = [{"Name": "old", "Addr": "", "Status": 1, "Tags": {"role": "consul"}}]
         self.records = []
         """Further records of its snapshots."""
         self.after_snapshot = lambda: None
@@ -45,6 +45,9 @@ class ModelConsul:
 
     async def read(self, target, **_):
         return await self.request("GET", target)
+
+    async def read_json(self, target, kind):
+        return msgspec.json.decode((await self.read(target)).body, type=kind)
 
     async def request(self, _method, target, body=b""):
         await self.clock.sleep(LATENCY)
@@ -86,7 +89,7 @@ class ModelConsul:
 
 
 class Leader(Context):
-    """A context without a server. It also stands for the forwarder and for one synced part."""
+    """A context without a server. It also stands for the forwarder, mirror and replicator."""
 
     def __init__(self, world):
         self.id, self.runtime = "m", world.host("leader").runtime
@@ -114,7 +117,7 @@ class Leader(Context):
         """End the current leader's term, and begin another's."""
         await cancel_and_wait(self.task)
         self.problems.clear()
-        self.cutover = Cutover(self, [self], self.hold)
+        self.cutover = Cutover(self, self, self, self.hold)
         self.task = asyncio.create_task(self.cutover.run())
 
     def commit(self, *commands):
@@ -136,6 +139,9 @@ class Leader(Context):
 
     async def catch_up(self):
         await self.clock.sleep(LATENCY)
+
+    async def release(self):
+        await self.write(c.DeregisterEntity("old"))
 
     async def compare(self):
         return self.differences

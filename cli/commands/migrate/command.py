@@ -6,6 +6,7 @@ from lictor.cli.commands.base import Group
 
 from .abort import abort
 from .diff import diff
+from .finish import finish
 from .start import plan, start
 from .status import show_status
 
@@ -21,6 +22,7 @@ migrate = Group(
     $ lictor migrate plan -consul-addr=10.0.0.1:8500 -consul-token-file=token
     $ lictor migrate start -consul-addr=10.0.0.1:8500 -consul-token-file=token
     $ lictor migrate status
+    $ lictor migrate finish
     """,
 )
 
@@ -28,4 +30,5 @@ migrate.add_command(plan)
 migrate.add_command(start)
 migrate.add_command(show_status)
 migrate.add_command(diff)
+migrate.add_command(finish)
 migrate.add_command(abort)

@@ -17,11 +17,11 @@ from typing import Final, Protocol, TypeAlias
 
 import structlog
 
-from lictor.registry.errors import Refused, RegistryError
+from lictor.registry.errors import InvalidRequest, Refused, RegistryError
 from lictor.registry.limits.budget import offloaded
 from lictor.registry.migration.context import Context
 from lictor.registry.model.commands import BeginCutover, CompleteCutover, FailCutover, Origin
-from lictor.registry.model.cutover import CutoverOptions
+from lictor.registry.model.cutover import MAX_HOLD, CutoverOptions
 from lictor.registry.rpc.timeouts import within
 from lictor.registry.snapshots.losses import line
 
@@ -52,18 +52,28 @@ class Synced(Protocol):
         """The differences between the sides."""
 
 
+class Mirror(Synced, Protocol):
+    """The part that has Consul's nodes in Lictor's catalog."""
+
+    async def release(self) -> None:
+        """Make them Lictor's, or remove them."""
+
+
 class Cutover:
     """Finishes the migration whenever the record asks for it. One term of one leader."""
 
-    def __init__(self, context: Context, parts: Sequence[Synced], hold: Hold) -> None:
+    def __init__(self, context: Context, mirror: Mirror, replicator: Synced, hold: Hold) -> None:
         """``hold`` waits for the forwarded writes in flight, and holds new ones until it exits."""
         self._context = context
-        self._parts = parts
+        self._mirror = mirror
+        self._parts = (mirror, replicator)
         self._hold = hold
 
     async def begin(self, options: CutoverOptions, origin: Origin) -> None:
         """Ask for an attempt, unless one is running. Raises ``RegistryError``."""
         context = self._context
+        if not 0 < options.max_hold_seconds <= MAX_HOLD:
+            raise InvalidRequest(f"MaxHoldSeconds must be above 0 and at most {MAX_HOLD:g}")
         if context.migration.phase == "mirroring":
             readiness.require_moved(await readiness.read_members(context.consul))
         await context.write(BeginCutover(context.id, options), origin)
@@ -81,6 +91,7 @@ class Cutover:
                     await self.discard()
                 context.report("cutover")
                 await changed.wait()
+        await self._mirror.release()
         await Monitor(context).run()
 
     async def discard(self) -> None:

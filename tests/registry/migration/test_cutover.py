@@ -26,7 +26,7 @@ def raw_key(name, value=b"raw"):
 
 
 def client(name, status):
-    return {"Name": name, "Status": status, "Tags": {"role": "node"}}
+    return {"Name": name, "Addr": "", "Status": status, "Tags": {"role": "node"}}
 
 
 @in_world()

@@ -245,6 +245,7 @@ REASONS = {
     """,
     "migrates from Consul": """
         BeginCutover FailCutover StageCutover CompleteCutover UpdateCutover
+        /v1/lictor/migration/finish
         MirrorNode SetNodeOwner ReleaseNodes
         /v1/lictor/migration /v1/lictor/migration/plan /v1/lictor/migration/start
         /v1/lictor/migration/abort HaltMigration

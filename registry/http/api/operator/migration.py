@@ -10,9 +10,15 @@ from lictor.registry.http.routing.outcomes import Reply
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.route_options import NOT_AUDITED
 from lictor.registry.http.routing.routes import RouteTable
+from lictor.registry.model.cutover import CutoverOptions
 from lictor.registry.model.migration import ConsulAccess
 from lictor.registry.model.migration_api import MigrationPlan, MigrationStatus
-from lictor.registry.model.operator import AbortMigration, ReadMigration, StartMigration
+from lictor.registry.model.operator import (
+    AbortMigration,
+    FinishMigration,
+    ReadMigration,
+    StartMigration,
+)
 from lictor.registry.snapshots.losses import ACCEPT_LOSS
 
 MIGRATION: Final = "/v1/lictor/migration"
@@ -65,6 +71,17 @@ async def start_migration(request: Request) -> Reply[MigrationPlan]:
     if plan.refusals:  # clients cut a long error short
         return Reply.of(MigrationPlan(refusals=plan.refusals), status=409)
     return Reply.of(plan)
+
+
+@route("PUT", f"{MIGRATION}/finish", acl="acl:write", body=CutoverOptions)
+async def finish_migration(request: Request) -> Reply[MigrationStatus]:
+    """Begin to take over Consul's keys and sessions. That is done when the phase is `finished`.
+
+    If the phase returns to `mirroring`, ``FinishFailure`` says why.
+    """
+    check_datacenter(request.query, request.config.datacenter)
+    options = request.decode(CutoverOptions) if request.body else CutoverOptions()
+    return Reply.of(await request.server.operate(FinishMigration(options, request.origin)))
 
 
 @route("PUT", f"{MIGRATION}/abort", acl="acl:write", query=("force", "abandon"))
