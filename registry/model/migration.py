@@ -77,6 +77,8 @@ class Migration(Record, frozen=True, kw_only=True):
     """How often the operator has accepted another."""
     halted: str = ""
     """Why nothing is copied from Consul until then."""
+    known_losses: tuple[str, ...] = ()
+    """Digests of the losses of the import. Replication reports any other."""
     cutover: CutoverRecord = CutoverRecord()
     create_index: int = 0
     modify_index: int = 0

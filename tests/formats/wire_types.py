@@ -26,6 +26,7 @@ from lictor.registry.hosts import messages as host_messages
 from lictor.registry.hosts.credentials import Credentials
 from lictor.registry.model import commands, operator
 from lictor.registry.model.records import Session
+from lictor.registry.model.replication import ConsulChanges
 from lictor.registry.model.responses import IssuedLeaf, Settled
 from lictor.registry.queries.evaluate import RESULTS
 from lictor.registry.rpc import codec as rpc_codec
@@ -119,6 +120,7 @@ FORMATS: dict[str, Format] = {
     **{f"table/{table.name}": plain(list[table.record]) for table in State().tables},
     **{f"answer/{tag(question)}": result(kind) for question, kind in RESULTS.items()},
     **{f"order-result/{tag(order)}": result(kind) for order, kind in operator.RESULTS.items()},
+    "consul-changes": plain(ConsulChanges),
     "result/status": result(rpc_protocol.ServerStatus),
     "result/read": result(rpc_protocol.Reading),
     "result/subscribe": result(rpc_protocol.Update),

@@ -19,6 +19,7 @@ from lictor.registry.errors import RegistryError
 from lictor.registry.limits.budget import metered
 from lictor.registry.migration.consul import ConsulRefused
 from lictor.registry.migration.context import Context
+from lictor.registry.model.acl import MANAGEMENT_ID
 from lictor.registry.snapshots.consul.fields import Fields, Raw, text
 
 from . import stored_form
@@ -80,7 +81,7 @@ class _Records:
         self.by_key = {
             key: raw
             for key, stub in metered(stubs.items())
-            if (raw := self.by_key.get(key)) and raw[b"ModifyIndex"] >= stub.modify_index
+            if (raw := self.by_key.get(key)) and raw[b"ModifyIndex"] == stub.modify_index
         }
         return [stub for key, stub in metered(stubs.items()) if key not in self.by_key]
 
@@ -160,9 +161,17 @@ class ACLSource:
             if is_new_legacy or (fields and _may_be_legacy(fields)):
                 legacy = await self._legacy_tokens() if legacy is None else legacy
                 fields = _with_legacy_fields(stub, fields, legacy.get(stub.create_index))
+            elif fields and self._has_management_type(stub.key, fields):
+                fields["Type"] = "management"
             if fields is not None:
                 records.by_key[stub.key] = records.stored(fields)
         return len(records.by_key) == len(stubs)
+
+    def _has_management_type(self, accessor: str, fields: Fields) -> bool:
+        """Consul's first token has a legacy type that only the import could see."""
+        old = self._context.state.tokens.rows.get(accessor)
+        manages = any(link["ID"] == MANAGEMENT_ID for link in fields.get("Policies") or ())
+        return manages and old is not None and old.type == "management"
 
     async def _fetch(self, route: str, key: str) -> Fields | None:
         try:

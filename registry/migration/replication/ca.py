@@ -54,6 +54,7 @@ class CASource:
     def __init__(self, context: Context) -> None:
         self._context = context
         self._keys: Sequence[Raw] = ()
+        self._last: tuple[Fields, Fields, Copy] | None = None
         self._searched = ("", -inf)
         """The root whose key was last looked for, and when."""
 
@@ -70,6 +71,8 @@ class CASource:
         self.interval = CASource.interval
         response = await context.consul.read("/v1/connect/ca/configuration?consistent")
         config = msgspec.json.decode(response.body)
+        if self._last is not None and self._last[:2] == (roots, config):
+            return self._last[2]
         convert = partial(converted, roots, config, first_serial(context.id))
         copy = await computed(context, partial(convert, self._keys))
         if "ca_config" not in copy.tables:
@@ -78,6 +81,8 @@ class CASource:
             copy = await computed(context, partial(convert, self._keys))
         if "ca_config" not in copy.tables:
             raise Refused("the key of Consul's active root could not be read from a snapshot")
+        # the serial number moves on, and must never be written again
+        self._last = None if "ca_trust" in copy.tables else (roots, config, copy)
         return copy
 
     async def _fetch_keys(self, root: str, provider: str) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable
 from functools import partial
+from io import BytesIO
 from typing import Any, Final, TypeVar
 
 import msgspec
@@ -14,7 +15,7 @@ from lictor.registry.limits.budget import metered, offloaded
 from lictor.registry.migration.consul import ConsulClient, ConsulRefused
 from lictor.registry.migration.context import Context
 from lictor.registry.model.acl import MANAGEMENT_ID
-from lictor.registry.snapshots.archive import CHUNK_BYTES, Damaged, Unpacker
+from lictor.registry.snapshots.archive import Damaged, verify
 from lictor.registry.snapshots.consul.fields import Fields, Raw
 from lictor.registry.snapshots.consul.reader import Reader
 from lictor.registry.state.store import State
@@ -78,10 +79,7 @@ async def snapshot_records(context: Context, *types: int) -> dict[int, list[Raw]
             reader.feed(chunk)
             pause()
 
-        unpacker = Unpacker(feed)
-        for start in range(0, len(archive), CHUNK_BYTES):
-            unpacker.feed(archive[start : start + CHUNK_BYTES])
-        unpacker.finish()
+        verify(BytesIO(archive), feed)
         return found
 
     try:

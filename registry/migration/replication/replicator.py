@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final, Literal, TypeAlias
 
@@ -15,7 +15,6 @@ from lictor.registry.migration.context import Context
 from lictor.registry.model.commands import ApplyConsulChanges, StageChanges
 from lictor.registry.model.replication import ConsulChanges, StagedPart
 from lictor.registry.server.federation.stream import PART_BYTES
-from lictor.registry.snapshots.losses import line, report_of
 from lictor.registry.state.commands.federation.replicated_changes import Row, changes_of, weight_of
 from lictor.registry.state.commands.migration.replication import STAGED_AS
 from lictor.registry.state.store import State
@@ -36,9 +35,6 @@ PART: Final = "replication"
 LOSSES: Final = "losses"
 """The names under which problems are reported."""
 
-MAX_LOSSES: Final = 20
-"""Losses that are reported by name."""
-
 
 class Replicator:
     """Follows what Consul owns, other than keys and sessions. A failing stream stops no other."""
@@ -46,13 +42,13 @@ class Replicator:
     def __init__(self, context: Context) -> None:
         self._context = context
         self._staging = asyncio.Lock()
-        sources: dict[StreamName, Source] = {
-            "mesh": MeshSource(context),
-            "queries": QuerySource(context),
-            "ca": CASource(context),
+        sources: dict[StreamName, Callable[[Context], Source]] = {
+            "mesh": MeshSource,
+            "queries": QuerySource,
+            "ca": CASource,
         }
         if context.config.acl.enabled:
-            sources["acl"] = ACLSource(context)
+            sources["acl"] = ACLSource
         self._streams = {
             name: Stream(context, source, partial(self._write, name), self._report)
             for name, source in sources.items()
@@ -78,13 +74,15 @@ class Replicator:
             await stream.wait(ended)
 
     async def compare(self) -> list[str]:
-        """The records that differ, a line each."""
+        """The records that still differ after another round, a line each."""
         lines = []
+        rounds = {name: stream.request_round() for name, stream in self._streams.items()}
         for name, stream in self._streams.items():
             try:
-                lines += await stream.compare()
+                await stream.wait(rounds[name])
             except RegistryError as error:
-                lines.append(f"{name}: not compared: {error}")
+                lines.append(f"{name}: may differ: {error}")
+            lines += await stream.differences()
         return lines
 
     async def _write(self, name: StreamName, rows: Sequence[Row]) -> None:
@@ -110,10 +108,7 @@ class Replicator:
         context.report(PART, *dict.fromkeys(str(each.error) for each in streams if each.error))
         if all(each.is_synced for each in streams):
             context.note_synced(PART)
-        new = (loss for each in streams for loss in each.losses)
-        losses = report_of(new, accept_loss=True).losses
-        more = ["there are more losses"] if len(losses) > MAX_LOSSES else []
-        context.report(LOSSES, *map(line, losses[:MAX_LOSSES]), *more)
+        context.report(LOSSES, *(line for each in streams for line in each.losses))
 
 
 def _encoded(rows: Sequence[Row], state: State) -> tuple[bytes, int]:

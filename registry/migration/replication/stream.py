@@ -19,13 +19,13 @@ from lictor.raft.errors import RaftError
 from lictor.registry.errors import NoLeader, RegistryError, Unavailable
 from lictor.registry.migration.consul import TIMEOUT, WATCH_WAIT, ConsulRefused
 from lictor.registry.migration.context import Context
-from lictor.registry.snapshots.losses import Loss
 from lictor.registry.state.commands.federation.replicated_changes import Row
 from lictor.runtime.backoff import Backoff
 from lictor.runtime.tasks import TaskSet, cancel_and_wait
 
 from .copies import Copy, changed_rows, described
-from .reads import computed, is_mesh_disabled, require_management
+from .losses import new_losses
+from .reads import aside, computed, is_mesh_disabled, require_management
 
 log = structlog.get_logger("migration")
 
@@ -54,22 +54,30 @@ class Stream:
     """The rounds of one source."""
 
     def __init__(
-        self, context: Context, source: Source, write: Urgent, on_round: Callable[[], None]
+        self,
+        context: Context,
+        new_source: Callable[[Context], Source],
+        write: Urgent,
+        on_round: Callable[[], None],
     ) -> None:
         self._context = context
         self._clock = context.runtime.clock
-        self._source = source
+        self._new_source = new_source
+        self._source = new_source(context)
+        self._accepted = context.migration.accepted
         self._write = write
         self._on_round = on_round
         self._due = asyncio.Event()
-        self._reading = asyncio.Lock()
         self._next = asyncio.Event()
         """Set at the end of the next round that begins."""
         self._is_stopped = False
         self.is_synced = False
         self.error: RegistryError | None = None
         """Why the last round failed."""
-        self.losses: Sequence[Loss] = ()
+        self._copy = Copy({})
+        """The last that was read completely."""
+        self.losses: Sequence[str] = ()
+        """Those of its losses that are new since the start."""
 
     async def run(self) -> None:
         """Replicate until cancelled."""
@@ -113,24 +121,16 @@ class Stream:
         if self.error is not None:
             raise self.error.detached()
 
-    async def compare(self) -> list[str]:
-        """The records that differ now. Raises ``RegistryError``."""
-
-        async def skip(_: Sequence[Row]) -> None:
-            """The copy has these rows too."""
-
-        async with self._reading:
-            rights = await self._rights()
-            copy = await self._source.read(skip)
-            await self._require_rights(rights)
-            return await computed(
-                self._context, lambda state: list(described(changed_rows(copy, state), state))
-            )
+    async def differences(self) -> list[str]:
+        """The records that differ from what the last round has read."""
+        copy = self._copy
+        return await computed(
+            self._context, lambda state: list(described(changed_rows(copy, state), state))
+        )
 
     async def _attempt(self) -> RegistryError | None:
         try:
-            async with self._reading:  # I2
-                await self._round()
+            await self._round()
         except RegistryError as error:
             return error.detached()
         except RaftError:
@@ -144,6 +144,9 @@ class Stream:
 
     async def _round(self) -> None:
         await self._context.server.raft.read_index(by_lease=True)  # earlier writes are applied
+        migration = self._context.migration
+        if migration.accepted != self._accepted:  # another Consul's indexes mean other records
+            self._source, self._accepted = self._new_source(self._context), migration.accepted
         rights = await self._rights()
 
         async def urgent(rows: Sequence[Row]) -> None:
@@ -153,9 +156,12 @@ class Stream:
 
         copy = await self._source.read(urgent)
         await self._require_rights(rights)
+        self._copy = copy
         if rows := await computed(self._context, partial(changed_rows, copy)):
             await self._write(rows)
-        self.losses = copy.losses
+        self.losses = await aside(
+            self._context, partial(new_losses, copy.losses, migration.known_losses)
+        )
 
     async def _rights(self) -> object:
         context = self._context

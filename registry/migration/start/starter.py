@@ -16,6 +16,7 @@ from lictor.registry.membership.pool import Pool
 from lictor.registry.migration.consul import ConsulClient, ConsulRefused, ConsulUnreachable
 from lictor.registry.migration.continuity import break_between, read_fingerprint
 from lictor.registry.migration.hosts import hosts_of
+from lictor.registry.migration.replication.losses import digests
 from lictor.registry.model.commands import Origin, SetMigrationAccess
 from lictor.registry.model.migration import Fingerprint, Migration
 from lictor.registry.model.migration_api import MigrationPlan
@@ -99,11 +100,13 @@ class Starter:
             theirs, losses = await fetch_state(self._runtime, consul)
         plan = await self._with_import(plan, found, theirs, losses)
         if not (plan.refusals or self._request.dry_run):
+            known = await self._runtime.offload(lambda _: digests(losses + differences(theirs)))
             migration = Migration(
                 id=uuid4(self._runtime.rng),
                 phase="starting",
                 consul=self._access,
                 fingerprint=fingerprint,
+                known_losses=known,
             )
             await import_state(self._runtime, self._server, theirs, migration, self._origin)
             log_losses(losses)
