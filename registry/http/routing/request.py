@@ -209,6 +209,10 @@ class Request(msgspec.Struct, eq=False):
             self._read_options = options.bounded(read, self.config) if read.index else read
         return self._read_options
 
+    def end_wait(self) -> None:
+        """Make a blocking query return at once, because it has already waited elsewhere."""
+        self._read_options = msgspec.structs.replace(self.read_options, index=0)
+
     @property
     def origin(self) -> Origin:
         """The client address and request ID that a write records in the Raft log."""

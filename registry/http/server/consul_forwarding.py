@@ -22,8 +22,10 @@ from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.response import canonical
 from lictor.registry.http.routing.routes import Route
 from lictor.registry.model.commands import (
+    ApplyOperations,
     CreateSession,
     DeleteConfigEntry,
+    KeyOperation,
     SetConfigEntry,
     SetServiceIntentions,
 )
@@ -59,6 +61,8 @@ async def forward(request: Request, route: Route, refusal: RegistryError) -> Ren
     is_repeatable = not forwarded.is_write or (route.transaction and request.command is None)
     reply = await _send(request, forwarded, is_repeatable=is_repeatable)
     if reply is None:
+        if forwarded.index:  # a second full wait could outlast the client's timeout
+            request.end_wait()
         return None
     is_copied = FORWARDED[route.method, route.path].copy is not None
     if is_copied and reply.status == 200 and route.audit.reports == "denied":  # it had no command
@@ -75,6 +79,10 @@ def _translate(request: Request, route: Route, refusal: RegistryError) -> Forwar
     for name in LICTOR_ONLY:
         if query.get(name):
             raise _not_forwarded(refusal, f"?{name}")
+    if isinstance(command, ApplyOperations) and set(map(type, command.operations)) != {
+        KeyOperation
+    }:
+        raise _not_forwarded(refusal, "a transaction on the catalog")  # it may span both sides
     parameters = {name: query.get(name) for name in declared.parameters if name in query}
     forwarded = ForwardedRequest(route.method, route.path, request.rest, parameters)
     if route.method == "GET":

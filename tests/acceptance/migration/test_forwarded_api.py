@@ -111,6 +111,8 @@ def test_a_query_and_a_service_of_consuls_external_node_are_read_back(pair, move
         if moved.get("/v1/catalog/node/external"):
             break
     call(moved, "PUT", "/v1/catalog/register", node | {"Service": {"Service": "db"}})
+    removal = [{"Node": {"Verb": "delete", "Node": node}}]
+    assert moved.request("PUT", "/v1/txn", json.dumps(removal)).status == 500
     call(moved, "POST", "/v1/query", {"Name": "db", "Service": {"Service": "db"}})
     for agent in (moved, pair.consul):
         assert len(agent.get("/v1/query/db/execute")["Nodes"]) == 1

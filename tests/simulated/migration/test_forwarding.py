@@ -21,6 +21,7 @@ from lictor.registry.migration.forwarding.slots import DEFAULT_LIMIT
 from lictor.registry.model.commands import LockKey, SetKey, SetMigrationPhase
 from lictor.registry.model.migration import ConsulAccess, Migration
 from lictor.registry.state.declarations import COMMANDS
+from lictor.registry.state.store import Transaction
 
 ROOT = "aaaaaaaa-1111-1111-1111-111111111111"
 ACLS = {"acl.enabled": True, "acl.default_policy": "deny", "acl.tokens.initial_management": ROOT}
@@ -225,6 +226,9 @@ async def test_a_hold_drains_writes_and_lets_reads_and_renewals_pass(cluster, tr
 @migrating(3)
 async def test_held_writes_and_watches_move_over_at_the_switch(cluster):
     names = ["c", *cluster.names]
+    original = cluster.consul.servers[CONSUL].machine.state.kv.rows["k"]
+    for server in cluster.servers.values():  # its index stays, so a watch could wait all over again
+        Transaction(server.machine.state).replace(server.machine.state.kv, "k", None, original)
     watches = [await watch(cluster, "k", at=name) for name in names]
     async with (await forwarder_of(cluster)).hold():
         writes = [asyncio.create_task(cluster.put(it, it, b"x" * 100_000)) for it in names]
@@ -232,8 +236,8 @@ async def test_held_writes_and_watches_move_over_at_the_switch(cluster):
         await cluster.apply(phase_command(cluster, "finished"))
     await asyncio.sleep(1)
     assert {each.result() for each in writes} == {WRITTEN}
-    assert {each.result()[0] for each in watches} == {404}  # this test has copied no keys
-    assert await cluster.get("c", "/v1/kv/?keys") == names
+    assert {each.result() for each in watches} == {(200, b"1")}
+    assert await cluster.get("c", "/v1/kv/?keys") == sorted([*names, "k"])
     assert await cluster.get(CONSUL, "/v1/kv/?keys") == ["k"]
 
 
