@@ -61,16 +61,18 @@ class ModelConsul:
         if group == "agent":
             return Response(200, {}, json.dumps(self.members).encode())
         if group == "txn":
-            keys, now = [step["KV"]["Key"] for step in json.loads(body)], self.clock.wall() * SECOND
-            failed = [
-                n for n, key in enumerate(keys) if not key or state.lock_delays.get(key, 0) > now
-            ]
-            assert len(keys) <= 64
-            return Response(
-                409, {}, json.dumps({"Errors": [{"OpIndex": n} for n in failed]}).encode()
-            )
+            return self.check_locks([step["KV"]["Key"] for step in json.loads(body)[:-1]])
         status, table = (404, state.kv) if group == "kv" else (200, state.sessions)
         return Response(status, {"x-consul-index": str(table.index or 1)}, b"")
+
+    def check_locks(self, keys):
+        assert len(keys) < 64
+        if any(key.startswith("/") for key in keys):
+            return Response(400, {}, b"a bad name")
+        delays, now = self.log.state.lock_delays, self.clock.wall() * SECOND
+        failed = [number for number, key in enumerate(keys) if delays.get(key, 0) > now]
+        errors = [{"OpIndex": number} for number in (*failed, len(keys))]
+        return Response(409, {}, json.dumps({"Errors": errors}).encode())
 
     def archive(self):
         state = self.log.state

@@ -9,6 +9,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
+from lictor.registry.compat.durations import parse
 from lictor.registry.compat.url import quoted
 from lictor.registry.model.cutover import CutoverRecord, checksum
 from lictor.registry.snapshots.consul.fields import Raw, text
@@ -16,6 +17,8 @@ from lictor.registry.snapshots.consul.fields import Raw, text
 from . import snapshot
 
 MAX_NAME: Final = 200
+UNRENEWED_TTLS: Final = 6
+"""A session lasts two TTLs without a renewal, and each new leader of Consul starts those anew."""
 
 _TOKEN: Final = "an ACL token"  # noqa: S105 - no secret
 _QUERY: Final = "a prepared query"
@@ -29,9 +32,12 @@ _TABLES: Final = {
 }
 
 
-def late_writes(record: CutoverRecord, archive: bytes) -> list[str]:
-    """A line for each record of ``archive`` that a client has changed. Raises ``Refused``."""
-    scan = _Scan(record)
+def late_writes(record: CutoverRecord, archive: bytes, *, age: float) -> list[str]:
+    """A line for each record that a client has changed or renewed. Raises ``Refused``.
+
+    ``archive`` is a snapshot from ``age`` seconds after the switch.
+    """
+    scan = _Scan(record, age)
     visitors: snapshot.Visitors = {
         snapshot.KEY: scan.key,
         snapshot.TOMBSTONE: scan.tombstone,
@@ -42,14 +48,18 @@ def late_writes(record: CutoverRecord, archive: bytes) -> list[str]:
     }
     snapshot.visit(archive, visitors)
     changed = scan.changed + [kind for kind, count in scan.missing.items() if count]
-    return [f"{what} was changed in Consul after the switch" for what in dict.fromkeys(changed)]
+    uses = [f"{what} was changed" for what in changed]
+    uses += [f"{what} was renewed" for what in scan.renewed]
+    return [f"{use} in Consul after the switch" for use in dict.fromkeys(uses)]
 
 
 class _Scan:
-    def __init__(self, record: CutoverRecord) -> None:
+    def __init__(self, record: CutoverRecord, age: float) -> None:
+        self._age = age
         self._index = record.baseline.index
         self._locks = record.locks
         self.changed: list[str] = []
+        self.renewed: list[str] = []
         self.missing = {_TOKEN: record.baseline.tokens, _QUERY: record.baseline.queries}
 
     def key(self, raw: Raw) -> None:
@@ -63,8 +73,11 @@ class _Scan:
             self.changed.append(f"the key {_name(raw[b'Key'])}")
 
     def session(self, raw: Raw) -> None:
+        what, ttl = f"a session of the node {_name(raw[b'Node'])}", parse(text(raw[b"TTL"]) or "0s")
         if raw[b"ModifyIndex"] > self._index:
-            self.changed.append(f"a session of the node {_name(raw[b'Node'])}")
+            self.changed.append(what)
+        elif ttl and self._age > ttl * UNRENEWED_TTLS:
+            self.renewed.append(what)
 
     def counted(self, kind: str, raw: Raw) -> None:
         self.missing[kind] -= snapshot.is_lasting(raw)

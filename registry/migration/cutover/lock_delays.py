@@ -19,6 +19,8 @@ from lictor.registry.migration.consul import ConsulClient
 KEYS_PER_PROBE: Final = 63
 """With the invalid operation, as many as Consul 1.8 allows in a transaction."""
 
+_INVALID: Final = {"Node": {"Verb": "set", "Node": {"Node": ""}}}
+
 
 class _Error(msgspec.Struct, rename="pascal"):
     op_index: int
@@ -38,9 +40,10 @@ async def running(consul: ConsulClient, keys: Iterable[str]) -> set[str]:
 
 
 async def _probe(consul: ConsulClient, keys: list[str]) -> set[str]:
-    body = msgspec.json.encode([{"KV": {"Verb": "lock", "Key": key}} for key in (*keys, "")])
+    locks = ({"KV": {"Verb": "lock", "Key": key}} for key in keys)
+    body = msgspec.json.encode([*locks, _INVALID])
     response = await consul.request("PUT", "/v1/txn", body=body)
-    if response.status == 413:  # long names
+    if response.status in {400, 413}:  # a name that a later Consul refuses, or long names
         if len(keys) == 1:
             return set(keys)
         half = len(keys) // 2

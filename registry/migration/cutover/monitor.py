@@ -86,8 +86,8 @@ class Monitor:
         await self._record(f"the host {name} ran a Consul agent after the switch" for name in hosts)
         index = await snapshot.last_write(context.consul, context.id)
         if index > self._scanned_index or self._clock.now() >= self._next_scan:
-            archive = await snapshot.fetch(context.consul)
-            scan = partial(late_writes, context.migration.cutover, archive)
+            age, archive = self._age(), await snapshot.fetch(context.consul)
+            scan = partial(late_writes, context.migration.cutover, archive, age=age)
             await self._record(await context.runtime.offload(partial(offloaded, scan)))
             self._scanned_index, self._next_scan = index, self._clock.now() + SCAN_INTERVAL
 

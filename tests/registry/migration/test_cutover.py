@@ -105,7 +105,7 @@ async def test_a_new_leader_resumes_from_any_step_and_loses_no_write(world, *, s
 async def test_a_lock_delay_lasts_as_long_as_in_consul(world, *, behavior, ends_while_held):
     async with Leader(world) as leader:
         consul, end = leader.consul, c.DestroySession(uid(1))
-        consul.commit(c.SetKey("free", b""))
+        consul.commit(c.SetKey("free", b""), c.SetKey("/refused in a probe", b""))
         consul.lock("job", 1, behavior=behavior, lock_delay=20 * SECOND)
         if ends_while_held:
             consul.after_snapshot = lambda: leader.is_holding and consul.commit(end)
@@ -332,6 +332,17 @@ async def test_a_use_of_consul_after_the_switch_is_reported_by_every_leader(worl
         await leader.elect()
         await leader.clock.sleep(1)
         assert name in leader.problems["cutover"][0]
+
+
+@in_world()
+async def test_a_session_that_is_still_renewed_in_consul_is_reported(world):
+    async with Leader(world) as leader:
+        leader.consul.lock("job", 1, ttl="15s")
+        assert not await leader.finish()
+        await leader.clock.sleep(SCAN_INTERVAL + 5)
+        assert not leader.problems
+        await leader.clock.sleep(SCAN_INTERVAL + 5)
+        assert "host" in leader.problems["cutover"][0]
 
 
 @in_world()
