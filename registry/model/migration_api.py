@@ -21,7 +21,7 @@ class MigratingHost(Record, frozen=True, kw_only=True):
     """False if it has failed. A member that has left is not listed."""
 
 
-class MigrationPlan(Record, frozen=True, kw_only=True):
+class MigrationPlan(Record, frozen=True, kw_only=True, omit_defaults=False):
     """What the start of a migration does, or why it is refused."""
 
     refusals: tuple[str, ...] = ()
@@ -42,7 +42,7 @@ class MigrationPlan(Record, frozen=True, kw_only=True):
     """Whether the migration had started before, so that nothing is imported."""
 
 
-class MigrationPart(Record, frozen=True, kw_only=True):
+class MigrationPart(Record, frozen=True, kw_only=True, omit_defaults=False):
     """One of the leader's tasks in a migration."""
 
     name: str
@@ -55,7 +55,7 @@ class MigrationPart(Record, frozen=True, kw_only=True):
     """With `?compare`, the records that differ between the two sides."""
 
 
-class MigrationStatus(Record, frozen=True, kw_only=True):
+class MigrationStatus(Record, frozen=True, kw_only=True, omit_defaults=False):
     """How far a migration from Consul is."""
 
     phase: Phase | Literal["none"] = "none"

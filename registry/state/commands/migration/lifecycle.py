@@ -15,9 +15,9 @@ from lictor.registry.state.store import ONLY, State, Transaction
 
 _PREVIOUS: Final[dict[Phase, tuple[Phase, ...]]] = {
     "starting": (),
-    "mirroring": ("starting", "finishing"),
-    "finishing": ("mirroring",),
-    "finished": (),  # only the cutover, which also takes over the keys
+    "mirroring": ("starting",),
+    "finishing": (),  # the cutover has commands of its own
+    "finished": (),
     "aborting": ACTIVE,
     "aborted": ("aborting",),
 }
