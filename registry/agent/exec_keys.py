@@ -8,7 +8,7 @@ from lictor.error_codes import ErrorCode
 from lictor.registry.backend.interface import Operator, Registry
 from lictor.registry.errors import Refused
 from lictor.registry.model.commands import LockKey
-from lictor.registry.model.forwarding import KEY, ForwardedRequest, ForwardedResponse
+from lictor.registry.model.migration.forwarding import KEY, ForwardedRequest, ForwardedResponse
 from lictor.registry.model.operator import ForwardToConsul
 from lictor.registry.model.questions import ReadKey
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from lictor.registry.model.migration_api import MigrationPart
+from lictor.registry.model.migration.api import MigrationPart
 
 from .facts import Facts, Finding, error, known, warning
 

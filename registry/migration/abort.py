@@ -5,7 +5,7 @@ from __future__ import annotations
 from lictor.error_codes import ErrorCode
 from lictor.registry.errors import Refused
 from lictor.registry.model.commands import Origin, SetMigrationPhase
-from lictor.registry.model.migration import ACTIVE
+from lictor.registry.model.migration.record import ACTIVE
 from lictor.registry.model.operator import AbortMigration
 
 from .context import Context

@@ -11,7 +11,7 @@ from typing_extensions import override
 
 from lictor.client.http.messages import BadResponse, Message
 from lictor.registry.errors import InvalidRequest
-from lictor.registry.model.migration import ConsulAccess
+from lictor.registry.model.migration.record import ConsulAccess
 from lictor.runtime.interfaces import Runtime
 from lictor.runtime.tls import Outgoing, SecuredNetwork
 from lictor.runtime.tls_context import HTTP1, add_trust_anchors, load_identity, new_context

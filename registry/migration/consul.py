@@ -9,7 +9,7 @@ import msgspec
 
 from lictor.client.http.messages import OK, request_head
 from lictor.registry.errors import InvalidRequest, Refused, RegistryError, Unavailable
-from lictor.registry.model.migration import ConsulAccess
+from lictor.registry.model.migration.record import ConsulAccess
 from lictor.runtime.backoff import Backoff
 from lictor.runtime.interfaces import Runtime
 

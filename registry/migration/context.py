@@ -14,7 +14,7 @@ from lictor.registry.config import AgentConfig
 from lictor.registry.errors import NoLeader, Refused
 from lictor.registry.membership.pool import Pool
 from lictor.registry.model.commands import SERVER, AnyCommand, Origin
-from lictor.registry.model.migration import Migration
+from lictor.registry.model.migration.record import Migration
 from lictor.registry.rpc.protocol import Write
 from lictor.registry.server.server import Server
 from lictor.registry.state.commands.migration.lifecycle import migration_of

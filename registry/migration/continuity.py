@@ -19,7 +19,7 @@ from lictor.client.http.messages import OK
 from lictor.registry.errors import RegistryError
 from lictor.registry.model.acl import ANONYMOUS_ID
 from lictor.registry.model.commands import AnyCommand, HaltMigration
-from lictor.registry.model.migration import ACTIVE, Fingerprint, Migration
+from lictor.registry.model.migration.record import ACTIVE, Fingerprint, Migration
 from lictor.runtime.interfaces import Clock
 from lictor.runtime.lru import LRUMap
 

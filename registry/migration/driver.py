@@ -11,8 +11,8 @@ import structlog
 from lictor.raft.errors import NotLeader, RaftError
 from lictor.registry.errors import RegistryError
 from lictor.registry.model.commands import SetMigrationPhase
-from lictor.registry.model.forwarding import Copy
-from lictor.registry.model.migration import ACTIVE, Phase
+from lictor.registry.model.migration.forwarding import Copy
+from lictor.registry.model.migration.record import ACTIVE, Phase
 from lictor.registry.state.commands.migration.lifecycle import require_phase
 from lictor.runtime.backoff import Backoff
 from lictor.runtime.tasks import TaskSet, cancel_and_wait

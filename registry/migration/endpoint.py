@@ -14,8 +14,8 @@ from lictor.registry.acl.authorizer import Authorizer
 from lictor.registry.config import AgentConfig
 from lictor.registry.errors import NoLeader, Refused
 from lictor.registry.membership.pool import Pool
-from lictor.registry.model.forwarding import ForwardedResponse
-from lictor.registry.model.migration_api import MigrationPlan, MigrationStatus
+from lictor.registry.model.migration.api import MigrationPlan, MigrationStatus
+from lictor.registry.model.migration.forwarding import ForwardedResponse
 from lictor.registry.model.operator import (
     AbortMigration,
     FinishMigration,

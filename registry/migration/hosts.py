@@ -7,7 +7,7 @@ from collections.abc import Iterable
 import msgspec
 
 from lictor.registry.membership.events import Member, MemberStatus
-from lictor.registry.model.migration_api import MigratingHost
+from lictor.registry.model.migration.api import MigratingHost
 
 from .consul import ConsulClient
 

@@ -10,8 +10,8 @@ from msgspec.structs import replace
 
 from lictor.registry.compat.durations import NANOSECONDS
 from lictor.registry.errors import RegistryError
-from lictor.registry.model.migration import ACTIVE, Migration
-from lictor.registry.model.migration_api import MigratingHost, MigrationPart, MigrationStatus
+from lictor.registry.model.migration.api import MigratingHost, MigrationPart, MigrationStatus
+from lictor.registry.model.migration.record import ACTIVE, Migration
 from lictor.registry.rpc.timeouts import within
 
 from .hosts import consul_hosts, hosts_of

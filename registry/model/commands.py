@@ -21,10 +21,10 @@ from lictor.connect.intentions.match import DEFAULT_NS
 
 from .acl import ACLPolicy, ACLRole, ACLToken, AuthMethod, BindingRule, Link
 from .audit import AuditEvent
-from .cutover import Baseline, CutoverOptions
 from .history import Retention
 from .hosts import Host, HostSecrets, HostStatus, HostTrust, Invitation, NewToken, RemovedKey
-from .migration import ConsulAccess, Fingerprint, Phase, Side
+from .migration.cutover import Baseline, CutoverOptions
+from .migration.record import ConsulAccess, Fingerprint, Phase, Side
 from .prepared_query import PreparedQuery
 from .promotion import Promotion
 from .records import (

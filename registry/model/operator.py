@@ -18,15 +18,15 @@ from lictor.connect.telemetry import Edge, ProxyReport, ProxyStatus
 from .acl import ACLToken
 from .agent_health import AgentHealth
 from .commands import SERVER, Origin
-from .cutover import CutoverOptions
 from .federation import FederationStatus, StreamState
-from .forwarding import ForwardedRequest, ForwardedResponse
 from .host_api import InvitationRequest, NewInvitation
 from .hosts import RotatedSecret
 from .join import JoinChoices, JoinPlan, Site
 from .mesh_rotation import MeshRotation
-from .migration import ConsulAccess
-from .migration_api import MigrationPlan, MigrationStatus
+from .migration.api import MigrationPlan, MigrationStatus
+from .migration.cutover import CutoverOptions
+from .migration.forwarding import ForwardedRequest, ForwardedResponse
+from .migration.record import ConsulAccess
 from .promotion import PromotionResult, Standing
 from .quota import QuotaStatus
 from .records import CARoot, Record

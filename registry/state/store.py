@@ -41,7 +41,7 @@ from lictor.registry.model.hosts import (
     Invitation,
     RemovedKey,
 )
-from lictor.registry.model.migration import Migration, NodeOwner
+from lictor.registry.model.migration.record import Migration, NodeOwner
 from lictor.registry.model.prepared_query import PreparedQuery
 from lictor.registry.model.promotion import Promotion
 from lictor.registry.model.records import (

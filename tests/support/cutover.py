@@ -11,8 +11,8 @@ from lictor.registry.migration.consul import ConsulUnreachable, Response
 from lictor.registry.migration.context import Context
 from lictor.registry.migration.cutover.cutover import Cutover
 from lictor.registry.model import commands as c
-from lictor.registry.model.cutover import CutoverOptions
-from lictor.registry.model.migration import MIRROR_CHECK, ConsulAccess, Migration
+from lictor.registry.model.migration.cutover import CutoverOptions
+from lictor.registry.model.migration.record import MIRROR_CHECK, ConsulAccess, Migration
 from lictor.registry.snapshots.archive import Meta, packed
 from lictor.runtime.tasks import cancel_and_wait
 from support.catalog import SECOND, Log, check, node, session, uid

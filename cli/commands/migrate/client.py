@@ -16,8 +16,8 @@ from lictor.cli.console.terminal import echo
 from lictor.client.core.response import Response
 from lictor.client.errors import PermissionDenied
 from lictor.client.http.blocking import HTTPClient
-from lictor.registry.model.migration import ConsulAccess
-from lictor.registry.model.migration_api import MigrationStatus
+from lictor.registry.model.migration.api import MigrationStatus
+from lictor.registry.model.migration.record import ConsulAccess
 
 F = TypeVar("F", bound=Callable[..., Any])
 

@@ -10,7 +10,7 @@ from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.flags import BOOL, DURATION, flag
 from lictor.cli.console.terminal import echo
 from lictor.client.http.blocking import HTTPClient
-from lictor.registry.model.cutover import DEFAULT_HOLD, MAX_HOLD, CutoverOptions
+from lictor.registry.model.migration.cutover import DEFAULT_HOLD, MAX_HOLD, CutoverOptions
 
 from .client import ConsulFlags, MigrationClient, access_of, consul_flags, timeout_flag
 

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from lictor.cli.console.columns import columns
 from lictor.cli.console.terminal import echo, echo_block
-from lictor.registry.model.migration_api import MigratingHost
+from lictor.registry.model.migration.api import MigratingHost
 
 
 def echo_section(title: str, lines: Sequence[str]) -> None:

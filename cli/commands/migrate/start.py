@@ -15,8 +15,8 @@ from lictor.cli.console.terminal import echo, echo_data
 from lictor.client.core.response import Response
 from lictor.client.errors import Refused
 from lictor.client.http.blocking import HTTPClient
-from lictor.registry.model.migration import ConsulAccess
-from lictor.registry.model.migration_api import MigrationPlan
+from lictor.registry.model.migration.api import MigrationPlan
+from lictor.registry.model.migration.record import ConsulAccess
 
 from .client import ConsulFlags, MigrationClient, access_of, consul_flags, timeout_flag
 from .output import echo_clients, echo_section

@@ -12,7 +12,7 @@ from lictor.cli.console.formats import format_flag, to_json, wants_json
 from lictor.cli.console.terminal import echo, echo_data
 from lictor.client.http.blocking import HTTPClient
 from lictor.plurals import counted
-from lictor.registry.model.migration_api import MigrationPart, MigrationStatus
+from lictor.registry.model.migration.api import MigrationPart, MigrationStatus
 
 from .client import ConsulFlags, MigrationClient, access_of, consul_flags
 from .output import echo_clients, echo_section

@@ -8,7 +8,7 @@ from typing import IO, Any, Final
 import msgspec
 
 from lictor.registry.compat.encoding import encode_json
-from lictor.registry.model.migration import ConsulAccess
+from lictor.registry.model.migration.record import ConsulAccess
 from lictor.registry.snapshots.archive import PROBE_BYTES, Damaged, Meta, is_consul_archive, verify
 from lictor.registry.snapshots.consul.reader import Reader
 from lictor.registry.snapshots.losses import Loss

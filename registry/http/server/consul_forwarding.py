@@ -29,7 +29,7 @@ from lictor.registry.model.commands import (
     SetConfigEntry,
     SetServiceIntentions,
 )
-from lictor.registry.model.forwarding import (
+from lictor.registry.model.migration.forwarding import (
     FORWARDED,
     KEY,
     ForwardedRequest,

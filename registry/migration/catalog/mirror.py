@@ -15,7 +15,7 @@ from lictor.raft.errors import RaftError
 from lictor.registry.errors import RegistryError, Unavailable
 from lictor.registry.migration.context import Context
 from lictor.registry.model.commands import ReleaseNodes
-from lictor.registry.model.migration import ACTIVE
+from lictor.registry.model.migration.record import ACTIVE
 from lictor.registry.state.commands.catalog import owner_of
 from lictor.registry.state.table import Topic
 from lictor.runtime.backoff import Backoff

@@ -18,7 +18,7 @@ from lictor.registry.limits.budget import LOOP_BUDGET, Budget, OverBudget, offlo
 from lictor.registry.migration.consul import ConsulRefused
 from lictor.registry.migration.context import Context
 from lictor.registry.model.commands import SetNodeOwner
-from lictor.registry.model.migration import MIRROR_CHECK
+from lictor.registry.model.migration.record import MIRROR_CHECK
 from lictor.registry.model.records import Node
 from lictor.registry.state.commands.catalog import owner_of
 from lictor.registry.state.commands.migration.catalog import with_unique_id

@@ -13,7 +13,7 @@ from __future__ import annotations
 from enum import Enum, auto
 from typing import Literal, NamedTuple, TypeAlias
 
-from lictor.registry.model.migration import MIRROR_CHECK, Side
+from lictor.registry.model.migration.record import MIRROR_CHECK, Side
 from lictor.registry.model.records import PASSING
 
 from .records import NodeRecords

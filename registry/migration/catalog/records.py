@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from lictor.connect.records import OUTBOUND_ONLY
 from lictor.registry.limits.budget import metered, spend
-from lictor.registry.model.migration import MIRROR_CHECK
+from lictor.registry.model.migration.record import MIRROR_CHECK
 from lictor.registry.model.records import SERF_HEALTH, HealthCheck, Node, NodeService, Record
 from lictor.registry.server.reconcile import SERVER_SERVICE
 from lictor.registry.snapshots.consul.catalog import fit_service, service_of

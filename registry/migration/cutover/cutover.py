@@ -21,7 +21,7 @@ from lictor.registry.errors import InvalidRequest, Refused, RegistryError
 from lictor.registry.limits.budget import offloaded
 from lictor.registry.migration.context import Context
 from lictor.registry.model.commands import BeginCutover, CompleteCutover, FailCutover, Origin
-from lictor.registry.model.cutover import MAX_HOLD, CutoverOptions
+from lictor.registry.model.migration.cutover import MAX_HOLD, CutoverOptions
 from lictor.registry.rpc.timeouts import within
 from lictor.registry.snapshots.losses import line
 

@@ -14,8 +14,8 @@ from lictor.raft.config import RaftConfig
 from lictor.registry.compat.url import quoted
 from lictor.registry.limits.budget import metered
 from lictor.registry.model.commands import StageCutover
-from lictor.registry.model.cutover import Baseline
-from lictor.registry.model.migration import MIRROR_CHECK
+from lictor.registry.model.migration.cutover import Baseline
+from lictor.registry.model.migration.record import MIRROR_CHECK
 from lictor.registry.model.records import SERF_HEALTH, KVEntry, Session, SessionServiceCheck
 from lictor.registry.snapshots.consul.fields import Raw, left_out, text
 from lictor.registry.snapshots.consul.kv import KVImporter

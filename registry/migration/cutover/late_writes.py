@@ -11,7 +11,7 @@ from typing import Final
 
 from lictor.registry.compat.durations import parse
 from lictor.registry.compat.url import quoted
-from lictor.registry.model.cutover import CutoverRecord, checksum
+from lictor.registry.model.migration.cutover import CutoverRecord, checksum
 from lictor.registry.snapshots.consul.fields import Raw, text
 
 from . import snapshot

@@ -11,7 +11,7 @@ from lictor.registry.errors import Refused
 from lictor.registry.migration.consul import ConsulClient
 from lictor.registry.migration.hosts import consul_hosts
 from lictor.registry.migration.start.preflight import named
-from lictor.registry.model.migration_api import MigratingHost
+from lictor.registry.model.migration.api import MigratingHost
 from lictor.registry.state.store import State
 
 MAX_LISTED: Final = 20

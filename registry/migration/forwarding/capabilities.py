@@ -10,7 +10,11 @@ import msgspec
 from lictor.error_codes import ErrorCode
 from lictor.registry.errors import Refused
 from lictor.registry.migration.consul import ConsulClient, ConsulRefused
-from lictor.registry.model.forwarding import EXACT_INTENTION, TRANSACTION, ForwardedRequest
+from lictor.registry.model.migration.forwarding import (
+    EXACT_INTENTION,
+    TRANSACTION,
+    ForwardedRequest,
+)
 
 from .slots import DEFAULT_LIMIT, Slots
 

@@ -24,7 +24,7 @@ from lictor.raft.errors import NotLeader, RaftError
 from lictor.registry.errors import NoLeader, RegistryError, Unavailable
 from lictor.registry.migration.consul import ConsulUnreachable, Response
 from lictor.registry.migration.context import Context
-from lictor.registry.model.forwarding import (
+from lictor.registry.model.migration.forwarding import (
     FORWARDED,
     SESSION_CREATE,
     Copy,

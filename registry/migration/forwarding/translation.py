@@ -18,13 +18,13 @@ from lictor.registry.errors import InvalidRequest, NoToken
 from lictor.registry.limits import input_limits
 from lictor.registry.limits.budget import metered
 from lictor.registry.migration.consul import Response
-from lictor.registry.model.forwarding import (
+from lictor.registry.model.migration.forwarding import (
     FORWARDED,
     ForwardedRequest,
     ForwardedResponse,
     ForwardedSession,
 )
-from lictor.registry.model.migration import MIRROR_CHECK
+from lictor.registry.model.migration.record import MIRROR_CHECK
 from lictor.registry.model.records import SERF_HEALTH
 
 ANONYMOUS: Final = "anonymous"

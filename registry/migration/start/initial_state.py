@@ -9,7 +9,7 @@ from typing import Final
 from lictor.registry.errors import Refused
 from lictor.registry.migration.consul import ConsulClient
 from lictor.registry.model.commands import Origin
-from lictor.registry.model.migration import Migration
+from lictor.registry.model.migration.record import Migration
 from lictor.registry.model.records import SERF_HEALTH
 from lictor.registry.server.server import Server
 from lictor.registry.snapshots.archive import CHUNK_BYTES, Damaged, verify

@@ -11,8 +11,8 @@ from lictor.registry.acl.authorizer import READ_ONLY
 from lictor.registry.compat import durations
 from lictor.registry.config import AgentConfig
 from lictor.registry.model.acl import ANONYMOUS_ID, MANAGEMENT_ID
-from lictor.registry.model.migration import MIRROR_CHECK
-from lictor.registry.model.migration_api import MigratingHost
+from lictor.registry.model.migration.api import MigratingHost
+from lictor.registry.model.migration.record import MIRROR_CHECK
 from lictor.registry.model.quota import WARN_SHARE, mebibytes
 from lictor.registry.snapshots.losses import ACCEPT_LOSS, Loss
 from lictor.registry.state.commands.migration.restore import own_data

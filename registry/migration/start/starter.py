@@ -18,8 +18,8 @@ from lictor.registry.migration.continuity import break_between, read_fingerprint
 from lictor.registry.migration.hosts import hosts_of
 from lictor.registry.migration.replication.losses import digests
 from lictor.registry.model.commands import Origin, SetMigrationAccess
-from lictor.registry.model.migration import Fingerprint, Migration
-from lictor.registry.model.migration_api import MigrationPlan
+from lictor.registry.model.migration.api import MigrationPlan
+from lictor.registry.model.migration.record import Fingerprint, Migration
 from lictor.registry.model.operator import StartMigration
 from lictor.registry.server.server import Server
 from lictor.registry.snapshots.consul.differences import differences

@@ -15,8 +15,8 @@ from lictor.error_codes import HEADER
 from lictor.registry.errors import InvalidRequest, Refused
 from lictor.registry.migration.consul import ConsulClient, ConsulRefused, ConsulUnreachable
 from lictor.registry.migration.hosts import consul_hosts
-from lictor.registry.model.migration import ConsulAccess
-from lictor.registry.model.migration_api import MigratingHost
+from lictor.registry.model.migration.api import MigratingHost
+from lictor.registry.model.migration.record import ConsulAccess
 from lictor.runtime.interfaces import Runtime
 
 MAX_ADDRESSES: Final = 16

@@ -11,7 +11,7 @@ from lictor import phrases
 from lictor.error_codes import ErrorCode
 from lictor.registry.errors import Refused
 from lictor.registry.model.commands import DeregisterEntity, RegisterEntity
-from lictor.registry.model.migration import Side
+from lictor.registry.model.migration.record import Side
 from lictor.registry.model.records import (
     CRITICAL,
     SERF_HEALTH,

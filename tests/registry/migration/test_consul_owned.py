@@ -13,7 +13,7 @@ from lictor.registry.errors import Refused, RegistryError
 from lictor.registry.migration.endpoint import MigrationEndpoint
 from lictor.registry.model import commands as c
 from lictor.registry.model import questions as q
-from lictor.registry.model.migration import Migration
+from lictor.registry.model.migration.record import Migration
 from lictor.registry.model.operator import OperatorRequest
 from lictor.registry.queries.answer_cache import evaluate
 from lictor.registry.queries.evaluate import QUERIES

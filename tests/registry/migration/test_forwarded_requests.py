@@ -9,7 +9,7 @@ from lictor.registry.http.api.table import GROUPS
 from lictor.registry.migration.consul import Response
 from lictor.registry.migration.forwarding.slots import RESERVED, Shares
 from lictor.registry.migration.forwarding.translation import response_to, target_of
-from lictor.registry.model.forwarding import FORWARDED, KEY, ForwardedRequest
+from lictor.registry.model.migration.forwarding import FORWARDED, KEY, ForwardedRequest
 
 ROUTES = {(route.method, route.path): route for group in GROUPS for route in group.rows}
 

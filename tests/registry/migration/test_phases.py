@@ -11,7 +11,7 @@ from support import consul_snapshots as saved
 
 from lictor.registry.errors import Refused
 from lictor.registry.model.commands import HaltMigration, SetMigrationAccess, SetMigrationPhase
-from lictor.registry.model.migration import ConsulAccess, Fingerprint, Migration, Phase
+from lictor.registry.model.migration.record import ConsulAccess, Fingerprint, Migration, Phase
 from lictor.registry.state.commands.migration import lifecycle
 from lictor.registry.state.commands.migration.restore import keep_migration
 from lictor.registry.state.store import State, Transaction

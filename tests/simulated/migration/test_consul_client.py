@@ -11,7 +11,7 @@ from support.simulated_cluster import simulated
 from lictor.registry.errors import InvalidRequest
 from lictor.registry.migration.connections import MAX_IDLE
 from lictor.registry.migration.consul import ConsulClient, ConsulRefused, ConsulUnreachable
-from lictor.registry.model.migration import ConsulAccess
+from lictor.registry.model.migration.record import ConsulAccess
 
 LIST = "/v1/list"
 

@@ -19,7 +19,7 @@ from lictor.registry.migration.consul import ConsulClient
 from lictor.registry.migration.driver import Leadership
 from lictor.registry.migration.forwarding.slots import DEFAULT_LIMIT
 from lictor.registry.model.commands import LockKey, SetKey, SetMigrationPhase
-from lictor.registry.model.migration import ConsulAccess, Migration
+from lictor.registry.model.migration.record import ConsulAccess, Migration
 from lictor.registry.state.declarations import COMMANDS
 from lictor.registry.state.store import Transaction
 

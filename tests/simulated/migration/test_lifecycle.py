@@ -15,7 +15,7 @@ from lictor.cli.commands.snapshot.contents import json_lines, load
 from lictor.registry.migration import driver
 from lictor.registry.migration.start.initial_state import INDEX_LEAD
 from lictor.registry.model.acl import ANONYMOUS_ID, MANAGEMENT_ID
-from lictor.registry.model.migration import MIRROR_CHECK, ConsulAccess
+from lictor.registry.model.migration.record import MIRROR_CHECK, ConsulAccess
 from lictor.registry.state.commands.migration.lifecycle import migration_of
 
 ROOT = "aaaaaaaa-1111-1111-1111-111111111111"

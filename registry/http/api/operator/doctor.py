@@ -23,7 +23,7 @@ from lictor.registry.http.routing.request import Request, ServerContext
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.model import questions as q
 from lictor.registry.model import sync_status
-from lictor.registry.model.migration_api import MigrationStatus
+from lictor.registry.model.migration.api import MigrationStatus
 from lictor.registry.model.operator import (
     AgentReport,
     ListAgents,

@@ -10,9 +10,9 @@ from lictor.registry.http.routing.outcomes import Reply
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.route_options import NOT_AUDITED
 from lictor.registry.http.routing.routes import RouteTable
-from lictor.registry.model.cutover import CutoverOptions
-from lictor.registry.model.migration import ConsulAccess
-from lictor.registry.model.migration_api import MigrationPlan, MigrationStatus
+from lictor.registry.model.migration.api import MigrationPlan, MigrationStatus
+from lictor.registry.model.migration.cutover import CutoverOptions
+from lictor.registry.model.migration.record import ConsulAccess
 from lictor.registry.model.operator import (
     AbortMigration,
     FinishMigration,

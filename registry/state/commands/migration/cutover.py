@@ -18,8 +18,8 @@ from lictor.registry.model.commands import (
     StageCutover,
     UpdateCutover,
 )
-from lictor.registry.model.cutover import CutoverRecord, checksum
-from lictor.registry.model.migration import Phase
+from lictor.registry.model.migration.cutover import CutoverRecord, checksum
+from lictor.registry.model.migration.record import Phase
 from lictor.registry.state.commands import sessions
 from lictor.registry.state.declarations import command
 from lictor.registry.state.history import changes as history

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from lictor.registry.errors import Refused
 from lictor.registry.model.commands import HaltMigration, SetMigrationAccess, SetMigrationPhase
-from lictor.registry.model.migration import ACTIVE, ConsulAccess, Migration, Phase
+from lictor.registry.model.migration.record import ACTIVE, ConsulAccess, Migration, Phase
 from lictor.registry.state.declarations import command
 from lictor.registry.state.permissions.check import management
 from lictor.registry.state.store import ONLY, State, Transaction

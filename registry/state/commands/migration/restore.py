@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from lictor.connect.discovery.config_entries import INTENTIONS, KIND_OF
 from lictor.plurals import counted
 from lictor.registry.errors import Refused
-from lictor.registry.model.migration import ConsulAccess
+from lictor.registry.model.migration.record import ConsulAccess
 from lictor.registry.model.records import SERF_HEALTH
 from lictor.registry.state.commands.seeds import is_used
 from lictor.registry.state.store import State

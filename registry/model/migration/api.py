@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from typing import Literal
 
-from .migration import Phase
-from .records import Record
+from lictor.registry.model.records import Record
+
+from .record import Phase
 
 
 class MigratingHost(Record, frozen=True, kw_only=True):

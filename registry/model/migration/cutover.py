@@ -7,7 +7,7 @@ from zlib import crc32
 
 import msgspec
 
-from .records import Record
+from lictor.registry.model.records import Record
 
 DEFAULT_HOLD: Final = 10.0
 MAX_HOLD: Final = 60.0

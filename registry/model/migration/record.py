@@ -6,8 +6,9 @@ from typing import Final, Literal, TypeAlias
 
 from typing_extensions import override
 
+from lictor.registry.model.records import Record
+
 from .cutover import CutoverRecord
-from .records import Record
 
 Phase: TypeAlias = Literal["starting", "mirroring", "finishing", "finished", "aborting", "aborted"]
 

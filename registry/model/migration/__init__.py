@@ -1,0 +1,1 @@
+"""The records and messages of a live migration from Consul."""
