@@ -36,7 +36,7 @@ async def status_of(
         started_at=migration.started_at // NANOSECONDS,
         phase_since=migration.phase_since // NANOSECONDS,
         halted=migration.halted,
-        finish_failure=migration.cutover.failure,
+        finish_failure=tuple(migration.cutover.failure.splitlines()),
         late_uses=migration.cutover.findings,
     )
     if driver is None or driver.leadership is None:
@@ -53,7 +53,8 @@ async def status_of(
             consul_hosts=await _hosts_left(context),
             lictor_hosts=hosts_of(context.members()),
         )
-    names = dict.fromkeys([*parts, *context.problems])
+    watching = ["cutover"] if migration.phase == "finished" else []
+    names = dict.fromkeys([*parts, *watching, *context.problems])
     return replace(status, parts=tuple(_part(context, it, found.get(it, ())) for it in names))
 
 

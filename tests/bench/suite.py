@@ -30,6 +30,7 @@ BENCHMARKS = (
     Benchmark("bench.failover", "--tries 1 --without-consul"),
     Benchmark("bench.python_client", "--rounds 1 --count 200"),
     Benchmark("bench.kubernetes_sync", "--services 50 --changes 5 --idle 3"),
+    Benchmark("bench.migration", "--instances 200 --keys 2000 --changes 2 --idle 3"),
     Benchmark("bench.cluster_start", "--rounds 1"),
     Benchmark("bench.gossip", "--members 50 --failures 3 --duration 120", "--duration 120"),
     Benchmark("bench.virtual_fleet", "--agents 10 --ended 2 --hold 10"),

@@ -97,7 +97,7 @@ class Leader(Context):
         self.id, self.runtime = "m", world.host("leader").runtime
         self.clock, self.log = self.runtime.clock, Log()
         self.machine, self.consul = self.log.machine, ModelConsul(self.clock)
-        self.problems, self.differences = {}, []
+        self.problems, self.synced_at, self.differences = {}, {}, []
         self.is_holding, self.holds = False, 0
         self.state.offset = self.state.restored_at = HEAD_START
         self.log.with_history()

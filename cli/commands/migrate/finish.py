@@ -51,7 +51,7 @@ def finish(
     if status.phase != "finished":
         raise Failure(
             f"Error: the migration is {status.phase}, and Consul still owns keys and sessions.",
-            *status.finish_failure.expandtabs(2).splitlines(),
+            *status.finish_failure,
         )
     echo(
         "The migration is finished: Lictor owns keys, sessions, ACLs and the mesh.",

@@ -50,7 +50,7 @@ def _echo_status(status: MigrationStatus) -> None:
         echo(f"It is halted: {status.halted}.", "To go on, repeat the start with -resync.")
     if status.in_sync is not None:
         echo("Both sides are in sync." if status.in_sync else "The two sides are not in sync.")
-    echo_section("The last finish failed", status.finish_failure.expandtabs(2).splitlines())
+    echo_section("The last finish failed", status.finish_failure)
     if not status.parts:  # while Consul is watched, they are problems of a part
         echo_section("Uses of Consul after the switch", status.late_uses)
     echo_section("Parts", [f"{part.name}: {_summary(part)}" for part in status.parts])

@@ -75,6 +75,7 @@ class Monitor:
             try:
                 if len(findings) < MAX_FINDINGS:
                     await self._look()
+                    context.note_synced("cutover")
             except RegistryError as error:
                 log.debug("consul not checked for late writes", error=str(error))
             context.report("cutover", *context.migration.cutover.findings)

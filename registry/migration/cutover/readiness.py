@@ -63,4 +63,4 @@ def require_accepted(objections: Sequence[str], *, force: bool) -> None:
 
 def _listing(verdict: str, items: Sequence[str]) -> str:
     more = [f"and {len(items) - MAX_LISTED} more"] if len(items) > MAX_LISTED else []
-    return "\n\t* ".join([verdict, *(item[:300] for item in items[:MAX_LISTED]), *more])
+    return "\n  ".join([verdict, *(item[:300] for item in items[:MAX_LISTED]), *more])

@@ -69,8 +69,8 @@ class MigrationStatus(Record, frozen=True, kw_only=True, omit_defaults=False):
     """When it entered its phase, in seconds since the epoch."""
     halted: str = ""
     """Why nothing is copied until an operator decides."""
-    finish_failure: str = ""
-    """Why the last attempt to finish failed. Shown only with `acl:write`."""
+    finish_failure: tuple[str, ...] = ()
+    """Why the last attempt to finish failed, in lines. Shown only with `acl:write`."""
     late_uses: tuple[str, ...] = ()
     """What was found to use Consul after the switch. Shown only with `acl:write`."""
     parts: tuple[MigrationPart, ...] = ()

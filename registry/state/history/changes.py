@@ -143,7 +143,8 @@ class History:
             if gap.saved_index < index < gap.restored_index or (
                 gap.saved_time < time < gap.restored_time
             ):
-                raise Gone("A snapshot restore replaced that state", gap.restored_index)
+                cause = "A snapshot restore" if gap.saved_index else "A migration from Consul"
+                raise Gone(f"{cause} replaced that state", gap.restored_index)
         return index
 
     def gone(self) -> Gone:

@@ -42,6 +42,7 @@ class Gap(msgspec.Struct, frozen=True, array_like=True):
     """What lies between a snapshot and its restore, both excluded. The history does not have it."""
 
     saved_index: int
+    """0 for all that precedes the end of a migration from Consul."""
     saved_time: int
     restored_index: int
     restored_time: int
