@@ -278,6 +278,7 @@ JSON_FIELDS = {
     "POST /v1/lictor/apply/dry-run": "Delete",
     "POST /v1/lictor/federation/plan": "Keep",
     "PUT /v1/lictor/federation/join": "Keep",
+    "PUT /v1/lictor/migration/finish": "Force",
     "PUT /v1/lictor/migration/plan": "Token",
     "PUT /v1/lictor/migration/start": "Token",
     "POST /v1/lictor/intentions/plan": "Kind",

@@ -16,7 +16,7 @@ from .client import ConsulFlags, MigrationClient, access_of, consul_flags, timeo
 
 @command("abort", http=Http.SERVER, summary="Stay with Consul, and remove Lictor's nodes from it")
 @consul_flags
-@flag("-force", BOOL, "Abort although client agents of Lictor are alive.")
+@flag("-force", BOOL, "Abort although Lictor has live client agents or external nodes.")
 @flag("-abandon", BOOL, "End at once, and leave Lictor's nodes in a Consul that does not answer.")
 @timeout_flag
 def abort(

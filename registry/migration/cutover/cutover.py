@@ -19,6 +19,7 @@ import structlog
 
 from lictor.registry.errors import InvalidRequest, Refused, RegistryError
 from lictor.registry.limits.budget import offloaded
+from lictor.registry.migration import archives
 from lictor.registry.migration.context import Context
 from lictor.registry.model.commands import BeginCutover, CompleteCutover, FailCutover, Origin
 from lictor.registry.model.migration.cutover import MAX_HOLD, CutoverOptions
@@ -135,7 +136,7 @@ class _Attempt:
             self._clock, SYNC_TIMEOUT, self._lasting_differences(), late=late
         )
         for _ in range(PRECOPY_ROUNDS):
-            delta = await self._copy(await snapshot.fetch(self._context.consul))
+            delta = await self._copy(await archives.fetch(self._context.consul))
             await self._require_ready(delta, differences)
             await self._probe(delta)
             if len(delta.keys) + len(delta.freed) < SMALL_DELTA:
@@ -163,7 +164,7 @@ class _Attempt:
         context = self._context
         await held.enter_async_context(self._hold())
         for _ in range(HELD_ROUNDS):
-            delta = await self._copy(await snapshot.fetch(context.consul))
+            delta = await self._copy(await archives.fetch(context.consul))
             if not delta.is_applied(context.state):
                 raise Refused("The copy differs from Consul's keys and sessions.")
             copied_at = context.state.kv.index

@@ -12,6 +12,7 @@ import structlog
 from lictor.registry.compat.durations import NANOSECONDS
 from lictor.registry.errors import RegistryError
 from lictor.registry.limits.budget import offloaded
+from lictor.registry.migration import archives
 from lictor.registry.migration.context import Context
 from lictor.registry.model.commands import SetMigrationAccess, UpdateCutover
 from lictor.registry.model.migration.record import ConsulAccess
@@ -87,7 +88,7 @@ class Monitor:
         await self._record(f"the host {name} ran a Consul agent after the switch" for name in hosts)
         index = await snapshot.last_write(context.consul, context.id)
         if index > self._scanned_index or self._clock.now() >= self._next_scan:
-            age, archive = self._age(), await snapshot.fetch(context.consul)
+            age, archive = self._age(), await archives.fetch(context.consul)
             scan = partial(late_writes, context.migration.cutover, archive, age=age)
             await self._record(await context.runtime.offload(partial(offloaded, scan)))
             self._scanned_index, self._next_scan = index, self._clock.now() + SCAN_INTERVAL

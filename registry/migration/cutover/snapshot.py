@@ -26,14 +26,7 @@ QUERY: Final = 7
 TABLE_INDEX: Final = 16
 TOKEN: Final = 17
 
-SNAPSHOT_TIMEOUT: Final = 300.0
-
 Visitors: TypeAlias = Mapping[int, Callable[[Raw], None]]
-
-
-async def fetch(consul: ConsulClient) -> bytes:
-    """A snapshot archive with every write that Consul has acknowledged."""
-    return (await consul.read("/v1/snapshot", timeout=SNAPSHOT_TIMEOUT)).body
 
 
 async def last_write(consul: ConsulClient, unused_name: str) -> int:

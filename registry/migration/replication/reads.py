@@ -5,24 +5,22 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable
 from functools import partial
-from io import BytesIO
 from typing import Any, Final, TypeVar
 
 import msgspec
 
 from lictor.registry.errors import Refused
 from lictor.registry.limits.budget import metered, offloaded
+from lictor.registry.migration import archives
 from lictor.registry.migration.consul import ConsulClient, ConsulRefused
 from lictor.registry.migration.context import Context
 from lictor.registry.model.acl import MANAGEMENT_ID
-from lictor.registry.snapshots.archive import Damaged, verify
 from lictor.registry.snapshots.consul.fields import Fields, Raw
 from lictor.registry.snapshots.consul.reader import Reader
 from lictor.registry.state.store import State
 
 T = TypeVar("T")
 
-SNAPSHOT_TIMEOUT: Final = 120.0
 
 _split: Final = msgspec.json.Decoder(list[msgspec.Raw] | None).decode
 
@@ -68,21 +66,14 @@ async def aside(context: Context, action: Callable[[], T]) -> T:
 
 async def snapshot_records(context: Context, *types: int) -> dict[int, list[Raw]]:
     """The records of these types in a new snapshot of Consul, by type."""
-    archive = (await context.consul.read("/v1/snapshot", timeout=SNAPSHOT_TIMEOUT)).body
+    archive = await archives.fetch(context.consul)
 
     def extract(pause: Callable[[], None]) -> dict[int, list[Raw]]:
         found: dict[int, list[Raw]] = defaultdict(list)
         reader = Reader(State())
         reader.divert({number: found[number].append for number in types})
-
-        def feed(chunk: bytes) -> None:
-            reader.feed(chunk)
-            pause()
-
-        verify(BytesIO(archive), feed)
+        archives.unpack(archive, reader, pause)
         return found
 
-    try:
+    with archives.refusing_damage():
         return await context.runtime.offload(extract)
-    except (Damaged, ValueError) as error:
-        raise Refused(f"cannot read Consul's snapshot: {error}") from error

@@ -3,46 +3,35 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from io import BytesIO
 from typing import Final
 
-from lictor.registry.errors import Refused
+from lictor.registry.migration import archives
 from lictor.registry.migration.consul import ConsulClient
 from lictor.registry.model.commands import Origin
 from lictor.registry.model.migration.record import Migration
 from lictor.registry.model.records import SERF_HEALTH
 from lictor.registry.server.server import Server
-from lictor.registry.snapshots.archive import CHUNK_BYTES, Damaged, verify
 from lictor.registry.snapshots.consul.reader import Reader
 from lictor.registry.snapshots.losses import Loss
 from lictor.registry.state.commands.migration.catalog import claim_imported
 from lictor.registry.state.store import State
 from lictor.runtime.interfaces import Runtime
 
-SNAPSHOT_TIMEOUT: Final = 300.0
 INDEX_LEAD: Final = 1_000_000_000
 """How far Lictor's index starts above Consul's, so that no watch of a swapped host goes back."""
 
 
 async def fetch_state(runtime: Runtime, consul: ConsulClient) -> tuple[State, list[Loss]]:
     """Consul's state, and what the import cannot keep of it. Raises ``RegistryError``."""
-    archive = (await consul.read("/v1/snapshot", timeout=SNAPSHOT_TIMEOUT)).body
+    archive = await archives.fetch(consul)
 
     def convert(pause: Callable[[], None]) -> tuple[State, list[Loss]]:
         reader = Reader(State())
-
-        def feed(chunk: bytes) -> None:
-            for start in range(0, len(chunk), CHUNK_BYTES):
-                reader.feed(chunk[start : start + CHUNK_BYTES])
-                pause()
-
-        verify(BytesIO(archive), feed)
+        archives.unpack(archive, reader, pause)
         return reader.finish(), reader.losses
 
-    try:
+    with archives.refusing_damage():
         return await runtime.offload(convert)
-    except (Damaged, ValueError) as error:
-        raise Refused(f"Consul's snapshot cannot be imported: {error}") from error
 
 
 def prepare(theirs: State, ours: State, migration: Migration) -> None:

@@ -217,6 +217,8 @@ SERVING = [
     "operator rotate management-token -env-file=BAD",
     "init BAD -server=\x1b",
     "host adopt BAD",
+    "migrate diff -consul-data-dir=BAD -data-dir=BAD",
+    "migrate finish -consul-token-file=BAD -timeout=0s",
     "peering \x1b",
     "resource \x1b",
     "services export \x1b",

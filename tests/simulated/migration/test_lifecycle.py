@@ -362,3 +362,19 @@ async def test_a_consul_that_is_gone_can_be_abandoned(cluster):
     cluster.consul.host.crash()
     assert (await step(cluster, "abort?abandon")).json()["Phase"] == "aborted"
     assert await findings(cluster) == {"migration-stopped": "warning"}
+
+
+@beside_consul(1)
+async def test_an_external_node_of_lictor_is_lost_neither_to_an_abort_nor_to_an_import(cluster):
+    await start(cluster)
+    node = {"Node": "billing", "Address": "10.9.0.9"}
+    await cluster.call("s0", "PUT", "/v1/catalog/register", node, token=SECRET)
+    refused = await step(cluster, "abort")
+    assert (refused.status, b"billing" in refused.body, b"Ext" in refused.body) == (
+        409,
+        True,
+        False,
+    )
+    await step(cluster, "abort?force")
+    await until_phase(cluster, "aborted")
+    assert "1 external node" in (await step(cluster, "start")).json()["Refusals"][0]

@@ -29,7 +29,7 @@ route = RouteTable(
         "compare": ("flag", "Compare both sides, and list their hosts. Needs `acl:write`."),
         ACCEPT_LOSS: ("flag", "Go on although losses could widen access."),
         "resync": ("flag", "End a halt, and follow what Consul has now."),
-        "force": ("flag", "Abort although client agents of Lictor are alive."),
+        "force": ("flag", "Abort although Lictor has live client agents or external nodes."),
         "abandon": ("flag", "End at once, and leave Lictor's nodes in Consul's catalog."),
     },
     since="lictor",

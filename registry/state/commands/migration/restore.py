@@ -14,6 +14,7 @@ from lictor.plurals import counted
 from lictor.registry.errors import Refused
 from lictor.registry.model.migration.record import ConsulAccess
 from lictor.registry.model.records import SERF_HEALTH
+from lictor.registry.state.commands.catalog import owner_of
 from lictor.registry.state.commands.seeds import is_used
 from lictor.registry.state.store import State
 
@@ -22,19 +23,28 @@ from .lifecycle import migration_of
 RESTORED: Final = "Lictor was restored from a snapshot that was saved during the migration"
 
 
+def external_nodes(state: State) -> list[str]:
+    """The nodes without an agent that were registered in Lictor, and are no copies."""
+    return [
+        node.name
+        for name, node in state.nodes.rows.items()
+        if (name, SERF_HEALTH) not in state.checks.rows and owner_of(state, node.name) != "consul"
+    ]
+
+
 def own_data(state: State) -> str:
     """The users' records that an import would destroy, counted; empty if there are none."""
-    if migration_of(state) is not None and not state.kv.rows:  # copies of an aborted migration
-        return ""
+    external = len(external_nodes(state))
+    if migration_of(state) is not None:  # an aborted one: the other records are copies
+        return counted(external, "external node") if external else ""
     entries = [f"{KIND_OF[type(it)]}/{it.name}" for it in state.config_entries.rows.values()]
     entries += [f"{INTENTIONS}/{it.name}" for it in state.intentions.rows.values()]
-    external = {row.node.lower() for row in state.services.rows.values()}
     counts = (
         (len(state.kv.rows), "key", ""),
         (len(state.sessions.rows), "session", ""),
         (len(state.queries.rows), "prepared query", "prepared queries"),
         (sum(not is_used(state, it.lower()) for it in entries), "config entry", "config entries"),
-        (sum((it, SERF_HEALTH) not in state.checks.rows for it in external), "external node", ""),
+        (external, "external node", ""),
         (len(state.roles.rows), "role", ""),
         (len(state.auth_methods.rows), "auth method", ""),
     )
