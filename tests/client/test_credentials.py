@@ -2,6 +2,7 @@
 
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from uuid import uuid4
 
 import pytest
 from support.polling import attempts, wait_for
@@ -143,3 +144,16 @@ def test_a_denied_token_is_retried_ever_more_slowly_and_a_new_one_at_once():
             result = {Ask.NOW: now, Ask.TOKEN: "old" if now < 27 else "new"}.get(effect)
         retries.append(now)
     assert retries == [1, 3, 7, 15, 25, 27]
+
+
+def test_instances_that_acls_hide_are_reported_once(admin, connect, caplog):
+    name = f"hidden-{uuid4().hex}"
+    node = {"Node": "elsewhere", "Address": "127.0.0.2", "Service": {"Service": name}}
+    admin.http.put("/v1/catalog/register", body=node)
+    rules = 'service_prefix "" { policy = "read" }'
+    admin.http.put("/v1/acl/policy", body={"Name": name, "Rules": rules})
+    token = admin.http.put("/v1/acl/token", body={"Policies": [{"Name": name}]}).value()
+    c = connect(admin.http.settings.address, token=token["SecretID"])
+    assert c.instances("absent") == c.instances(name) == c.balancer.choose(name) == []
+    (warning,) = [each for each in caplog.messages if "node:read" in each]
+    assert name in warning

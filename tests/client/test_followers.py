@@ -40,6 +40,24 @@ def test_an_async_client_follows_when_each_call_has_its_own_loop(lictor_agent):
     wait_for("the end of its threads", lambda: not any(each.is_alive() for each in ours))
 
 
+@pytest.mark.parametrize("shared", [False, True])
+def test_a_registration_outlives_its_loop_or_says_so(lictor_agent, caplog, shared):
+    c = AsyncClient(lictor_agent.address)
+    try:
+        asyncio.run(c.register("web", ttl=1, shared=shared, retry=True).start())
+        assert ("event loop" in caplog.text) != shared
+        if shared:
+            asyncio.run(c.agent.deregister("web"))
+            wait_for("its return", lambda: asyncio.run(c.health.service("web")))
+    finally:
+        asyncio.run(c.close())
+
+
+def test_a_test_agent_accepts_short_sessions(lictor_agent):
+    with Client(lictor_agent.address) as c:
+        assert c.sessions.create(ttl=2)
+
+
 def test_a_watch_goes_on_in_the_next_loop(lictor_agent):
     async def next_entry(timeout):
         return await asyncio.wait_for(anext(watch), timeout)

@@ -114,7 +114,7 @@ def test_exactly_the_first_tickets_are_granted_and_woken(capacity, steps):
         if leaver is None:
             queue.append(ticket := turns.join())
             ticket.wake = lambda ticket=ticket: awake.append(ticket)
-            awake += [ticket] * ticket.is_granted
+            awake.extend([ticket] * ticket.is_granted)
         elif queue:
             turns.leave(queue.pop(leaver % len(queue)))
         assert [each for each in queue if each.is_granted] == queue[:capacity]

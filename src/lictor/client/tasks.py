@@ -86,6 +86,8 @@ class TaskGroup:
         self._tasks: set[asyncio.Task[Any]] = set()
         self._pid = os.getpid()
         self.is_cancelled = False
+        self.holder: weakref.ref[asyncio.Task[Any]] | None = None
+        """The task that acquired the resource which these steps maintain."""
 
     async def run(self, steps: Steps[T]) -> T:
         """Run ``steps`` in this task."""
@@ -114,7 +116,17 @@ class TaskGroup:
 
     def spawn(self, steps: Steps[None]) -> None:
         """Run ``steps`` in the background."""
-        self.start(steps).add_done_callback(_report)
+        task = self.start(steps)
+        task.add_done_callback(_report)
+        task.add_done_callback(self._report_abandoned)
+
+    def _report_abandoned(self, task: asyncio.Task[None]) -> None:
+        """The end of a loop cancels all its tasks. A holder that still runs will release."""
+        if self.holder is None or self.is_cancelled or not task.cancelled():
+            return
+        if (holder := self.holder()) is None or holder.done():
+            self.holder = None
+            log("warning", "a lock or registration is no longer renewed: its event loop has ended")
 
     @property
     def is_inherited(self) -> bool:
@@ -228,6 +240,8 @@ class TaskDriver:
         """Open ``resource``; return its value, and what releases it before :meth:`close` does."""
         group = self.group()
         self._resources[group] = resource
+        if holder := asyncio.current_task():
+            group.holder = weakref.ref(holder)
         try:
             opening = group.start(resource.open())
             await asyncio.wait([opening])

@@ -51,7 +51,8 @@ def dev_config(settings: Mapping[str, object] | None = None) -> AgentConfig:
 
     from lictor.registry.config import Listen
 
-    config = _load({"log_level": "WARN", "ports.grpc": -1, **(settings or {})}, dev=True)
+    defaults = {"log_level": "WARN", "ports.grpc": -1, "session_ttl_min": "1s"}
+    config = _load({**defaults, **(settings or {})}, dev=True)
     free = (Listen(HOST, 0),)
     return msgspec.structs.replace(
         config,

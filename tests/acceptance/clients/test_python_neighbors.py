@@ -10,6 +10,8 @@ from support.soak import SOAK
 
 from lictor.client import AsyncClient, Client
 
+pytestmark = pytest.mark.timeout(600)
+
 WORKERS, WATCHES = 33, 20
 
 SERVER = f"""
@@ -51,9 +53,7 @@ def assert_is_unharmed(agent):
     command = [*processes.lictor_command(), "members", f"-http-addr={agent.address}"]
     assert "alive" in subprocess.check_output(command, text=True, timeout=120)
     with Client(agent.address) as c:
-        assert b"http_refused_connections" not in c.http.get("/v1/agent/metrics").body.replace(
-            b".", b"_"
-        )
+        assert b"http_refused_connections" not in c.http.get("/v1/agent/metrics").body
 
 
 async def test_gathered_reads(own_agent):

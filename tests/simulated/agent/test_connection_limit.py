@@ -49,7 +49,7 @@ async def test_the_caller_the_doctor_and_the_metrics_learn_of_the_limit(cluster,
     refused = await cluster.response("s0", "PUT", "/v1/kv/a", b"1")
     assert (refused.status, REMOTE in refused.body.decode()) == (429, True)
     assert REMOTE in await findings(cluster)
-    assert "crowded" in str(await cluster.get("s0", "/v1/agent/metrics"))
+    assert "http_refused_connections" in str(await cluster.get("s0", "/v1/agent/metrics"))
     for each in held:
         each.transport.close()
     await asyncio.sleep(40)
