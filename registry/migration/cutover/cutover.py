@@ -163,6 +163,7 @@ class _Attempt:
     async def _copy_rest(self, held: AsyncExitStack) -> CompleteCutover:
         context = self._context
         await held.enter_async_context(self._hold())
+        delta = Delta()
         for _ in range(HELD_ROUNDS):
             delta = await self._copy(await archives.fetch(context.consul))
             if not delta.is_applied(context.state):

@@ -314,8 +314,12 @@ class History:
         self._forget(evicted := commits[self._evicted : end])
         self._evicted = end
         self._commit_bytes -= sum(map(_COST, evicted))
-        if extent.gaps:
-            extent.gaps = tuple(gap for gap in extent.gaps if gap.restored_index > extent.floor)
+        if extent.gaps:  # a migration's stays: its keys have indexes from before they were here
+            extent.gaps = tuple(
+                gap
+                for gap in extent.gaps
+                if gap.restored_index > extent.floor or not gap.saved_index
+            )
         if end * SLACK >= len(commits):
             self.commits, self._evicted = untracked(commits[end:]), 0
         return True

@@ -240,7 +240,7 @@ CANNED = {
     "/v1/lictor/migration": {
         "Phase": "mirroring", "PhaseSince": 1, "Halted": "h", "InSync": False,
         "Parts": [{"Name": "p", "SyncedSecondsAgo": 1, "Problems": ["p"], "Differences": ["d"]}],
-        "ConsulHosts": HOSTS, "LictorHosts": HOSTS,
+        "ConsulHosts": HOSTS, "LictorHosts": HOSTS, "FinishFailure": ["f"], "LateUses": ["u"],
     },
     "/v1/acl/bootstrap": {"AccessorID": "a", "SecretID": "s", "CreateTime": "2020-01-01T00:00:00Z"},
     "/v1/acl/login": {"SecretID": "s"},

@@ -72,6 +72,11 @@ async def test_the_history_begins_at_the_switch(world):
         assert isinstance(leader.log.do(back(to=before)), Gone)
         leader.commit(back(to=switched))
         assert leader.state.kv.rows["a"].value == b"old"
+        leader.log.time += 7200 * SECOND
+        leader.log.commit(c.SetKey("later", b""))
+        assert leader.state.history.extent.floor > switched
+        with pytest.raises(Gone):
+            leader.state.history.resolve(before, 0, now=leader.state.index)
 
 
 @pytest.mark.parametrize("steps", range(22))
