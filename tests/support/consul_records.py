@@ -13,7 +13,7 @@ from lictor.registry.migration.context import Context
 from lictor.registry.migration.replication import stored_form
 from lictor.registry.migration.replication.replicator import Replicator
 from lictor.registry.model.acl import MANAGEMENT_ID
-from lictor.registry.model.migration import ConsulAccess, Migration
+from lictor.registry.model.migration.record import ConsulAccess, Migration
 from lictor.runtime.tasks import cancel_and_wait
 from support.catalog import Log, uid
 from support.consul_snapshots import archive, record
