@@ -22,7 +22,7 @@ from support.processes import consul_binary
 from soak import programs
 
 from .fleet import COMMANDS, GOSSIP_KEY, NEW_GOSSIP_KEY, SECONDS, Fleet, end, until
-from .journal import EVERY_HOST, Journal
+from .journal import Journal
 from .vaults import Vaults
 from .workload import Workload
 
@@ -131,7 +131,7 @@ class Story:
 
     def _kill(self, leader):
         began = self.journal.now()
-        with self.journal.outage(EVERY_HOST):
+        with self.journal.outage(self._victim):
             end(leader.processes["agent"])
             self.fleet.leader(self._victim)
             self.workload.settle()

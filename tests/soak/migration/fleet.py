@@ -66,6 +66,7 @@ class Machine:
         """That of its programs."""
         self.inside = Namespace()
         self.processes: dict[str, subprocess.Popen] = {}
+        self.side = ""
         self.agent_command: list[str] = []
         link = f"v{self.inside.task}"
         run(*f"ip link add {link} type veth peer name eth0 netns {self.inside.task}".split())
@@ -91,6 +92,7 @@ class Machine:
         return "\n".join(text.splitlines()[-lines:])
 
     def start_agent(self, side, *flags):
+        self.side = side
         self.agent_command = [*COMMANDS[side], "agent", "-config-dir=conf", *flags]
         self.spawn("agent", *self.agent_command)
 

@@ -7,14 +7,16 @@ from collections import Counter
 from contextlib import contextmanager
 from typing import NamedTuple
 
-EVERY_HOST = "election"
-"""The subject of the outage that follows the death of a leader."""
+SHARED = ("counter", "watch", "lock")
+"""The kinds of request that need both clusters."""
 
 
 class Attempt(NamedTuple):
     kind: str
     hosts: tuple[str, ...]
     """The caller's, and the callee's if there is one."""
+    sides: tuple[str, ...]
+    """Whose agent each of them runs."""
     began: float
     ended: float
     error: str
@@ -46,6 +48,7 @@ class Journal:
 
     @contextmanager
     def outage(self, subject):
+        """``subject`` is a host that swaps its agent, or a side that has lost its leader."""
         began = self.now()
         try:
             yield
@@ -62,7 +65,12 @@ class Journal:
         }
         if during.intersection(attempt.hosts):
             return "own swap"
-        return "election" if EVERY_HOST in during else "FAILED"
+        needed = attempt.sides if attempt.kind == "call" else attempt.sides[:1]
+        if "consul" in during and "consul" in needed:
+            return "election, at Consul's agent"
+        if attempt.kind in SHARED and "lictor" in needed and during & {"consul", "lictor"}:
+            return "election"
+        return "FAILED"
 
     def report(self):
         """Print the counts; return whether everything held."""

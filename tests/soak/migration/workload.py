@@ -47,7 +47,8 @@ class Workload:
                     step(*hosts)
                 except (AssertionError, OSError) as failure:
                     error = repr(failure)
-                journal.attempts.append(Attempt(kind, names, began, journal.now(), error))
+                sides = tuple(each.side for each in hosts)
+                journal.attempts.append(Attempt(kind, names, sides, began, journal.now(), error))
 
         if is_quick:
             self._streams.add((kind, names))
