@@ -22,8 +22,9 @@ from lictor.registry.snapshots.consul.deviations import DEVIATIONS
 from lictor.registry.snapshots.consul.differences import differences
 from lictor.registry.snapshots.consul.interruptions import interruptions
 
-from .test_config_entries import GATEWAY, HTTP
-
+HTTP = {"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}}
+LISTENER = {"Name": "l", "Port": 80, "Protocol": "http"}
+GATEWAY = {"Kind": "api-gateway", "Name": "gw", "Listeners": [LISTENER]}
 ALLOWED = {"Kind": "mesh", "AllowEnablingPermissiveMutualTLS": True}
 PERMISSIVE = {"MutualTLSMode": "permissive"}
 WASM = {"Name": "builtin/wasm"}
