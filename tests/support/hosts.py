@@ -54,7 +54,7 @@ class Shell:
                 stdin=subprocess.DEVNULL,
                 stdout=output,
                 stderr=output,
-                start_new_session=True,
+                process_group=0,
             )
             # It is not reaped before `close`, so that the ID of its group stays ours.
             self._started.append(process)

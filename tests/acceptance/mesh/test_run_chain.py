@@ -4,6 +4,7 @@ import pytest
 from soak import chain
 
 pytestmark = [
+    pytest.mark.alone,
     pytest.mark.needs_envoy,
     pytest.mark.needs_gunicorn,
     pytest.mark.needs_nginx,

@@ -10,7 +10,7 @@ from support.processes import free_port
 from support.runs import TIMEOUT, SiteRuns, job, server
 from support.soak import SOAK
 
-pytestmark = [pytest.mark.needs_envoy, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.alone, pytest.mark.needs_envoy, pytest.mark.timeout(400)]
 
 
 @pytest.fixture
