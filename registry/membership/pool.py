@@ -449,6 +449,11 @@ class Pool:
         if (file := self._key_file) is not None:
             await self._runtime.disk.run(lambda: file.write(keys))
 
+    @property
+    def own_keys(self) -> tuple[bytes, ...]:
+        """This member's keys; none if the pool is not encrypted."""
+        return () if self._keyring is None else self._keyring.keys
+
     async def list_keys(self, *, relay_factor: int = 0) -> KeyringReport:
         """Which keys the members have."""
         return await self._key_query(LIST, None, relay_factor)

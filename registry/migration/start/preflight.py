@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
 from lictor.plurals import counted
@@ -40,6 +40,7 @@ class Target:
     other_datacenters: tuple[str, ...]
     older_servers: Mapping[str, int]
     quota_bytes: int
+    gossip_keys: frozenset[str] = field(repr=False)
 
 
 def named(names: Iterable[str]) -> str:
@@ -164,6 +165,19 @@ def server_warnings(survey: Survey, config: AgentConfig) -> Iterator[str]:
         for name, theirs, ours in _advised_settings(agent, config):
             if theirs is not None and theirs != ours:
                 yield _contrast(name, theirs, ours)
+
+
+def gossip_warnings(target: Target, survey: Survey) -> Iterator[str]:
+    """Only different keys keep an agent of Consul from accepting Lictor's members."""
+    ours, theirs = target.gossip_keys, survey.gossip_keys
+    risk = "a swap back can then put Lictor's servers into Consul's pool; give Lictor a new key"
+    if theirs is None:
+        if ours:
+            yield "Consul did not list its gossip keys; make sure that Lictor's is another"
+    elif ours & theirs:
+        yield f"both sides have the same gossip key: {risk}"
+    elif not (ours or theirs):
+        yield f"neither side has a gossip key: {risk}"
 
 
 def _advised_settings(

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from lictor.registry.config import AgentConfig
 from lictor.registry.errors import Refused
+from lictor.registry.membership.keyring import encode_key
 from lictor.registry.membership.pool import Pool
 from lictor.registry.migration.consul import ConsulClient, ConsulRefused, ConsulUnreachable
 from lictor.registry.migration.continuity import break_between, read_fingerprint
@@ -51,6 +52,7 @@ def target_of(config: AgentConfig, server: Server, lan: Pool) -> preflight.Targe
         other_datacenters=tuple(datacenters - {config.datacenter}),
         older_servers=server.older_servers(),
         quota_bytes=server.quota.max_bytes,
+        gossip_keys=frozenset(map(encode_key, lan.own_keys)),
     )
 
 
@@ -136,7 +138,10 @@ class Starter:
         return _with(
             MigrationPlan(consul_version=version, hosts=found.hosts),
             refusals=preflight.server_refusals(found, self._target.config),
-            warnings=preflight.server_warnings(found, self._target.config),
+            warnings=chain(
+                preflight.gossip_warnings(self._target, found),
+                preflight.server_warnings(found, self._target.config),
+            ),
         )
 
     async def _fingerprint(self, found: Survey) -> Fingerprint:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from contextlib import closing
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Final
 from urllib.parse import urlsplit
 
@@ -39,6 +39,7 @@ class ConsulAgent(msgspec.Struct, rename="pascal"):
 
     config: AgentSummary
     debug_config: dict[str, Any]
+    stats: dict[str, dict[str, str]] = msgspec.field(default_factory=dict)
 
     def setting(self, name: str) -> Any:
         """A setting, or ``None``. Later releases have moved those of ACLs into an object."""
@@ -52,6 +53,10 @@ class _Named(msgspec.Struct):
 
 class _Raft(msgspec.Struct, rename="pascal"):
     servers: list[_Named]
+
+
+class _Keyring(msgspec.Struct, rename="pascal"):
+    keys: dict[str, int]
 
 
 class OwnToken(msgspec.Struct, rename="pascal"):
@@ -74,6 +79,8 @@ class Survey:
     token: OwnToken | None
     """``None`` without ACLs."""
     hosts: tuple[MigratingHost, ...]
+    gossip_keys: frozenset[str] | None = field(repr=False)
+    """In base64; ``None`` if it has some, but could not list them."""
 
 
 def normalized(access: ConsulAccess) -> ConsulAccess:
@@ -138,6 +145,7 @@ async def survey(runtime: Runtime, access: ConsulAccess, *, known: tuple[str, ..
             datacenters=await consul.read_json("/v1/catalog/datacenters", tuple[str, ...]),
             token=token,
             hosts=await consul_hosts(consul),
+            gossip_keys=await _read_gossip_keys(consul, first),
         )
 
 
@@ -150,3 +158,13 @@ async def _read_agent(consul: ConsulClient, url: str) -> ConsulAgent:
         return await consul.read_json("/v1/agent/self", ConsulAgent)
     except ConsulRefused as error:
         raise error.reworded(f"{url}: {error}") from error
+
+
+async def _read_gossip_keys(consul: ConsulClient, agent: ConsulAgent) -> frozenset[str] | None:
+    if agent.stats.get("serf_lan", {}).get("encrypted") != "true":
+        return frozenset()
+    try:
+        rings = await consul.read_json("/v1/operator/keyring?local-only=true", list[_Keyring])
+    except (ConsulRefused, ConsulUnreachable):  # one silent member fails the whole list
+        return None
+    return frozenset(key for ring in rings for key in ring.keys)

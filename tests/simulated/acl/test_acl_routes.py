@@ -210,7 +210,7 @@ async def test_without_a_token_no_route_shows_or_changes_anything_or_says_what_e
     await cluster.apply(SetPrimary(promotion))
     await cluster.apply(SetTrustDomains(CADomains(first="former")))  # it is public, with the roots
     of_secondaries = (state.cursors, state.staged_parts, state.token_versions)  # never shown
-    exempt = (*of_secondaries, state.migration)  # its record would send requests to Consul
+    exempt = (*of_secondaries, state.migration, state.node_owners)  # these need a Consul
     exempt += (state.staged_sessions,)  # no query reads it
     empty = [each.name for each in state.tables if not each.rows and each not in exempt]
     assert not empty, "create a record in create_objects(), or a read of it cannot show anything"

@@ -7,6 +7,7 @@ from io import BytesIO
 
 import pytest
 from support import consul_snapshots as saved
+from support.api_writes import KEY
 from support.polling import eventually
 from support.scripted_consul import SECRET, ScriptedConsul
 from support.simulated_cluster import SimulatedCluster, simulated
@@ -101,12 +102,28 @@ async def test_a_plan_lists_hosts_and_settings_and_changes_neither_side(cluster)
     assert plan["Refusals"] == []
     assert [each["Name"] for each in plan["Hosts"]] == ["consul", "old"]
     assert plan["Records"]["kv"] == 1
-    for named in ("http_max_conns_per_client", "kv_max_value_size", "services db", 'token "'):
+    for named in (
+        "http_max_conns_per_client",
+        "kv_max_value_size",
+        "services db",
+        "gossip key",
+        'token "',
+    ):
         assert any(named in line for line in plan["Warnings"]), named
     assert cluster.servers["s0"].raft.last_index == before
     assert {method for method, *_ in cluster.consul.requests} == {"GET"}
     await eventually(lambda: not cluster.consul.connections)
     assert cluster.agents["s0"].migration.driver is None
+
+
+@beside_consul(1, encrypt=KEY)
+async def test_a_plan_warns_unless_the_gossip_keys_differ(cluster):
+    bodies = cluster.consul.bodies
+    bodies["/v1/agent/self"]["Stats"] = {"serf_lan": {"encrypted": "true"}}
+    for rings, warns in (([{"Keys": {KEY: 2}}], True), ([{"Keys": {"a": 2}}], False), ("", True)):
+        bodies["/v1/operator/keyring"] = rings
+        plan = (await step(cluster, "plan", token=ROOT)).body.decode()
+        assert ("gossip key" in plan, KEY in plan) == (warns, False)
 
 
 def with_body(path, body):

@@ -60,7 +60,12 @@ async def plan_migration(request: Request) -> Reply[MigrationPlan]:
 
 
 @route(
-    "PUT", f"{MIGRATION}/start", acl="acl:write", query=(ACCEPT_LOSS, "resync"), body=ConsulAccess
+    "PUT",
+    f"{MIGRATION}/start",
+    acl="acl:write",
+    query=(ACCEPT_LOSS, "resync"),
+    body=ConsulAccess,
+    errors={409: MigrationPlan},
 )
 async def start_migration(request: Request) -> Reply[MigrationPlan]:
     """Import Consul's state and begin to mirror, or replace the credentials for Consul.
