@@ -2,6 +2,9 @@
 
 uWSGI forks in C and has a hook of its own, which an application may replace. So whoever depends on
 background work also calls :func:`notice` before using its result.
+
+uWSGI also forks without taking the GIL. If a thread of its master holds the GIL just then, the
+worker hangs for good. So followers start only in the workers.
 """
 
 from __future__ import annotations
@@ -9,6 +12,8 @@ from __future__ import annotations
 import os
 import sys
 import weakref
+from collections.abc import Callable
+from contextlib import suppress
 from typing import Final, Protocol
 
 
@@ -22,13 +27,18 @@ class ForkAware(Protocol):
 class _Forks:
     def __init__(self) -> None:
         self.subscribers: weakref.WeakSet[ForkAware] = weakref.WeakSet()
+        self.postponed: list[Callable[[], None]] = []
         self._pid = os.getpid()
 
     def notice(self) -> None:
         if (pid := os.getpid()) != self._pid:
             self._pid = pid
+            self.postponed.clear()  # the subscribers start their own work again
             for each in list(self.subscribers):
                 each.after_fork()
+        while self.postponed and not is_uwsgi_master():  # it has become a worker itself
+            with suppress(IndexError):  # another thread took the last
+                self.postponed.pop()()
 
 
 _FORKS: Final = _Forks()
@@ -43,18 +53,40 @@ def subscribe(subscriber: ForkAware) -> None:
     _FORKS.subscribers.add(subscriber)
 
 
-def _install_hooks() -> None:
-    if hasattr(os, "register_at_fork"):  # not on Windows
-        os.register_at_fork(after_in_child=notice)
+def is_uwsgi_master() -> bool:
+    """Whether uWSGI forks its workers from this process."""
+    uwsgi = sys.modules.get("uwsgi")
+    if uwsgi is None or not hasattr(uwsgi, "worker_id"):
+        return False
+    return not uwsgi.worker_id() and uwsgi.masterpid() in {0, os.getpid()}
+
+
+def when_threads_are_safe(start: Callable[[], None]) -> None:
+    """Call ``start`` now, or under uWSGI once this process is a worker, which a master never is."""
+    if is_uwsgi_master():
+        _hook_uwsgi()  # again: importing uwsgidecorators replaces the hook
+        _FORKS.postponed.append(start)
+    else:
+        start()
+
+
+class _PostForkHook:
+    def __init__(self, earlier: Callable[[], object] | None) -> None:
+        self._earlier = earlier
+
+    def __call__(self) -> None:
+        notice()
+        if self._earlier is not None:
+            self._earlier()
+
+
+def _hook_uwsgi() -> None:
     if (uwsgi := sys.modules.get("uwsgi")) is not None:
         earlier = getattr(uwsgi, "post_fork_hook", None)
-
-        def post_fork_hook() -> None:
-            notice()
-            if earlier is not None:
-                earlier()
-
-        vars(uwsgi)["post_fork_hook"] = post_fork_hook
+        if not isinstance(earlier, _PostForkHook):
+            vars(uwsgi)["post_fork_hook"] = _PostForkHook(earlier)
 
 
-_install_hooks()
+if hasattr(os, "register_at_fork"):  # not on Windows
+    os.register_at_fork(after_in_child=notice)
+_hook_uwsgi()

@@ -119,6 +119,12 @@ class ThreadGroup:
 
         if self._cancellation.is_cancelled:
             return
+        if forks.is_uwsgi_master():
+            log(
+                "warning",
+                "a worker can hang if uWSGI forks it while the master holds a lock or a"
+                " registration: register with shared=True, or use --lazy-apps",
+            )
         thread = threading.Thread(target=run, name="lictor-client", daemon=True)
         self._threads.add(thread)
         thread.start()
@@ -304,7 +310,7 @@ class ThreadFollower:
         self._group = group = self._new_group()
         if not self._is_stopped:
             self._restartable[group] = True
-            group.spawn(self._steps())
+            forks.when_threads_are_safe(lambda: group.spawn(self._steps()))
 
 
 class ThreadWatch(Generic[T]):
