@@ -15,7 +15,9 @@ from .errors import ClientError
 try:
     import httpx
 except ModuleNotFoundError as error:
-    raise ModuleNotFoundError("httpx is not installed: install the extra lictor[httpx]") from error
+    raise ModuleNotFoundError(
+        "httpx is not installed: install the extra lictor[httpx] or lictor-client[httpx]"
+    ) from error
 
 from .httpx_names import InstanceURL, NameCheck, VerifiedNames
 

@@ -7,8 +7,13 @@ import os
 from functools import cached_property
 from typing import Any, Final
 
-import aiohttp
-from yarl import URL
+try:
+    import aiohttp
+    from yarl import URL
+except ModuleNotFoundError as error:
+    raise ModuleNotFoundError(
+        "AsyncClient needs aiohttp: install the extra lictor-client[aiohttp]", name=error.name
+    ) from error
 
 from lictor.client.core.response import Response
 from lictor.client.errors import ClientClosed, Unreachable
@@ -21,6 +26,7 @@ from .base import (
     encoded,
     reason_of,
     require_size,
+    unanswered,
 )
 from .credentials import TOKEN_HEADER
 from .loop_pool import LoopPool
@@ -158,7 +164,7 @@ class AsyncHTTPClient(BaseHTTPClient):
             unsent = (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError)
             reason = reason_of(error) if isinstance(error, OSError) else str(error)
             message = f"{self._where(method, target)}: {reason}"
-            raise Unreachable(message, sent=not isinstance(error, unsent)) from error
+            raise unanswered(message, error, sent=not isinstance(error, unsent)) from error
         return response.status, Response(bytes(received), response.headers)
 
     @cached_property
@@ -207,4 +213,5 @@ async def _send_once(
     except aiohttp.ClientConnectorError:
         raise
     except (aiohttp.ClientOSError, aiohttp.ServerDisconnectedError) as error:
-        raise Unreachable(f'{request.method.capitalize()} "{request.url}": {error}') from error
+        message = f'{request.method.capitalize()} "{request.url}": {error}'
+        raise unanswered(message, error) from error

@@ -8,7 +8,7 @@ from typing import Final
 
 import msgspec
 
-from lictor.client.errors import AgentError, Refused, refusal
+from lictor.client.errors import AgentError, Refused, Unreachable, refusal
 from lictor.runtime.os_text import os_reason
 
 from .credentials import TOKEN_HEADER, Credentials
@@ -25,6 +25,8 @@ ANSWER_TIMEOUT: Final = 120.0
 MAX_REPEATS: Final = 3
 """How often one request is sent again because its token was replaced meanwhile."""
 NOT_UTF8: Final = "the request has text that is not valid UTF-8"
+CERTIFICATE_ALERTS: Final = ("_ALERT_CERTIFICATE_", "_ALERT_BAD_CERTIFICATE", "_ALERT_UNKNOWN_CA")
+"""Parts of OpenSSL's names for the alerts with which a server refuses a client's certificate."""
 
 
 class BaseHTTPClient:
@@ -102,6 +104,19 @@ def require_size(content: bytearray) -> None:
     """Raise AgentError if a response has grown too large."""
     if len(content) > MAX_ANSWER_BYTES:
         raise AgentError(f"The answer is longer than {MAX_ANSWER_BYTES} bytes")
+
+
+def unanswered(message: str, error: BaseException, *, sent: bool = True) -> Unreachable:
+    """The error for a request that ``error`` has ended.
+
+    In TLS 1.3 a client learns only after its request that the handshake has failed. The agent has
+    then read nothing.
+    """
+    for each in (error, error.__cause__):
+        if any(alert in str(getattr(each, "reason", "")) for alert in CERTIFICATE_ALERTS):
+            advice = "the agent needs a client certificate that it trusts"
+            return Unreachable(f"{message}; {advice}", sent=False)
+    return Unreachable(message, sent=sent)
 
 
 def reason_of(error: OSError) -> str:

@@ -27,6 +27,7 @@ from .base import (
     encoded,
     reason_of,
     require_size,
+    unanswered,
 )
 from .connections import Cancellation, IdleConnections
 from .credentials import TOKEN_HEADER
@@ -213,7 +214,7 @@ class HTTPClient(BaseHTTPClient):
                     yield response
                     return
         except OSError as error:
-            raise Unreachable(f"{self._where(method, target)}: {reason_of(error)}") from error
+            raise unanswered(f"{self._where(method, target)}: {reason_of(error)}", error) from error
 
     @contextmanager
     def _send(
