@@ -100,5 +100,6 @@ async def test_instances_with_one_port_are_told_apart_by_their_addresses(agent):
         await first.register(8443, address="127.0.0.2")
         async with join("cart", agent.url) as second:
             await second.register(8443, address="127.0.0.3")
+            await second.register(8443, address="127.0.0.2")  # as with reuse_port
             assert addresses() == {"127.0.0.2", "127.0.0.3"}
         assert addresses() == {"127.0.0.2"}

@@ -32,6 +32,11 @@ class ClientAgent:
         self._http = http
         self._prefix = prefix
 
+    @property
+    def url(self) -> str:
+        """The agent's base URL."""
+        return self._http.endpoint.url + self._prefix
+
     def route(self) -> tuple[ConnectionSettings, str, bool]:
         """For another process: the settings, the prefix, and whether a proxy is in between."""
         return self._http.settings, self._prefix, self._http.endpoint.proxy is not None

@@ -13,6 +13,7 @@ import msgspec
 
 from lictor.client import AsyncClient, ClientError
 from lictor.client.core.registration import CheckLike, KeptRegistration, service_definition
+from lictor.client.holder_file import HolderFile
 from lictor.client.http.aio import AsyncHTTPClient
 from lictor.client.http.settings import ConnectionSettings
 from lictor.client.options import USER_AGENT
@@ -155,7 +156,11 @@ class Mesh(Dialer, MeshListener):
             meta=meta,
             checks=checks,
         )
-        kept = KeptRegistration(definition | {"Connect": {"Native": True}}, ttl=ttl)
+        agent = self._agent  # programs that share a port share the instance
+        holders = HolderFile(agent.url, service_id) if isinstance(agent, ClientAgent) else None
+        kept = KeptRegistration(
+            definition | {"Connect": {"Native": True}}, ttl=ttl, holders=holders
+        )
         if earlier := self._registrations.pop(service_id, None):  # it would restore its definition
             await earlier.aclose()
         held = AsyncExitStack()
