@@ -72,6 +72,7 @@ soak: $(STAMP)  ## Run long randomized tests: fault injection, fuzzing and crash
 	PYTHONPATH=tests $(BIN)/python -m soak.init_changes
 	PYTHONPATH=tests $(BIN)/python -m soak.years --seed $(SEED)
 	PYTHONPATH=tests $(BIN)/python -m soak.lowest
+	PYTHONPATH=tests $(BIN)/python -m soak.small_install
 	PYTHONPATH=tests $(BIN)/python -m soak.first_calls
 	PYTHONPATH=tests $(BIN)/python -m soak.vault_ca
 	PYTHONPATH=tests $(BIN)/python -m soak.ecosystem

@@ -105,6 +105,7 @@ nav:
           - guides/vault.md
       - Python:
           - guides/python.md
+          - guides/python-recipes.md
           - guides/python-mesh.md
           - guides/python-testing.md
           - guides/raft.md

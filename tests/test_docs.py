@@ -84,8 +84,10 @@ WITH_COMMANDS = [
     if any(blocks(page, "console")) and page.parent.name != "tutorials"
 ]  # those start their own agents, and have their own tests
 WITH_PYTHON = [
-    page for page in PAGES if any(blocks(page, "python")) and page.name != "raft.md"
-]  # that one asks for ports and is run by test_docs_raft.py
+    page
+    for page in PAGES
+    if any(blocks(page, "python")) and page.name not in {"raft.md", "python-recipes.md"}
+]  # those are run by test_docs_raft.py and acceptance/clients/test_python_servers.py
 
 
 @pytest.fixture(scope="module")

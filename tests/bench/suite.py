@@ -29,6 +29,7 @@ BENCHMARKS = (
     Benchmark("bench.history", "--quick"),
     Benchmark("bench.failover", "--tries 1 --without-consul"),
     Benchmark("bench.python_client", "--rounds 1 --count 200"),
+    Benchmark("bench.first_test", "--rounds 3"),
     Benchmark("bench.kubernetes_sync", "--services 50 --changes 5 --idle 3"),
     Benchmark("bench.migration", "--instances 200 --keys 2000 --changes 2 --idle 3"),
     Benchmark("bench.cluster_start", "--rounds 1"),

@@ -21,7 +21,7 @@ TESTS = [
     f"tests/{name}" for name in ("cli", "client", "connect", "dns", "registry", "runtime", "sync")
 ]
 BROWSER_TESTS = "tests/registry/ui"
-OWN_EXTRAS = ("dev", "bench", "bench-proxy", "soak", "image")
+OWN_EXTRAS = ("dev", "bench", "bench-proxy", "soak", "image", "test-uwsgi")
 """The extras that users do not install."""
 
 UNUSED_TOOLS = {"import-linter", "lictor", "mypy", "playwright", "ruff", "schemathesis"}

@@ -49,5 +49,10 @@ class Environment:
     def install(self, *words):
         self.run("-m", "pip", "install", "--no-index", "--no-deps", "--no-compile", *words)
 
+    def hide_plugins(self):
+        """Keep pytest from loading those of the borrowed libraries."""
+        for file in self.borrowed.glob("*.dist-info/entry_points.txt"):
+            file.parent.unlink()
+
     def remove(self, name: str):
         self.run("-m", "pip", "uninstall", "--yes", name)

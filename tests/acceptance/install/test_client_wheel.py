@@ -34,6 +34,13 @@ with Client(sys.argv[1]) as c, c.register("web", port=80), c.lock("job"):
     print(c.settings("app/", model, cache="cache").current.pool, c.balancer.choose("web")[0].port)
 """
 
+LIKE_WINDOWS = """
+import asyncio, httptools, logging, msgspec, os, select, signal, socket, sys, tempfile, time
+del os.fork, os.register_at_fork, os.geteuid, os.uname, os.O_NOFOLLOW, os.O_NONBLOCK, select.poll
+del signal.SIGKILL, socket.AF_UNIX, time.clock_gettime, time.CLOCK_BOOTTIME, time.CLOCK_MONOTONIC
+sys.platform, sys.modules["fcntl"] = "win32", None
+"""
+
 
 def project(folder):
     return tomllib.loads((REPOSITORY / folder / "pyproject.toml").read_text())["project"]
@@ -111,6 +118,15 @@ def test_the_client_works_alone(alone, lictor_agent):
     assert alone.run("-c", USE, lictor_agent.address) == "3 80\n"
 
 
+def test_it_needs_nothing_that_windows_lacks(alone, lictor_agent):
+    assert alone.run("-c", LIKE_WINDOWS + USE, lictor_agent.address) == "3 80\n"
+
+
+def test_a_missing_extra_is_named(alone):
+    with pytest.raises(AssertionError, match=r"lictor-client\[aiohttp\]"):
+        alone.run("-c", "from lictor.client import AsyncClient")
+
+
 def test_it_works_in_a_folder_whose_pth_files_are_not_read(alone):
     path = {"PYTHONPATH": f"{alone.packages}{os.pathsep}{alone.borrowed}"}
     assert wheels.call(alone.python, "-SP", "-c", HAS_SERVER, env=os.environ | path) == "False\n"
@@ -141,8 +157,7 @@ def test_either_survives_the_removal_of_the_other(small, whole, tmp_path, first,
 def test_pytest_rewrites_the_tests_of_a_project_but_not_the_agent(whole, tmp_path):
     environment = wheels.Environment(tmp_path)
     environment.install(whole)
-    for link in environment.borrowed.glob("*.dist-info/entry_points.txt"):  # other plugins
-        link.parent.unlink()
+    environment.hide_plugins()
     (tmp_path / "conftest.py").write_text("import lictor.client.errors")
     (tmp_path / "test_first.py").write_text(
         "def test_first():\n"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 import logging
 import signal
 import subprocess
@@ -124,6 +125,8 @@ async def served(authority, *rules, app=None, entries=(), **options):
 
 @asynccontextmanager
 async def plain_uvicorn(authority, *rules, entries=(), **options):
+    if "ssl_context_factory" not in inspect.signature(uvicorn.Config).parameters:
+        pytest.skip("this uvicorn takes no TLS context")
     async with two_services(authority, *rules, entries=entries) as scene:
         scene.app, context = Recorder(), scene.api.server_context(requests=True)
         config = uvicorn.Config(
