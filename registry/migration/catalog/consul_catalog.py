@@ -129,11 +129,10 @@ class ConsulCatalog:
                     refused |= await self.remove(node, [record])
         return refused
 
-    async def remove_node(self, node: Node, liveness: HealthCheck | None) -> None:
-        """Remove a node, unless ``liveness`` has changed: an agent that returns deletes that."""
-        guard = [] if liveness is None else [_deletion(node, liveness)]
-        deletion = {"Node": {"Verb": "delete", "Node": {"Node": node.name}}}
-        response = await self._put("/v1/txn", msgspec.json.encode([*guard, deletion]))
+    async def remove_node(self, node: Node) -> None:
+        """Remove a node with all that is on it."""
+        body = msgspec.json.encode({"Node": node.name})
+        response = await self._put("/v1/catalog/deregister", body)
         if response.status != HTTPStatus.OK:
             raise ConsulRefused(f'Consul kept the node "{node.name}": {response.summary}')
 

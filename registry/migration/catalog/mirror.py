@@ -37,6 +37,8 @@ ERROR_PAUSE: Final = 1.0
 MAX_RETRY_DELAY: Final = 30.0
 REPORT_AFTER: Final = 15.0
 """Seconds for which a node's problem must last. A swap looks like a conflict for a while."""
+SYNCED_LAG: Final = 2.0
+"""Seconds of lag up to which the mirror counts as in sync: a busy catalog never rests."""
 MAX_REPORTED: Final = 20
 COMPARE_TIMEOUT: Final = 5.0
 SESSION_TIMEOUT: Final = 20.0
@@ -61,7 +63,7 @@ class CatalogMirror:
         self._context = context
         self._clock = context.runtime.clock
         self._nodes = NodeSync(context)
-        self._queue = NodeQueue()
+        self._queue = NodeQueue(self._clock.now)
         self._unsettled: dict[str, _Unsettled] = {}
         self._errors: dict[str, str] = {}
         """By node, why its last pass failed."""
@@ -264,7 +266,7 @@ class CatalogMirror:
             for problem in each.problems
         )
         self._context.report(PART, *([error] if error else ()), *islice(lasting, MAX_REPORTED))
-        if self._has_dump and not error and self._queue.is_idle:
+        if self._has_dump and not error and self._queue.lag < SYNCED_LAG:
             self._context.note_synced(PART)
 
 

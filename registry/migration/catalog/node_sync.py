@@ -11,7 +11,6 @@ from functools import partial
 from typing import Final, NamedTuple, TypeVar
 
 import msgspec
-import structlog
 from msgspec.structs import replace
 
 from lictor.registry.limits.budget import LOOP_BUDGET, Budget, OverBudget, offloaded
@@ -33,7 +32,6 @@ from .records import NodeRecords
 
 T = TypeVar("T")
 
-log = structlog.get_logger("migration")
 
 MAX_STEPS: Final = 8
 REAP_POLL: Final = 0.1
@@ -217,13 +215,12 @@ class NodeSync:
             # The same agent finds its instances, so that no lookup fails. Another needs the name.
             is_same = facts.in_lictor is not None and facts.in_lictor.node.id == facts.agent_id
             await write(set_owner("lictor", removes_copy=not is_same))
-        elif step is Step.GIVE_BACK:
-            await write(set_owner("consul"))
-            log.info("node returned to Consul", member=name)
-        else:
-            if step is Step.WITHDRAW and facts.in_consul is not None:
-                await self._remove_copy(facts.in_consul, has_agent=facts.consul_agent == "alive")
+        elif step is Step.DROP:
             await write(set_owner(None, removes_copy=True))
+        else:
+            if facts.in_consul is not None:
+                await self._remove_copy(facts.in_consul, has_agent=facts.consul_agent == "alive")
+            await write(set_owner("consul" if step is Step.GIVE_BACK else None))
 
     async def _prune(self, name: str, facts: Facts) -> None:
         """Prune the member, and wait until Consul's leader has done all that it does about that.
@@ -240,16 +237,9 @@ class NodeSync:
 
     async def _remove_copy(self, copy: NodeRecords, *, has_agent: bool) -> None:
         """Remove the node, or if others use it too, only what the mirror has put on it."""
-        liveness, added = copy.checks.get(MIRROR_CHECK), records.added_in_consul(copy).services
-        if has_agent or copy.liveness:
-            refused = await self.consul.remove(copy.node, [liveness] if liveness else [])
-        elif added:
-            ours = [each for each in copy.services.values() if each.id not in added]
-            refused = await self.consul.remove(copy.node, ours)
-        else:
-            await self.consul.remove_node(copy.node, liveness)
-            return
-        if refused:
+        if not (has_agent or copy.liveness or records.added_in_consul(copy).services):
+            await self.consul.remove_node(copy.node)
+        elif refused := await self.consul.remove(copy.node, records.marked_in_consul(copy)):
             raise ConsulRefused(_describe("Consul", refused)[0])
 
 

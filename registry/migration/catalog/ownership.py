@@ -40,7 +40,7 @@ class Step(Enum):
     WITHDRAW = auto()
     """Remove Consul's copy."""
     GIVE_BACK = auto()
-    """Record Consul as the owner."""
+    """Remove what Consul's agent has not registered again, and record Consul as the owner."""
 
 
 class Decision(NamedTuple):
@@ -75,7 +75,9 @@ class Facts(NamedTuple):
         source, copy = self.in_lictor, self.in_consul
         if self.owner is None or source is None or copy is None or copy.liveness:
             return True
-        return bool(source.liveness) and MIRROR_CHECK not in copy.checks
+        if not source.liveness:
+            return False
+        return self.lictor_agent != "alive" or MIRROR_CHECK not in copy.checks
 
 
 _BOTH_ALIVE = "its agent is alive in both Consul and Lictor; stop one of the two"

@@ -11,14 +11,28 @@ from msgspec.structs import replace
 from lictor.connect.records import OUTBOUND_ONLY
 from lictor.registry.limits.budget import metered, spend
 from lictor.registry.model.migration.record import MIRROR_CHECK
-from lictor.registry.model.records import SERF_HEALTH, HealthCheck, Node, NodeService, Record
+from lictor.registry.model.records import (
+    NO_DEFINITION,
+    SERF_HEALTH,
+    CheckDefinition,
+    HealthCheck,
+    Node,
+    NodeService,
+    Record,
+)
 from lictor.registry.server.reconcile import SERVER_SERVICE
 from lictor.registry.snapshots.consul.catalog import fit_service, service_of
 from lictor.registry.state.store import State
 
 MIRROR_KEY: Final = "lictor-mirror"
-"""In Consul, a key in the metadata of each instance that was copied to an external node. Anyone may
-register further instances on such a node, and those are never removed."""
+"""Marks what the mirror has written to Consul: in an instance's metadata, and in a check's
+definition. It counts only on a node that Lictor owns.
+
+An agent of Consul that returns overwrites the mark on its own records. It may lack the permission
+to remove the others, so the mirror does that.
+"""
+MAX_META_KEYS: Final = 64
+_MARKED: Final = CheckDefinition(header={MIRROR_KEY: ["true"]})
 
 _FIT_UNITS: Final = 32
 _OMITTED: Final[dict[str, Any]] = {
@@ -152,7 +166,6 @@ def copy_for_consul(source: NodeRecords, existing: NodeRecords | None, id_: str)
     """What Consul should have of one of Lictor's nodes, in the migration ``id_``."""
     services: dict[str, NodeService] = {}
     problems = []
-    mark = {} if source.liveness else {MIRROR_KEY: id_}
     for service in metered(source.services.values()):
         meta = service.meta or {}
         if service.name == SERVER_SERVICE or (service.kind and OUTBOUND_ONLY in meta):
@@ -160,20 +173,34 @@ def copy_for_consul(source: NodeRecords, existing: NodeRecords | None, id_: str)
         if service.id.lower() in services:
             problems.append(f'for Consul, the ID "{service.id}" must differ by more than its case')
         else:
-            services[service.id.lower()] = replace(service, meta=meta | mark) if mark else service
-    checks = [
-        replace(check, check_id=MIRROR_CHECK, name="Lictor agent", notes=id_)
-        if check.check_id == SERF_HEALTH
-        else check
-        for check in _own_checks(source)
-    ]
-    if mark and existing is not None:
+            mark = {MIRROR_KEY: "true"} if len(meta) < MAX_META_KEYS else {}
+            services[service.id.lower()] = replace(service, meta=meta | mark)
+    checks = [_check_for_consul(check, id_) for check in metered(_own_checks(source))]
+    if not source.liveness and existing is not None:
         added = added_in_consul(existing)
         kept = {it.id: it for it in added.services.values() if it.id.lower() not in services}
         services |= kept
         checks += (check for check in added.checks.values() if check.service_id in kept)
         problems += (f'the instance "{each}" is only in Consul; move it to Lictor' for each in kept)
     return _assemble(source.node, services.values(), _distinct(checks), problems)
+
+
+def _check_for_consul(check: HealthCheck, id_: str) -> HealthCheck:
+    if check.check_id == SERF_HEALTH:
+        check = replace(check, check_id=MIRROR_CHECK, name="Lictor agent", notes=id_)
+    return replace(check, definition=_MARKED) if check.definition == NO_DEFINITION else check
+
+
+def marked_in_consul(copy: NodeRecords) -> list[NodeService | HealthCheck]:
+    """What to remove from a node so that nothing of the mirror's is left on it."""
+    services = {id_: it for id_, it in copy.services.items() if MIRROR_KEY in (it.meta or ())}
+    checks = (
+        check
+        for check in copy.checks.values()
+        if check.service_id not in services
+        and (check.check_id == MIRROR_CHECK or MIRROR_KEY in (check.definition.header or ()))
+    )
+    return [*services.values(), *checks]
 
 
 def added_in_consul(copy: NodeRecords) -> NodeRecords:

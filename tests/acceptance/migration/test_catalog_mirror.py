@@ -124,15 +124,24 @@ def test_a_swapped_host_changes_sides_and_back(pair, ending):
     getattr(old, ending)()
     new = pair.swap(old)
     new.put("/v1/agent/check/pass/service:api")
-    expected = {"lictorHealth": "passing", "service:api": "passing"}
+    new.put("/v1/agent/service/register", {"Name": "later"})
+    new.put("/v1/agent/maintenance?enable=true")
+    expected = {
+        "lictorHealth": "passing",
+        "service:api": "passing",
+        "_node_maintenance": "critical",
+    }
     until("the move", lambda: statuses(pair.consul, name) == expected)
     assert name not in members(pair.consul)
 
     getattr(new, ending)()
+    if ending == "leave":
+        until("the removal", lambda: not statuses(pair.consul, name))
     pair.swap_back(new, old)
     old.put("/v1/agent/check/warn/service:api")
     expected = {"serfHealth": "passing", "service:api": "warning"}
     for side in (pair.consul, pair.lictor):
         until("the return", lambda side=side: statuses(side, name) == expected)
+        until("the cleanup", lambda side=side: set(services(side, name)) == {"api"})
     until("the prune", lambda: name not in members(pair.lictor))
-    old.leave()
+    old.kill()
