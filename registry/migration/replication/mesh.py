@@ -2,26 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from msgspec.structs import replace
-
-from lictor.connect.discovery.config_entries import INTENTIONS, KIND_OF, TYPE_OF, Mesh
+from lictor.connect.discovery.config_entries import INTENTIONS, TYPE_OF
 from lictor.registry.errors import Unavailable
-from lictor.registry.limits.budget import spend
 from lictor.registry.migration.consul import ConsulRefused, Response
 from lictor.registry.migration.context import Context
-from lictor.registry.snapshots.consul.config_entries import ConfigEntryImporter
-from lictor.registry.snapshots.consul.fields import Fields, incomplete
-from lictor.registry.snapshots.consul.intentions import IntentionImporter
-from lictor.registry.snapshots.losses import Loss
-from lictor.registry.state.store import State
+from lictor.registry.snapshots.consul.fields import Fields
 
-from . import stored_form
-from .copies import Copy, copy_of, wider_access
+from .copies import Copy
+from .mesh_conversion import MeshConversion
 from .reads import aside, computed, is_mesh_disabled, items
 from .stream import Urgent
 
@@ -31,7 +24,7 @@ ALL_ENTRIES: Final = "/v1/config/?stale"
 SINGLE_INTENTIONS: Final = "/v1/connect/intentions?consistent"
 
 MAX_PASSES: Final = 5
-RECORD_UNITS: Final = 64
+"""Attempts to read several lists while no entry changes."""
 
 
 class MeshSource:
@@ -43,7 +36,7 @@ class MeshSource:
     def __init__(self, context: Context) -> None:
         self._context = context
         self._consul = context.consul
-        self._last: tuple[list[bytes], Copy] | None = None
+        self._conversion = MeshConversion()
 
     async def read(self, _: Urgent) -> Copy:
         """All records, as Consul had them at one moment."""
@@ -60,11 +53,8 @@ class MeshSource:
                 # since Consul 1.9 that list shows entries, without their JWT requirements
                 if b"{" in single and await self._entries_index() != index:
                     continue
-            if self._last is None or self._last[0] != [*bodies, single]:
-                intentions = await aside(context, partial(items, single))
-                copy = await computed(context, partial(converted, entries, intentions))
-                self._last = ([*bodies, single], copy)
-            return self._last[1]
+            intentions = await aside(context, partial(items, single))
+            return await computed(context, partial(self._conversion.convert, entries, intentions))
         raise Unavailable("Consul's config entries change faster than they can be read")
 
     async def _entries_index(self) -> int:
@@ -98,44 +88,3 @@ class MeshSource:
 
 def _entries(bodies: Sequence[bytes]) -> list[Fields]:
     return [entry for body in bodies for entry in items(body)]
-
-
-def converted(entries: Sequence[Fields], single: Sequence[Fields], state: State) -> Copy:
-    """What the import makes of config entries and single intentions, for Lictor's ``state``."""
-    imported = State()
-    losses: list[Loss] = []
-    intentions = IntentionImporter(imported, losses)
-    importer = ConfigEntryImporter(imported, losses, intentions.entry)
-    for entry in entries:
-        spend(RECORD_UNITS)
-        importer.content(entry["Kind"], stored_form.config_entry(entry))
-    for intention in sorted(single, key=lambda each: each["ID"]):  # the order of a snapshot
-        spend(RECORD_UNITS)
-        intentions.legacy(stored_form.intention(intention))
-    importer.finish()
-    intentions.finish()
-    losses += _keep_strict(imported, state)
-    losses += wider_access(imported)
-    return copy_of(imported, losses, "intentions", "config_entries")
-
-
-def _keep_strict(imported: State, state: State) -> Iterator[Loss]:
-    """Undo permissive mode where it is new: in Lictor it admits more callers than in Consul."""
-    is_newly_allowed = _allows_permissive(imported) and not _allows_permissive(state)
-    for key, entry in list(imported.config_entries.rows.items()):
-        was_accepted = _is_permissive(state.config_entries.rows.get(key)) and not is_newly_allowed
-        if _is_permissive(entry) and not was_accepted:
-            strict = replace(entry, mutual_tls_mode="strict")
-            imported.config_entries.put(strict, index=entry.modify_index)
-            problem = "MutualTLSMode stays strict; set it again after the migration"
-            name = f"{KIND_OF[type(entry)]}/{entry.name}"
-            yield Loss("config entry", name, incomplete([problem]))
-
-
-def _is_permissive(entry: object) -> bool:
-    return getattr(entry, "mutual_tls_mode", "") == "permissive"
-
-
-def _allows_permissive(state: State) -> bool:
-    mesh = state.config_entries.rows.get(("mesh", "mesh"))
-    return isinstance(mesh, Mesh) and mesh.allow_enabling_permissive_mutual_tls

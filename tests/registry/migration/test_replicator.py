@@ -289,6 +289,22 @@ async def test_entries_of_later_releases_keep_their_times_and_bytes(world):
 
 
 @in_world()
+async def test_an_unchanged_intention_follows_its_jwt_provider(world):
+    f = Following(world)
+    keys = {"Remote": {"URI": "https://keys.test/"}}
+    f.consul.entry("jwt-provider", "p", JSONWebKeySet=keys)
+    jwt = {"Providers": [{"Name": "p", "VerifyClaims": [{"Path": ["admin"], "Value": "true"}]}]}
+    f.consul.entry("service-intentions", "DB", Sources=[DENY[0] | {"Action": "allow"}], JWT=jwt)
+    async with f.leading() as replicator:
+        await replicator.catch_up()
+        assert [each.sources[0].action for each in f.state.intentions.rows.values()] == ["allow"]
+        assert len(f.problems["losses"]) == 1, "the claim also matches a boolean"
+        f.consul.entry("jwt-provider", "p", JSONWebKeySet=keys, NewCondition=True)
+        await replicator.catch_up()
+        assert [each.sources[0].action for each in f.state.intentions.rows.values()] == ["deny"]
+
+
+@in_world()
 async def test_a_new_legacy_token_works_before_and_while_it_gets_its_accessor(world):
     f = Following(world)
     fields = {"Rules": READ, "CreateTime": "0001-01-01T00:00:00Z"}
