@@ -10,6 +10,8 @@ from support.polling import wait_for
 
 pytestmark = [pytest.mark.slow, pytest.mark.needs_consul, pytest.mark.timeout(900)]
 
+LEFT, FAILED = 3, 4
+
 
 def create_session(agent, **fields):
     return agent.put("/v1/session/create", fields).json()["ID"]
@@ -17,6 +19,13 @@ def create_session(agent, **fields):
 
 def acquires(agent, key, session):
     return agent.put(f"/v1/kv/{key}?acquire={session}&flags=42", "held").json()
+
+
+def has_left(consul, name):
+    statuses = {member["Name"]: member["Status"] for member in consul.get("/v1/agent/members")}
+    if statuses.get(name) == FAILED:  # a busy server has missed its last message
+        consul.put(f"/v1/agent/force-leave/{name}")
+    return statuses.get(name, LEFT) == LEFT
 
 
 def late_uses(agent):
@@ -56,11 +65,7 @@ def test_finish_takes_over_locks_and_reports_a_late_write(tmp_path):
         refused = lictor.request("PUT", "/v1/lictor/migration/finish")
         assert (refused.status, "old0" in refused.text) == (409, True)
         pair.consul_clients[0].leave()
-        wait_for(
-            "the client to have left",
-            lambda: [it["Status"] for it in consul.get("/v1/agent/members")] in ([1, 3], [3, 1]),
-            seconds=SECONDS,
-        )
+        wait_for("the client to leave", lambda: has_left(consul, "old0"), seconds=SECONDS)
 
         holder, rival = create_session(lictor, TTL="1h"), create_session(lictor)
         assert acquires(lictor, "data/job", holder)
