@@ -33,7 +33,14 @@ def not_syncing(facts: Facts) -> Iterator[Finding]:
     if status.phase == "finished" or status.halted:
         return
     for part in status.parts:
-        if part.problems:
+        if part.problems and part.name == "losses":
+            yield error(
+                part.name,
+                _summary(part),
+                "Moved hosts treat these records differently. Change them in Consul; "
+                "`lictor migrate status` lists them.",
+            )
+        elif part.problems:
             finding = error if part.name == "replication" else warning  # it carries revocations
             yield finding(
                 part.name,

@@ -47,6 +47,8 @@ class ConsulRefused(Refused):
     """Consul responded with an error, or with an incomplete list."""
 
     status = 0
+    body = ""
+    """The start of Consul's error message, for the classifier."""
 
 
 class ConsulClient:
@@ -245,4 +247,6 @@ def refusal_of(target: str, response: Response, reason: str) -> ConsulRefused:
     """The error for a ``response`` to a read of ``target`` that cannot be used."""
     error = ConsulRefused(f"cannot read {target.partition('?')[0]} from Consul: {reason}")
     error.status = response.status
+    if response.status != OK:
+        error.body = response.body[:200].decode(errors="replace")
     return error

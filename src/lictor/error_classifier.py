@@ -113,6 +113,11 @@ def code_of_text(message: str, status: int | None = None) -> ErrorCode | None:
     return None
 
 
+def says_mesh_is_off(message: str) -> bool:
+    """Whether it is the error of a Consul that runs without the mesh."""
+    return any(re.match(phrases.MESH_DISABLED, link) for link in _links(message))
+
+
 def _links(message: str) -> Iterator[str]:
     """``message``, and then what is left of it after each context."""
     for _link in range(MAX_LINKS):

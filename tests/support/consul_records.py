@@ -135,7 +135,9 @@ class Following:
 
         raft = SimpleNamespace(read_index=lambda **_: asyncio.sleep(0))
         server = SimpleNamespace(machine=log.machine, raft=raft, execute_here=execute_here)
-        config = SimpleNamespace(datacenter="dc1", acl=SimpleNamespace(enabled=True))
+        config = SimpleNamespace(
+            datacenter="dc1", acl=SimpleNamespace(enabled=True, down_policy="extend-cache")
+        )
         lan = SimpleNamespace(members=list, force_leave=None)
         self.context = Context(config, runtime, server, lan, migration)
         self.consul = self.context.consul = RecordsConsul(runtime)

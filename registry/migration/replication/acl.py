@@ -111,7 +111,7 @@ class ACLSource:
         self._methods = _Records("auth-method", 27, b"Name", stored_form.auth_method)
         self._grant_lists: list[bytes] = []
         self._grants = Grants()
-        self._conversion = ACLConversion()
+        self._conversion = ACLConversion(context.migration.known_losses)
 
     async def read(self, urgent: Urgent) -> Copy:
         """All records. Deleted tokens are ``urgent``, so that no other record can delay them."""

@@ -2,18 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Mapping, Sequence
+from collections.abc import Hashable, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from lictor.registry.limits.budget import metered, spend
 from lictor.registry.model.acl import ACLToken, Link
 from lictor.registry.snapshots.consul.acl import DENY_ALL, ACLImporter
-from lictor.registry.snapshots.consul.fields import Raw
+from lictor.registry.snapshots.consul.fields import Raw, text
 from lictor.registry.snapshots.consul.policy_rules import UnsupportedRules, unsupported_rules
 from lictor.registry.snapshots.losses import Loss
 from lictor.registry.state.store import State
 
 from .copies import Copy, copy_of, wider_access
+from .losses import digest
 
 RECORD_UNITS: Final = 32
 """The work of converting one record."""
@@ -39,7 +40,8 @@ class _Converted(NamedTuple):
 class ACLConversion:
     """Remembers its last results. One call runs at a time."""
 
-    def __init__(self) -> None:
+    def __init__(self, known_losses: Iterable[str]) -> None:
+        self._known_losses = frozenset(known_losses)
         self._grants: Grants | None = None
         self._importer = ACLImporter(State(), [])
         self._copy = Copy({})
@@ -63,25 +65,39 @@ class ACLConversion:
         return Copy({**self._copy.tables, "policies": policies, "tokens": kept}, losses)
 
     def _convert_grants(self, grants: Grants) -> None:
+        """A policy that newly grants more than it does in Consul is lost, as an invalid one is."""
+        importer, self._copy, wider = self._import(grants, {})
+        refused = {it.name: it.reason for it in wider if digest(it) not in self._known_losses}
+        if refused:
+            importer, self._copy, _ = self._import(grants, refused)
+        if importer.lost != self._importer.lost:
+            self._tokens = {}
+        self._grants, self._importer = grants, importer
+
+    def _import(
+        self, grants: Grants, refused: dict[str, str]
+    ) -> tuple[ACLImporter, Copy, list[Loss]]:
+        """``refused`` has a problem for some policies by name. The list is of wider access."""
         state = State()
         losses: list[Loss] = []
         rules: dict[str, UnsupportedRules] = {}
 
-        def examine(text: str) -> UnsupportedRules:
-            rules[text] = self._rules.get(text) or unsupported_rules(text)
-            return rules[text]
+        def examine(source: str) -> UnsupportedRules:
+            rules[source] = self._rules.get(source) or unsupported_rules(source)
+            return rules[source]
 
         importer = ACLImporter(state, losses, examine)
-        adders = (importer.policy, importer.role, importer.auth_method, importer.binding_rule)
-        for add, records in zip(adders, grants, strict=True):
+        for raw in grants.policies:
+            spend(RECORD_UNITS)
+            importer.policy(raw, refused.get(text(raw[b"Name"]), ""))
+        adders = (importer.role, importer.auth_method, importer.binding_rule)
+        for add, records in zip(adders, grants[1:], strict=True):
             for raw in records:
                 spend(RECORD_UNITS)
                 add(raw)
         importer.finish()
-        if importer.lost != self._importer.lost:
-            self._tokens = {}
-        self._grants, self._importer, self._rules = grants, importer, rules
-        self._copy = copy_of(state, losses + wider_access(state), *Grants._fields)
+        self._rules = rules
+        return importer, copy_of(state, losses, *Grants._fields), wider_access(state)
 
     def _convert_tokens(self, tokens: Mapping[str, Raw]) -> None:
         state = State()

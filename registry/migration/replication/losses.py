@@ -18,19 +18,19 @@ _NOT_REPLICATED: Final = frozenset({"key", "session", "node", "service instance"
 
 def digests(losses: Iterable[Loss]) -> tuple[str, ...]:
     """What the migration's record keeps of the losses of its import."""
-    return tuple(sorted({_digest(each) for each in losses if each.kind not in _NOT_REPLICATED}))
+    return tuple(sorted({digest(each) for each in losses if each.kind not in _NOT_REPLICATED}))
 
 
 def new_losses(losses: Iterable[Loss], known: Collection[str]) -> list[str]:
     """A line for each loss whose digest is not ``known``; those that widen access first."""
     seen = set(known)
-    new = (each for each in metered(losses) if _digest(each) not in seen)
+    new = (each for each in metered(losses) if digest(each) not in seen)
     ordered = report_of(new, accept_loss=True).losses
     rest = [f"further losses, such as of the kind {each.kind}" for each in ordered[MAX_NAMED:][:1]]
     return [*map(line, ordered[:MAX_NAMED]), *rest]
 
 
-def _digest(loss: Loss) -> str:
+def digest(loss: Loss) -> str:
     """A snapshot and the API order a record's fields differently, and with them its problems."""
     words = sorted(loss.reason.replace(";", "").split())
     return sha256(repr((loss.kind, loss.name, words)).encode()).hexdigest()[:16]

@@ -8,6 +8,8 @@ from functools import partial
 from typing import Final
 
 from lictor.connect.discovery.config_entries import INTENTIONS, TYPE_OF
+from lictor.error_classifier import code_of_text
+from lictor.error_codes import ErrorCode
 from lictor.registry.errors import Unavailable
 from lictor.registry.migration.consul import ConsulRefused, Response
 from lictor.registry.migration.context import Context
@@ -73,7 +75,7 @@ class MeshSource:
             try:
                 lists.append(await self._consul.read(f"/v1/config/{kind}?consistent"))
             except ConsulRefused as error:
-                if "invalid config entry kind" not in str(error):
+                if code_of_text(error.body) is not ErrorCode.UNKNOWN_ENTRY_KIND:
                     raise
         return lists
 

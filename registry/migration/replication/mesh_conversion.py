@@ -8,7 +8,13 @@ from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
-from lictor.connect.discovery.config_entries import INTENTIONS, KIND_OF, Mesh
+from lictor.connect.discovery.config_entries import (
+    INTENTIONS,
+    KIND_OF,
+    Mesh,
+    ProxyDefaults,
+    ServiceDefaults,
+)
 from lictor.registry.limits.budget import metered, spend
 from lictor.registry.snapshots.consul.config_entries import ConfigEntryImporter
 from lictor.registry.snapshots.consul.fields import Fields, incomplete
@@ -22,6 +28,7 @@ from .copies import Copy, copy_of, wider_access
 RECORD_UNITS: Final = 64
 """The work of converting one record."""
 
+_WASM: Final = "builtin/wasm"
 _PROVIDER: Final = "jwt-provider"
 
 
@@ -71,6 +78,7 @@ class MeshConversion:
             importer.content(entry["Kind"], stored_form.config_entry(entry))
         importer.finish()
         losses += _keep_strict(imported, state)
+        losses += _require_wasm(imported, state)
         losses += wider_access(imported)
         self._source, self._entries = entries, copy_of(imported, losses, "config_entries")
         providers = list(imported.config_entries.by("kind", _PROVIDER))
@@ -105,6 +113,25 @@ def _import_intentions(source: Sequence[Fields], imported: State) -> list[Loss]:
             importer.legacy(stored_form.intention(fields))
     importer.finish()
     return losses
+
+
+def _require_wasm(imported: State, state: State) -> Iterator[Loss]:
+    """Mark a new Wasm extension as required: it may be a firewall, and Lictor does not run it."""
+    for key, entry in list(imported.config_entries.rows.items()):
+        if not isinstance(entry, ServiceDefaults | ProxyDefaults):
+            continue
+        present = getattr(state.config_entries.rows.get(key), "envoy_extensions", ())
+        if any(each.name == _WASM and not each.required for each in present):
+            continue  # accepted at the start
+        extensions = tuple(
+            replace(each, required=True) if each.name == _WASM else each
+            for each in entry.envoy_extensions
+        )
+        if extensions != entry.envoy_extensions:
+            closed = replace(entry, envoy_extensions=extensions)
+            imported.config_entries.put(closed, index=entry.modify_index)
+            reason = f"its extension {_WASM} does not run, and is made Required to deny the traffic"
+            yield Loss("config entry", f"{KIND_OF[type(entry)]}/{entry.name}", reason)
 
 
 def _keep_strict(imported: State, state: State) -> Iterator[Loss]:

@@ -9,6 +9,7 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
+from lictor.error_classifier import says_mesh_is_off
 from lictor.registry.errors import Refused
 from lictor.registry.limits.budget import metered, offloaded
 from lictor.registry.migration import archives
@@ -32,7 +33,7 @@ def items(body: bytes, type_: Any = Fields) -> list[Any]:
 
 def is_mesh_disabled(error: ConsulRefused) -> bool:
     """Whether Consul has no such records, because it runs without the mesh."""
-    return "connect must be enabled" in str(error).lower()
+    return says_mesh_is_off(error.body)
 
 
 async def require_management(consul: ConsulClient) -> tuple[str, int]:

@@ -12,6 +12,7 @@ import structlog
 
 from lictor.registry.errors import RegistryError
 from lictor.registry.migration.context import Context
+from lictor.registry.migration.start.preflight import down_policy_refusals
 from lictor.registry.model.commands import ApplyConsulChanges, StageChanges
 from lictor.registry.model.replication import ConsulChanges, StagedPart
 from lictor.registry.server.federation.stream import PART_BYTES
@@ -105,7 +106,8 @@ class Replicator:
 
     def _report(self) -> None:
         context, streams = self._context, self._streams.values()
-        context.report(PART, *dict.fromkeys(str(each.error) for each in streams if each.error))
+        errors = dict.fromkeys(str(each.error) for each in streams if each.error)
+        context.report(PART, *errors, *down_policy_refusals(context.config))  # it may be set later
         if all(each.is_synced for each in streams):
             context.note_synced(PART)
         context.report(LOSSES, *(line for each in streams for line in each.losses))

@@ -60,8 +60,18 @@ def target_refusals(target: Target, state: State) -> Iterator[str]:
     older = [name for name, has in target.older_servers.items() if has < state.migration.since]
     if older:
         yield f"upgrade these servers of Lictor first: {named(older)}"
+    yield from down_policy_refusals(target.config)
     if found := own_data(state):
         yield f"the import would delete Lictor's own data ({found}); use a new cluster"
+
+
+def down_policy_refusals(config: AgentConfig) -> Iterator[str]:
+    """A server enforces its copies of Consul's tokens however old they are."""
+    if config.acl.enabled and config.acl.down_policy == "deny":
+        yield (
+            "acl.down_policy is deny on Lictor's leader, but copies of Consul's tokens stay valid "
+            "while Consul is unreachable; use extend-cache on Lictor's servers until the finish"
+        )
 
 
 def server_refusals(survey: Survey, config: AgentConfig) -> Iterator[str]:

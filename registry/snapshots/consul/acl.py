@@ -113,8 +113,8 @@ class ACLImporter:
                 problems.append(one_line(error))
         self._tokens.append((token, problems))
 
-    def policy(self, raw: Raw) -> None:
-        """A policy."""
+    def policy(self, raw: Raw, objection: str = "") -> None:
+        """A policy. With an ``objection``, it is left out."""
         stored = texts(raw)
         fields, foreign, _, unknown = fit(stored, ACLPolicy, ignored=_BOOKKEEPING)
         policy = msgspec.convert(present(fields), ACLPolicy)
@@ -131,7 +131,7 @@ class ACLImporter:
             effective, idle = [one_line(error)], []
         if policy.id in _BUILT_IN_RULES and (effective or idle):  # Enterprise's cover every scope
             policy, effective, idle = replace(policy, rules=_BUILT_IN_RULES[policy.id]), [], []
-        if problems := foreign + unknown + effective:
+        if problems := foreign + unknown + effective + ([objection] if objection else []):
             self.lost["policy", policy.id] = policy.name
             self._bindable.add(("policy", policy.name))
             self._losses.append(

@@ -168,7 +168,7 @@ def leaf_of(agent, service):
 
 @pytest.mark.parametrize("plane", [Sidecar, pytest.param(Envoy, marks=pytest.mark.needs_envoy)])
 def test_sidecars_of_both_sides_call_each_other_across_a_rotation(pair, plane, tmp_path):
-    """Consul's sidecar has a leaf of the old root, and Lictor's one of the new root."""
+    """Lictor's sidecar has a leaf of the new root, and Consul's begins with one of the old root."""
     consul, lictor = pair.consul, pair.lictor
     old, new = (f"{side}-{plane.__name__.lower()}" for side in ("old", "new"))
     ports = to_new, to_old = free_port(), free_port()

@@ -17,6 +17,7 @@ from lictor.registry.migration.replication import acl, losses
 from lictor.registry.model import commands
 from lictor.registry.model.acl import MANAGEMENT_ID, Link
 from lictor.registry.snapshots.consul.acl import DENY_ALL
+from lictor.registry.snapshots.consul.differences import differences
 from lictor.registry.state.commands.mesh.ca import active_signer
 from lictor.registry.state.commands.seeds import is_used, token_seed
 
@@ -243,6 +244,44 @@ async def test_only_losses_that_the_import_did_not_have_are_reported(world):
             f.consul.entry("new-kind", f"b{number}")
         await replicator.catch_up()
         assert len(f.problems["losses"]) == losses.MAX_NAMED + 2
+
+
+@in_world()
+async def test_wider_grants_and_skipped_firewalls_stay_only_where_the_import_had_them(world):
+    f = Following(world)
+    rules, wasm = 'key "a" { policy = "WRITE" }', [{"Name": "builtin/wasm"}]
+    keys = [f.consul.entry("service-defaults", name, EnvoyExtensions=wasm) for name in "ab"]
+    for number in (5, 6):
+        f.consul.token(number, Policies=[{"ID": f.consul.policy(number, rules)}])
+    _, imported = consul_snapshots.read(
+        consul_snapshots.entry(f.consul.lists["config/"][keys[0]]),
+        consul_snapshots.record(19, f.consul.lists["acl/policies"][uid(5)]),
+    )
+    f.state.config_entries = imported.config_entries
+    change_migration(f, known_losses=losses.digests(differences(imported)))
+    for _term in range(2):
+        async with f.leading():
+            entries, tokens = f.state.config_entries.rows, f.state.tokens.rows
+            assert [entries[key].envoy_extensions[0].required for key in keys] == [False, True]
+            assert [tokens[uid(n)].policies[0].id for n in (5, 6)] == [uid(5), DENY_ALL.id]
+            assert len(f.problems["losses"]) == 3
+
+
+@in_world()
+async def test_a_down_policy_that_is_not_enforced_is_reported(world):
+    f = Following(world)
+    f.context.config.acl.down_policy = "deny"
+    async with f.leading():
+        assert "acl.down_policy" in f.problems["replication"][0]
+
+
+@in_world()
+async def test_a_consul_without_a_mesh_is_no_problem(world):
+    f = Following(world)
+    disabled = Response(500, {}, b"rpc error making call: Connect must be enabled")
+    f.consul.before = dict.fromkeys(["connect/ca/roots", "connect/intentions"], lambda: disabled)
+    async with f.leading():
+        assert (f.state.ca_roots.rows, f.problems) == ({}, {})
 
 
 @in_world()
