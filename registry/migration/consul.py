@@ -15,15 +15,6 @@ from lictor.runtime.interfaces import Runtime
 
 from .connections import Connection, ConnectionPool, Response, tls_context
 
-__all__ = [
-    "ConsulClient",
-    "ConsulRefused",
-    "ConsulUnreachable",
-    "Response",
-    "decode_response",
-    "refusal_of",
-]
-
 T = TypeVar("T")
 
 TIMEOUT: Final = 30.0

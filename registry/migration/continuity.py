@@ -23,7 +23,8 @@ from lictor.registry.model.migration.record import ACTIVE, Fingerprint, Migratio
 from lictor.runtime.interfaces import Clock
 from lictor.runtime.lru import LRUMap
 
-from .consul import ConsulClient, ConsulRefused, Response, decode_response, refusal_of
+from .connections import Response
+from .consul import ConsulClient, ConsulRefused, decode_response, refusal_of
 
 MAX_AGE: Final = 1.0
 """Seconds for which one check vouches for responses whose indexes have not gone back."""

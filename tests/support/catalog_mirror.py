@@ -15,7 +15,8 @@ from msgspec.structs import replace
 
 from lictor.registry.membership.events import Member, MemberStatus
 from lictor.registry.migration.catalog.mirror import CatalogMirror
-from lictor.registry.migration.consul import ConsulClient, ConsulUnreachable, Response
+from lictor.registry.migration.connections import Response
+from lictor.registry.migration.consul import ConsulClient, ConsulUnreachable
 from lictor.registry.migration.context import Context
 from lictor.registry.model import commands as c
 from lictor.registry.model.acl import MANAGEMENT_ID

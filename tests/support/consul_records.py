@@ -8,7 +8,8 @@ from types import SimpleNamespace
 from urllib.parse import parse_qs, urlsplit
 
 from lictor.connect.ca import authority
-from lictor.registry.migration.consul import ConsulClient, ConsulUnreachable, Response
+from lictor.registry.migration.connections import Response
+from lictor.registry.migration.consul import ConsulClient, ConsulUnreachable
 from lictor.registry.migration.context import Context
 from lictor.registry.migration.replication import stored_form
 from lictor.registry.migration.replication.replicator import Replicator

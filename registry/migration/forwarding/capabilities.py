@@ -46,12 +46,14 @@ async def connection_limit(consul: ConsulClient) -> int:
         return DEFAULT_LIMIT
 
 
-async def require_support(consul: ConsulClient, slots: Slots, request: ForwardedRequest) -> None:
+async def require_support(
+    consul: ConsulClient, slots: Slots, request: ForwardedRequest, accessor: str
+) -> None:
     """Raise ``Refused`` if ``request`` needs a later version of Consul."""
     feature = _newer_feature(request)
     if feature is None:
         return
-    async with slots.take():
+    async with slots.take(accessor):
         version = (await _settings(consul)).version
     if tuple(map(int, re.findall(r"\d+", version)[:2])) < feature.since:
         raise Refused(

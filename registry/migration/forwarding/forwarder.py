@@ -21,8 +21,10 @@ import structlog
 from msgspec.structs import replace
 
 from lictor.raft.errors import NotLeader, RaftError
-from lictor.registry.errors import NoLeader, RegistryError, Unavailable
-from lictor.registry.migration.consul import ConsulUnreachable, Response
+from lictor.registry.acl.authorizer import compile_rights
+from lictor.registry.errors import NoLeader, PermissionDenied, RegistryError, Unavailable
+from lictor.registry.migration.connections import Response
+from lictor.registry.migration.consul import ConsulUnreachable
 from lictor.registry.migration.context import Context
 from lictor.registry.model.migration.forwarding import (
     FORWARDED,
@@ -32,9 +34,13 @@ from lictor.registry.model.migration.forwarding import (
     ForwardedResponse,
 )
 from lictor.registry.queries.blocking import MAX_WAIT
+from lictor.registry.queries.token_lookup import accessor_of
+from lictor.registry.queries.token_resolver import resolve
 from lictor.registry.rpc.timeouts import within
+from lictor.registry.state.commands.catalog import owner_of
 from lictor.registry.state.commands.purge import locate_entry
 from lictor.registry.state.consul_owned import consul_owns
+from lictor.registry.state.view import View
 from lictor.runtime.tasks import cancel_and_wait
 
 from . import capabilities, translation
@@ -142,13 +148,17 @@ class Forwarder:
             raise NoLeader("Consul did not respond")
         return self._connections
 
+    def _accessor(self, token: str) -> str:
+        """Whose share a request uses. Inventing tokens gains none."""
+        return accessor_of(self._context.state, token)
+
     async def _read(self, request: ForwardedRequest, target: str, token: str) -> Response | None:
         shares, reads = await self._connect()
         if request.method == "GET":
-            query = Query(target, token, request.index, request.stale)
+            query = Query(target, token, self._accessor(token), request.index, request.stale)
             response = await reads.read(query, min(request.wait, MAX_WAIT))
         else:
-            async with shares.renewals.take():
+            async with shares.renewals.take(self._accessor(token)):
                 response = await self._consul.request(
                     "PUT", target, token=token, timeout=RENEWAL_TIMEOUT
                 )
@@ -164,7 +174,7 @@ class Forwarder:
         if prepared is None:
             return None
         shares, _ = await self._connect()
-        async with shares.writes.take(), self._gate.write():
+        async with shares.writes.take(self._accessor(token)), self._gate.write():
             term = await self._confirm_leadership()
             if self._is_stopped or not consul_owns(self._context.state):
                 return None
@@ -212,16 +222,38 @@ class Forwarder:
     async def _prepare(self, request: ForwardedRequest, token: str) -> ForwardedRequest:
         """``request`` with the names and indexes that its records have in Consul."""
         shares, reads = await self._connect()
-        await capabilities.require_support(self._consul, shares.reads, request)
+        await capabilities.require_support(
+            self._consul, shares.reads, request, self._accessor(token)
+        )
         if request.route == SESSION_CREATE:
             session = translation.decode_session(request.body)
-            ensuring = self._copies.ensure_node(session.node)
-            if await within(self._clock, CATCH_UP_TIMEOUT, ensuring, peer="Consul"):
+            if await self._is_mirrored(session.node, token):
                 session = translation.on_mirrored_node(session)
             return replace(request, body=msgspec.json.encode(session))
         if request.entry:
             return await self._with_consuls_index(request, reads, token)
         return request
+
+    async def _is_mirrored(self, node: str, token: str) -> bool:
+        """Whether a new session's node is Lictor's.
+
+        Only a caller that may have the session makes the mirror work, and learns its problems.
+        Consul still decides on the others, because Lictor's copy of a token can be behind.
+        """
+        if not self._may_create_session(node, token):
+            return owner_of(self._context.state, node) == "lictor"
+        ensuring = self._copies.ensure_node(node)
+        return await within(self._clock, CATCH_UP_TIMEOUT, ensuring, peer="Consul")
+
+    def _may_create_session(self, node: str, token: str) -> bool:
+        context = self._context
+        if not context.config.acl.enabled:
+            return True
+        try:
+            granted = resolve(View(context.state), token, context.server.acl_settings)
+        except PermissionDenied:
+            return False
+        return compile_rights(granted.grants, granted.default).allows("session", node, "write")
 
     async def _with_consuls_index(
         self, request: ForwardedRequest, reads: Reads, token: str
@@ -231,7 +263,7 @@ class Forwarder:
         The original is read first. If it changes later, Consul's own comparison fails.
         """
         path = translation.escaped_path(f"/v1/config/{request.entry}")
-        original = await reads.read(Query(f"{path}?consistent", token), 0.0)
+        original = await reads.read(Query(f"{path}?consistent", token, self._accessor(token)), 0.0)
         if original.status >= 500:
             raise NoLeader(f"cannot read the config entry from Consul: {original.summary}")
         if original.status != 200:

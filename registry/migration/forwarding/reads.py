@@ -5,14 +5,18 @@ Invariants
     I2  A caller joins a request only after it has seen that its index is current. The shared
         response then cannot lack a write that was acknowledged before the call.
     I3  A watch runs to its end, also without callers: Consul counts its connection until then.
+    I4  A token takes a connection only while it holds fewer than a multiple of the free ones. That
+        leaves room for others without ending a watch, and evens out the shares as watches end.
 """
 
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from typing import Final, NamedTuple
 
-from lictor.registry.migration.consul import TIMEOUT, ConsulClient, Response
+from lictor.registry.migration.connections import Response
+from lictor.registry.migration.consul import TIMEOUT, ConsulClient
 from lictor.runtime.interfaces import Clock
 from lictor.runtime.tasks import cancel_and_wait
 
@@ -20,6 +24,8 @@ from .slots import Shares, Slots
 from .translation import with_query
 
 MAX_WATCH_TIME: Final = 60.0
+HELD_PER_FREE: Final = 4
+"""The multiple of I4: a token alone gets four fifths of the connections."""
 POLL_INTERVAL: Final = 1.0
 LEADERLESS_PERIOD: Final = 5.0
 """Seconds for which stale reads do not wait for Consul's leader, after it had none."""
@@ -30,6 +36,7 @@ class Query(NamedTuple):
 
     target: str
     token: str
+    accessor: str
     known_index: int = 0
     stale: bool = False
 
@@ -47,6 +54,8 @@ class Reads:
         self._clock = clock
         self._shares = shares
         self._watches: dict[Query, _Shared] = {}
+        self._held: Counter[str] = Counter()
+        """The number of watches, by accessor ID."""
         self._polls: dict[Query, _Shared] = {}
         self._leaderless_until = 0.0
 
@@ -58,7 +67,7 @@ class Reads:
         """The response, once its index is not the known one or ``wait`` seconds have passed."""
         clock = self._clock
         until, blocks = clock.now() + wait, bool(query.known_index and wait > 0)
-        if not blocks or self._find(query) or not self._has_connection:
+        if not blocks or self._find(query) or not self._has_connection(query):
             response = await self._get(query, self._shares.reads)  # I2
             if not blocks or _is_news(query, response):
                 return response
@@ -74,15 +83,16 @@ class Reads:
                 return response
         return await self._get(query, self._shares.reads)
 
-    @property
-    def _has_connection(self) -> bool:
-        return len(self._watches) < self._shares.max_watches
+    def _has_connection(self, query: Query) -> bool:
+        free = self._shares.max_watches - len(self._watches)
+        return self._held[query.accessor] < HELD_PER_FREE * free  # I4
 
     def _find(self, query: Query) -> _Shared | None:
         return self._watches.get(query) or self._polls.get(query)
 
     def _share(self, query: Query, wait: float) -> _Shared:
-        if self._has_connection:
+        if self._has_connection(query):
+            self._held[query.accessor] += 1
             running, work = self._watches, self._request(query, min(wait, MAX_WATCH_TIME))
         else:
             running, work = self._polls, self._poll(query, min(wait, POLL_INTERVAL))
@@ -90,6 +100,10 @@ class Reads:
 
         def end(task: asyncio.Task[Response]) -> None:
             running.pop(query).done.set()
+            if running is self._watches:
+                self._held[query.accessor] -= 1
+                if not self._held[query.accessor]:
+                    del self._held[query.accessor]
             if not task.cancelled():
                 task.exception()  # mark it retrieved: all callers may have left
 
@@ -101,7 +115,7 @@ class Reads:
         return await self._get(query, self._shares.polls)
 
     async def _get(self, query: Query, slots: Slots) -> Response:
-        async with slots.take():
+        async with slots.take(query.accessor):
             return await self._request(query, 0.0)
 
     async def _request(self, query: Query, wait: float) -> Response:

@@ -1,11 +1,13 @@
 """Divides the connections that Consul allows from one address among the kinds of request.
 
 Each kind has its own, so that no number of watches delays a write, and no write a renewal.
+Within a kind, callers are told apart by accessor ID. That of every unknown token is empty.
 """
 
 from __future__ import annotations
 
 import asyncio
+from collections import OrderedDict
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Final
@@ -22,21 +24,46 @@ MAX_QUEUE_TIME: Final = 30.0
 
 
 class Slots:
-    """A bound on concurrent requests."""
+    """A bound on concurrent requests. The tokens that wait take turns."""
 
     def __init__(self, clock: Clock, count: int) -> None:
-        self.count = max(count, 1)
+        self.count = self._free = max(count, 1)
         self._clock = clock
-        self._free = asyncio.Semaphore(self.count)
+        self._queues: OrderedDict[str, OrderedDict[asyncio.Event, None]] = OrderedDict()
+        """By accessor ID, in the order of their turns. None is empty."""
 
     @asynccontextmanager
-    async def take(self) -> AsyncIterator[None]:
-        """Wait for a slot. Raises ``Overloaded`` if the caller has probably given up by then."""
-        began = self._clock.now()
-        async with self._free:
-            if self._clock.now() - began > MAX_QUEUE_TIME:
+    async def take(self, accessor: str) -> AsyncIterator[None]:
+        """Wait for a slot. Raises ``Overloaded`` when the caller has probably given up."""
+        turn = asyncio.Event()
+        self._queues.setdefault(accessor, OrderedDict())[turn] = None
+        self._grant()
+        try:
+            if not turn.is_set():
+                await self._clock.wait(turn, until=self._clock.now() + MAX_QUEUE_TIME)
+            if not turn.is_set():
                 raise Overloaded("too many requests are waiting for Consul")
             yield
+        finally:
+            if turn.is_set():
+                self._free += 1
+                self._grant()
+            else:
+                self._dequeue(accessor, turn)
+
+    def _grant(self) -> None:
+        if self._free and self._queues:
+            accessor, queue = next(iter(self._queues.items()))
+            turn = next(iter(queue))
+            self._queues.move_to_end(accessor)
+            self._dequeue(accessor, turn)
+            self._free -= 1
+            turn.set()
+
+    def _dequeue(self, accessor: str, turn: asyncio.Event) -> None:
+        del self._queues[accessor][turn]
+        if not self._queues[accessor]:
+            del self._queues[accessor]
 
 
 class Shares:

@@ -17,7 +17,7 @@ from lictor.registry.compat.url import clean_path
 from lictor.registry.errors import InvalidRequest, NoToken
 from lictor.registry.limits import input_limits
 from lictor.registry.limits.budget import metered
-from lictor.registry.migration.consul import Response
+from lictor.registry.migration.connections import Response
 from lictor.registry.model.migration.forwarding import (
     FORWARDED,
     ForwardedRequest,

@@ -213,6 +213,7 @@ def import_warnings(target: Target, survey: Survey, ours: State, theirs: State) 
             yield f"Consul's server {host.name} is not swapped, but has {work}"
     if failed := [it.name for it in survey.hosts if not (it.alive or it.server)]:
         yield f"these agents have failed; move them, or force them to leave: {named(failed)}"
+    yield from _refused_until_finish(theirs)
     size_bytes = sum(category_sizes(theirs).values())
     if 0 < target.quota_bytes * WARN_SHARE <= size_bytes:
         yield (
@@ -221,6 +222,27 @@ def import_warnings(target: Target, survey: Survey, ours: State, theirs: State) 
         )
     if replaced := list(_replaced_records(ours, theirs)):
         yield f"the import deletes these records of Lictor: {named(replaced)}"
+
+
+def _refused_until_finish(theirs: State) -> Iterator[str]:
+    """The programs that visibly use Consul, and whose requests Lictor cannot forward."""
+    synced = [
+        row.node
+        for row in theirs.services.rows.values()
+        if (row.service.meta or {}).get("external-source") == "kubernetes"
+    ]
+    advice = "point it at Consul's servers until the finish"
+    if synced:
+        yield (
+            f"a Kubernetes sync writes the nodes {named(synced)}, and moved hosts refuse "
+            f"transactions on them; {advice}"
+        )
+    if theirs.services.count("name", "consul-esm"):
+        yield f"moved hosts refuse the transactions of consul-esm on external nodes; {advice}"
+    yield (
+        "until the finish, moved hosts refuse some requests, such as transactions on Consul's "
+        'nodes; see "Forwarded requests" in docs/reference/migration.md'
+    )
 
 
 def _work_on(node: str, state: State) -> str:

@@ -12,7 +12,7 @@ from support.consul_records import CLUSTER_ID, OWN, Following
 from support.scenarios import in_world
 
 from lictor.registry.errors import Refused, RegistryError
-from lictor.registry.migration.consul import Response
+from lictor.registry.migration.connections import Response
 from lictor.registry.migration.replication import acl, losses
 from lictor.registry.model import commands
 from lictor.registry.model.acl import MANAGEMENT_ID, Link

@@ -15,9 +15,10 @@ from support.simulated_cluster import HTTP, WRITTEN, SimulatedCluster, simulated
 
 from lictor.error_codes import HEADER
 from lictor.registry.agent import exec_keys
+from lictor.registry.errors import Overloaded, Unavailable
 from lictor.registry.migration.consul import ConsulClient
-from lictor.registry.migration.driver import Leadership
-from lictor.registry.migration.forwarding.slots import DEFAULT_LIMIT
+from lictor.registry.migration.driver import Driver, Leadership
+from lictor.registry.migration.forwarding.slots import DEFAULT_LIMIT, MAX_QUEUE_TIME, Slots
 from lictor.registry.model.commands import LockKey, SetKey, SetMigrationPhase
 from lictor.registry.model.migration.record import ConsulAccess, Migration
 from lictor.registry.state.declarations import COMMANDS
@@ -319,3 +320,62 @@ async def test_remote_exec_uses_consuls_keys(cluster):
     assert not await exec_keys.acquire(servers, LockKey("job", b"3", await create_session(cluster)))
     assert await exec_keys.read_value(servers, "job") == b"2"
     assert (await cluster.get(CONSUL, "/v1/kv/job"))[0]["Session"] == session
+
+
+@migrating(1, **ACLS)
+async def test_the_writes_of_invented_tokens_take_turns_as_one(cluster, traffic):
+    traffic.may_respond.clear()
+    flood = [asyncio.create_task(cluster.put("c", "k", token=f"t{n}")) for n in range(150)]
+    await asyncio.sleep(1)
+    asyncio.get_running_loop().call_later(1, traffic.may_respond.set)
+    mine = asyncio.create_task(cluster.put("c", "mine", token=ROOT))
+    await eventually(lambda: "/v1/kv/mine" in traffic.open, interval=0.0002)
+    assert sum(each.done() for each in flood) < 60
+    assert await mine == WRITTEN
+    assert {status for status, _ in await asyncio.gather(*flood)} == {403}
+
+
+@migrating(1, **ACLS)
+async def test_one_tokens_watches_leave_connections_for_another(cluster, traffic):
+    greedy = await cluster.consul.create_token('key_prefix "" { policy = "read" }')
+    many = await asyncio.gather(*(watch(cluster, f"w/{n}", token=greedy) for n in range(90)))
+    await asyncio.sleep(0.5)
+    mine = await watch(cluster, "mine", token=ROOT)
+    await asyncio.sleep(0.5)
+    assert any("/mine" in target and "wait=" in target for target in traffic.open)
+    for task in (mine, *many):
+        task.cancel()
+
+
+@simulated()
+async def test_no_slot_is_lost_to_a_caller_that_gives_up(cluster):
+    slots = Slots(cluster.world.host("s0").runtime.clock, 1)
+
+    async def use():
+        async with slots.take("a"):
+            return True
+
+    async with slots.take("b"):
+        with pytest.raises(Overloaded):
+            await asyncio.wait_for(use(), MAX_QUEUE_TIME + 1)
+        waiting, granted, last = (asyncio.create_task(use()) for _ in range(3))
+        await asyncio.sleep(1)
+        waiting.cancel()
+        await asyncio.sleep(1)
+    granted.cancel()
+    assert await last
+
+
+@migrating(1, **ACLS)
+async def test_only_a_caller_that_may_have_a_session_learns_the_problems_of_its_node(
+    cluster, monkeypatch
+):
+    async def ensure_node(*_):
+        raise Unavailable("a problem of the node")
+
+    monkeypatch.setattr(Driver, "ensure_node", ensure_node)
+    create = partial(cluster.request, "c", "PUT", "/v1/session/create", {"Node": CONSUL})
+    assert b"a problem of the node" in (await create(token=ROOT))[1]
+    assert [(await create(token=token))[0] for token in ("", "unknown")] == [403, 403]
+    not_copied = await cluster.consul.create_token('session_prefix "" { policy = "write" }')
+    assert (await create(token=not_copied))[0] == 200

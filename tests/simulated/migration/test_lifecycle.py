@@ -95,7 +95,11 @@ async def test_a_plan_lists_hosts_and_settings_and_changes_neither_side(cluster)
     cluster.consul.settings |= {"HTTPMaxConnsPerClient": 200, "KVMaxValueSize": 1 << 20}
     cluster.consul.records += [
         saved.record(0, saved.NODE | {"Node": "consul", "Service": service})
-        for service in (None, saved.SERVICE)
+        for service in (
+            None,
+            saved.SERVICE | {"Meta": {"external-source": "kubernetes"}},
+            saved.SERVICE | {"ID": "esm", "Service": "consul-esm"},
+        )
     ]
     before = cluster.servers["s0"].raft.last_index
     plan = (await step(cluster, "plan", token=ROOT)).json()
@@ -105,7 +109,9 @@ async def test_a_plan_lists_hosts_and_settings_and_changes_neither_side(cluster)
     for named in (
         "http_max_conns_per_client",
         "kv_max_value_size",
-        "services db",
+        "services consul-esm, db",
+        "Kubernetes",
+        "transactions of consul-esm",
         "gossip key",
         'token "',
     ):
