@@ -19,6 +19,7 @@ def failing(phase, part, **more):
         (MigrationStatus(phase="aborted"), {"migration-stopped": "warning"}),
         (failing("mirroring", "catalog", halted="why"), {"migration-stopped": "error"}),
         (failing("mirroring", "catalog"), {"migration-not-syncing": "warning"}),
+        (failing("mirroring", "losses"), {"migration-not-syncing": "error"}),
         (failing("mirroring", "replication"), {"migration-not-syncing": "error"}),
         (failing("finished", "cutover"), {"migration-consul-in-use": "error"}),
     ],
