@@ -23,11 +23,12 @@ from lictor.registry.model.acl import MANAGEMENT_ID
 from lictor.registry.model.migration.record import ConsulAccess, Migration
 from lictor.registry.model.records import HealthCheck, NodeService
 from lictor.runtime.tasks import TaskSet, cancel_and_wait
-from support.catalog import Log, check, node
+from support.catalog import Log, check, node, uid
 
 LATENCY = 0.01
 REAP_DELAY = 2.0
 ALIVE, LEAVING, LEFT, FAILED = 1, 2, 3, 4
+SERVER, CLIENT = {"role": "consul"}, {"role": "node", "id": uid(1)}
 UNSTAMPED = {"CreateIndex": 0, "ModifyIndex": 0}
 
 
@@ -88,7 +89,7 @@ class ModelConsul(Catalog):
             return 200, {"AccessorID": "a", "Policies": policies, "ModifyIndex": self.token_index}
         if path == "agent/members":
             return 200, [
-                {"Name": name, "Status": status, "Tags": {"role": "consul" * (name == "server")}}
+                {"Name": name, "Status": status, "Tags": SERVER if name == "server" else CLIENT}
                 for name, status in self.members.items()
             ]
         nodes = self.state.nodes.rows if self.is_management else {}
@@ -112,7 +113,7 @@ class ModelConsul(Catalog):
             self.commit(c.DeregisterEntity(body["Node"]))
         elif path == "txn":
             assert len(body) <= 64
-            self.commit(*map(_deregistration, body))
+            self.commit(*map(_command, body))
         else:
             name = path.removeprefix("agent/force-leave/")
             assert self.members.pop(name) in {LEFT, FAILED}
@@ -138,10 +139,13 @@ class ModelConsul(Catalog):
             self.commit(c.DeregisterEntity(name))
 
 
-def _deregistration(step):
+def _command(step):
     if operation := step.get("Service"):
         return c.DeregisterEntity(operation["Node"], service_id=operation["Service"]["ID"])
     found = step["Check"]["Check"]
+    if step["Check"]["Verb"] == "cas":
+        created = check(found["Node"], found["CheckID"], status=found["Status"])
+        return c.ApplyOperations((c.CheckOperation("cas", created),))
     return c.DeregisterEntity(found["Node"], check_id=found["CheckID"])
 
 

@@ -14,11 +14,19 @@ from urllib.parse import quote
 
 import msgspec
 
+from lictor import phrases
 from lictor.registry.compat import catalog_txn
 from lictor.registry.migration.connections import Response
 from lictor.registry.migration.consul import ConsulClient, ConsulRefused
 from lictor.registry.migration.replication.reads import require_management
-from lictor.registry.model.records import HealthCheck, Node, NodeService, Record
+from lictor.registry.model.records import (
+    PASSING,
+    SERF_HEALTH,
+    HealthCheck,
+    Node,
+    NodeService,
+    Record,
+)
 
 from . import bodies
 from .plan import AnyRecord, Key, Plan, Registration, key_of
@@ -136,6 +144,20 @@ class ConsulCatalog:
         response = await self._put("/v1/catalog/deregister", body)
         if response.status != HTTPStatus.OK:
             raise ConsulRefused(f'Consul kept the node "{node.name}": {response.summary}')
+
+    async def add_liveness(self, node: Node) -> None:
+        """Add a passing ``serfHealth``, unless Consul's leader was faster."""
+        check = {
+            "Node": node.name,
+            "CheckID": SERF_HEALTH,
+            "Name": phrases.SERF_CHECK,
+            "Status": PASSING,
+            "Output": phrases.SERF_ALIVE,
+        }
+        body = msgspec.json.encode([{"Check": {"Verb": "cas", "Check": check}}])
+        response = await self._put("/v1/txn", body)
+        if response.status not in {HTTPStatus.OK, HTTPStatus.CONFLICT}:
+            raise ConsulRefused(f'Consul refused a check of "{node.name}": {response.summary}')
 
     async def _write_checks(self, node: Node, checks: Sequence[HealthCheck]) -> dict[Key, str]:
         refused: dict[Key, str] = {}

@@ -29,6 +29,7 @@ TIMEOUT: Final = 3.0
 SILENT_PAUSE: Final = 10.0
 """Seconds for which a server that did not respond is left out, if another one does."""
 
+_ALIVE: Final = 1
 _GONE: Final = frozenset({3, 4})
 """The statuses "left" and "failed"."""
 
@@ -128,6 +129,12 @@ class ConsulMembers:
         if not found:
             return "unknown"
         return "gone" if all(member.can_be_pruned for member in found) else "alive"
+
+    def joined_id(self, name: str) -> str:
+        """The node ID of ``name``, if every server had it as alive at the last :meth:`presence`."""
+        found = [members.get(name) for members in self._lists.values()]
+        ids = {(it.tags or {}).get("id", "") if it and it.status == _ALIVE else "" for it in found}
+        return ids.pop() if len(ids) == 1 else ""
 
     async def prune(self, name: str) -> bool:
         """Remove ``name`` through a server that knows it; ``False`` if it is not gone."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Iterable
 from contextlib import aclosing
 from dataclasses import dataclass
 from functools import partial
@@ -16,6 +17,7 @@ from lictor.registry.errors import RegistryError, Unavailable
 from lictor.registry.migration.context import Context
 from lictor.registry.model.commands import ReleaseNodes
 from lictor.registry.model.migration.record import ACTIVE
+from lictor.registry.model.records import SERF_HEALTH
 from lictor.registry.state.commands.catalog import owner_of
 from lictor.registry.state.table import Topic
 from lictor.runtime.backoff import Backoff
@@ -24,7 +26,7 @@ from lictor.runtime.tasks import TaskSet, cancel_and_wait
 from .consul_catalog import DUMP
 from .node_queue import NodeQueue, Pass
 from .node_sync import NodeSync
-from .records import split_dump
+from .records import AGENT_KEY, split_dump
 
 PART: Final = "catalog"
 
@@ -41,7 +43,8 @@ SYNCED_LAG: Final = 2.0
 """Seconds of lag up to which the mirror counts as in sync: a busy catalog never rests."""
 MAX_REPORTED: Final = 20
 COMPARE_TIMEOUT: Final = 5.0
-SESSION_TIMEOUT: Final = 20.0
+SESSION_TIMEOUT: Final = 9.0
+"""Seconds; less than the forwarder waits, so that the caller learns the reason."""
 RELEASE_BATCH: Final = 128
 
 _FAILURES: Final = (RegistryError, RaftError, msgspec.DecodeError)
@@ -92,7 +95,13 @@ class CatalogMirror:
         Raises:
             RegistryError: Consul's catalog cannot be read.
         """
-        passes = await self._survey()
+        changed = await self._queue_dump(await self._read_dump(), is_full=not self._has_dump)
+        names = (each.name for each in changed if each.outcome is None)
+        await self.catch_up_nodes([*names, *self._queue.names, *self._unsettled])
+
+    async def catch_up_nodes(self, names: Iterable[str]) -> None:
+        """As :meth:`catch_up`, for the nodes of these names in lower case."""
+        passes = [self._queue.add(name) for name in names]
         while passes:
             for each in passes:
                 await each.done.wait()
@@ -104,7 +113,8 @@ class CatalogMirror:
         Raises:
             RegistryError: Consul's catalog cannot be read.
         """
-        passes, lines = await self._survey(), list[str]()
+        passes = await self._queue_dump(await self._read_dump(), is_full=True)
+        lines: list[str] = []
         deadline = self._clock.now() + COMPARE_TIMEOUT
         for each in passes:
             await self._clock.wait(each.done, until=deadline)
@@ -138,6 +148,10 @@ class CatalogMirror:
             try:
                 for name in [each.node for each in owners if each.side == "lictor"]:
                     await self._nodes.withdraw(name)
+                dumped = await self._nodes.compute(partial(split_dump, await self._read_dump()))
+                for name, node in dumped.items():  # a host may have returned a moment ago
+                    if AGENT_KEY.encode() in node and f'"{SERF_HEALTH}"'.encode() not in node:
+                        await self._nodes.restore_liveness(name)
             finally:
                 self._nodes.consul_members.close()
         await self.release()
@@ -195,15 +209,14 @@ class CatalogMirror:
                 self._watch_error = str(error)
                 await self._clock.sleep(backoff.next())
 
-    async def _survey(self) -> list[Pass]:
-        """Queue every node that differs now."""
+    async def _read_dump(self) -> bytes:
         consul = self._nodes.consul
         await consul.has_seen_all(consul.token_index)
         token_index = consul.token_index
         dump = await self._context.consul.read(f"{DUMP}?consistent")
         if not await consul.has_seen_all(token_index):
             raise Unavailable("the migration's token has just changed; try again")
-        return await self._queue_dump(dump.body, is_full=True)
+        return dump.body
 
     async def _queue_dump(self, body: bytes, *, is_full: bool) -> list[Pass]:
         """Queue the nodes that have changed in Consul, or if ``is_full``, all that differ."""

@@ -36,6 +36,11 @@ class NodeQueue:
         passes = (*islice(self._waiting.values(), 1), *self._running.values())
         return max((self._now() - each.queued_at for each in passes), default=0.0)
 
+    @property
+    def names(self) -> list[str]:
+        """The nodes with an unfinished pass."""
+        return [*self._running, *self._waiting]
+
     def add(self, name: str) -> Pass:
         """The next pass over ``name``, which has not begun yet."""
         if name not in self._waiting:

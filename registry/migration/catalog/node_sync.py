@@ -107,6 +107,12 @@ class NodeSync:
                 return await self._move(name, Step.WITHDRAW, facts)
         raise ConsulRefused("the migration's token keeps changing")
 
+    async def restore_liveness(self, name: str) -> None:
+        """Take the step of that name, if it is due."""
+        facts = await self._current_facts(name)
+        if facts.in_consul is not None and decide(facts).step is Step.RESTORE_LIVENESS:
+            await self.consul.add_liveness(facts.in_consul.node)
+
     def has_changed(self, name: str, dumped: bytes | None) -> bool:
         """Whether ``dumped`` differs from the last read of the node."""
         return self.digests.get(name) != (None if dumped is None else _digest(dumped))
@@ -130,7 +136,8 @@ class NodeSync:
             return facts
         presence = await self.consul_members.presence(name)
         self.members.refresh()
-        return self._facts(name, in_consul)._replace(consul_agent=presence)
+        joined_id = self.consul_members.joined_id(name)
+        return self._facts(name, in_consul)._replace(consul_agent=presence, joined_id=joined_id)
 
     def _facts(self, name: str, in_consul: NodeRecords | None) -> Facts:
         state = self._context.state
@@ -215,6 +222,8 @@ class NodeSync:
             # The same agent finds its instances, so that no lookup fails. Another needs the name.
             is_same = facts.in_lictor is not None and facts.in_lictor.node.id == facts.agent_id
             await write(set_owner("lictor", removes_copy=not is_same))
+        elif step is Step.RESTORE_LIVENESS:
+            await self.restore_liveness(name)
         elif step is Step.DROP:
             await write(set_owner(None, removes_copy=True))
         else:

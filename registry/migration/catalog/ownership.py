@@ -16,7 +16,7 @@ from typing import Literal, NamedTuple, TypeAlias
 from lictor.registry.model.migration.record import MIRROR_CHECK, Side
 from lictor.registry.model.records import PASSING
 
-from .records import NodeRecords
+from .records import AGENT_KEY, NodeRecords, lacks_marks
 
 Presence: TypeAlias = Literal["alive", "gone", "unknown"]
 """An agent in one side's gossip. It is gone if it has failed or left."""
@@ -39,6 +39,9 @@ class Step(Enum):
     """Update Consul's copy."""
     WITHDRAW = auto()
     """Remove Consul's copy."""
+    RESTORE_LIVENESS = auto()
+    """Register ``serfHealth`` in Consul. If a pruned agent returns soon, Consul's leader can miss
+    its join, and until its next full round the host could have no session."""
     GIVE_BACK = auto()
     """Remove what Consul's agent has not registered again, and record Consul as the owner."""
 
@@ -61,6 +64,17 @@ class Facts(NamedTuple):
     consul_agent: Presence = "unknown"
     agent_id: str = ""
     """The node ID of Lictor's agent."""
+    joined_id: str = ""
+    """The node ID of Consul's agent, if that is alive and not leaving at every server."""
+
+    @property
+    def lacks_liveness(self) -> bool:
+        """Whether Consul has an agent's node without ``serfHealth``, and Lictor no such agent."""
+        found = self.in_consul
+        if found is None or found.liveness or self.lictor_agent == "alive":
+            return False
+        is_of_agent = AGENT_KEY in (found.node.meta or ()) or MIRROR_CHECK in found.checks
+        return bool(found.node.id) and is_of_agent
 
     @property
     def is_consuls(self) -> bool:
@@ -71,22 +85,25 @@ class Facts(NamedTuple):
     def needs_consul_agent(self) -> bool:
         """Whether the node may be moving, so that Consul's members must be read."""
         if self.is_consuls:
-            return self.lictor_agent == "alive"
+            return self.lictor_agent == "alive" or self.lacks_liveness
         source, copy = self.in_lictor, self.in_consul
         if self.owner is None or source is None or copy is None or copy.liveness:
             return True
         if not source.liveness:
             return False
-        return self.lictor_agent != "alive" or MIRROR_CHECK not in copy.checks
+        return self.lictor_agent != "alive" or MIRROR_CHECK not in copy.checks or lacks_marks(copy)
 
 
 _BOTH_ALIVE = "its agent is alive in both Consul and Lictor; stop one of the two"
 _BOTH_REGISTERED = "Consul and Lictor each have a node of this name; deregister one of the two"
+_JOINING = "Consul's servers disagree on whether its agent is alive"
 _NOT_REAPED = "Consul's leader still has its former agent as a member"
 
 
 def decide(facts: Facts) -> Decision:
     """The next step. After a change of the owner or of gossip, decide again."""
+    if facts.lacks_liveness and facts.in_consul and facts.in_consul.node.id == facts.joined_id:
+        return Decision(Step.RESTORE_LIVENESS)
     return _for_consuls_node(facts) if facts.is_consuls else _for_lictors_node(facts)
 
 
@@ -94,7 +111,8 @@ def _for_consuls_node(facts: Facts) -> Decision:
     source = facts.in_consul
     if facts.owner is None or facts.lictor_agent != "alive":
         if source is not None:
-            return Decision(Step.IMPORT)
+            is_joining = facts.lacks_liveness and facts.consul_agent == "alive"
+            return Decision(Step.IMPORT, _JOINING if is_joining and not facts.joined_id else "")
         return Decision(Step.DROP if facts.owner else Step.NOTHING)
     if facts.consul_agent == "alive" or (source is not None and source.liveness == PASSING):
         return Decision(Step.WAIT if source is None else Step.IMPORT, _BOTH_ALIVE)
@@ -129,7 +147,7 @@ def _for_returned_agent(facts: Facts) -> Decision:
     if agent == "alive":
         return Decision(Step.WAIT, _BOTH_ALIVE)
     if facts.in_consul is None or facts.in_consul.liveness != PASSING:
-        return Decision(Step.WAIT, "Consul's servers disagree on whether its agent is alive")
+        return Decision(Step.WAIT, _JOINING)
     return Decision(Step.GIVE_BACK)
 
 

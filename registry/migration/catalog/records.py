@@ -31,6 +31,8 @@ definition. It counts only on a node that Lictor owns.
 An agent of Consul that returns overwrites the mark on its own records. It may lack the permission
 to remove the others, so the mirror does that.
 """
+AGENT_KEY: Final = "consul-network-segment"
+"""A key in the metadata of every node that an agent has registered."""
 MAX_META_KEYS: Final = 64
 _MARKED: Final = CheckDefinition(header={MIRROR_KEY: ["true"]})
 
@@ -189,6 +191,13 @@ def _check_for_consul(check: HealthCheck, id_: str) -> HealthCheck:
     if check.check_id == SERF_HEALTH:
         check = replace(check, check_id=MIRROR_CHECK, name="Lictor agent", notes=id_)
     return replace(check, definition=_MARKED) if check.definition == NO_DEFINITION else check
+
+
+def lacks_marks(copy: NodeRecords) -> bool:
+    """Whether another writer may have been at Consul's copy of a node, such as its old agent."""
+    if any(MIRROR_KEY not in (each.meta or ()) for each in copy.services.values()):
+        return True
+    return any(check.definition == NO_DEFINITION for check in copy.checks.values())
 
 
 def marked_in_consul(copy: NodeRecords) -> list[NodeService | HealthCheck]:

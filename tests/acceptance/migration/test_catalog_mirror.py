@@ -120,6 +120,8 @@ def test_a_swapped_host_changes_sides_and_back(pair, ending):
     old.wait_until_ready()
     old.put("/v1/agent/service/register", {"Name": "api", "Check": {"TTL": "1h"}})
     until("the copy", lambda: "api" in services(pair.lictor, name))
+    pair.consul.put("/v1/catalog/deregister", {"Node": name, "CheckID": "serfHealth"})
+    until("its liveness", lambda: "serfHealth" in statuses(pair.consul, name))
 
     getattr(old, ending)()
     new = pair.swap(old)

@@ -13,7 +13,7 @@ from lictor.connect.records import Locality
 from lictor.error_codes import ErrorCode
 from lictor.registry.errors import Refused, Unavailable
 from lictor.registry.membership.events import MemberStatus
-from lictor.registry.migration.catalog.records import MIRROR_KEY
+from lictor.registry.migration.catalog.records import AGENT_KEY, MIRROR_KEY
 from lictor.registry.model import commands as c
 from lictor.registry.model.migration.record import MIRROR_CHECK
 from lictor.registry.state.store import ONLY
@@ -204,6 +204,7 @@ async def test_a_live_member_or_a_server_of_consul_is_not_taken_over(leader, *, 
     leader.set_member(name, node_id=ID)
     with pytest.raises(Unavailable):
         await leader.mirror.ensure_node(name)
+    await leader.settle(10)
     assert leader.old.writes == 0
     assert leader.state.node_owners.rows[name].side == "consul"
     assert f'"{name}"' in leader.problems["catalog"][0]
@@ -233,6 +234,40 @@ async def test_a_returned_host_keeps_only_what_its_agent_has_registered(leader):
         assert side.statuses("host") == {"serfHealth": "passing"}
     assert not leader.pool
     assert not await leader.mirror.ensure_node("host")
+
+
+@pytest.mark.parametrize("case", ["left", "killed", "aborting"])
+@mirrored
+async def test_a_returned_host_whose_join_consul_has_missed_gets_its_liveness(leader, *, case):
+    if case == "killed":
+        await host_in_lictor(leader)
+    leader.old.members["host"] = LEAVING
+    leader.old.register("host", service("web"), id=ID, meta={AGENT_KEY: ""})
+    await leader.settle()
+    leader.set_member("host", MemberStatus.FAILED)
+    await leader.settle()
+    assert "serfHealth" not in leader.old.statuses("host")
+    leader.old.members["host"] = ALIVE
+    if case == "aborting":
+        await leader.stop()
+        leader.new.commit(c.SetMigrationPhase(leader.id, "aborting"))
+        await leader.mirror.remove_all()
+    await leader.settle()
+    assert leader.old.statuses("host") == {"serfHealth": "passing"}
+    assert list(leader.old.instances("host")) == ["web"]
+
+
+@mirrored
+async def test_catching_up_reads_only_the_nodes_that_have_changed(leader):
+    await host_in_consul(leader)
+    paths = []
+    leader.old.before_request = paths.append
+    leader.old.register("theirs")
+    leader.new.register("ours")
+    await leader.mirror.catch_up()
+    assert leader.new.has("theirs")
+    assert leader.old.has("ours")
+    assert "internal/ui/node/host" not in paths
 
 
 @pytest.mark.parametrize("is_contested", [False, True])
