@@ -91,6 +91,8 @@ class Replicator:
         context = self._context
         content, weight = await computed(context, partial(_encoded, rows))
         *parts, last = (content[at : at + PART_BYTES] for at in range(0, len(content), PART_BYTES))
+        if not parts and context.state.staged_parts.rows and not self._staging.locked():
+            parts = [b""]  # a new attempt discards what an interrupted one has left
         if parts:
             async with self._staging:
                 attempt = uuid4(context.runtime.rng)

@@ -16,6 +16,7 @@ from lictor.registry.migration.connections import Response
 from lictor.registry.migration.replication import acl, losses
 from lictor.registry.model import commands
 from lictor.registry.model.acl import MANAGEMENT_ID, Link
+from lictor.registry.model.replication import StagedPart
 from lictor.registry.snapshots.consul.acl import DENY_ALL
 from lictor.registry.snapshots.consul.differences import differences
 from lictor.registry.state.commands.mesh.ca import active_signer
@@ -106,6 +107,15 @@ async def test_many_tokens_come_from_a_snapshot_and_in_one_step(
         assert {f.state.tokens.rows[each].modify_index for each in added} == {index + 3}
         assert not f.state.staged_parts.rows
         assert (f"acl/token/{added[0]}" in f.consul.requests) != has_snapshot
+
+
+@in_world()
+async def test_the_parts_of_a_former_leader_are_discarded(world):
+    f = Following(world)
+    part = StagedPart(stream="acl", attempt="old", number=1, content=b"x")
+    f.log.commit(commands.StageChanges(part))
+    async with f.leading():
+        assert (f.state.staged_parts.rows, list(f.state.tokens.rows)) == ({}, [OWN])
 
 
 @pytest.mark.parametrize("response", [BROKEN, FILTERED, Response(200, {}, b"[{")])

@@ -182,6 +182,12 @@ async def test_a_consul_that_does_not_fit_is_refused_by_name(cluster, world):
     assert records(cluster) == [None]
 
 
+@beside_consul(1, **{"acl.down_policy": "deny"})
+async def test_a_down_policy_that_cannot_be_enforced_is_refused(cluster):
+    [refusal] = (await step(cluster, "start", token=ROOT)).json()["Refusals"]
+    assert "acl.down_policy" in refusal
+
+
 @beside_consul(1)
 async def test_malformed_credentials_are_refused_without_being_shown(cluster):
     urls = ("", "ftp://a", "http://u:hunter2@a", "a:x", "a:99999", "a/v1", "[::1", "a..b", "a\nb")
