@@ -2,6 +2,7 @@
 
 A run ends with ``finish``, or with ``abort`` after two hosts. With the suffix ``-consul`` or
 ``-lictor``, that side's leader is killed in each phase. Lictor's leader runs the mirror.
+The run ``enroll`` finishes in a cluster that manages its hosts.
 """
 
 from __future__ import annotations
@@ -21,12 +22,13 @@ from support.processes import consul_binary
 
 from soak import programs
 
-from .fleet import COMMANDS, GOSSIP_KEY, NEW_GOSSIP_KEY, SECONDS, Fleet, end, until
+from .fleet import COMMANDS, GOSSIP_KEY, NEW_GOSSIP_KEY, SECONDS, EnrolledFleet, Fleet, end, until
 from .journal import Journal
 from .vaults import Vaults
 from .workload import Workload
 
 RUNS = [ending + side for side in ("", "-lictor", "-consul") for ending in ("finish", "abort")]
+RUNS.append("enroll")
 CHANGING = ("start", "finish", "abort")
 """The steps that begin a phase."""
 
@@ -175,11 +177,12 @@ class Story:
 
 def play(name, dwell):
     """Whether the run holds, and the directory with its logs."""
-    ending, _, victim = name.partition("-")
+    ending, _, victim = name.replace("enroll", "finish").partition("-")
+    kind = EnrolledFleet if name == "enroll" else Fleet
     root = Path(tempfile.mkdtemp(prefix=f"migration-{name}-"))
     print(f"== {name}, in {root}", flush=True)
-    # The guide asks for a new gossip key, but keeping Consul's must do no harm.
-    with closing(Fleet(root, gossip_key=NEW_GOSSIP_KEY if victim else GOSSIP_KEY)) as fleet:
+    # The guide asks for a new gossip key, but with graceful leaves Consul's must do no harm.
+    with closing(kind(root, gossip_key=NEW_GOSSIP_KEY if victim else GOSSIP_KEY)) as fleet:
         story = Story(fleet, victim, dwell)
         try:
             story.play(ending)

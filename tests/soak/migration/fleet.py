@@ -8,6 +8,7 @@ from __future__ import annotations
 import http.client
 import json
 import os
+import shutil
 import signal
 import subprocess
 import uuid
@@ -166,17 +167,22 @@ class Fleet:
         for words in ("ca create", "cert create -server", "cert create -client"):
             self.operator.run(*COMMANDS["consul"], "tls", *words.split())
         (self.operator.directory / "consul.token").write_text(MANAGEMENT)
-        for side, servers in self.servers.items():
-            for server in servers:
-                self._configure(
-                    server, side, {"master": MANAGEMENT, "agent": MANAGEMENT}, "server",
-                    server=True, bootstrap_expect=3, verify_incoming=True,
-                    auto_encrypt={"allow_tls": True},
-                    ports={"https": 8501}, addresses={"https": server.address},
-                )  # fmt: skip
-                server.start_agent(side)
-        for side in self.servers:
-            self.wait_for_servers(side)
+        self._start_side("consul")
+        self._start_lictor()
+
+    def _start_lictor(self):
+        self._start_side("lictor")
+
+    def _start_side(self, side):
+        for server in self.servers[side]:
+            self._configure(
+                server, side, {"master": MANAGEMENT, "agent": MANAGEMENT}, "server",
+                server=True, bootstrap_expect=3, verify_incoming=True,
+                auto_encrypt={"allow_tls": True},
+                ports={"https": 8501}, addresses={"https": server.address},
+            )  # fmt: skip
+            server.start_agent(side)
+        self.wait_for_servers(side)
 
     def wait_for_servers(self, side):
         def is_ready(server):
@@ -243,22 +249,62 @@ class Fleet:
 
     def swap(self, host):
         host.leave("consul")
-        joins = (f"-retry-join={each.address}" for each in self.servers["lictor"])
-        directories = ("-consul-data-dir=data", "-data-dir=lictor-data")
-        host.start_agent("lictor", *directories, f"-encrypt={self._gossip_key}", *joins)
+        self._start_successor(host, f"-encrypt={self._gossip_key}")
 
-    def migrate(self, step):
-        """The process of ``lictor migrate STEP``, which talks to a follower over HTTPS."""
-        leader = self.leader("lictor")
-        server = next(each for each in self.servers["lictor"] if each is not leader)
-        tls = [
+    def _start_successor(self, host, *flags):
+        joins = (f"-retry-join={each.address}" for each in self.servers["lictor"])
+        host.start_agent("lictor", "-consul-data-dir=data", "-data-dir=lictor-data", *flags, *joins)
+
+    def _tls_flags(self):
+        return [
             f"-ca-file={self._pem('consul-agent-ca')}",
             f"-client-cert={self._pem('dc1-client-consul-0')}",
             f"-client-key={self._pem('dc1-client-consul-0-key')}",
             "-tls-server-name=server.dc1.consul",
         ]
-        flags = [f"-http-addr=https://{server.address}:8501", *tls]
+
+    def migrate(self, step):
+        """The process of ``lictor migrate STEP``."""
+        flags = []
         if step in ("plan", "start"):
             flags += [f"-consul-addr=https://{it.address}:8501" for it in self.servers["consul"]]
-            flags += ["-consul-token-file=consul.token", *(f"-consul{each}" for each in tls)]
-        return self.operator.spawn(step, *COMMANDS["lictor"], "migrate", step, *flags)
+            flags += [f"-consul{it}" for it in ("-token-file=consul.token", *self._tls_flags())]
+        return self._operate(step, "migrate", step, *flags)
+
+    def _operate(self, label, *words):
+        """Start a command that talks to a follower over HTTPS."""
+        leader = self.leader("lictor")
+        server = next(each for each in self.servers["lictor"] if each is not leader)
+        flags = [f"-http-addr=https://{server.address}:8501", *self._tls_flags()]
+        return self.operator.spawn(label, *COMMANDS["lictor"], *words, *flags)
+
+
+class EnrolledFleet(Fleet):
+    """Lictor's servers come from ``lictor init``. Each host enrolls, after Consul was killed."""
+
+    def _start_lictor(self):
+        servers, init = self.servers["lictor"], [*COMMANDS["lictor"], "init", "cluster"]
+        self.operator.run(*init, *(f"-server={each.name}={each.address}" for each in servers))
+        for server in servers:
+            folder = self.operator.directory / "cluster" / server.name
+            shutil.copytree(folder, server.directory / "conf", dirs_exist_ok=True)
+            server.start_agent("lictor")
+        self.operator.run(*init, "-finish", f"-timeout={SECONDS}s")
+
+    def _operate(self, label, *words):
+        token = [] if label in ("plan", "start") else [f"-token={MANAGEMENT}"]
+        shell = ("bash", "-c", '. cluster/operator.env && exec "$@"', "bash")
+        return self.operator.spawn(label, *shell, *COMMANDS["lictor"], *words, *token)
+
+    def swap(self, host):
+        invite = self._operate(host.name, "host", "invite", f"-name={host.name}")
+        assert invite.wait(SECONDS) == 0, self.operator.log(host.name)
+        invitation = max(self.operator.log(host.name, 20).split(), key=len)
+        (host.directory / "invitation").write_text(invitation)
+        file = host.directory / "conf/agent.json"
+        config = json.loads(file.read_text())
+        del config["acl"]["tokens"]["agent"]
+        issued = ("auto_encrypt", "ca_file", "cert_file", "key_file", "verify_")
+        file.write_text(json.dumps({k: v for k, v in config.items() if not k.startswith(issued)}))
+        end(host.processes["agent"])
+        self._start_successor(host, "-enroll-file=invitation")
