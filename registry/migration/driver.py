@@ -115,11 +115,11 @@ class Driver:
         await cancel_and_wait(*self._tasks)
         self.context.consul.close()
 
-    async def catch_up(self, copy: Copy) -> None:
+    async def catch_up(self, copy: Copy, nodes: Sequence[str]) -> None:
         """Return when Lictor has what Consul had of these records at the call."""
         leadership = self._active_leadership()
         if copy == "catalog":
-            await leadership.mirror.catch_up()
+            await leadership.mirror.catch_up_nodes(nodes)
         else:
             await leadership.replicator.catch_up(copy)
 

@@ -22,10 +22,8 @@ from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.response import canonical
 from lictor.registry.http.routing.routes import Route
 from lictor.registry.model.commands import (
-    ApplyOperations,
     CreateSession,
     DeleteConfigEntry,
-    KeyOperation,
     SetConfigEntry,
     SetServiceIntentions,
 )
@@ -79,10 +77,6 @@ def _translate(request: Request, route: Route, refusal: RegistryError) -> Forwar
     for name in LICTOR_ONLY:
         if query.get(name):
             raise _not_forwarded(refusal, f"?{name}")
-    if isinstance(command, ApplyOperations) and set(map(type, command.operations)) != {
-        KeyOperation
-    }:
-        raise _not_forwarded(refusal, "a transaction on the catalog")  # it may span both sides
     parameters = {name: query.get(name) for name in declared.parameters if name in query}
     forwarded = ForwardedRequest(route.method, route.path, request.rest, parameters)
     if route.method == "GET":

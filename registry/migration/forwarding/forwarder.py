@@ -11,7 +11,7 @@ Invariants
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine
+from collections.abc import Coroutine, Sequence
 from contextlib import AbstractAsyncContextManager
 from functools import partial
 from typing import Final, Protocol, TypeVar
@@ -29,6 +29,7 @@ from lictor.registry.migration.context import Context
 from lictor.registry.model.migration.forwarding import (
     FORWARDED,
     SESSION_CREATE,
+    TRANSACTION,
     Copy,
     ForwardedRequest,
     ForwardedResponse,
@@ -43,7 +44,7 @@ from lictor.registry.state.consul_owned import consul_owns
 from lictor.registry.state.view import View
 from lictor.runtime.tasks import cancel_and_wait
 
-from . import capabilities, translation
+from . import capabilities, catalog_writes, translation
 from .reads import Query, Reads
 from .slots import Shares
 from .write_gate import WriteGate
@@ -60,8 +61,8 @@ RENEWAL_TIMEOUT: Final = 4.0
 class Copies(Protocol):
     """What forwarding needs of the leader's mirror and replicator."""
 
-    async def catch_up(self, copy: Copy) -> None:
-        """Return when Lictor has what Consul had at the call."""
+    async def catch_up(self, copy: Copy, nodes: Sequence[str]) -> None:
+        """Return when Lictor has what Consul had at the call; of the catalog, only ``nodes``."""
 
     async def ensure_node(self, name: str) -> bool:
         """Whether the node is Lictor's. If so, it is in Consul's catalog on return."""
@@ -180,10 +181,11 @@ class Forwarder:
                 return None
             response = await self._send(prepared, token)
             await self._confirm_acknowledgement(term)
-        copy = FORWARDED[request.method, request.route].copy
+        nodes = catalog_writes.written_nodes(request)
+        copy: Copy | None = "catalog" if nodes else FORWARDED[request.method, request.route].copy
         if copy is not None and response.status == 200:
             try:
-                await self._unless_stopped(self._catch_up(copy))
+                await self._unless_stopped(self._catch_up(copy, nodes))
             except (RegistryError, RaftError) as error:  # Consul has the write all the same
                 log.warning("forwarded write not copied yet", records=copy, error=str(error))
         return response
@@ -216,8 +218,9 @@ class Forwarder:
         if not is_same:
             raise Unavailable("leadership was lost while Consul executed the write")
 
-    async def _catch_up(self, copy: Copy) -> None:
-        await within(self._clock, CATCH_UP_TIMEOUT, self._copies.catch_up(copy), peer="Consul")
+    async def _catch_up(self, copy: Copy, nodes: Sequence[str] = ()) -> None:
+        copying = self._copies.catch_up(copy, nodes)
+        await within(self._clock, CATCH_UP_TIMEOUT, copying, peer="Consul")
 
     async def _prepare(self, request: ForwardedRequest, token: str) -> ForwardedRequest:
         """``request`` with the names and indexes that its records have in Consul."""
@@ -232,7 +235,33 @@ class Forwarder:
             return replace(request, body=msgspec.json.encode(session))
         if request.entry:
             return await self._with_consuls_index(request, reads, token)
+        if request.route == TRANSACTION:
+            return await self._with_catalog_indexes(request, reads, token)
         return request
+
+    async def _with_catalog_indexes(
+        self, request: ForwardedRequest, reads: Reads, token: str
+    ) -> ForwardedRequest:
+        """As :meth:`_with_consuls_index`, for the operations of a transaction on the catalog."""
+        originals: dict[catalog_writes.RecordKey, int] = {}
+        for node in catalog_writes.compared_nodes(request.body):
+            bodies = []
+            for group in ("catalog", "health"):
+                path = translation.escaped_path(f"/v1/{group}/node/{node}")
+                found = await reads.read(
+                    Query(f"{path}?consistent", token, self._accessor(token)), 0.0
+                )
+                if found.status >= 500:
+                    raise NoLeader(f"cannot read the node from Consul: {found.summary}")
+                if found.status != 200:
+                    return request
+                bodies.append(found.body)
+            originals |= catalog_writes.original_indexes(node, *bodies)
+        if not originals:
+            return request
+        await self._catch_up("catalog", sorted({node for _, node, _ in originals}))
+        body = catalog_writes.with_original_indexes(request.body, originals, self._context.state)
+        return replace(request, body=body)
 
     async def _is_mirrored(self, node: str, token: str) -> bool:
         """Whether a new session's node is Lictor's.

@@ -92,15 +92,24 @@ def apply_operations(tx: Transaction, command: ApplyOperations) -> Settled:
 
 def _refuse_copies(tx: Transaction, command: ApplyOperations) -> None:
     """Refuse the whole transaction if it writes to a node of Consul, so that it is forwarded."""
-    for step in command.operations:
-        if step.verb == "get":
-            continue
-        if isinstance(step, NodeOperation):
-            catalog.refuse_copy(tx.state, step.node.name)
-        elif isinstance(step, ServiceOperation):
-            catalog.refuse_copy(tx.state, step.node)
-        elif isinstance(step, CheckOperation):
-            catalog.refuse_copy(tx.state, step.check.node)
+    state = tx.state
+    steps = [step for step in command.operations if not isinstance(step, KeyOperation)]
+    try:
+        for step in steps:
+            if step.verb != "get":
+                catalog.refuse_copy(state, _node_of(step))
+    except Refused as refusal:
+        known = (name for name in map(_node_of, steps) if name.lower() in state.nodes.rows)
+        if any(catalog.owner_of(state, name) != "consul" for name in known):
+            message = f"{refusal}, so no transaction can use it and a node of Lictor"
+            raise Refused(message) from None  # without the code: neither side can apply it
+        raise
+
+
+def _node_of(step: NodeOperation | ServiceOperation | CheckOperation) -> str:
+    if isinstance(step, NodeOperation):
+        return step.node.name
+    return step.node if isinstance(step, ServiceOperation) else step.check.node
 
 
 def _step(tx: Transaction, step: Operation) -> list[StepResult]:

@@ -83,7 +83,8 @@ def test_a_sidecar_crosses_with_its_fields_and_all_its_checks(pair, owner, other
 def test_each_side_lists_only_its_own_servers(pair):
     for agent in (pair.consul, pair.lictor):
         assert [each["Node"] for each in agent.get("/v1/catalog/service/consul")] == [agent.name]
-    assert statuses(pair.consul, pair.lictor.name) == {"lictorHealth": "passing"}
+    alive = {"lictorHealth": "passing"}
+    until("the copy", lambda: statuses(pair.consul, pair.lictor.name) == alive)
 
 
 def test_fields_that_consul_lacks_are_left_out_and_are_no_difference(pair):
@@ -103,6 +104,23 @@ def test_fields_that_consul_lacks_are_left_out_and_are_no_difference(pair):
     until(
         "no difference", lambda: "newer" not in json.dumps(pair.lictor.get("/v1/lictor/migration"))
     )
+
+
+def test_a_transaction_on_consuls_node_compares_the_indexes_of_the_copy(pair):
+    register(pair.consul, "Probed", {"Service": "db"}, [{"CheckID": "c", "Name": "c"}])
+    [check] = until("the copy", lambda: pair.lictor.get("/v1/health/node/probed"))
+    listing = pair.lictor.get("/v1/catalog/node/probed")
+    result = {name: check[name] for name in ("Node", "CheckID", "Name", "ModifyIndex")}
+    instance = {name: listing["Services"]["db"][name] for name in ("ID", "Service", "ModifyIndex")}
+    operations = [
+        {"Check": {"Verb": "cas", "Check": result | {"Status": "passing"}}},
+        {"Service": {"Verb": "cas", "Node": "Probed", "Service": instance | {"Port": 5}}},
+        {"Node": {"Verb": "cas", "Node": listing["Node"] | {"Meta": {"a": "b"}}}},
+    ]
+    pair.lictor.put("/v1/txn", operations)
+    assert statuses(pair.consul, "probed") == {"c": "passing"}
+    until("the result", lambda: services(pair.lictor, "probed")["db"]["Port"] == 5)
+    assert pair.lictor.request("PUT", "/v1/txn", json.dumps(operations[:1])).status == 409
 
 
 def test_a_node_whose_name_is_no_path_crosses(pair):

@@ -111,7 +111,8 @@ def test_a_query_and_a_service_of_consuls_external_node_are_read_back(pair, move
         if moved.get("/v1/catalog/node/external"):
             break
     call(moved, "PUT", "/v1/catalog/register", node | {"Service": {"Service": "db"}})
-    removal = [{"Node": {"Verb": "delete", "Node": node}}]
+    both_sides = (node, node | {"Node": moved.name})
+    removal = [{"Node": {"Verb": "delete", "Node": each}} for each in both_sides]
     assert moved.request("PUT", "/v1/txn", json.dumps(removal)).status == 500
     call(moved, "POST", "/v1/query", {"Name": "db", "Service": {"Service": "db"}})
     for agent in (moved, pair.consul):
