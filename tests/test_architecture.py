@@ -30,9 +30,11 @@ RUNTIMES = {
     "raft/simulation/network.py",
     "raft/simulation/streams.py",
     "raft/simulation/world.py",
+    "src/lictor/client/holder_file.py",
     "src/lictor/client/http/aio.py",
     "src/lictor/client/http/connections.py",
     "src/lictor/client/http/endpoint.py",
+    "src/lictor/client/http/loop_pool.py",
     "src/lictor/client/tasks.py",
     "src/lictor/client/threads.py",
     "src/lictor/runtime/linux/network_namespace.py",
@@ -210,7 +212,7 @@ MAKES_A_TLS_CONTEXT = {
 
 PASS_A_CONTEXT_ELSEWHERE = {
     "src/lictor/client/aiohttp_resolver.py",  # the application's own options
-    "src/lictor/client/http/aio.py",  # with each request, since certificates are replaced
+    "src/lictor/client/http/loop_pool.py",  # with each request, since certificates are replaced
 }
 
 

@@ -166,7 +166,25 @@ with c.lock("job", ttl=40) as held:
 c.close()
 """
 
+OUTDATED_MASTER = """
+import types
+from lictor.client import threads
+
+threads.CATCH_UP_TIMEOUT, master = 40, os.getpid()
+sys.modules["uwsgi"] = types.SimpleNamespace(worker_id=lambda: 0, masterpid=lambda: master)
+settings = c.settings("app", Pool)
+assert not c.balancer.choose("api")
+c.kv.put("app/size", "2")
+c.agent.register("api")
+wait_for(lambda: c.instances("api"))
+if not (child := os.fork()):
+    assert c.balancer.choose("api") and settings.current.size == 2
+    os._exit(0)
+assert (os.waitpid(child, 0)[1], settings.current.size) == (0, 1)
+"""
+
 SCRIPTS = {
+    "a fork of a master with outdated values": PRELUDE + OUTDATED_MASTER,
     "a callback ends the thread": PRELUDE + CALLBACK_EXITS,
     "a loop is closed without a shutdown": PRELUDE + LOOP_CLOSED_WITHOUT_SHUTDOWN,
     "a fork without hooks": NO_HOOKS + PRELUDE + FORK.format(in_child=""),

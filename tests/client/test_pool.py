@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from support.polling import eventually, wait_for
 
 from lictor import client as lc
-from lictor.client.core.turns import Turns
+from lictor.client.turns import Turns
 
 
 class Handler(BaseHTTPRequestHandler):

@@ -14,7 +14,6 @@ from .core.lease import TIMING
 from .core.live_settings import LiveSettings, SettingsFollower
 from .core.lock_holder import HeldLock, LockHolder
 from .core.registration import CheckLike, KeptRegistration, Registration, service_definition
-from .core.turns import Turns
 from .holder_file import HolderFile
 from .holds import AsyncHold
 from .http.aio import AsyncHTTPClient
@@ -23,6 +22,7 @@ from .http.pool import MAX_CONNECTIONS
 from .options import TIMEOUT, USER_AGENT, Options, connection_settings, this_process
 from .tasks import AsyncLostEvent, TaskDriver
 from .threads import ThreadDriver
+from .turns import Turns
 
 T = TypeVar("T")
 

@@ -31,10 +31,10 @@ from .core.steps import (
     Steps,
     Wait,
 )
-from .core.turns import Ticket
 from .core.watch import BlockingQuery
 from .errors import ClientClosed
 from .http.messages import Query
+from .turns import Ticket
 
 T = TypeVar("T")
 

@@ -13,6 +13,7 @@ import threading
 import weakref
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
+from functools import partial
 from typing import Any, Final, Generic, Self, TypeVar
 
 from typing_extensions import override
@@ -27,11 +28,16 @@ from .errors import ClientClosed
 from .http.base import ANSWER_TIMEOUT
 from .http.blocking import HTTPClient
 from .http.connections import Cancellation, Cancelled, is_green
+from .http.pool import is_pooled
 
 T = TypeVar("T")
 
+THREAD_NAME: Final = "lictor-client"
 JOIN_TIMEOUT: Final = 1.0
 """Seconds. Only a thread that is connecting cannot be interrupted, and it will send nothing."""
+CATCH_UP_TIMEOUT: Final = 1.0
+"""Seconds after a follower's restart in which its readers wait for its first response."""
+CATCH_UP_INTERVAL: Final = 0.002
 
 
 def _random() -> float:
@@ -80,6 +86,7 @@ class ThreadGroup:
         self._cancellation = Cancellation()
         self._threads: set[threading.Thread] = set()
         self._pid = os.getpid()
+        self._has_paused = False
         self.has_crashed = False
         """Whether an exception has ended one of its threads."""
 
@@ -125,7 +132,7 @@ class ThreadGroup:
                 "a worker can hang if uWSGI forks it while the master holds a lock or a"
                 " registration: register with shared=True, or use --lazy-apps",
             )
-        thread = threading.Thread(target=run, name="lictor-client", daemon=True)
+        thread = threading.Thread(target=run, name=THREAD_NAME, daemon=True)
         self._threads.add(thread)
         thread.start()
 
@@ -139,6 +146,14 @@ class ThreadGroup:
             if thread.is_alive() and thread is not threading.current_thread():
                 thread.join(max(until - now(), 0))
 
+    def wait_for_pause(self, until: float) -> None:
+        """Wait until its steps have done what was due, and pause or send a blocking query."""
+        with suppress(Cancelled):
+            while not self._has_paused and self._threads and now() < until:
+                if threading.current_thread().name == THREAD_NAME:  # it would wait for itself
+                    return
+                self._cancellation.sleep(CATCH_UP_INTERVAL)
+
     def after_fork(self) -> None:
         """In the child: let go of the parent's connections."""
         self._cancellation.after_fork()
@@ -147,6 +162,7 @@ class ThreadGroup:
         match effect:
             case Request(method, path, query, body, timeout):
                 self._cancellation.sleep(0)
+                self._has_paused |= not is_pooled(method, path, query)
                 return self._http.request(
                     method,
                     path,
@@ -156,6 +172,7 @@ class ThreadGroup:
                     cancellation=self._cancellation,
                 )
             case Sleep(seconds):
+                self._has_paused = True
                 self._cancellation.sleep(seconds)
             case Wait(ticket, seconds):
                 self._cancellation.wait(ticket, seconds)
@@ -242,9 +259,9 @@ class ThreadDriver:
         for follower in self._followers.copy():
             if is_green(socket.socket):
                 # Thread.start would switch to an event loop that is still the parent's too.
-                _thread.start_new_thread(follower.revive, ())
+                _thread.start_new_thread(follower.restart, ())
             else:
-                follower.revive()
+                follower.restart()
 
     def close(self) -> None:
         """Give up what is held, last first, and end watches and threads."""
@@ -287,16 +304,29 @@ class ThreadFollower:
         self._new_group = new_group
         self._on_stop = on_stop
         self._is_stopped = False
+        self._catch_up_until = 0.0
         self._restartable: dict[ThreadGroup, bool] = {}
         """The thread that pops the group restarts it. A fork could leave a lock held."""
         self._start()
 
     def revive(self) -> None:
+        """Start it again if it has died, and let it catch up.
+
+        A new worker inherits what its master read at import, which may be days old.
+        """
+        self.restart()
+        if self._catch_up_until:
+            self._group.wait_for_pause(self._catch_up_until)
+            if now() >= self._catch_up_until:
+                self._catch_up_until = 0.0
+
+    def restart(self) -> None:
         """Start it again if it has died."""
         group = self._group
         if (group.has_crashed or group.is_inherited) and self._restartable.pop(group, False):
             if group.has_crashed:
                 log("warning", "a thread of the client has ended, and is started again")
+            self._catch_up_until = now() + CATCH_UP_TIMEOUT
             with suppress(ClientClosed):
                 self._start()
 
@@ -310,7 +340,7 @@ class ThreadFollower:
         self._group = group = self._new_group()
         if not self._is_stopped:
             self._restartable[group] = True
-            forks.when_threads_are_safe(lambda: group.spawn(self._steps()))
+            forks.when_threads_are_safe(partial(group.spawn, self._steps()))
 
 
 class ThreadWatch(Generic[T]):

@@ -34,7 +34,7 @@ PATIENCE = 120
 
 GUNICORN = (
     "{python} -m gunicorn probes:app -b 127.0.0.1:{port} -w 2 --max-requests 6 --timeout 120"
-    " --graceful-timeout 120"
+    " --graceful-timeout 120 -c leave.py"
 )
 UWSGI = (
     "{uwsgi} -H {venv} -w probes:app --http-socket 127.0.0.1:{port} --master -p 2 --enable-threads"
@@ -130,7 +130,9 @@ def port(tmp_path, operator):
         code = code.replace("=30", f"={PATIENCE}").replace("0.0.0.0", "127.0.0.1")
         (tmp_path / re.match(r"# (\S+)", code)[1]).write_text(code.replace("8000", str(port)))
     shutil.copy(ROOT / "tests/support/recipe_probes.py", tmp_path / "probes.py")
-    (tmp_path / "patched.py").write_text("import gevent.monkey; gevent.monkey.patch_all()")
+    (tmp_path / "patched.py").write_text(
+        "import gevent.monkey; gevent.monkey.patch_all()\nfrom leave import on_exit"
+    )
     (tmp_path / "celeryconfig.py").write_text(CELERY_CONFIG)
     for name in ("queue", "outbox", "results"):
         (tmp_path / name).mkdir()
@@ -265,6 +267,11 @@ def test_a_server_follows_locks_and_stays(recipe, command, launch, agent, operat
 
     operator.agent.deregister(f"shop-{port}")  # heartbeats have gone on if it returns
     wait_for("its return", lambda: health(operator) not in ([], registered), seconds=PATIENCE)
+
+    if "leave" in command:  # the server has an exit hook
+        server.terminate()
+        server.wait(2 * PATIENCE)
+        assert f"shop-{port}" not in operator.http.get("/v1/agent/services").value()
 
 
 def test_the_recipes_outside_the_sample_run(launch, tmp_path):

@@ -12,9 +12,9 @@ from support.simulated_cluster import simulated
 from lictor.client import InvalidRequest, LockTimeout, Unreachable
 from lictor.client.core.lock_holder import LockHolder
 from lictor.client.core.registration import KeptRegistration, service_definition
-from lictor.client.core.turns import Turns
 from lictor.client.holder_file import HolderFile
 from lictor.client.tasks import AsyncLostEvent
+from lictor.client.turns import Turns
 
 pytestmark = pytest.mark.slow
 

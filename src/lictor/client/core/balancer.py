@@ -67,8 +67,15 @@ class _Watched:
         self.follower: Follower | None = None
         self._outage = Outage(f"watch of the service {target.service}")
         self._denial: PermissionDenied | None = None
+        self._has_followed = False
 
     def follow(self) -> Steps[None]:
+        if self._has_followed:  # callers wait for the first response after a restart
+            self.query.reset()
+        self._has_followed = True
+        return self._follow()
+
+    def _follow(self) -> Steps[None]:
         while True:
             try:
                 # After a denial, a result that has not changed is news too.

@@ -122,10 +122,13 @@ class SettingsFollower(Generic[T]):
 
     def follow(self) -> Steps[None]:
         """Follow changes until cancelled."""
-        outage = Outage(f"watch of the settings {self._prefix}")
         if self._has_followed:  # an earlier run may have ended before it applied a response
             self._query.reset()
         self._has_followed = True
+        return self._follow()
+
+    def _follow(self) -> Steps[None]:
+        outage = Outage(f"watch of the settings {self._prefix}")
         while True:
             try:
                 yield from self._poll()

@@ -12,6 +12,7 @@ from math import inf
 from typing import Final, Generic, Protocol, TypeVar
 
 from lictor.client.errors import AgentError, ClientError, LockTimeout, Refused
+from lictor.client.turns import Turns
 from lictor.error_codes import ErrorCode
 
 from .kv import key_path
@@ -21,7 +22,6 @@ from .outage import Outage, clean_up, log
 from .requests import required
 from .sessions import RenewedSession, lock_options
 from .steps import Sleep, Spawn, Steps, Wait, limited, now
-from .turns import Turns
 
 GRACE: Final = 1.0
 """Seconds that a request may take beyond the timeout, so that a timeout of 0 makes one attempt."""

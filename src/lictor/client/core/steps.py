@@ -11,8 +11,7 @@ from enum import Enum
 from typing import Any, NamedTuple, Protocol, TypeAlias, TypeVar
 
 from lictor.client.http.messages import Query
-
-from .turns import Ticket
+from lictor.client.turns import Ticket
 
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)

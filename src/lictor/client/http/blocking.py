@@ -8,15 +8,14 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from itertools import chain
 from math import inf
-from time import monotonic  # noqa: TID251 - a driver, and the runtime's clock loads slowly
 from typing import Any, Final
 
 import msgspec
 from typing_extensions import override
 
 from lictor.client.core.response import Response
-from lictor.client.core.turns import Turns
 from lictor.client.errors import AgentError, Unreachable
+from lictor.client.turns import Turns
 
 from .base import (
     ANSWER_TIMEOUT,
@@ -165,9 +164,8 @@ class HTTPClient(BaseHTTPClient):
         ticket = self._turns.join() if is_pooled(method, path, query) else None
         try:
             if ticket is not None and not ticket.is_granted:
-                until = monotonic() + timeout
-                (cancellation or Cancellation()).wait(ticket, timeout)
-                if (timeout := until - monotonic()) <= 0 or not ticket.is_granted:
+                timeout = (cancellation or Cancellation()).wait(ticket, timeout)
+                if timeout <= 0 or not ticket.is_granted:
                     raise pool_timeout(self._where(method, path), self._pool_size)
             with self.open(
                 method, path, query, body=body, timeout=timeout, cancellation=cancellation

@@ -13,7 +13,7 @@ from contextlib import contextmanager, suppress
 from time import monotonic  # noqa: TID251 - a driver, and the runtime's clock loads slowly
 from typing import Final
 
-from lictor.client.core.turns import Ticket
+from lictor.client.turns import Ticket
 
 MAX_IDLE_TIME: Final = 30.0
 """Seconds. Load balancers drop an idle connection after a minute or more, some without a word."""
@@ -137,8 +137,9 @@ class Cancellation:
         if self.is_cancelled:
             raise Cancelled
 
-    def wait(self, ticket: Ticket, seconds: float) -> None:
-        """Pause until ``ticket`` is granted, or for ``seconds``. Raises Cancelled."""
+    def wait(self, ticket: Ticket, seconds: float) -> float:
+        """Wait up to ``seconds`` for ``ticket``; return how many are left. Raises Cancelled."""
+        until = monotonic() + seconds
         self._waiters.add(woken := threading.Event())
         ticket.wake = woken.set
         try:
@@ -147,6 +148,7 @@ class Cancellation:
         finally:
             self._waiters.discard(woken)
         self.sleep(0)
+        return until - monotonic()
 
     @contextmanager
     def interrupting(self, connection: socket.socket) -> Iterator[None]:
