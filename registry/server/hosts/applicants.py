@@ -17,6 +17,7 @@ from lictor.registry.membership.events import Member, MemberStatus
 from lictor.registry.model.commands import EnrollHost
 from lictor.registry.model.hosts import MAX_NAME, Invitation, invitation_id
 from lictor.registry.model.server_tags import HOST_KEY
+from lictor.registry.state.commands.catalog import owner_of
 from lictor.registry.state.commands.hosts.invitations import check_enrollment, open_invitation
 from lictor.registry.state.commands.hosts.lookup import host_named, host_with_key, require_managed
 from lictor.registry.state.store import ONLY, State
@@ -73,7 +74,9 @@ def with_name_checked(
         was_host = any(HOST_KEY in each.tags for each in namesakes)
         if was_host and not invitation.used_by and host_named(state, datacenter, name) is None:
             raise Unavailable(f'an earlier agent named "{name}" is still in the gossip pool')
-        in_use = name in state.nodes.rows or bool(namesakes)
+        # Any other invitation would let its holder choose which node of Consul to take.
+        replaces_consul = invitation.name.lower() == name and owner_of(state, name) == "consul"
+        in_use = (name in state.nodes.rows and not replaces_consul) or bool(namesakes)
     return replace(request, application=replace(application, name_in_use=in_use))
 
 

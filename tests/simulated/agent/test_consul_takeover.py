@@ -6,6 +6,7 @@ from hashlib import md5, sha256
 from pathlib import Path
 
 import pytest
+from support.managed import Managed, start_enrolled
 from support.polling import eventually
 from support.simulated_cluster import simulated
 
@@ -159,6 +160,15 @@ async def test_the_agent_has_the_tokens_that_consul_would_load(cluster, persiste
     agent = await host.start(**ACLS | configured | {"acl.enable_token_persistence": persisted})
     tokens = agent.tokens
     assert (tokens.agent, tokens.recovery, tokens.default) == (expected, expected, "by file")
+
+
+@simulated()
+async def test_an_enrolled_host_keeps_the_agent_token_that_it_was_issued(cluster, tmp_path):
+    site = await Managed(cluster, tmp_path).form()
+    Host(cluster).write("acl-tokens.json", {"agent": "by api", "default": "by api"})
+    agent = await start_enrolled(cluster, "c", await site.invite(), consul_data_dir=str(OLD))
+    assert (agent.node_id, agent.tokens.default) == (NODE_ID, "by api")
+    assert agent.tokens.agent != "by api"
 
 
 @simulated()

@@ -17,6 +17,7 @@ from lictor.registry.errors import InvalidConfig
 from lictor.registry.hosts import agent_ca, invitation_text
 from lictor.registry.hosts.credentials import FILE
 from lictor.registry.model.commands import DeleteInvitations
+from lictor.registry.model.migration.record import NodeOwner
 from lictor.registry.rpc.host_channel import HostConnection
 
 
@@ -104,6 +105,19 @@ async def test_each_unusable_invitation_has_its_own_error(cluster, tmp_path):
     cluster.world.host("s0").runtime.clock.wall_error += 3601
     assert (await refusal(cluster, "web", good)).code is ErrorCode.INVITATION_EXPIRED
     assert sorted(await site.hosts()) == ["first", "s0"]
+
+
+@simulated()
+async def test_only_an_invitation_by_name_replaces_a_node_of_consul(cluster, tmp_path):
+    site = await Managed(cluster, tmp_path).form()
+    for name in ("web", "db"):
+        await site.call("PUT", "/v1/catalog/register", {"Node": name, "Address": "10.9.9.9"})
+    site.state("s0").node_owners.extend([NodeOwner(node="web", side="consul")])
+    for name, invited in (("web", {}), ("web", {"NamePrefix": "w"}), ("db", {"Name": "db"})):
+        taken = await refusal(cluster, name, await site.invite(**invited), node_name=name)
+        assert taken.code is ErrorCode.HOST_NAME_TAKEN
+    await enroll_host(cluster, "web", await site.invite(Name="web"))
+    assert "web" in await site.hosts()
 
 
 @simulated()

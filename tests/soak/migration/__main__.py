@@ -144,7 +144,7 @@ class Story:
         self.fleet.wait_for_servers(self._victim)
 
     def _move(self, host, side):
-        """Swap a host's agent. ``h1`` also swaps its sidecar; the others keep Consul's running."""
+        """Swap a host's agent. Only ``h1`` takes Lictor's sidecar; the others keep Consul's."""
         began = self.journal.now()
         with self.journal.outage(host.name):
             if side == "lictor":
@@ -154,7 +154,7 @@ class Story:
                 self.workload.forget_catalog_indexes(host)
                 host.start_agent("consul")
             until(f"the agent of {host.name}", lambda: host.get("/v1/agent/services"))
-            if host.name == "h1":
+            if host.name == "h1" or side == "consul":
                 self.fleet.start_sidecar(host, side)
             self.workload.settle()
         self.journal.say(f"{host.name} moved to {side} in {self.journal.now() - began:.1f} s")
