@@ -270,7 +270,10 @@ def test_a_server_follows_locks_and_stays(recipe, command, launch, agent, operat
 
     if "leave" in command:  # the server has an exit hook
         server.terminate()
-        server.wait(2 * PATIENCE)
+        for _ in attempts("the end of the server", seconds=2 * PATIENCE, interval=0.5):
+            if server.poll() is not None:
+                break
+            os.killpg(server.pid, signal.SIGTERM)  # a worker that was booting has missed it
         assert f"shop-{port}" not in operator.http.get("/v1/agent/services").value()
 
 
