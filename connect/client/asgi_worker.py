@@ -23,6 +23,7 @@ from .shared_socket import accept_from, inherited
 
 def main() -> None:
     """Serve until the parent says otherwise, or is gone."""
+    signal.signal(signal.SIGINT, lambda *_: None)  # Ctrl-C is for the parent, to deregister first
     control, bound = (inherited(int(each)) for each in sys.argv[1:])
     with control.makefile("rb", buffering=0) as lines:
         line = lines.readline()

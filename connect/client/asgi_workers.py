@@ -62,7 +62,6 @@ class _Worker:
                 *(sys.executable, "-P", "-m", f"{__package__}.asgi_worker", *map(str, descriptors)),
                 stdin=subprocess.DEVNULL,
                 pass_fds=descriptors,
-                start_new_session=True,  # Ctrl-C is for the parent, which deregisters first
             )
         self._waiting = asyncio.create_task(self._process.wait())
         self._waiting.add_done_callback(self._note_exit)

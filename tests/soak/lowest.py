@@ -24,7 +24,16 @@ BROWSER_TESTS = "tests/registry/ui"
 OWN_EXTRAS = ("dev", "bench", "bench-proxy", "soak", "image", "test-uwsgi")
 """The extras that users do not install."""
 
-UNUSED_TOOLS = {"import-linter", "lictor", "mypy", "playwright", "ruff", "schemathesis"}
+UNUSED_TOOLS = {
+    "celery",
+    "flask",
+    "import-linter",
+    "lictor",
+    "mypy",
+    "playwright",
+    "ruff",
+    "schemathesis",
+}
 """Development tools that these tests do without. Some need newer libraries than Lictor does."""
 
 

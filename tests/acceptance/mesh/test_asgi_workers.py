@@ -29,20 +29,21 @@ async def app(scope, receive, send):
 """
 
 PROGRAM = """
-import asyncio, signal, sys
+import asyncio, signal, sys, uvloop
 from lictor.connect.client import join, serve_asgi
 from served import app
 
 async def main(workers=int(sys.argv[2]) or None):
     stopping = asyncio.Event()
-    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stopping.set)
+    for number in (signal.SIGINT, signal.SIGTERM):
+        asyncio.get_running_loop().add_signal_handler(number, stopping.set)
     async with join("api", sys.argv[1]) as mesh:
         served = "served:app" if workers else app
         listener = await serve_asgi(mesh, served, "127.0.0.1", 0, workers=workers, lifespan="off")
         await mesh.register(listener.address[1], address="127.0.0.1", ttl=120)
         await stopping.wait()
 
-asyncio.run(main())
+uvloop.run(main())
 """
 
 
@@ -94,6 +95,7 @@ async def program(agent, module, workers):
     process = await asyncio.create_subprocess_exec(
         *(sys.executable, "-c", PROGRAM, agent.url, str(workers)),
         env=os.environ | {"PYTHONPATH": str(module.parent)},
+        process_group=0,
     )
     try:
         yield process
@@ -171,8 +173,9 @@ if SOAK:  # the short form is in tests/connect/client/test_asgi.py
             await stack.enter_async_context(program(agent, module, 0))
             await new_pid(http)
             seen = await stack.enter_async_context(busy(http))
-            for _ in range(6):
+            for number in (signal.SIGINT, signal.SIGTERM) * 3:
                 async with program(agent, module, workers) as process:
                     seen.clear()
                     await eventually(lambda: len(seen) > 1, within=PATIENCE)
-                assert process.returncode == 0
+                    os.killpg(process.pid, number)  # as a terminal and systemd do
+                    assert await process.wait() == 0
