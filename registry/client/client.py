@@ -20,7 +20,9 @@ from lictor.registry.backend.interface import Backend
 from lictor.registry.backend.token_scoped import TokenScopedBackend
 from lictor.registry.backend.writes import WriteAPI
 from lictor.registry.errors import (
+    InvalidRequest,
     NoLeader,
+    NoToken,
     Overloaded,
     PermissionDenied,
     Refused,
@@ -288,7 +290,12 @@ class RemoteServers(WriteAPI):
         """The answer to a question that no record can match."""
 
         async def current() -> Answer:
-            return self.copies.owner.get(question)
+            try:
+                return self.copies.owner.get(question)
+            except NoToken:  # only a server knows the token, and none can be asked this
+                if type(question) is q.WithToken and can_ask(q.ReadOwnToken(question.secret)):
+                    raise InvalidRequest("names must be valid UTF-8") from None
+                raise
 
         return await self._blocking.run(await current(), index, wait, current)
 

@@ -67,3 +67,12 @@ async def test_deregistering_an_unknown_service_has_the_phrase_of_the_newer_api(
     status, text = await user.send("PUT", "/agent/service/deregister/a", at="s0")
     assert status == 404
     assert b"Unknown service ID" in text
+
+
+@as_user()
+async def test_a_name_that_is_not_utf8_is_not_blamed_on_the_token(user):
+    for path in ("/kv/%ff", "/kv/a%ff?recurse&index=1", "/catalog/node/%ff", "/health/service/%ff"):
+        status, text = await user.send("GET", path)
+        assert (status, b"UTF-8" in text) == (400, True), (path, text)
+    status, text = await user.send("GET", "/kv/a?token=%ff", token="")
+    assert (status, b"ACL not found" in text) == (403, True)
