@@ -7,8 +7,9 @@ from typing import Any, Final, NamedTuple
 
 from lictor.registry.compat.url import quoted
 from lictor.registry.limits.budget import metered
-from lictor.registry.model.acl import ACLPolicy, ACLToken
+from lictor.registry.model.acl import MANAGEMENT_ID, ACLPolicy, ACLToken
 from lictor.registry.model.hosts import REPLICATION_POLICY
+from lictor.registry.queries.token_lookup import stored_token
 from lictor.registry.snapshots.consul.differences import differences
 from lictor.registry.snapshots.losses import Loss
 from lictor.registry.state.commands.federation.replicated_changes import Row, portable
@@ -72,6 +73,20 @@ def deleted_rows(name: str, wanted: Collection[Hashable], state: State) -> list[
         for key, record in metered(getattr(state, name).rows.items())
         if key not in wanted and not _is_own(state, record)
     ]
+
+
+def revoked_rows(secret: str, state: State) -> list[Row]:
+    """The deletion of the management token ``secret``, unless no other could repair the cluster."""
+    revoked = stored_token(state, secret)
+    if revoked is None:
+        return []
+    has_other = any(
+        link.id == MANAGEMENT_ID
+        for token in metered(state.tokens.rows.values())
+        if token.accessor_id != revoked.accessor_id and not token.expires_at
+        for link in token.policies
+    )
+    return [("tokens", revoked.accessor_id, None)] if has_other else []
 
 
 def _is_own(state: State, record: object) -> bool:

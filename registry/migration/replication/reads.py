@@ -9,7 +9,8 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
-from lictor.error_classifier import says_mesh_is_off
+from lictor.error_classifier import code_of_text, says_mesh_is_off
+from lictor.error_codes import ErrorCode
 from lictor.registry.errors import Refused
 from lictor.registry.limits.budget import metered, offloaded
 from lictor.registry.migration import archives
@@ -26,6 +27,10 @@ T = TypeVar("T")
 _split: Final = msgspec.json.Decoder(list[msgspec.Raw] | None).decode
 
 
+class RightsLost(Refused):
+    """Consul says that the migration's token is deleted or restricted."""
+
+
 def items(body: bytes, type_: Any = Fields) -> list[Any]:
     """The items of a JSON list, decoded one by one so that a thread can pause."""
     return list(map(msgspec.json.Decoder(type_).decode, metered(_split(body) or ())))
@@ -40,12 +45,17 @@ async def require_management(consul: ConsulClient) -> tuple[str, int]:
     """The accessor ID and modify index of the migration's token.
 
     Raises:
-        Refused: it may not see everything. Older releases shorten a list without saying so.
+        RightsLost: it may not see everything. Older releases shorten a list without saying so.
     """
-    token = msgspec.json.decode((await consul.read("/v1/acl/token/self?consistent")).body)
+    try:
+        token = msgspec.json.decode((await consul.read("/v1/acl/token/self?consistent")).body)
+    except ConsulRefused as error:
+        if code_of_text(error.body, error.status) is ErrorCode.ACL_NOT_FOUND:
+            raise RightsLost(str(error)) from error
+        raise
     policies = [link["ID"] for link in token.get("Policies") or ()]
     if policies != [MANAGEMENT_ID] or token.get("Roles"):
-        raise Refused(
+        raise RightsLost(
             "the token for Consul needs global-management as its only policy, and no role"
         )
     return token["AccessorID"], token["ModifyIndex"]

@@ -2,6 +2,7 @@
 
 Invariants
     I1  Nothing is written unless the migration's token could see everything while it was read.
+        The exception is the revocation of that token itself, which no list can show.
     I2  One round runs at a time, so an older copy never follows a newer one.
 """
 
@@ -23,9 +24,9 @@ from lictor.registry.state.commands.federation.replicated_changes import Row
 from lictor.runtime.backoff import Backoff
 from lictor.runtime.tasks import TaskSet, cancel_and_wait
 
-from .copies import Copy, changed_rows, described
+from .copies import Copy, changed_rows, described, revoked_rows
 from .losses import new_losses
-from .reads import aside, computed, is_mesh_disabled, require_management
+from .reads import RightsLost, aside, computed, is_mesh_disabled, require_management
 
 log = structlog.get_logger("migration")
 
@@ -165,7 +166,15 @@ class Stream:
 
     async def _rights(self) -> object:
         context = self._context
-        return await require_management(context.consul) if context.config.acl.enabled else None
+        if not context.config.acl.enabled:
+            return None
+        secret = context.migration.consul.token
+        try:
+            return await require_management(context.consul)
+        except RightsLost:
+            if rows := await computed(context, partial(revoked_rows, secret)):
+                await self._write(rows)
+            raise
 
     async def _require_rights(self, before: object) -> None:
         if await self._rights() != before:  # I1

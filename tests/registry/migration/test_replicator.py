@@ -16,6 +16,7 @@ from lictor.registry.migration.connections import Response
 from lictor.registry.migration.replication import acl, losses
 from lictor.registry.model import commands
 from lictor.registry.model.acl import MANAGEMENT_ID, Link
+from lictor.registry.model.migration.record import ConsulAccess
 from lictor.registry.model.replication import StagedPart
 from lictor.registry.snapshots.consul.acl import DENY_ALL
 from lictor.registry.snapshots.consul.differences import differences
@@ -456,3 +457,36 @@ async def test_another_provider_is_trusted_and_reported(world):
         await asyncio.sleep(5)
         assert (list(f.state.ca_roots.rows), active_signer(f.state)) == ([new], None)
         assert "snapshot" not in f.consul.requests
+
+
+@pytest.mark.parametrize(
+    ("operator", "stays"),
+    [
+        ({"Policies": [{"ID": MANAGEMENT_ID}]}, False),
+        ({"Policies": [{"ID": MANAGEMENT_ID}], "ExpirationTime": "2100-01-01T00:00:00Z"}, True),
+        ({}, True),
+    ],
+)
+@pytest.mark.parametrize("rest", [None, {"AccessorID": OWN, "Policies": []}])
+@in_world()
+async def test_the_migrations_own_token_is_revoked_unless_it_is_the_last(
+    world, *, operator, stays, rest
+):
+    f = Following(world)
+    change_migration(f, consul=ConsulAccess(token="secret-999999"))
+    other = f.consul.token(1, **operator)
+    async with f.leading() as replicator:
+        for failure in (BROKEN, Response(403, {}, b"denied by a proxy")):
+            f.consul.before["acl/token/self"] = lambda failure=failure: failure
+            await replicator.compare()
+            assert f.state.tokens.rows.keys() == {OWN, other}
+        f.consul.before.clear()
+        f.consul.put("acl/tokens", OWN, rest)
+        await asyncio.sleep(2)
+        assert (OWN in f.state.tokens.rows, other in f.state.tokens.rows) == (stays, True)
+        index = f.log.index
+        await asyncio.sleep(10)
+        assert f.log.index == index
+        f.consul.token(999_999, Policies=[{"ID": MANAGEMENT_ID}])
+        await asyncio.sleep(2)
+        assert f.state.tokens.rows.keys() == {OWN, other}
