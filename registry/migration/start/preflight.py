@@ -11,10 +11,12 @@ from lictor.registry.acl.authorizer import READ_ONLY
 from lictor.registry.compat import durations
 from lictor.registry.config import AgentConfig
 from lictor.registry.model.acl import ANONYMOUS_ID, MANAGEMENT_ID
+from lictor.registry.model.hosts import name_problem
 from lictor.registry.model.migration.api import MigratingHost
 from lictor.registry.model.migration.record import MIRROR_CHECK
 from lictor.registry.model.quota import WARN_SHARE, mebibytes
 from lictor.registry.snapshots.losses import ACCEPT_LOSS, Loss
+from lictor.registry.state.commands.hosts.lookup import trust_of
 from lictor.registry.state.commands.migration.restore import own_data
 from lictor.registry.state.quota.owners import category_sizes
 from lictor.registry.state.store import State
@@ -214,6 +216,12 @@ def import_warnings(target: Target, survey: Survey, ours: State, theirs: State) 
     if failed := [it.name for it in survey.hosts if not (it.alive or it.server)]:
         yield f"these agents have failed; move them, or force them to leave: {named(failed)}"
     yield from _refused_until_finish(theirs)
+    misnamed = [it.name for it in survey.hosts if not it.server and name_problem(it.name)]
+    if misnamed and trust_of(ours) is not None:
+        yield (
+            f"these agents cannot enroll until you rename them in Consul: {named(misnamed)}; "
+            f"in a cluster that manages its hosts, {name_problem(misnamed[0])}"
+        )
     size_bytes = sum(category_sizes(theirs).values())
     if 0 < target.quota_bytes * WARN_SHARE <= size_bytes:
         yield (
