@@ -26,7 +26,12 @@ def validate(
     """
     # Imported lazily: it takes 100 ms, which -h does not need.
     from lictor.cli.daemon.agent.host_env import load_on_host
-    from lictor.cli.daemon.agent.preflight import check_host, check_settings, startup_warnings
+    from lictor.cli.daemon.agent.preflight import (
+        check_consul_directory,
+        check_host,
+        check_settings,
+        startup_warnings,
+    )
     from lictor.registry.errors import InvalidConfig
 
     if not args:
@@ -40,6 +45,7 @@ def validate(
         check_settings(loaded.config)
         if not skip_host_checks:
             check_host(loaded.config)
+            check_consul_directory(loaded.config)
     except InvalidConfig as error:
         raise Failure(f"The configuration is invalid: {error}") from error
     if quiet:

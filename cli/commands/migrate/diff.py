@@ -58,6 +58,6 @@ def _read(name: str, directory: str | None) -> AgentFiles:
                 raise Failure(f'Error: {name}: no agent has run in "{directory}"')
             return read_agent_files(disk, Path(directory))
         except InvalidConfig as error:
-            raise Failure(*f"Error reading {name}: {error}".splitlines()) from error
+            raise Failure(f"Error reading {name}: {error}") from error
         except OSError as error:
             raise Failure(f"Error reading {name}: {str(error.strerror).lower()}") from error

@@ -23,6 +23,7 @@ from lictor.registry.config.startup_checks import check_start
 from lictor.registry.config_entries.bootstrap import bootstrap_commands
 from lictor.registry.errors import RegistryError
 from lictor.registry.rpc.tls import Security
+from lictor.runtime.os_text import open_error
 from lictor.runtime.system import SystemDisk
 
 from .options import recursors, sinks, ui_files
@@ -74,6 +75,19 @@ def check_host(config: AgentConfig) -> None:
     ui_files(config)
     if any(address.is_unix for address in (*config.listeners.http, *config.listeners.https)):
         permissions(config.unix_sockets)
+
+
+def check_consul_directory(config: AgentConfig) -> None:
+    """Check ``consul_data_dir``, whose agent may still run. Raises InvalidConfig."""
+    if not config.consul_data_dir:
+        return
+    from lictor.registry.agent.takeover.swap import check_takeover  # only during a migration
+
+    with closing(SystemDisk()) as disk:
+        try:
+            check_takeover(config, disk)
+        except OSError as error:
+            raise InvalidConfig(open_error(error, str(error.filename))) from error
 
 
 def _ca_warnings(provider: str, given: Mapping[str, Any]) -> Iterator[str]:

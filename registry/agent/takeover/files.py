@@ -92,7 +92,7 @@ def read_agent_files(disk: Disk, directory: Path) -> AgentFiles:
         tokens=reader.file(directory / token_store.FILE, _tokens) or {},
     )
     if reader.problems:
-        lines = "".join(f"\n  {problem}" for problem in reader.problems)
+        lines = "".join(f"\n\t* {problem}" for problem in reader.problems)
         raise InvalidConfig(f"these files cannot be used; repair them or move them away:{lines}")
     return found
 

@@ -9,10 +9,11 @@ from __future__ import annotations
 
 import asyncio
 import errno
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from hashlib import sha256
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 import structlog
@@ -41,6 +42,23 @@ _REPLACED: Final = ("services", "checks/state", "checks", "removals", "listeners
 _MEMBER: Final = "alive: "
 
 
+class _Run(NamedTuple):
+    """A run of Consul's agent that has not been taken over."""
+
+    digest: str
+    earlier: list[str]
+    """The digests of the runs that have been."""
+    address: str
+    """Its gossip address; empty if the log was compacted after a leave."""
+
+
+def check_takeover(config: AgentConfig, disk: Disk) -> None:
+    """Raise what :func:`take_over` would once Consul's agent has stopped. Writes nothing."""
+    with _naming(Path(config.consul_data_dir)):
+        if (run := _new_run(config, disk)) is not None:
+            _read(config, disk, run)
+
+
 async def take_over(config: AgentConfig, runtime: Runtime) -> None:
     """Copy ``consul_data_dir``, unless Consul has not run since the last copy. Blocks.
 
@@ -49,27 +67,17 @@ async def take_over(config: AgentConfig, runtime: Runtime) -> None:
         OSError: a file cannot be read or written.
     """
     disk, source, target = runtime.disk, Path(config.consul_data_dir), Path(config.data_dir)
-    try:
-        runs, members = _recorded_runs(disk, target), _members(disk, source)
-        if members is None:
-            if runs:
-                return  # the host has moved for good
-            raise InvalidConfig(f"it has no {GOSSIP_LOG}, so no Consul agent has run there")
-        run = sha256("\n".join(members).encode()).hexdigest()
-        if run in runs:
+    with _naming(source):
+        if (run := _new_run(config, disk)) is None:
             return
-        if disk.names(source / "raft"):
-            raise InvalidConfig("it is a server's; `lictor migrate start` moves the servers' data")
-        await _require_stopped(runtime, config.node_name, members)
-        files = read_agent_files(disk, source)
-        _require_scripts(config, files)
-        node_id = _node_id(config, disk, files, is_first=not runs)
-    except InvalidConfig as error:
-        raise error.reworded(f"Cannot take over {source}: {error}") from error
+        await _require_stopped(runtime, run.address)
+        files, node_id = _read(config, disk, run)
     _write_registrations(disk, target, files)
     tokens = _write_tokens(config, disk, files)
     disk.write_atomic(target / "node-id", node_id.encode())
-    disk.write_atomic(target / RUNS_FILE, msgspec.json.encode([*runs, run][-MAX_RUNS:]))
+    disk.write_atomic(
+        target / RUNS_FILE, msgspec.json.encode([*run.earlier, run.digest][-MAX_RUNS:])
+    )
     log.info(
         "took over from consul",
         path=str(source),
@@ -77,6 +85,41 @@ async def take_over(config: AgentConfig, runtime: Runtime) -> None:
         checks=len(files.checks),
         tokens=tokens,
     )
+
+
+@contextmanager
+def _naming(source: Path) -> Iterator[None]:
+    try:
+        yield
+    except InvalidConfig as error:
+        raise error.reworded(f"Cannot take over {source}: {error}") from error
+
+
+def _new_run(config: AgentConfig, disk: Disk) -> _Run | None:
+    source, node = Path(config.consul_data_dir), config.node_name
+    runs, members = _recorded_runs(disk, Path(config.data_dir)), _members(disk, source)
+    if members is None:
+        if runs:
+            return None  # the host has moved for good
+        raise InvalidConfig(f"it has no {GOSSIP_LOG}, so no Consul agent has run there")
+    digest = sha256("\n".join(members).encode()).hexdigest()
+    if digest in runs:
+        return None
+    if disk.names(source / "raft"):
+        raise InvalidConfig("it is a server's; `lictor migrate start` moves the servers' data")
+    addresses = {name: address for name, _, address in (it.rpartition(" ") for it in members)}
+    if addresses and node not in addresses:
+        raise InvalidConfig(
+            f'its agent was not called "{node}"; use the same node_name, or rename it in Consul'
+        )
+    return _Run(digest, runs, addresses.get(node, ""))
+
+
+def _read(config: AgentConfig, disk: Disk, run: _Run) -> tuple[AgentFiles, str]:
+    """Consul's files, and the node ID."""
+    files = read_agent_files(disk, Path(config.consul_data_dir))
+    _require_scripts(config, files)
+    return files, _node_id(config, disk, files, is_first=not run.earlier)
 
 
 def _recorded_runs(disk: Disk, target: Path) -> list[str]:
@@ -100,24 +143,21 @@ def _members(disk: Disk, source: Path) -> list[str] | None:
     return [line.removeprefix(_MEMBER) for line in lines[:-1] if line.startswith(_MEMBER)]
 
 
-async def _require_stopped(runtime: Runtime, node: str, members: list[str]) -> None:
+async def _require_stopped(runtime: Runtime, address: str) -> None:
     """Consul locks no file, but holds its gossip port while it runs."""
-    addresses = {name: address for name, _, address in (it.rpartition(" ") for it in members)}
-    if not addresses:
-        return  # the log was compacted after a leave
-    if node not in addresses:
-        raise InvalidConfig(f'its agent was not called "{node}"; use the same node_name')
+    if not address:
+        return
     try:
-        host, port = parse_address(addresses[node], 0)
+        host, port = parse_address(address, 0)
         listener = await runtime.network.serve_stream(asyncio.Protocol, host, port)
     except InvalidAddress as error:
         raise InvalidConfig(f"{GOSSIP_LOG} is damaged: {error}") from error
     except OSError as error:
         if error.errno == errno.EADDRINUSE:
             raise InvalidConfig(
-                f"its agent still runs at {addresses[node]}; end it with `consul leave`"
+                f"its agent still runs at {address}; end it with `consul leave`"
             ) from error
-        log.debug("gossip port not probed", address=addresses[node], error=str(error))  # behind NAT
+        log.debug("gossip port not probed", address=address, error=str(error))  # behind NAT
     else:
         await listener.close()
 

@@ -1,3 +1,5 @@
+import socket
+
 import pytest
 from support.mentions import Mentions
 
@@ -71,3 +73,20 @@ def test_checks_that_depend_on_stored_data_only_warn(lictor, tmp_path, text, war
     outcome = lictor("validate", str(tmp_path))
     assert outcome.code == 0
     assert warning in outcome.stderr
+
+
+def test_consuls_data_directory_is_checked_while_its_agent_runs(lictor, tmp_path):
+    old, new, config = tmp_path / "old", tmp_path / "new", tmp_path / "a.hcl"
+    config.write_text(f'node_name = "c" data_dir = "{new}" consul_data_dir = "{old}"')
+    for folder in ("serf", "services", "checks"):
+        (old / folder).mkdir(parents=True)
+    (old / "node-id").write_text("e38d8f2c-3dfe-50cf-69da-f557a4eb1043")
+    with socket.create_server(("127.0.0.1", 0)) as gossip:
+        (old / "serf/local.snapshot").write_text(f"alive: c 127.0.0.1:{gossip.getsockname()[1]}\n")
+        assert lictor("validate", str(config)).code == 0
+    for folder in ("services", "checks"):
+        (old / folder / ("0" * 32)).touch()  # as after a loss of power
+    outcome = lictor("validate", str(config))
+    assert (outcome.code, sum("0" * 32 in line for line in outcome.stderr.splitlines())) == (1, 2)
+    assert lictor("validate", "-skip-host-checks", str(config)).code == 0
+    assert not new.exists()
