@@ -47,7 +47,8 @@ for _number in (signal.SIGHUP, signal.SIGQUIT):
 
 
 # The default renderer highlights the source and variables of a traceback, which takes seconds.
-ConsoleRenderer.get_active().exception_formatter = plain_traceback
+if hasattr(ConsoleRenderer, "get_active"):  # not in the lowest version of structlog
+    ConsoleRenderer.get_active().exception_formatter = plain_traceback
 
 settings.register_profile("gate", derandomize=True, deadline=None)
 settings.load_profile("gate")
