@@ -93,7 +93,10 @@ def _shut_down(connection: socket.socket) -> None:
     kinds: tuple[type[socket.socket], ...] = type(connection).__mro__
     plain = next(kind for kind in kinds if not hasattr(kind, "context"))
     with suppress(OSError):  # it has just broken
-        plain.shutdown(connection, socket.SHUT_RDWR)
+        if plain is type(connection):  # under eventlet, only the instance has the method
+            connection.shutdown(socket.SHUT_RDWR)
+        else:
+            plain.shutdown(connection, socket.SHUT_RDWR)
 
 
 class Cancellation:
@@ -158,7 +161,7 @@ class Cancellation:
         try:
             self.sleep(0)
             yield
-        except OSError:
+        except (OSError, EOFError):  # eventlet raises the second for a closed socket
             self.sleep(0)
             raise
         finally:
