@@ -128,6 +128,7 @@ class Database(pydantic.BaseModel):
 
 
 Level = IntEnum("Level", ["LOW", "HIGH"])
+Pool = make_dataclass("Pool", [("size", int)])
 NESTED = {"env_nested_delimiter": "__"}
 
 
@@ -159,6 +160,7 @@ NESTED = {"env_nested_delimiter": "__"}
         (Database | None, NESTED, {"X__HOST": "a", "X__MAX_SIZE": "1"}),
         (Database, NESTED, {"X__HOST": "b", "X": '{"host": "a", "max_size": 1}'}),
         (Database, {"env_nested_delimiter": "_", "env_nested_max_split": 1}, {"X_MAX_SIZE": "1"}),
+        (Pool, NESTED, {"X__SIZE": "1"}),
         (dict[str, Database], NESTED, {"X__a__HOST": "a"}),
     ],
 )

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
+from dataclasses import is_dataclass
 from functools import cache
-from typing import Any, NamedTuple, get_args, get_origin
+from typing import Any, NamedTuple, get_args, get_origin, get_type_hints
 
 from pydantic import AliasChoices, AliasPath, BaseModel
 from pydantic.fields import FieldInfo
@@ -96,6 +97,10 @@ class Variables:
     def _fields_of(self, kind: type) -> dict[str, _Field]:
         is_model = issubclass(kind, BaseModel)
         declared = getattr(kind, "model_fields" if is_model else "__pydantic_fields__", {})
+        if not declared and is_dataclass(kind):  # of the standard library
+            with suppress(NameError):  # an annotation that only pydantic can resolve
+                hints = get_type_hints(kind).items()
+                declared = {name: FieldInfo(annotation=hint) for name, hint in hints}
         fields = [_Field(name, each) for name, each in declared.items()]
         fields += [alias for each in declared.values() for alias in _aliases(each)]
         return {self._folded(each.name): each for each in fields}
