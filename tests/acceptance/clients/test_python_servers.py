@@ -300,3 +300,19 @@ def test_a_grpc_client_finds_the_server_by_dns(launch, environment, agent, opera
     server.terminate()
     assert server.wait(PATIENCE) == 0
     assert f"shop-{port}" not in operator.http.get("/v1/agent/services").value()
+
+
+@pytest.mark.parametrize(("new_master", "old_master"), [(7, 0), (0, 7)])
+def test_the_exit_hook_leaves_the_instance_to_the_other_master(
+    new_master, old_master, launch, operator, port, tmp_path
+):
+    (tmp_path / "master.py").write_text(
+        "import cluster, leave, pathlib, signal, types\n"
+        "cluster.register()\n"
+        f"leave.on_exit(types.SimpleNamespace(reexec_pid={new_master}, master_pid={old_master}))\n"
+        "pathlib.Path('left').touch()\n"
+        "signal.pause()"
+    )
+    launch("", "{python} master.py")
+    wait_for("the hook", (tmp_path / "left").exists, seconds=PATIENCE)
+    assert f"shop-{port}" in operator.http.get("/v1/agent/services").value()
