@@ -53,6 +53,25 @@ loop.run_until_complete(read_and_close(c))
 loop.close()
 """
 
+ORPHAN = """
+import os, sys, tempfile
+from lictor.client.holder_file import HolderFile
+
+tempfile.tempdir = sys.argv[1]
+(started, start), (ended, end) = os.pipe(), os.pipe()
+holder = HolderFile("agent", "web")
+if not (parent := os.fork()):
+    assert holder.join()
+    if not os.fork():
+        os.close(end)
+        os.write(start, b".")
+        os.read(ended, 1)
+    os._exit(0)
+os.waitpid(parent, 0)
+os.read(started, 1)
+print(holder.join(), holder.claim_last())
+"""
+
 BLOCKED = """
 import asyncio, logging, sys, time
 from lictor.client import AsyncClient
@@ -91,3 +110,7 @@ def test_the_client_loads_no_server_code():
     packages = {name.split(".")[1] for name in loaded if name.startswith("lictor.")}
     assert packages == {"client", "runtime", "error_classifier", "error_codes", "phrases"}
     assert not loaded & {"asyncio", "aiohttp", "click", "cryptography", "structlog"}
+
+
+def test_the_child_of_a_dead_holder_does_not_keep_its_successor_registered(tmp_path):
+    assert run(ORPHAN, tmp_path) == "True True\n"

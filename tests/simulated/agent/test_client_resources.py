@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import os
 import tempfile
 from random import Random
 
@@ -179,6 +180,55 @@ async def test_a_shared_instance_outlasts_a_gap_between_workers_but_not_its_serv
     assert await statuses(cluster) == ["critical"]
     await asyncio.sleep(100)
     assert await statuses(cluster) == []
+
+
+@simulated(1)
+async def test_a_process_that_leaves_takes_its_definition_with_it(cluster):
+    async with Process(cluster).register(tags=["old"]):
+        async with Process(cluster).register(tags=["new"], checks=[{"TTL": "1h"}]):
+            assert await statuses(cluster) == ["critical", "passing"]
+        await asyncio.sleep(4)
+        assert (await cluster.get("s0", "/v1/agent/service/web-80"))["Tags"] == ["old"]
+        assert await statuses(cluster) == ["passing"]
+
+
+@simulated(1)
+async def test_nobody_registers_again_after_an_equal_process(cluster):
+    process = Process(cluster)
+    async with process.register():
+        async with Process(cluster).register():
+            await asyncio.sleep(1)
+        before = process.writes
+        await asyncio.sleep(3)
+        assert process.writes == before + 1  # the heartbeat
+
+
+@simulated(1)
+async def test_a_reload_removes_only_the_check_that_the_new_code_has_dropped(cluster):
+    async with Process(cluster).register(shared=True, checks=[{"TTL": "1h"}] * 2):
+        await cluster.call("s0", "PUT", "/v1/agent/service/maintenance/web-80?enable=true")
+    async with Process(cluster).register(shared=True, checks=[{"TTL": "1h"}]):
+        await asyncio.sleep(1)
+        assert set(await cluster.get("s0", "/v1/agent/checks")) == {
+            "_service_maintenance:web-80",
+            "service:web-80:1",
+            "service:web-80:ttl",
+        }
+
+
+def test_old_files_without_a_holder_are_removed(monkeypatch, tmp_path):
+    alive, later = HolderFile("agent", "alive"), HolderFile("agent", "later")
+    assert alive.join()
+    (tmp_path / "unrelated").touch()
+    kept = set(tmp_path.iterdir())
+    (tmp_path / f"lictor-holders-{os.geteuid()}-{'0' * 32}").touch()
+    for each in tmp_path.iterdir():
+        os.utime(each, (0, 0))
+    monkeypatch.setattr("lictor.client.holder_file._SWEPT", set())  # as in a new process
+    assert later.join()
+    later.leave()
+    assert set(tmp_path.iterdir()) == kept
+    alive.leave()
 
 
 def test_nobody_joins_while_the_last_holder_deregisters():

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any, Final, Protocol
@@ -13,7 +14,7 @@ from lictor.error_codes import ErrorCode
 
 from .catalog import as_tags
 from .outage import Outage, clean_up, log
-from .requests import duration, required, write
+from .requests import Read, as_records, duration, get, required, write
 from .steps import Ask, Follow, Follower, Request, Sleep, Spawn, Steps, now
 
 REGISTER: Final = "/v1/agent/service/register"
@@ -93,11 +94,31 @@ class Registration(msgspec.Struct, frozen=True):
     name: str
 
 
+class _AgentCheck(msgspec.Struct):
+    service_id: str = msgspec.field(default="", name="ServiceID")
+
+
+def _check_ids(definition: Mapping[str, Any]) -> set[str]:
+    """The IDs of the checks in ``definition``, with those that the agent generates."""
+    checks, stem = definition.get("Checks", ()), f"service:{definition['ID']}"
+    ids = set()
+    for position, check in enumerate(checks, start=1):
+        fields = {name.replace("_", "").lower(): value for name, value in check.items()}
+        ids.add(fields.get("checkid") or (f"{stem}:{position}" if len(checks) > 1 else stem))
+    return ids
+
+
 class Holders(Protocol):
     """The processes that hold one registration. No method blocks."""
 
     def join(self) -> bool:
         """Become one of them, unless another process is deregistering."""
+
+    def announce_departure(self, definition: str) -> None:
+        """Tell the others that a process with this ``definition`` leaves."""
+
+    def take_departures(self, definition: str) -> bool:
+        """Whether a process with another definition has left. Only one of them is told."""
 
     def claim_last(self) -> bool:
         """Stop being one. If there is no other, keep newcomers out until :meth:`leave`."""
@@ -137,6 +158,8 @@ class KeptRegistration:
         self._definition = dict(definition)
         self._sidecar_id = sidecar_id
         self._is_incomplete = False
+        self._may_have_stale_checks = follow is not None
+        """Whether the agent may have checks that only another process had defined."""
         self._check = ""
         self._interval = CONFIRM_INTERVAL
         self._may_exist = False
@@ -178,6 +201,7 @@ class KeptRegistration:
             if self._holders is not None:
                 self._holders.leave()
         elif self._holders is not None:
+            self._holders.announce_departure(self._describe())
             attempt = partial(self._deregister_if_last, self._holders)
             yield from clean_up(f"deregistration of {self._id}", attempt)
         else:
@@ -219,17 +243,39 @@ class KeptRegistration:
     def _maintain(self) -> Steps[None]:
         outage = Outage(f"heartbeat of {self._id}")
         while True:
+            if self._holders is not None and self._holders.take_departures(self._describe()):
+                self._token, self._may_have_stale_checks = None, True  # register again
             try:
                 if (yield Ask.TOKEN) != self._token:
                     yield from self.register()
                 elif self._is_incomplete or not (yield from self._confirm()):
                     yield from self.register()
                     log("info", "registered %s again: the agent had lost it", self._id)
+                if self._may_have_stale_checks:
+                    yield from self._remove_stale_checks()
             except ClientError as error:
                 yield from outage.pause(error, at_most=self._interval)
             else:
                 outage.end()
                 yield Sleep(self._interval)
+
+    def _describe(self) -> str:
+        """What the agent keeps of this process's registration."""
+        return repr((self._definition, self._token))
+
+    def _remove_stale_checks(self) -> Steps[None]:
+        """Only those with generated IDs, so that maintenance mode and an operator's checks stay."""
+        generated = re.compile(rf"service:{re.escape(self._id)}(:[0-9]+|:ttl)?")
+        read = Read("/v1/agent/checks", as_records(dict[str, _AgentCheck], empty={}))
+        checks = yield from get(read)
+        for check_id in sorted(checks.keys() - _check_ids(self._definition)):
+            if checks[check_id].service_id == self._id and generated.fullmatch(check_id):
+                try:
+                    yield from write("PUT", f"/v1/agent/check/deregister/{check_id}")
+                except Refused as error:
+                    if not is_unknown(error):  # else another worker was faster
+                        raise
+        self._may_have_stale_checks = False
 
     def _confirm(self) -> Steps[bool]:
         """Send a heartbeat; return whether the agent still has the service."""
