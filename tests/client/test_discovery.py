@@ -226,7 +226,7 @@ async def shared_port(c, ca):
 async def test_a_pooled_connection_serves_only_the_name_that_it_verified(post, shared_port):
     connection = await post("https://blog.service.consul/")
     for host in ("pay.service.consul", f"127.0.0.1:{shared_port}"):
-        with pytest.raises(NOT_CONNECTED, match="CERTIFICATE_VERIFY_FAILED"):
+        with pytest.raises(NOT_CONNECTED, match=r"CERTIFICATE_VERIFY_FAILED|CertificateError"):
             await post(f"https://{host}/")
     assert await post("https://blog.service.consul/") == connection
 

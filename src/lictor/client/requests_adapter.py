@@ -16,6 +16,7 @@ try:
     import requests
     import urllib3
     from requests.adapters import HTTPAdapter
+    from urllib3.util.ssl_match_hostname import CertificateError  # urllib3 1 checks names itself
 except ModuleNotFoundError as error:
     raise ModuleNotFoundError(
         "requests is not installed: install lictor-client[requests] or lictor[requests]"
@@ -115,7 +116,7 @@ def _was_not_sent(error: requests.ConnectionError) -> bool:
     failures = urllib3.exceptions
     match error.args:
         case [failures.MaxRetryError(reason=failures.SSLError(args=[cause]))]:
-            return isinstance(cause, ssl.SSLCertVerificationError)
+            return isinstance(cause, ssl.SSLCertVerificationError | CertificateError)
         case [failures.MaxRetryError(reason=reason)]:
             return isinstance(reason, failures.NewConnectionError | failures.ConnectTimeoutError)
         case _:
