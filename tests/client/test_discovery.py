@@ -186,6 +186,20 @@ async def test_requests_reaches_an_instance_without_the_proxy(start, requests_se
     assert response.text.startswith("a ")
 
 
+async def test_a_redirect_gives_no_instance_the_proxys_password(c, requests_session):
+    received = []
+
+    async def redirect_once(request):
+        received.append(request.headers.get("Proxy-Authorization"))
+        return web.Response(status=200 if received[1:] else 302, headers={"Location": "/next"})
+
+    async with RawTestServer(redirect_once) as server:
+        await c.agent.register("web", port=server.port)
+        proxies = {"http": f"http://user:secret@127.0.0.1:{server.port}"}
+        await asyncio.to_thread(requests_session.get, URL, proxies=proxies)
+    assert received == [None, None]
+
+
 async def test_a_request_that_was_sent_goes_to_no_second_instance(c, post):
     received = []
 

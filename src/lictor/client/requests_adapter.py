@@ -99,6 +99,7 @@ class _Attempt(requests.PreparedRequest):
         self.instance = instance
         self.method, self.url, self.body = request.method, request.url, request.body
         self.headers = request.headers.copy()
+        self.headers.pop("Proxy-Authorization", None)  # requests adds it after a redirect
         self.headers.setdefault("Host", urlsplit(request.url or "").netloc.rpartition("@")[2])
 
 
