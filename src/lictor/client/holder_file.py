@@ -36,6 +36,8 @@ class HolderFile:
     def __init__(self, agent: str, service_id: str) -> None:
         self._key = f"{agent} {service_id}"
         self._held: tuple[int, Path] | None = None
+        self._pid = 0
+        """The process that has opened the file."""
         forks.subscribe(self)
 
     def join(self) -> bool:
@@ -56,10 +58,11 @@ class HolderFile:
 
     def take_departures(self, definition: str) -> bool:
         """Whether a process with another definition has left. Only one holder is told."""
-        if self._held is not None:
-            descriptor = self._held[0]
+        # In a child, the heartbeat's thread may run while after_fork closes the file.
+        if (held := self._held) is not None and self._pid == os.getpid():
+            descriptor = held[0]
             with suppress(OSError):  # the program has closed all its descriptors
-                if _is_at(*self._held) and (size := os.fstat(descriptor).st_size):
+                if _is_at(*held) and (size := os.fstat(descriptor).st_size):
                     departed = set(os.pread(descriptor, size, 0).split())
                     os.ftruncate(descriptor, 0)
                     return bool(departed - {_digest(definition).encode()})
@@ -90,7 +93,7 @@ class HolderFile:
         try:
             path = self._path()
             descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_APPEND | os.O_NOFOLLOW, 0o600)
-            self._held = descriptor, path
+            self._held, self._pid = (descriptor, path), os.getpid()
             if os.fstat(descriptor).st_uid != os.geteuid():
                 log("warning", "ignoring %s, which belongs to another user", path)
                 self._unlock()

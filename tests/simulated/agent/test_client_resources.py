@@ -243,3 +243,14 @@ def test_without_a_temporary_directory_each_holder_is_the_last(monkeypatch, tmp_
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path / "missing"))
     holder = HolderFile("agent", "web")
     assert (holder.join(), holder.claim_last()) == (True, True)
+
+
+def test_a_child_whose_heartbeat_precedes_the_fork_hook_leaves_the_file_alone(monkeypatch):
+    holder = HolderFile("agent", "web")
+    assert holder.join()
+    holder.announce_departure("other")
+    with monkeypatch.context() as patch:
+        patch.setattr(holder, "_pid", os.getppid())
+        assert not holder.take_departures("own")
+    assert holder.take_departures("own")
+    holder.leave()

@@ -265,11 +265,12 @@ class KeptRegistration:
 
     def _remove_stale_checks(self) -> Steps[None]:
         """Only those with generated IDs, so that maintenance mode and an operator's checks stay."""
-        generated = re.compile(rf"service:{re.escape(self._id)}(:[0-9]+|:ttl)?")
+        stem = f"service:{self._id}"
         read = Read("/v1/agent/checks", as_records(dict[str, _AgentCheck], empty={}))
         checks = yield from get(read)
         for check_id in sorted(checks.keys() - _check_ids(self._definition)):
-            if checks[check_id].service_id == self._id and generated.fullmatch(check_id):
+            is_own = checks[check_id].service_id == self._id and check_id.startswith(stem)
+            if is_own and re.fullmatch("(:[0-9]+|:ttl)?", check_id.removeprefix(stem)):
                 try:
                     yield from write("PUT", f"/v1/agent/check/deregister/{check_id}")
                 except Refused as error:
