@@ -21,6 +21,8 @@ class Change(NamedTuple):
 def changes(before: AgentFiles, after: AgentFiles) -> list[Change]:
     """The differences, sorted. The health of checks is not compared."""
     old, new = _entries(before), _entries(after)
+    if after.is_enrolled and "agent" not in after.tokens:
+        old.pop(("token", "agent"), None)  # it was not copied, and Consul's agent still needs it
     return [
         Change(*key, "added" if key not in old else "changed" if key in new else "removed")
         for key in sorted(old.keys() | new.keys())

@@ -24,6 +24,7 @@ from lictor.registry.agent.local_state import MAINTENANCE_TYPE, maintenance_id
 from lictor.registry.agent.persistence import CORRUPT_SUFFIX, CheckFile, ServiceFile, StateFile
 from lictor.registry.agent.validation import STATUSES, check_problem, check_type, validate_service
 from lictor.registry.errors import InvalidConfig, RegistryError
+from lictor.registry.hosts.credentials import read_credentials
 from lictor.registry.model.definitions import CheckRules, ServiceDefinition
 from lictor.registry.model.records import Record
 from lictor.registry.snapshots.consul.fields import fit, present, scope_problems
@@ -50,6 +51,8 @@ class AgentFiles(msgspec.Struct, frozen=True, kw_only=True):
     states: dict[str, StateFile]
     tokens: dict[str, str]
     """By setting name."""
+    is_enrolled: bool
+    """Whether the cluster has issued its agent token."""
 
 
 class _StoredService(Record, frozen=True, kw_only=True):
@@ -84,12 +87,14 @@ def read_agent_files(disk: Disk, directory: Path) -> AgentFiles:
     services = reader.folder(directory / "services", _service)
     checks = reader.folder(directory / "checks", _check)
     states = reader.folder(directory / "checks" / "state", _state)
+    held = read_credentials(str(directory), disk.read)
     found = AgentFiles(
         node_id=reader.file(directory / "node-id", _node_id) or "",
         services={each.service.id: each for each in services},
         checks={each.check.check_id: each for each in checks},
         states={each.check_id: each for each in states},
         tokens=reader.file(directory / token_store.FILE, _tokens) or {},
+        is_enrolled=held is not None and held.enrollment is not None,
     )
     if reader.problems:
         lines = "".join(f"\n\t* {problem}" for problem in reader.problems)

@@ -169,6 +169,8 @@ async def test_an_enrolled_host_keeps_the_agent_token_that_it_was_issued(cluster
     agent = await start_enrolled(cluster, "c", await site.invite(), consul_data_dir=str(OLD))
     assert (agent.node_id, agent.tokens.default) == (NODE_ID, "by api")
     assert agent.tokens.agent != "by api"
+    disk = cluster.world.host("c").disk
+    assert changes(read_agent_files(disk, OLD), read_agent_files(disk, NEW)) == []
 
 
 @simulated()
