@@ -55,6 +55,7 @@ def finish(
         )
     echo(
         "The migration is finished: Lictor owns keys, sessions, ACLs and the mesh.",
+        "Save a snapshot now, because Lictor's earlier ones have no keys.",
         "For an hour, `lictor migrate status` lists writes that still reach Consul.",
         "Stop Consul's servers when it lists none.",
     )

@@ -6,6 +6,8 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
+from cryptography import x509
+
 from lictor.plurals import counted
 from lictor.registry.acl.authorizer import READ_ONLY
 from lictor.registry.compat import durations
@@ -26,6 +28,7 @@ from .survey import ConsulAgent, Survey
 MAX_NAMES: Final = 10
 DEFAULT_TTL_MIN: Final = 10.0
 AMPLE_CONNECTIONS: Final = 1000
+AMPLE_VALIDITY: Final = 90 * 86_400
 NEEDS_MANAGEMENT: Final = (
     "the migration needs a token of Consul that has the policy global-management, "
     "and no other policy or role"
@@ -179,6 +182,22 @@ def server_warnings(survey: Survey, config: AgentConfig) -> Iterator[str]:
                 yield _contrast(name, theirs, ours)
 
 
+def certificate_warnings(cert_pem: str, *, now: float) -> Iterator[str]:
+    """Nothing renews Lictor's copy of the client certificate, and all forwarding needs it."""
+    if not cert_pem:
+        return
+    try:
+        expiry = x509.load_pem_x509_certificate(cert_pem.encode()).not_valid_after_utc
+    except (ValueError, x509.InvalidVersion):
+        yield "the expiry of the client certificate cannot be read"
+        return
+    if expiry.timestamp() - now < AMPLE_VALIDITY:
+        yield (
+            f"the client certificate expires at {expiry:%Y-%m-%dT%H:%M:%SZ}; repeat the start "
+            "with a new one before that, or moved hosts cannot use keys and sessions"
+        )
+
+
 def gossip_warnings(target: Target, survey: Survey) -> Iterator[str]:
     """Only different keys keep an agent of Consul from accepting Lictor's members."""
     ours, theirs = target.gossip_keys, survey.gossip_keys
@@ -216,6 +235,7 @@ def import_warnings(target: Target, survey: Survey, ours: State, theirs: State) 
     if failed := [it.name for it in survey.hosts if not (it.alive or it.server)]:
         yield f"these agents have failed; move them, or force them to leave: {named(failed)}"
     yield from _refused_until_finish(theirs)
+    yield "until the finish, snapshots from moved hosts have no keys; save them at Consul's servers"
     misnamed = [it.name for it in survey.hosts if not it.server and name_problem(it.name)]
     if misnamed and trust_of(ours) is not None:
         yield (
@@ -239,17 +259,14 @@ def _refused_until_finish(theirs: State) -> Iterator[str]:
         for row in theirs.services.rows.values()
         if (row.service.meta or {}).get("external-source") == "kubernetes"
     ]
-    advice = "point it at Consul's servers until the finish"
     if synced:
         yield (
-            f"a Kubernetes sync writes the nodes {named(synced)}, and moved hosts refuse "
-            f"transactions on them; {advice}"
+            f"a Kubernetes sync writes the nodes {named(synced)}, and moved hosts may refuse its "
+            "transactions; point it at Consul's servers until the finish"
         )
-    if theirs.services.count("name", "consul-esm"):
-        yield f"moved hosts refuse the transactions of consul-esm on external nodes; {advice}"
     yield (
-        "until the finish, moved hosts refuse some requests, such as transactions on Consul's "
-        'nodes; see "Forwarded requests" in docs/reference/migration.md'
+        "until the finish, moved hosts refuse some requests, such as a transaction on both keys "
+        'and the catalog; see "Forwarded requests" in docs/reference/migration.md'
     )
 
 

@@ -141,6 +141,9 @@ class Starter:
             warnings=chain(
                 preflight.gossip_warnings(self._target, found),
                 preflight.server_warnings(found, self._target.config),
+                preflight.certificate_warnings(
+                    self._access.cert_pem, now=self._runtime.clock.wall()
+                ),
             ),
         )
 

@@ -13,6 +13,8 @@ from support.scripted_consul import SECRET, ScriptedConsul
 from support.simulated_cluster import SimulatedCluster, simulated
 
 from lictor.cli.commands.snapshot.contents import json_lines, load
+from lictor.registry.compat.encoding import encode_json
+from lictor.registry.hosts.agent_ca import make_root
 from lictor.registry.migration import driver
 from lictor.registry.migration.start.initial_state import INDEX_LEAD
 from lictor.registry.model.acl import ANONYMOUS_ID, MANAGEMENT_ID
@@ -111,11 +113,12 @@ async def test_a_plan_lists_hosts_and_settings_and_changes_neither_side(cluster)
         "kv_max_value_size",
         "services consul-esm, db",
         "Kubernetes",
-        "transactions of consul-esm",
+        "snapshots",
         "gossip key",
         'token "',
     ):
         assert any(named in line for line in plan["Warnings"]), named
+    assert not any("transactions of consul-esm" in line for line in plan["Warnings"])  # forwarded
     assert cluster.servers["s0"].raft.last_index == before
     assert {method for method, *_ in cluster.consul.requests} == {"GET"}
     await eventually(lambda: not cluster.consul.connections)
@@ -407,3 +410,14 @@ async def test_an_external_node_of_lictor_is_lost_neither_to_an_abort_nor_to_an_
     await step(cluster, "abort?force")
     await until_phase(cluster, "aborted")
     assert "1 external node" in (await step(cluster, "start")).json()["Refusals"][0]
+
+
+@beside_consul(1)
+async def test_a_plan_warns_of_a_client_certificate_that_expires_soon(cluster):
+    now = cluster.world.host("s0").runtime.clock.wall()
+    for days, warns in ((3, True), (365, False)):
+        root, key = make_root(now=now, days=days)
+        access = json.loads(encode_json(ConsulAccess(cert_pem=root.certificate, key_pem=key)))
+        given = {name: value for name, value in access.items() if value}
+        plan = (await step(cluster, "plan", token=ROOT, **given)).json()
+        assert any("certificate" in line for line in plan["Warnings"]) is warns
