@@ -13,6 +13,8 @@ from lictor.client import AsyncClient, Client
 pytestmark = pytest.mark.timeout(600)
 
 WORKERS, WATCHES = 33, 20
+OPTIONS = {} if SOAK else {"timeout": 300}
+"""Outside a soak other tests share the machine, and the time in a queue says nothing."""
 
 SERVER = f"""
 import dataclasses, os, sys, threading
@@ -30,7 +32,7 @@ def work():
     sys.stdin.read()
     return all(changed.acquire(timeout=90) for _ in range({WATCHES}))
 
-c = Client(sys.argv[1], timeout=90)
+c = Client(sys.argv[1], **{OPTIONS})
 for _ in range({WORKERS}):
     if not os.fork():
         try:
@@ -57,8 +59,7 @@ def assert_is_unharmed(agent):
 
 
 async def test_gathered_reads(own_agent):
-    # Outside a soak other tests share the machine, and the time in the queue says nothing.
-    async with AsyncClient(own_agent.address, **({} if SOAK else {"timeout": 300})) as c:
+    async with AsyncClient(own_agent.address, **OPTIONS) as c:
         await c.kv.put("a", "1")
         reads = asyncio.gather(*(c.kv.get("a") for _ in range(10_000)))
         await asyncio.to_thread(assert_is_unharmed, own_agent)
