@@ -47,6 +47,8 @@ class Workload:
                     step(*hosts)
                 except (AssertionError, OSError) as failure:
                     error = repr(failure)
+                if self._stopped.is_set():  # the callee may have stopped first
+                    return
                 sides = tuple(each.side for each in hosts)
                 journal.attempts.append(Attempt(kind, names, sides, began, journal.now(), error))
 
