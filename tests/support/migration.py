@@ -28,6 +28,8 @@ ACLS: Final = (
     '-hcl=acl { enabled = true default_policy = "deny" enable_token_persistence = true '
     f'tokens {{ master = "{MANAGEMENT}" agent = "{MANAGEMENT}" }} }}',
 )
+GOSSIP_KEY: Final = "bGljdG9yLW1pcnJvci10ZXN0LWdvc3NpcC1rZXktMzI="
+"""Lictor's. Consul has none."""
 SECONDS: Final = 120.0
 """The bound on a start and on a command."""
 
@@ -92,7 +94,7 @@ class Pair:
         self._commands = {"consul": [str(consul_binary())], "lictor": lictor_command()}
         self._arguments = {
             "consul": [*shared, *consul_arguments],
-            "lictor": [*shared, *lictor_arguments],
+            "lictor": [*shared, f"-encrypt={GOSSIP_KEY}", *lictor_arguments],
         }
         self.consul = self._add("consul", "consul-server", is_server=True)
         self.lictor = self._add("lictor", "lictor-server", is_server=True)

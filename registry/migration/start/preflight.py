@@ -103,6 +103,21 @@ def server_refusals(survey: Survey, config: AgentConfig) -> Iterator[str]:
             yield NEEDS_MANAGEMENT
 
 
+def gossip_refusals(target: Target, survey: Survey) -> Iterator[str]:
+    """Only different keys keep an agent of Consul from accepting Lictor's members."""
+    ours, theirs = target.gossip_keys, survey.gossip_keys
+    risk = (
+        "a swap back could put Lictor's servers into Consul's pool; "
+        "give Lictor's agents a new key from `lictor keygen`"
+    )
+    if theirs is None:  # it has a key, and the plan warns
+        return
+    if ours & theirs:
+        yield f"both sides have the same gossip key: {risk}"
+    elif not (ours or theirs):
+        yield f"neither side has a gossip key: {risk}"
+
+
 def _required_settings(
     agent: ConsulAgent, config: AgentConfig
 ) -> Iterator[tuple[str, object, object]]:
@@ -165,6 +180,8 @@ def server_warnings(survey: Survey, config: AgentConfig) -> Iterator[str]:
     given = {agent.config.node_name for agent in survey.agents.values()}
     if missing := [it.name for it in survey.hosts if it.server and it.name not in given]:
         yield f"Lictor cannot fail over to {named(missing)}; repeat -consul-addr for each server"
+    if survey.gossip_keys is None:
+        yield "Consul did not list its gossip keys; make sure that Lictor has none of them"
     if plain := [url for url in survey.agents if url.startswith("http:")]:
         yield f"tokens and keys travel unencrypted to {named(plain)}"
     if survey.token is not None and survey.token.expiration_time:
@@ -196,19 +213,6 @@ def certificate_warnings(cert_pem: str, *, now: float) -> Iterator[str]:
             f"the client certificate expires at {expiry:%Y-%m-%dT%H:%M:%SZ}; repeat the start "
             "with a new one before that, or moved hosts cannot use keys and sessions"
         )
-
-
-def gossip_warnings(target: Target, survey: Survey) -> Iterator[str]:
-    """Only different keys keep an agent of Consul from accepting Lictor's members."""
-    ours, theirs = target.gossip_keys, survey.gossip_keys
-    risk = "a swap back can then put Lictor's servers into Consul's pool; give Lictor a new key"
-    if theirs is None:
-        if ours:
-            yield "Consul did not list its gossip keys; make sure that Lictor's is another"
-    elif ours & theirs:
-        yield f"both sides have the same gossip key: {risk}"
-    elif not (ours or theirs):
-        yield f"neither side has a gossip key: {risk}"
 
 
 def _advised_settings(

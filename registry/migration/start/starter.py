@@ -94,7 +94,8 @@ class Starter:
     async def _begin(self) -> MigrationPlan:
         found = await survey(self._runtime, self._access)
         own = preflight.target_refusals(self._target, self._server.machine.state)
-        plan = _with(self._plan_of(found), refusals=own)
+        gossip = preflight.gossip_refusals(self._target, found)
+        plan = _with(self._plan_of(found), refusals=chain(own, gossip))
         if preflight.NEEDS_MANAGEMENT in plan.refusals:
             return plan
         fingerprint = await self._fingerprint(found)  # first, so that it covers the snapshot
@@ -139,7 +140,6 @@ class Starter:
             MigrationPlan(consul_version=version, hosts=found.hosts),
             refusals=preflight.server_refusals(found, self._target.config),
             warnings=chain(
-                preflight.gossip_warnings(self._target, found),
                 preflight.server_warnings(found, self._target.config),
                 preflight.certificate_warnings(
                     self._access.cert_pem, now=self._runtime.clock.wall()

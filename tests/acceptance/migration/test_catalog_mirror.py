@@ -8,8 +8,6 @@ from support.polling import wait_for
 
 pytestmark = [pytest.mark.needs_consul, pytest.mark.timeout(600)]
 
-GOSSIP_KEY = "bGljdG9yLW1pcnJvci10ZXN0LWdvc3NpcC1rZXktMzI="
-"""Without a key of its own, a pool takes the other side's agent for its killed member."""
 SIDECAR = {
     "Kind": "connect-proxy",
     "ID": "web-proxy",
@@ -31,7 +29,7 @@ SIDECAR = {
 @pytest.fixture(scope="module")
 def pair(tmp_path_factory):
     directory = tmp_path_factory.mktemp("mirror")
-    with Pair(directory, lictor_arguments=[f"-encrypt={GOSSIP_KEY}"]) as pair:
+    with Pair(directory) as pair:
         pair.start().migrate("start")
         yield pair
 

@@ -55,7 +55,7 @@ def _parts(monkeypatch):
 
 async def form(cluster, servers, **settings):
     cluster.consul = await ScriptedConsul(cluster.world).start()
-    await cluster.form(servers, **ACLS, **settings)
+    await cluster.form(servers, **ACLS, **({"encrypt": KEY} | settings))
     await asyncio.sleep(2)
 
 
@@ -114,7 +114,6 @@ async def test_a_plan_lists_hosts_and_settings_and_changes_neither_side(cluster)
         "services consul-esm, db",
         "Kubernetes",
         "snapshots",
-        "gossip key",
         'token "',
     ):
         assert any(named in line for line in plan["Warnings"]), named
@@ -125,14 +124,23 @@ async def test_a_plan_lists_hosts_and_settings_and_changes_neither_side(cluster)
     assert cluster.agents["s0"].migration.driver is None
 
 
-@beside_consul(1, encrypt=KEY)
-async def test_a_plan_warns_unless_the_gossip_keys_differ(cluster):
+@beside_consul(1)
+async def test_a_plan_refuses_a_shared_gossip_key_and_warns_of_an_unknown_one(cluster):
     bodies = cluster.consul.bodies
     bodies["/v1/agent/self"]["Stats"] = {"serf_lan": {"encrypted": "true"}}
-    for rings, warns in (([{"Keys": {KEY: 2}}], True), ([{"Keys": {"a": 2}}], False), ("", True)):
+    cases = ([{"Keys": {KEY: 2}}], ["Refusals"]), ([{"Keys": {"a": 2}}], []), ("", ["Warnings"])
+    for rings, expected in cases:
         bodies["/v1/operator/keyring"] = rings
-        plan = (await step(cluster, "plan", token=ROOT)).body.decode()
-        assert ("gossip key" in plan, KEY in plan) == (warns, False)
+        plan = (await step(cluster, "plan", token=ROOT)).json()
+        assert [field for field, lines in plan.items() if "gossip key" in str(lines)] == expected
+        assert KEY not in str(plan)
+
+
+@beside_consul(1, encrypt="")
+async def test_a_start_is_refused_if_neither_side_has_a_gossip_key(cluster):
+    response = await step(cluster, "start", token=ROOT)
+    assert (response.status, b"gossip key" in response.body) == (409, True)
+    assert records(cluster) == [None]
 
 
 def with_body(path, body):

@@ -22,7 +22,7 @@ from support.processes import consul_binary
 
 from soak import programs
 
-from .fleet import COMMANDS, GOSSIP_KEY, NEW_GOSSIP_KEY, SECONDS, EnrolledFleet, Fleet, end, until
+from .fleet import COMMANDS, SECONDS, EnrolledFleet, Fleet, end, until
 from .journal import Journal
 from .vaults import Vaults
 from .workload import Workload
@@ -181,8 +181,7 @@ def play(name, dwell):
     kind = EnrolledFleet if name == "enroll" else Fleet
     root = Path(tempfile.mkdtemp(prefix=f"migration-{name}-"))
     print(f"== {name}, in {root}", flush=True)
-    # The guide asks for a new gossip key, but with graceful leaves Consul's must do no harm.
-    with closing(kind(root, gossip_key=NEW_GOSSIP_KEY if victim else GOSSIP_KEY)) as fleet:
+    with closing(kind(root)) as fleet:
         story = Story(fleet, victim, dwell)
         try:
             story.play(ending)

@@ -123,9 +123,8 @@ class Fleet:
     ``h0`` defines its service in a file, the others over HTTP. ``h1`` uses ``auto_encrypt``.
     """
 
-    def __init__(self, root: Path, *, gossip_key: str):
-        """``gossip_key`` is Lictor's."""
-        self.root, self._gossip_key = root, gossip_key
+    def __init__(self, root: Path):
+        self.root = root
         self.servers = {
             side: [Machine(root, f"{side}{n}", first + n) for n in range(3)]
             for side, first in (("consul", 10), ("lictor", 20))
@@ -148,7 +147,7 @@ class Fleet:
             "data_dir": "data",
             "primary_datacenter": "dc1",
             "disable_update_check": True,
-            "encrypt": GOSSIP_KEY if side == "consul" else self._gossip_key,
+            "encrypt": GOSSIP_KEY if side == "consul" else NEW_GOSSIP_KEY,
             "retry_join": [each.address for each in self.servers[side]],
             "retry_interval": "1s",
             "performance": {"raft_multiplier": 2},
@@ -249,7 +248,7 @@ class Fleet:
 
     def swap(self, host):
         host.leave("consul")
-        self._start_successor(host, f"-encrypt={self._gossip_key}")
+        self._start_successor(host, f"-encrypt={NEW_GOSSIP_KEY}")
 
     def _start_successor(self, host, *flags):
         joins = (f"-retry-join={each.address}" for each in self.servers["lictor"])
