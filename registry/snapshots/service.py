@@ -37,6 +37,7 @@ from lictor.registry.rpc.protocol import (
     TransferHandle,
     WriteChunk,
 )
+from lictor.registry.state.consul_owned import consul_owns
 from lictor.registry.state.snapshots import StateCopy
 from lictor.registry.state.store import State
 from lictor.runtime.interfaces import Runtime, uuid4
@@ -101,11 +102,19 @@ class Snapshots:
 
     # -- saving -----------------------------------------------------------------------------------
 
-    async def export(self) -> Export:
+    async def export(self, *, without_keys: bool = False) -> Export:
         """An archive of this server's state at this moment.
 
         It is built in memory if the disk is full, when a backup is needed most.
+
+        Raises:
+            Refused: Consul has the keys, and the caller does not accept one ``without_keys``.
         """
+        if consul_owns(self._machine.state) and not without_keys:
+            raise Refused(
+                "Consul owns the keys until `lictor migrate finish`, so a snapshot would lack "
+                "them; save one at Consul's servers"
+            )
         try:
             return await self._export(in_memory=False)
         except OSError as error:
@@ -145,7 +154,7 @@ class Snapshots:
             raise
         return export
 
-    async def export_as_leader(self) -> Export:
+    async def export_as_leader(self, *, without_keys: bool = False) -> Export:
         """An archive that has every write acknowledged so far.
 
         Raises:
@@ -154,7 +163,7 @@ class Snapshots:
         if not self._node.is_leader:
             raise NotLeader(self._node.leader_id)
         await self._freshen()
-        return await self.export()
+        return await self.export(without_keys=without_keys)
 
     # -- restoring --------------------------------------------------------------------------------
 

@@ -7,14 +7,17 @@ from typing import Any, Final, NamedTuple
 
 from lictor.registry.compat.url import quoted
 from lictor.registry.limits.budget import metered
-from lictor.registry.model.acl import MANAGEMENT_ID, ACLPolicy, ACLToken
+from lictor.registry.model.acl import ACLPolicy, ACLToken
+from lictor.registry.model.acl_settings import ACLSettings
 from lictor.registry.model.hosts import REPLICATION_POLICY
-from lictor.registry.queries.token_lookup import stored_token
+from lictor.registry.queries.token_lookup import Found, stored_token
+from lictor.registry.queries.token_resolver import granted_to
 from lictor.registry.snapshots.consul.differences import differences
 from lictor.registry.snapshots.losses import Loss
 from lictor.registry.state.commands.federation.replicated_changes import Row, portable
 from lictor.registry.state.commands.federation.replication import BUILT_IN
 from lictor.registry.state.store import State
+from lictor.registry.state.view import View
 
 _NOUNS: Final = {
     "tokens": "ACL token",
@@ -75,17 +78,18 @@ def deleted_rows(name: str, wanted: Collection[Hashable], state: State) -> list[
     ]
 
 
-def revoked_rows(secret: str, state: State) -> list[Row]:
+def revoked_rows(secret: str, datacenter: str, state: State) -> list[Row]:
     """The deletion of the management token ``secret``, unless no other could repair the cluster."""
     revoked = stored_token(state, secret)
     if revoked is None:
         return []
-    has_other = any(
-        link.id == MANAGEMENT_ID
+    view, settings = View(state), ACLSettings(datacenter, "deny")
+    others = (
+        granted_to(view, Found(token), settings)
         for token in metered(state.tokens.rows.values())
-        if token.accessor_id != revoked.accessor_id and not token.expires_at
-        for link in token.policies
+        if token.accessor_id != revoked.accessor_id and not 0 < token.expires_at <= state.time
     )
+    has_other = any(it.authorizer.allows("acl", "", "write") for it in others)
     return [("tokens", revoked.accessor_id, None)] if has_other else []
 
 

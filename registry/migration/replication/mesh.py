@@ -39,7 +39,7 @@ class MeshSource:
     def __init__(self, context: Context) -> None:
         self._context = context
         self._consul = context.consul
-        self._conversion = MeshConversion()
+        self._conversion = MeshConversion(context.migration.known_losses)
 
     async def read(self, _: Urgent) -> Copy:
         """All records, as Consul had them at one moment."""

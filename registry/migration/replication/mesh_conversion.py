@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Hashable, Iterator, Sequence
+from collections.abc import Container, Hashable, Iterable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
@@ -15,15 +15,18 @@ from lictor.connect.discovery.config_entries import (
     ProxyDefaults,
     ServiceDefaults,
 )
+from lictor.connect.discovery.gateway_entries import APIGateway, HTTPRoute
 from lictor.registry.limits.budget import metered, spend
 from lictor.registry.snapshots.consul.config_entries import ConfigEntryImporter
-from lictor.registry.snapshots.consul.fields import Fields, incomplete
+from lictor.registry.snapshots.consul.fields import Fields, incomplete, left_out
+from lictor.registry.snapshots.consul.gateway_differences import in_gateway
 from lictor.registry.snapshots.consul.intentions import IntentionImporter
 from lictor.registry.snapshots.losses import Loss
 from lictor.registry.state.store import State
 
 from . import stored_form
 from .copies import Copy, copy_of, wider_access
+from .losses import digest
 
 RECORD_UNITS: Final = 64
 """The work of converting one record."""
@@ -43,7 +46,8 @@ class _Destination(NamedTuple):
 class MeshConversion:
     """Remembers its last results. One call runs at a time."""
 
-    def __init__(self) -> None:
+    def __init__(self, known_losses: Iterable[str]) -> None:
+        self._known_losses = frozenset(known_losses)
         self._source: list[Fields] = []
         self._entries = Copy({"config_entries": {}})
         self._providers: list[Any] = []
@@ -80,6 +84,7 @@ class MeshConversion:
         losses += _keep_strict(imported, state)
         losses += _require_wasm(imported, state)
         losses += wider_access(imported)
+        losses += _close_gateways(imported, self._known_losses)
         self._source, self._entries = entries, copy_of(imported, losses, "config_entries")
         providers = list(imported.config_entries.by("kind", _PROVIDER))
         if providers != self._providers:
@@ -132,6 +137,21 @@ def _require_wasm(imported: State, state: State) -> Iterator[Loss]:
             imported.config_entries.put(closed, index=entry.modify_index)
             reason = f"its extension {_WASM} does not run, and is made Required to deny the traffic"
             yield Loss("config entry", f"{KIND_OF[type(entry)]}/{entry.name}", reason)
+
+
+def _close_gateways(imported: State, known_losses: Container[str]) -> Iterator[Loss]:
+    """Leave out a gateway at which Lictor's order of rules could newly avoid a JWT."""
+    entries = dict(imported.config_entries.rows)
+    routes = [each for each in entries.values() if isinstance(each, HTTPRoute)]
+    guarded = {f"http-route/{it.name}" for it in routes if any(r.filters.jwt for r in it.rules)}
+    for key, entry in entries.items() if guarded else ():
+        if isinstance(entry, APIGateway) and any(
+            each.name in guarded and digest(each) not in known_losses
+            for each in in_gateway(entry, routes)
+        ):
+            imported.config_entries.delete(key, index=entry.modify_index)
+            problem = "another rule would take requests from a route that requires a JWT"
+            yield Loss("config entry", f"api-gateway/{entry.name}", left_out([problem]))
 
 
 def _keep_strict(imported: State, state: State) -> Iterator[Loss]:

@@ -172,7 +172,7 @@ class Stream:
         try:
             return await require_management(context.consul)
         except RightsLost:
-            if rows := await computed(context, partial(revoked_rows, secret)):
+            if rows := await computed(context, partial(revoked_rows, secret, context.datacenter)):
                 await self._write(rows)
             raise
 

@@ -239,7 +239,7 @@ def import_warnings(target: Target, survey: Survey, ours: State, theirs: State) 
     if failed := [it.name for it in survey.hosts if not (it.alive or it.server)]:
         yield f"these agents have failed; move them, or force them to leave: {named(failed)}"
     yield from _refused_until_finish(theirs)
-    yield "until the finish, snapshots from moved hosts have no keys; save them at Consul's servers"
+    yield "until the finish, moved hosts refuse to save snapshots; save them at Consul's servers"
     misnamed = [it.name for it in survey.hosts if not it.server and name_problem(it.name)]
     if misnamed and trust_of(ours) is not None:
         yield (

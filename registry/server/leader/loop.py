@@ -106,7 +106,7 @@ class LeaderLoop:
             self.scheduler = SnapshotScheduler(
                 schedule,
                 runtime,
-                export=snapshots.export_as_leader,
+                export=lambda: snapshots.export_as_leader(without_keys=True),
                 cluster=snapshots.cluster,
                 leads=lambda: node.is_leader,
             )

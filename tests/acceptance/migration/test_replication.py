@@ -62,7 +62,11 @@ ENTRIES = [
 
 @pytest.fixture(scope="module")
 def pair(tmp_path_factory):
-    with Pair(tmp_path_factory.mktemp("replication"), lictor_arguments=xds_arguments()) as pair:
+    """Only scheduled snapshots show all of Lictor's state during a migration."""
+    directory = tmp_path_factory.mktemp("replication")
+    schedule = 'snapshot { interval = "1s" retain = 1000 }'
+    saving = f'-hcl=snapshot_agent {{ {schedule} local_storage {{ path = "{directory}" }} }}'
+    with Pair(directory, lictor_arguments=[*xds_arguments(), saving]) as pair:
         pair.start()
         pair.migrate("start")
         yield pair
@@ -78,17 +82,18 @@ def send(agent, method, path, body=None):
     return response.json() if response.body else None
 
 
-def stored(agent):
+def stored(archive):
     chunks = []
-    verify(io.BytesIO(agent.request("GET", "/v1/snapshot").body), chunks.append)
+    verify(io.BytesIO(archive), chunks.append)
     return chunks
 
 
 def differences_from_an_import(pair):
     reader = Reader(State())
-    reader.feed(b"".join(stored(pair.consul)))
+    reader.feed(b"".join(stored(pair.consul.request("GET", "/v1/snapshot").body)))
     imported = copy_of(reader.finish(), (), *TABLES)
-    return changed_rows(imported, State.restored(stored(pair.lictor)))
+    latest = wait_for("a snapshot", lambda: max(pair.directory.glob("*.snap"), default=None))
+    return changed_rows(imported, State.restored(stored(latest.read_bytes())))
 
 
 def wait_until_equal(pair):

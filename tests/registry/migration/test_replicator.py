@@ -3,6 +3,7 @@
 import asyncio
 import json
 from base64 import b64encode
+from functools import partial
 
 import pytest
 from msgspec.structs import replace
@@ -278,6 +279,35 @@ async def test_wider_grants_and_skipped_firewalls_stay_only_where_the_import_had
             assert len(f.problems["losses"]) == 3
 
 
+@pytest.mark.parametrize(
+    ("needs_jwt", "is_accepted", "stays"),
+    [(True, False, False), (True, True, True), (False, False, True)],
+)
+@in_world()
+async def test_a_new_order_of_rules_never_avoids_a_jwt(world, *, needs_jwt, is_accepted, stays):
+    def rule(kind, path, service, **filters):
+        matches = [{"Path": {"Match": kind, "Value": path}}]
+        return {"Matches": matches, "Services": [{"Name": service}], "Filters": filters}
+
+    f = Following(world)
+    filters = {"JWT": {"Providers": [{"Name": "idp"}]}} if needs_jwt else {}
+    listeners = [{"Name": "l", "Port": 80, "Protocol": "http"}]
+    gateway = f.consul.entry("api-gateway", "gw", Listeners=listeners)
+    route = partial(f.consul.entry, "http-route", "r", Parents=[{"Name": "gw"}])
+    admin = rule("prefix", "/admin", "admin", **filters)
+    route(Rules=[admin, rule("regex", "/.*", "web")])
+    if is_accepted:
+        entries = map(consul_snapshots.entry, f.consul.lists["config/"].values())
+        found = differences(consul_snapshots.read(*entries)[1])
+        change_migration(f, known_losses=losses.digests(found))
+    async with f.leading() as replicator:
+        assert (gateway in f.state.config_entries.rows) == stays
+        assert bool(f.problems.get("losses")) != is_accepted
+        route(Rules=[admin, rule("prefix", "/", "web")])
+        await replicator.catch_up()
+        assert gateway in f.state.config_entries.rows
+
+
 @in_world()
 async def test_a_down_policy_that_is_not_enforced_is_reported(world):
     f = Following(world)
@@ -463,7 +493,8 @@ async def test_another_provider_is_trusted_and_reported(world):
     ("operator", "stays"),
     [
         ({"Policies": [{"ID": MANAGEMENT_ID}]}, False),
-        ({"Policies": [{"ID": MANAGEMENT_ID}], "ExpirationTime": "2100-01-01T00:00:00Z"}, True),
+        ({"Policies": [{"ID": MANAGEMENT_ID}], "ExpirationTime": "2100-01-01T00:00:00Z"}, False),
+        ({"Policies": [{"ID": uid(7)}]}, False),
         ({}, True),
     ],
 )
@@ -474,6 +505,9 @@ async def test_the_migrations_own_token_is_revoked_unless_it_is_the_last(
 ):
     f = Following(world)
     change_migration(f, consul=ConsulAccess(token="secret-999999"))
+    for id_ in (uid(7), MANAGEMENT_ID):
+        rules = {"ID": id_, "Name": f"p-{id_}", "Description": "", "Rules": 'acl = "write"'}
+        f.consul.put("acl/policies", id_, rules)
     other = f.consul.token(1, **operator)
     async with f.leading() as replicator:
         for failure in (BROKEN, Response(403, {}, b"denied by a proxy")):

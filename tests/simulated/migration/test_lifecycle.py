@@ -86,6 +86,15 @@ async def start(cluster, **options):
     await until_phase(cluster, "mirroring")
 
 
+async def scheduled_snapshot(cluster):
+    export = await cluster.servers["s0"].snapshots.export(without_keys=True)
+    archive = b""
+    while chunk := await export.next():
+        archive += chunk
+    await export.close()
+    return archive
+
+
 async def findings(cluster):
     checks = (await cluster.call("s0", "GET", "/v1/lictor/doctor", token=SECRET))["Checks"]
     ours = (each for each in checks if each["Code"].startswith("migration-"))
@@ -275,7 +284,7 @@ async def test_repeating_the_start_imports_once_and_replaces_the_credentials(clu
 async def test_the_audit_log_names_the_operator_and_nothing_shows_the_token(cluster):
     await start(cluster)
     await start(cluster, token=SECRET, Token="hunter2b")
-    state = load(BytesIO(await cluster.snapshot("s0", token=SECRET)))[1]
+    state = load(BytesIO(await scheduled_snapshot(cluster)))[1]
     shown = [await status(cluster, "?compare"), list(json_lines({}, state)), records(cluster)]
     await step(cluster, "abort")
     audit = await cluster.get("s0", "/v1/lictor/audit?limit=1000", token=SECRET)
@@ -355,7 +364,7 @@ async def test_a_consul_with_other_data_halts_the_migration_until_the_operator_d
 @beside_consul(1)
 async def test_a_snapshot_of_a_migration_restores_only_as_a_halted_one(cluster, world):
     await start(cluster)
-    archive = await cluster.snapshot("s0", token=SECRET)
+    archive = await scheduled_snapshot(cluster)
     assert await cluster.status("s0", "PUT", "/v1/snapshot", archive, token=SECRET) == 500
     cluster.crash("s0")
     rebuilt = SimulatedCluster(world, prefix="t")
@@ -429,3 +438,12 @@ async def test_a_plan_warns_of_a_client_certificate_that_expires_soon(cluster):
         given = {name: value for name, value in access.items() if value}
         plan = (await step(cluster, "plan", token=ROOT, **given)).json()
         assert any("certificate" in line for line in plan["Warnings"]) is warns
+
+
+@beside_consul(3)
+async def test_a_backup_fails_instead_of_lacking_the_keys(cluster):
+    await start(cluster)
+    for name in cluster.servers:
+        for path in ("/v1/snapshot", "/v1/snapshot?stale"):
+            response = await cluster.response(name, "GET", path, token=SECRET)
+            assert (response.status, b"Consul" in response.body) == (500, True)
