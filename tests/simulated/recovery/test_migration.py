@@ -66,8 +66,9 @@ async def test_a_difference_that_could_widen_access_needs_the_flag_too(cluster):
     snapshot = archive(entry({"Kind": "service-defaults", "Name": "web", **firewall}))
     status, text = await cluster.request("s0", "PUT", "/v1/snapshot", snapshot)
     assert (status, b"builtin/wasm" in text) == (409, True)
-    status, body = await cluster.request("s0", "PUT", "/v1/snapshot?accept-loss", snapshot)
+    status, body = await cluster.request("s0", "PUT", DRY_RUN, snapshot)
     assert (status, json.loads(body)["Differences"][0]["Name"]) == (200, "service-defaults/web")
+    assert await cluster.request("s0", "PUT", "/v1/snapshot?accept-loss", snapshot) == (200, b"")
 
 
 @simulated(1)

@@ -72,7 +72,7 @@ async def restore(request: Request) -> Reply[Report | Empty]:
         report, headers = await _restore(request, dry_run=False)
     except (LossNotAccepted, OtherDatacenter) as error:
         raise StatusError(409, str(error)) from error
-    return Reply.of(report, headers=headers) if report.findings else Reply(200, headers=headers)
+    return Reply.of(report, headers=headers) if report.losses else Reply(200, headers=headers)
 
 
 @route(
