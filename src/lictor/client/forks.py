@@ -1,6 +1,6 @@
 """Tells objects that they are in a forked child, also where Python's fork hooks do not run.
 
-uWSGI forks in C and has a hook of its own, which an application may replace. So whoever depends on
+uWSGI forks in C and has a hook of its own, which an application may replace. So code that needs
 background work also calls :func:`notice` before using its result.
 
 uWSGI also forks without taking the GIL. If a thread of its master holds the GIL just then, the
