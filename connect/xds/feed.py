@@ -20,12 +20,12 @@ from lictor.registry.errors import NoToken, RegistryError
 from . import lease
 from .client import Client, Source
 from .compiler import CompiledPart, Compiler
-from .denied_callers import DeniedCallers
 from .kinds import KINDS, SourceFactory
 from .local_agent import LocalAgent
 from .proxyless import MAX_SERVICES, ProxylessSource
 from .resource import Part, Resources
 from .shares import PER_TOKEN, Budget, TokenShare
+from .traffic.denied_callers import DeniedCallers
 
 log = structlog.get_logger("xds")
 

@@ -21,18 +21,18 @@ from lictor.runtime.lru import LRUMap
 from lictor.runtime.tasks import TaskSet, cancel_and_wait
 
 from . import protos
-from .access_log_service import AccessLogService
 from .client import TOKEN_HEADER, Client
 from .feed import Feed, StreamError, authorize_proxy, take
 from .local_agent import LocalAgent
 from .metrics import XDSMetrics
 from .node import checked_token, client_of, version_of
 from .rejection import TOKEN_CODES, RejectedStream, relevant
-from .reports import report_proxy
 from .resource import LISTENER, SERVICES
 from .session import Session, response_message
 from .shares import Budget
 from .status import TESTED_ENVOY_VERSIONS
+from .traffic.access_log_service import AccessLogService
+from .traffic.reports import report_proxy
 
 log = structlog.get_logger("xds")
 

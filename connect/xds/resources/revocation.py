@@ -9,7 +9,7 @@ runtime holds sorted boundaries, and a caller is closed if an odd number of them
 position. Without runtime values nobody is closed. This admits nobody: other filters do that.
 
 The filter cannot tell a stream from a request that is owed a 403. So for an HTTP service it closes
-only the denied callers that :mod:`lictor.connect.xds.denied_callers` has seen with an open stream.
+only the denied callers that :mod:`..traffic.denied_callers` has seen with an open stream.
 """
 
 from __future__ import annotations

@@ -3,10 +3,10 @@
 import pytest
 
 from lictor.connect.xds.client import LEASE_LAYER, STATUS_LAYER, Client
-from lictor.connect.xds.denied_callers import GRACE, DeniedCallers
 from lictor.connect.xds.rejection import RejectedStream
 from lictor.connect.xds.resource import CLUSTER, LISTENER, RUNTIME, Definition, Part
 from lictor.connect.xds.resources import revocation
+from lictor.connect.xds.traffic.denied_callers import GRACE, DeniedCallers
 
 LISTENERS = {"public_listener:0.0.0.0:21000": "1", "db:127.0.0.1:9191": "1"}
 

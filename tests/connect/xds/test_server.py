@@ -19,7 +19,8 @@ from lictor.testing import running_agent
 
 pytestmark = pytest.mark.acceptance
 
-from lictor.connect.xds import feed, reports, server, session, shares  # noqa: E402
+from lictor.connect.xds import feed, server, session, shares  # noqa: E402
+from lictor.connect.xds.traffic import reports  # noqa: E402
 
 ROOT = "00000000-0000-0000-0000-000000000001"
 PROXY = "web-sidecar-proxy"

@@ -6,14 +6,14 @@ from envoy.service.accesslog.v3.als_pb2 import StreamAccessLogsMessage
 from lictor.connect.proxycfg.snapshot import Address, Policy
 from lictor.connect.telemetry import EdgeCounters
 from lictor.connect.xds.client import Client
-from lictor.connect.xds.denied_callers import DeniedCallers
 from lictor.connect.xds.gateways import terminating
 from lictor.connect.xds.resource import Part
 from lictor.connect.xds.resources import revocation
 from lictor.connect.xds.resources.authorization import Destination
 from lictor.connect.xds.resources.context import Context
 from lictor.connect.xds.resources.extensions import Filters
-from lictor.connect.xds.traffic import Traffic
+from lictor.connect.xds.traffic.denied_callers import DeniedCallers
+from lictor.connect.xds.traffic.entries import Traffic
 
 DOMAIN = "11111111-2222-3333-4444-555555555555.consul"
 

@@ -17,9 +17,9 @@ from envoy.data.accesslog.v3.accesslog_pb2 import (
 from lictor.connect.ca.spiffe import NotAnIdentity, ServiceIdentity, parse
 from lictor.connect.intentions.flows import MAX_NAME, OTHER_METHOD, PROTOCOLS, TCP, Flows
 from lictor.connect.telemetry import Direction, EdgeCounters, Outcome
+from lictor.connect.xds.resources.revocation import Table
 
 from .denied_callers import DeniedCallers
-from .resources.revocation import Table
 
 ALLOWED: Final = "allowed by Envoy's RBAC filter"
 DENIED: Final = "denied by Envoy's RBAC filter"

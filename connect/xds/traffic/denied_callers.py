@@ -1,6 +1,6 @@
 """Follows the open connections and HTTP streams of callers that intentions deny. Sans-IO.
 
-:mod:`.resources.revocation` closes a connection when its caller sends. For an HTTP service it must
+:mod:`..resources.revocation` closes a connection when its caller sends. For an HTTP service it must
 first learn which denied callers have a stream, so Envoy lists its streams after each change of the
 denied. If a denied caller stays silent, Envoy's parent closes its socket. Where that does not
 happen, Envoy's only way to close is to replace the filter chain.
@@ -15,8 +15,8 @@ from typing import Final, cast
 
 import structlog
 
-from .resource import JSON, LISTENER, Built, Definition, Part
-from .resources import revocation
+from lictor.connect.xds.resource import JSON, LISTENER, Built, Definition, Part
+from lictor.connect.xds.resources import revocation
 
 log = structlog.get_logger("xds")
 

@@ -15,13 +15,13 @@ from google.protobuf.message import DecodeError
 from lictor import phrases
 from lictor.connect.proxycfg.watches import TERMINATING
 from lictor.connect.telemetry import EdgeCounters
+from lictor.connect.xds.feed import Feed, StreamError, authorize
+from lictor.connect.xds.local_agent import LocalAgent
+from lictor.connect.xds.metrics import XDSMetrics
 from lictor.registry.acl.authorizer import Authorizer
 from lictor.registry.errors import RegistryError
 
-from .feed import Feed, StreamError, authorize
-from .local_agent import LocalAgent
-from .metrics import XDSMetrics
-from .traffic import Traffic
+from .entries import Traffic
 
 log = structlog.get_logger("xds")
 

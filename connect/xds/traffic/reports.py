@@ -16,12 +16,11 @@ from lictor.connect.telemetry import (
     StreamStatus,
     denied_watches,
 )
+from lictor.connect.xds.feed import Feed
+from lictor.connect.xds.local_agent import LocalAgent
+from lictor.connect.xds.status import PENDING, REJECTED, shortened
 from lictor.registry.errors import RegistryError
 from lictor.registry.model.operator import ReportProxy
-
-from .feed import Feed
-from .local_agent import LocalAgent
-from .status import PENDING, REJECTED, shortened
 
 log = structlog.get_logger("xds")
 

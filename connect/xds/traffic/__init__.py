@@ -1,0 +1,1 @@
+"""What the agent learns from Envoy's access logs, and reports to the servers."""
