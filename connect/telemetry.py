@@ -23,6 +23,11 @@ REPORT_INTERVAL: Final = 5.0
 
 MAX_EDGES: Final = 1024
 """Edges in one report."""
+MAX_ROUTES: Final = 1024
+"""Counts by route and subset in one report."""
+MAX_ROUTE_LABEL: Final = 128
+DEFAULT_ROUTE: Final = "default"
+"""The label of the HTTP requests that no route with a condition matched."""
 MAX_NAME: Final = 256
 MAX_COUNT: Final = 2**40
 MAX_PROBLEMS: Final = 8
@@ -66,11 +71,40 @@ class EdgeCount(Record, frozen=True, kw_only=True):
     """
     fine_latencies: FineLatencies | None = None
     """The same requests in finer buckets."""
+    open: int = 0
+    """The TCP connections, or HTTP requests and streams, that are open now."""
 
     @property
     def reporter(self) -> str:
         """The service whose proxy counted."""
         return self.source if self.direction == "outbound" else self.destination
+
+
+class RouteCount(Record, frozen=True, kw_only=True):
+    """What a caller's proxy or a gateway sent by one route to one subset since its last report.
+
+    Fields as in :class:`EdgeCount`.
+    """
+
+    destination: str
+    route: str = ""
+    """The label of the route that matched. Empty for ``tcp``."""
+    service: str = ""
+    """The service that the traffic was sent to, after splits, redirects and failover. Empty if the
+    proxy answered without choosing one.
+    """
+    subset: str = ""
+    """The subset of that service; empty for all of its instances."""
+    datacenter: str = ""
+    """The datacenter of that service. Default: the proxy's own."""
+    protocol: Transport
+    requests: int = 0
+    failures: int = 0
+    client_errors: int = 0
+    """How many got a 4xx status or its gRPC equivalent. They are not failures."""
+    open: int = 0
+    fine_latencies: FineLatencies | None = None
+    """Requests per latency bucket."""
 
 
 class ProxyReport(Record, frozen=True, kw_only=True):
@@ -105,6 +139,12 @@ class ProxyReport(Record, frozen=True, kw_only=True):
 
     See :func:`trust_digest`.
     """
+    routes: tuple[RouteCount, ...] | None = None
+    """Its outbound traffic by route and subset, in up to 1024 rows. Absent if the proxy does not
+    count by route.
+    """
+    routes_truncated: bool = False
+    """Whether traffic of this period is missing from ``Routes``."""
 
 
 class ProxyStatus(Record, frozen=True, kw_only=True):
@@ -164,6 +204,7 @@ class Edge(Record, frozen=True, kw_only=True):
     """The same for ``P95``."""
     p99_range: Range | None = None
     """The same for ``P99``."""
+    open: int = 0
 
 
 def trust_digest(roots_pem: Iterable[str], trust_domains: Iterable[str]) -> str:
@@ -189,7 +230,7 @@ def report_error(report: ProxyReport) -> str:
     if not 0 < report.seconds < MAX_COUNT or not 0 <= report.certificate_expiry < MAX_COUNT:
         return "Seconds must be positive, and CertificateExpiry a Unix time"
     for edge in report.edges:
-        counts = (edge.requests, edge.failures, edge.denied, *edge.latencies)
+        counts = (edge.requests, edge.failures, edge.denied, edge.open, *edge.latencies)
         if len(edge.latencies) not in {0, len(LATENCY_BOUNDS) + 1}:
             return f"Latencies must have {len(LATENCY_BOUNDS) + 1} buckets, or none"
         if (fine := edge.fine_latencies) is not None:
@@ -198,6 +239,29 @@ def report_error(report: ProxyReport) -> str:
             counts += fine.counts
         if not all(0 <= count <= MAX_COUNT for count in counts):
             return f"a count must be between 0 and {MAX_COUNT}"
+    if len(routes := report.routes or ()) > MAX_ROUTES:
+        return f"{len(routes)} routes in one report, the limit is {MAX_ROUTES}"
+    return next(filter(None, map(_route_error, routes)), "")
+
+
+def _route_error(row: RouteCount) -> str:
+    names = (row.destination, row.service, row.subset, row.datacenter)
+    if not row.destination or max(map(len, names)) > MAX_NAME:
+        return f"a route needs a Destination, and names of at most {MAX_NAME} characters"
+    if len(row.route) > MAX_ROUTE_LABEL or not (row.route.isascii() and row.route.isprintable()):
+        return f"Route must have at most {MAX_ROUTE_LABEL} printable ASCII characters"
+    fine = row.fine_latencies
+    if fine is not None and not fine.is_valid:
+        return f"FineLatencies must lie within {len(FINE_BOUNDS) + 1} buckets"
+    counts = (
+        row.requests,
+        row.failures,
+        row.client_errors,
+        row.open,
+        *(fine.counts if fine else ()),
+    )
+    if min(counts) < 0 or max(counts) > MAX_COUNT:
+        return f"a count must be between 0 and {MAX_COUNT}"
     return ""
 
 

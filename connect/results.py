@@ -1,0 +1,32 @@
+"""Whether a request succeeded, as its protocol defines it. Pure; both data planes use it."""
+
+from __future__ import annotations
+
+from typing import Final, Literal, TypeAlias
+
+Result: TypeAlias = Literal["ok", "client_error", "failed"]
+
+GRPC_SERVER_ERRORS: Final = frozenset({2, 4, 12, 13, 14, 15})
+"""UNKNOWN, DEADLINE_EXCEEDED, UNIMPLEMENTED, INTERNAL, UNAVAILABLE and DATA_LOSS.
+
+Source: OpenTelemetry's semantic conventions for gRPC servers.
+"""
+LAST_GRPC_STATUS: Final = 16
+
+
+def classify(status: int, *, grpc_status: int | None = None, aborted: bool = False) -> Result:
+    """The result of a request. ``status`` is 0 if there was no response.
+
+    ``aborted`` means that the upstream or a timeout cut the response short. A caller that hangs up
+    during the response aborts nothing: that is how streams usually end.
+    """
+    if status == 101:
+        return "ok"
+    if aborted or not 0 < status < 500:
+        return "failed"
+    if status >= 400:
+        return "client_error"
+    if not grpc_status:
+        return "ok"
+    is_known = 0 < grpc_status <= LAST_GRPC_STATUS
+    return "client_error" if is_known and grpc_status not in GRPC_SERVER_ERRORS else "failed"
