@@ -1,0 +1,197 @@
+"""Taps: the record of a request, the filter, and the buffer in which a proxy collects matches.
+
+Pure. A proxy counts every request that matches a tap, whether or not it keeps the record. The
+reader subtracts the records that arrive from that count, so a loss at any stage is known exactly.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from typing import Final
+
+from msgspec.structs import replace
+
+from .records import Record
+
+MAX_TEXT: Final = 256
+"""Characters per field; longer text is truncated with an ellipsis."""
+DEFAULT_RATE: Final = 100
+MAX_RATE: Final = 500
+"""Records per second and tap."""
+MAX_PROXY_TAPS: Final = 16
+"""Taps that one proxy feeds at a time."""
+LEASE: Final = 10.0
+"""Seconds for which the leader and a proxy keep a tap that is not renewed."""
+TAPPED_HEADER: Final = "X-Lictor-Tapped"
+"""In the response to a proxy's report, if a tap is waiting for that proxy."""
+
+_STATUS: Final = re.compile(r"[1-5]([0-9][0-9]|xx)")
+_QUERY: Final = re.compile(r"[?#]")
+_PARAMETERS: Final = re.compile(r"(;|%3[bB])[^/]*")
+_USERINFO: Final = re.compile(r"(^|//|:/)[^/]*@")
+
+
+class TappedRequest(Record, frozen=True, kw_only=True):
+    """One request that has ended, or one TCP connection."""
+
+    time: str
+    """When it began, in RFC 3339, by the proxy's clock."""
+    node: str = ""
+    """The proxy's node, if the token may read it. The servers set it."""
+    instance: str = ""
+    """The ID of the service instance or gateway that received it. The servers set it."""
+    source: str = ""
+    """The calling service, from its certificate. Empty for a client outside the mesh."""
+    destination: str = ""
+    """The service that was called."""
+    protocol: str
+    """``http``, ``http2``, ``grpc`` or ``tcp``."""
+    method: str = ""
+    """The HTTP method."""
+    path: str = ""
+    """The path, without its query, ``;`` parameters and user information."""
+    status: int = 0
+    """The HTTP status, if there was a response."""
+    grpc_status: int | None = None
+    """The gRPC status code, if there was one."""
+    outcome: str
+    """``ok``, ``failed`` or ``denied``, as the traffic figures count it."""
+    duration: float = 0.0
+    """Seconds from its beginning to its end."""
+    route: str = ""
+    """The label of the route that the caller's proxy or the gateway matched."""
+    intention: str = ""
+    """The intention or default that decided it, where the proxy knows."""
+
+
+class TapFilter(Record, frozen=True, kw_only=True):
+    """The conditions that a request must all meet. An empty one always holds."""
+
+    source: str = ""
+    """The calling service."""
+    destination: str = ""
+    """The service that was called."""
+    method: str = ""
+    """The HTTP method."""
+    path: str = ""
+    """A prefix of the path."""
+    status: str = ""
+    """An HTTP status such as ``404``, or a class such as ``5xx``."""
+    outcome: str = ""
+    """``ok``, ``failed`` or ``denied``."""
+    route: str = ""
+    """The label of the route."""
+    min_duration: float = 0.0
+    """The shortest duration, in seconds."""
+
+    def matches(self, request: TappedRequest) -> bool:
+        """Whether ``request`` meets the conditions."""
+        return (
+            self.source in {"", request.source}
+            and self.destination in {"", request.destination}
+            and self.method in {"", request.method}
+            and self.outcome in {"", request.outcome}
+            and self.route in {"", request.route}
+            and request.path.startswith(self.path)
+            and str(request.status).startswith(self.status.rstrip("x"))
+            and request.duration >= self.min_duration
+        )
+
+    def error(self) -> str:
+        """Why the filter is invalid; empty if it is valid."""
+        texts = (self.source, self.destination, self.method, self.path, self.route)
+        if max(map(len, texts)) > MAX_TEXT:
+            return f"a filter must have at most {MAX_TEXT} characters"
+        if self.status and not _STATUS.fullmatch(self.status):
+            return "status must be a code such as 404, or a class such as 5xx"
+        if self.outcome not in {"", "ok", "failed", "denied"}:
+            return "outcome must be ok, failed or denied"
+        if self.path and (self.path[0] != "/" or redacted_path(self.path) != self.path):
+            return "path must begin with / and have no query or parameters"
+        return "" if self.min_duration >= 0 else "min-duration must not be negative"
+
+
+class Tap(Record, frozen=True, kw_only=True):
+    """What a proxy is asked to collect."""
+
+    id: str
+    """Identifies the tap."""
+    service: str
+    """The service that is tapped."""
+    filter: TapFilter = TapFilter()
+    """Which requests to collect."""
+    limit: int = DEFAULT_RATE
+    """The most records to keep between two reports."""
+
+
+class TapBatch(Record, frozen=True, kw_only=True):
+    """What a buffer has collected for one tap since it was last drained."""
+
+    id: str
+    """The tap's ID."""
+    matched: int
+    """The requests that matched, including those whose records were dropped."""
+    requests: tuple[TappedRequest, ...] = ()
+    """The records that were kept."""
+
+
+_TEXTS: Final = (
+    "time", "source", "destination", "protocol", "method", "path", "outcome", "route", "intention"
+)  # fmt: skip
+
+
+def redacted_path(target: str) -> str:
+    """A request target without its query, fragment, ``;`` parameters and user information."""
+    path = _QUERY.split(target, maxsplit=1)[0]
+    if "@" in path:
+        path = _USERINFO.sub(r"\1", path)
+    return _PARAMETERS.sub("", path)
+
+
+def redacted(request: TappedRequest) -> TappedRequest:
+    """``request`` with a redacted path, and with texts that are short and valid Unicode."""
+    if (path := redacted_path(request.path)) != request.path:
+        request = replace(request, path=path)
+    changes = {
+        name: _shortened(text)
+        for name in _TEXTS
+        if len(text := getattr(request, name)) > MAX_TEXT or not text.isascii()
+    }
+    return replace(request, **changes) if changes else request
+
+
+def _shortened(text: str) -> str:
+    text = text[: MAX_TEXT + 1].encode("utf-8", "backslashreplace").decode()
+    return text if len(text) <= MAX_TEXT else text[: MAX_TEXT - 1] + "…"
+
+
+class TapBuffer:
+    """The matching requests of one worker or one Envoy, up to the limit of each tap."""
+
+    def __init__(self) -> None:
+        self.taps: tuple[Tap, ...] = ()
+        """Test this before building a record: it is empty while nothing is tapped."""
+        self._matched: dict[str, int] = {}
+        self._kept: dict[str, list[TappedRequest]] = {}
+
+    def offer(self, request: TappedRequest) -> None:
+        """Redact ``request``, and add it to each tap that it matches."""
+        request = redacted(request)
+        for tap in self.taps:
+            if tap.filter.matches(request):
+                self._matched[tap.id] += 1
+                if len(kept := self._kept[tap.id]) < tap.limit:
+                    kept.append(request)
+
+    def collect(self, taps: Iterable[Tap]) -> tuple[TapBatch, ...]:
+        """Remove and return what has matched, and collect for ``taps`` from now on."""
+        batches = tuple(
+            TapBatch(id=tap_id, matched=matched, requests=tuple(self._kept[tap_id]))
+            for tap_id, matched in self._matched.items()
+            if matched
+        )
+        self.taps = tuple(taps)
+        self._matched = {tap.id: 0 for tap in self.taps}
+        self._kept = {tap.id: [] for tap in self.taps}
+        return batches
