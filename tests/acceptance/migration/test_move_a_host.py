@@ -2,6 +2,7 @@
 
 import json
 import subprocess
+from contextlib import contextmanager
 
 import pytest
 from support.migration import MANAGEMENT, SECONDS, Pair
@@ -38,6 +39,19 @@ def register_services(agent):
     return {"service:api": "passing", "_service_maintenance:db": "critical"}
 
 
+@contextmanager
+def watch_sees(status, agent, output):
+    """A watch that begins now must see a check with ``status``, whichever agent then answers."""
+    command = [*lictor_command(), "watch", f"-http-addr={agent.url}", f"-token={MANAGEMENT}"]
+    with subprocess.Popen([*command, "-type=checks", f"cat >> {output}"]) as watch:
+        try:
+            wait_for("the first result", output.exists, seconds=SECONDS)
+            yield
+            wait_for(status, lambda: f'"{status}"' in output.read_text(), seconds=SECONDS)
+        finally:
+            watch.kill()
+
+
 def test_a_host_moves_back_and_forth_and_keeps_its_lock_through_the_finish(tmp_path):
     config = tmp_path / "services.json"
     config.write_text(json.dumps({"service": {"name": "db", "token": MANAGEMENT, **SIDECAR}}))
@@ -64,9 +78,10 @@ def test_a_host_moves_back_and_forth_and_keeps_its_lock_through_the_finish(tmp_p
         assert json.loads(subprocess.check_output(diff, timeout=SECONDS)) == [
             {"Kind": "service", "ID": "later", "Change": "added"}
         ]
-        pair.swap_back(new, old)
-        assert old.get("/v1/kv/written?raw") == 1
-        old.put("/v1/agent/check/warn/service:api")
+        with watch_sees("warning", new, tmp_path / "watched"):  # Consul's index is lower
+            pair.swap_back(new, old)
+            assert old.get("/v1/kv/written?raw") == 1
+            old.put("/v1/agent/check/warn/service:api")
         checks["service:api"] = "warning"
         wait_for_checks(pair.lictor, checks)
 

@@ -51,6 +51,8 @@ class BlockingQuery(Generic[T]):
             timeout = POLL_TIMEOUT
         elif self._since:
             query["wait"], timeout = duration(self._wait, "wait"), self._wait * 17 / 16 + GRACE
+        # After a failure, another agent may answer, which may never reach this index.
+        since, self._since = self._since, ""
         response = yield from fetch(self._read, query, timeout)
         with parsing_response():
             value = self._read.parse(response)
@@ -60,7 +62,7 @@ class BlockingQuery(Generic[T]):
         if not self._by_hash and not (index.isdecimal() and len(index) <= MAX_INDEX_DIGITS):
             raise AgentError("Unexpected answer: its index is not a number")
         # An index that went backwards means that the state was replaced: start over.
-        was_reset = not self._by_hash and int(index) < int(self._since or 0)
+        was_reset = not self._by_hash and int(index) < int(since or 0)
         is_new = not self.index or value != self.value
         self.index, self.value = index, value
         self._since = "" if was_reset else index  # last: another thread may fork at any moment
@@ -77,7 +79,6 @@ class BlockingQuery(Generic[T]):
             try:
                 is_new = yield from self.poll()
             except AgentError as error:
-                self.reset()  # after a restart, the agent may never reach that index
                 if not error.is_transient:
                     raise
                 yield from self._outage.pause(error)
