@@ -23,7 +23,7 @@ from lictor.registry.state.table import Topic
 from lictor.runtime.interfaces import Runtime
 
 from .consul import ConsulClient
-from .continuity import ContinuityGuard, read_fingerprint
+from .continuity import ContinuityGuard, has_copies, read_fingerprint
 
 log = structlog.get_logger("migration")
 
@@ -47,6 +47,7 @@ class Context:
             runtime.clock,
             migration=lambda: self.migration,
             fingerprint=lambda: read_fingerprint(self.consul, has_acls=config.acl.enabled),
+            has_copies=lambda: has_copies(self.consul, self.id),
             write=self.write,
         ).check
         self.problems: dict[str, tuple[str, ...]] = {}

@@ -3,6 +3,9 @@
 The evidence is what no token can change: when the anonymous token was created, the trust domain,
 and the indexes of keys and tokens, which only a restore lowers. The catalog's indexes are of no
 use: they differ between servers that have restarted.
+
+It also notices a Lictor that is back from before an abort. Each copied node names its migration,
+Lictor's servers are always among them, and an abort removes them all.
 """
 
 from __future__ import annotations
@@ -12,6 +15,7 @@ import re
 from collections.abc import Awaitable, Callable
 from math import inf
 from typing import Final
+from urllib.parse import quote
 
 import msgspec
 
@@ -19,7 +23,14 @@ from lictor.client.http.messages import OK
 from lictor.registry.errors import RegistryError
 from lictor.registry.model.acl import ANONYMOUS_ID
 from lictor.registry.model.commands import AnyCommand, HaltMigration
-from lictor.registry.model.migration.record import ACTIVE, Fingerprint, Migration
+from lictor.registry.model.migration.record import (
+    ACTIVE,
+    MIRROR_CHECK,
+    WITHDRAWN,
+    Fingerprint,
+    Migration,
+)
+from lictor.registry.model.records import SERF_HEALTH
 from lictor.runtime.interfaces import Clock
 from lictor.runtime.lru import LRUMap
 
@@ -40,6 +51,22 @@ _READ_OPTIONS: Final = re.compile(r"[?&](?:consistent|wait=[^&]*|index=[^&]*)")
 class _Identity(msgspec.Struct, rename="pascal"):
     create_time: str = ""
     trust_domain: str = ""
+
+
+class _Check(msgspec.Struct, rename="pascal"):
+    notes: str = ""
+
+
+async def has_copies(consul: ConsulClient, migration_id: str) -> bool:
+    """Whether Consul has a node of the migration. Raises as :func:`read_fingerprint` does."""
+    liveness = f'CheckID == "{MIRROR_CHECK}" or CheckID == "{SERF_HEALTH}"'
+    target = f"/v1/health/state/any?consistent&filter={quote(liveness)}"
+    response = await consul.request("GET", target)
+    if response.status != OK:
+        raise refusal_of(target, response, response.summary)
+    if not (checks := decode_response(target, response, list[_Check])):  # its servers have one
+        raise refusal_of(target, response, "the migration's token may not read nodes")
+    return any(check.notes == migration_id for check in checks)
 
 
 async def read_fingerprint(consul: ConsulClient, *, has_acls: bool) -> Fingerprint:
@@ -85,11 +112,13 @@ class ContinuityGuard:
         *,
         migration: Callable[[], Migration],
         fingerprint: Callable[[], Awaitable[Fingerprint]],
+        has_copies: Callable[[], Awaitable[bool]],
         write: Callable[[AnyCommand], Awaitable[object]],
     ) -> None:
         self._clock = clock
         self._migration = migration
         self._fingerprint = fingerprint
+        self._has_copies = has_copies
         self._write = write
         self._checking = asyncio.Lock()
         self._checked_at = -inf
@@ -108,9 +137,10 @@ class ContinuityGuard:
                 return
             if migration.halted:
                 raise ConsulRefused(f"the migration is halted: {migration.halted}")
-            if migration.accepted != self._accepted:
+            if migration.accepted != self._accepted:  # as after each start of this server
+                is_known = migration.phase == "starting" or await self._has_copies()
                 self._accepted, self._latest = migration.accepted, migration.fingerprint
-                self._break = ""
+                self._break = "" if is_known else WITHDRAWN
             if index < self._indexes.get(path, 0):
                 self._checked_at = -inf
             if not self._break and self._clock.now() - self._checked_at > MAX_AGE:

@@ -14,6 +14,7 @@ from lictor.registry.model import commands as c
 from lictor.registry.model import operator as o
 from lictor.registry.model import questions as q
 from lictor.registry.model.apply import KV
+from lictor.registry.model.migration.record import WITHDRAWN
 
 from .store import ONLY, State
 
@@ -73,6 +74,13 @@ def refuse_owned(state: State, request: object) -> None:
         _refuse_operations(state, request.operations)
     elif _reads_key_history(request):
         raise refusal(state, KEYS)
+
+
+def refuse_signing_after_abort(state: State) -> None:
+    """Raise ``Refused`` if Consul's mesh trusts this CA, but Consul's revocations have ceased."""
+    for migration in state.migration.rows.values():
+        if migration.phase == "aborted" or migration.halted == WITHDRAWN:
+            raise Refused("no certificate is signed: the migration from Consul has stopped")
 
 
 def refusal(state: State, records: str) -> Refused:

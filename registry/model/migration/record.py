@@ -15,6 +15,11 @@ Phase: TypeAlias = Literal["starting", "mirroring", "finishing", "finished", "ab
 ACTIVE: Final[tuple[Phase, ...]] = ("starting", "mirroring", "finishing")
 """The phases in which the leader mirrors the catalog and replicates Consul's records."""
 
+WITHDRAWN: Final = (
+    "Consul has no node of this migration: it was aborted, or one side has gone back to older data"
+)
+"""A reason for a halt. It is stored and compared, so its wording must stay."""
+
 MIRROR_CHECK: Final = "lictorHealth"
 """The liveness check, in Consul, of a node whose agent is Lictor's."""
 

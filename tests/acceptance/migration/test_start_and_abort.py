@@ -1,6 +1,7 @@
 """The commands against a real Consul, whose management token Lictor does not know at first."""
 
 import json
+import shutil
 
 import pytest
 from support.migration import MANAGEMENT, SECONDS, Pair
@@ -51,3 +52,38 @@ def test_a_migration_outlasts_its_token_and_a_restore_and_leaves_consul_as_it_wa
         assert [each["Node"] for each in consul.get("/v1/catalog/nodes")] == [consul.name]
         assert consul.get("/v1/kv/?keys") == ["a"]
         assert MANAGEMENT not in lictor.log()
+
+
+def test_a_data_directory_from_before_the_abort_does_not_resume_the_migration(tmp_path):
+    def status():
+        return lictor.get("/v1/lictor/migration")
+
+    def signs(service):
+        return lictor.request("GET", f"/v1/agent/connect/ca/leaf/{service}").status == 200
+
+    def restart_after_copying(source, target):
+        lictor.kill()
+        shutil.rmtree(target, ignore_errors=True)
+        shutil.copytree(source, target)
+        lictor.launch()
+        lictor.wait_until_ready()
+
+    with Pair(tmp_path) as pair:
+        consul, lictor = pair.start().consul, pair.lictor
+        pair.migrate("start")
+        restart_after_copying(lictor.data_dir, tmp_path / "image")
+        until("the sync", lambda: lictor.get("/v1/lictor/migration?compare")["InSync"])
+        assert signs("before")
+        pair.migrate("abort")
+        assert not signs("aborted")  # it would accept tokens that Consul has revoked since
+
+        restart_after_copying(tmp_path / "image", lictor.data_dir)
+        until("the halt", lambda: status()["Halted"])
+        assert [each["Node"] for each in consul.get("/v1/catalog/nodes")] == [consul.name]
+        assert not signs("halted")
+        assert pair.migrate("start", check=False).returncode == 1
+
+        pair.migrate("start", "-resync")
+        assert (status()["Phase"], status()["Halted"]) == ("mirroring", "")
+        assert consul.get(f"/v1/catalog/node/{lictor.name}")
+        assert signs("resumed")

@@ -25,6 +25,7 @@ ROOT = "aaaaaaaa-1111-1111-1111-111111111111"
 ACLS = {"acl.enabled": True, "acl.default_policy": "deny", "acl.tokens.initial_management": ROOT}
 MIGRATION = "/v1/lictor/migration"
 LIST = "/v1/list"
+CHECKS = "/v1/health/state/any"
 
 
 class Part:
@@ -84,6 +85,7 @@ async def start(cluster, **options):
     response = await step(cluster, "start", **{"token": ROOT, **options})
     assert response.status == 200, response.body
     await until_phase(cluster, "mirroring")
+    cluster.consul.bodies[CHECKS] = [{}, {"Notes": records(cluster)[0].id}]  # as the mirror would
 
 
 async def scheduled_snapshot(cluster):
@@ -267,6 +269,27 @@ async def test_a_start_is_repeated_after_the_leader_crashes(cluster, moment):
     await asyncio.sleep(5)
     await start(cluster, token=SECRET if moment == "imported" else ROOT)
     assert len({each.id for each in records(cluster)}) == 1
+
+
+@pytest.mark.parametrize(
+    ("checks", "halts", "copies"),
+    [
+        pytest.param(None, False, True, id="its own nodes"),
+        pytest.param([{}], True, False, id="aborted"),
+        pytest.param([{}, {"Notes": "another"}], True, False, id="another migration"),
+        pytest.param([], False, False, id="hidden from the token"),
+    ],
+)
+@beside_consul(3)
+async def test_a_new_leader_goes_on_only_if_consul_has_its_nodes(cluster, checks, halts, copies):
+    await start(cluster)
+    cluster.crash(await cluster.leader())
+    if checks is not None:
+        cluster.consul.bodies[CHECKS] = checks
+    await asyncio.sleep(10)
+    found = await status(cluster)
+    assert bool(found["Halted"]) == halts
+    assert any(part["Problems"] for part in found["Parts"]) != copies
 
 
 @beside_consul(1)

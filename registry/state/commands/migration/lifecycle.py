@@ -63,6 +63,8 @@ def set_access(tx: Transaction, write: SetMigrationAccess) -> bool:
     if write.fingerprint is not None:
         accepted = migration.accepted + 1
         migration = replace(migration, fingerprint=write.fingerprint, accepted=accepted, halted="")
+        if migration.phase == "mirroring":  # Consul may lack all copies
+            migration = replace(migration, phase="starting", phase_since=tx.time)
     tx.put(tx.state.migration, replace(migration, consul=write.consul))
     return True
 
