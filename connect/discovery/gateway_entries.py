@@ -13,7 +13,7 @@ from typing_extensions import override
 from lictor.connect.intentions.jwt_config import JWTRequirement
 from lictor.connect.records import UNNAMED, DefaultName, Entry, GoDuration, Record, Uint32
 
-from .traffic_entries import HeaderModifiers
+from .traffic_entries import HeaderModifiers, RetryBudget
 
 API_GATEWAY: Final = "api-gateway"
 HTTP_ROUTE: Final = "http-route"
@@ -269,6 +269,7 @@ class RetryFilter(Record, frozen=True, kw_only=True):
     retry_on: tuple[str, ...] = ()
     retry_on_status_codes: tuple[Uint32, ...] = ()
     retry_on_connect_failure: bool = False
+    retry_budget: RetryBudget | None = None
 
 
 class TimeoutFilter(Record, frozen=True, kw_only=True):

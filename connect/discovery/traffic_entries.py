@@ -121,6 +121,19 @@ class Fault(Record, frozen=True, kw_only=True):
     """Answers with an error and does not forward, after any delay."""
 
 
+class RetryBudget(Record, frozen=True, kw_only=True):
+    """A limit on the load that a route's retries add, for each calling proxy. Ours."""
+
+    percent: int | float = 20
+    """The retries that 100 recent requests earn, from 0 to 1000."""
+    min_per_second: Uint32 = Uint32(1)
+    """Further retries that are allowed however few requests there are, up to 1000. Unused ones are
+    saved for ten seconds.
+    """
+    disabled: bool = False
+    """Removes the budget, so that only ``NumRetries`` limits retries."""
+
+
 class RouteDestination(Record, frozen=True, kw_only=True):
     """The destination of a route, with its rewrite, timeout and retry settings."""
 
@@ -163,6 +176,10 @@ class RouteDestination(Record, frozen=True, kw_only=True):
     ``Abort`` or both. Only in Lictor.
     """
     partition: DefaultName = UNNAMED
+    retry_budget: RetryBudget | None = None
+    """Limits the retries of requests that may have reached the application. Only in Lictor.
+    Default: 20% of the requests, plus one retry per second.
+    """
 
 
 class Route(Record, frozen=True, kw_only=True):

@@ -38,7 +38,7 @@ from .gateway_filters import HOSTNAME
 from .kind import MESH_READ, SERVICE_READ, Kind
 from .mesh import tls_problems
 from .problems import MAX_HEADERS_KB, MAX_PORT, MAX_UINT32, below, refuse, refuse_first
-from .routing import RETRY_ON
+from .routing import RETRY_ON, budget_problems
 
 E = TypeVar("E", APIGateway, HTTPRoute, TCPRoute, InlineCertificate, FileSystemCertificate)
 LISTENER_NAME: Final = re.compile(r"[A-Za-z0-9._-]{0,253}")
@@ -250,6 +250,7 @@ def _request_filter_problems(filters: HTTPFilters, rule: HTTPRule) -> Iterator[s
     if retry := filters.retry_filter:
         for each in sorted(set(retry.retry_on) - RETRY_ON):
             yield f'RetryFilter.RetryOn has the unknown condition "{each}"'
+        yield from (f"RetryFilter.{problem}" for problem in budget_problems(retry))
     timeouts = filters.timeout_filter
     if timeouts and "-" in timeouts.request_timeout + timeouts.idle_timeout:
         yield "TimeoutFilter: a timeout must not be negative"

@@ -9,10 +9,12 @@ from typing import Final
 
 import msgspec
 
+from lictor.connect.discovery.gateway_entries import RetryFilter
 from lictor.connect.discovery.route_rules import modifier_problems, route_problems
 from lictor.connect.discovery.traffic_entries import (
     Fault,
     HTTPMatch,
+    RetryBudget,
     Route,
     RouteDestination,
     ServiceRouter,
@@ -30,6 +32,8 @@ RETRY_ON: Final = frozenset(
         "unavailable",
     }
 )  # fmt: skip
+MAX_BUDGET: Final = 1000
+"""The limit on both numbers of a ``RetryBudget``."""
 SCALE: Final = 100
 """Weights are whole hundredths of a per cent."""
 _SINGLE: Final = Struct("f")
@@ -105,10 +109,29 @@ def _destination_problems(destination: RouteDestination) -> Iterator[str]:
     for each in destination.retry_on:
         if each not in RETRY_ON:
             yield f'RetryOn has the unknown condition "{each}"'
+    yield from budget_problems(destination)
     if destination.mirror is not None:
         yield from _percent_problems(destination.mirror.percent, "Mirror")
     if destination.fault is not None:
         yield from _fault_problems(destination.fault)
+
+
+def budget_problems(retry: RouteDestination | RetryFilter) -> Iterator[str]:
+    """Validation errors of the ``RetryBudget`` of ``retry``."""
+    if (budget := retry.retry_budget) is None:
+        return
+    for name, value in (("Percent", budget.percent), ("MinPerSecond", budget.min_per_second)):
+        if not 0 <= value <= MAX_BUDGET:
+            yield f"RetryBudget.{name} must be between 0 and {MAX_BUDGET}"
+    if budget.disabled and budget != RetryBudget(disabled=True):
+        yield "RetryBudget is Disabled; remove its Percent and MinPerSecond"
+    if not (
+        retry.retry_on_status_codes or {*retry.retry_on} - {"connect-failure", "refused-stream"}
+    ):
+        yield (
+            "RetryBudget limits nothing, since retries after a failed connection attempt are free;"
+            " add another condition to RetryOn or RetryOnStatusCodes"
+        )
 
 
 def _fault_problems(fault: Fault) -> Iterator[str]:

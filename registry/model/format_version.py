@@ -140,6 +140,7 @@ ADDITIONS: Final[dict[int, Additions]] = {
         | {"HaltMigration"}
         | {"AdoptHosts", "SetHostTrust", "SetInvitation", "DeleteInvitations", "EnrollHost"}
         | {"ReplaceHostKey", "ConfirmHostKey", "SetHostStatuses", "RecordAbsences", "RemoveHost"},
+        fields={"RetryFilter": ("retry_budget",), "RouteDestination": ("retry_budget",)},
         optional_fields={
             "CARoot": ("replaces",),
             "DeleteKeys": ("crowded",),

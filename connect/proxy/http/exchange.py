@@ -154,6 +154,8 @@ class Exchange:
             self._refuse(route.abort)
             return
         route.budget.ask(now=self._io.now)
+        if route.retry is not None and route.retry.budget is not None:
+            route.retry.budget.earn(now=self._io.now)
         if self._sent_all and route.timeouts.spans_retries:
             self._await_answer()
         if self._sent_all and route.body is not None:
@@ -281,6 +283,8 @@ class Exchange:
             policy=self._route.retry,
         )
         self._side.retried("again" if retry.allowed else "given up")
+        if retry.over_budget:
+            self._side.overflowed("retry_budget")
         if not retry.allowed:
             return False
         if retry.refundable:
@@ -344,12 +348,13 @@ class Exchange:
         else:
             self._route.pool.succeed(self._link.key)
         policy = self._route.retry
+        is_marked = head.status >= 400 and self._route.is_to_proxy and UNREACHED in head.headers
         if policy is not None and policy.covers(head.status, head.headers):
             whole = head.persistent and self._sent_all and head.framing.length == len(self._buffer)
-            if self._retry(Failure.RESPONSE):  # it backs off, so the connection is still this one
+            failure = Failure.UNREACHED_RESPONSE if is_marked else Failure.RESPONSE
+            if self._retry(failure):  # it backs off, so the connection is still this one
                 self._release_connection(reusable=whole, cut_off=not whole)
                 return False
-        is_marked = head.status >= 400 and self._route.is_to_proxy and UNREACHED in head.headers
         if is_marked and self._on_unreached(self._link.key, head.status):
             return False
         self._begin_answer(head)

@@ -15,6 +15,7 @@ from lictor.connect.proxy.io.interfaces import Socket
 from lictor.connect.proxy.policy.circuit_breaker import CircuitBreaker
 from lictor.connect.proxy.policy.outlier_detection import Ejected
 from lictor.connect.proxy.policy.retries import RetryBudget
+from lictor.connect.proxy.policy.route_budget import RouteBudgets
 from lictor.connect.proxy.policy.upstream import EndpointSelector as Endpoints
 from lictor.connect.proxy.stats import MIRRORS, OVERFLOWS, RETRIES
 from lictor.connect.proxy.tcp.dialer import Dialer, Failed
@@ -56,6 +57,7 @@ class Upstreams:
         self._name = name
         """The key of its circuit breaker counters, shared by all workers."""
         self.budget = RetryBudget()
+        self._route_budgets = RouteBudgets(state.shared, name)
         self.buffers = BufferSpace()
         self._mirrors = 0
         """Copies of requests in flight."""
@@ -66,6 +68,7 @@ class Upstreams:
     def refresh(self, upstream: Upstream, *, renewed: bool) -> None:
         """Apply ``upstream``. ``renewed``: the certificates have changed."""
         self.routes = RouteTable(upstream)
+        self.routes.attach(self._route_budgets)
         self.upstream = upstream
         desired = dict(_by_resolver(upstream))
         for gone in self.pools.keys() - desired.keys():

@@ -6,7 +6,7 @@ Routes match the normalized path. The request keeps the path as it was written.
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import accumulate
 from random import Random
 from typing import Final
@@ -30,6 +30,7 @@ from lictor.connect.intentions.paths import (
 )
 from lictor.connect.intentions.permissions import HeaderPermission, HTTPPermission, Request, as_text
 from lictor.connect.proxy.policy.retries import RetryPolicy, retry_policy
+from lictor.connect.proxy.policy.route_budget import RouteBudgets
 from lictor.connect.proxycfg.snapshot import Upstream
 from lictor.registry.compat import durations
 
@@ -155,6 +156,15 @@ class RouteTable:
             only = ChainRoute(definition=Route(), next_node=chain.start_node)
             routes = chain.nodes[chain.start_node].routes or (only,)
             self._routes = [_Route(chain, route) for route in routes]
+
+    def attach(self, budgets: RouteBudgets) -> None:
+        """Give each action that has a retry budget its state."""
+        for position, route in enumerate(self._routes):
+            for leg, action in enumerate(route.actions):
+                if (retry := action.retry) is not None and retry.limits is not None:
+                    budget = budgets.of(position, action.resolver, retry.limits)
+                    route.actions[leg] = replace(action, retry=replace(retry, budget=budget))
+        budgets.drop_unused()
 
     def action(self, head: RequestHead, target: Target, rng: Random) -> Action:
         """The action of the first route that matches; the last route matches everything."""

@@ -3,8 +3,8 @@
 Pure. By default a request is retried only if it cannot have arrived or its method is idempotent,
 and a retry budget caps the share of retries, so that they do not overload a failing upstream. A
 retry after a failed connection attempt is refunded once the request has a connection, since it adds
-no request. The conditions of a route apply to every method and need no budget; their retries back
-off instead.
+no request. The conditions of a route apply to every method. Their retries back off, and have the
+route's own budget (:mod:`.route_budget`) unless the request cannot have arrived.
 
 Source: Envoy, ``x-envoy-retry-on`` and ``x-envoy-retry-grpc-on``.
 """
@@ -16,7 +16,10 @@ from enum import Enum
 from math import exp
 from typing import Final
 
+from lictor.connect.discovery import traffic_entries
 from lictor.connect.discovery.traffic_entries import RouteDestination
+
+from .route_budget import WINDOW, BudgetLimits, RouteBudget
 
 IDEMPOTENT: Final = frozenset({"GET", "HEAD", "OPTIONS", "TRACE", "PUT", "DELETE"})
 """Source: RFC 9110, section 9.2.2."""
@@ -62,6 +65,8 @@ class Failure(Enum):
     """The request probably arrived and may still be running."""
     RESPONSE = "retriable response"
     """The response meets a condition of the route."""
+    UNREACHED_RESPONSE = "application not reached"
+    """Likewise, but it is from a proxy that could not forward the request."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,6 +79,10 @@ class RetryPolicy:
     statuses: frozenset[int]
     grpc_statuses: frozenset[str]
     rate_limited: bool
+    limits: BudgetLimits | None
+    """``None`` if the budget is disabled."""
+    budget: RouteBudget | None = None
+    """A worker's budget with these limits."""
 
     def covers(self, status: int, headers: tuple[tuple[str, str], ...]) -> bool:
         """Whether a response meets a condition."""
@@ -91,19 +100,24 @@ def retry_policy(route: RouteDestination) -> RetryPolicy | None:
     conditions = {*route.retry_on, *(["connect-failure"] if route.retry_on_connect_failure else [])}
     if not (conditions or route.num_retries or route.retry_on_status_codes):
         return None
-    failures = {Failure.RESPONSE}
+    failures = {Failure.RESPONSE, Failure.UNREACHED_RESPONSE}
     if conditions & ON_RESET:
         failures |= {Failure.RESET, Failure.NOT_CONNECTED}
     # HTTP/1.1 has no streams to refuse; its equivalent is a connection that was not accepted
     if conditions & {"connect-failure", "refused-stream"}:
         failures.add(Failure.NOT_CONNECTED)
     statuses = (status for each in conditions for status in STATUSES.get(each, ()))
+    retries = min(route.num_retries or 1, MAX_RETRIES)
+    budget = route.retry_budget or traffic_entries.RetryBudget()
+    reserve = max(budget.min_per_second * WINDOW, retries)  # a lone request gets all its retries
+    limits = BudgetLimits(budget.percent / 100, budget.min_per_second, reserve)
     return RetryPolicy(
-        attempts=1 + min(route.num_retries or 1, MAX_RETRIES),
+        attempts=1 + retries,
         failures=frozenset(failures),
         statuses=frozenset((*route.retry_on_status_codes, *statuses)),
         grpc_statuses=frozenset(GRPC_STATUSES[each] for each in conditions & GRPC_STATUSES.keys()),
         rate_limited="envoy-ratelimited" in conditions,
+        limits=None if budget.disabled else limits,
     )
 
 
@@ -117,6 +131,8 @@ class Retry:
     """The longest wait in seconds before the retry; the caller draws a shorter one."""
     refundable: bool = False
     """Whether it was taken from the budget only until the request has a connection."""
+    over_budget: bool = False
+    """Whether the route's budget refused it."""
 
 
 class RetryBudget:
@@ -180,6 +196,9 @@ def decide_retry(
     if body_begun:
         return Retry(allowed=False, reason="part of its body was sent")
     if policy is not None and failure in policy.failures:
+        adds_load = failure in {Failure.RESPONSE, Failure.RESET}
+        if adds_load and policy.budget is not None and not policy.budget.spend(now=now):
+            return Retry(allowed=False, reason="the route's budget is exhausted", over_budget=True)
         return Retry(allowed=True, reason=failure.value, backoff=BACKOFF * min(2**attempts - 1, 10))
     return _safe_retry(failure, method, budget, now)
 
