@@ -32,6 +32,7 @@ from .gateway_entries import (
     InlineCertificate,
     TCPRoute,
 )
+from .tracing import Tracing
 from .traffic_entries import (
     FailoverPolicy,
     HeaderModifiers,
@@ -301,6 +302,8 @@ class ProxyDefaults(Entry, frozen=True, kw_only=True, tag="proxy-defaults"):
     """HTTP paths that callers outside the mesh may reach."""
     access_logs: AccessLogs = AccessLogs()
     """Whether and where proxies log each connection and request."""
+    tracing: Tracing | None = None
+    """Makes proxies export spans to an OpenTelemetry collector. Default: no tracing."""
     envoy_extensions: tuple[EnvoyExtension, ...] = ()
     """Filters to add to Envoy. They run after the intentions, in this order."""
     failover_policy: FailoverPolicy | None = None

@@ -166,6 +166,7 @@ EXTERNAL_SNI: Final = _row("`service-defaults`", "`ExternalSNI`", IGNORED)
 _row("registration", "`Weights`, `Locality`, Unix sockets")
 _row(_DEFAULTS, "`Expose`, `AccessLogs`, `MutualTLSMode`, `Mode`, `TransparentProxy`")
 _row(_DEFAULTS, "`MeshGateway.Mode`")
+_row("`proxy-defaults`", "`Tracing`", note="the built-in proxy needs the extra `tracing`")
 EXPOSED_HTTP2: Final = _row(
     _DEFAULTS, "an exposed path with `Protocol` `http2`", IGNORED, note="its port stays closed"
 )

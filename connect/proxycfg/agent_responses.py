@@ -14,6 +14,7 @@ from lictor.connect.discovery.config_entries import (
     RateLimits,
     TransparentProxy,
 )
+from lictor.connect.discovery.tracing import Tracing
 from lictor.connect.discovery.traffic_entries import PrioritizeByLocality
 from lictor.connect.intentions.jwt_config import JWTRequirement
 from lictor.connect.intentions.match import DEFAULT_NS
@@ -87,6 +88,7 @@ class ProxyDefaultsEntry(ProxySettings, frozen=True, kw_only=True):
 
     config: dict[str, Any] | None = None
     prioritize_by_locality: PrioritizeByLocality | None = None
+    tracing: Tracing | None = None
 
 
 class CARoot(Record, frozen=True, kw_only=True):

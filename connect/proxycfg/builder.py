@@ -83,6 +83,7 @@ def assemble(
         access_logs=spec.settings.access_logs or AccessLogs(),
         max_request_headers_kb=int(number(spec.config, "max_request_headers_kb", 0)),
         native_rate_limits=InstanceRateLimits() if spec.public else limits,
+        tracing=proxies.tracing,
     )
 
 

@@ -20,6 +20,7 @@ from lictor.connect.discovery.config_entries import (
     MeshSettings,
     TransparentProxy,
 )
+from lictor.connect.discovery.tracing import Tracing
 from lictor.connect.discovery.traffic_entries import LoadBalancer
 from lictor.connect.intentions.jwt_config import JWTProvider, JWTRequirement
 from lictor.connect.intentions.match import DEFAULT_NS
@@ -340,6 +341,7 @@ class Snapshot(Part, frozen=True):
     """The datacenter's original one, if that is not ``trust_domain``."""
     withheld: dict[str, str] = msgspec.field(default_factory=dict)
     """The addresses at which the built-in proxy must not listen, and why; empty while it asks."""
+    tracing: Tracing | None = None
 
     def exposed_address(self, port: int) -> Address:
         """Where the built-in proxy serves an exposed path: at the host of the public listener."""

@@ -66,6 +66,8 @@ class Client:
 
     An application that declines would otherwise read those bytes as requests, unauthorized.
     """
+    formats_span_tags: bool = False
+    """Whether a tag of a span can be a format string, which keeps the query out of it."""
     has_ipv6: bool = False
     """Whether it can listen on IPv6 addresses."""
     proxyless: bool = False

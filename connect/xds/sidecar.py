@@ -23,6 +23,7 @@ from .resources import (
     inbound,
     outbound,
     tls,
+    tracing,
     transparent,
 )
 from .resources.base import BadSetting, parse_json
@@ -38,6 +39,7 @@ def parts(snapshot: Snapshot, client: Client) -> Iterator[Part]:
     added = extensions.build(snapshot.extensions, "connect-proxy", targets)
     yield Part("extras", extras, (added.clusters, [*notes, *added.unsupported]))
     yield Part("log switch", access_logs.switch, (snapshot.access_logs.enabled,))
+    yield Part("collector", tracing.collector, (snapshot.tracing,))
     yield Part("leaf", tls.leaf_secret, (snapshot.leaf,))
     yield Part("roots", tls.roots_secret, (snapshot.roots_pem, snapshot.trust_domains))
     public = snapshot.public
@@ -46,7 +48,8 @@ def parts(snapshot: Snapshot, client: Client) -> Iterator[Part]:
     bind = public.bind.host if public else text(snapshot.config, "bind_address", ANY_ADDRESS)
     app = (public and public.app.host) or LOOPBACK
     paths = () if snapshot.policy.closed or added.inbound.closed else snapshot.expose.paths
-    exposed = (context, paths, bind, app, snapshot.agent_address, snapshot.policy.jwt_providers)
+    plain = context if context.traces_exposed_paths else replace(context, tracing=None)
+    exposed = (plain, paths, bind, app, snapshot.agent_address, snapshot.policy.jwt_providers)
     yield Part("expose", expose.exposed_paths, exposed)
     redirected = []
     for upstream in upstreams:
@@ -64,7 +67,9 @@ def parts(snapshot: Snapshot, client: Client) -> Iterator[Part]:
         yield Part("transparent", transparent.outbound_listener, shared)
 
 
-def context_of(snapshot: Snapshot, client: Client, notes: list[str]) -> Context:
+def context_of(
+    snapshot: Snapshot, client: Client, notes: list[str], *, is_gateway: bool = False
+) -> Context:
     """The proxy-wide settings. Those that cannot be used are left out, and added to ``notes``."""
     if str(snapshot.config.get("envoy_access_log_service")).lower() == "false":
         client = replace(client, reports_traffic=False)
@@ -83,6 +88,9 @@ def context_of(snapshot: Snapshot, client: Client, notes: list[str]) -> Context:
     try:
         if given := snapshot.config.get("envoy_listener_tracing_json"):
             context = replace(context, tracing=parse_json("envoy_listener_tracing_json", given))
+        if snapshot.tracing is not None:
+            traced = tracing.listener_tracing(snapshot, client, is_gateway=is_gateway)
+            context = replace(context, tracing=traced, traces_exposed_paths=False)
     except BadSetting as error:
         notes.append(str(error))
     return context

@@ -23,6 +23,7 @@ from lictor.connect.discovery.config_entries import (
 )
 from lictor.connect.discovery.envoy_operators import format_problems
 from lictor.connect.discovery.hosts import canonical_host
+from lictor.connect.discovery.tracing import tracing_problems
 from lictor.connect.intentions.permissions import is_pattern
 
 from .kind import ANY_TOKEN, SERVICE_READ, Kind
@@ -54,6 +55,7 @@ def check_proxy_defaults(entry: ProxyDefaults) -> ProxyDefaults:
         _proxy_problems(entry),
         log_problems(entry.access_logs),
         _log_format_problems(entry.access_logs),
+        tracing_problems(entry.tracing),
         failover_policy_problems(entry.failover_policy, "FailoverPolicy"),
         locality_problems(entry.prioritize_by_locality),
     )

@@ -25,6 +25,7 @@ from lictor.connect.discovery.exposure import exposures
 from lictor.connect.discovery.gateway_binding import faults
 from lictor.connect.discovery.gateway_entries import AnyRoute, AnyWithStatus, APIGateway, HTTPRoute
 from lictor.connect.discovery.route_order import shadowed_rules
+from lictor.connect.discovery.tracing import tracing_warnings
 from lictor.connect.discovery.traffic_entries import ServiceResolver, ServiceRouter
 from lictor.registry.compat import durations
 
@@ -55,6 +56,7 @@ def after_write(entry: Any, before: Chain | None) -> Reading[list[str]]:
     others = yield from _statuses(entry)
     others += yield from _long_timeouts(entry)
     others += shadowed_rules(entry)
+    others += tracing_warnings(entry.tracing) if isinstance(entry, ProxyDefaults) else ()
     # without a chain, as when the mesh is disabled, no proxy reads the entry
     if support.has_chain(entry) and (chain := (yield Read(Chain, entry.name))):
         if isinstance(entry, ServiceDefaults) and not entry.protocol:

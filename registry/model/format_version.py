@@ -140,7 +140,11 @@ ADDITIONS: Final[dict[int, Additions]] = {
         | {"HaltMigration"}
         | {"AdoptHosts", "SetHostTrust", "SetInvitation", "DeleteInvitations", "EnrollHost"}
         | {"ReplaceHostKey", "ConfirmHostKey", "SetHostStatuses", "RecordAbsences", "RemoveHost"},
-        fields={"RetryFilter": ("retry_budget",), "RouteDestination": ("retry_budget",)},
+        fields={
+            "ProxyDefaults": ("tracing",),
+            "RetryFilter": ("retry_budget",),
+            "RouteDestination": ("retry_budget",),
+        },
         optional_fields={
             "CARoot": ("replaces",),
             "DeleteKeys": ("crowded",),

@@ -15,7 +15,7 @@ from lictor.connect.proxycfg.snapshot import Address, Endpoint, Snapshot, Upstre
 from lictor.connect.proxycfg.spec import ANY_ADDRESS, ProxySpec, UpstreamSpec, locality_of
 from lictor.connect.xds import sidecar
 from lictor.connect.xds.resource import CLUSTER, JSON, LISTENER, Built, Definition, Part
-from lictor.connect.xds.resources import access_logs, clusters, extensions, failover, tls
+from lictor.connect.xds.resources import access_logs, clusters, extensions, failover, tls, tracing
 from lictor.connect.xds.resources.context import Context
 from lictor.connect.xds.resources.endpoints import assignment, endpoints_resource, with_ip
 from lictor.connect.xds.resources.extensions import Filters
@@ -76,6 +76,7 @@ class Gateway:
     def shared_parts(self) -> Iterator[Part]:
         """Its certificates, the clusters of its upstreams, and its notes; so call it last."""
         yield Part("log switch", access_logs.switch, (self.snapshot.access_logs.enabled,))
+        yield Part("collector", tracing.collector, (self.snapshot.tracing,))
         yield Part("leaf", tls.leaf_secret, (self.snapshot.leaf,))
         yield Part("tickets", tls.tickets_secret, (self.snapshot.leaf,))
         yield Part("roots", tls.roots_secret, (self.snapshot.roots_pem, self.context.trust_domains))
@@ -118,7 +119,7 @@ def gateway_of(
     if (snapshot := inputs.proxy(spec)) is None:
         return None
     notes: list[str] = []
-    context = sidecar.context_of(snapshot, inputs.client, notes)
+    context = sidecar.context_of(snapshot, inputs.client, notes, is_gateway=True)
     known = (each for each in snapshot.upstreams if each.clusters)
     targets = {each.name: clusters.resolver_cluster(each) for each in known}
     built = extensions.build(snapshot.extensions, own.kind, targets)

@@ -22,7 +22,9 @@ class Context:
     access_logs: AccessLogs = field(default_factory=AccessLogs)
     max_request_headers_kb: int = 0
     tracing: JSON | None = None
-    """From ``envoy_listener_tracing_json``."""
+    """From ``envoy_listener_tracing_json`` or ``Tracing``."""
+    traces_exposed_paths: bool = True
+    """``Tracing`` leaves out health checks and scrapes; the escape hatch does not."""
 
     @property
     def connection_domains(self) -> list[str]:

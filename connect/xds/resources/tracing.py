@@ -1,0 +1,107 @@
+"""Envoy's OpenTelemetry tracer and the cluster of its collector, for ``Tracing``."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from lictor.connect.discovery.hosts import is_ip
+from lictor.connect.discovery.tracing import EXPORT_TIMEOUT, UNSAMPLED, Tracing
+from lictor.connect.proxycfg.snapshot import Address, Snapshot
+from lictor.connect.xds.client import Client
+from lictor.connect.xds.resource import CLUSTER, JSON, TYPE_PREFIX, Built, Definition
+
+from . import tls
+from .base import BadSetting, duration, extension
+from .clusters import static_cluster
+from .key_sources import SYSTEM_ROOTS
+
+COLLECTOR: Final = "lictor_tracing"
+ESCAPE_HATCHES: Final = ("envoy_listener_tracing_json", "envoy_tracing_json")
+LIMITS: Final = {"max_connections": 16, "max_pending_requests": 64}
+"""Exports beyond these are dropped, so that a slow collector takes a bounded amount of memory."""
+
+_SECRET_PART: Final = r"[;?#]|\x253[bB]|[:/]/[^/]*@"
+"""The start of a query, of parameters or of user information."""
+_PATH: Final = f"%CEL(re.capture(request.path, r'(.*?)(?:(?:{_SECRET_PART}).*)?')):256%"
+_TAGS: Final = {
+    "http.request.method": "%REQ(:METHOD)%",
+    "http.response.status_code": "%RESPONSE_CODE%",
+    "url.path": _PATH,
+    "http.url": _PATH,  # replaces Envoy's own, which has the query
+}
+
+
+def listener_tracing(snapshot: Snapshot, client: Client, *, is_gateway: bool) -> JSON:
+    """The ``tracing`` of the HTTP listeners, for a snapshot with the setting. Raises BadSetting."""
+    settings = snapshot.tracing
+    assert settings is not None
+    for key in ESCAPE_HATCHES:
+        if snapshot.config.get(key):
+            raise BadSetting(f"Tracing has no effect on a proxy with {key}")
+    if not client.formats_span_tags:
+        raise BadSetting("Tracing has no effect with an Envoy older than 1.40")
+    resource = {"service.instance.id": client.node_id, "lictor.datacenter": snapshot.datacenter}
+    name, value = UNSAMPLED
+    uri = {"uri": settings.url, "cluster": COLLECTOR, "timeout": duration(EXPORT_TIMEOUT)}
+    tracer = {
+        "@type": f"{TYPE_PREFIX}envoy.config.trace.v3.OpenTelemetryConfig",
+        "service_name": snapshot.service,
+        "http_service": {
+            "http_uri": uri,
+            "request_headers_to_add": [{"header": {"key": name, "value": value}}],
+        },
+        "resource_detectors": [
+            extension(
+                "envoy.tracers.opentelemetry.resource_detectors.static_config",
+                "tracers.opentelemetry.resource_detectors.v3.StaticConfigResourceDetectorConfig",
+                attributes=resource,
+            )
+        ],
+        "sampler": _sampler(settings.percent),
+    }
+    return {
+        "provider": {"name": "envoy.tracers.opentelemetry", "typed_config": tracer},
+        # The sampler decides alone. Envoy's own sampling depends on x-request-id, and changes it.
+        "random_sampling": {"value": 0},
+        "client_sampling": {"value": 0},
+        "operation": "%REQ(:METHOD)%",
+        "upstream_operation": "%REQ(:METHOD)%",
+        "spawn_upstream_span": is_gateway,
+        "max_path_tag_length": 1,
+        "custom_tags": [{"tag": tag, "value": text} for tag, text in _TAGS.items()],
+    }
+
+
+def _sampler(percent: float) -> JSON:
+    ratio = extension(
+        "envoy.tracers.opentelemetry.samplers.trace_id_ratio_based",
+        "tracers.opentelemetry.samplers.v3.TraceIdRatioBasedSamplerConfig",
+        sampling_percentage={"numerator": round(percent * 10_000), "denominator": "MILLION"},
+    )
+    return extension(
+        "envoy.tracers.opentelemetry.samplers.parent_based",
+        "tracers.opentelemetry.samplers.v3.ParentBasedSamplerConfig",
+        wrapped_sampler=ratio,
+    )
+
+
+def collector(settings: Tracing | None) -> Built:
+    """The collector's cluster, and the secret with its CA file."""
+    if settings is None:
+        return
+    host, port = settings.address
+    cluster = static_cluster(COLLECTOR, Address(host=host, port=port))
+    cluster["circuit_breakers"] = {"thresholds": [LIMITS]}
+    cluster["wait_for_warm_on_init"] = False  # or a slow DNS server would delay all other clusters
+    if settings.uses_tls:
+        yield (secret := tls.ca_file_secret(settings.ca_file or SYSTEM_ROOTS))
+        cluster["transport_socket"] = extension(
+            "tls",
+            "transport_sockets.tls.v3.UpstreamTlsContext",
+            sni="" if is_ip(host) else host,
+            common_tls_context={
+                "tls_params": {"tls_maximum_protocol_version": "TLSv1_3"},
+                **tls.verified_by(secret.name, [tls.host_san(host)]),
+            },
+        )
+    yield Definition(CLUSTER, cluster)
