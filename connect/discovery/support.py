@@ -85,6 +85,7 @@ _ROUTING, _DEFAULTS = "routers, splitters", "defaults, registration"
 
 _row(_ROUTER, "`Match`, `PrefixRewrite`, `RequestTimeout`, `IdleTimeout`")
 _row(_ROUTER, "`NumRetries`, `RetryOn`, `RetryOnConnectFailure`, `RetryOnStatusCodes`")
+_row(_ROUTER, "`RetryBudget`", note="Needs Envoy 1.40.")
 _row(_ROUTER, "`Mirror`, `Fault`")
 _row(_SPLITTER, "`Splits`")
 _row(_ROUTING, "`RequestHeaders`, `ResponseHeaders`")

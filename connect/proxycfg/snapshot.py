@@ -237,6 +237,8 @@ class Upstream(Part, frozen=True):
     """For a transparent proxy: the instances that may be dialed by their own IP address."""
     external: Address | None = None
     """For a transparent proxy: the address of a ``Destination`` that this upstream is for."""
+    has_retry_filter: bool = False
+    """For Envoy: whether its clusters have the filter that keeps the retry budgets of routes."""
 
     @property
     def load_balancer(self) -> LoadBalancer | None:

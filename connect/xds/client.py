@@ -68,6 +68,8 @@ class Client:
     """
     formats_span_tags: bool = False
     """Whether a tag of a span can be a format string, which keeps the query out of it."""
+    has_lua_stats: bool = False
+    """Whether it runs Lua as an upstream filter, with access to statistics."""
     has_ipv6: bool = False
     """Whether it can listen on IPv6 addresses."""
     proxyless: bool = False

@@ -28,6 +28,8 @@ FIRST_TO_HOLD_UPGRADES: Final = (1, 40)
 """The oldest Envoy that is known to."""
 FIRST_TO_FORMAT_TAGS: Final = (1, 40)
 """Likewise."""
+FIRST_WITH_LUA_STATS: Final = (1, 40)
+"""Likewise."""
 MAX_SECONDS: Final = 365 * 86400.0
 
 
@@ -50,6 +52,7 @@ def client_of(node: Any, token: str) -> Client:
         injects_token=INJECTOR_KEY in metadata,
         holds_upgrades=(build.major_number, build.minor_number) >= FIRST_TO_HOLD_UPGRADES,
         formats_span_tags=(build.major_number, build.minor_number) >= FIRST_TO_FORMAT_TAGS,
+        has_lua_stats=(build.major_number, build.minor_number) >= FIRST_WITH_LUA_STATS,
         has_ipv6=IPV6_KEY in metadata,
         proxyless=PROXYLESS_KEY in metadata,
         identity=metadata.get(IDENTITY_KEY, "")[:MAX_TEXT],

@@ -31,6 +31,7 @@ from .resources import clusters, failover, routes
 from .resources.base import ADS, extension, typed
 from .resources.endpoints import endpoints_resource, with_ip
 from .resources.listeners import CONNECTION_MANAGER, ROUTER
+from .resources.retry_budget import budgeted_policy, destinations
 from .shares import PacedAPI
 
 MAX_SERVICES: Final = 256
@@ -164,6 +165,8 @@ def _service(upstream: Upstream, trust_domains: tuple[str, ...]) -> Built:
             action["max_stream_duration"] = None
         if any(route.get(each) or action.get(each) for each in ENVOY_ONLY):
             yield Unsupported(f"{name}: gRPC clients do not rewrite or mirror requests")
+    if any(each.retry_budget and budgeted_policy(each) for each in destinations(upstream)):
+        yield Unsupported(f"{name}: gRPC clients have no RetryBudget")
     yield routes.route_configuration(name, [routes.virtual_host(name, found)])
     for target, cluster in upstream.clusters.items():
         config = clusters.eds_cluster(clusters.cluster_name(upstream, target), 0.0)

@@ -22,6 +22,7 @@ from .resources import (
     failover,
     inbound,
     outbound,
+    retry_budget,
     tls,
     tracing,
     transparent,
@@ -34,7 +35,11 @@ def parts(snapshot: Snapshot, client: Client) -> Iterator[Part]:
     """The parts of the sidecar that ``snapshot`` describes."""
     notes: list[str] = []
     context = context_of(snapshot, client, notes)
-    upstreams = [each for each in snapshot.upstreams if each.clusters]
+    upstreams = [
+        retry_budget.enabled(each, retry_budget.destinations(each), client, notes)
+        for each in snapshot.upstreams
+        if each.clusters
+    ]
     targets = {each.name: clusters.resolver_cluster(each) for each in upstreams}
     added = extensions.build(snapshot.extensions, "connect-proxy", targets)
     yield Part("extras", extras, (added.clusters, [*notes, *added.unsupported]))

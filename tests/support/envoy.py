@@ -52,14 +52,16 @@ def streams(agent, token=""):
 class Envoy(Sidecar):
     """``connect envoy``, with the interface of the built-in sidecar."""
 
+    threads: int = 1
+
     def launch(self):
         environment = {**os.environ, "PYTHONSAFEPATH": "1", "CONSUL_HTTP_TOKEN": self.token}
         command = [
             *(*self.command, "connect", "envoy", f"-http-addr={self.agent.address}"),
             *(f"-admin-bind=127.0.0.1:{self.admin}", f"-envoy-binary={packaged_binary()}"),
             *self.arguments,
-            *("--", "--concurrency", "1", "-l", "warn", "--file-flush-interval-msec", "50"),
-            *("--drain-time-s", "1"),
+            *("--", "--concurrency", str(self.threads), "-l", "warn"),
+            *("--file-flush-interval-msec", "50", "--drain-time-s", "1"),
         ]
         with self.log_path.open("ab") as log:
             self.process = subprocess.Popen(

@@ -35,7 +35,7 @@ from lictor.connect.xds.resources.extensions import Filters
 from lictor.connect.xds.resources.listeners import discovered_filter
 
 from . import api_filters, api_readings, edge
-from .api_routes import virtual_hosts
+from .api_routes import retrying_destinations, virtual_hosts
 from .forwarded import Peers, peers_of
 from .instance import CLOSE, NO_ADDRESS, Gateway, for_names, gateway_of, listeners, registration
 from .watcher import Inputs
@@ -86,7 +86,9 @@ def parts(inputs: Inputs) -> list[Part] | None:
         for each in entry.listeners
     ]
     names = sorted({name for each in resolved for name in each.services})
-    gateway = gateway_of(inputs, own, (UpstreamSpec(name, NO_ADDRESS) for name in names))
+    retrying = retrying_destinations(bound.rule for each in resolved for bound in each.rules)
+    specs = (UpstreamSpec(name, NO_ADDRESS) for name in names)
+    gateway = gateway_of(inputs, own, specs, lambda upstream: retrying.get(upstream.name, ()))
     if gateway is None:
         return None
     used = _used_providers(gateway, resolved, providers)

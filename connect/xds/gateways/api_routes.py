@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Container, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -246,6 +246,16 @@ def _condition(given: NamedMatch) -> dict[str, Any]:
     return {"name": given.name, given.match: True if given.match == "present" else given.value}
 
 
+def retrying_destinations(rules: Iterable[HTTPRule]) -> dict[str, list[RouteDestination]]:
+    """By service, the destinations of ``rules`` that have a ``RetryFilter``."""
+    found: dict[str, list[RouteDestination]] = {}
+    for rule in rules:
+        for service in rule.services:
+            if service.filters.retry_filter or rule.filters.retry_filter:
+                found.setdefault(service.name, []).append(_destination(rule, service))
+    return found
+
+
 def _destination(rule: HTTPRule, service: HTTPService) -> RouteDestination:
     """The filters of ``rule`` and ``service``; the service's take precedence."""
     own, usual = service.filters, rule.filters
@@ -259,6 +269,7 @@ def _destination(rule: HTTPRule, service: HTTPService) -> RouteDestination:
         request_timeout=timeouts.request_timeout,
         idle_timeout=timeouts.idle_timeout,
         num_retries=retry.num_retries,
+        retry_budget=retry.retry_budget,
         retry_on=retry.retry_on,
         retry_on_status_codes=retry.retry_on_status_codes,
         retry_on_connect_failure=retry.retry_on_connect_failure,

@@ -79,7 +79,7 @@ def host_routes(name: str, virtual_hosts: list[JSON]) -> Definition:
     """The RDS resource ``name``; the port in a request's ``Host`` does not count."""
     hosts = [{"request_body_buffer_limit": RETRY_BUFFER} | each for each in virtual_hosts]
     config = route_configuration(name, list(map(normalization.with_paths, hosts))).config
-    config["response_headers_to_remove"] = list(INTERNAL_HEADERS)
+    config["response_headers_to_remove"] += INTERNAL_HEADERS
     return Definition(ROUTES, config | {"ignore_port_in_host_matching": True})
 
 

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from typing import Final
 
 from msgspec.structs import replace
 
+from lictor.connect.discovery.traffic_entries import RouteDestination
 from lictor.connect.proxycfg import agent_responses as api
 from lictor.connect.proxycfg.agent_api import Question
 from lictor.connect.proxycfg.settings import Config, block, number, text
@@ -15,7 +16,15 @@ from lictor.connect.proxycfg.snapshot import Address, Endpoint, Snapshot, Upstre
 from lictor.connect.proxycfg.spec import ANY_ADDRESS, ProxySpec, UpstreamSpec, locality_of
 from lictor.connect.xds import sidecar
 from lictor.connect.xds.resource import CLUSTER, JSON, LISTENER, Built, Definition, Part
-from lictor.connect.xds.resources import access_logs, clusters, extensions, failover, tls, tracing
+from lictor.connect.xds.resources import (
+    access_logs,
+    clusters,
+    extensions,
+    failover,
+    retry_budget,
+    tls,
+    tracing,
+)
 from lictor.connect.xds.resources.context import Context
 from lictor.connect.xds.resources.endpoints import assignment, endpoints_resource, with_ip
 from lictor.connect.xds.resources.extensions import Filters
@@ -104,7 +113,10 @@ def registration(inputs: Inputs) -> api.AgentService | None:
 
 
 def gateway_of(
-    inputs: Inputs, own: api.AgentService, upstreams: Iterable[UpstreamSpec] = ()
+    inputs: Inputs,
+    own: api.AgentService,
+    upstreams: Iterable[UpstreamSpec] = (),
+    routes_to: Callable[[Upstream], Iterable[RouteDestination]] = retry_budget.destinations,
 ) -> Gateway | None:
     """The gateway that is registered as ``own`` and calls ``upstreams``."""
     proxy = own.proxy or api.AgentProxy()
@@ -120,6 +132,11 @@ def gateway_of(
         return None
     notes: list[str] = []
     context = sidecar.context_of(snapshot, inputs.client, notes, is_gateway=True)
+    budgeted = (
+        retry_budget.enabled(each, routes_to(each), inputs.client, notes)
+        for each in snapshot.upstreams
+    )
+    snapshot = replace(snapshot, upstreams=tuple(budgeted))
     known = (each for each in snapshot.upstreams if each.clusters)
     targets = {each.name: clusters.resolver_cluster(each) for each in known}
     built = extensions.build(snapshot.extensions, own.kind, targets)

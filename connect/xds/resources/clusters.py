@@ -13,7 +13,7 @@ from lictor.connect.discovery.traffic_entries import LoadBalancer
 from lictor.connect.proxycfg.snapshot import Address, Cluster, Ejection, Endpoint, Upstream
 from lictor.connect.xds.resource import CLUSTER, JSON, Built, Definition, Part, Unsupported
 
-from . import tls
+from . import retry_budget, tls
 from .base import (
     ADS,
     HTTP2,
@@ -134,12 +134,12 @@ def eds_cluster(name: str, connect_timeout: float) -> JSON:
     }
 
 
-def aggregate_cluster(name: str, members: list[str], *, budget: bool = True) -> JSON:
+def aggregate_cluster(name: str, members: list[str]) -> JSON:
     """A cluster that uses the first of ``members`` that has a usable endpoint."""
     return {
         "name": name,
         "lb_policy": "CLUSTER_PROVIDED",
-        "circuit_breakers": circuit_breakers(budget=budget),  # retries count here, not in a member
+        "circuit_breakers": circuit_breakers(),
         "cluster_type": extension(
             "envoy.clusters.aggregate", "clusters.aggregate.v3.ClusterConfig", clusters=members
         ),
@@ -193,15 +193,20 @@ def circuit_breakers(
     return {"thresholds": [{**threshold, **retries}]}
 
 
-def has_retry_budget(upstream: Upstream) -> bool:
-    """Whether no route asks for retries. Those have no budget, and Envoy's is for a cluster."""
-    nodes = upstream.chain.nodes.values() if upstream.chain else ()
-    destinations = (route.definition.destination for node in nodes for route in node.routes)
-    return not any(
+def _limits_active_retries(upstream: Upstream) -> bool:
+    """Whether no route asks for retries. Those have their own budgets; Envoy's is for a cluster."""
+    return not upstream.has_retry_filter and not any(
         each.retry_on or each.retry_on_status_codes or each.retry_on_connect_failure
-        for each in destinations
-        if each is not None
+        for each in retry_budget.destinations(upstream)
     )
+
+
+def aggregate_retries(upstream: Upstream) -> JSON:
+    """The members of an aggregate cluster that routes name: retries are counted in it."""
+    members = {"circuit_breakers": circuit_breakers(budget=_limits_active_retries(upstream))}
+    if upstream.has_retry_filter:
+        members |= protocol_options(upstream.protocol, http_filters=retry_budget.FILTERS)
+    return members
 
 
 @dataclass(frozen=True, slots=True)
@@ -243,8 +248,9 @@ def failover_clusters(upstream: Upstream) -> Iterator[Definition]:
         if node.resolver and len(node.resolver.targets) > 1:
             members = [cluster_name(upstream, each) for each in node.resolver.targets]
             name = resolver_cluster(upstream, node)
-            budget = has_retry_budget(upstream)
-            yield Definition(CLUSTER, aggregate_cluster(name, members, budget=budget))
+            yield Definition(
+                CLUSTER, aggregate_cluster(name, members) | aggregate_retries(upstream)
+            )
 
 
 def balancer_of(upstream: Upstream, target: str) -> LoadBalancer | None:
@@ -267,13 +273,16 @@ def _upstream_clusters(
         config |= load_balancing(upstream.balance, balancer_of(upstream, target))
         age = cluster.max_connection_age
         common = HTTP_OPTIONS | ({"max_connection_duration": duration(age)} if age else {})
-        config |= protocol_options(upstream.protocol, common_http_protocol_options=common)
+        filters = {"http_filters": retry_budget.FILTERS} if upstream.has_retry_filter else {}
+        config |= protocol_options(
+            upstream.protocol, common_http_protocol_options=common, **filters
+        )
         config["outlier_detection"] = outlier_detection(upstream.ejection)
         config["circuit_breakers"] = circuit_breakers(
             upstream.max_connections,
             upstream.max_pending_requests,
             upstream.max_concurrent_requests,
-            budget=has_retry_budget(upstream),
+            budget=_limits_active_retries(upstream),
         )
         try:
             config = _overridden(upstream, config)

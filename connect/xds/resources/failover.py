@@ -44,8 +44,8 @@ def parts(upstream: Upstream) -> Iterator[Part]:
         if node.resolver and len(targets := node.resolver.targets) > 1:
             name = route_cluster(upstream, node)
             members = [clusters.cluster_name(upstream, each) for each in targets]
-            budget = clusters.has_retry_budget(upstream)
-            arguments = (name, members, _preferred(upstream, targets), budget)
+            retries = clusters.aggregate_retries(upstream)
+            arguments = (name, members, _preferred(upstream, targets), retries)
             yield Part(f"clusters {name}", _retry_clusters, arguments)
 
 
@@ -58,12 +58,7 @@ def _preferred(upstream: Upstream, targets: tuple[str, ...]) -> list[int]:
     return preferred
 
 
-def _retry_clusters(
-    name: str,
-    members: list[str],
-    preferred: list[int],
-    budget: bool,  # noqa: FBT001 - a part's argument
-) -> Built:
+def _retry_clusters(name: str, members: list[str], preferred: list[int], retries: JSON) -> Built:
     """The composite cluster, and for it an aggregate cluster that begins with each member."""
     # these names sort before the composite's, so Envoy has the clusters first
     names = [name.replace("~", f"-{first}~", 1) for first in range(len(members))]
@@ -77,5 +72,5 @@ def _retry_clusters(
         "clusters.composite.v3.ClusterConfig",
         clusters=[{"name": names[first]} for first in attempts],
     )
-    plain = clusters.aggregate_cluster(name, members, budget=budget)  # for an older Envoy
+    plain = clusters.aggregate_cluster(name, members) | retries  # for an older Envoy
     yield Definition(CLUSTER, plain | {"cluster_type": composite}, plain)

@@ -33,16 +33,10 @@ from .base import duration, extension, header_match, method_match, regex, string
 from .clusters import resolver_cluster
 from .failover import route_cluster
 from .normalization import rewriting
+from .retry_budget import SAFE_RETRIES, delegated, with_keys
 
 FAULT_FILTER: Final = extension("envoy.filters.http.fault", "filters.http.fault.v3.HTTPFault")
 """Does nothing unless a route has a fault."""
-SAFE_RETRIES: Final = (
-    "connect-failure",
-    "refused-stream",
-    "reset-before-request",
-    "retriable-headers",
-)
-"""Failures that the application cannot have noticed; they are always retried."""
 NO_TIMEOUT: Final[JSON] = {
     "timeout": "0s",
     "max_stream_duration": {"grpc_timeout_header_max": "0s"},
@@ -56,6 +50,7 @@ def route_configuration(
     name: str, virtual_hosts: list[JSON], *, validate: bool = False
 ) -> Definition:
     """An RDS resource. With ``validate``, Envoy rejects it if it names an unknown cluster."""
+    virtual_hosts = with_keys(name, virtual_hosts)
     config = {"name": name, "virtual_hosts": virtual_hosts, "validate_clusters": validate}
     # an application must not be able to send the mark, nor to pass it on from its own upstream
     return Definition(ROUTES, config | {"response_headers_to_remove": [UNREACHED[0]]})
@@ -188,6 +183,7 @@ def _route(
         route["metadata"] = rewriting(route["match"].get("prefix", ""), rewrite)
     if destination.fault is not None:
         route["typed_per_filter_config"] = {FAULT_FILTER["name"]: _fault(destination.fault)}
+    route = delegated(route, upstream, destination)
     return route | header_changes(destination.request_headers, destination.response_headers)
 
 

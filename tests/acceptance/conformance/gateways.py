@@ -93,7 +93,7 @@ def _rule(match, destination):
     filters = {
         "Headers": list(take("RequestHeaders").values()),
         "URLRewrite": {"Path": left.pop("PrefixRewrite")} if "PrefixRewrite" in left else None,
-        "RetryFilter": take("NumRetries", "RetryOn", "RetryOnStatusCodes") or None,
+        "RetryFilter": take("NumRetries", "RetryOn", "RetryOnStatusCodes", "RetryBudget") or None,
         "TimeoutFilter": take("RequestTimeout", "IdleTimeout") or None,
     }
     rule = {

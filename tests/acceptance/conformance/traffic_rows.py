@@ -2,6 +2,7 @@
 
 import re
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from support.polling import wait_for, wait_for_more
@@ -184,7 +185,7 @@ def test_an_idle_timeout_ends_only_a_silent_request(mesh):
     ids=["codes", "5xx", "gateway-error", "retriable-4xx"],
 )
 def test_a_request_is_retried_with_its_body(mesh, policy, retried, final):
-    mesh.route(NumRetries=2, **policy)
+    mesh.route(NumRetries=2, RetryBudget={"MinPerSecond": 1000}, **policy)
     answer = mesh.ask("/", retried, b"order")
     assert (answer.status, [each.body for each in answer.attempts]) == (200, ["order"] * 3)
     answer = mesh.ask("/", {"X-Test-Attempts": f"{final},200"})
@@ -192,6 +193,30 @@ def test_a_request_is_retried_with_its_body(mesh, policy, retried, final):
     always = retried["X-Test-Attempts"][:3]
     answer = mesh.ask("/", {"X-Test-Attempts": always})
     assert (answer.status, len(answer.attempts)) == (int(always), 3)
+
+
+def test_retries_have_a_budget(mesh):
+    retry = {"NumRetries": 3, "RetryOn": ["5xx"]}
+    mesh.route(
+        *(match(retry, PathExact=path) for path in ("/1", "/25", "/quiet")),
+        match(retry | {"RetryBudget": {"Disabled": True}}, PathExact="/all"),
+        match(retry | {"RetryBudget": {"Percent": 0, "MinPerSecond": 0}}, PathExact="/none"),
+    )
+
+    def attempts(path, count, at_once):
+        with ThreadPoolExecutor(at_once) as pool:
+            answers = list(pool.map(mesh.ask, [path] * count, [{"X-Test-Attempts": "500"}] * count))
+        assert {(each.status, each.headers["proxy-authorization"]) for each in answers} == {
+            (500, None)
+        }
+        return sum(len(each.attempts) for each in answers)
+
+    for at_once in (1, 25):
+        made, seconds = timed(attempts, f"/{at_once}", 50, at_once)
+        assert 55 <= made <= 50 + 10 + 10 + seconds + 1  # a fifth, the reserve, and its refill
+    assert attempts("/quiet", 1, 1) == 4
+    assert attempts("/all", 8, 8) == 32
+    assert attempts("/none", 3, 1) == 3
 
 
 # -- load balancing --------------------------------------------------------------------------------
