@@ -13,7 +13,6 @@ import structlog
 
 from lictor import phrases
 from lictor.connect.errors import ConnectError
-from lictor.connect.telemetry import EdgeCounters
 from lictor.registry.acl.authorizer import Authorizer
 from lictor.registry.errors import NoToken, RegistryError
 
@@ -26,6 +25,7 @@ from .proxyless import MAX_SERVICES, ProxylessSource
 from .resource import Part, Resources
 from .shares import PER_TOKEN, Budget, TokenShare
 from .traffic.denied_callers import DeniedCallers
+from .traffic.observer import Observer
 
 log = structlog.get_logger("xds")
 
@@ -105,8 +105,8 @@ class Feed:
         self._unsupported: tuple[str, ...] = ()
         self.certificate_expiry = 0
         self.trust = ""
-        self.edges = EdgeCounters()
-        """The traffic since the last report."""
+        self.observer = Observer()
+        self.tap = self.observer.tap
         self.callers = DeniedCallers()
         self.error: StreamError | None = None
         """Why the feed has ended."""
@@ -137,6 +137,11 @@ class Feed:
         self.task.cancel()
         self._share.take("proxyless services", -self._services)
         self._services = 0
+
+    @property
+    def reports_traffic(self) -> bool:
+        """Whether the client sends its access logs to the agent."""
+        return self.client.reports_traffic and self.observer.is_enabled
 
     def errors(self) -> list[str]:
         """The watches that fail at present."""
@@ -201,6 +206,7 @@ class Feed:
             await self._check()
             if parts is not None:
                 latest = [*parts, *lease.parts(self.client)]
+                self.observer.follow(self.kind, self.service, latest)
                 self.callers.follow(latest, now=clock.now())
             if not self.callers.check(now=clock.now()) and parts is None:
                 continue

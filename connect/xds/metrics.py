@@ -38,3 +38,8 @@ class XDSMetrics:
             "Entries received by the access log service.",
             registry=registry,
         )
+        self.late_access_logs = Counter(
+            "lictor_xds_access_log_late_messages",
+            "Access log messages that were read so late that Envoy may have dropped entries.",
+            registry=registry,
+        )

@@ -24,6 +24,7 @@ from .feed import StreamError
 
 MAX_TEXT: Final = 1024
 """Characters of a node ID or a token."""
+FIRST_TO_FORMAT_LOG_TAGS: Final = (1, 40)
 FIRST_TO_HOLD_UPGRADES: Final = (1, 40)
 """The oldest Envoy that is known to."""
 FIRST_TO_FORMAT_TAGS: Final = (1, 40)
@@ -40,6 +41,7 @@ def client_of(node: Any, token: str) -> Client:
     metadata = {key: value.string_value for key, value in node.metadata.fields.items()}
     lease = _seconds(metadata, LEASE_KEY, 0.0)
     build = node.user_agent_build_version.version
+    version = (build.major_number, build.minor_number)
     return Client(
         node_id=node.id,
         # gRPC's own xDS client cannot send headers
@@ -50,9 +52,10 @@ def client_of(node: Any, token: str) -> Client:
         fail_closed_after=lease and max(lease, MIN_LEASE),
         credential_grace=_seconds(metadata, GRACE_KEY, CREDENTIAL_GRACE),
         injects_token=INJECTOR_KEY in metadata,
-        holds_upgrades=(build.major_number, build.minor_number) >= FIRST_TO_HOLD_UPGRADES,
-        formats_span_tags=(build.major_number, build.minor_number) >= FIRST_TO_FORMAT_TAGS,
-        has_lua_stats=(build.major_number, build.minor_number) >= FIRST_WITH_LUA_STATS,
+        holds_upgrades=version >= FIRST_TO_HOLD_UPGRADES,
+        formats_span_tags=version >= FIRST_TO_FORMAT_TAGS,
+        has_lua_stats=version >= FIRST_WITH_LUA_STATS,
+        logs_details=LEASE_KEY in metadata and version >= FIRST_TO_FORMAT_LOG_TAGS,
         has_ipv6=IPV6_KEY in metadata,
         proxyless=PROXYLESS_KEY in metadata,
         identity=metadata.get(IDENTITY_KEY, "")[:MAX_TEXT],

@@ -156,7 +156,7 @@ def _service(upstream: Upstream, trust_domains: tuple[str, ...]) -> Built:
         http_filters=[routes.FAULT_FILTER, ROUTER],
     )
     yield Definition(LISTENER, {"name": name, "api_listener": {"api_listener": manager}})
-    found = routes.upstream_routes(upstream)
+    found = routes.upstream_routes(upstream, sends_label=False)
     for route in found:
         action = route["route"]
         if action["timeout"] != "0s":

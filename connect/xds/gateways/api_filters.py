@@ -21,6 +21,7 @@ from lictor.connect.discovery.gateway_entries import (
     RuleRateLimit,
     TokenBucket,
 )
+from lictor.connect.discovery.route_labels import gateway_labels
 from lictor.connect.intentions.jwt_config import JWTProvider, JWTRequirement, ProviderReference
 from lictor.connect.xds.resource import EXTENSION, JSON, Built, Definition
 from lictor.connect.xds.resources import jwt, normalization
@@ -82,14 +83,18 @@ class BoundRule:
     rule: HTTPRule
     jwt: JWTRequirement | None
     """What the rule and its listener require together."""
+    label: str
+    """Its name in traffic figures."""
 
 
 def bound_rules(listener: APIListener, route: HTTPRoute) -> list[BoundRule]:
     """The rules of ``route`` on ``listener``."""
     default, override = (one.jwt if one else None for one in (listener.default, listener.override))
     return [
-        BoundRule(f"{route.name}/{at}", rule, _overridden(rule.filters.jwt or default, override))
-        for at, rule in enumerate(route.rules)
+        BoundRule(
+            f"{route.name}/{at}", rule, _overridden(rule.filters.jwt or default, override), label
+        )
+        for at, (rule, label) in enumerate(zip(route.rules, gateway_labels(route), strict=True))
     ]
 
 

@@ -36,6 +36,7 @@ from lictor.connect.proxycfg.snapshot import Upstream
 from lictor.connect.xds.resource import JSON
 from lictor.connect.xds.resources.base import HTTP_PROTOCOLS, regex
 from lictor.connect.xds.resources.normalization import strict_paths
+from lictor.connect.xds.resources.route_labels import labelled
 from lictor.connect.xds.resources.routes import header_changes, route_match, route_to, virtual_host
 
 from .api_filters import BoundRule, bound_rules, route_members
@@ -131,11 +132,13 @@ def _filtered(
         yield from (AMBIGUOUS | {"match": each} for each in _matches(match))
         return
     if (members := route_members(bound, providers)) is None:
-        yield from (UNAVAILABLE | {"match": each} for each in _matches(match))
+        yield from (
+            labelled(UNAVAILABLE | {"match": each}, bound.label) for each in _matches(match)
+        )
         return
     preflights = _preflights(match) if bound.rule.filters.cors else ()
-    for route in (*preflights, *_routes(match, bound.rule, upstreams)):
-        yield _combined(route, members)
+    for route in (*preflights, *_routes(match, bound.rule, bound.label, upstreams)):
+        yield labelled(_combined(route, members), bound.label)
 
 
 def _combined(first: JSON, second: JSON) -> JSON:
@@ -175,7 +178,9 @@ def _preflights(match: RuleMatch) -> Iterator[JSON]:
         }
 
 
-def _routes(match: RuleMatch, rule: HTTPRule, upstreams: Mapping[str, Upstream]) -> Iterator[JSON]:
+def _routes(
+    match: RuleMatch, rule: HTTPRule, label: str, upstreams: Mapping[str, Upstream]
+) -> Iterator[JSON]:
     """A route for each service, since each has its own filters and splits.
 
     Envoy draws one random number for a request, so cumulative fractions divide the traffic.
@@ -198,7 +203,7 @@ def _routes(match: RuleMatch, rule: HTTPRule, upstreams: Mapping[str, Upstream])
             route = UNAVAILABLE | {"match": route_match(http)}
             if service.name in upstreams and upstreams[service.name].protocol in HTTP_PROTOCOLS:
                 rewritten = replace(destination, prefix_rewrite=rewrite)
-                route = route_to(upstreams[service.name], http, rewritten)
+                route = route_to(upstreams[service.name], http, rewritten, label)
                 route["route"] |= _host_rewrite(rule, service)
             if reached < total:
                 share = {"numerator": reached * MILLION // total, "denominator": "MILLION"}

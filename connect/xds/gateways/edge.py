@@ -9,7 +9,7 @@ from lictor.connect.discovery.config_entries import WILDCARD, DirectionalTLS
 from lictor.connect.proxycfg.snapshot import TCP, Upstream
 from lictor.connect.xds.resource import JSON, ROUTES, Definition
 from lictor.connect.xds.resources import normalization, tcp_upstream, tls
-from lictor.connect.xds.resources.access_logs import agent_logs, operator_logs
+from lictor.connect.xds.resources.access_logs import outbound_http_logs
 from lictor.connect.xds.resources.base import extension
 from lictor.connect.xds.resources.context import Context
 from lictor.connect.xds.resources.extensions import Filters
@@ -54,7 +54,6 @@ def http_chain(
 
     The filters ``first`` run before a route is chosen. ``members`` are further settings.
     """
-    reported = agent_logs(context.client, "outbound", protocol, WILDCARD)
     normalizing = normalization.gateway_filter(context.mesh.http.incoming.request_normalization)
     manager = http_connection_manager(
         context,
@@ -62,7 +61,7 @@ def http_chain(
         name,
         protocol=protocol,
         filters=[*first, *normalization.around(normalizing, added.http), FAULT_FILTER],
-        access_log=[*operator_logs(context.access_logs), *reported],
+        **outbound_http_logs(context.access_logs, context.client, protocol, WILDCARD),
         # appends to X-Forwarded-For, and drops a client's x-envoy-* headers
         use_remote_address=True,
         strip_trailing_host_dot=True,  # or `a.test.` would skip the routes of `a.test`

@@ -13,7 +13,17 @@ from lictor.connect.telemetry import Direction
 from lictor.connect.xds.client import AGENT_CLUSTER, LOG_LAYER, TOKEN_HEADER, Client
 from lictor.connect.xds.resource import JSON, RUNTIME, Built, Definition
 
-from .base import HTTP_PROTOCOLS, BadSetting, extension, parse_json
+from .base import HTTP2, HTTP_PROTOCOLS, BadSetting, duration, extension, parse_json
+from .route_labels import KEY, NAMESPACE
+
+OPEN_INTERVAL: Final = 5.0
+"""Seconds between the entries for an open outbound request or connection."""
+MAY_BE_LISTED: Final = OPEN_INTERVAL - 1
+"""Seconds from which one may have had such an entry."""
+BUFFER_BYTES: Final = 256 << 10
+DETAILS_TAG: Final = "lictor"
+"""The custom tag with the gRPC status, the route's label and its cluster, separated by tabs."""
+_HTTP_ENDED: Final[JSON] = {"log_type_filter": {"types": ["DownstreamPeriodic"], "exclude": True}}
 
 _PATH: Final = re.compile(r"%REQ\((?i:(?:x-envoy-original-path\?)?:path)\)")
 """The usual operators for the path. They would log the query, which may hold a token."""
@@ -104,12 +114,18 @@ def _without_query(log_format: str) -> str:
 
 
 def tcp_logs(
-    settings: AccessLogs, reported: list[JSON], *, failures: bool = False, probe: str = ""
+    settings: AccessLogs,
+    reported: list[JSON],
+    *,
+    failures: bool = False,
+    probe: str = "",
+    lists_open: bool = False,
 ) -> JSON:
     """The members of a TCP proxy for the operator's logs, and for those of :func:`agent_logs`.
 
     The agent hears of a connection when it begins, and with ``failures`` also if it cannot.
     While the runtime key ``probe`` is set, it also hears of each open one every second.
+    With ``lists_open`` it always does, every :data:`OPEN_INTERVAL`, and then of its end.
     """
     ended = {"log_type_filter": {"types": ["TcpConnectionEnd"]}}
     began: JSON = {"log_type_filter": {"types": ["TcpUpstreamConnected"]}}
@@ -122,6 +138,11 @@ def tcp_logs(
         probed = {"and_filter": {"filters": [periodic, {"runtime_filter": {"runtime_key": probe}}]}}
         began = {"or_filter": {"filters": [began, probed]}}
         options["access_log_flush_interval"] = "1s"
+    elif lists_open and reported:
+        age = {"default_value": round(MAY_BE_LISTED * 1000), "runtime_key": "lictor.open_after"}
+        lasting = {"duration_filter": {"comparison": {"op": "GE", "value": age}}}
+        began = {"or_filter": {"filters": [began, lasting]}}
+        options["access_log_flush_interval"] = duration(OPEN_INTERVAL)
     return {
         "access_log": [
             *operator_logs(settings, ended),
@@ -138,14 +159,24 @@ def http_logs(settings: AccessLogs, reported: list[JSON], *, probe: str) -> JSON
     """
     if not probe:
         return {"access_log": [*operator_logs(settings), *reported]}
-    ended = {"log_type_filter": {"types": ["DownstreamPeriodic"], "exclude": True}}
-    wanted = {"or_filter": {"filters": [ended, {"runtime_filter": {"runtime_key": probe}}]}}
+    wanted = {"or_filter": {"filters": [_HTTP_ENDED, {"runtime_filter": {"runtime_key": probe}}]}}
     return {
         "access_log": [
-            *operator_logs(settings, ended),
+            *operator_logs(settings, _HTTP_ENDED),
             *(each | {"filter": wanted} for each in reported),
         ],
         "access_log_options": {"access_log_flush_interval": "1s"},
+    }
+
+
+def outbound_http_logs(settings: AccessLogs, client: Client, protocol: str, service: str) -> JSON:
+    """The members of a caller's HTTP connection manager. The agent also gets its open requests."""
+    reported = agent_logs(client, "outbound", protocol, service)
+    if not reported or not client.logs_details:
+        return {"access_log": [*operator_logs(settings), *reported]}
+    return {
+        "access_log": [*operator_logs(settings, _HTTP_ENDED), *reported],
+        "access_log_options": {"access_log_flush_interval": duration(OPEN_INTERVAL)},
     }
 
 
@@ -164,11 +195,22 @@ def agent_logs(client: Client, direction: Direction, protocol: str, service: str
     is_http = protocol in HTTP_PROTOCOLS
     needs_token = client.token and not client.injects_token
     token = [{"key": TOKEN_HEADER, "value": client.token}] if needs_token else []
-    common = {
+    common: JSON = {
         "log_name": f"{direction}:{protocol if is_http else 'tcp'}:{service}",
         "grpc_service": {"envoy_grpc": {"cluster_name": AGENT_CLUSTER}, "initial_metadata": token},
         "transport_api_version": "V3",
-        "buffer_size_bytes": 256 << 10,
+        "buffer_size_bytes": BUFFER_BYTES,
     }
+    if client.logs_details and (details := _details(direction, protocol)):
+        common["custom_tags"] = [{"tag": DETAILS_TAG, "value": details}]
     message = f"access_loggers.grpc.v3.{'Http' if is_http else 'Tcp'}GrpcAccessLogConfig"
     return [extension("agent", message, common_config=common)]
+
+
+def _details(direction: Direction, protocol: str) -> str:
+    """The format of :data:`DETAILS_TAG`. One tag costs both Envoy and the agent less than three."""
+    if direction == "inbound":
+        return "%GRPC_STATUS_NUMBER%" if protocol in HTTP2 else ""
+    if protocol not in HTTP_PROTOCOLS:
+        return "\t\t%UPSTREAM_CLUSTER_RAW%"
+    return f"%GRPC_STATUS_NUMBER%\t%METADATA(ROUTE:{NAMESPACE}:{KEY})%\t%UPSTREAM_CLUSTER_RAW%"

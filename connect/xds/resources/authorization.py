@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, cast
 
 from msgspec.structs import replace
 
@@ -64,6 +64,14 @@ def authorization_parts(
     yield Part(destination.resource("filters"), _http_filters, (given,), _transitional_filters)
     if context.client.has_runtime:
         yield Part(destination.resource("connections"), _connection_filter, (given,))
+
+
+def policies_in(parts: Iterable[Part]) -> Iterator[tuple[Context, str, Policy]]:
+    """Each service whose :func:`authorization_parts` are among ``parts``, with its policy."""
+    for part in parts:
+        if part.build is _http_filters:
+            given = cast("_Authorization", part.arguments[0])
+            yield given.context, given.destination.service, given.policy
 
 
 def revocation_part(served: Iterable[tuple[Destination, Policy]]) -> Part:
@@ -170,6 +178,7 @@ def mesh_filter_chain(
         name,
         protocol=protocol,
         filters=[*_http_authorization(destination), *added.http],
+        reads_route=bool(reported) and context.client.logs_details,
         **http_logs(context.access_logs, reported, probe=probe),
         forward_client_cert_details=(
             "SANITIZE" if mesh.sanitize_x_forwarded_client_cert else "SANITIZE_SET"

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, cast
 
 from lictor.connect.discovery.chain import Node
 from lictor.connect.discovery.compiler import is_valid_sni
@@ -234,6 +234,13 @@ def upstream_parts(context: Context, upstream: Upstream) -> Iterator[Part]:
         if not discovered[target].by_name:
             name = cluster_name(upstream, target)
             yield Part(f"endpoints {name}", endpoints_resource, (name, cluster.endpoints))
+
+
+def upstreams_in(parts: Iterable[Part]) -> Iterator[tuple[Context, Upstream]]:
+    """Each upstream whose :func:`upstream_parts` are among ``parts``."""
+    for part in parts:
+        if part.build is _upstream_clusters:
+            yield cast("tuple[Context, Upstream]", part.arguments[:2])
 
 
 def resolvers(upstream: Upstream) -> list[Node]:

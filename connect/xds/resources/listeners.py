@@ -13,6 +13,7 @@ from lictor.connect.xds.resource import JSON, TYPE_PREFIX
 from .access_logs import listener_logs, operator_logs
 from .base import ADS, HTTP2, address, duration, extension, socket_address
 from .context import Context
+from .route_labels import COPY_HEADER, READ_HEADER
 
 ROUTER: Final = extension(
     "envoy.filters.http.router", "filters.http.router.v3.Router", suppress_envoy_headers=True
@@ -115,13 +116,17 @@ def http_connection_manager(
     *,
     protocol: str,
     filters: Sequence[JSON] = (),
+    reads_route: bool = False,
     **members: Any,
 ) -> JSON:
     """The filter that passes requests through ``filters`` to the RDS resource ``routes``.
 
     It accepts HTTP/1.1 and HTTP/2. ``members`` override its settings; their protocol options
-    and early header mutations are added to its own.
+    and early header mutations are added to its own. With ``reads_route``, its access log has the
+    label of the caller's route.
     """
+    if reads_route:
+        filters = [READ_HEADER, *filters]
     common = {"idle_timeout": "300s", "max_headers_count": MAX_HEADERS}
     http2 = {
         "allow_connect": protocol in HTTP2,
@@ -137,6 +142,7 @@ def http_connection_manager(
         "common_http_protocol_options": common | members.get("common_http_protocol_options", {}),
         "http2_protocol_options": http2 | members.get("http2_protocol_options", {}),
         "early_header_mutation_extensions": [
+            *([COPY_HEADER] if reads_route else ()),
             _DROP_PROXY_HEADERS,
             *(members.get("early_header_mutation_extensions") or ()),
         ],

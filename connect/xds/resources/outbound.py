@@ -6,7 +6,7 @@ from lictor.connect.proxycfg.snapshot import Upstream
 from lictor.connect.xds.resource import JSON, LISTENER, Built, Definition, Unsupported
 
 from . import normalization, rbac, tcp_upstream
-from .access_logs import agent_logs, operator_logs
+from .access_logs import outbound_http_logs
 from .base import HTTP_PROTOCOLS, BadSetting, parse_json
 from .clusters import upstream_id
 from .context import Context
@@ -23,7 +23,6 @@ def upstream_filters(
     stat_prefix = _stat_prefix(upstream)
     is_http = upstream.protocol in HTTP_PROTOCOLS
     closed = closed or bool(added.closed) or (added.http_only and not is_http)
-    reported = agent_logs(context.client, "outbound", upstream.protocol, upstream.name)
     if not is_http:
         if closed:
             return []  # Envoy closes such connections at once
@@ -35,7 +34,9 @@ def upstream_filters(
             name,
             protocol=upstream.protocol,
             filters=http_filters(added, closed=closed),
-            access_log=[*operator_logs(context.access_logs), *reported],
+            **outbound_http_logs(
+                context.access_logs, context.client, upstream.protocol, upstream.name
+            ),
         )
     ]
 

@@ -8,6 +8,8 @@ from typing import Final
 from lictor.connect.discovery import upgrades
 from lictor.connect.discovery.chain import ChainResolver, Node
 from lictor.connect.discovery.header_variables import for_envoy
+from lictor.connect.discovery.route_header import reaches_proxy
+from lictor.connect.discovery.route_labels import router_labels
 from lictor.connect.discovery.route_rules import (
     MAX_HEADERS,
     REWRITE,
@@ -27,6 +29,7 @@ from lictor.connect.intentions.paths import normalized
 from lictor.connect.proxy.policy.retries import MAX_RETRIES, UNREACHED
 from lictor.connect.proxycfg.settings import seconds
 from lictor.connect.proxycfg.snapshot import Upstream
+from lictor.connect.telemetry import DEFAULT_ROUTE
 from lictor.connect.xds.resource import JSON, ROUTES, Definition
 
 from .base import duration, extension, header_match, method_match, regex, string_match, typed
@@ -34,6 +37,7 @@ from .clusters import resolver_cluster
 from .failover import route_cluster
 from .normalization import rewriting
 from .retry_budget import SAFE_RETRIES, delegated, with_keys
+from .route_labels import labelled, with_header
 
 FAULT_FILTER: Final = extension("envoy.filters.http.fault", "filters.http.fault.v3.HTTPFault")
 """Does nothing unless a route has a fault."""
@@ -61,7 +65,7 @@ def virtual_host(name: str, routes: list[JSON], domains: tuple[str, ...] = ("*",
     return {"name": name, "domains": list(domains), "routes": routes}
 
 
-def upstream_routes(upstream: Upstream) -> list[JSON]:
+def upstream_routes(upstream: Upstream, *, sends_label: bool = True) -> list[JSON]:
     """The routes of an HTTP upstream, in order."""
     if upstream.chain is None:
         return [_route(upstream, None, RouteDestination(), None)]
@@ -70,7 +74,8 @@ def upstream_routes(upstream: Upstream) -> list[JSON]:
     if not start.routes:
         return [_route(upstream, None, RouteDestination(), start)]
     routes = []
-    for each in start.routes:
+    labels = router_labels(each.definition for each in start.routes)
+    for each, label in zip(start.routes, labels, strict=True):
         match, destination = (
             each.definition.match,
             each.definition.destination or RouteDestination(),
@@ -79,7 +84,8 @@ def upstream_routes(upstream: Upstream) -> list[JSON]:
         if http is not None and any(match_problems(http)):
             continue  # stored by an earlier release, like the next; it matches no request
         if not REWRITE.fullmatch(destination.prefix_rewrite):
-            routes.append({"match": route_match(http), "direct_response": {"status": 503}})
+            refusal = {"match": route_match(http), "direct_response": {"status": 503}}
+            routes.append(labelled(refusal, label))
             continue
         route = _route(upstream, http, destination, nodes[each.next_node])
         if each.mirror_node and destination.mirror:
@@ -88,17 +94,25 @@ def upstream_routes(upstream: Upstream) -> list[JSON]:
                 "runtime_fraction": {"default_value": _share(destination.mirror.percent)},
             }
             route["route"]["request_mirror_policies"] = [mirror]
+        if label != DEFAULT_ROUTE:
+            route = labelled(route, label) | {"name": label}
+            callees = (nodes[name] for name in (each.next_node, each.mirror_node) if name)
+            if sends_label and all(reaches_proxy(upstream.chain, one) for one in callees):
+                route = with_header(route, label)
         routes.append(route)
     return routes
 
 
-def route_to(upstream: Upstream, http: HTTPMatch, destination: RouteDestination) -> JSON:
-    """A route to the splitter or resolver of ``upstream``, past its router."""
+def route_to(
+    upstream: Upstream, http: HTTPMatch, destination: RouteDestination, label: str
+) -> JSON:
+    """A route to the splitter or resolver of ``upstream``, past its router. It sends ``label``."""
     node = None
     if (chain := upstream.chain) is not None:
         node = chain.nodes[chain.start_node]
         node = chain.nodes[node.routes[-1].next_node] if node.routes else node
-    return _route(upstream, http, destination, node)
+    route = _route(upstream, http, destination, node)
+    return with_header(route, label) if chain and node and reaches_proxy(chain, node) else route
 
 
 def upgrade_configs(protocols: tuple[str, ...]) -> JSON:

@@ -14,14 +14,15 @@ from google.protobuf.message import DecodeError
 
 from lictor import phrases
 from lictor.connect.proxycfg.watches import TERMINATING
-from lictor.connect.telemetry import EdgeCounters
 from lictor.connect.xds.feed import Feed, StreamError, authorize
 from lictor.connect.xds.local_agent import LocalAgent
 from lictor.connect.xds.metrics import XDSMetrics
 from lictor.registry.acl.authorizer import Authorizer
 from lictor.registry.errors import RegistryError
 
+from .backlog import Backlog
 from .entries import Traffic
+from .observer import Observer
 
 log = structlog.get_logger("xds")
 
@@ -54,7 +55,7 @@ class AccessLogService:
         Raises:
             StreamError: the stream is malformed or not authorized.
         """
-        message = _decoded(first)
+        data, message, backlog = first, _decoded(first), Backlog()
         node = message.identifier.node
         try:
             traffic = Traffic(message.identifier.log_name)
@@ -69,15 +70,18 @@ class AccessLogService:
                 began, feed = self._clock.now(), feed_of(node, authorizer)
                 # figures travel in the proxy's report, which speaks only for its own service,
                 # or for the linked ones of a terminating gateway
-                own, edges = "", EdgeCounters()
+                observer, wall = Observer(), self._clock.wall()
                 if feed is not None and (
                     not inbound or feed.service == traffic.service or feed.kind == TERMINATING
                 ):
-                    own, edges = feed.service, feed.edges
+                    observer = feed.observer
                     if traffic.by_sni:
                         traffic.link(feed.callers.tables, partial(_may_write, authorizer))
                     traffic.track(message, feed.callers)
-                count = traffic.add(message, own, edges, now=int(self._clock.wall()))
+                if backlog.may_have_dropped(message, len(data), wall=wall):
+                    observer.counters.truncated |= not inbound
+                    self._metrics.late_access_logs.inc()
+                count = traffic.add(message, observer, now=began, wall=int(wall))
                 self._metrics.access_logs.inc(count)
                 await self._pace(began)
                 if feed is None or feed.client.token != token:  # else the feed checks the token

@@ -1,10 +1,8 @@
-"""Counts the entries of Envoy's access logs as flows and as traffic between services. Pure."""
+"""Counts the entries of Envoy's access logs as flows and traffic, and feeds taps. Pure."""
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterable
-from functools import lru_cache
 from typing import Any, Final
 
 from envoy.config.core.v3.base_pb2 import RequestMethod
@@ -14,18 +12,26 @@ from envoy.data.accesslog.v3.accesslog_pb2 import (
     TcpUpstreamConnected,
 )
 
-from lictor.connect.ca.spiffe import NotAnIdentity, ServiceIdentity, parse
 from lictor.connect.intentions.flows import MAX_NAME, OTHER_METHOD, PROTOCOLS, TCP, Flows
-from lictor.connect.telemetry import Direction, EdgeCounters, Outcome
+from lictor.connect.results import classify
+from lictor.connect.tap import TappedRequest
+from lictor.connect.telemetry import DEFAULT_ROUTE, Direction
+from lictor.connect.xds.resources.access_logs import DETAILS_TAG, MAY_BE_LISTED
 from lictor.connect.xds.resources.revocation import Table
 
+from . import fields
+from .counters import Key, Target
 from .denied_callers import DeniedCallers
+from .observer import Observer
 
 ALLOWED: Final = "allowed by Envoy's RBAC filter"
 DENIED: Final = "denied by Envoy's RBAC filter"
 METHODS: Final = {number: name for name, number in RequestMethod.items() if number}
-_REFUSED_PEER: Final = re.compile(r"SAN.matcher.*?(spiffe://[^\]\s]+)")
-"""In Envoy's reason for a failed handshake; it checks the SAN after the certificate chain."""
+NO_TARGET: Final[Target] = ("", "", "")
+LONG_STREAM: Final = 5.0
+"""Seconds of a response body from which a request's latency ends at the response's head."""
+_COMPLETE: Final = "via_upstream"
+"""The ``response_code_details`` of a response that was forwarded whole."""
 
 
 class Traffic:
@@ -70,14 +76,19 @@ class Traffic:
             name = name.partition(".")[2]
         return self._linked.get(name, "")
 
-    def add(self, message: Any, own: str, edges: EdgeCounters, *, now: int) -> int:
-        """Count a ``StreamAccessLogsMessage`` of the service ``own``; return its entries."""
-        for entry in message.http_logs.log_entry if self.protocol != TCP else ():
-            if entry.common_properties.access_log_type != DownstreamPeriodic:
-                self._request(entry, own, edges, now)
-        for entry in message.tcp_logs.log_entry:
-            if entry.common_properties.access_log_type != TcpPeriodic:
-                self._connection(entry.common_properties, own, edges, now)
+    def add(self, message: Any, observer: Observer, *, now: float, wall: int) -> int:
+        """Count a ``StreamAccessLogsMessage``, and return the number of its entries."""
+        requests = message.http_logs.log_entry if self.protocol != TCP else ()
+        if self.direction == "inbound":
+            for entry in requests:
+                self._inbound_request(entry, observer, wall)
+            for entry in message.tcp_logs.log_entry:
+                self._inbound_connection(entry.common_properties, observer, wall)
+        elif observer.service:
+            for entry in requests:
+                self._outbound_request(entry, observer, now)
+            for entry in message.tcp_logs.log_entry:
+                self._outbound_connection(entry.common_properties, observer, now)
         return len(message.http_logs.log_entry) + len(message.tcp_logs.log_entry)
 
     def track(self, message: Any, callers: DeniedCallers) -> None:
@@ -89,95 +100,164 @@ class Traffic:
             if not (service := self._destination(common)):
                 continue
             if common.access_log_type not in {TcpUpstreamConnected, TcpPeriodic}:
-                callers.closed(service, _remote(common))
-            elif caller := _peer(common):
-                callers.opened(service, _remote(common), caller)
+                callers.closed(service, fields.connection(common))
+            elif caller := fields.peer(common):
+                callers.opened(service, fields.connection(common), caller)
         for entry in message.http_logs.log_entry if callers.follows_streams else ():
             common = entry.common_properties
-            stream = f"{_remote(common)}/{common.stream_id[:64]}"
+            stream = f"{fields.connection(common)}/{common.stream_id[:64]}"
             # an HTTP/1.1 request that waits for its response is no stream, and may finish
             streams = self.protocol != "http" or entry.response.response_code.value
             if common.access_log_type != DownstreamPeriodic:
                 callers.closed(self.service, stream)
-            elif streams and (caller := _peer(common)):
+            elif streams and (caller := fields.peer(common)):
                 callers.opened(self.service, stream, caller)
 
-    def _request(self, entry: Any, own: str, edges: EdgeCounters, now: int) -> None:
-        common, request, response = entry.common_properties, entry.request, entry.response
-        inbound = self.direction == "inbound"
-        if not (source := _peer(common) if inbound else own):
+    def _inbound_request(self, entry: Any, observer: Observer, wall: int) -> None:
+        common = entry.common_properties
+        if common.access_log_type == DownstreamPeriodic or not (source := fields.peer(common)):
             return
-        destination = self.service
-        if not inbound and destination == "*" and not (destination := common.route_name[:MAX_NAME]):
-            return
-        status, details = response.response_code.value, response.response_code_details
-        denied = inbound and details.startswith("rbac_access_denied")
-        outcome: Outcome = "denied" if denied else "ok" if 0 < status < 500 else "failed"
-        took = common.duration
-        edges.count(
-            source,
-            destination,
-            direction=self.direction,
-            protocol="http",
-            outcome=outcome,
-            seconds=max(took.seconds + took.nanos / 1e9, 0.0),
-        )
-        undecided = status in {400, 431} and details != "via_upstream"
-        if inbound and request.path and not undecided:
+        request, response, grpc_status = entry.request, entry.response, None
+        status, reason = response.response_code.value, response.response_code_details
+        if self.protocol != "http":
+            grpc_status = fields.details(common.custom_tags[DETAILS_TAG][: fields.MAX_DETAILS])[0]
+        result, grpc_status, _, latency = _ending(common, status, reason, grpc_status)
+        if denied := reason != _COMPLETE and reason.startswith("rbac_access_denied"):
+            result = "denied"
+        key: Key = (source, self.service, "inbound", "http", "", None)
+        observer.counters.count(key, result, latency)
+        if (path := request.path) and (reason == _COMPLETE or status not in {400, 431}):
             self.flows.note(
                 source,
                 self.service,
-                now=now,
+                now=wall,
                 allowed=not denied,
                 rule=DENIED if denied else ALLOWED,
                 protocol=self.protocol,
                 method=METHODS.get(request.request_method, OTHER_METHOD),
-                path=request.path,
+                path=path,
             )
+        if observer.tap.taps:
+            self._tap_request(entry, observer, key, result, grpc_status)
 
-    def _connection(self, common: Any, own: str, edges: EdgeCounters, now: int) -> None:
-        if not (service := self._destination(common)):
+    def _outbound_request(self, entry: Any, observer: Observer, now: float) -> None:
+        common, counters = entry.common_properties, observer.counters
+        tag = common.custom_tags[DETAILS_TAG][: fields.MAX_DETAILS]
+        grpc_status, route, cluster = fields.details(tag)
+        destination = common.route_name[:MAX_NAME] if self.service == "*" else self.service
+        target = None
+        if tag and (destination or route):
+            # the endpoint's cluster, which after a failover is not the route's
+            route, target = route or DEFAULT_ROUTE, observer.targets.get(common.upstream_cluster)
+            if target is None:
+                chosen = cluster if fields.was_routed(common) else ""
+                target = observer.targets.get(chosen, NO_TARGET)
+        key: Key = (observer.service, destination, "outbound", "http", route, target)
+        if common.access_log_type == DownstreamPeriodic:
+            counters.still_open(fields.stream(common), key, now=now)
             return
-        connected = common.access_log_type == TcpUpstreamConnected
-        outcome: Outcome = "ok" if connected else "failed"
-        source = own
-        if self.direction == "inbound":
-            # the listener logs the end of every connection; only the refused and the failed count
-            admitted = connected or common.response_flags.upstream_connection_failure
-            source = _peer(common) if admitted else ""
-            if found := _REFUSED_PEER.search(common.downstream_transport_failure_reason[:4096]):
-                source, outcome = _service(found[1]), "denied"
-            if source:
-                rule = ALLOWED if admitted else DENIED
-                self.flows.note(source, service, now=now, allowed=admitted, rule=rule)
-        if source:
-            edges.count(
-                source,
-                service,
-                direction=self.direction,
-                protocol="tcp",
-                outcome=outcome,
-                seconds=None,
-            )
+        response = entry.response
+        result, grpc_status, duration, latency = _ending(
+            common, response.response_code.value, response.response_code_details, grpc_status
+        )
+        counters.count(key, result, latency)
+        if duration >= MAY_BE_LISTED:
+            counters.closed(fields.stream(common))
+        if observer.is_gateway and observer.tap.taps:
+            self._tap_request(entry, observer, key, result, grpc_status)
+
+    def _inbound_connection(self, common: Any, observer: Observer, wall: int) -> None:
+        if common.access_log_type == TcpPeriodic or not (service := self._destination(common)):
+            return
+        # the listener logs the end of every connection; only the refused and the failed count
+        if common.access_log_type == TcpUpstreamConnected:
+            source, result = fields.peer(common), "ok"
+        elif common.response_flags.upstream_connection_failure and not fields.connected(common):
+            source, result = fields.peer(common), "failed"
+        else:
+            source, result = fields.refused_peer(common), "denied"
+        if not source:
+            return
+        allowed = result != "denied"
+        rule = ALLOWED if allowed else DENIED
+        self.flows.note(source, service, now=wall, allowed=allowed, rule=rule)
+        observer.counters.count((source, service, "inbound", "tcp", "", None), result, None)
+        if observer.tap.taps:
+            _tap_connection(common, observer, source, service, result)
+
+    def _outbound_connection(self, common: Any, observer: Observer, now: float) -> None:
+        kind, targets, target = common.access_log_type, observer.targets, None
+        if tag := common.custom_tags[DETAILS_TAG][: fields.MAX_DETAILS]:
+            target = targets.get(common.upstream_cluster)
+            target = target or targets.get(fields.details(tag)[2], NO_TARGET)
+        key: Key = (observer.service, self.service, "outbound", "tcp", "", target)
+        if kind == TcpPeriodic:
+            observer.counters.still_open(fields.stream(common), key, now=now)
+            return
+        if kind != TcpUpstreamConnected:
+            observer.counters.closed(fields.stream(common))
+            if fields.connected(common):  # it was counted then
+                return
+        result = "ok" if kind == TcpUpstreamConnected else "failed"
+        observer.counters.count(key, result, None)
+        if observer.is_gateway and observer.tap.taps:
+            _tap_connection(common, observer, "", self.service, result)
+
+    def _tap_request(
+        self, entry: Any, observer: Observer, key: Key, result: str, grpc_status: int | None
+    ) -> None:
+        common, request, intention = entry.common_properties, entry.request, ""
+        source, destination, direction, _, route, _ = key
+        if direction == "inbound":
+            route = fields.received_route(common)
+            if result == "denied" or fields.was_routed(common):
+                intention = observer.intention(source, destination, allowed=result != "denied")
+        record = TappedRequest(
+            time=fields.start_time(common),
+            source=source if direction == "inbound" else "",
+            destination=destination,
+            protocol=self.protocol if grpc_status is None else "grpc",
+            method=METHODS.get(request.request_method, OTHER_METHOD),
+            path=request.path,
+            status=entry.response.response_code.value,
+            grpc_status=grpc_status,
+            outcome="ok" if result == "client_error" else result,
+            duration=fields.seconds(common.duration),
+            route=route,
+            intention=intention,
+        )
+        observer.tap.offer(record)
 
 
-def _remote(common: Any) -> str:
-    remote = common.downstream_remote_address.socket_address
-    local = common.downstream_local_address.socket_address
-    return f"{remote.address[:64]}:{remote.port_value}>{local.port_value}"
+def _tap_connection(
+    common: Any, observer: Observer, source: str, destination: str, result: str
+) -> None:
+    record = TappedRequest(
+        time=fields.start_time(common),
+        source=source,
+        destination=destination,
+        protocol=TCP,
+        outcome=result,
+        intention=observer.intention(source, destination, allowed=result != "denied"),
+    )
+    observer.tap.offer(record)
 
 
-def _peer(common: Any) -> str:
-    names = common.tls_properties.peer_certificate_properties.subject_alt_name
-    return _service(names[0].uri[:2048]) if names else ""
-
-
-@lru_cache(maxsize=4096)
-def _service(uri: str) -> str:
-    """The service in a SPIFFE ID; empty if there is none that a flow can hold."""
-    try:
-        identity = parse(uri)
-    except NotAnIdentity:
-        return ""
-    service = identity.service if isinstance(identity, ServiceIdentity) else ""
-    return service if len(service) <= MAX_NAME else ""
+def _ending(
+    common: Any, status: int, reason: str, grpc_status: int | None
+) -> tuple[str, int | None, float, float]:
+    """The result, gRPC status, duration and latency of a request that has ended."""
+    took = common.duration
+    latency = duration = took.seconds + took.nanos / 1e9
+    if status == 101 or (duration >= LONG_STREAM and status):
+        head = fields.seconds(common.time_to_first_downstream_tx_byte)
+        if status == 101 or duration - head >= LONG_STREAM:
+            latency = head
+    aborted = False
+    if reason != _COMPLETE:
+        if fields.caller_left(common):
+            grpc_status = None  # Envoy makes one up
+        else:
+            aborted = fields.is_aborted(common)
+    result = classify(status, grpc_status=grpc_status, aborted=aborted)
+    return result, grpc_status, duration, latency

@@ -53,6 +53,7 @@ async def report_proxy(
             for service, state in last.types.items()
             for each in state.rejected
         ]
+        counts = feed.observer.counters.drain(now=clock.now())
         report = ProxyReport(
             node=agent.facts.node_name,
             proxy_id=last.proxy_id,
@@ -66,12 +67,15 @@ async def report_proxy(
             trust=feed.trust and trust,
             stopped=stopped,
             seconds=max(clock.now() - since, 0.001),
-            edges=feed.edges.drain(),
+            edges=counts.edges,
+            routes=counts.routes if feed.reports_traffic and feed.client.logs_details else None,
+            routes_truncated=counts.truncated,
         )
         since = clock.now()
         try:
             await agent.backend(feed.client.token).operate(ReportProxy(report))
         except RegistryError as error:
+            feed.observer.counters.truncated |= counts.truncated or bool(counts.routes)
             log.debug("proxy not reported", proxy=last.proxy_id, error=str(error))
         else:
             agent.proxy_reported(last.proxy_id, feed.service, feed.client.token)

@@ -4,7 +4,6 @@ import pytest
 from envoy.service.accesslog.v3.als_pb2 import StreamAccessLogsMessage
 
 from lictor.connect.proxycfg.snapshot import Address, Policy
-from lictor.connect.telemetry import EdgeCounters
 from lictor.connect.xds.client import Client
 from lictor.connect.xds.gateways import terminating
 from lictor.connect.xds.resource import Part
@@ -14,6 +13,7 @@ from lictor.connect.xds.resources.context import Context
 from lictor.connect.xds.resources.extensions import Filters
 from lictor.connect.xds.traffic.denied_callers import DeniedCallers
 from lictor.connect.xds.traffic.entries import Traffic
+from lictor.connect.xds.traffic.observer import Observer
 
 DOMAIN = "11111111-2222-3333-4444-555555555555.consul"
 
@@ -65,7 +65,7 @@ def test_a_refusal_is_assigned_by_sni(name, expected):
         for each in ("Db", "eu.db", "forbidden.db", "chat")
     ]
     traffic.link(tables, lambda service: service != "forbidden.db")
-    traffic.add(message, "out", EdgeCounters(), now=1)
+    traffic.add(message, Observer(), now=1, wall=1)
     assert [each.destination for each in traffic.flows.drain()] == expected
 
 

@@ -1,0 +1,117 @@
+"""Reads the fields of Envoy's access log entries. Pure; ``common`` is an ``AccessLogCommon``."""
+
+from __future__ import annotations
+
+import re
+from functools import lru_cache
+from typing import Any, Final
+
+from lictor.connect.ca.spiffe import NotAnIdentity, ServiceIdentity, parse
+from lictor.connect.discovery.route_header import decoded
+from lictor.connect.intentions.flows import MAX_NAME
+from lictor.connect.proxy.access_log import timestamp
+from lictor.connect.telemetry import MAX_ROUTE_LABEL
+from lictor.connect.xds.resources import route_labels
+
+MAX_DETAILS: Final = 1024
+_GRPC_UNKNOWN: Final = 2
+_LAST_TIME: Final = 2**33
+_REFUSED_PEER: Final = re.compile(r"SAN.matcher.*?(spiffe://[^\]\s]+)")
+"""In Envoy's reason for a failed handshake; it checks the SAN after the certificate chain."""
+
+
+@lru_cache(maxsize=4096)
+def details(tag: str) -> tuple[int | None, str, str]:
+    """The gRPC status, the route's label and the route's cluster in an entry's custom tag."""
+    code, label, cluster, *_ = f"{tag}\t\t".split("\t")
+    status = None
+    if code:
+        status = int(code) if code.isdecimal() and len(code) < 10 else _GRPC_UNKNOWN
+    is_valid = label.isascii() and label.isprintable()
+    return status, label[:MAX_ROUTE_LABEL] if is_valid else "", cluster
+
+
+def received_route(common: Any) -> str:
+    """The label that the caller's proxy sent."""
+    found = common.metadata.filter_metadata.get(route_labels.NAMESPACE)
+    return "" if found is None else decoded(found.fields[route_labels.KEY].string_value)
+
+
+def seconds(value: Any) -> float:
+    """A ``Duration``, or a ``Timestamp`` as Unix time."""
+    return float(min(max(value.seconds + value.nanos / 1e9, 0), _LAST_TIME))
+
+
+def start_time(common: Any) -> str:
+    """When the request or the connection began, in RFC 3339."""
+    return timestamp(seconds(common.start_time))
+
+
+def is_aborted(common: Any) -> bool:
+    """Whether the upstream or a timeout ended the request."""
+    flags = common.response_flags
+    return bool(
+        flags.upstream_connection_termination
+        or flags.upstream_remote_reset
+        or flags.upstream_protocol_error
+        or flags.upstream_request_timeout
+        or flags.upstream_max_stream_duration_reached
+        or flags.stream_idle_timeout
+        or flags.duration_timeout
+        or flags.local_reset
+    )
+
+
+def caller_left(common: Any) -> bool:
+    """Whether the caller closed its connection or reset the stream."""
+    flags = common.response_flags
+    return bool(flags.downstream_connection_termination or flags.downstream_remote_reset)
+
+
+def connected(common: Any) -> bool:
+    """Whether a TCP proxy got its upstream connection. The flags also show retried attempts."""
+    return bool(common.HasField("upstream_local_address"))
+
+
+def was_routed(common: Any) -> bool:
+    """Whether the request reached the router: no fault, rate limit or other filter answered it."""
+    flags = common.response_flags
+    return bool(
+        common.upstream_request_attempt_count or flags.no_healthy_upstream or flags.no_cluster_found
+    )
+
+
+def connection(common: Any) -> str:
+    """Identifies the downstream connection."""
+    remote = common.downstream_remote_address.socket_address
+    local = common.downstream_local_address.socket_address
+    return f"{remote.address[:64]}:{remote.port_value}>{local.port_value}"
+
+
+def stream(common: Any) -> int:
+    """Identifies a request or a connection. Envoy's ID does not: callers choose and reuse it."""
+    start, port = common.start_time, common.downstream_remote_address.socket_address.port_value
+    return hash((start.seconds, start.nanos, port, common.stream_id))
+
+
+def peer(common: Any) -> str:
+    """The service in the caller's certificate."""
+    names = common.tls_properties.peer_certificate_properties.subject_alt_name
+    return _service(names[0].uri[:2048]) if names else ""
+
+
+def refused_peer(common: Any) -> str:
+    """The service whose handshake intentions refused."""
+    found = _REFUSED_PEER.search(common.downstream_transport_failure_reason[:4096])
+    return _service(found[1]) if found else ""
+
+
+@lru_cache(maxsize=4096)
+def _service(uri: str) -> str:
+    """The service in a SPIFFE ID; empty if there is none that a flow can hold."""
+    try:
+        identity = parse(uri)
+    except NotAnIdentity:
+        return ""
+    service = identity.service if isinstance(identity, ServiceIdentity) else ""
+    return service if len(service) <= MAX_NAME else ""

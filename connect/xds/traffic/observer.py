@@ -1,0 +1,80 @@
+"""What the access logs of one Envoy feed, and the configuration needed to read them. Sans-IO."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from lictor.connect.proxy.policy.rbac import RBACFilter
+from lictor.connect.proxycfg.snapshot import Policy, Upstream
+from lictor.connect.tap import TapBuffer
+from lictor.connect.telemetry import MAX_NAME
+from lictor.connect.xds.resource import Part
+from lictor.connect.xds.resources import authorization, clusters, failover
+
+from .counters import Counters, Target
+
+MAX_FORMER_CLUSTERS: Final = 256
+"""Removed clusters that stay known, since a request can outlast its cluster."""
+
+
+class Observer:
+    """Shared by the access log streams of one proxy."""
+
+    def __init__(self) -> None:
+        self.counters = Counters()
+        self.tap = TapBuffer()
+        self.service = ""
+        """The proxy's own; the source of its outbound traffic."""
+        self.is_gateway = False
+        self.is_enabled = True
+        """Whether the proxy's configuration lets it send access logs."""
+        self.targets: dict[str, Target] = {}
+        """By the name of the cluster. Those of removed clusters come first, oldest first."""
+        self._upstreams: list[Upstream] = []
+        self._policies: dict[str, Policy] = {}
+        self._filters: dict[str, RBACFilter] = {}
+
+    def follow(self, kind: str, service: str, parts: Sequence[Part]) -> None:
+        """Take the clusters and the intentions from the proxy's newest ``parts``."""
+        self.service, self.is_gateway = service[:MAX_NAME], kind != "connect-proxy"
+        outbound = list(clusters.upstreams_in(parts))
+        inbound = list(authorization.policies_in(parts))
+        self.is_enabled = all(each[0].client.reports_traffic for each in (*outbound, *inbound))
+        self._policies, self._filters = {name: policy for _, name, policy in inbound}, {}
+        if (upstreams := [each for _, each in outbound]) != self._upstreams:
+            current = {name: target for each in upstreams for name, target in _targets(each)}
+            former = [each for each in self.targets.items() if each[0] not in current]
+            self._upstreams, self.targets = upstreams, dict(former[-MAX_FORMER_CLUSTERS:]) | current
+
+    def intention(self, source: str, service: str, *, allowed: bool) -> str:
+        """The rule that decides for ``source``; empty if it cannot have given that verdict.
+
+        Envoy does not log the rule, and the intentions may have changed since the request.
+        """
+        if service not in self._policies:
+            return ""
+        if service not in self._filters:
+            self._filters[service] = RBACFilter(self._policies[service], service)
+        found = self._filters[service].admit(source)
+        if found.verdict is None or not (found.verdict.blind or found.allowed == allowed):
+            return ""
+        return f"{found.rule} ({'allow' if allowed else 'deny'})"
+
+
+def _targets(upstream: Upstream) -> Iterator[tuple[str, Target]]:
+    """The target of each cluster of ``upstream``. A failover's is its first."""
+
+    def target(name: str) -> Target:
+        if upstream.chain is None:
+            service = upstream.name if upstream.kind == "service" else ""
+            return service[:MAX_NAME], "", upstream.datacenter[:MAX_NAME]
+        one = upstream.chain.targets[name]
+        return one.service[:MAX_NAME], one.service_subset[:MAX_NAME], one.datacenter[:MAX_NAME]
+
+    for name in upstream.clusters:
+        yield clusters.cluster_name(upstream, name), target(name)
+    for node in clusters.resolvers(upstream) if upstream.clusters else ():
+        if node.resolver is not None:
+            yield clusters.resolver_cluster(upstream, node), target(node.resolver.target)
+            yield failover.route_cluster(upstream, node), target(node.resolver.target)
