@@ -15,6 +15,10 @@ TRACES_PATH: Final = "/v1/traces"
 """Source: the OTLP specification, OTLP/HTTP."""
 GRPC_PORT: Final = 4317
 """The usual port of OTLP/gRPC, which the proxies do not use."""
+BATCH: Final = 256
+"""Spans in one export."""
+INTERVAL: Final = 1.0
+"""Seconds for which a span waits for others."""
 EXPORT_TIMEOUT: Final = 5.0
 """Seconds for one request to the collector."""
 UNSAMPLED: Final = ("traceparent", f"00-{1:032x}-{1:016x}-00")

@@ -43,7 +43,8 @@ def parts(snapshot: Snapshot, client: Client) -> Iterator[Part]:
     targets = {each.name: clusters.resolver_cluster(each) for each in upstreams}
     added = extensions.build(snapshot.extensions, "connect-proxy", targets)
     yield Part("extras", extras, (added.clusters, [*notes, *added.unsupported]))
-    yield Part("log switch", access_logs.switch, (snapshot.access_logs.enabled,))
+    batching = tracing.runtime_values(context)
+    yield Part("log switch", access_logs.switch, (snapshot.access_logs.enabled, batching))
     yield Part("collector", tracing.collector, (snapshot.tracing,))
     yield Part("leaf", tls.leaf_secret, (snapshot.leaf,))
     yield Part("roots", tls.roots_secret, (snapshot.roots_pem, snapshot.trust_domains))
@@ -53,8 +54,8 @@ def parts(snapshot: Snapshot, client: Client) -> Iterator[Part]:
     bind = public.bind.host if public else text(snapshot.config, "bind_address", ANY_ADDRESS)
     app = (public and public.app.host) or LOOPBACK
     paths = () if snapshot.policy.closed or added.inbound.closed else snapshot.expose.paths
-    plain = context if context.traces_exposed_paths else replace(context, tracing=None)
-    exposed = (plain, paths, bind, app, snapshot.agent_address, snapshot.policy.jwt_providers)
+    untraced = replace(context, tracing=None, has_sampler=False) if context.has_sampler else context
+    exposed = (untraced, paths, bind, app, snapshot.agent_address, snapshot.policy.jwt_providers)
     yield Part("expose", expose.exposed_paths, exposed)
     redirected = []
     for upstream in upstreams:
@@ -95,7 +96,7 @@ def context_of(
             context = replace(context, tracing=parse_json("envoy_listener_tracing_json", given))
         if snapshot.tracing is not None:
             traced = tracing.listener_tracing(snapshot, client, is_gateway=is_gateway)
-            context = replace(context, tracing=traced, traces_exposed_paths=False)
+            context = replace(context, tracing=traced, has_sampler=True)
     except BadSetting as error:
         notes.append(str(error))
     return context

@@ -84,7 +84,8 @@ class Gateway:
 
     def shared_parts(self) -> Iterator[Part]:
         """Its certificates, the clusters of its upstreams, and its notes; so call it last."""
-        yield Part("log switch", access_logs.switch, (self.snapshot.access_logs.enabled,))
+        batching = tracing.runtime_values(self.context)
+        yield Part("log switch", access_logs.switch, (self.snapshot.access_logs.enabled, batching))
         yield Part("collector", tracing.collector, (self.snapshot.tracing,))
         yield Part("leaf", tls.leaf_secret, (self.snapshot.leaf,))
         yield Part("tickets", tls.tickets_secret, (self.snapshot.leaf,))

@@ -74,9 +74,10 @@ def effective(settings: AccessLogs, client: Client) -> AccessLogs:
     )
 
 
-def switch(enabled: bool) -> Built:  # noqa: FBT001 - a part's argument
-    """The runtime layer that turns :class:`SwitchedLogs` on or off."""
-    yield Definition(RUNTIME, {"name": LOG_LAYER, "layer": {LOG_LAYER: 100 if enabled else 0}})
+def switch(enabled: bool, others: JSON) -> Built:  # noqa: FBT001 - a part's argument
+    """The runtime layer that turns :class:`SwitchedLogs` on or off, with the values ``others``."""
+    layer = {LOG_LAYER: 100 if enabled else 0, **others}
+    yield Definition(RUNTIME, {"name": LOG_LAYER, "layer": layer})
 
 
 def operator_logs(settings: AccessLogs, only: JSON | None = None) -> list[JSON]:

@@ -23,8 +23,8 @@ class Context:
     max_request_headers_kb: int = 0
     tracing: JSON | None = None
     """From ``envoy_listener_tracing_json`` or ``Tracing``."""
-    traces_exposed_paths: bool = True
-    """``Tracing`` leaves out health checks and scrapes; the escape hatch does not."""
+    has_sampler: bool = False
+    """Whether ``tracing`` is from ``Tracing``, and so has an OpenTelemetry sampler."""
 
     @property
     def connection_domains(self) -> list[str]:

@@ -11,7 +11,7 @@ from lictor.connect.proxycfg.spec import ANY_ADDRESS
 from lictor.connect.xds.resource import JSON, TYPE_PREFIX
 
 from .access_logs import listener_logs, operator_logs
-from .base import ADS, HTTP2, address, duration, extension, socket_address
+from .base import ADS, HTTP2, address, duration, extension, socket_address, typed
 from .context import Context
 from .route_labels import COPY_HEADER, READ_HEADER
 
@@ -48,6 +48,12 @@ _DROP_PROXY_HEADERS: Final = extension(
     "http.early_header_mutation.header_mutation.v3.HeaderMutation",
     mutations=[{"remove": each} for each in _PROXY_HEADERS],
 )
+_PLAIN_REQUEST_IDS: Final = typed(
+    "request_id.uuid.v3.UuidRequestIdConfig",
+    pack_trace_reason=False,
+    use_request_id_for_trace_sampling=False,
+)
+"""Leaves sampling to the tracer. Envoy's own depends on ``x-request-id``, and rewrites it."""
 
 
 def listener(
@@ -168,6 +174,8 @@ def http_connection_manager(
         # traces that callers start are continued, but none is started here, as in Consul
         "tracing": context.tracing or {"random_sampling": {"value": 0}},
     }
+    if context.has_sampler:
+        defaults["request_id_extension"] = {"typed_config": _PLAIN_REQUEST_IDS}
     return extension(
         "envoy.filters.network.http_connection_manager",
         CONNECTION_MANAGER,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from lictor.connect.discovery.hosts import is_ip
-from lictor.connect.discovery.tracing import EXPORT_TIMEOUT, UNSAMPLED, Tracing
+from lictor.connect.discovery.tracing import BATCH, EXPORT_TIMEOUT, INTERVAL, UNSAMPLED, Tracing
 from lictor.connect.proxycfg.snapshot import Address, Snapshot
 from lictor.connect.xds.client import Client
 from lictor.connect.xds.resource import CLUSTER, JSON, TYPE_PREFIX, Built, Definition
@@ -13,16 +13,17 @@ from lictor.connect.xds.resource import CLUSTER, JSON, TYPE_PREFIX, Built, Defin
 from . import tls
 from .base import BadSetting, duration, extension
 from .clusters import static_cluster
+from .context import Context
 from .key_sources import SYSTEM_ROOTS
 
 COLLECTOR: Final = "lictor_tracing"
 ESCAPE_HATCHES: Final = ("envoy_listener_tracing_json", "envoy_tracing_json")
-LIMITS: Final = {"max_connections": 16, "max_pending_requests": 64}
+LIMITS: Final = {"max_connections": 8, "max_pending_requests": 16}
 """Exports beyond these are dropped, so that a slow collector takes a bounded amount of memory."""
 
-_SECRET_PART: Final = r"[;?#]|\x253[bB]|[:/]/[^/]*@"
+_PATH_END: Final = r"[;?#]|\x253[bB]|[:/]/[^/]*@"
 """The start of a query, of parameters or of user information."""
-_PATH: Final = f"%CEL(re.capture(request.path, r'(.*?)(?:(?:{_SECRET_PART}).*)?')):256%"
+_PATH: Final = f"%CEL(re.capture(request.path, r'(.*?)(?:(?:{_PATH_END}).*)?')):256%"
 _TAGS: Final = {
     "http.request.method": "%REQ(:METHOD)%",
     "http.response.status_code": "%RESPONSE_CODE%",
@@ -61,9 +62,6 @@ def listener_tracing(snapshot: Snapshot, client: Client, *, is_gateway: bool) ->
     }
     return {
         "provider": {"name": "envoy.tracers.opentelemetry", "typed_config": tracer},
-        # The sampler decides alone. Envoy's own sampling depends on x-request-id, and changes it.
-        "random_sampling": {"value": 0},
-        "client_sampling": {"value": 0},
         "operation": "%REQ(:METHOD)%",
         "upstream_operation": "%REQ(:METHOD)%",
         "spawn_upstream_span": is_gateway,
@@ -83,6 +81,16 @@ def _sampler(percent: float) -> JSON:
         "tracers.opentelemetry.samplers.v3.ParentBasedSamplerConfig",
         wrapped_sampler=ratio,
     )
+
+
+def runtime_values(context: Context) -> JSON:
+    """The tracer's batching. By default it sends every five spans, and logs each failure."""
+    if not context.has_sampler:
+        return {}
+    return {
+        "tracing.opentelemetry.min_flush_spans": BATCH,
+        "tracing.opentelemetry.flush_interval_ms": round(INTERVAL * 1000),
+    }
 
 
 def collector(settings: Tracing | None) -> Built:
