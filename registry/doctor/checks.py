@@ -50,6 +50,7 @@ CHECKS: Final[dict[str, dict[str, Check]]] = {
         "state-near-quota": quota.near_quota,
         "migration-stopped": migration.stopped,
         "migration-not-syncing": migration.not_syncing,
+        "migration-credentials": migration.credentials,
         "migration-consul-in-use": migration.consul_in_use,
     },
     "agents": {

@@ -3,10 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from datetime import UTC, datetime
+from typing import Final
 
 from lictor.registry.model.migration.api import MigrationPart
 
 from .facts import Facts, Finding, error, known, warning
+
+EXPIRY_WARNING: Final = 30 * 86_400
+EXPIRY_ERROR: Final = 86_400
+"""Both are seconds before a credential expires."""
 
 
 def stopped(facts: Facts) -> Iterator[Finding]:
@@ -37,8 +43,8 @@ def not_syncing(facts: Facts) -> Iterator[Finding]:
             yield error(
                 part.name,
                 _summary(part),
-                "Moved hosts treat these records differently. Change them in Consul; "
-                "`lictor migrate status` lists them.",
+                "Moved hosts may deny what these records allow; see `lictor migrate status`. "
+                "Change them in Consul, or repeat `lictor migrate start` with -accept-loss.",
             )
         elif part.problems:
             finding = error if part.name == "replication" else warning  # it carries revocations
@@ -47,6 +53,21 @@ def not_syncing(facts: Facts) -> Iterator[Finding]:
                 _summary(part),
                 "See `lictor migrate status`. To replace the addresses or the token for Consul, "
                 "repeat `lictor migrate start`.",
+            )
+
+
+def credentials(facts: Facts) -> Iterator[Finding]:
+    """A migration's token and client certificate for Consul do not expire soon."""
+    status = known(facts.migration)
+    ends = {"token": status.token_expires_at, "client certificate": status.certificate_expires_at}
+    for name, end in ends.items():
+        if end and (left := end - facts.now) < EXPIRY_WARNING:
+            finding = error if left < EXPIRY_ERROR else warning
+            yield finding(
+                name,
+                f"The migration needs its {name} to reach Consul, but that is valid only until "
+                f"{datetime.fromtimestamp(end, UTC):%Y-%m-%dT%H:%M:%SZ}.",
+                f"Repeat `lictor migrate start` with a new {name}.",
             )
 
 

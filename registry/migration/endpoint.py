@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
@@ -16,11 +16,13 @@ from lictor.registry.errors import NoLeader, Refused
 from lictor.registry.membership.pool import Pool
 from lictor.registry.model.migration.api import MigrationPlan, MigrationStatus
 from lictor.registry.model.migration.forwarding import ForwardedResponse
+from lictor.registry.model.migration.record import ACTIVE
 from lictor.registry.model.operator import (
     AbortMigration,
     FinishMigration,
     ForwardToConsul,
     ReadMigration,
+    RecoverMigration,
     StartMigration,
 )
 from lictor.registry.server.operations.declarations import Sender, ignores_token, operation
@@ -33,6 +35,9 @@ from lictor.runtime.tasks import TaskSet
 
 if TYPE_CHECKING:
     from .driver import Driver, Leadership
+
+MAX_RECOVERIES: Final = 4
+"""Unknown tokens that Consul is asked about at a time. Any further one is denied."""
 
 
 def _may_read(acl: PermissionCheck, request: ReadMigration) -> None:
@@ -64,6 +69,7 @@ class MigrationEndpoint:
         self._lan = lan
         self.driver: Driver | None = None
         self._starting = asyncio.Lock()
+        self._confirming = asyncio.Semaphore(MAX_RECOVERIES)
         self._closing = TaskSet()
         self._is_closed = False
 
@@ -89,7 +95,39 @@ class MigrationEndpoint:
         origin = replace(request.origin, accessor=sender.accessor or "")
         async with self._starting:
             target = target_of(self._config, self._server, self._lan)
-            return await Starter(self._runtime, self._server, target, request, origin).run()
+            starter = Starter(self._runtime, self._server, target, request, origin)
+            plan = await starter.run()
+            is_active = self.driver is not None and self.driver.context.migration.phase in ACTIVE
+            needs_losses = plan.resumed and (request.accept_loss or request.dry_run)
+            if is_active and needs_losses and not plan.refusals:
+                return await starter.with_new_losses(plan, self._require_leadership().replicator)
+            return plan
+
+    @operation(acl=ignores_token, at="leader")
+    async def recover(self, request: RecoverMigration, sender: Sender) -> MigrationPlan | None:
+        """Replace a revoked token with the sender's, which Consul authorizes."""
+        token = request.consul.token
+        if self.driver is None or not token or token != sender.secret or self._confirming.locked():
+            return None
+        from .start.recovery import confirmed_accessor
+        from .start.starter import Starter, target_of
+
+        access = replace(self.driver.context.migration.consul, token=token)
+        async with self._confirming:
+            accessor = await confirmed_accessor(self.driver.context, access)
+        if accessor is None:
+            return None
+        start = StartMigration(access, resync=request.resync)
+        origin = replace(request.origin, accessor=accessor)
+        async with self._starting:
+            current = self._require_driver().context.migration
+            if replace(current.consul, token=token) != access:  # replaced meanwhile
+                return None
+            target = target_of(self._config, self._server, self._lan)
+            plan = await Starter(self._runtime, self._server, target, start, origin).run()
+        if not plan.refusals:
+            await self._require_driver().catch_up("acl", ())
+        return plan
 
     @operation(acl=_may_read, at="leader", filters=_visible_status)
     async def read_migration(self, request: ReadMigration, _: Sender) -> MigrationStatus:
@@ -130,7 +168,7 @@ class MigrationEndpoint:
             migration = None
         if self.driver and (migration is None or migration.id != self.driver.context.id):
             self._closing.start(self.driver.close())
-            self.driver = None
+            self.driver = self._server.lock_check = None
         if migration is None:
             return
         if self.driver is None:
@@ -140,6 +178,10 @@ class MigrationEndpoint:
             context = Context(self._config, self._runtime, self._server, self._lan, migration)
             self.driver = Driver(context)
         self.driver.update()
+        if migration.phase == "finished" and self._server.lock_check is None:
+            from .cutover.unlisted_delays import UnlistedDelays
+
+            self._server.lock_check = UnlistedDelays(self.driver.context)
 
     @operation(acl=ignores_token, at=lambda order: "leader" if order.request.is_write else "any")
     async def forward(self, order: ForwardToConsul, sender: Sender) -> ForwardedResponse | None:

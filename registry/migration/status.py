@@ -12,6 +12,7 @@ from lictor.registry.compat.durations import NANOSECONDS
 from lictor.registry.errors import RegistryError
 from lictor.registry.model.migration.api import MigratingHost, MigrationPart, MigrationStatus
 from lictor.registry.model.migration.record import ACTIVE, Migration
+from lictor.registry.queries.token_lookup import stored_token
 from lictor.registry.rpc.timeouts import within
 
 from .hosts import consul_hosts, hosts_of
@@ -42,6 +43,8 @@ async def status_of(
     if driver is None or driver.leadership is None:
         return status
     context = driver.context
+    if migration.consul_owns:
+        status = _with_expiry(status, context)
     parts = driver.leadership.parts if migration.phase in ACTIVE else {}
     found: dict[str, Sequence[str]] = {}
     if compare and parts:
@@ -56,6 +59,18 @@ async def status_of(
     watching = ["cutover"] if migration.phase == "finished" else []
     names = dict.fromkeys([*parts, *watching, *context.problems])
     return replace(status, parts=tuple(_part(context, it, found.get(it, ())) for it in names))
+
+
+def _with_expiry(status: MigrationStatus, context: Context) -> MigrationStatus:
+    from .start.preflight import certificate_expiry
+
+    access = context.migration.consul
+    token, expiry = stored_token(context.state, access.token), certificate_expiry(access.cert_pem)
+    return replace(
+        status,
+        token_expires_at=token.expires_at // NANOSECONDS if token else 0,
+        certificate_expires_at=int(expiry.timestamp()) if expiry else 0,
+    )
 
 
 async def _differences(context: Context, part: Part) -> Sequence[str]:

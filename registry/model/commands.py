@@ -802,6 +802,8 @@ class SetMigrationAccess(Command, frozen=True, tag="migration-access"):
     consul: ConsulAccess
     fingerprint: Fingerprint | None = None
     """If given, the migration follows this Consul from now on, and a halt ends."""
+    accepted_losses: tuple[str, ...] = ()
+    """The digests of further losses that the operator accepts."""
 
 
 class HaltMigration(Command, frozen=True, tag="migration-halt"):
@@ -886,6 +888,8 @@ class UpdateCutover(Command, frozen=True, tag="cutover-update"):
     findings: tuple[str, ...] = ()
     is_last: bool = False
     """Whether Consul is no longer watched, so that only the findings are kept."""
+    found_delays: tuple[str, ...] = ()
+    """Further keys whose lock delay is running in Consul."""
 
 
 if TYPE_CHECKING:

@@ -746,6 +746,17 @@ class StartMigration(OperatorRequest, frozen=True, tag="StartMigration"):
     origin: Origin = SERVER
 
 
+class RecoverMigration(OperatorRequest, frozen=True, tag="RecoverMigration"):
+    """Replace the migration's revoked token with that of ``consul``. Result: ``None`` if denied."""
+
+    result = MigrationPlan | None
+    since_rpc = 12
+
+    consul: ConsulAccess
+    resync: bool = False
+    origin: Origin = SERVER
+
+
 class ReadMigration(OperatorRequest, frozen=True, tag="ReadMigration"):
     """Read how far the migration from Consul is."""
 
@@ -851,6 +862,7 @@ AnyOperatorRequest: TypeAlias = (
     | ReadMigration
     | FinishMigration
     | AbortMigration
+    | RecoverMigration
     | StartRotation
     | ReadRotation
     | SurveyHosts

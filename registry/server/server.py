@@ -13,10 +13,10 @@ A call without a token is this process's own, and is not authorized.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, cast
+from typing import Any, Final, Protocol, cast
 
 from typing_extensions import override
 
@@ -95,6 +95,16 @@ CATCH_UP_WAIT: Final = 1.0
 """Seconds that a server which is far behind lets a blocking query wait at the leader at a time."""
 
 
+class LockCheck(Protocol):
+    """Knows of lock delays that the state may lack, just after a migration."""
+
+    def unchecked(self, command: AnyCommand) -> Sequence[str]:
+        """The keys to :meth:`check` before the leader proposes ``command``."""
+
+    async def check(self, keys: Sequence[str]) -> None:
+        """Store the delays of ``keys``."""
+
+
 class Server(WriteAPI):
     """One server. Implements :class:`~.interface.Backend`, which documents the shared methods."""
 
@@ -126,6 +136,7 @@ class Server(WriteAPI):
         self._retiring = TaskSet()
         self.operations = OperationDispatcher(replica.node)
         self.self_check = self_check
+        self.lock_check: LockCheck | None = None
         self.raft = replica.node
         self.quota = replica.quota
         self.machine = replica.machine
@@ -202,6 +213,12 @@ class Server(WriteAPI):
         call = request.call if isinstance(request, AuthenticatedCall) else request
         if self.machine.state.migration.rows and self.raft.is_leader:
             self._refuse_owned(call)
+            locks = self.lock_check
+            if locks and type(call) is Write and (keys := locks.unchecked(call.command)):
+                secret = request.secret if isinstance(request, AuthenticatedCall) else None
+                if (denied := (await self._authorize(secret, call)).denied) is not None:
+                    return denied
+                await locks.check(keys)
         if self._to_primary is not None and authority_of(call) is not None:
             secret = request.secret if isinstance(request, AuthenticatedCall) else None
             is_own = secret is None and self._acl is not None
@@ -265,6 +282,8 @@ class Server(WriteAPI):
         """Start a write without a task, for the token ``secret`` if one is given."""
         if self.machine.state.migration.rows and self.raft.is_leader:
             refuse_owned(self.machine.state, command)
+            if self.lock_check and self.lock_check.unchecked(command):
+                return None
         if self._to_primary is not None and type(command) in REPLICATED_WRITES:
             return None
         if self._acl is None or secret is None:

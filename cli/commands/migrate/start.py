@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Final, Unpack
 
 import msgspec
@@ -13,7 +14,7 @@ from lictor.cli.console.flags import BOOL, flag
 from lictor.cli.console.formats import format_flag, to_json, wants_json
 from lictor.cli.console.terminal import echo, echo_data
 from lictor.client.core.response import Response
-from lictor.client.errors import Refused
+from lictor.client.errors import PermissionDenied, Refused
 from lictor.client.http.blocking import HTTPClient
 from lictor.registry.model.migration.api import MigrationPlan
 from lictor.registry.model.migration.record import ConsulAccess
@@ -77,6 +78,7 @@ def start(
 
     Consul's tokens replace Lictor's. The command ends when hosts can move.
     Repeat it to replace the addresses, the token or the certificates.
+    With -accept-loss, that also accepts the losses that have arisen since.
 
     $ lictor migrate start -consul-addr=10.0.0.1:8500 -consul-token-file=token
     """
@@ -84,7 +86,8 @@ def start(
     access = _required_access(consul)
     client = MigrationClient(agent, access, timeout=timeout)
     with error_prefix("Error starting the migration"):
-        client.reach()
+        with suppress(PermissionDenied):  # Consul may yet vouch for its token
+            client.reach()
         found = _send(client, "/start", access, accept_loss=accept_loss, resync=resync)
         _echo_plan(found)
         _require_no_refusals(found)
@@ -118,13 +121,14 @@ def _send(
 
 
 def _echo_plan(found: MigrationPlan) -> None:
-    if not found.consul_version:
+    if not (found.consul_version or found.losses or found.warnings):
         return
-    servers = ", ".join(host.name for host in found.hosts if host.server)
-    echo(f"Consul {found.consul_version}, with the servers {servers}")
-    echo_section("Records", [f"{table}: {count}" for table, count in found.records.items()])
-    echo_clients("Hosts to move", found.hosts)
-    echo_section("Not imported whole", found.losses)
+    if found.consul_version:
+        servers = ", ".join(host.name for host in found.hosts if host.server)
+        echo(f"Consul {found.consul_version}, with the servers {servers}")
+        echo_section("Records", [f"{table}: {count}" for table, count in found.records.items()])
+        echo_clients("Hosts to move", found.hosts)
+    echo_section("New losses" if found.resumed else "Not imported whole", found.losses)
     echo_section("Behaves differently", found.differences)
     echo_section("Warnings", found.warnings)
     echo("")

@@ -59,7 +59,7 @@ class Monitor:
     async def _end_lock_delays(self) -> None:
         """End each delay when Consul does. Without Consul it lasts as long as a delay can."""
         context = self._context
-        while context.migration.cutover.delayed and self._age() < MAX_LOCK_DELAY / NANOSECONDS:
+        while self._age() < MAX_LOCK_DELAY / NANOSECONDS:
             delayed = context.migration.cutover.delayed
             try:
                 running = await lock_delays.running(context.consul, delayed)

@@ -2,19 +2,21 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Hashable, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from lictor.registry.limits.budget import metered, spend
 from lictor.registry.model.acl import ACLToken, Link
 from lictor.registry.snapshots.consul.acl import DENY_ALL, ACLImporter
+from lictor.registry.snapshots.consul.differences import widenings
 from lictor.registry.snapshots.consul.fields import Raw, text
 from lictor.registry.snapshots.consul.policy_rules import UnsupportedRules, unsupported_rules
 from lictor.registry.snapshots.losses import Loss
 from lictor.registry.state.store import State
 
-from .copies import Copy, copy_of, wider_access
-from .losses import digest
+from .copies import Copy, copy_of
+from .losses import new_losses
 
 RECORD_UNITS: Final = 32
 """The work of converting one record."""
@@ -34,7 +36,7 @@ class Grants(NamedTuple):
 class _Converted(NamedTuple):
     source: Raw
     token: ACLToken | None
-    loss: Loss | None
+    losses: Sequence[Loss]
 
 
 class ACLConversion:
@@ -55,11 +57,11 @@ class ACLConversion:
         self._convert_tokens(tokens)
         kept: dict[Hashable, ACLToken] = {}
         policies, losses = dict(self._copy.tables["policies"]), list(self._copy.losses)
-        for accessor, (_, token, loss) in metered(self._tokens.items()):
+        for accessor, (_, token, lost) in metered(self._tokens.items()):
             if token is not None:
                 kept[accessor] = token
-            if loss is not None:
-                losses.append(loss)
+            if lost:
+                losses += lost
                 if token is not None and token.policies == _DENIED:
                     policies[DENY_ALL.id] = DENY_ALL
         return Copy({**self._copy.tables, "policies": policies, "tokens": kept}, losses)
@@ -67,9 +69,9 @@ class ACLConversion:
     def _convert_grants(self, grants: Grants) -> None:
         """A policy that newly grants more than it does in Consul is lost, as an invalid one is."""
         importer, self._copy, wider = self._import(grants, {})
-        refused = {it.name: it.reason for it in wider if digest(it) not in self._known_losses}
-        if refused:
-            importer, self._copy, _ = self._import(grants, refused)
+        if new := new_losses(wider, self._known_losses):
+            importer, closed, _ = self._import(grants, {it.name: it.reason for it in new})
+            self._copy = Copy(closed.tables, [*self._copy.losses, *new])
         if importer.lost != self._importer.lost:
             self._tokens = {}
         self._grants, self._importer = grants, importer
@@ -97,25 +99,36 @@ class ACLConversion:
                 add(raw)
         importer.finish()
         self._rules = rules
-        return importer, copy_of(state, losses, *Grants._fields), wider_access(state)
+        return importer, copy_of(state, losses, *Grants._fields), widenings(state)
 
     def _convert_tokens(self, tokens: Mapping[str, Raw]) -> None:
-        state = State()
-        losses: list[Loss] = []
-        importer = ACLImporter(state, losses)
-        importer.lost = self._importer.lost
-        converted, changed = {}, []
+        converted, changed = {}, {}
         for accessor, raw in metered(tokens.items()):
             known = self._tokens.get(accessor)
             if known is not None and known.source is raw:
                 converted[accessor] = known
             else:
-                spend(RECORD_UNITS)
-                importer.token(raw)
-                changed.append(accessor)
-        importer.finish()
-        lost = {loss.name: loss for loss in losses + wider_access(state)}
-        for accessor in metered(changed):
-            token = state.tokens.rows.get(accessor)
-            converted[accessor] = _Converted(tokens[accessor], token, lost.get(accessor))
+                changed[accessor] = raw
+        state, losses = self._import_tokens((raw, "") for raw in changed.values())
+        new = new_losses(widenings(state), self._known_losses)
+        refused = {each.name: (changed[each.name], each.reason) for each in new}
+        closed, _ = self._import_tokens(refused.values())
+        lost = defaultdict(list)
+        for loss in losses + new:
+            lost[loss.name].append(loss)
+        for accessor, raw in metered(changed.items()):
+            token = (closed if accessor in refused else state).tokens.rows.get(accessor)
+            converted[accessor] = _Converted(raw, token, lost.get(accessor, ()))
         self._tokens = converted
+
+    def _import_tokens(self, tokens: Iterable[tuple[Raw, str]]) -> tuple[State, list[Loss]]:
+        """Each of ``tokens`` comes with the objection to it, if any."""
+        state = State()
+        losses: list[Loss] = []
+        importer = ACLImporter(state, losses)
+        importer.lost = self._importer.lost
+        for raw, objection in tokens:
+            spend(RECORD_UNITS)
+            importer.token(raw, objection)
+        importer.finish()
+        return state, losses

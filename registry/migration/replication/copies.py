@@ -8,16 +8,12 @@ from typing import Any, Final, NamedTuple
 from lictor.registry.compat.url import quoted
 from lictor.registry.limits.budget import metered
 from lictor.registry.model.acl import ACLPolicy, ACLToken
-from lictor.registry.model.acl_settings import ACLSettings
 from lictor.registry.model.hosts import REPLICATION_POLICY
-from lictor.registry.queries.token_lookup import Found, stored_token
-from lictor.registry.queries.token_resolver import granted_to
-from lictor.registry.snapshots.consul.differences import differences
+from lictor.registry.queries.token_lookup import stored_token
 from lictor.registry.snapshots.losses import Loss
 from lictor.registry.state.commands.federation.replicated_changes import Row, portable
 from lictor.registry.state.commands.federation.replication import BUILT_IN
 from lictor.registry.state.store import State
-from lictor.registry.state.view import View
 
 _NOUNS: Final = {
     "tokens": "ACL token",
@@ -48,11 +44,6 @@ def copy_of(imported: State, losses: Sequence[Loss], *names: str) -> Copy:
     return Copy({name: dict(getattr(imported, name).rows) for name in names}, losses)
 
 
-def wider_access(imported: State) -> list[Loss]:
-    """The records that are whole, but could allow more than they do in Consul."""
-    return [each for each in differences(imported) if each.widens_access]
-
-
 def changed_rows(copy: Copy, state: State) -> list[Row]:
     """What to write and to delete in ``state``."""
     rows: list[Row] = []
@@ -78,19 +69,10 @@ def deleted_rows(name: str, wanted: Collection[Hashable], state: State) -> list[
     ]
 
 
-def revoked_rows(secret: str, datacenter: str, state: State) -> list[Row]:
-    """The deletion of the management token ``secret``, unless no other could repair the cluster."""
+def revoked_rows(secret: str, state: State) -> list[Row]:
+    """The deletion of the token ``secret``."""
     revoked = stored_token(state, secret)
-    if revoked is None:
-        return []
-    view, settings = View(state), ACLSettings(datacenter, "deny")
-    others = (
-        granted_to(view, Found(token), settings)
-        for token in metered(state.tokens.rows.values())
-        if token.accessor_id != revoked.accessor_id and not 0 < token.expires_at <= state.time
-    )
-    has_other = any(it.authorizer.allows("acl", "", "write") for it in others)
-    return [("tokens", revoked.accessor_id, None)] if has_other else []
+    return [] if revoked is None else [("tokens", revoked.accessor_id, None)]
 
 
 def _is_own(state: State, record: object) -> bool:

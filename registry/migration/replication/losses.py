@@ -1,13 +1,17 @@
-"""Tells the losses that the operator saw at the start from those that came later. Pure."""
+"""Tells the losses that the operator has accepted from those that came later. Pure."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+import re
+from collections.abc import Container, Iterable
 from hashlib import sha256
 from typing import Final
 
 from lictor.registry.limits.budget import metered
+from lictor.registry.snapshots.consul.deviations import Widening
+from lictor.registry.snapshots.consul.differences import widenings
 from lictor.registry.snapshots.losses import Loss, line, report_of
+from lictor.registry.state.store import State
 
 MAX_NAMED: Final = 20
 """New losses of one stream that are reported by name."""
@@ -17,20 +21,35 @@ _NOT_REPLICATED: Final = frozenset({"key", "session", "node", "service instance"
 
 
 def digests(losses: Iterable[Loss]) -> tuple[str, ...]:
-    """What the migration's record keeps of the losses of its import."""
+    """What the migration's record keeps of accepted losses."""
     return tuple(sorted({digest(each) for each in losses if each.kind not in _NOT_REPLICATED}))
 
 
-def new_losses(losses: Iterable[Loss], known: Collection[str]) -> list[str]:
-    """A line for each loss whose digest is not ``known``; those that widen access first."""
-    seen = set(known)
-    new = (each for each in metered(losses) if digest(each) not in seen)
-    ordered = report_of(new, accept_loss=True).losses
-    rest = [f"further losses, such as of the kind {each.kind}" for each in ordered[MAX_NAMED:][:1]]
-    return [*map(line, ordered[:MAX_NAMED]), *rest]
+def accepted_by_import(losses: Iterable[Loss], imported: State) -> tuple[str, ...]:
+    """The digests with which a migration starts."""
+    return digests([*losses, *widenings(imported)])
+
+
+def new_losses(losses: Iterable[Loss], known: Container[str]) -> list[Loss]:
+    """Those whose digests are not ``known``."""
+    return [each for each in metered(losses) if digest(each) not in known]
+
+
+def problem_lines(new: Iterable[Loss]) -> list[str]:
+    """A line for each of the first losses; those that widen access come first."""
+    lines = list(dict.fromkeys(map(_line, metered(report_of(new, accept_loss=True).losses))))
+    rest = [f"{len(lines) - MAX_NAMED} further losses"] if lines[MAX_NAMED:] else []
+    return [*lines[:MAX_NAMED], *rest]
+
+
+def _line(loss: Loss) -> str:
+    closed = f"on moved hosts, {loss.closure.value}: " if isinstance(loss, Widening) else ""
+    return closed + line(loss)
 
 
 def digest(loss: Loss) -> str:
     """A snapshot and the API order a record's fields differently, and with them its problems."""
-    words = sorted(loss.reason.replace(";", "").split())
-    return sha256(repr((loss.kind, loss.name, words)).encode()).hexdigest()[:16]
+    what: object = sorted(re.split("[:;] | and |, as ", loss.reason))
+    if isinstance(loss, Widening) and loss.evidence:
+        what = loss.closure.name, loss.evidence
+    return sha256(repr((loss.kind, loss.name, loss.widens_access, what)).encode()).hexdigest()[:32]

@@ -18,7 +18,7 @@ from lictor.registry.snapshots.consul.fields import Fields
 
 from .copies import Copy
 from .mesh_conversion import MeshConversion
-from .reads import aside, computed, is_mesh_disabled, items
+from .reads import aside, is_mesh_disabled, items
 from .stream import Urgent
 
 ALL_ENTRIES: Final = "/v1/config/?stale"
@@ -57,7 +57,7 @@ class MeshSource:
                 if b"{" in single and await self._entries_index() != index:
                     continue
             intentions = await aside(context, partial(items, single))
-            return await computed(context, partial(self._conversion.convert, entries, intentions))
+            return await aside(context, partial(self._conversion.convert, entries, intentions))
         raise Unavailable("Consul's config entries change faster than they can be read")
 
     async def _entries_index(self) -> int:

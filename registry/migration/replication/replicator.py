@@ -16,6 +16,7 @@ from lictor.registry.migration.start.preflight import down_policy_refusals
 from lictor.registry.model.commands import ApplyConsulChanges, StageChanges
 from lictor.registry.model.replication import ConsulChanges, StagedPart
 from lictor.registry.server.federation.stream import PART_BYTES
+from lictor.registry.snapshots.losses import Loss
 from lictor.registry.state.commands.federation.replicated_changes import Row, changes_of, weight_of
 from lictor.registry.state.commands.migration.replication import STAGED_AS
 from lictor.registry.state.store import State
@@ -74,6 +75,11 @@ class Replicator:
         for stream, ended in [(stream, stream.request_round()) for stream in streams]:
             await stream.wait(ended)
 
+    async def losses(self) -> list[Loss]:
+        """Consul's current losses that are not accepted. Raises ``RegistryError``."""
+        await self.catch_up("acl", "mesh", "queries")
+        return [loss for stream in self._streams.values() for loss in stream.losses]
+
     async def compare(self) -> list[str]:
         """The records that still differ after another round, a line each."""
         lines = []
@@ -112,7 +118,7 @@ class Replicator:
         context.report(PART, *errors, *down_policy_refusals(context.config))  # it may be set later
         if all(each.is_synced for each in streams):
             context.note_synced(PART)
-        context.report(LOSSES, *(line for each in streams for line in each.losses))
+        context.report(LOSSES, *(line for each in streams for line in each.loss_lines))
 
 
 def _encoded(rows: Sequence[Row], state: State) -> tuple[bytes, int]:

@@ -20,12 +20,13 @@ from lictor.raft.errors import RaftError
 from lictor.registry.errors import NoLeader, RegistryError, Unavailable
 from lictor.registry.migration.consul import TIMEOUT, WATCH_WAIT, ConsulRefused
 from lictor.registry.migration.context import Context
+from lictor.registry.snapshots.losses import Loss
 from lictor.registry.state.commands.federation.replicated_changes import Row
 from lictor.runtime.backoff import Backoff
 from lictor.runtime.tasks import TaskSet, cancel_and_wait
 
 from .copies import Copy, changed_rows, described, revoked_rows
-from .losses import new_losses
+from .losses import new_losses, problem_lines
 from .reads import RightsLost, aside, computed, is_mesh_disabled, require_management
 
 log = structlog.get_logger("migration")
@@ -65,7 +66,7 @@ class Stream:
         self._clock = context.runtime.clock
         self._new_source = new_source
         self._source = new_source(context)
-        self._accepted = context.migration.accepted
+        self._accepted = context.migration.accepted, context.migration.known_losses
         self._write = write
         self._on_round = on_round
         self._due = asyncio.Event()
@@ -77,8 +78,9 @@ class Stream:
         """Why the last round failed."""
         self._copy = Copy({})
         """The last that was read completely."""
-        self.losses: Sequence[str] = ()
-        """Those of its losses that are new since the start."""
+        self.losses: Sequence[Loss] = ()
+        """Those of its losses that the operator has not accepted."""
+        self.loss_lines: Sequence[str] = ()
 
     async def run(self) -> None:
         """Replicate until cancelled."""
@@ -146,8 +148,9 @@ class Stream:
     async def _round(self) -> None:
         await self._context.server.raft.read_index(by_lease=True)  # earlier writes are applied
         migration = self._context.migration
-        if migration.accepted != self._accepted:  # another Consul's indexes mean other records
-            self._source, self._accepted = self._new_source(self._context), migration.accepted
+        accepted = migration.accepted, migration.known_losses
+        if accepted != self._accepted:  # what the source remembers no longer holds
+            self._source, self._accepted = self._new_source(self._context), accepted
         rights = await self._rights()
 
         async def urgent(rows: Sequence[Row]) -> None:
@@ -161,8 +164,9 @@ class Stream:
         if rows := await computed(self._context, partial(changed_rows, copy)):
             await self._write(rows)
         self.losses = await aside(
-            self._context, partial(new_losses, copy.losses, migration.known_losses)
+            self._context, partial(new_losses, copy.losses, set(migration.known_losses))
         )
+        self.loss_lines = await aside(self._context, partial(problem_lines, self.losses))
 
     async def _rights(self) -> object:
         context = self._context
@@ -172,7 +176,7 @@ class Stream:
         try:
             return await require_management(context.consul)
         except RightsLost:
-            if rows := await computed(context, partial(revoked_rows, secret, context.datacenter)):
+            if rows := await computed(context, partial(revoked_rows, secret)):
                 await self._write(rows)
             raise
 

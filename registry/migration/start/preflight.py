@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
+from datetime import datetime
 from typing import Final
 
 from cryptography import x509
@@ -199,13 +200,20 @@ def server_warnings(survey: Survey, config: AgentConfig) -> Iterator[str]:
                 yield _contrast(name, theirs, ours)
 
 
+def certificate_expiry(cert_pem: str) -> datetime | None:
+    """When the chain stops being valid; ``None`` if that cannot be read."""
+    try:
+        chain = x509.load_pem_x509_certificates(cert_pem.encode())
+    except (ValueError, x509.InvalidVersion):
+        return None
+    return min(each.not_valid_after_utc for each in chain)
+
+
 def certificate_warnings(cert_pem: str, *, now: float) -> Iterator[str]:
     """Nothing renews Lictor's copy of the client certificate, and all forwarding needs it."""
     if not cert_pem:
         return
-    try:
-        expiry = x509.load_pem_x509_certificate(cert_pem.encode()).not_valid_after_utc
-    except (ValueError, x509.InvalidVersion):
+    if (expiry := certificate_expiry(cert_pem)) is None:
         yield "the expiry of the client certificate cannot be read"
         return
     if expiry.timestamp() - now < AMPLE_VALIDITY:

@@ -11,13 +11,14 @@ import structlog
 from msgspec.structs import replace
 
 from lictor.registry.config import AgentConfig
-from lictor.registry.errors import Refused
+from lictor.registry.errors import Refused, RegistryError
 from lictor.registry.membership.keyring import encode_key
 from lictor.registry.membership.pool import Pool
 from lictor.registry.migration.consul import ConsulClient, ConsulRefused, ConsulUnreachable
 from lictor.registry.migration.continuity import break_between, read_fingerprint
 from lictor.registry.migration.hosts import hosts_of
-from lictor.registry.migration.replication.losses import digests
+from lictor.registry.migration.replication.losses import accepted_by_import, digests
+from lictor.registry.migration.replication.replicator import Replicator
 from lictor.registry.model.commands import Origin, SetMigrationAccess
 from lictor.registry.model.migration.api import MigrationPlan
 from lictor.registry.model.migration.record import Fingerprint, Migration
@@ -103,7 +104,7 @@ class Starter:
             theirs, losses = await fetch_state(self._runtime, consul)
         plan = await self._with_import(plan, found, theirs, losses)
         if not (plan.refusals or self._request.dry_run):
-            known = await self._runtime.offload(lambda _: digests(losses + differences(theirs)))
+            known = await self._runtime.offload(lambda _: accepted_by_import(losses, theirs))
             migration = Migration(
                 id=uuid4(self._runtime.rng),
                 phase="starting",
@@ -133,6 +134,22 @@ class Starter:
             write = SetMigrationAccess(current.id, self._access, now if reason else None)
             await self._server.write(write, self._origin)
         return plan
+
+    async def with_new_losses(self, plan: MigrationPlan, replicator: Replicator) -> MigrationPlan:
+        """``plan`` with the losses since the start. Unless it is a dry run, they are accepted."""
+        try:
+            new = await replicator.losses()
+        except RegistryError as error:
+            warning = f"new losses are neither listed nor accepted: {error}"
+            return _with(plan, refusals=(), warnings=[warning])
+        current = migration_of(self._server.machine.state)
+        if new and current is not None and not self._request.dry_run:
+            accepted = await self._runtime.offload(lambda _: digests(new))
+            write = SetMigrationAccess(current.id, current.consul, accepted_losses=accepted)
+            await self._server.write(write, self._origin)
+            log_losses(new)
+            await replicator.catch_up("acl", "mesh", "queries")
+        return replace(plan, losses=tuple(dict.fromkeys(_lines(new))))
 
     def _plan_of(self, found: Survey) -> MigrationPlan:
         version = next(iter(found.agents.values())).config.version

@@ -30,7 +30,7 @@ class MigrationPlan(Record, frozen=True, kw_only=True, omit_defaults=False):
     warnings: tuple[str, ...] = ()
     """What to consider before hosts move."""
     losses: tuple[str, ...] = ()
-    """Consul's records that cannot be imported whole."""
+    """Consul's records that cannot be imported whole. If ``Resumed``, the new losses."""
     differences: tuple[str, ...] = ()
     """Consul's records that are imported whole, but behave differently."""
     consul_version: str = ""
@@ -81,3 +81,7 @@ class MigrationStatus(Record, frozen=True, kw_only=True, omit_defaults=False):
     """With `?compare`, Consul's agents, if it answers. Its clients have yet to move."""
     lictor_hosts: tuple[MigratingHost, ...] | None = None
     """With `?compare`, Lictor's agents."""
+    token_expires_at: int = 0
+    """When the token for Consul expires, in seconds since the epoch; 0 if it does not."""
+    certificate_expires_at: int = 0
+    """The same for the client certificate; 0 without one."""

@@ -84,7 +84,7 @@ class Migration(Record, frozen=True, kw_only=True):
     halted: str = ""
     """Why nothing is copied from Consul until then."""
     known_losses: tuple[str, ...] = ()
-    """Digests of the losses of the import. Replication reports any other."""
+    """Digests of the accepted losses. Replication reports any other, and makes it fail closed."""
     cutover: CutoverRecord = CutoverRecord()
     create_index: int = 0
     modify_index: int = 0

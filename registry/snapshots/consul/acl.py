@@ -88,8 +88,11 @@ class ACLImporter:
         self._bindable: set[tuple[str, str]] = set()
         """The bind types and names of those that a binding rule here can mean."""
 
-    def token(self, raw: Raw) -> None:
-        """A token. A legacy token without an accessor ID gets one from its position."""
+    def token(self, raw: Raw, objection: str = "") -> None:
+        """A token. With an ``objection``, it is denied everything.
+
+        A legacy token without an accessor ID gets one from its position.
+        """
         stored = texts(raw)
         fields, foreign, _, unknown = fit(stored, ACLToken, ignored=_BOOKKEEPING)
         token = msgspec.convert(present(fields), ACLToken)
@@ -105,7 +108,7 @@ class ACLImporter:
             return
         if token.type == "management" and not token.policies:
             token = replace(token, policies=(Link(id=MANAGEMENT_ID),))
-        problems = foreign + unknown
+        problems = foreign + unknown + ([objection] if objection else [])
         if token.rules:
             try:
                 problems += unsupported_rules(translated(token.rules)).effective

@@ -34,6 +34,7 @@ from lictor.registry.state.mesh_config import INGRESS, chain_of
 from lictor.registry.state.store import State
 from lictor.registry.state.view import View
 
+from .deviations import Closure
 from .fields import Fields, Raw, fit, incomplete, left_out, one_line, scope_problems, text, texts
 
 _BOOKKEEPING: Final = frozenset({"Hash", "CreateIndex", "ModifyIndex"})
@@ -58,6 +59,17 @@ _CHAIN: Final = ("service-router", "service-splitter", "service-resolver")
 
 _KEPT_WITH_UNKNOWN_FIELDS: Final = frozenset({*_SETTINGS, *_CHAIN})
 """Any other kind lets traffic in or out, and an unknown field may be its condition."""
+
+
+def closure_of(kind: str) -> Closure | None:
+    """What makes up for a lost restriction of an entry; ``None`` if its loss admits nobody."""
+    if kind in _CHAIN:
+        return Closure.NO_INSTANCES
+    if kind == "service-defaults":
+        return Closure.STOP_PROXIES
+    if kind in _NOT_BUILT or (kind in TYPE_OF and kind not in _KEPT_WITH_UNKNOWN_FIELDS):
+        return None
+    return Closure.STOP_MESH
 
 
 class _StoredMesh(MeshSettings, frozen=True, kw_only=True):

@@ -5,7 +5,6 @@ The sources are the tables of ``deviations.py`` and ``connect/discovery/support.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Iterator
 from typing import Final
 
@@ -18,6 +17,7 @@ from lictor.connect.discovery.config_entries import (
     KIND_OF,
     WILDCARD,
     AnyEntry,
+    EnvoyExtension,
     Mesh,
     ProxyDefaults,
     ServiceDefaults,
@@ -26,7 +26,7 @@ from lictor.connect.discovery.config_entries import (
 from lictor.connect.discovery.gateway_entries import APIGateway, HTTPRoute
 from lictor.connect.discovery.traffic_entries import ServiceResolver
 from lictor.connect.intentions.jwt_claims import is_scope, literal
-from lictor.connect.intentions.jwt_config import ClaimVerification
+from lictor.connect.intentions.jwt_config import ProviderReference
 from lictor.registry.acl.proxy_settings import added_setting
 from lictor.registry.errors import Refused
 from lictor.registry.model.records import DEFAULT_WEIGHTS
@@ -37,19 +37,32 @@ from lictor.registry.state.store import State
 from lictor.registry.state.view import View
 
 from . import deviations
-from .deviations import Deviation
+from .deviations import Closure, Deviation, Path, Widening, widening
 from .gateway_differences import in_gateway
+from .policy_rules import levels_in_capitals
 
 _ENTRY: Final = "config entry"
 _TRANSPARENT: Final = "transparent"
-_LEVEL: Final = re.compile(r'[=:]\s*"(read|write|list|deny)"', re.IGNORECASE)
+_PLACES: Final = ("name", "http", "matches")
+"""The fields that tell one source, permission, listener or rule from the others."""
 _JWT_LIMITS: Final = ("JWTSupportedAlgs", "BoundIssuer", "ClockSkewLeeway")
 
 
 def differences(state: State) -> list[Loss]:
     """What the records of an imported ``state`` would do differently."""
     found = (*_in_entries(state), *_in_proxies(state), *_in_acls(state))
-    return list(dict.fromkeys(found))
+    return list(dict.fromkeys(Loss(it.kind, it.name, it.reason, it.widens_access) for it in found))
+
+
+def widenings(state: State) -> list[Loss]:
+    """Those of entries and ACLs that could widen access, whichever proxies are registered."""
+    found = [each for each in (*_in_entries(state), *_in_acls(state)) if each.widens_access]
+    if _allows_permissive(state):  # a sidecar that is not transparent may register at any time
+        for entry in state.config_entries.rows.values():
+            if getattr(entry, "mutual_tls_mode", "") == "permissive":
+                name = f"{KIND_OF[type(entry)]}/{entry.name}"
+                found.append(deviations.PERMISSIVE_DIRECT.found_in(_ENTRY, name, evidence="any"))
+    return found
 
 
 def _in_entries(state: State) -> Iterator[Loss]:
@@ -63,9 +76,14 @@ def _in_entries(state: State) -> Iterator[Loss]:
         yield from (each.found_in(_ENTRY, name) for each in _deviations(state, entry, linked))
         if isinstance(entry, APIGateway):
             yield from in_gateway(entry, routes)
+        if isinstance(entry, HTTPRoute | APIGateway):
+            yield from _typed_claims(name, entry)
+        if isinstance(entry, ServiceDefaults | ProxyDefaults):
+            yield from _skipped_extensions(_ENTRY, name, entry.envoy_extensions)
     for each in state.intentions.rows.values():
-        if _has_typed_claim(each):
-            yield deviations.CLAIM_TYPES.found_in(_ENTRY, f"service-intentions/{each.name}")
+        for found in _typed_claims(f"service-intentions/{each.name}", each):
+            assert isinstance(found, Widening)
+            yield replace(found, namespace=each.ns)
 
 
 def _uses(state: State, entry: AnyEntry) -> Iterator[support.Use]:
@@ -80,28 +98,29 @@ def _uses(state: State, entry: AnyEntry) -> Iterator[support.Use]:
             if isinstance(entry, ServiceDefaults) and not entry.protocol:
                 entry = replace(entry, protocol=chain.protocol)
     yield from support.in_entry(entry)
-    if isinstance(entry, ServiceDefaults | ProxyDefaults):  # also the extensions for gateways
-        anywhere = (replace(each, arguments=None) for each in entry.envoy_extensions)
-        uses = support.in_extensions(anywhere)
-        yield from (each for each in uses if each.setting is support.OTHER_EXTENSION)
 
 
 def _unsupported(kind: str, name: str, uses: Iterable[support.Use]) -> Iterator[Loss]:
+    harmless = (use for use in uses if use.setting is not support.OTHER_EXTENSION)
+    return (Loss(kind, name, each) for each in support.warnings(harmless))
+
+
+def _skipped_extensions(kind: str, name: str, given: Iterable[EnvoyExtension]) -> Iterator[Loss]:
     """An extension that Consul runs and no data plane has may be a firewall."""
-    for use in uses:
-        widens = use.setting is support.OTHER_EXTENSION
-        yield from (Loss(kind, name, each, widens) for each in support.warnings([use]))
+    for at, extension in enumerate(given):
+        uses = support.in_extensions([replace(extension, arguments=None)])  # also for gateways
+        for reason in support.warnings(it for it in uses if it.setting is support.OTHER_EXTENSION):
+            evidence, path = (extension.name, extension.arguments or {}), ("envoy_extensions", at)
+            yield widening(Loss(kind, name, reason), Closure.REQUIRE_EXTENSION, evidence, path)
 
 
 def _deviations(state: State, entry: AnyEntry, linked: set[str]) -> Iterator[Deviation]:
     """``linked`` has the services behind terminating gateways."""
     if isinstance(entry, ServiceDefaults | ProxyDefaults):
         yield from _in_defaults(state, entry)
-    elif isinstance(entry, ServiceResolver):
-        if entry.subsets and linked & {entry.name.lower(), WILDCARD}:
-            yield deviations.SUBSET_BEHIND_GATEWAY
-    elif isinstance(entry, HTTPRoute | APIGateway) and _has_typed_claim(entry):
-        yield deviations.CLAIM_TYPES
+    is_linked = linked & {entry.name.lower(), WILDCARD}
+    if isinstance(entry, ServiceResolver) and entry.subsets and is_linked:
+        yield deviations.SUBSET_BEHIND_GATEWAY
     if isinstance(entry, HTTPRoute) and any(
         not service.weight for rule in entry.rules for service in rule.services
     ):
@@ -117,11 +136,15 @@ def _in_defaults(state: State, entry: ServiceDefaults | ProxyDefaults) -> Iterat
             yield deviations.INHERITED_PROTOCOL
     if entry.mutual_tls_mode != "permissive":
         return
-    mesh = state.config_entries.rows.get(("mesh", "mesh"))
-    if not (isinstance(mesh, Mesh) and mesh.allow_enabling_permissive_mutual_tls):
+    if not _allows_permissive(state):
         yield deviations.PERMISSIVE_FORBIDDEN
     elif _proxy_modes(state, entry, shared.mode if shared else "") != {_TRANSPARENT}:
         yield deviations.PERMISSIVE_DIRECT
+
+
+def _allows_permissive(state: State) -> bool:
+    mesh = state.config_entries.rows.get(("mesh", "mesh"))
+    return isinstance(mesh, Mesh) and mesh.allow_enabling_permissive_mutual_tls
 
 
 def _proxy_modes(state: State, entry: ServiceDefaults | ProxyDefaults, shared: str) -> set[str]:
@@ -136,13 +159,23 @@ def _proxy_modes(state: State, entry: ServiceDefaults | ProxyDefaults, shared: s
     return {default, *filter(None, given)}
 
 
-def _has_typed_claim(value: object) -> bool:
-    """Whether a record or a part of one requires a claim that is matched as more than a string."""
-    if isinstance(value, ClaimVerification):
-        return is_scope(value) or literal(value) is not None
-    if isinstance(value, msgspec.Struct):
-        value = msgspec.structs.astuple(value)
-    return isinstance(value, tuple) and any(map(_has_typed_claim, value))
+def _typed_claims(
+    name: str, value: object, path: Path = (), place: tuple[object, ...] = ()
+) -> Iterator[Loss]:
+    """The claims that a record or a part of one requires, and that match more than a string."""
+    if isinstance(value, ProviderReference):
+        for claim in value.verify_claims:
+            if is_scope(claim) or literal(claim) is not None:
+                evidence = (place, value.name, claim)
+                yield deviations.CLAIM_TYPES.found_in(_ENTRY, name, evidence=evidence, path=path)
+    elif isinstance(value, msgspec.Struct):
+        place += tuple(getattr(value, each, None) for each in _PLACES)
+        for field in value.__struct_fields__:
+            if isinstance(part := getattr(value, field), msgspec.Struct | tuple):
+                yield from _typed_claims(name, part, (*path, field), (*place, field))
+    elif isinstance(value, tuple):
+        for at, item in enumerate(value):
+            yield from _typed_claims(name, item, (*path, at), place)
 
 
 def _in_proxies(state: State) -> Iterator[Loss]:
@@ -156,6 +189,7 @@ def _in_proxies(state: State) -> Iterator[Loss]:
         for upstream in proxy.upstreams:
             uses += support.in_config(upstream.config or {}, f"{upstream.destination_name}: ")
         yield from _unsupported("service", service.name, uses)
+        yield from _skipped_extensions("service", service.name, proxy.envoy_extensions)
         if state.tokens.rows and (setting := added_setting(service, [None])):
             yield deviations.PRIVILEGED_SETTING.found_in("service", service.name, setting)
         served = state.services.rows.get((row.node.lower(), proxy.destination_service_id))
@@ -167,10 +201,9 @@ def _in_acls(state: State) -> Iterator[Loss]:
     rules = [("ACL policy", each.name, each.rules) for each in state.policies.rows.values()]
     rules += [("ACL token", each.accessor_id, each.rules) for each in state.tokens.rows.values()]
     for kind, name, text in rules:
-        for level in _LEVEL.findall(text):
-            if not level.islower():
-                row = deviations.DENY_CASE if level.lower() == "deny" else deviations.RULE_CASE
-                yield row.found_in(kind, name)
+        for rule, level in levels_in_capitals(text):
+            row = deviations.DENY_CASE if level.lower() == "deny" else deviations.RULE_CASE
+            yield row.found_in(kind, name, evidence=(rule, level.lower()))
     for method in state.auth_methods.rows.values():
         if any(map((method.config or {}).get, _JWT_LIMITS)):
             yield deviations.JWT_LIMITS.found_in("auth method", method.name)

@@ -24,24 +24,36 @@ def in_gateway(gateway: APIGateway, routes: Sequence[HTTPRoute]) -> Iterator[Los
                 by_host.setdefault(host, []).append(route)
         wildcards = [host for host in by_host if host.startswith("*")]
         for host, bound in by_host.items():
-            yield from _overtaken(bound)
+            yield from _overtaking(bound, (gateway.name, listener.name, host))
             if any(each != host and covers(each, host) for each in wildcards):
                 yield WILDCARD_FALLBACK.found_in("config entry", f"api-gateway/{gateway.name}")
 
 
-def _overtaken(routes: Sequence[HTTPRoute]) -> Iterator[Loss]:
-    """Each match that loses requests to a rule which Consul tries later."""
+def _overtaking(routes: Sequence[HTTPRoute], place: tuple[str, ...]) -> Iterator[Loss]:
+    """Each match that takes requests from a rule which Consul tries earlier."""
     written = list(candidates(routes))
     ranks = [(precedence(each.match, each.rule), at) for at, each in enumerate(written)]
     in_consul = sorted(zip(written, ranks, strict=True), key=lambda pair: _consul_rank(pair[0]))
     for position, (loser, rank) in enumerate(in_consul):
         ahead = (each for each, its_rank in in_consul[position + 1 :] if its_rank < rank)
-        if winner := next((each for each in ahead if _competes(each, loser)), None):
+        for winner in (each for each in ahead if _competes(each, loser)):
             detail = (
-                f"Rules[{winner.number}] of {winner.route.name} takes requests from"
-                f" Rules[{loser.number}]"
+                f"Rules[{winner.number}] takes requests from Rules[{loser.number}] of"
+                f" {loser.route.name}"
             )
-            yield RULE_ORDER.found_in("config entry", f"http-route/{loser.route.name}", detail)
+            yield RULE_ORDER.found_in(
+                "config entry",
+                f"http-route/{winner.route.name}",
+                detail,
+                evidence=(place, _access(winner), _access(loser)),
+                path=("rules", winner.number),
+            )
+
+
+def _access(candidate: Candidate) -> object:
+    """Which requests reach what, and on which conditions."""
+    filters, services = candidate.rule.filters, sorted(it.name for it in candidate.rule.services)
+    return candidate.match, services, filters.jwt, filters.headers, filters.url_rewrite
 
 
 def _consul_rank(candidate: Candidate) -> tuple[int, ...]:

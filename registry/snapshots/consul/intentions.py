@@ -45,6 +45,8 @@ class IntentionImporter:
         self._losses = losses
         self._stored: list[tuple[Fields, str]] = []
         """Each entry with the namespace of its destination."""
+        self.incomplete: list[ServiceIntentions] = []
+        """The entries that have lost a condition for all their callers, such as a JWT."""
 
     def entry(self, raw: Raw) -> None:
         """A ``service-intentions`` entry."""
@@ -115,6 +117,8 @@ class IntentionImporter:
             entry = replace(entry, meta=checked.meta, jwt=checked.jwt)
         except RegistryError as error:
             problems.append(one_line(error))
+        if problems:
+            self.incomplete.append(entry)
         # a source of its own takes precedence over a sameness group's
         ordered = sorted(stored["Sources"] or (), key=lambda each: bool(each.get("SamenessGroup")))
         sources = (self._source(each, entry, problems) for each in ordered)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
@@ -10,6 +11,7 @@ from lictor.registry.compat.url import quoted
 from lictor.registry.hcl import Blocks
 
 _DEFAULT: Final = "default"
+_LEVEL: Final = re.compile("read|write|list|deny", re.IGNORECASE)
 _SCOPES: Final = frozenset({"namespace", "namespace_prefix", "partition", "partition_prefix"})
 
 
@@ -41,6 +43,23 @@ def unsupported_rules(text: str) -> UnsupportedRules:
             else:
                 found.idle.append(f"{block} has no effect")
     return found
+
+
+def levels_in_capitals(text: str) -> Iterator[tuple[tuple[str, ...], str]]:
+    """The kind and label, and the level, of each such rule in the valid ``text``."""
+    if "\\" in text or not all(map(str.islower, _LEVEL.findall(text))):  # parsing is slow
+        yield from _capitals(items_of(text), ())
+
+
+def _capitals(value: object, at: tuple[str, ...]) -> Iterator[tuple[tuple[str, ...], str]]:
+    if isinstance(value, dict):
+        for name, each in value.items():
+            yield from _capitals(each, (*at, name))
+    elif isinstance(value, list):
+        for each in value:
+            yield from _capitals(each, at)
+    elif isinstance(value, str) and _LEVEL.fullmatch(value) and not value.islower():
+        yield at, value
 
 
 def _applies(kind: str, label: str, body: Mapping[str, Any]) -> bool:

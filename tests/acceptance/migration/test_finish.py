@@ -73,14 +73,20 @@ def test_finish_takes_over_locks_and_reports_a_late_write(tmp_path):
         query = lictor.request("POST", "/v1/query", bound).json()
         backup = create_session(consul, Name="backup", Behavior="delete", LockDelay="60s")
         assert acquires(consul, "delayed", backup)
+        brief = create_session(lictor, LockDelay="60s")
+        assert acquires(lictor, "tree/delayed", brief)
         refused = pair.migrate("finish", check=False)
         assert (refused.returncode, "backup" in refused.stderr) == (1, True)
         consul.put(f"/v1/session/destroy/{backup}")
+        lictor.put(f"/v1/session/destroy/{brief}")
+        assert lictor.request("DELETE", "/v1/kv/tree/?recurse").status == 200
         session = lictor.get(f"/v1/session/info/{holder}")
         finish_under_writes(pair)
 
-        if acquires(lictor, "delayed", rival):  # a slow machine: then Consul's delay is over too
-            assert acquires(consul, "delayed", rival)
+        for key in ("delayed", "tree/delayed"):
+            if acquires(lictor, key, rival):  # a slow machine: then Consul's delay is over too
+                assert acquires(consul, key, rival)
+        wait_for("a new lock", lambda: acquires(lictor, "tree/new", rival), seconds=SECONDS)
         assert lictor.get("/v1/kv/data/?recurse") == consul.get("/v1/kv/data/?recurse")
         assert lictor.put(f"/v1/session/renew/{holder}").json() == session
         assert not acquires(lictor, "data/job", rival)

@@ -14,6 +14,7 @@ from lictor.registry.errors import Gone, Refused, Unavailable
 from lictor.registry.migration.cutover import monitor
 from lictor.registry.migration.cutover.delta import MAX_KEY_BYTES
 from lictor.registry.migration.cutover.monitor import MAX_FINDINGS, SCAN_INTERVAL
+from lictor.registry.migration.cutover.unlisted_delays import UnlistedDelays
 from lictor.registry.model import commands as c
 from lictor.registry.model import questions as q
 from lictor.registry.state.quota.growth import growth_of
@@ -357,3 +358,32 @@ async def test_the_findings_are_bounded(world):
         leader.consul.commit(*(c.SetKey(f"k{n}", b"") for n in range(2 * MAX_FINDINGS)))
         await leader.clock.sleep(10)
         assert len(leader.migration.cutover.findings) == MAX_FINDINGS
+
+
+@pytest.mark.parametrize(("is_down", "seconds"), [(False, 20), (True, 60)])
+@in_world()
+async def test_the_lock_delay_of_a_key_that_no_snapshot_names_goes_on(world, *, is_down, seconds):
+    async def can_lock(key):
+        delays = UnlistedDelays(leader)
+        await delays.check(delays.unchecked(lock(key, 99)))
+        return leader.can_lock(key)
+
+    async with Leader(world) as leader:
+        consul = leader.consul
+        consul.lock("a/job", 1, lock_delay=20 * SECOND)
+        consul.commit(c.SetKey("old", b""), c.DestroySession(uid(1)), c.DeleteTree("a/"))
+        consul.log.state.kv.forget(consul.log.index)
+        assert not await leader.finish()
+        assert not leader.migration.cutover.delayed
+        consul.is_down = is_down
+        leader.commit(c.SetKey("a/job", b"is created before it is locked"))
+        step = c.KeyOperation(verb="lock", key="a/job")
+        assert UnlistedDelays(leader).unchecked(c.ApplyOperations((step,))) == ["a/job"]
+        await leader.clock.sleep(seconds - 1)
+        assert [await can_lock(key) for key in ("a/job", "old", "new")] == [
+            False,
+            True,
+            not is_down,
+        ]
+        await leader.clock.sleep(2)
+        assert await can_lock("a/job")

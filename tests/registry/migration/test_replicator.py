@@ -3,7 +3,6 @@
 import asyncio
 import json
 from base64 import b64encode
-from functools import partial
 
 import pytest
 from msgspec.structs import replace
@@ -20,7 +19,6 @@ from lictor.registry.model.acl import MANAGEMENT_ID, Link
 from lictor.registry.model.migration.record import ConsulAccess
 from lictor.registry.model.replication import StagedPart
 from lictor.registry.snapshots.consul.acl import DENY_ALL
-from lictor.registry.snapshots.consul.differences import differences
 from lictor.registry.state.commands.mesh.ca import active_signer
 from lictor.registry.state.commands.seeds import is_used, token_seed
 
@@ -270,42 +268,13 @@ async def test_wider_grants_and_skipped_firewalls_stay_only_where_the_import_had
         consul_snapshots.record(19, f.consul.lists["acl/policies"][uid(5)]),
     )
     f.state.config_entries = imported.config_entries
-    change_migration(f, known_losses=losses.digests(differences(imported)))
+    change_migration(f, known_losses=losses.accepted_by_import((), imported))
     for _term in range(2):
         async with f.leading():
             entries, tokens = f.state.config_entries.rows, f.state.tokens.rows
             assert [entries[key].envoy_extensions[0].required for key in keys] == [False, True]
             assert [tokens[uid(n)].policies[0].id for n in (5, 6)] == [uid(5), DENY_ALL.id]
             assert len(f.problems["losses"]) == 3
-
-
-@pytest.mark.parametrize(
-    ("needs_jwt", "is_accepted", "stays"),
-    [(True, False, False), (True, True, True), (False, False, True)],
-)
-@in_world()
-async def test_a_new_order_of_rules_never_avoids_a_jwt(world, *, needs_jwt, is_accepted, stays):
-    def rule(kind, path, service, **filters):
-        matches = [{"Path": {"Match": kind, "Value": path}}]
-        return {"Matches": matches, "Services": [{"Name": service}], "Filters": filters}
-
-    f = Following(world)
-    filters = {"JWT": {"Providers": [{"Name": "idp"}]}} if needs_jwt else {}
-    listeners = [{"Name": "l", "Port": 80, "Protocol": "http"}]
-    gateway = f.consul.entry("api-gateway", "gw", Listeners=listeners)
-    route = partial(f.consul.entry, "http-route", "r", Parents=[{"Name": "gw"}])
-    admin = rule("prefix", "/admin", "admin", **filters)
-    route(Rules=[admin, rule("regex", "/.*", "web")])
-    if is_accepted:
-        entries = map(consul_snapshots.entry, f.consul.lists["config/"].values())
-        found = differences(consul_snapshots.read(*entries)[1])
-        change_migration(f, known_losses=losses.digests(found))
-    async with f.leading() as replicator:
-        assert (gateway in f.state.config_entries.rows) == stays
-        assert bool(f.problems.get("losses")) != is_accepted
-        route(Rules=[admin, rule("prefix", "/", "web")])
-        await replicator.catch_up()
-        assert gateway in f.state.config_entries.rows
 
 
 @in_world()
@@ -331,7 +300,7 @@ async def test_permissive_mode_stays_only_where_the_import_had_it(world):
     f.consul.entry("mesh", "", AllowEnablingPermissiveMutualTLS=True)
     old = f.consul.entry("service-defaults", "old", MutualTLSMode="permissive")
     entries = map(consul_snapshots.entry, f.consul.lists["config/"].values())
-    f.state.config_entries = consul_snapshots.read(*entries)[1].config_entries
+    change_migration(f, known_losses=losses.accepted_by_import(*consul_snapshots.read(*entries)))
     new = f.consul.entry("service-defaults", "new", MutualTLSMode="permissive")
     async with f.leading():
         modes = [f.state.config_entries.rows[key].mutual_tls_mode for key in (old, new)]
@@ -489,20 +458,10 @@ async def test_another_provider_is_trusted_and_reported(world):
         assert "snapshot" not in f.consul.requests
 
 
-@pytest.mark.parametrize(
-    ("operator", "stays"),
-    [
-        ({"Policies": [{"ID": MANAGEMENT_ID}]}, False),
-        ({"Policies": [{"ID": MANAGEMENT_ID}], "ExpirationTime": "2100-01-01T00:00:00Z"}, False),
-        ({"Policies": [{"ID": uid(7)}]}, False),
-        ({}, True),
-    ],
-)
+@pytest.mark.parametrize("operator", [{"Policies": [{"ID": MANAGEMENT_ID}]}, {}])
 @pytest.mark.parametrize("rest", [None, {"AccessorID": OWN, "Policies": []}])
 @in_world()
-async def test_the_migrations_own_token_is_revoked_unless_it_is_the_last(
-    world, *, operator, stays, rest
-):
+async def test_the_migrations_own_token_is_revoked_even_if_it_is_the_last(world, *, operator, rest):
     f = Following(world)
     change_migration(f, consul=ConsulAccess(token="secret-999999"))
     for id_ in (uid(7), MANAGEMENT_ID):
@@ -517,7 +476,7 @@ async def test_the_migrations_own_token_is_revoked_unless_it_is_the_last(
         f.consul.before.clear()
         f.consul.put("acl/tokens", OWN, rest)
         await asyncio.sleep(2)
-        assert (OWN in f.state.tokens.rows, other in f.state.tokens.rows) == (stays, True)
+        assert (OWN in f.state.tokens.rows, other in f.state.tokens.rows) == (False, True)
         index = f.log.index
         await asyncio.sleep(10)
         assert f.log.index == index

@@ -79,12 +79,15 @@ async def test_only_these_requests_need_no_permission(cluster):
                 is_filtered[type(request)] = authorized.filter is not None
         return is_filtered
 
-    assert await admitted(UNKNOWN) == {o.BootstrapToken: False, o.ForwardToConsul: False}
+    assert await admitted(UNKNOWN) == dict.fromkeys(
+        (o.BootstrapToken, o.ForwardToConsul, o.RecoverMigration), False
+    )
     assert await admitted("") == {
         **dict.fromkeys((o.BootstrapToken, o.LogIn, o.LogOut, o.ReadReplication), False),
         o.SurveyHosts: True,  # only counts
         o.ReadStanding: False,
         o.ForwardToConsul: False,  # Consul authorizes it
+        o.RecoverMigration: False,  # the same
         o.ReportAgent: False,  # only an empty one
         **dict.fromkeys((o.ListAgents, o.ListProxies, o.ReadTraffic), True),
     }

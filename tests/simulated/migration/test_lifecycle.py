@@ -45,7 +45,10 @@ class Part:
     async def compare(self):
         return await self._context.consul.read_json(LIST, list[str])
 
-    catch_up = remove_all = compare
+    async def catch_up(self, *_):
+        await self.compare()
+
+    losses = remove_all = compare
 
 
 @pytest.fixture(autouse=True)

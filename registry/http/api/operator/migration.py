@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from lictor.registry.errors import PermissionDenied
 from lictor.registry.http.api.hosts.records import as_conflict
 from lictor.registry.http.routing.options import check_datacenter
 from lictor.registry.http.routing.outcomes import Reply
@@ -17,6 +18,7 @@ from lictor.registry.model.operator import (
     AbortMigration,
     FinishMigration,
     ReadMigration,
+    RecoverMigration,
     StartMigration,
 )
 from lictor.registry.snapshots.losses import ACCEPT_LOSS
@@ -71,6 +73,8 @@ async def start_migration(request: Request) -> Reply[MigrationPlan]:
     """Import Consul's state and begin to mirror, or replace the credentials for Consul.
 
     The import replaces the ACL tokens with Consul's. A refusal is a 409 with only ``Refusals``.
+    After the migration's token was revoked, a new management token of Consul authorizes this
+    request too, if it is also the ``Token`` of the body.
     """
     plan = await _start(request, dry_run=False)
     if plan.refusals:  # clients cut a long error short
@@ -106,5 +110,13 @@ async def _start(request: Request, *, dry_run: bool) -> MigrationPlan:
         dry_run=dry_run,
         origin=request.origin,
     )
-    plan: MigrationPlan = await request.server.operate(start)
+    try:
+        plan: MigrationPlan = await request.server.operate(start)
+    except PermissionDenied:
+        if dry_run or not start.consul.token:
+            raise
+        recover = RecoverMigration(start.consul, start.resync, start.origin)
+        if (recovered := await request.server.operate(recover)) is None:
+            raise
+        plan = recovered if recovered.refusals else await request.server.operate(start)
     return plan

@@ -136,9 +136,11 @@ def update(tx: Transaction, write: UpdateCutover) -> bool:
     for key in record.delayed:
         if key in ended and tx.state.lock_delays.get(key) == assumed_end:
             tx.delay_lock(key, until=tx.time)
+    for key in write.found_delays:
+        tx.delay_lock(key, until=max(assumed_end, tx.state.lock_delays.get(key, 0)))
     record = replace(
         record,
-        delayed=tuple(key for key in record.delayed if key not in ended),
+        delayed=(*(key for key in record.delayed if key not in ended), *write.found_delays),
         findings=tuple(dict.fromkeys(record.findings + write.findings)),
     )
     if write.is_last:

@@ -60,6 +60,9 @@ def set_access(tx: Transaction, write: SetMigrationAccess) -> bool:
     """Replace the credentials, or erase those of a finished migration. Raises ``Refused``."""
     phases: tuple[Phase, ...] = (*ACTIVE, "aborting") if write.consul.addresses else ("finished",)
     migration = require_phase(tx.state, write.id, *phases)
+    if write.accepted_losses:
+        known = sorted({*migration.known_losses, *write.accepted_losses})
+        migration = replace(migration, known_losses=tuple(known))
     if write.fingerprint is not None:
         accepted = migration.accepted + 1
         migration = replace(migration, fingerprint=write.fingerprint, accepted=accepted, halted="")
