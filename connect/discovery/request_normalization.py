@@ -14,10 +14,13 @@ from msgspec.structs import replace
 from lictor.connect.intentions.paths import Target, read
 
 from .config_entries import RequestNormalization
+from .route_header import ROUTE_HEADER
 
 Headers: TypeAlias = tuple[tuple[str, str], ...]
 
 XFCC: Final = "x-forwarded-client-cert"
+SET_BY_PROXIES: Final = frozenset({XFCC, ROUTE_HEADER})
+"""Removed from every request that is received."""
 
 HOP_BY_HOP: Final = frozenset({
     "connection", "keep-alive", "proxy-connection", "proxy-authenticate", "proxy-authorization",
@@ -54,8 +57,10 @@ def end_to_end(headers: Headers) -> Headers:
 
 
 def without_identity(headers: Headers) -> Headers:
-    """``headers`` without a caller's own ``x-forwarded-client-cert``, in any spelling."""
-    return tuple(field for field in headers if field[0].lower().replace("_", "-") != XFCC)
+    """``headers`` without a caller's own ``x-forwarded-client-cert`` and route, in any spelling."""
+    return tuple(
+        field for field in headers if field[0].lower().replace("_", "-") not in SET_BY_PROXIES
+    )
 
 
 def filter_headers(settings: RequestNormalization | None, headers: Headers) -> Headers:

@@ -11,6 +11,9 @@ from typing import Final
 
 import msgspec
 
+from lictor.connect.results import Result
+from lictor.connect.tap import TappedRequest
+
 MAX_TEXT: Final = 256
 """Characters per field; longer text is truncated with an ellipsis."""
 
@@ -34,7 +37,14 @@ class Access(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     method: str = ""
     path: str = ""
     """Normalized as it was authorized, without the query."""
+    route: str = ""
+    """The label of the route that matched; if inbound, as the caller's proxy names it."""
+    subset: str = ""
+    """If outbound, the subset that it was sent to."""
+    intention: str = ""
+    """If inbound, the intention or default that decided."""
     status: int = 0
+    grpc_status: int | None = None
     outcome: str
     """``ok``, ``denied``, ``no_endpoint``, ``timeout``, ``reset``, ``overflow``, ``malformed``,
     ``handshake`` or ``fault``.
@@ -66,6 +76,25 @@ def line(access: Access) -> bytes:
     if long or access.headers:
         access = msgspec.structs.replace(access, headers={}, **long)
     return _encoder.encode(access) + b"\n"
+
+
+def tapped(access: Access, result: Result) -> TappedRequest:
+    """``access`` as a tap shows it."""
+    outcome = "failed" if result == "failed" else "ok"
+    return TappedRequest(
+        time=access.time,
+        source=access.source,
+        destination=access.destination,
+        protocol=access.protocol,
+        method=access.method,
+        path=access.path,
+        status=access.status,
+        grpc_status=access.grpc_status,
+        outcome="denied" if access.outcome == "denied" else outcome,
+        duration=access.duration,
+        route=access.route,
+        intention=access.intention,
+    )
 
 
 def _cut(text: str) -> str:

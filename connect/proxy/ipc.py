@@ -12,9 +12,11 @@ import msgspec
 from lictor.connect.errors import ConnectError
 from lictor.connect.intentions.flows import Flow
 from lictor.connect.proxycfg.snapshot import MAX_BYTES, Address, Endpoint, Snapshot
+from lictor.connect.tap import Tap, TapBatch
 from lictor.runtime.projection import Edit
 
 from .access_log import Access
+from .route_counts import RouteCounts
 from .stats import Report
 
 HEADER_BYTES: Final = 4
@@ -51,6 +53,22 @@ class UpdateEndpoints(msgspec.Struct, frozen=True, tag="endpoints"):
 
 class StatsRequest(msgspec.Struct, frozen=True, tag="report?"):
     """To a worker: report your metrics."""
+
+
+class CollectTaps(msgspec.Struct, frozen=True, tag="collect-taps"):
+    """To a worker: send what your taps have matched, and collect for these from now on."""
+
+    taps: tuple[Tap, ...]
+
+
+class TapRecords(msgspec.Struct, frozen=True, tag="tap-records"):
+    """From a worker: what one tap has matched. Those of all taps might not fit in a frame."""
+
+    batch: TapBatch
+
+
+class TapsCollected(msgspec.Struct, frozen=True, tag="taps-collected"):
+    """From a worker: the end of its reply to :class:`CollectTaps`."""
 
 
 class Drain(msgspec.Struct, frozen=True, tag="drain"):
@@ -101,6 +119,8 @@ class StatsReport(msgspec.Struct, frozen=True, tag="counted"):
     report: Report
     untold: int = 0
     """Access log entries dropped because the parent was not reading."""
+    routes: RouteCounts = RouteCounts()
+    """Only those since its last report."""
 
 
 class FlowReport(msgspec.Struct, frozen=True, tag="noted"):
@@ -134,12 +154,21 @@ class KeyMiss(msgspec.Struct, frozen=True, tag="key-miss"):
 
 
 ToWorker: TypeAlias = (
-    Configure | UpdateEndpoints | StatsRequest | Drain | DrainInbound | Retire | EndpointResult
+    Configure
+    | UpdateEndpoints
+    | StatsRequest
+    | CollectTaps
+    | Drain
+    | DrainInbound
+    | Retire
+    | EndpointResult
 )
 FromWorker: TypeAlias = (
     Configured
     | AccessEntry
     | StatsReport
+    | TapRecords
+    | TapsCollected
     | FlowReport
     | FaultReport
     | EndpointResult

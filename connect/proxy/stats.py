@@ -110,6 +110,12 @@ FAULTS: Final = Metric(
     "Unexpected errors that aborted connections or an upstream update.",
 )
 
+FAILURES: Final = Metric("failures", "HTTP requests that failed, by ``classify``.", ENDS)
+LATENCY: Final = Metric("latency", "Of requests; a stream's ends at its head.", ENDS, "histogram")
+OPEN_REQUESTS: Final = Metric("open_requests", "HTTP requests in flight.", ENDS, "gauge")
+UNEXPORTED: Final = (FAILURES, LATENCY, OPEN_REQUESTS)
+"""These are only for the reports to the agent."""
+
 METRICS: Final = {
     metric.name: metric
     for metric in (
@@ -130,6 +136,7 @@ METRICS: Final = {
         FAULTS,
     )
 }
+_KINDS: Final = {metric.name: metric.kind for metric in (*METRICS.values(), *UNEXPORTED)}
 
 
 class Cell:
@@ -226,7 +233,7 @@ def merge(reports: Iterable[Report]) -> Report:
 
 
 def _both(one: Series, other: Series) -> Series:
-    if METRICS[one.metric].kind == "lowest":
+    if _KINDS[one.metric] == "lowest":
         return min(one, other, key=lambda series: series.value)
     counts = tuple(a + b for a, b in zip(one.counts, other.counts, strict=True))
     return Series(one.metric, one.labels, one.value + other.value, counts)
@@ -247,9 +254,7 @@ class Aggregator:
         """Record that ``worker`` exited; its replacement counts from zero."""
         last = self._reports.pop(worker, Report())
         lasting = tuple(
-            series
-            for series in last.series
-            if METRICS[series.metric].kind in {"counter", "histogram"}
+            series for series in last.series if _KINDS[series.metric] in {"counter", "histogram"}
         )
         self._ended = merge((self._ended, Report(lasting)))  # T2
 

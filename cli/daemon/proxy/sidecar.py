@@ -210,6 +210,7 @@ class Proxy:
             supervisor.report,
             partial(_serves_http, feed),
             partial(_http_upstreams, feed),
+            supervisor.routes,
         )
 
     def is_in_charge(self) -> bool:

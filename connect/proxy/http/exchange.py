@@ -11,6 +11,7 @@ Invariants
 
 from __future__ import annotations
 
+from functools import lru_cache
 from typing import Final, Protocol
 
 from msgspec.structs import replace
@@ -31,6 +32,7 @@ from .parser import (
     Malformed,
     RequestHead,
     ResponseHead,
+    grpc_status,
     parse_response,
     request_bytes,
     response_bytes,
@@ -219,7 +221,7 @@ class Exchange:
         self._checkout = None
         self._link = link
         self._was_connected = True
-        self._served.endpoint = _shown(link.key)
+        self._note_endpoint(link.key)
         self._tried |= {choice.key}
         for spent_at in self._refundable:
             self._route.budget.refund(spent_at, now=self._io.now)
@@ -244,7 +246,7 @@ class Exchange:
     def _on_unavailable(self, unavailable: Unavailable) -> None:
         self._checkout = None
         if unavailable.key is not None:
-            self._served.endpoint = _shown(unavailable.key)
+            self._note_endpoint(unavailable.key)
             self._tried |= {unavailable.key}
         # a connect timeout was slow: retry only if there is another endpoint
         policy = self._route.retry
@@ -257,6 +259,11 @@ class Exchange:
         ):
             return
         self._give_up(unavailable)
+
+    def _note_endpoint(self, key: Key) -> None:
+        self._served.endpoint = _shown(key)
+        if (backend_of := self._route.backend_of) is not None:
+            self._served.backend = backend_of(key)
 
     def _give_up(self, unavailable: Unavailable) -> None:
         status, body = {
@@ -389,6 +396,9 @@ class Exchange:
         self._latency = self._io.now - self._sent_at
         self._served.status, self._served.response_headers = head.status, head.headers
         self.tunnelling = head.status == 101
+        self._served.grpc_status = head.grpc_status
+        if self.tunnelling or head.framing.length is None:
+            self._served.streams_since = self._io.now
         last = self._caller.ending or not self._sent_all
         shown = returned(head, to=self._head, last=last, edits=self._edits(head))
         self._caller.write(response_bytes(shown))
@@ -407,6 +417,8 @@ class Exchange:
             self._served.sent_bytes += len(content)
             self._caller.write(chunk(content) if chunked else content)
         if self._body.done:
+            if self._body.trailers and self._served.grpc_status is None:
+                self._served.grpc_status = grpc_status(self._body.trailers)
             if chunked:
                 self._caller.write(last_chunk(safe_trailers(self._body.trailers)))
             self._complete()
@@ -472,6 +484,7 @@ class Exchange:
             self._refuse(Refused(status, body, outcome, reason))
             return
         self._served.outcome, self._served.reason = outcome, reason
+        self._served.is_aborted = True
         self._caller.over(whole=False)
 
     def _refuse(self, refused: Refused) -> None:
@@ -512,6 +525,7 @@ class Exchange:
             self._idle.cancel()
 
 
+@lru_cache(maxsize=1024)
 def _shown(key: Key) -> str:
     host, port, path = key  # only the application's key can lack a port
     return str(Address(host=host, port=port, path="" if port else path))

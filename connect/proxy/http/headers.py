@@ -11,7 +11,13 @@ from dataclasses import dataclass
 from functools import lru_cache
 
 from lictor.connect.discovery.header_variables import VARIABLE, RequestFacts, expand
-from lictor.connect.discovery.request_normalization import NOT_TRAILERS, XFCC, end_to_end
+from lictor.connect.discovery.request_normalization import (
+    NOT_TRAILERS,
+    SET_BY_PROXIES,
+    XFCC,
+    end_to_end,
+)
+from lictor.connect.discovery.route_header import ROUTE_HEADER
 from lictor.connect.discovery.route_rules import header_problem
 from lictor.connect.discovery.traffic_entries import HeaderModifiers
 
@@ -86,13 +92,18 @@ def forwarded(
     authority: str = "",
     client: str | None = None,
     edits: HeaderEdits | None = None,
+    route: str = "",
 ) -> RequestHead:
     """The request to forward to ``target``, with ``client`` as its XFCC value.
 
     ``client`` is ``None`` for outbound requests; an existing XFCC header is still dropped.
+    ``route`` likewise replaces the value of the route header.
     """
     filtered = end_to_end(head.headers)
-    headers = _without(filtered if edits is None else edits.apply(filtered), XFCC)
+    edited = filtered if edits is None else edits.apply(filtered)
+    headers = [it for it in edited if it[0].lower().replace("_", "-") not in SET_BY_PROXIES]
+    if route:
+        headers.append((ROUTE_HEADER, route))
     if filtered is not head.headers and "trailers" in tokens(head.headers, "te"):
         headers.append(("TE", "trailers"))
     if authority or head.version == "1.0":

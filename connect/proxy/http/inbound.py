@@ -17,6 +17,7 @@ from lictor.connect.proxy.policy.circuit_breaker import CircuitBreaker
 from lictor.connect.proxy.policy.load_balancer import Candidate, LoadBalancer
 from lictor.connect.proxy.policy.outlier_detection import OutlierDetector
 from lictor.connect.proxy.policy.rate_limit import RateLimiter
+from lictor.connect.proxy.policy.rbac import Admission
 from lictor.connect.proxy.policy.retries import RATE_LIMITED, RetryBudget
 from lictor.connect.proxy.stats import DENIALS, RETRIES
 from lictor.connect.proxy.tcp.application_probe import ApplicationProbe
@@ -108,6 +109,8 @@ class InboundRequests:
         self._digest = hashlib.sha256(certificate).hexdigest()
         self._request: Request | None = None
         """The last one that was authorized."""
+        self._admission: Admission | None = None
+        """Of the request in flight, unless it was refused before authorization."""
 
     @property
     def max_request_headers_kb(self) -> int:
@@ -144,7 +147,7 @@ class InboundRequests:
             if why := inspection.refusal(seen):
                 return Refused(400, why, "malformed", why)
         request = Request(method=head.method, path=target.text, headers=seen)
-        admission = state.rbac.permit(self._source, request, tokens)
+        self._admission = admission = state.rbac.permit(self._source, request, tokens)
         if tokens and (until := state.key_misses.note(admission, state.io.now)) is not None:
             return Refused(403, DENIED, "denied", admission.reason, hold_until=until)
         state.note(self._source, admission, protocol=HTTP, method=head.method, path=target.path)
@@ -179,7 +182,9 @@ class InboundRequests:
             peer=self._source,
             source=self._source,
             destination=self._state.service,
+            admission=self._admission,
         )
+        self._admission = None
 
     def retried(self, outcome: str) -> None:
         """Count a retry decision."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Container
+from collections.abc import Callable, Container
 from dataclasses import dataclass
 from typing import Final, Protocol
 
@@ -11,11 +11,12 @@ import msgspec
 from lictor.connect.discovery.header_variables import RequestFacts
 from lictor.connect.intentions.paths import Target
 from lictor.connect.proxy.policy.retries import RetryBudget, RetryPolicy
+from lictor.connect.proxy.route_counts import Backend
 
 from .bodies import BufferedBody
 from .headers import HeaderEdits
 from .parser import Headers, RequestHead
-from .pool import Pool
+from .pool import Key, Pool
 
 REQUEST_TIMEOUT: Final = 15.0
 """Seconds from the end of a request to the start of its response. Source: Envoy's route timeout."""
@@ -81,6 +82,8 @@ class Route(msgspec.Struct, frozen=True):
     """Whether the caller is a proxy, which is told if the application was not reached."""
     is_to_proxy: bool = False
     """Whether the endpoints are proxies, which are believed if they say so."""
+    backend_of: Callable[[Key], Backend] | None = None
+    """If outbound, gives the target that an endpoint belongs to."""
 
 
 @dataclass(slots=True)
@@ -106,6 +109,13 @@ class Served:
     """The downstream address."""
     request_headers: Headers = ()
     response_headers: Headers = ()
+    backend: Backend | None = None
+    """Of the last attempt that had an endpoint."""
+    grpc_status: int | None = None
+    is_aborted: bool = False
+    """Whether the upstream or a timeout cut the response short."""
+    streams_since: float | None = None
+    """When a tunnel, or a response without a length, began."""
 
 
 class Counters(Protocol):

@@ -11,6 +11,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from lictor.connect.discovery.route_header import ROUTE_HEADER
 from lictor.connect.proxy.io.interfaces import WorkerIO
 
 from .bodies import BufferedBody
@@ -23,13 +24,17 @@ MAX_MIRRORS: Final = 64
 
 
 def shadowed(head: RequestHead) -> RequestHead:
-    """``head`` with ``-shadow`` after its host name, as in Envoy."""
+    """``head`` with ``-shadow`` after its host name, as in Envoy, and without its route."""
 
     def marked(host: str) -> str:
         name, colon, port = host.rpartition(":")
         return f"{name}-shadow:{port}" if colon and port.isdecimal() else f"{host}-shadow"
 
-    headers = ((k, marked(value) if k.lower() == "host" else value) for k, value in head.headers)
+    headers = (
+        (k, marked(value) if k.lower() == "host" else value)
+        for k, value in head.headers
+        if k != ROUTE_HEADER
+    )
     return replace(head, headers=tuple(headers))
 
 

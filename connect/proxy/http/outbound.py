@@ -17,6 +17,7 @@ from lictor.connect.proxy.policy.outlier_detection import Ejected
 from lictor.connect.proxy.policy.retries import RetryBudget
 from lictor.connect.proxy.policy.route_budget import RouteBudgets
 from lictor.connect.proxy.policy.upstream import EndpointSelector as Endpoints
+from lictor.connect.proxy.route_counts import NO_BACKEND, RouteKey
 from lictor.connect.proxy.stats import MIRRORS, OVERFLOWS, RETRIES
 from lictor.connect.proxy.tcp.dialer import Dialer, Failed
 from lictor.connect.proxy.tcp.streams import PlainStream, Stream
@@ -183,6 +184,10 @@ class OutboundRequests:
         self._endpoints: Endpoints | None = None
         """Those of the request in flight; there is at most one."""
         self._body: BufferedBody | None = None
+        self._label = ""
+        """The route of the request in flight, once it has one."""
+        self._backend = NO_BACKEND
+        """Where that route leads, until an attempt has an endpoint."""
         self._app = app
         self._session: Session | None = Session(state.io, PlainStream(app), self, self._over)
         """``None`` once it has ended, since it refers back to this."""
@@ -192,6 +197,23 @@ class OutboundRequests:
         """The limit of this proxy's own service."""
         snapshot = self._state.snapshot
         return snapshot.max_request_headers_kb if snapshot else 0
+
+    @property
+    def in_flight(self) -> Served | None:
+        """The request that has begun and not ended, if any."""
+        return self._session.in_flight if self._session else None
+
+    @property
+    def open_route(self) -> RouteKey | None:
+        """The key of the request in flight."""
+        return self._route_key(what) if (what := self.in_flight) else None
+
+    def _route_key(self, what: Served) -> RouteKey | None:
+        """``None`` for a malformed request, and for a prepared query, which has no routes."""
+        upstream = self.upstreams.upstream
+        if not self._label or upstream.kind != "service":
+            return None
+        return upstream.name, self._label, what.backend or self._backend
 
     def start(self) -> None:
         """Start reading requests."""
@@ -220,11 +242,13 @@ class OutboundRequests:
         """Route the request by the discovery chain."""
         upstreams, rng = self.upstreams, self._state.io.rng
         action = upstreams.routes.action(head, target, rng)
+        self._label = action.label
         try:
             path = action.target(target)
         except BadTarget as error:
             return Refused(400, str(error), "malformed", str(error))
         endpoints, pool = upstreams.pools[action.resolver]
+        self._backend = endpoints.backend
         if refusal := endpoints.limits.requests.take():
             self.overflowed(refusal.limit)
             return Refused(503, OVERFLOW, "overflow", refusal.reason)
@@ -232,7 +256,9 @@ class OutboundRequests:
         edits = action.request_headers
         if edits is not None and edits.has_variables:
             edits = edits.expanded(self._facts(head))
-        out = forwarded(head, target=path, authority=target.authority, edits=edits)
+        out = forwarded(
+            head, target=path, authority=target.authority, edits=edits, route=action.route_header
+        )
         route = Route(
             pool,
             upstreams.budget,
@@ -242,6 +268,7 @@ class OutboundRequests:
             action.retry,
             action.response_headers,
             is_to_proxy=True,
+            backend_of=endpoints.backend_of,
         )
         if action.response_headers is not None and action.response_headers.has_variables:
             route = replace(route, facts=self._facts(out))
@@ -249,6 +276,7 @@ class OutboundRequests:
             route = self._hashed(route, action)
         if action.fault is not None:
             route = _with_fault(route, action.fault, rng)
+            self._backend = NO_BACKEND if route.abort else self._backend
         mirrored = action.mirror and not head.upgrade and _drawn(action.mirror_percent, rng)
         if mirrored or (action.retry is not None and not head.framing.empty):
             self._body = body = BufferedBody(upstreams.buffers)
@@ -301,7 +329,9 @@ class OutboundRequests:
             peer=self.upstreams.upstream.name,
             source=self._state.service,
             destination=self.upstreams.upstream.name,
+            route=self._route_key(what),
         )
+        self._label, self._backend = "", NO_BACKEND
 
     def retried(self, outcome: str) -> None:
         """Count it in the upstream's metrics."""

@@ -22,7 +22,10 @@ MAX_HEADERS: Final = 100
 MAX_DIGITS: Final = 20
 """Of a Content-Length. llhttp accepts any number of leading zeros; ``int`` raises on thousands."""
 END_OF_HEAD: Final = b"\r\n\r\n"
-_DECIDING: Final = frozenset({"host", "content-length", "transfer-encoding", "upgrade"})
+GRPC_STATUS: Final = "grpc-status"
+_DECIDING: Final = frozenset(
+    {"host", "content-length", "transfer-encoding", "upgrade", GRPC_STATUS}
+)
 
 Headers = tuple[tuple[str, str], ...]
 """In received order and letter case; non-ASCII bytes are decoded as Latin-1."""
@@ -88,6 +91,7 @@ class ResponseHead(msgspec.Struct, frozen=True):
     headers: Headers
     framing: Framing = NOTHING
     version: str = "1.1"
+    grpc_status: int | None = None
 
     @property
     def interim(self) -> bool:
@@ -111,6 +115,12 @@ def tokens(headers: Headers, name: str) -> list[str]:
         if key.lower() == name:
             words += [word for part in value.lower().split(",") if (word := part.strip(" \t"))]
     return words
+
+
+def grpc_status(headers: Headers) -> int | None:
+    """The gRPC status in ``headers`` or trailers, if there is a valid one."""
+    code = next(iter(tokens(headers, GRPC_STATUS)), "")
+    return int(code) if code.isdecimal() and len(code) <= 9 else None
 
 
 class _Sink:
@@ -191,6 +201,7 @@ def parse_response(head: bytes, *, method: str) -> ResponseHead:
         headers=headers,
         framing=UNTIL_CLOSE if declared is None else declared,
         version=version,
+        grpc_status=grpc_status(headers) if GRPC_STATUS in sink.deciding else None,
     )
 
 

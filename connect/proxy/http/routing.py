@@ -12,6 +12,8 @@ from random import Random
 from typing import Final
 
 from lictor.connect.discovery.chain import Chain, ChainRoute, ChainSplit
+from lictor.connect.discovery.route_header import encoded, reaches_proxy
+from lictor.connect.discovery.route_labels import router_labels
 from lictor.connect.discovery.route_rules import REWRITE
 from lictor.connect.discovery.traffic_entries import (
     Fault,
@@ -32,6 +34,7 @@ from lictor.connect.intentions.permissions import HeaderPermission, HTTPPermissi
 from lictor.connect.proxy.policy.retries import RetryPolicy, retry_policy
 from lictor.connect.proxy.policy.route_budget import RouteBudgets
 from lictor.connect.proxycfg.snapshot import Upstream
+from lictor.connect.telemetry import DEFAULT_ROUTE
 from lictor.registry.compat import durations
 
 from .attributes import parameters, with_pseudo_headers
@@ -126,6 +129,10 @@ class Action:
     """The resolver that gets copies."""
     mirror_percent: float = 0.0
     fault: Fault | None = None
+    label: str = DEFAULT_ROUTE
+    """The route's name in traffic figures."""
+    route_header: str = ""
+    """The label as it is sent to the callee's proxy; empty if it is not."""
 
     def target(self, target: Target) -> str:
         """The request target to forward. Raises BadTarget."""
@@ -137,13 +144,13 @@ class Action:
 class _Route:
     """A route and the actions of its legs."""
 
-    def __init__(self, chain: Chain, route: ChainRoute) -> None:
+    def __init__(self, chain: Chain, route: ChainRoute, label: str) -> None:
         given = route.definition.match
         self.match = Match(given.http) if given and given.http else None
         legs = chain.nodes[route.next_node].splits or (
             ChainSplit(weight=100, next_node=route.next_node),
         )
-        self.actions = [_action(chain, route, leg, self.match) for leg in legs]
+        self.actions = [_action(chain, route, leg, self.match, label) for leg in legs]
         self.weights = list(accumulate(max(leg.weight, 0) for leg in legs))
 
 
@@ -155,7 +162,8 @@ class RouteTable:
         if (chain := upstream.chain) is not None:
             only = ChainRoute(definition=Route(), next_node=chain.start_node)
             routes = chain.nodes[chain.start_node].routes or (only,)
-            self._routes = [_Route(chain, route) for route in routes]
+            labels = router_labels(route.definition for route in routes)
+            self._routes = [_Route(chain, *each) for each in zip(routes, labels, strict=True)]
 
     def attach(self, budgets: RouteBudgets) -> None:
         """Give each action that has a retry budget its state."""
@@ -181,7 +189,9 @@ class RouteTable:
 _NO_CHAIN: Final = Action("")
 
 
-def _action(chain: Chain, route: ChainRoute, leg: ChainSplit, match: Match | None) -> Action:
+def _action(
+    chain: Chain, route: ChainRoute, leg: ChainSplit, match: Match | None, label: str
+) -> Action:
     destination = route.definition.destination or RouteDestination()
     split = leg.definition or Split(weight=0)
     node = chain.nodes[leg.next_node]
@@ -207,6 +217,10 @@ def _action(chain: Chain, route: ChainRoute, leg: ChainSplit, match: Match | Non
         mirror=route.mirror_node,
         mirror_percent=destination.mirror.percent if destination.mirror else 0.0,
         fault=destination.fault,
+        label=label,
+        route_header=encoded(label)
+        if label != DEFAULT_ROUTE and reaches_proxy(chain, node)
+        else "",
     )
 
 

@@ -88,6 +88,11 @@ class Session:
         return self._over
 
     @property
+    def in_flight(self) -> Served | None:
+        """The request that has begun and not ended, if any."""
+        return self._served
+
+    @property
     def congested(self) -> bool:
         """Whether writes to the downstream are still buffered."""
         return self._channel.congested

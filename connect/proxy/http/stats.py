@@ -1,50 +1,89 @@
-"""Request metrics and access logging for both directions."""
+"""Request metrics, access logging and taps for both directions."""
 
 from __future__ import annotations
 
-from lictor.connect.proxy.access_log import Access, timestamp
-from lictor.connect.proxy.stats import REQUEST_SECONDS, REQUESTS
+from lictor.connect.discovery.route_header import ROUTE_HEADER, decoded
+from lictor.connect.proxy.access_log import Access, tapped, timestamp
+from lictor.connect.proxy.policy.rbac import Admission
+from lictor.connect.proxy.route_counts import RouteKey
+from lictor.connect.proxy.stats import FAILURES, LATENCY, REQUEST_SECONDS, REQUESTS
 from lictor.connect.proxy.tcp.worker_state import OK, WorkerState
+from lictor.connect.results import classify
 
 from .interfaces import Served
 
 HTTP = "http"
+STATUS_CLASSES = ("aborted", *(f"{digit}xx" for digit in range(1, 10)))
+LONG_STREAM = 5.0
+"""Seconds after its head at which a response without a length counts as a stream."""
 MAX_HEADER = 1024
 """Characters of a header value in the access log."""
 
 
 def settle(
-    state: WorkerState, what: Served, *, direction: str, peer: str, source: str, destination: str
+    state: WorkerState,
+    what: Served,
+    *,
+    direction: str,
+    peer: str,
+    source: str,
+    destination: str,
+    route: RouteKey | None = None,
+    admission: Admission | None = None,
 ) -> None:
-    """Count a finished request, and log it if required."""
+    """Count a finished request, and log and tap it if required."""
     tally, io = state.tally, state.io
     duration = io.now - what.began
-    tally.count(REQUESTS, direction, peer, f"{what.status // 100}xx" if what.status else "aborted")
-    tally.observe(REQUEST_SECONDS, duration, direction, peer)
-    if what.outcome == OK and not (state.snapshot and state.snapshot.access_log):
+    latency, since = duration, what.streams_since
+    if since is not None and (what.status == 101 or io.now - since >= LONG_STREAM):
+        latency = since - what.began
+    result = classify(what.status, grpc_status=what.grpc_status, aborted=what.is_aborted)
+    tally.cell(REQUESTS, direction, peer, STATUS_CLASSES[what.status // 100]).value += 1
+    tally.timing(REQUEST_SECONDS, direction, peer).observe(duration)
+    tally.timing(LATENCY, direction, peer).observe(latency)
+    if result == "failed":
+        tally.count(FAILURES, direction, peer)
+    if route is not None:
+        state.routes.count(route, result, latency)
+    is_logged = what.outcome != OK or (state.snapshot and state.snapshot.access_log)
+    is_tapped = state.tap.taps and direction == "inbound"
+    if not (is_logged or is_tapped):
         return
-    state.log_access(
-        Access(
-            time=timestamp(io.wall() - duration),
-            direction=direction,
-            protocol=HTTP,
-            source=source,
-            destination=destination,
-            endpoint=what.endpoint,
-            client=what.client,
-            method=what.method,
-            path=what.path,
-            status=what.status,
-            outcome=what.outcome,
-            reason=what.reason,
-            duration=duration,
-            connect_seconds=what.connect_seconds,
-            attempts=what.attempts,
-            received_bytes=what.received_bytes,
-            sent_bytes=what.sent_bytes,
-            headers=_logged(what, state.snapshot.logged_headers if state.snapshot else ()),
-        )
+    # only a caller with a certificate has a proxy that names the route
+    received = _received_route(what) if direction == "inbound" and source else ""
+    access = Access(
+        time=timestamp(io.wall() - duration),
+        direction=direction,
+        protocol=HTTP,
+        source=source,
+        destination=destination,
+        endpoint=what.endpoint,
+        client=what.client,
+        method=what.method,
+        path=what.path,
+        route=route[1] if route else received,
+        subset=route[2].subset if route else "",
+        intention=admission.summary if admission else "",
+        status=what.status,
+        grpc_status=what.grpc_status,
+        outcome=what.outcome,
+        reason=what.reason,
+        duration=duration,
+        connect_seconds=what.connect_seconds,
+        attempts=what.attempts,
+        received_bytes=what.received_bytes,
+        sent_bytes=what.sent_bytes,
+        headers=_logged(what, state.snapshot.logged_headers if state.snapshot else ()),
     )
+    if is_logged:
+        state.log_access(access)
+    if is_tapped:
+        state.tap.offer(tapped(access, result))
+
+
+def _received_route(what: Served) -> str:
+    values = (value for name, value in what.request_headers if name.lower() == ROUTE_HEADER)
+    return decoded(next(values, ""))
 
 
 def _logged(what: Served, names: tuple[str, ...]) -> dict[str, str]:

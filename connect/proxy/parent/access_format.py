@@ -34,6 +34,7 @@ VALUES: Final[dict[str, Callable[[Access], object]]] = {
     "RESPONSE_CODE": lambda access: access.status,
     "RESPONSE_CODE_DETAILS": lambda access: access.reason if access.method else "",
     "RESPONSE_FLAGS": lambda access: FLAGS.get(access.outcome, "-"),
+    "ROUTE_NAME": lambda access: access.route,
     "UPSTREAM_CLUSTER": (
         lambda access: "local_app" if access.direction == "inbound" else access.destination
     ),

@@ -1,7 +1,6 @@
 """Reports the proxy's status and traffic to the agent, for the topology and ``lictor doctor``.
 
-The traffic is the difference between two readings of the workers' metrics, so it costs a request
-nothing.
+The edges are the difference between two readings of the workers' metrics.
 """
 
 from __future__ import annotations
@@ -16,6 +15,8 @@ from msgspec.structs import replace
 
 from lictor.connect.latency import coarse, trimmed
 from lictor.connect.proxy import stats
+from lictor.connect.proxy.route_counts import WorkerRoutes
+from lictor.connect.proxy.tcp.worker_state import NOT_CONNECTED
 from lictor.connect.proxycfg.agent_api import GRACE, NOT_FOUND, Agent, AgentFailure, AgentRefusal
 from lictor.connect.telemetry import MAX_EDGES, REPORT_INTERVAL, Direction, EdgeCount, ProxyReport
 from lictor.runtime.interfaces import Clock
@@ -24,9 +25,12 @@ PATH: Final = "/v1/lictor/proxies"
 UNSUPPORTED_RETRY: Final = 3600.0
 """Seconds until an agent without this route is tried again; it may have been upgraded."""
 
-FAILED_STATUSES: Final = frozenset({"5xx", "aborted"})
-NOT_CONNECTED: Final = frozenset({"no_endpoint", "handshake", "overflow", "timeout"})
-"""The outcomes of connections that were never relayed."""
+GAUGES: Final = frozenset({stats.OPEN.name, stats.OPEN_REQUESTS.name})
+HTTP_FIELDS: Final = {
+    stats.REQUESTS.name: "requests",
+    stats.FAILURES.name: "failures",
+    stats.OPEN_REQUESTS.name: "open",
+}
 NOT_A_SERVICE: Final = frozenset({"", stats.OTHER, "unknown"})
 
 
@@ -41,6 +45,7 @@ class StatusReporter:
         metrics: Callable[[], Awaitable[stats.Report]],
         serves_http: Callable[[], bool],
         http_upstreams: Callable[[], Iterable[str]] = tuple,
+        routes: WorkerRoutes | None = None,
     ) -> None:
         """``status`` is the report without traffic; ``None`` until the proxy knows its service."""
         self._agent = agent
@@ -49,6 +54,7 @@ class StatusReporter:
         self._metrics = metrics
         self._serves_http = serves_http
         self._http_upstreams = http_upstreams
+        self._routes = routes or WorkerRoutes()
         self._reported = stats.Report()
         self._reported_at = clock.now()
         self._sending = asyncio.Lock()
@@ -71,6 +77,7 @@ class StatusReporter:
             return True
         metrics, now = await self._metrics(), self._clock.now()
         expiry = (s.value for s in metrics.series if s.metric == stats.CERTIFICATE_EXPIRY.name)
+        routes = self._routes.drain()
         report = replace(
             status,
             stopped=stopped,
@@ -83,21 +90,25 @@ class StatusReporter:
                 serves_http=self._serves_http(),
                 http_upstreams=self._http_upstreams(),
             )[:MAX_EDGES],
+            routes=routes.rows,
+            routes_truncated=routes.is_truncated,
         )
         try:
             await self._agent.request(
                 "PUT", PATH, {}, body=msgspec.json.encode(report), timeout=GRACE
             )
         except AgentRefusal as refusal:
+            self._routes.restore(routes)
             return refusal.status != NOT_FOUND
         except AgentFailure:
+            self._routes.restore(routes)
             return True  # the watcher logs that the agent is unreachable
         self._reported, self._reported_at = metrics, now
         return True
 
 
 class _Growth(NamedTuple):
-    """By how much one series grew."""
+    """By how much one series grew; for a gauge, its value."""
 
     metric: str
     labels: tuple[str, ...]
@@ -120,15 +131,16 @@ def edges_between(
     latencies: dict[tuple[str, ...], tuple[int, ...]] = {}
     for metric, labels, count, buckets in _growth(before, after):
         end = labels[:2]
-        if metric == stats.REQUESTS.name:
-            fields[(*end, "http")]["requests"] += count
-            fields[(*end, "http")]["failures"] += count * (labels[2] in FAILED_STATUSES)
-        elif metric == stats.REQUEST_SECONDS.name:
+        if metric in HTTP_FIELDS:
+            fields[(*end, "http")][HTTP_FIELDS[metric]] += count
+        elif metric == stats.LATENCY.name:
             latencies[(*end, "http")] = buckets
         elif metric == stats.DENIALS.name:
             fields[("inbound", labels[0], "http" if serves_http else "tcp")]["denied"] += count
         elif end in http or (serves_http and end[:1] == ("inbound",)):
             continue  # connections that carry requests
+        elif metric == stats.OPEN.name:
+            fields[(*end, "tcp")]["open"] += count
         elif metric == stats.CONNECT_SECONDS.name:
             fields[(*end, "tcp")]["requests"] += sum(buckets)
             latencies[(*end, "tcp")] = buckets
@@ -146,6 +158,7 @@ def edges_between(
             else row["requests"] + row["denied"],
             failures=row["failures"],
             denied=row["denied"],
+            open=row["open"],
             latencies=coarse(fine) if (fine := latencies.get((direction, peer, protocol))) else (),
             fine_latencies=trimmed(fine or ()),
         )
@@ -158,7 +171,10 @@ def _growth(before: stats.Report, after: stats.Report) -> Iterator[_Growth]:
     earlier = {(series.metric, series.labels): series for series in before.series}
     for series in after.series:
         old = earlier.get((series.metric, series.labels))
-        if old is None:
+        if series.metric in GAUGES:
+            if series.value > 0:
+                yield _Growth(series.metric, series.labels, int(series.value), ())
+        elif old is None:
             yield _Growth(series.metric, series.labels, int(series.value), series.counts)
         elif series != old:
             buckets = tuple(a - b for a, b in zip(series.counts, old.counts, strict=True))

@@ -14,8 +14,10 @@ from lictor.connect.intentions.flows import Flows
 from lictor.connect.proxy import ipc
 from lictor.connect.proxy.access_log import Access
 from lictor.connect.proxy.endpoint_updates import update_between
+from lictor.connect.proxy.route_counts import WorkerRoutes
 from lictor.connect.proxy.stats import Aggregator, Report
 from lictor.connect.proxycfg.snapshot import Snapshot
+from lictor.connect.tap import Tap, TapBatch
 from lictor.runtime.backoff import backoff_delay
 from lictor.runtime.interfaces import Clock
 
@@ -109,6 +111,11 @@ class Supervisor:
         """Workers that sent a message since the last liveness check."""
         self._configured: dict[int, ipc.Configured] = {}
         self._counted: dict[int, asyncio.Event] = {}
+        self._collected: dict[int, asyncio.Event] = {}
+        self._tapped: list[TapBatch] = []
+        """Workers send these only on request or as they exit, which bounds the list."""
+        self.routes = WorkerRoutes()
+        """Up to date after :meth:`report`."""
         self._snapshot: Snapshot | None = None
         self._snapshot_frame = b""
         """The frame with that whole snapshot; empty until one is needed."""
@@ -158,15 +165,28 @@ class Supervisor:
 
     async def report(self) -> Report:
         """The summed metrics; a worker that does not respond contributes its last report."""
+        await self._request(ipc.StatsRequest(), self._counted)
+        return self._aggregator.total()
+
+    async def collect_taps(self, taps: tuple[Tap, ...]) -> list[TapBatch]:
+        """What the workers' taps have matched; they collect for ``taps`` from now on.
+
+        The records of a worker that responds late are returned by the next call.
+        """
+        await self._request(ipc.CollectTaps(taps), self._collected)
+        batches, self._tapped = self._tapped, []
+        return batches
+
+    async def _request(self, message: ipc.ToWorker, replied: dict[int, asyncio.Event]) -> None:
+        """Send ``message`` to every worker, and wait for their replies or the timeout."""
         waiting = []
         for number in tuple(self._lines):
-            self._counted[number] = asyncio.Event()
-            waiting.append(self._counted[number])
-            self._send(number, ipc.frame(ipc.StatsRequest()))
+            replied[number] = asyncio.Event()
+            waiting.append(replied[number])
+            self._send(number, ipc.frame(message))
         until = self._clock.now() + REPORT_TIMEOUT
         for event in waiting:
             await self._clock.wait(event, until=until)
-        return self._aggregator.total()
 
     async def run(self) -> None:
         """Run the workers until :meth:`drain` was called and they have exited."""
@@ -247,6 +267,7 @@ class Supervisor:
             self._processes.pop(number, None)
             self._configured.pop(number, None)
             self._aggregator.retire(number)
+            self.routes.retire(number, has_crashed=not self._leaving)
             self._on_inbound_drained(number)
             line.close()
             process.kill()
@@ -293,16 +314,24 @@ class Supervisor:
             log.error(
                 "unexpected error", worker=number, error=message.error, exception=message.traceback
             )
-        elif isinstance(message, ipc.StatsReport):
-            self._on_report(number, message.report)
+        elif isinstance(message, ipc.StatsReport | ipc.TapRecords | ipc.TapsCollected):
+            self._on_reply(number, message)
         else:
             self._log_listeners(message)
             self._configured[number] = message
 
-    def _on_report(self, number: int, report: Report) -> None:
-        self._aggregator.post(number, report)
-        if number in self._counted:
-            self._counted[number].set()
+    def _on_reply(
+        self, number: int, reply: ipc.StatsReport | ipc.TapRecords | ipc.TapsCollected
+    ) -> None:
+        if isinstance(reply, ipc.StatsReport):
+            self._aggregator.post(number, reply.report)
+            self.routes.post(number, reply.routes)
+            if number in self._counted:
+                self._counted[number].set()
+        elif isinstance(reply, ipc.TapRecords):
+            self._tapped.append(reply.batch)
+        elif number in self._collected:
+            self._collected[number].set()
 
     def _log_listeners(self, configured: ipc.Configured) -> None:
         """Log listener changes that no other worker has reported."""

@@ -42,6 +42,11 @@ class Admission(msgspec.Struct, frozen=True):
         return f"{source_of(rule)} => {destination_of(rule)}" if rule else "default"
 
     @property
+    def summary(self) -> str:
+        """The deciding rule and its decision; empty if the proxy fails closed."""
+        return f"{self.rule} ({'allow' if self.allowed else 'deny'})" if self.verdict else ""
+
+    @property
     def layer(self) -> int:
         """7 if HTTP permissions decided."""
         return self.verdict.layer if self.verdict else 4

@@ -8,6 +8,7 @@ from typing import TypeAlias
 
 from msgspec.structs import replace
 
+from lictor.connect.proxy.route_counts import Backend
 from lictor.connect.proxycfg.snapshot import Cluster, Endpoint, Upstream
 from lictor.runtime.projection import edit_between
 
@@ -30,6 +31,13 @@ def _ranked(clusters: list[Cluster]) -> tuple[Endpoint, ...]:
         others = (each for each in cluster.endpoints if each.key not in known)
         ranked += tuple(replace(each, priority=after + each.priority) for each in others)
     return ranked
+
+
+def _backend(upstream: Upstream, cluster: str) -> Backend:
+    target = upstream.chain.targets.get(cluster) if upstream.chain else None
+    if target is None:
+        return Backend(upstream.name, datacenter=upstream.datacenter)
+    return Backend(target.service, target.service_subset, target.datacenter)
 
 
 class EndpointSelector:
@@ -64,6 +72,15 @@ class EndpointSelector:
         self._timeout = serving.connect_timeout if (serving := upstream.serving) else 5.0
         self._clusters = upstream.within_reach(upstream.order)
         self._update_endpoints(_ranked(self._clusters), upstream.balance)
+        names = [each.name for each in self._clusters] or upstream.order[:1] or [""]
+        self.backend = _backend(upstream, names[0])
+        """Where a first attempt goes, or would go if there were an endpoint."""
+        self._last_backend = _backend(upstream, names[-1])
+        self._earlier_backends = {  # these have few endpoints
+            endpoint.key: _backend(upstream, cluster.name)
+            for cluster in reversed(self._clusters[:-1])
+            for endpoint in cluster.endpoints
+        }
         settings = upstream.load_balancer
         least_request = settings.least_request_config if settings else None
         self.balancer.choice_count = least_request.choice_count if least_request else 2
@@ -117,6 +134,10 @@ class EndpointSelector:
             if any(each.key == key for each in cluster.endpoints):
                 return cluster.max_connection_age
         return self._clusters[-1].max_connection_age if self._clusters else 0.0
+
+    def backend_of(self, key: Key) -> Backend:
+        """The target that has the endpoint ``key``."""
+        return self._earlier_backends.get(key, self._last_backend)
 
     def choose(self, tried: set[Key], source_ip: str = "") -> Endpoint | None:
         """Choose an endpoint for the next attempt and count it as in use; ``None`` if none."""

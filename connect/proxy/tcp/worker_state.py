@@ -7,15 +7,17 @@ from collections.abc import Callable
 from typing import Final, Protocol
 
 from lictor.connect.intentions.flows import Flows
-from lictor.connect.proxy.access_log import Access, timestamp
+from lictor.connect.proxy.access_log import Access, tapped, timestamp
 from lictor.connect.proxy.io.interfaces import Socket, WorkerIO
 from lictor.connect.proxy.io.shared_memory import SharedMemory
 from lictor.connect.proxy.policy.circuit_breaker import Meter
 from lictor.connect.proxy.policy.key_misses import KeyMisses
 from lictor.connect.proxy.policy.rbac import Admission, RBACFilter
+from lictor.connect.proxy.route_counts import RouteCounters
 from lictor.connect.proxy.stats import BYTES, CONNECT_SECONDS, CONNECTIONS, EJECTIONS, OPEN, Tally
 from lictor.connect.proxy.tls.contexts import Contexts, Sessions
 from lictor.connect.proxycfg.snapshot import PERMISSIVE, TCP, Bounds, Policy, Public, Snapshot
+from lictor.connect.tap import TapBuffer
 
 from .batch_relay import BatchRelay
 
@@ -26,6 +28,8 @@ DRAIN_GRACE: Final = 1.0
 OK: Final = "ok"
 SILENT: Final = "silent"
 """The outcome of a connection that closed without sending anything; it is not logged."""
+NOT_CONNECTED: Final = frozenset({"no_endpoint", "handshake", "overflow", "timeout"})
+"""The outcomes of connections that were never relayed."""
 PLAINTEXT: Final = "plaintext"
 """The peer label of a connection without mutual TLS."""
 EXHAUSTED: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM})
@@ -49,6 +53,10 @@ class InboundConnection(Connection, Protocol):
     def silent(self) -> bool:
         """Whether its ClientHello is still missing or incomplete."""
 
+    @property
+    def requesting_peer(self) -> str:
+        """The peer label, while an HTTP request is in flight."""
+
     def reauthorize(self) -> None:
         """Re-authorize after a policy change, and close the connection if it is denied."""
 
@@ -70,6 +78,8 @@ class WorkerState:
         """Authorized inbound connections."""
         self.log_access = log_access
         self.tally = Tally()
+        self.routes = RouteCounters()
+        self.tap = TapBuffer()
         self.flows = Flows()
         """Inbound flows not yet reported to the parent."""
         self.snapshot: Snapshot | None = None
@@ -181,7 +191,10 @@ class ConnectionStats:
         self.peer = peer
         """The calling service, or the called upstream."""
         self.source = self.destination = state.service
-        self.endpoint = ""
+        self.endpoint = self.subset = ""
+        self.admission: Admission | None = None
+        self.carries_requests = False
+        """Whether it is served as HTTP, so that a tap shows its requests in its place."""
         logged = state.snapshot is not None and state.snapshot.access_log
         self._client = str(state.io.peer(accepted)) if logged and accepted is not None else ""
         self.attempts = 0
@@ -189,13 +202,14 @@ class ConnectionStats:
         self._connect_seconds = 0.0
         self._open = False
 
-    def opened(self) -> None:
-        """Record that relaying started."""
+    def opened(self) -> float:
+        """Record that relaying started; return the time that it took to connect."""
         tally = self._state.tally
         self._open = True
         self._connect_seconds = self._state.io.now - self._began
         tally.observe(CONNECT_SECONDS, self._connect_seconds, self.direction, self.peer)
         tally.cell(OPEN, self.direction, self.peer).value += 1
+        return self._connect_seconds
 
     def closed(self, outcome: str, why: str, *, received: int = 0, sent: int = 0) -> None:
         """Record the close. ``received`` counts bytes from the downstream."""
@@ -205,24 +219,30 @@ class ConnectionStats:
             tally.cell(OPEN, self.direction, self.peer).value -= 1
             tally.count(BYTES, self.direction, self.peer, "received", by=received)
             tally.count(BYTES, self.direction, self.peer, "sent", by=sent)
-        if outcome in {OK, SILENT} and not (state.snapshot and state.snapshot.access_log):
+        is_logged = outcome not in {OK, SILENT} or (state.snapshot and state.snapshot.access_log)
+        is_tapped = state.tap.taps and self.direction == "inbound" and outcome != SILENT
+        if not (is_logged or is_tapped):
             return
         duration = state.io.now - self._began
-        state.log_access(
-            Access(
-                time=timestamp(state.io.wall() - duration),
-                direction=self.direction,
-                protocol=TCP,
-                source=self.source,
-                destination=self.destination,
-                endpoint=self.endpoint,
-                client=self._client,
-                outcome=outcome,
-                reason=why,
-                duration=duration,
-                connect_seconds=self._connect_seconds,
-                attempts=self.attempts,
-                received_bytes=received,
-                sent_bytes=sent,
-            )
+        access = Access(
+            time=timestamp(state.io.wall() - duration),
+            direction=self.direction,
+            protocol=TCP,
+            source=self.source,
+            destination=self.destination,
+            endpoint=self.endpoint,
+            client=self._client,
+            subset=self.subset,
+            intention=self.admission.summary if self.admission else "",
+            outcome=outcome,
+            reason=why,
+            duration=duration,
+            connect_seconds=self._connect_seconds,
+            attempts=self.attempts,
+            received_bytes=received,
+            sent_bytes=sent,
         )
+        if is_logged:
+            state.log_access(access)
+        if is_tapped and not self.carries_requests:
+            state.tap.offer(tapped(access, "ok" if self._open else "failed"))

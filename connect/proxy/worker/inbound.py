@@ -76,6 +76,11 @@ class Inbound:
         """Whether its ClientHello is still missing or incomplete."""
         return not self._stream.has_hello
 
+    @property
+    def requesting_peer(self) -> str:
+        """The peer label, while an HTTP request is in flight."""
+        return self._account.peer if self._session and self._session.in_flight else ""
+
     def reauthorize(self) -> None:
         """Re-authorize after a policy change, and close the connection if it is denied."""
         if self._session is not None:
@@ -200,11 +205,13 @@ class Inbound:
         state.note(source, admission)
         if admission.allowed:
             self._reason = admission.reason
+            self._account.admission = admission
             self._dial()
         else:
             self._deny(admission)
 
     def _deny(self, admission: Admission) -> None:
+        self._account.admission = admission
         layer = str(admission.layer)
         self._state.tally.count(DENIALS, self._account.peer, admission.rule, layer)
         reason, public = admission.reason, self._state.public
@@ -219,6 +226,7 @@ class Inbound:
         if self._is_over_limit():
             return
         self._account.opened()
+        self._account.carries_requests = True
         side = InboundRequests(self._state, self._application, self._stream, identity)
         session = Session(self._io, self._stream, side, self._on_session_end)
         self._io.forget(self._stream.socket)

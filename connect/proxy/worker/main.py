@@ -45,6 +45,7 @@ from .listeners import BIND_RETRY_INTERVAL, PUBLIC, Accepted, Listeners, Listene
 from .outbound import Outbound
 from .parent_link import ParentLink
 from .plaintext import Plaintext, Refusal
+from .stats_report import stats_report
 
 TRIM_THRESHOLD: Final = 128
 """Peak connections, over all workers, after which freed memory is worth releasing."""
@@ -106,9 +107,11 @@ class Worker:
             assert self._newest is not None, "the parent sends a whole snapshot first"
             self._apply(updated(self._newest, message))
         elif isinstance(message, ipc.StatsRequest):
-            self._send_message(
-                ipc.StatsReport(self.state.tally.report(), self._parent.dropped_messages)
-            )
+            self._send_message(stats_report(self.state, self._parent.dropped_messages))
+        elif isinstance(message, ipc.CollectTaps):
+            for batch in self.state.tap.collect(message.taps):
+                self._send_message(ipc.TapRecords(batch))
+            self._send_message(ipc.TapsCollected())
         elif isinstance(message, ipc.EndpointResult):
             self._record_result(message)
         elif isinstance(message, ipc.DrainInbound):
@@ -315,6 +318,11 @@ class Worker:
         """Drain in order, and reset the connections that remain after ``timeout`` seconds."""
         self._drainer.drain(timeout)
 
+    def send_last_reports(self) -> None:
+        """Send what the parent has not collected yet, before the worker exits."""
+        self.on_message(ipc.StatsRequest())
+        self.on_message(ipc.CollectTaps(()))
+
     def _on_drain_phase(self) -> None:
         still_open = self._still_open()
         self._listeners.accept_queued(self._desired.keys() - still_open.keys())
@@ -375,4 +383,4 @@ def serve(fd: int, shared: SharedMemory | None, sockets: int | None = None) -> N
     gc.freeze()  # startup objects live forever, so the collector can skip them
     while not worker.done:
         system.turn()
-    worker.on_message(ipc.StatsRequest())  # for the parent's last report
+    worker.send_last_reports()

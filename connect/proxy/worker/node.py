@@ -13,7 +13,6 @@ import socket
 import traceback
 from contextlib import suppress
 
-from lictor.connect.proxy import ipc
 from lictor.connect.proxy.io.epoll import map_shared_memory, new_process_group
 from lictor.connect.proxy.io.nested import NestedIO, Scheduler
 
@@ -44,7 +43,7 @@ class NodeWorker:
     def _turn(self) -> None:
         for loop in self._scheduler.turn():
             if (service := self._services.get(loop)) is not None and service[0].done:
-                service[0].on_message(ipc.StatsRequest())  # for the parent's last report
+                service[0].send_last_reports()
                 self._remove(loop)
 
     def _receive(self) -> None:

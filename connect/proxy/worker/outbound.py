@@ -10,12 +10,14 @@ from typing import Final
 
 from lictor.connect.proxy.io.interfaces import Socket, Timer
 from lictor.connect.proxy.policy.upstream import EndpointSelector, Key
+from lictor.connect.proxy.route_counts import RouteKey
 from lictor.connect.proxy.stats import OVERFLOWS
 from lictor.connect.proxy.tcp.dialer import Dialer
 from lictor.connect.proxy.tcp.relay import Relay
 from lictor.connect.proxy.tcp.streams import TRUNCATED, PlainStream, SecureStream
-from lictor.connect.proxy.tcp.worker_state import OK, ConnectionStats, WorkerState
+from lictor.connect.proxy.tcp.worker_state import NOT_CONNECTED, OK, ConnectionStats, WorkerState
 from lictor.connect.proxycfg.snapshot import ATTEMPTS, Address, Endpoint
+from lictor.connect.results import Result
 
 DIRECTION: Final = "outbound"
 GRACE: Final = 0.05
@@ -47,6 +49,9 @@ class Outbound:
         self._counted = False
         self._timer: Timer | None = None
         self._dialling = True
+        self._backend = selector.backend
+        self.open_route: RouteKey | None = None
+        """Set once it is relayed."""
         state.outbound.add(self)
         selector.dialling += 1
 
@@ -94,6 +99,7 @@ class Outbound:
             return
         self._endpoint = endpoint
         self._tried.add(endpoint.key)
+        self._backend = self._selector.backend_of(endpoint.key)
         self._begun = self._io.now
         self._account.attempts += 1
         self._account.endpoint = str(Address(host=endpoint.host, port=endpoint.port))
@@ -114,7 +120,7 @@ class Outbound:
         else:
             selector.ready(self._endpoint)
         self._latency = self._io.now - self._begun
-        self._account.opened()
+        self.open_route = self._count("ok", self._account.opened())
         self._relay = Relay(
             self._state.batch,
             PlainStream(self._app),
@@ -123,6 +129,15 @@ class Outbound:
             self._relayed,
         )
         self._relay.start()
+
+    def _count(self, result: Result, seconds: float | None) -> RouteKey | None:
+        """Count the connection by subset, and return its key; a prepared query has none."""
+        if self._selector.upstream.kind != "service":
+            return None
+        key = (self._account.peer, "", self._backend)
+        self._account.subset = self._backend.subset
+        self._state.routes.count(key, result, seconds)
+        return key
 
     def _on_connect_failed(self, why: str, ours: bool) -> None:  # noqa: FBT001 - as ``Failed`` has it
         self._attempt = None
@@ -203,6 +218,8 @@ class Outbound:
         if self._counted:
             self._selector.limits.connections.give()
         self._dialled_out()  # first, since the rest may fail: these counters are shared
+        if relay is None and self._outcome in NOT_CONNECTED:
+            self._count("failed", None)
         self._account.closed(
             self._outcome,
             self._reason,

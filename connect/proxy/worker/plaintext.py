@@ -77,6 +77,7 @@ class Plaintext:
         self._admitted = self._limited
         if not isinstance(target, Address):
             self._account.opened()
+            self._account.carries_requests = True
             self._session = Session(state.io, PlainStream(self._accepted), target, self._ended)
             self._session.start()
             return
@@ -86,6 +87,11 @@ class Plaintext:
         self._timer = state.io.at(state.io.now + timeout, self._timed_out)
         self._dialer = PlainDialer(state.io, target, self._connected, self._failed)
         self._dialer.start()
+
+    @property
+    def requesting_peer(self) -> str:
+        """The peer label, while an HTTP request is in flight."""
+        return self._account.peer if self._session and self._session.in_flight else ""
 
     def reauthorize(self) -> None:
         """Close the connection if the configuration no longer allows it."""

@@ -1,6 +1,8 @@
 """A simulated worker whose application makes HTTP requests to an upstream."""
 
-from lictor.connect.discovery.chain import Chain, ChainResolver, Node
+from msgspec import convert
+
+from lictor.connect.discovery.chain import Chain, ChainResolver, Node, Target
 from lictor.connect.proxycfg.snapshot import Cluster
 
 from .authority import authority, uri
@@ -58,6 +60,12 @@ def resolver(name):
     )
 
 
+def target(subset):
+    names = {"ID": subset, "Name": subset, "SNI": "", "Service": "cache", "ServiceSubset": subset}
+    rest = {"Namespace": "default", "Datacenter": "dc1", "MeshGateway": {}, "Subset": {}}
+    return convert(names | rest, Target)
+
+
 def chain(start, **nodes):
     return Chain(
         service_name="cache",
@@ -66,7 +74,7 @@ def chain(start, **nodes):
         protocol="http",
         start_node=start,
         nodes={"one": resolver("one"), "two": resolver("two"), **nodes},
-        targets={},
+        targets={name: target(name) for name in ("one", "two")},
     )
 
 
