@@ -13,6 +13,7 @@ from typing import Any, ClassVar, Final, Literal, TypeAlias, get_args
 import msgspec
 from typing_extensions import override
 
+from lictor.connect.breakdown import BreakdownRow, Dimension
 from lictor.connect.telemetry import Edge, ProxyReport, ProxyStatus
 
 from .acl import ACLToken
@@ -324,6 +325,20 @@ class Traffic(msgspec.Struct, frozen=True):
     edges: tuple[Edge, ...]
     hidden: str = ""
     """``some`` or ``all``, if there are services that the token may not read."""
+
+
+class TrafficRows(msgspec.Struct, frozen=True):
+    """The subsets or routes that had traffic within the last ``window`` seconds."""
+
+    epoch: str
+    window: float
+    rows: tuple[BreakdownRow, ...]
+    truncated: tuple[str, ...]
+    """The services whose rows have lost counts."""
+    uncounted: tuple[tuple[str, str], ...]
+    """Source and destination of the traffic that no proxy counts by subset and route."""
+    hidden: str = ""
+    """As in :class:`Traffic`."""
 
 
 # -- requests --------------------------------------------------------------------------------------
@@ -692,6 +707,17 @@ class ReadTraffic(OperatorRequest, frozen=True, tag="ReadTraffic"):
     """Only the edges from and to this service."""
 
 
+class ReadTrafficRows(OperatorRequest, frozen=True, tag="ReadTrafficRows"):
+    """Read the recent traffic by subset or by route."""
+
+    result = TrafficRows
+    since_rpc = 12
+
+    by: Dimension
+    service: str = ""
+    """Only the rows of this service."""
+
+
 class AuditedRequest(msgspec.Struct, frozen=True):
     """An HTTP request for the audit log. The leader replaces ``secret`` by its accessor."""
 
@@ -852,6 +878,7 @@ AnyOperatorRequest: TypeAlias = (
     | ReportProxy
     | ListProxies
     | ReadTraffic
+    | ReadTrafficRows
     | ReadStanding
     | Promote
     | DescribeSite

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypeVar
 
 import msgspec
 
@@ -17,6 +17,7 @@ from lictor.cli.console.flags import TEXT, flag
 from lictor.cli.console.formats import format_flag, to_json, wants_json
 from lictor.cli.console.terminal import echo, echo_block, echo_data, is_terminal
 from lictor.client.http.blocking import HTTPClient
+from lictor.connect.breakdown import Breakdown, BreakdownRow
 from lictor.connect.latency import Range, summed
 from lictor.connect.telemetry import Edge, success_rate, with_percentiles
 from lictor.runtime.escaping import escape
@@ -24,11 +25,19 @@ from lictor.runtime.escaping import escape
 if TYPE_CHECKING:
     from rich.table import Table
 
+T = TypeVar("T")
+
 TRAFFIC: Final = "/v1/lictor/traffic"
-FIGURES: Final = ("RPS", "Success", "Denied", "P50", "P95", "P99")
+FIGURES: Final = ("RPS", "Success", "Denied", "P50", "P95", "P99", "Open")
+ROW_FIGURES: Final = ("RPS", "Success", "4xx", "P50", "P95", "P99", "Open")
 NO_TRAFFIC: Final = "No traffic in the last minute. Proxies report every five seconds."
 PARTIAL: Final = "Warning: only the traffic between services that the token may read is shown."
 TRUNCATED: Final = "Warning: the mesh has more edges than the servers keep; some are missing."
+ROWS_TRUNCATED: Final = "Warning: some traffic is missing, because proxies or servers lost counts."
+UNCOUNTED: Final = (
+    "Warning: the traffic of {} of the calling services is missing. Native and proxyless clients, "
+    "older proxies and callers in other datacenters are not counted by subset or route."
+)
 
 SORT_KEYS: Final = {
     "rate": lambda edge: -edge.rate,
@@ -63,15 +72,22 @@ def edges(agent: HTTPClient, args: tuple[str, ...], format: str) -> None:
 
 
 @command("stat", usage="[options] [SERVICE]", http=Http.SERVER, summary="Show traffic by service")
+@flag("-by", TEXT, "Show a row for each service, subset or route.", default="service")
 @format_flag
-def stat(agent: HTTPClient, args: tuple[str, ...], format: str) -> None:
+def stat(agent: HTTPClient, args: tuple[str, ...], by: str, format: str) -> None:
     """Shows the traffic that each service, or SERVICE, received in the last minute.
 
-    A request succeeds unless it is denied, gets a 5xx status or gets no response.
+    A request fails if it gets a 5xx status, a gRPC server error or no complete response. Denied
+    requests lower the success of a service; for a subset or route they are among the 4xx.
 
-    $ lictor connect stat
+    $ lictor connect stat -by=subset api
     """
     as_json = wants_json(format)
+    if by in {"subset", "route"}:
+        _print_breakdown(_get(agent, f"{TRAFFIC}/{by}s", Breakdown, args)[0], by, as_json=as_json)
+        return
+    if by != "service":
+        raise Failure("Invalid -by, valid values are {service|subset|route}")
     found, _ = _read(agent, args)
     services = by_destination(e for e in found.edges if not args or e.destination == args[0])
     if as_json:
@@ -131,6 +147,7 @@ def _sum(group: Sequence[Edge]) -> Edge:
         rate=round(sum(edge.rate for edge in group), 3),
         success_rate=success_rate(requests, failures, denied),
         total=total,
+        open=sum(edge.open for edge in group),
         latencies=latencies,
         fine_latencies=summed(each.fine_latencies for each in group),
     )
@@ -138,16 +155,47 @@ def _sum(group: Sequence[Edge]) -> Edge:
 
 
 def _read(agent: HTTPClient, args: tuple[str, ...], *, index: str = "") -> tuple[Traffic, str]:
+    return _get(agent, TRAFFIC, Traffic, args, index=index)
+
+
+def _get(
+    agent: HTTPClient, path: str, shape: type[T], args: tuple[str, ...], *, index: str = ""
+) -> tuple[T, str]:
     limit_arguments(args, 1)
     query = {"service": args[0] if args else None, "index": index or None}
     with error_prefix("Error reading traffic"):
-        response = agent.get(TRAFFIC, query | ({"wait": "10s"} if index else {}))
-        found = response.decode(Traffic)
+        response = agent.get(path, query | ({"wait": "10s"} if index else {}))
+        found = response.decode(shape)
     if response.is_hidden:
         raise Failure("Error reading traffic: the token lacks service:read on any service")
     if response.is_filtered and not index:
         echo(PARTIAL, err=True)
     return found, response.index
+
+
+def _print_breakdown(found: Breakdown, by: str, *, as_json: bool) -> None:
+    if as_json:
+        echo_data(to_json(msgspec.to_builtins(found.rows)))
+    elif found.rows or not found.uncounted:
+        header = ("Service", by.title(), "Protocol", *ROW_FIGURES)
+        _print([header, *map(_breakdown_row, found.rows)], names=3, truncated=False)
+    if found.truncated:
+        echo(ROWS_TRUNCATED, err=True)
+    if found.uncounted:
+        echo(UNCOUNTED.format(found.uncounted), err=True)
+
+
+def _breakdown_row(row: BreakdownRow) -> tuple[str, ...]:
+    return (
+        f"{row.service}@{row.datacenter}" if row.datacenter else row.service,
+        row.subset or row.route or "-",
+        row.protocol,
+        f"{row.rate:.1f}",
+        _percent(row.success_rate),
+        str(row.client_errors),
+        *(_latency(seconds, None) for seconds in (row.p50, row.p95, row.p99)),
+        str(row.open),
+    )
 
 
 def _edge_rows(found: Iterable[Edge]) -> list[tuple[str, ...]]:
@@ -156,12 +204,16 @@ def _edge_rows(found: Iterable[Edge]) -> list[tuple[str, ...]]:
 
 
 def _figures(edge: Edge) -> tuple[str, ...]:
-    success = "-" if edge.success_rate is None else f"{edge.success_rate:.2%}"
+    success = _percent(edge.success_rate)
     edge = with_percentiles(edge)  # an older server gives no ranges
     latencies = map(
         _latency, (edge.p50, edge.p95, edge.p99), (edge.p50_range, edge.p95_range, edge.p99_range)
     )
-    return f"{edge.rate:.1f}", success, str(edge.denied), *latencies
+    return f"{edge.rate:.1f}", success, str(edge.denied), *latencies, str(edge.open)
+
+
+def _percent(share: float | None) -> str:
+    return "-" if share is None else f"{share:.2%}"
 
 
 def _latency(seconds: float | None, within: Range | None) -> str:
@@ -191,7 +243,10 @@ def _table(rows: Sequence[Sequence[str]], *, names: int) -> Table:
 
     table = Table(box=None, pad_edge=False, caption_justify="left")
     for column, title in enumerate(rows[0]):
-        table.add_column(title, justify="left" if column < names else "right", no_wrap=True)
+        if title == "Route":  # a long label wraps, so that no figure is cut off
+            table.add_column(title, overflow="fold")
+        else:
+            table.add_column(title, justify="left" if column < names else "right", no_wrap=True)
     for row in rows[1:]:
         style = "" if row[names + 1] in {"100.00%", "-"} else "yellow"
         table.add_row(*(Text(escape(cell)) for cell in row), style=style)  # Text: no markup

@@ -258,7 +258,14 @@ def assemble_server(
     )
     server.operations.register(AuditEndpoint(leader.history))
     server.operations.register(InvitationEndpoint(server, runtime, membership))
-    server.operations.register(MeshEndpoint(leader.proxies))
+    server.operations.register(
+        MeshEndpoint(
+            leader.proxies,
+            replica,
+            datacenter=config.datacenter,
+            default_allow=config.default_allow,
+        )
+    )
     server.operations.register(
         MeshRootEndpoint(replica, runtime.clock, leader, survey, server.operations)
     )

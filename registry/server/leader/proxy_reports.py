@@ -6,10 +6,12 @@ A new leader starts empty. It knows every proxy again after one round of reports
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Iterable
 from functools import partial
 from typing import Final, TypeAlias
 
+from lictor.connect.breakdown import Dimension
 from lictor.connect.telemetry import (
     MAX_PROBLEM_LENGTH,
     MAX_PROBLEMS,
@@ -19,12 +21,31 @@ from lictor.connect.telemetry import (
     report_error,
 )
 from lictor.registry.errors import InvalidRequest, Overloaded
+from lictor.registry.limits.shared_table import SharedGauges
 from lictor.registry.limits.shares import Owner, Shares
 from lictor.registry.limits.workers import Workers
-from lictor.registry.model.operator import ListProxies, Proxies, ReadTraffic, Traffic
+from lictor.registry.model.operator import (
+    ListProxies,
+    Proxies,
+    ReadTraffic,
+    ReadTrafficRows,
+    Traffic,
+    TrafficRows,
+)
 from lictor.runtime.interfaces import Clock
 
-from .traffic import SLOT, WINDOW, TrafficWindow, summarize
+from .breakdown import BreakdownTable, summarize_rows
+from .permitted_calls import PermittedCalls
+from .traffic import (
+    MAX_GAUGES,
+    SLOT,
+    WINDOW,
+    SeriesKey,
+    TrafficWindow,
+    admitted_calls,
+    series_key,
+    summarize,
+)
 
 PROXY_TTL: Final = 45.0
 """Seconds after its last report until a proxy is taken to have stopped."""
@@ -56,6 +77,10 @@ class ProxyReports:
         self._edges: tuple[Edge, ...] = ()
         self._edges_index = self._proxies_index = self._next_index()
         self._next_summary = self._next_expiry = 0.0
+        self._open: SharedGauges[SeriesKey] = SharedGauges(MAX_GAUGES)
+        self._breakdown = BreakdownTable(f"{self._index:x}")
+        self._all_rows: dict[Dimension, tuple[float, TrafficRows]] = {}
+        """Each with the time until which it is reused."""
 
     def lead(self) -> None:
         """Start empty, with indexes above those of the previous leader."""
@@ -82,7 +107,7 @@ class ProxyReports:
         self._index = max(self._index + 1, int(self._clock.wall() * 1000))
         return self._index
 
-    def add(self, report: ProxyReport, accessor: str) -> None:
+    def add(self, report: ProxyReport, accessor: str, calls: PermittedCalls) -> None:
         """Store an authorized report of the token ``accessor``.
 
         Raises:
@@ -93,10 +118,16 @@ class ProxyReports:
         if error := report_error(report):
             raise InvalidRequest(error)
         key, now = (report.node, report.proxy_id, report.service), self._clock.now()
-        known = self._proxies.get(key)
+        known, owner = self._proxies.get(key), Owner(accessor, report.service)
         if known is None:
-            self._admit(key, Owner(accessor, report.service))
+            self._admit(key, owner)
         self._window.add(report.edges, accessor=accessor, seconds=report.seconds, now=now)
+        opened: Counter[SeriesKey] = Counter()
+        for edge in report.edges:
+            opened[series_key(edge)] += edge.open
+        if self._open.replace(key, opened, owner):
+            self._window.truncated_until = now + WINDOW
+        self._breakdown.add(report, key, owner, calls, now)
         status = _status(report)
         self._proxies[key] = (status, now + PROXY_TTL, report.trust)
         if report.stopped:
@@ -114,6 +145,8 @@ class ProxyReports:
     def _remove(self, key: ProxyKey) -> None:
         del self._proxies[key]
         self._shares.remove(key)
+        self._open.forget(key)
+        self._breakdown.open.forget(key)
         self._proxies_index = self._next_index()
 
     def _expire(self) -> None:
@@ -122,6 +155,8 @@ class ProxyReports:
             return
         self._next_expiry = now + SLOT
         self._window.expire(now=now)
+        self._breakdown.expire(now=now)
+        self._all_rows.clear()
         for key in [key for key, (_, until, _) in self._proxies.items() if until <= now]:
             self._remove(key)
 
@@ -131,8 +166,8 @@ class ProxyReports:
         async with self._summarizing:
             now = self._clock.now()
             if now >= self._next_summary:
-                table = dict(self._window.series)
-                edges = await self._workers.run(partial(summarize, table, now=now))
+                table, opened = dict(self._window.series), dict(self._open.sums)
+                edges = await self._workers.run(partial(summarize, table, opened, now=now))
                 self._next_summary = self._clock.now() + REFRESH_INTERVAL
                 if edges != self._edges:
                     self._edges, self._edges_index = edges, self._next_index()
@@ -140,6 +175,27 @@ class ProxyReports:
         if request.service:
             edges = tuple(e for e in edges if request.service in {e.source, e.destination})
         return Traffic(self._edges_index, WINDOW, now < self._window.truncated_until, edges)
+
+    async def rows(self, request: ReadTrafficRows) -> TrafficRows:
+        """The recent traffic by subset or by route. That of one service is never cached."""
+        self._expire()
+        if request.service:
+            return await self._summarize_rows(request)
+        async with self._summarizing:
+            cache = self._all_rows
+            if request.by not in cache or self._clock.now() >= cache[request.by][0]:
+                found = await self._summarize_rows(request)
+                cache[request.by] = (self._clock.now() + REFRESH_INTERVAL, found)
+            return cache[request.by][1]
+
+    async def _summarize_rows(self, request: ReadTrafficRows) -> TrafficRows:
+        reading, edges, now = self._breakdown.read(), dict(self._window.series), self._clock.now()
+
+        def summary() -> TrafficRows:
+            calls = admitted_calls(edges, request.service, now=now)
+            return summarize_rows(reading, calls, by=request.by, service=request.service, now=now)
+
+        return await self._workers.run(summary)
 
 
 def _status(report: ProxyReport) -> ProxyStatus:

@@ -8,8 +8,9 @@ figures from the callee.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from operator import add
+from types import MappingProxyType
 from typing import Final, NamedTuple, TypeAlias
 
 import msgspec
@@ -31,6 +32,9 @@ SLOT: Final = 10.0
 
 MAX_SERIES: Final = 20_000
 """Each end of an edge is one series, in the share of the service at that end."""
+
+MAX_GAUGES: Final = 50_000
+"""Pairs of a proxy and a series in which it has something open."""
 
 NO_LATENCIES: Final = (0,) * (len(LATENCY_BOUNDS) + 1)
 
@@ -80,7 +84,7 @@ class TrafficWindow:
     ) -> None:
         """Add one report of the token ``accessor``, which covers the ``seconds`` before ``now``."""
         for edge in counts:
-            key = (edge.source, edge.destination, edge.protocol, edge.direction)
+            key = series_key(edge)
             old = self.series.get(key)
             if old is None and not self._admit(key, Owner(accessor, edge.reporter), now):
                 continue
@@ -116,11 +120,38 @@ class TrafficWindow:
                 self._remove(key)
 
 
+def series_key(edge: EdgeCount) -> SeriesKey:
+    """The series that ``edge`` adds to."""
+    return (edge.source, edge.destination, edge.protocol, edge.direction)
+
+
+def per_second(requests: int, *, began: float, updated: float, now: float) -> float:
+    """The rate of the ``requests`` since ``began``, which were last reported at ``updated``."""
+    # traffic since the last report is not known yet, unless reports have stopped
+    elapsed = max(updated, now - 2 * REPORT_INTERVAL) - began
+    return round(requests / max(elapsed, 1.0), 3)
+
+
+def admitted_calls(
+    table: Mapping[SeriesKey, Series], service: str, *, now: float
+) -> Iterator[tuple[str, str]]:
+    """Source and destination of the recent traffic that ``service``, or any, has let in."""
+    for (source, destination, _, direction), series in metered(table.items()):
+        is_wanted = direction == "inbound" and service in {"", destination}
+        if is_wanted and any(it.counts[0] > it.counts[2] for it in _recent(series.slots, now)):
+            yield source, destination
+
+
 def _recent(slots: Sequence[Slot], now: float) -> tuple[Slot, ...]:
     return tuple(slot for slot in slots if now < slot.opened + WINDOW)
 
 
-def summarize(table: Mapping[SeriesKey, Series], *, now: float) -> tuple[Edge, ...]:
+def summarize(
+    table: Mapping[SeriesKey, Series],
+    opened: Mapping[SeriesKey, int] = MappingProxyType({}),
+    *,
+    now: float,
+) -> tuple[Edge, ...]:
     """The edges of ``table`` with traffic in the window, by source and destination."""
     live = {
         key: series._replace(slots=slots)
@@ -128,13 +159,17 @@ def summarize(table: Mapping[SeriesKey, Series], *, now: float) -> tuple[Edge, .
         if (slots := _recent(series.slots, now))
     }
     return tuple(
-        _edge(key, live.get((*key, "outbound")), live.get((*key, "inbound")), now)
+        _edge(key, live.get((*key, "outbound")), live.get((*key, "inbound")), opened, now)
         for key in ordered({key[:3] for key in live})
     )
 
 
 def _edge(
-    key: tuple[str, str, str], outbound: Series | None, inbound: Series | None, now: float
+    key: tuple[str, str, str],
+    outbound: Series | None,
+    inbound: Series | None,
+    opened: Mapping[SeriesKey, int],
+    now: float,
 ) -> Edge:
     spend(16)
     series = outbound or inbound
@@ -147,8 +182,6 @@ def _edge(
             # and one that the callee could not pass to its application as a good one
             lost = sum(slot.counts[1] for slot in inbound.slots)
             failures = max(failures, min(lost, requests - denied))
-    # traffic since the last report is not known yet, unless reports have stopped
-    elapsed = max(series.updated, now - 2 * REPORT_INTERVAL) - series.slots[0].began
     edge = Edge(
         source=key[0],
         destination=key[1],
@@ -156,7 +189,7 @@ def _edge(
         requests=requests,
         failures=failures,
         denied=denied,
-        rate=round(requests / max(elapsed, 1.0), 3),
+        rate=per_second(requests, began=series.slots[0].began, updated=series.updated, now=now),
         success_rate=success_rate(requests, failures, denied),
         p50=None,
         p95=None,
@@ -164,6 +197,7 @@ def _edge(
         total=series.total,
         latencies=tuple(latencies),
         fine_latencies=summed(slot.fine for slot in series.slots),
+        open=max(opened.get((*key, end), 0) for end in ("outbound", "inbound")),
     )
     return with_percentiles(edge)
 

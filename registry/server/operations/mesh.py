@@ -7,8 +7,18 @@ from msgspec.structs import replace
 from lictor.registry.acl.agent_health import hidden_share
 from lictor.registry.acl.authorizer import Authorizer
 from lictor.registry.limits.budget import metered
-from lictor.registry.model.operator import ListProxies, Proxies, ReadTraffic, ReportProxy, Traffic
+from lictor.registry.model.operator import (
+    ListProxies,
+    Proxies,
+    ReadTraffic,
+    ReadTrafficRows,
+    ReportProxy,
+    Traffic,
+    TrafficRows,
+)
+from lictor.registry.server.leader.permitted_calls import IntentionIndex, PermittedCalls
 from lictor.registry.server.leader.proxy_reports import ProxyReports
+from lictor.registry.server.replica import Replica
 from lictor.registry.state.permissions.check import PermissionCheck
 
 from .declarations import Sender, operation, public
@@ -40,16 +50,47 @@ def _visible_traffic(authorizer: Authorizer, result: Traffic) -> Traffic:
     return replace(result, edges=tuple(edges), hidden=hidden_share(authorizer, "service"))
 
 
+def _may_read_rows(acl: PermissionCheck, request: ReadTrafficRows) -> None:
+    if request.service:
+        acl.require("service", request.service, "read")
+
+
+def _visible_rows(authorizer: Authorizer, result: TrafficRows) -> TrafficRows:
+    def may_read(service: str) -> bool:
+        return authorizer.allows("service", service, "read")
+
+    callers: dict[str, str] = {}  # numbered, since the token may not be allowed their names
+    return replace(
+        result,
+        rows=tuple(each for each in metered(result.rows) if may_read(each.service)),
+        truncated=tuple(filter(may_read, metered(result.truncated))),
+        uncounted=tuple(
+            (callers.setdefault(source, str(len(callers))), destination)
+            for source, destination in metered(result.uncounted)
+            if may_read(destination)
+        ),
+        hidden=hidden_share(authorizer, "service"),
+    )
+
+
 class MeshEndpoint:
     """The proxies' reports, which the leader keeps in memory."""
 
-    def __init__(self, reports: ProxyReports) -> None:
+    def __init__(
+        self, reports: ProxyReports, replica: Replica, *, datacenter: str, default_allow: bool
+    ) -> None:
         self._reports = reports
+        self._machine = replica.machine
+        self._datacenter = datacenter
+        self._intentions = IntentionIndex(default_allow=default_allow)
 
     @operation(acl=_may_report, at="leader")
     async def report_proxy(self, request: ReportProxy, sender: Sender) -> bool:
         """Store a report, in the share of the sender's token."""
-        self._reports.add(request.report, sender.accessor or "")
+        calls = PermittedCalls(
+            self._machine.state, self._intentions, request.report.service, self._datacenter
+        )
+        self._reports.add(request.report, sender.accessor or "", calls)
         return True
 
     @operation(acl=public, at="leader", filters=_visible_proxies)
@@ -61,3 +102,8 @@ class MeshEndpoint:
     async def read_traffic(self, request: ReadTraffic, _: Sender) -> Traffic:
         """The recent traffic between services."""
         return await self._reports.traffic(request)
+
+    @operation(acl=_may_read_rows, at="leader", filters=_visible_rows)
+    async def read_traffic_rows(self, request: ReadTrafficRows, _: Sender) -> TrafficRows:
+        """The recent traffic by subset or by route."""
+        return await self._reports.rows(request)

@@ -95,4 +95,22 @@ def test_traffic_that_the_token_may_not_see_is_not_called_absent(agent, lictor, 
     assert (found.code, "service:read" in found.stderr) == (1, True)
     found = run("some", edge("web", 9, 8))
     assert (found.code, "token" in found.stderr) == (0, True)
-    assert found.stdout.split()[-1] == "100-250ms"
+    assert found.stdout.split()[-2] == "100-250ms"
+
+
+def test_stat_by_subset_shows_rows_as_text_and_warns_of_gaps(agent, lictor):
+    counts = {"Requests": 60, "Failures": 30, "ClientErrors": 7}
+    row = counts | {
+        "Service": "api", "Subset": "v2\x1b[2J", "Route": "", "Datacenter": "dc2", "Open": 3,
+        "Protocol": "http", "Rate": 1.0, "SuccessRate": 0.5, "P50": 0.002, "P95": 0.1, "P99": None,
+        "Total": counts | {"Epoch": "e", "FineLatencies": None},
+    }  # fmt: skip
+    gaps = {"Truncated": True, "Uncounted": 2}
+    agent.answers[f"{TRAFFIC}/subsets"] = gaps | {"Window": 60, "Epoch": "e", "Rows": [row]}
+    text = lictor("connect", "stat", "-by=subset", "api").stdout
+    service, _, *figures = text.splitlines()[1].split()
+    assert (service, " ".join(figures)) == ("api@dc2", "http 1.0 50.00% 7 2.0ms 100.0ms - 3")
+    assert "\x1b" not in text
+    found = lictor("connect", "stat", "-by=subset", "-format=json")
+    assert (json.loads(found.stdout), found.stderr.count("Warning")) == ([row], 2)
+    assert lictor("connect", "stat", "-by=path").code == 1

@@ -34,6 +34,7 @@ ALLOWED = """
     ListPeers ReadHealth ReadState RemovePeer ExpelHost ExpelVoter TransferLeader ListKeyrings
     ChangeKeyrings ReadReplication ReadMeshRotation ReadFederation ReadStanding DescribeSite
     PlanJoin ReadServers ReadCallers ReadQuota ReportAgent ListAgents ReportProxy ListProxies
+    ReadTrafficRows
     ReadTraffic InviteHost ReportAudit StartRotation ReadRotation SurveyHosts
 """
 """The commands and operator requests that run during a migration, besides its own."""

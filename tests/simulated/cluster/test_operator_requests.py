@@ -89,7 +89,7 @@ async def test_only_these_requests_need_no_permission(cluster):
         o.ForwardToConsul: False,  # Consul authorizes it
         o.RecoverMigration: False,  # the same
         o.ReportAgent: False,  # only an empty one
-        **dict.fromkeys((o.ListAgents, o.ListProxies, o.ReadTraffic), True),
+        **dict.fromkeys((o.ListAgents, o.ListProxies, o.ReadTraffic, o.ReadTrafficRows), True),
     }
 
 

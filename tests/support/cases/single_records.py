@@ -224,6 +224,7 @@ REASONS = {
         ListHosts ListInvitations
         ListQueries NameServices ListSessions /v1/health/state/{state} /v1/operator/usage
         /v1/lictor/kv/search /v1/lictor/doctor /v1/lictor/traffic /v1/lictor/quota
+        /v1/lictor/traffic/subsets /v1/lictor/traffic/routes
     """,
     "reads a range of the history or of the audit log": """
         ReadHistoryStatus ListKeyEvents ReadAudit SearchAudit ReadChanges /v1/lictor/audit
