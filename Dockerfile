@@ -22,7 +22,7 @@ COPY registry registry
 COPY src src
 # setuptools is installed first because pip's isolated builds ignore the lock file.
 RUN pip install --no-cache-dir -c requirements.lock setuptools \
-    && pip install --no-cache-dir --no-build-isolation -c requirements.lock '.[aws,envoy,image,k8s]' \
+    && pip install --no-cache-dir --no-build-isolation -c requirements.lock '.[aws,envoy,image,k8s,tracing]' \
     && chmod 0755 deploy/docker-entrypoint.sh \
     && ln -s /usr/src/lictor/deploy/docker-entrypoint.sh /usr/local/bin/docker-entrypoint.sh \
     && ln -s "$(command -v lictor)" /usr/local/bin/consul \

@@ -18,6 +18,7 @@ from lictor.runtime.projection import Edit
 from .access_log import Access
 from .route_counts import RouteCounts
 from .stats import Report
+from .tracing import Span
 
 HEADER_BYTES: Final = 4
 HEARTBEAT_INTERVAL: Final = 5.0
@@ -113,6 +114,12 @@ class AccessEntry(msgspec.Struct, frozen=True, tag="told"):
     access: Access
 
 
+class SpanEnded(msgspec.Struct, frozen=True, tag="span"):
+    """From a worker: a span to export."""
+
+    span: Span
+
+
 class StatsReport(msgspec.Struct, frozen=True, tag="counted"):
     """From a worker: its cumulative metrics."""
 
@@ -166,6 +173,7 @@ ToWorker: TypeAlias = (
 FromWorker: TypeAlias = (
     Configured
     | AccessEntry
+    | SpanEnded
     | StatsReport
     | TapRecords
     | TapsCollected

@@ -96,6 +96,11 @@ MIRRORS: Final = Metric(
     "Copies of requests by outcome: ok, failed or dropped.",
     ("peer", "outcome"),
 )
+SPANS: Final = Metric(
+    "lictor_proxy_spans_total",
+    "Sampled spans by outcome: exported, failed (the collector did not take them) or dropped.",
+    ("outcome",),
+)
 EJECTIONS: Final = Metric("lictor_proxy_ejections_total", "Outlier detection ejections.", ("peer",))
 ENDPOINTS: Final = Metric("lictor_proxy_endpoints", "Known endpoints.", ("peer",), "lowest")
 CERTIFICATE_EXPIRY: Final = Metric(
@@ -130,6 +135,7 @@ METRICS: Final = {
         RETRIES,
         OVERFLOWS,
         MIRRORS,
+        SPANS,
         EJECTIONS,
         ENDPOINTS,
         CERTIFICATE_EXPIRY,

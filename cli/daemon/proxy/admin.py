@@ -150,7 +150,7 @@ def readiness(feed: ConfigWatcher, supervisor: Supervisor) -> dict[str, Any]:
         "Closed": status.closed,
         "CredentialError": status.credential_error,
         "Failing": status.failing,
-        "Unsupported": status.unsupported,
+        "Unsupported": (*status.unsupported, *supervisor.spans.unsupported),
         "Rejected": status.rejected,
         "Certificate": _certificate(feed),
         "Restarts": supervisor.restarts,

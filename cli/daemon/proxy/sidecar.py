@@ -228,6 +228,7 @@ class Proxy:
         running = asyncio.ensure_future(supervisor.run())
         own = (self.feed.run(), self._reporter.run(), report_flows(agent, clock, supervisor.flows))
         tasks = [asyncio.ensure_future(each) for each in (*own, self._gate.run(), *others)]
+        tasks.append(asyncio.ensure_future(supervisor.spans.run()))
         registered: list[asyncio.Task[None]] = []
         if plan.registration is not None:
             keeping = stay_registered(agent, clock, plan.registration, self.is_in_charge)
@@ -244,7 +245,9 @@ class Proxy:
             supervisor.drain(remaining)
             await asyncio.wait([running], timeout=remaining + KILL_AFTER)
             last_reports = asyncio.gather(
-                report_once(agent, supervisor.flows), self._reporter.report(stopped=True)
+                supervisor.spans.flush(),
+                report_once(agent, supervisor.flows),
+                self._reporter.report(stopped=True),
             )
             with suppress(TimeoutError):  # in a node proxy they may queue behind many others
                 await asyncio.wait_for(last_reports, GRACE)
@@ -352,7 +355,7 @@ def _status(feed: ConfigWatcher, supervisor: Supervisor) -> ProxyReport | None:
         service=feed.snapshot.service,
         data_plane="builtin",
         version=__version__,
-        unsupported=status.unsupported,
+        unsupported=(*status.unsupported, *supervisor.spans.unsupported),
         rejected=(*status.rejected, *failing, *denied),
         trust=trust_digest(feed.snapshot.roots_pem, feed.snapshot.trust_domains),
     )
@@ -397,13 +400,17 @@ def log_agent_status(what: str, failure: AgentFailure | None) -> None:
 
 
 def _publisher(supervisor: Supervisor, logger: AccessLogger) -> Callable[[Snapshot], None]:
-    """A callback that publishes a snapshot to the workers, with what the access logs need."""
+    """A callback that publishes a snapshot to the workers, with what logs and traces need."""
 
     def publish(snapshot: Snapshot) -> None:
         logger.configure(snapshot.access_logs)
+        supervisor.spans.configure(snapshot)
         supervisor.publish(
             msgspec.structs.replace(
-                snapshot, access_log=logger.enabled, logged_headers=logger.headers
+                snapshot,
+                access_log=logger.enabled,
+                logged_headers=logger.headers,
+                tracing=supervisor.spans.settings,
             )
         )
 

@@ -102,6 +102,7 @@ class InboundRequests:
         identity: ServiceIdentity,
     ) -> None:
         self._state = state
+        self.tracer = state.tracer
         self._application = application
         self._source = identity.service
         self._uri = identity.uri

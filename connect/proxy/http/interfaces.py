@@ -12,6 +12,7 @@ from lictor.connect.discovery.header_variables import RequestFacts
 from lictor.connect.intentions.paths import Target
 from lictor.connect.proxy.policy.retries import RetryBudget, RetryPolicy
 from lictor.connect.proxy.route_counts import Backend
+from lictor.connect.proxy.tracing import SpanContext, Tracer
 
 from .bodies import BufferedBody
 from .headers import HeaderEdits
@@ -109,6 +110,8 @@ class Served:
     """The downstream address."""
     request_headers: Headers = ()
     response_headers: Headers = ()
+    span: SpanContext | None = None
+    """Set if the request is sampled."""
     backend: Backend | None = None
     """Of the last attempt that had an endpoint."""
     grpc_status: int | None = None
@@ -130,6 +133,8 @@ class Counters(Protocol):
 
 class Side(Counters, Protocol):
     """The routing and accounting of one direction, inbound or outbound."""
+
+    tracer: Tracer
 
     @property
     def max_request_headers_kb(self) -> int:

@@ -178,6 +178,7 @@ class OutboundRequests:
     def __init__(self, upstreams: Upstreams, app: Socket) -> None:
         self.upstreams = upstreams
         self._state = state = upstreams.state
+        self.tracer = state.tracer
         self._account = ConnectionStats(state, DIRECTION, upstreams.upstream.name)
         self._account.destination = upstreams.upstream.name
         self._outcome = OK

@@ -8,6 +8,7 @@ from lictor.connect.intentions.paths import Target
 from lictor.connect.intentions.permissions import Request
 from lictor.connect.proxy.stats import RETRIES
 from lictor.connect.proxy.tcp.worker_state import PLAINTEXT, WorkerState
+from lictor.connect.proxy.tracing import Tracer
 
 from . import stats
 from .headers import forwarded
@@ -27,6 +28,8 @@ class PlaintextRequests:
         self._state = state
         self._application = application
         self._path = path
+        self.tracer = Tracer(state.io.rng) if path else state.tracer
+        """Always off for an exposed path, which serves health checks and scrapes."""
         self._request = Request(method="", path="")
 
     @property

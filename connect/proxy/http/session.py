@@ -14,10 +14,13 @@ from functools import partial
 from http import HTTPStatus
 from typing import Final
 
+from msgspec.structs import replace
+
 from lictor.connect.intentions.paths import BadTarget, Target, read
 from lictor.connect.proxy.io.interfaces import Timer, WorkerIO
 from lictor.connect.proxy.policy.retries import UNREACHED
 from lictor.connect.proxy.tcp.streams import TRUNCATED, Stream
+from lictor.connect.proxy.tracing import SAMPLED
 
 from .bodies import Body, Counted, reader
 from .channel import Channel
@@ -26,6 +29,7 @@ from .interfaces import Refused, Route, Served, Side
 from .parser import (
     END_OF_HEAD,
     MAX_HEAD,
+    MAX_HEADERS,
     Malformed,
     RequestHead,
     ResponseHead,
@@ -304,6 +308,8 @@ class Session:
         decided = self._side.decide(head, target)
         if isinstance(decided, Route):
             decided = self._side.admit() or decided
+        if self._side.tracer.percent is not None:
+            decided = self._traced(head, decided)
         deadline, self._held_until = self._held_until, None
         if isinstance(decided, Refused):
             until = decided.hold_until and (deadline or decided.hold_until)
@@ -316,6 +322,18 @@ class Session:
         self._served.reason = decided.reason
         self._exchange = Exchange(self._io, self, self._side, head, decided, self._served)
         self._exchange.start()
+
+    def _traced(self, head: RequestHead, decided: Route | Refused) -> Route | Refused:
+        """Begin the request's span, and make it the parent of the request that is forwarded."""
+        assert self._served is not None
+        span = self._side.tracer.begin(head.headers)
+        self._served.span = span if span.flags & SAMPLED else None
+        if isinstance(decided, Refused):
+            return decided
+        headers = span.injected(decided.head.headers)
+        if len(headers) > MAX_HEADERS:  # the next proxy would refuse the request
+            return decided
+        return replace(decided, head=replace(decided.head, headers=headers))
 
     def _hold(self, until: float) -> None:
         self._stop_timer()

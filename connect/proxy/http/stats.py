@@ -11,6 +11,7 @@ from lictor.connect.proxy.tcp.worker_state import OK, WorkerState
 from lictor.connect.results import classify
 
 from .interfaces import Served
+from .spans import span_of
 
 HTTP = "http"
 STATUS_CLASSES = ("aborted", *(f"{digit}xx" for digit in range(1, 10)))
@@ -31,7 +32,7 @@ def settle(
     route: RouteKey | None = None,
     admission: Admission | None = None,
 ) -> None:
-    """Count a finished request, and log and tap it if required."""
+    """Count a finished request, and log, tap and trace it if required."""
     tally, io = state.tally, state.io
     duration = io.now - what.began
     latency, since = duration, what.streams_since
@@ -47,7 +48,7 @@ def settle(
         state.routes.count(route, result, latency)
     is_logged = what.outcome != OK or (state.snapshot and state.snapshot.access_log)
     is_tapped = state.tap.taps and direction == "inbound"
-    if not (is_logged or is_tapped):
+    if not (is_logged or is_tapped or what.span):
         return
     # only a caller with a certificate has a proxy that names the route
     received = _received_route(what) if direction == "inbound" and source else ""
@@ -75,6 +76,9 @@ def settle(
         sent_bytes=what.sent_bytes,
         headers=_logged(what, state.snapshot.logged_headers if state.snapshot else ()),
     )
+    if what.span:
+        start = io.wall() - duration
+        state.tracer.export(span_of(what.span, access, start=start, failed=result == "failed"))
     if is_logged:
         state.log_access(access)
     if is_tapped:

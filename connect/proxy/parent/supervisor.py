@@ -15,13 +15,14 @@ from lictor.connect.proxy import ipc
 from lictor.connect.proxy.access_log import Access
 from lictor.connect.proxy.endpoint_updates import update_between
 from lictor.connect.proxy.route_counts import WorkerRoutes
-from lictor.connect.proxy.stats import Aggregator, Report
+from lictor.connect.proxy.stats import Aggregator, Report, Tally, merge
 from lictor.connect.proxycfg.snapshot import Snapshot
 from lictor.connect.tap import Tap, TapBatch
 from lictor.runtime.backoff import backoff_delay
 from lictor.runtime.interfaces import Clock
 
 from .snapshot_trim import fit
+from .span_exporter import SpanExporter
 
 MIN_BACKOFF: Final = 0.1
 MAX_BACKOFF: Final = 10.0
@@ -124,6 +125,9 @@ class Supervisor:
         self._leaving = False
         self._inbound_drained: dict[int, asyncio.Event] | None = None
         """By worker; ``None`` until :meth:`drain_inbound`."""
+        self._tally = Tally()
+        self.spans = SpanExporter(clock, self._tally)
+        """Gets the workers' spans. The caller configures and runs it."""
         self.flows = Flows()
         """All workers' flows that were not reported yet."""
         self.on_key_miss: Callable[[str], None] = lambda _: None
@@ -166,7 +170,7 @@ class Supervisor:
     async def report(self) -> Report:
         """The summed metrics; a worker that does not respond contributes its last report."""
         await self._request(ipc.StatsRequest(), self._counted)
-        return self._aggregator.total()
+        return merge((self._aggregator.total(), self._tally.report()))
 
     async def collect_taps(self, taps: tuple[Tap, ...]) -> list[TapBatch]:
         """What the workers' taps have matched; they collect for ``taps`` from now on.
@@ -298,11 +302,8 @@ class Supervisor:
 
     def _on_message(self, number: int, message: ipc.FromWorker) -> None:
         self._responsive.add(number)
-        if isinstance(message, ipc.AccessEntry):
-            self._log_access(message.access)
-        elif isinstance(message, ipc.FlowReport):
-            for flow in message.flows:
-                self.flows.add(flow)
+        if isinstance(message, ipc.AccessEntry | ipc.SpanEnded | ipc.FlowReport):
+            self._on_traffic(message)
         elif isinstance(message, ipc.EndpointResult):
             for other in self._lines.keys() - {number}:
                 self._send(other, ipc.frame(message))
@@ -319,6 +320,15 @@ class Supervisor:
         else:
             self._log_listeners(message)
             self._configured[number] = message
+
+    def _on_traffic(self, message: ipc.AccessEntry | ipc.SpanEnded | ipc.FlowReport) -> None:
+        if isinstance(message, ipc.AccessEntry):
+            self._log_access(message.access)
+        elif isinstance(message, ipc.SpanEnded):
+            self.spans.add(message.span)
+        else:
+            for flow in message.flows:
+                self.flows.add(flow)
 
     def _on_reply(
         self, number: int, reply: ipc.StatsReport | ipc.TapRecords | ipc.TapsCollected

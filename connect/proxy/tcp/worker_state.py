@@ -16,6 +16,7 @@ from lictor.connect.proxy.policy.rbac import Admission, RBACFilter
 from lictor.connect.proxy.route_counts import RouteCounters
 from lictor.connect.proxy.stats import BYTES, CONNECT_SECONDS, CONNECTIONS, EJECTIONS, OPEN, Tally
 from lictor.connect.proxy.tls.contexts import Contexts, Sessions
+from lictor.connect.proxy.tracing import Tracer
 from lictor.connect.proxycfg.snapshot import PERMISSIVE, TCP, Bounds, Policy, Public, Snapshot
 from lictor.connect.tap import TapBuffer
 
@@ -78,6 +79,7 @@ class WorkerState:
         """Authorized inbound connections."""
         self.log_access = log_access
         self.tally = Tally()
+        self.tracer = Tracer(io.rng)
         self.routes = RouteCounters()
         self.tap = TapBuffer()
         self.flows = Flows()

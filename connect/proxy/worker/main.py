@@ -22,10 +22,11 @@ from lictor.connect.proxy.policy.key_misses import KeyMisses
 from lictor.connect.proxy.policy.rbac import RBACFilter
 from lictor.connect.proxy.policy.transparent import Destinations, Requested, only
 from lictor.connect.proxy.policy.upstream import EndpointSelector, Key
-from lictor.connect.proxy.stats import CERTIFICATE_EXPIRY, ENDPOINTS
+from lictor.connect.proxy.stats import CERTIFICATE_EXPIRY, ENDPOINTS, SPANS
 from lictor.connect.proxy.tcp.worker_state import WorkerState
 from lictor.connect.proxy.tls.alpn import preferred
 from lictor.connect.proxy.tls.contexts import BadCredentials, Sessions, contexts, tls_inputs
+from lictor.connect.proxy.tracing import Span
 from lictor.connect.proxycfg.snapshot import (
     HTTP,
     OUTBOUND_PORT,
@@ -82,6 +83,7 @@ class Worker:
             io, lambda access: self._send_message(ipc.AccessEntry(access)), together
         )
         self.state.key_misses = KeyMisses(lambda name: self._send_message(ipc.KeyMiss(name)))
+        self.state.tracer.export = self._export_span
         self._faults = Faults(self.state, self._send_message)
         self._listeners = Listeners(
             self.state, self._faults, self._undecided, self._report_listeners_now, sockets
@@ -141,6 +143,7 @@ class Worker:
             self._report_listeners(snapshot)
             return
         state.snapshot = snapshot
+        state.tracer.percent = snapshot.tracing.percent if snapshot.tracing else None
         if snapshot.public is not None:
             state.contexts.server.set_alpn_protocols(preferred(snapshot.public.protocol))
         exposed = self._exposed.follow(snapshot)
@@ -343,6 +346,12 @@ class Worker:
         ):
             self._listeners.peak = 0
             self._io.release_memory()
+
+    def _export_span(self, span: Span) -> None:
+        if self._parent.is_full:
+            self.state.tally.count(SPANS, "dropped")
+        else:
+            self._send_message(ipc.SpanEnded(span))
 
     def _report_flows(self) -> None:
         if not self._parent.is_full:

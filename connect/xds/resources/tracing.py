@@ -23,12 +23,23 @@ LIMITS: Final = {"max_connections": 8, "max_pending_requests": 16}
 
 _PATH_END: Final = r"[;?#]|\x253[bB]|[:/]/[^/]*@"
 """The start of a query, of parameters or of user information."""
-_PATH: Final = f"%CEL(re.capture(request.path, r'(.*?)(?:(?:{_PATH_END}).*)?')):256%"
+_PATH: Final = (
+    "(request.path.matches('^.*$')"  # false unless it is UTF-8
+    f" ? re.capture(request.path, r'(.*?)(?:(?:{_PATH_END}).*)?') : '-')"
+)
+_IS_GRPC: Final = (
+    "'content-type' in request.headers"
+    " && request.headers['content-type'].startsWith('application/grpc')"
+)
 _TAGS: Final = {
     "http.request.method": "%REQ(:METHOD)%",
     "http.response.status_code": "%RESPONSE_CODE%",
-    "url.path": _PATH,
-    "http.url": _PATH,  # replaces Envoy's own, which has the query
+    "url.path": f"%CEL({_PATH}):256%",
+    # these replace Envoy's own, which have the query
+    "http.url": f"%CEL({_PATH}):256%",
+    "grpc.path": f"%CEL({_IS_GRPC} ? {_PATH} : ''):256%",
+    # only ASCII: one value that is not UTF-8 makes a strict collector refuse the whole batch
+    "user_agent": "%CEL(request.useragent.matches('^[ -~]*$') ? request.useragent : '-'):256%",
 }
 
 

@@ -20,6 +20,7 @@ from lictor.connect.proxy.ipc import (
     FlowReport,
     Frames,
     InboundDrained,
+    SpanEnded,
     StatsReport,
     StatsRequest,
     ToWorker,
@@ -97,6 +98,7 @@ class WorkerHarness:
         self.io.outside[APP] = self.applications.append
         self.reports: list[Configured] = []
         self.access_entries: list[AccessEntry] = []
+        self.spans = []
         self.counted: list[StatsReport] = []
         self.noted: list[FlowReport] = []
         self.faulted: list[FaultReport] = []
@@ -124,6 +126,8 @@ class WorkerHarness:
                 self.reports.append(message)
             elif isinstance(message, AccessEntry):
                 self.access_entries.append(message)
+            elif isinstance(message, SpanEnded):
+                self.spans.append(message.span)
             elif isinstance(message, FlowReport):
                 self.noted += [message] if message.flows else []
             elif isinstance(message, EndpointResult):
