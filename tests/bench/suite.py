@@ -43,6 +43,7 @@ BENCHMARKS = (
     Benchmark("bench.catchup", "--entries 20000 --rounds 1"),
     Benchmark("bench.intentions", "--rounds 1"),
     Benchmark("bench.xds", "--services 200 --streams 40 --rounds 20"),
+    Benchmark("bench.request_cost", "--seconds 5 --only splitter"),
     Benchmark("bench.worst_inputs", "--servers 1 --only ^URL"),
     Benchmark("bench.large_state", "--keys 30000 --records 3000 --only txn"),
     Benchmark("bench.worst_wire", "--only dns:"),
