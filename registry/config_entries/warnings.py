@@ -17,6 +17,7 @@ from lictor.connect.discovery.config_entries import (
     GLOBAL,
     KIND_OF,
     WILDCARD,
+    IngressGateway,
     ProxyDefaults,
     ServiceDefaults,
     TerminatingGateway,
@@ -56,6 +57,7 @@ def after_write(entry: Any, before: Chain | None) -> Reading[list[str]]:
     others = yield from _statuses(entry)
     others += yield from _long_timeouts(entry)
     others += shadowed_rules(entry)
+    others += _missing_port(entry)
     others += tracing_warnings(entry.tracing) if isinstance(entry, ProxyDefaults) else ()
     # without a chain, as when the mesh is disabled, no proxy reads the entry
     if support.has_chain(entry) and (chain := (yield Read(Chain, entry.name))):
@@ -66,6 +68,13 @@ def after_write(entry: Any, before: Chain | None) -> Reading[list[str]]:
         others += support.retargeted(before, chain) if before else ()
     uses += yield from _behind_gateways(entry)
     return [*support.warnings(uses), *support.interruptions(entry), *exposures(entry), *others]
+
+
+def _missing_port(entry: object) -> list[str]:
+    """Such a listener is not refused, because it works, also in earlier releases."""
+    if isinstance(entry, IngressGateway) and not all(each.port for each in entry.listeners or ()):
+        return ["a listener has no Port, so each gateway opens it on its registered port; set Port"]
+    return []
 
 
 def _statuses(entry: object) -> Reading[list[str]]:
