@@ -141,6 +141,7 @@ def test_a_condition_retries_a_post_and_another_does_not(condition, failure):
         {"RetryOnConnectFailure": True},
         {"RetryOn": ["connect-failure"]},
         {"RetryOn": ["refused-stream"]},
+        {"RetryOn": ["5xx"], "RetryBudget": {"Percent": 0, "MinPerSecond": 0}},
     ],
 )
 def test_connect_failures_are_retried_as_often_as_the_route_says(policy):
@@ -151,6 +152,23 @@ def test_connect_failures_are_retried_as_often_as_the_route_says(policy):
         calling.world.pass_time(0.3)
     assert app.read().startswith(b"HTTP/1.1 503 ")
     assert calling.world.access_entries[-1].access.attempts == 7
+
+
+@pytest.mark.parametrize(
+    ("failure", "is_free"),
+    [
+        (reply(500), False),
+        (None, False),
+        (reply(503, "proxy-authorization: lictor-unreached"), True),
+    ],
+)
+def test_an_empty_budget_allows_only_retries_that_add_no_load(failure, is_free):
+    calling = routed(RetryOn=["5xx"], RetryBudget={"Percent": 0, "MinPerSecond": 0})
+    calling.open().send(post(b"order"))
+    answer(calling, failure)
+    assert bool(waiting(calling)) == is_free
+    refused = calling.world.counts("lictor_proxy_overflows_total")
+    assert refused == ({} if is_free else {("cache", "retry_budget"): 1})
 
 
 def test_a_retry_in_mid_body_sends_all_of_it_on_the_next_attempt():
