@@ -253,13 +253,11 @@ interface Chain {
   >;
 }
 
-interface Edge {
-  Source: string;
-  Destination: string;
+interface Figures {
   Protocol: string;
   Requests: number;
   Failures: number;
-  Denied: number;
+  Open?: number;
   Rate: number;
   SuccessRate: number | null;
   P50: number | null;
@@ -269,6 +267,26 @@ interface Edge {
   P50Range?: [number, number | null];
   P95Range?: [number, number | null];
   P99Range?: [number, number | null];
+}
+
+interface Edge extends Figures {
+  Source: string;
+  Destination: string;
+  Denied: number;
+}
+
+interface BreakdownRow extends Figures {
+  Subset: string;
+  Route: string;
+  Datacenter: string;
+  ClientErrors: number;
+}
+
+interface Breakdown {
+  Window: number;
+  Truncated: boolean;
+  Uncounted: number;
+  Rows: BreakdownRow[];
 }
 
 interface Traffic {

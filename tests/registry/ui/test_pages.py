@@ -520,6 +520,22 @@ def test_a_large_mesh_is_a_grid_with_search_and_focus(tab):
     tab.shows("4 · 3")
 
 
+def test_a_services_traffic_is_shown_by_subset_and_route(tab):
+    tab.open("services/unvisited/traffic")
+    tab.shows("No traffic was counted")
+    failing, good = mesh_of([("a", "b")] * 2)["Edges"]
+    rows = [
+        good | {"Subset": "v1", "Route": "default", "Open": 12},
+        failing | {"Subset": "v2", "Route": HOSTILE, "ClientErrors": 7, "P95Range": None},
+        good | {"Subset": "", "Route": "GET /" + "long" * 28, "Datacenter": "dc2"},
+    ]
+    found = {"Window": 60, "Truncated": False, "Uncounted": 1, "Rows": rows}
+    tab.page.route("**/v1/lictor/traffic/*", lambda route: route.fulfill(json=found))
+    tab.go("services/shop/traffic")
+    tab.shows("v2", "50%", HOSTILE, "dc2", "is missing")
+    tab.audit("service-traffic")
+
+
 def test_what_a_proxy_rejected_is_shown(tab):
     proxy = {"Node": "n", "ProxyID": "p", "Service": "s", "DataPlane": "envoy", "Version": "1.40"}
     reports = [{**proxy, "Unsupported": ["retries"], "Rejected": [HOSTILE]}]

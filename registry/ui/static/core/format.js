@@ -38,7 +38,7 @@ export const percent = (share) => (share === null ? NONE : `${Math.floor(share *
 
 /**
  * A percentile of an edge's latency. It is read from a histogram, so it has two digits, or is a range.
- * @param {Edge} edge
+ * @param {Figures} edge
  * @param {"P50" | "P95" | "P99"} name
  */
 export function latency(edge, name) {

@@ -108,6 +108,14 @@ export const audit = (query) => ({ path: "lictor/audit/search", query, poll: 5, 
 /** @type {Source<Traffic>} */
 export const traffic = { path: "lictor/traffic", needs: "service:read" };
 
+/** @type {(by: "subsets" | "routes", service: string) => Source<Breakdown>} */
+export const breakdown = (by, service) => ({
+  path: `lictor/traffic/${by}`,
+  query: { service },
+  poll: 5,
+  needs: "service:read",
+});
+
 /** @type {Source<ProxyReport[]>} */
 export const proxies = { path: "lictor/proxies", needs: "service:read" };
 

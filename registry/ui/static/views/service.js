@@ -16,11 +16,13 @@ import { timeline } from "./history/timeline.js";
 import { intentionsOf } from "./intentions/list.js";
 import { routing } from "./routing.js";
 import { serviceTopology } from "./topology/page.js";
+import { traffic } from "./traffic.js";
 
 /** @type {[path: string, text: string, view: View][]} */
 const TABS = [
   ["instances", "Instances", instances],
   ["topology", "Topology", serviceTopology],
+  ["traffic", "Traffic", traffic],
   ["routing", "Routing", routing],
   ["intentions", "Intentions", intentionsOf],
   ["dns", "DNS", dns],

@@ -56,6 +56,12 @@ const COLUMNS = [
   percentile("P50"),
   percentile("P95"),
   percentile("P99"),
+  {
+    name: "Open",
+    cell: (edge) => (edge.Open ? number(edge.Open) : NONE),
+    sort: (edge) => edge.Open ?? 0,
+    numeric: true,
+  },
   { name: "Denied", cell: denied, sort: (edge) => edge.Denied, numeric: true },
 ];
 
