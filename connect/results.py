@@ -12,6 +12,8 @@ GRPC_SERVER_ERRORS: Final = frozenset({2, 4, 12, 13, 14, 15})
 Source: OpenTelemetry's semantic conventions for gRPC servers.
 """
 LAST_GRPC_STATUS: Final = 16
+LONG_STREAM: Final = 5.0
+"""Seconds of a response body from which a request's latency ends at the response's head."""
 
 
 def classify(status: int, *, grpc_status: int | None = None, aborted: bool = False) -> Result:

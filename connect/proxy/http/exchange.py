@@ -396,9 +396,7 @@ class Exchange:
         self._latency = self._io.now - self._sent_at
         self._served.status, self._served.response_headers = head.status, head.headers
         self.tunnelling = head.status == 101
-        self._served.grpc_status = head.grpc_status
-        if self.tunnelling or head.framing.length is None:
-            self._served.streams_since = self._io.now
+        self._served.grpc_status, self._served.responded_at = head.grpc_status, self._io.now
         last = self._caller.ending or not self._sent_all
         shown = returned(head, to=self._head, last=last, edits=self._edits(head))
         self._caller.write(response_bytes(shown))

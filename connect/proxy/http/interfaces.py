@@ -117,8 +117,8 @@ class Served:
     grpc_status: int | None = None
     is_aborted: bool = False
     """Whether the upstream or a timeout cut the response short."""
-    streams_since: float | None = None
-    """When a tunnel, or a response without a length, began."""
+    responded_at: float | None = None
+    """When the head of the upstream's response arrived."""
 
 
 class Counters(Protocol):

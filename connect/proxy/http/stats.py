@@ -8,15 +8,13 @@ from lictor.connect.proxy.policy.rbac import Admission
 from lictor.connect.proxy.route_counts import RouteKey
 from lictor.connect.proxy.stats import FAILURES, LATENCY, REQUEST_SECONDS, REQUESTS
 from lictor.connect.proxy.tcp.worker_state import OK, WorkerState
-from lictor.connect.results import classify
+from lictor.connect.results import LONG_STREAM, classify
 
 from .interfaces import Served
 from .spans import span_of
 
 HTTP = "http"
 STATUS_CLASSES = ("aborted", *(f"{digit}xx" for digit in range(1, 10)))
-LONG_STREAM = 5.0
-"""Seconds after its head at which a response without a length counts as a stream."""
 MAX_HEADER = 1024
 """Characters of a header value in the access log."""
 
@@ -35,7 +33,7 @@ def settle(
     """Count a finished request, and log, tap and trace it if required."""
     tally, io = state.tally, state.io
     duration = io.now - what.began
-    latency, since = duration, what.streams_since
+    latency, since = duration, what.responded_at
     if since is not None and (what.status == 101 or io.now - since >= LONG_STREAM):
         latency = since - what.began
     result = classify(what.status, grpc_status=what.grpc_status, aborted=what.is_aborted)

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from lictor.connect.latency import coarse, trimmed
 from lictor.connect.proxy import stats
-from lictor.connect.proxy.route_counts import WorkerRoutes
+from lictor.connect.proxy.route_counts import RouteCounts, WorkerRoutes
 from lictor.connect.proxy.tcp.worker_state import NOT_CONNECTED
 from lictor.connect.proxycfg.agent_api import GRACE, NOT_FOUND, Agent, AgentFailure, AgentRefusal
 from lictor.connect.telemetry import MAX_EDGES, REPORT_INTERVAL, Direction, EdgeCount, ProxyReport
@@ -24,6 +24,8 @@ from lictor.runtime.interfaces import Clock
 PATH: Final = "/v1/lictor/proxies"
 UNSUPPORTED_RETRY: Final = 3600.0
 """Seconds until an agent without this route is tried again; it may have been upgraded."""
+BODY_REFUSED: Final = frozenset({400, 413})
+"""Statuses after which the same counts by route would fail every later report too."""
 
 GAUGES: Final = frozenset({stats.OPEN.name, stats.OPEN_REQUESTS.name})
 HTTP_FIELDS: Final = {
@@ -98,7 +100,8 @@ class StatusReporter:
                 "PUT", PATH, {}, body=msgspec.json.encode(report), timeout=GRACE
             )
         except AgentRefusal as refusal:
-            self._routes.restore(routes)
+            is_lost = refusal.status in BODY_REFUSED
+            self._routes.restore(RouteCounts(is_truncated=True) if is_lost else routes)
             return refusal.status != NOT_FOUND
         except AgentFailure:
             self._routes.restore(routes)

@@ -3,10 +3,13 @@
 import asyncio
 import json
 
+import pytest
 from support.manual_clock import ManualClock
 
 from lictor.connect.proxy import stats
 from lictor.connect.proxy.parent.status_reporter import StatusReporter
+from lictor.connect.proxy.route_counts import Backend, RouteCounters, WorkerRoutes
+from lictor.connect.proxycfg.agent_api import AgentRefusal, AgentUnreachable
 from lictor.connect.telemetry import ProxyReport
 
 
@@ -30,3 +33,38 @@ async def test_the_last_report_does_not_repeat_the_traffic_of_one_in_flight():
     reporter = StatusReporter(agent, ManualClock(), lambda: status, metrics, lambda: True)
     await asyncio.gather(reporter.report(), reporter.report(stopped=True))
     assert [edge["Denied"] for edge in agent.edges] == [1]
+
+
+@pytest.mark.parametrize(
+    ("failure", "counts", "is_truncated"),
+    [
+        (AgentUnreachable(), [(2, 6)], False),
+        (AgentRefusal(500, "No cluster leader"), [(2, 6)], False),
+        (AgentRefusal(413, "too large"), [(0, 6)], True),
+    ],
+)
+async def test_the_counts_of_a_failed_report_are_sent_again_or_said_to_be_lost(
+    failure, counts, is_truncated
+):
+    sent, routes, key = [], WorkerRoutes(), ("db", "default", Backend("db", "v1"))
+    for worker in range(2):
+        table = RouteCounters()
+        table.count(key, "ok", 0.1)
+        routes.post(worker, table.drain([(key, 3)]))
+
+    class FailingAgent:
+        async def request(self, *_, body, timeout):
+            sent.append(json.loads(body))
+            raise failure
+
+    async def metrics():
+        return stats.Report()
+
+    status = ProxyReport(proxy_id="web-proxy", service="web", data_plane="builtin")
+    reporter = StatusReporter(
+        FailingAgent(), ManualClock(), lambda: status, metrics, lambda: True, routes=routes
+    )
+    await reporter.report()
+    await reporter.report()
+    assert [(row.get("Requests", 0), row["Open"]) for row in sent[1]["Routes"]] == counts
+    assert sent[1].get("RoutesTruncated", False) == is_truncated

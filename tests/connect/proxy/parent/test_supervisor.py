@@ -27,6 +27,8 @@ from lictor.connect.proxy.ipc import (
     InboundDrained,
     StatsReport,
     StatsRequest,
+    TapRecords,
+    TapsCollected,
     decode_from_worker,
     decode_to_worker,
     frame,
@@ -38,8 +40,11 @@ from lictor.connect.proxy.parent.supervisor import (
     MAX_UNSENT,
     Supervisor,
 )
+from lictor.connect.proxy.route_counts import RouteCounts
 from lictor.connect.proxy.stats import Report, Series
 from lictor.connect.proxycfg.snapshot import MAX_BYTES, Policy, Rule
+from lictor.connect.tap import TapBatch
+from lictor.connect.telemetry import RouteCount
 
 SNAPSHOT = snapshot(authority().leaf(uri("db")))
 CONNECTIONS = "lictor_proxy_connections_total"
@@ -386,3 +391,32 @@ def test_frames_are_parsed_across_any_read_boundaries():
 def test_an_oversized_frame_is_refused_at_its_header():
     with pytest.raises(BadFrame):
         Frames().feed((MAX_BYTES + 1).to_bytes(4, "big"))
+
+
+def test_a_crashed_worker_keeps_its_sent_counts_but_nothing_open():
+    row = RouteCount(destination="cache", protocol="tcp", requests=2, open=1)
+
+    async def main():
+        async with FakePool(size=2) as pool:
+            for worker in pool.workers:
+                worker.send(StatsReport(Report(), routes=RouteCounts((row,))))
+            pool.workers[0].end(-9)
+            await asyncio.sleep(1)
+            expected = RouteCounts((replace(row, requests=4),), is_truncated=True)
+            assert pool.supervisor.routes.drain() == expected
+
+    in_virtual_time(main)
+
+
+def test_late_tap_records_come_once_with_the_next_collection():
+    batch = TapBatch(id="a", matched=1)
+
+    async def main():
+        async with FakePool() as pool:
+            assert await pool.supervisor.collect_taps(()) == []
+            pool.workers[0].send(TapRecords(batch))
+            pool.workers[0].send(TapsCollected())
+            assert await pool.supervisor.collect_taps(()) == [batch]
+            assert await pool.supervisor.collect_taps(()) == []
+
+    in_virtual_time(main)
