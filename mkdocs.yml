@@ -94,6 +94,7 @@ nav:
           - guides/request-validation.md
           - guides/mesh-ca.md
           - guides/traffic.md
+          - guides/rollout.md
           - guides/envoy.md
           - guides/envoy-settings.md
           - guides/proxyless-grpc.md

@@ -59,6 +59,7 @@ TASKS: Final[dict[str, dict[str, tuple[str, str]]]] = {
             "Manage intentions, which allow or deny service connections",
         ),
         "config": ("config", "Manage configuration entries"),
+        "rollout": ("rollout.command", "Shift traffic to a new version, and back if it is worse"),
     },
     "Secure a cluster": {
         "acl": ("acl", "Manage ACL tokens, policies, roles and auth methods"),

@@ -31,6 +31,7 @@ from lictor.cli.demo.load import light_load
 from lictor.cli.demo.mesh_tour import MeshTour
 from lictor.cli.demo.narrator import say
 from lictor.cli.demo.plot import require_matplotlib
+from lictor.cli.demo.rollout_tour import show_rollout
 from lictor.cli.demo.topology import APPS, LOOPBACK, MEMBERS, App
 from lictor.client.http.settings import PREFIXES
 from lictor.runtime.system import SystemClock
@@ -121,6 +122,7 @@ def _show(tour: ClusterTour, plot: str) -> None:
     mesh.balance()
     if plot:
         mesh.draw(Path(plot))
+    show_rollout(mesh)
     mesh.plan()
     with mesh.under_load():
         tour.kill_leader()

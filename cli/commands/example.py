@@ -47,7 +47,7 @@ def example(
 
     $ lictor example -name=web &
     $ curl localhost:8080/
-    $ curl -X POST localhost:8080/break    # and /mend, /slow, /fast
+    $ curl -X POST localhost:8080/break    # and /fail, /mend, /slow, /fast
 
     With a sidecar, it calls an upstream service through the mesh:
 

@@ -138,8 +138,8 @@ class DemoContext:
         for line in sorted(resolve_srv(name, self.dns)):
             say(line)
 
-    def run(self, command: str, *words: str, negative: bool = False) -> None:
-        """Run a ``lictor`` command against the demo's agent, with unmodified output.
+    def run(self, command: str, *words: str, negative: bool = False) -> int:
+        """Run a ``lictor`` command against the demo's agent, and return its exit code.
 
         Raises:
             Failure: it failed, or it succeeded although ``negative`` is set.
@@ -149,6 +149,7 @@ class DemoContext:
         code = self._run_command([*command.split(), f"-http-addr={self.address}", *words])
         if bool(code) != negative:
             raise Failure(f"'lictor {line}' ended with exit code {code}")
+        return code
 
     def wait_for(self, what: str, holds: Callable[[], bool], timeout: float) -> None:
         """Wait until ``holds``. Raises Failure, with a server's log, on a timeout or an exit."""

@@ -41,7 +41,8 @@ SLOW: Final = 0.4
 
 CHANGES: Final[Mapping[str, Mapping[str, object]]] = {
     "/break": {"healthy": False},
-    "/mend": {"healthy": True},
+    "/fail": {"failing": True},
+    "/mend": {"healthy": True, "failing": False},
     "/slow": {"delay": SLOW},
     "/fast": {"delay": 0.0},
 }
@@ -74,7 +75,7 @@ class ExampleService(ThreadingHTTPServer):
     """One instance of an example service; by default on a free port of loopback.
 
     ``/`` returns its ID and the response of the ``upstream`` URL, if any. ``/health`` reports its
-    health. A POST to a path in :data:`CHANGES` changes its health or delay.
+    health. A POST to a path in :data:`CHANGES` changes its health, result or delay.
     """
 
     daemon_threads = True
@@ -87,6 +88,8 @@ class ExampleService(ThreadingHTTPServer):
         self.identity = identity
         self.upstream = upstream
         self.healthy = True
+        self.failing = False
+        """Whether ``/`` returns 500, although the health check passes."""
         self.delay = 0.0
         """Seconds by which a response to ``/`` is delayed."""
 
@@ -117,6 +120,8 @@ class ExampleService(ThreadingHTTPServer):
 
     def respond(self) -> tuple[HTTPStatus, str]:
         """The response to ``/``: its own line, then its upstream's."""
+        if self.failing:
+            return HTTPStatus.INTERNAL_SERVER_ERROR, f"{self.identity} is failing"
         own = f"hello from {self.identity}"
         if not self.upstream:
             return HTTPStatus.OK, own

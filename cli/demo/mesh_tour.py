@@ -56,7 +56,7 @@ class MeshTour:
         context = self.context
         say("Set their protocol to HTTP, and start a sidecar for each:")
         speak = {"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}}
-        context.run("config write", str(self._write(speak, "http.json")))
+        context.run("config write", str(self.write(speak, "http.json")))
         for sidecar in context.cluster.sidecars.values():
             show(f"{context.program} {' '.join(sidecar.arguments)}")
         context.cluster.start_sidecars()
@@ -98,7 +98,7 @@ class MeshTour:
             "Name": "db",
             "Sources": [{"Name": "web", "Action": "allow"}, {"Name": "*", "Action": "deny"}],
         }
-        path = self._write(draft, "draft.json")
+        path = self.write(draft, "draft.json")
         context.wait_for("the sidecars to report their flows", self._has_flows, FLOWS_TIMEOUT)
         context.run("intention plan", str(path), negative=True)
         say("The exit code is 2, so a script would stop here. Nothing was written.")
@@ -119,7 +119,7 @@ class MeshTour:
                 "Name": "api",
                 "LoadBalancer": {"Policy": policy},
             }
-            context.run("config write", str(self._write(entry, f"{policy}.json")))
+            context.run("config write", str(self.write(entry, f"{policy}.json")))
             for _ in range(ATTEMPTS):
                 shares[policy] = self._share_of(slow, policy)
                 if shares[policy] < MOVED * shares["round_robin"] or policy == "round_robin":
@@ -150,7 +150,7 @@ class MeshTour:
         before = self._serial()
         with self.under_load():
             config = {"Provider": "consul", "Config": {"PrivateKeyBits": 384}}
-            path = self._write(config, "ca.json")
+            path = self.write(config, "ca.json")
             context.run("connect ca set-config", f"-config-file={path}")
             context.wait_for(
                 "web's new certificate", lambda: self._serial() != before, LEAF_TIMEOUT
@@ -207,7 +207,7 @@ class MeshTour:
             say(line)
         say(f"That took {clock.now() - began:.1f} s.")
 
-    def _write(self, content: object, name: str) -> Path:
+    def write(self, content: object, name: str) -> Path:
         """Write a JSON file to the demo's directory, and print the equivalent command."""
         path = self.context.cluster.directory / name
         text = msgspec.json.encode(content).decode()

@@ -22,6 +22,7 @@ from . import (
     outcomes,
     quota,
     remote_upstreams,
+    rollouts,
     traffic,
 )
 from .facts import CheckResult, Facts, Finding, Severity, Skipped
@@ -100,6 +101,7 @@ CHECKS: Final[dict[str, dict[str, Check]]] = {
         "proxy-token-denied": mesh.denied_proxies,
         "traffic-failing": traffic.failing_edges,
         "traffic-denied": traffic.denied_edges,
+        "rollout-abandoned": rollouts.abandoned,
     },
     "datacenters": {
         "datacenter-unreachable": federation.unreachable_datacenters,
@@ -141,6 +143,7 @@ READS: Final[dict[str, tuple[Resource, ...]]] = {
     "proxy-token-denied": _CATALOG,
     "traffic-failing": _CATALOG,
     "traffic-denied": (*_CATALOG, "intentions"),
+    "rollout-abandoned": ("service",),
 }
 """The checks of lists that ACLs filter. Each passes only if the token reads all of these."""
 

@@ -1,0 +1,1 @@
+"""``lictor rollout``: a canary release that undoes itself, over the public API."""

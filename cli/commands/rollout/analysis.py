@@ -1,0 +1,167 @@
+"""Canary analysis: compares the new subset's figures with the old one's. Pure.
+
+Each criterion is a share of bad requests, which may exceed that of a reference by a tolerance.
+Within the tolerance it passes. Beyond it, it fails only if chance cannot explain the excess, and
+until then it waits for more requests. So noise delays a good version and does not reject it.
+
+Invariants
+    I1  Nothing passes on fewer than ``min_requests``, of either subset.
+    I2  A failure holds at :data:`Z` standard deviations, because it is tested at every report.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections import Counter
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from math import hypot, sqrt
+from typing import Final, Literal, NamedTuple
+
+from lictor.connect.discovery.rollout_state import Summary
+from lictor.connect.latency import FINE_BOUNDS, coarse, estimate, trimmed
+
+Z: Final = 3.5
+"""One test errs about once in 4,000 times, for a version that is exactly at the tolerance."""
+MIN_BAD: Final = 10
+"""Fewer bad requests prove nothing: the normal approximation does not hold for them."""
+
+CLIENT_ERROR_TOLERANCE: Final = 0.1
+OPEN_TOLERANCE: Final = 0.05
+LATENCY_TOLERANCES: Final = {0.5: 0.05, 0.95: 0.025, 0.99: 0.02}
+"""By percentile: the further share of requests that may be over its limit."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Criteria:
+    """What the new subset must meet. Shares are from 0 to 1, and times are in seconds."""
+
+    min_requests: int
+    min_success: float
+    max_error_increase: float
+    max_latency_ratio: float
+    latency_tolerance: float
+
+
+@dataclass(slots=True)
+class Sample:
+    """The requests that one subset finished during a period, and those open at its end."""
+
+    requests: int = 0
+    failures: int = 0
+    client_errors: int = 0
+    open: int = 0
+    latencies: Counter[int] = field(default_factory=Counter)
+    """Requests by the number of their fine bucket."""
+
+    def summary(self) -> Summary:
+        """The same with percentiles in place of the histogram."""
+        counts = [self.latencies.get(bucket, 0) for bucket in range(len(FINE_BOUNDS) + 1)]
+        histograms = coarse(counts), trimmed(counts)
+        p50, p95, p99 = (estimate(*histograms, share).value for share in LATENCY_TOLERANCES)
+        percentiles = (p50, p95, p99) if p50 and p95 and p99 else None
+        return Summary(self.requests, self.failures, self.client_errors, self.open, percentiles)
+
+    def slower_than(self, seconds: float) -> int:
+        """The requests that certainly took longer."""
+        last = bisect_left(FINE_BOUNDS, seconds)
+        return sum(count for bucket, count in self.latencies.items() if bucket > last)
+
+
+class Decision(NamedTuple):
+    """What to do about a step, and why."""
+
+    action: Literal["pass", "wait", "fail"]
+    code: str = ""
+    """The criterion that is not met, for scripts."""
+    reason: str = ""
+
+
+class _Share(NamedTuple):
+    bad: float
+    total: int
+
+    @property
+    def value(self) -> float:
+        return min(1.0, self.bad / self.total) if self.total else 0.0
+
+    def margins(self) -> tuple[float, float]:
+        """How far below and above its value the true share may lie: Wilson's score interval."""
+        if not self.total:
+            return 0.0, 1.0
+        share, spread = self.value, Z * Z / self.total
+        middle = (share + spread / 2) / (1 + spread)
+        radius = sqrt(spread * share * (1 - share) + spread * spread / 4) / (1 + spread)
+        return share - middle + radius, middle + radius - share
+
+
+def analyze(old: Summary, new: Sample, criteria: Criteria) -> Decision:
+    """The decision on the figures so far. A failure comes before any reason to wait."""
+    unmet = [each for each in _decisions(old, new, criteria) if each.action != "pass"]
+    return min(unmet, key=lambda each: each.action != "fail", default=Decision("pass"))
+
+
+def _decisions(old: Summary, new: Sample, criteria: Criteria) -> Iterator[Decision]:
+    for name, requests in (("new", new.requests), ("old", old.requests)):
+        if requests < criteria.min_requests:  # I1
+            reason = (
+                f"the {name} subset finished {requests} of the {criteria.min_requests} "
+                "requests that a comparison needs"
+            )
+            yield Decision("wait", "too-little-traffic", reason)
+
+    failed, reference = _Share(new.failures, new.requests), _Share(old.failures, old.requests)
+    yield Decision(
+        _compare(failed, reference, criteria.max_error_increase),
+        "errors",
+        _against(failed, reference, "failed"),
+    )
+    yield Decision(
+        _compare(failed, None, 1 - criteria.min_success),
+        "min-success",
+        f"{1 - failed.value:.1%} of the new subset's requests succeeded, "
+        f"and -min-success is {criteria.min_success * 100:g}%",
+    )
+    refused = _Share(new.client_errors, new.requests), _Share(old.client_errors, old.requests)
+    yield Decision(
+        _compare(*refused, CLIENT_ERROR_TOLERANCE),
+        "client-errors",
+        _against(*refused, "got a client error such as 404"),
+    )
+    # This only waits: a request that hangs looks like a long poll, until that ends.
+    unfinished = (
+        _Share(new.open, new.open + new.requests),
+        _Share(old.open, old.open + old.requests),
+    )
+    if _compare(*unfinished, OPEN_TOLERANCE) != "pass":
+        yield Decision("wait", "unfinished", _against(*unfinished, "are still open"))
+
+    if old.percentiles and new.requests >= criteria.min_requests:  # the first ones may be cold
+        for share, seconds in zip(LATENCY_TOLERANCES, old.percentiles, strict=True):
+            limit = max(seconds * criteria.max_latency_ratio, seconds + criteria.latency_tolerance)
+            slow = _Share(new.slower_than(limit), new.latencies.total())
+            expected = _Share((1 - share) * old.requests, old.requests)
+            yield Decision(
+                _compare(slow, expected, LATENCY_TOLERANCES[share]),
+                "latency",
+                f"{slow.value:.0%} of the new subset's requests took over {limit * 1000:.1f}ms, "
+                f"and the old one's P{share * 100:g} is {seconds * 1000:.1f}ms",
+            )
+
+
+def _compare(
+    new: _Share, reference: _Share | None, tolerance: float
+) -> Literal["pass", "wait", "fail"]:
+    """Test the difference of two shares by Newcombe's interval. Without a reference, it is 0."""
+    excess = round(new.value - (reference.value if reference else 0.0) - tolerance, 9)
+    if excess <= 0:
+        return "pass"
+    margin = hypot(new.margins()[0], reference.margins()[1] if reference else 0.0)
+    return "fail" if excess > margin and new.bad >= MIN_BAD else "wait"  # I2
+
+
+def _against(new: _Share, old: _Share, what: str) -> str:
+    return (
+        f"{new.value:.1%} of the new subset's requests {what}, "
+        f"against {old.value:.1%} of the old one's"
+    )

@@ -1,0 +1,207 @@
+"""``lictor rollout``: its flags, and the choice between starting, resuming and aborting."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from lictor.cli.api.settings import Http
+from lictor.cli.commands.base import command, limit_arguments
+from lictor.cli.console.errors import Failure, UsageError
+from lictor.cli.console.flags import BOOL, DECIMAL, DURATION, TEXT, Kind, flag, parse_uint
+from lictor.cli.console.formats import format_flag, wants_json
+from lictor.cli.console.signals import termination_interrupts
+from lictor.cli.console.terminal import echo
+from lictor.client.http.blocking import HTTPClient
+from lictor.connect.discovery.rollout_state import MAX_STEPS, with_state
+from lictor.connect.telemetry import REPORT_INTERVAL
+
+from . import preflight, weights
+from .analysis import MIN_BAD, Criteria
+from .driver import Changed, Rollout, SplitterWriter
+from .output import Output, Result
+from .service_api import ServiceAPI
+from .step import Timing
+
+DEFAULT_STEPS: Final = (10, 50, 100)
+TIMEOUT_INTERVALS: Final = 5
+
+
+def _parse_steps(text: str) -> tuple[int, ...]:
+    steps = [parse_uint(word.strip().removesuffix("%")) for word in text.split(",")]
+    if steps != sorted(set(steps)) or steps[0] < 1 or steps[-1] > 100 or len(steps) > MAX_STEPS:
+        raise ValueError(f"expected up to {MAX_STEPS} rising percentages from 1 to 100")
+    if steps[0] == 100:
+        raise ValueError("the first step must leave the old subset traffic to compare with")
+    return tuple(steps)
+
+
+def _number(name: str, low: int, high: int, unit: str) -> Kind[float]:
+    def read(text: str) -> float:
+        digits = text.removesuffix(unit)
+        if not re.fullmatch(r"[0-9]*\.?[0-9]+", digits) or not low <= float(digits) <= high:
+            raise ValueError(f"expected a number from {low} to {high}")
+        return float(digits)
+
+    return Kind(name, read)
+
+
+PERCENT: Final = _number("percent", 0, 100, "%")
+
+
+@command("rollout", usage="[options] SERVICE", http=Http.SERVER, interspersed=True)
+@flag("-to", TEXT, "The subset of the new version.", default="")
+@flag("-from", TEXT, "The subset of the old version, if several have traffic.", default="")
+@flag(
+    "-steps",
+    Kind("list", _parse_steps),
+    "The percentages that the new subset gets in turn. The default is 10,50,100.",
+    default=(),
+)
+@flag("-interval", DURATION, "Measure each step for at least this long.", default=60.0)
+@flag(
+    "-step-timeout",
+    DURATION,
+    "Roll back if a step has not passed after this long. The default is five intervals.",
+)
+@flag("-min-requests", DECIMAL, "The requests that a step needs of each subset.", default=100)
+@flag(
+    "-min-success",
+    PERCENT,
+    "The success rate that the new subset needs, even if the old one's is lower.",
+    default=90,
+)
+@flag(
+    "-max-error-increase",
+    PERCENT,
+    "By how many percentage points the new subset's error rate may exceed the old one's.",
+    default=1,
+)
+@flag(
+    "-max-latency-ratio",
+    _number("number", 1, 1000, "x"),
+    "How many times the old subset's latency the new one's may be.",
+    default=2,
+)
+@flag(
+    "-latency-tolerance",
+    DURATION,
+    "Accept this much more latency, whatever the ratio.",
+    default=0.001,
+)
+@flag("-abort", BOOL, "End an unfinished rollout, and restore the weights from before it.")
+@format_flag
+def rollout(
+    agent: HTTPClient,
+    args: tuple[str, ...],
+    *,
+    to: str,
+    from_: str,
+    steps: tuple[int, ...],
+    interval: float,
+    step_timeout: float | None,
+    min_requests: int,
+    min_success: float,
+    max_error_increase: float,
+    max_latency_ratio: float,
+    latency_tolerance: float,
+    abort: bool,
+    format: str,
+) -> int:
+    """Shifts the traffic of SERVICE to another subset in steps, and rolls back if that is worse.
+
+    Each step compares the new subset's errors and latency with the old one's. Too little traffic
+    never passes. Ctrl-C rolls back. If the command was killed, run it again to resume.
+
+    $ lictor rollout api -to=v2 -steps=10,50,100 -interval=1m
+    $ lictor rollout api -abort
+
+    The exit code is 0 on success, 1 after an error, 2 if the new subset was rejected, and 3 if the
+    command had to stop without restoring the weights.
+    """
+    limit_arguments(args, 1)
+    if not args or not args[0] or not (to or abort):
+        raise UsageError("Error: name a service, and pass -to or -abort")
+    if abort and (to or from_ or steps):
+        raise Failure("Error: -abort takes no -to, -from or -steps")
+    if to and to == from_:
+        raise Failure("Error: -from and -to name the same subset")
+    if agent.settings.stale:
+        raise Failure("Error: a rollout cannot use -stale, since it must see its own writes")
+    if min_requests < MIN_BAD:
+        raise Failure(f"Error: -min-requests must be at least {MIN_BAD}")
+    if latency_tolerance < 0:
+        raise Failure("Error: -latency-tolerance must not be negative")
+    criteria = Criteria(
+        min_requests=min_requests,
+        min_success=min_success / 100,
+        max_error_increase=max_error_increase / 100,
+        max_latency_ratio=max_latency_ratio,
+        latency_tolerance=latency_tolerance,
+    )
+    timing = _timing(interval, step_timeout)
+    api, output = ServiceAPI(agent, args[0]), Output(args[0], as_json=wants_json(format))
+    if abort:
+        result = _abort(api)
+    else:
+        result = _roll_out(api, output, criteria, timing, old=from_, new=to, steps=steps)
+    output.result(result)
+    return result.exit_code
+
+
+def _timing(interval: float, timeout: float | None) -> Timing:
+    if interval < REPORT_INTERVAL:
+        raise Failure(
+            f"Error: -interval must be at least {REPORT_INTERVAL:g}s, the time between two reports"
+        )
+    if timeout is None:
+        return Timing(interval, TIMEOUT_INTERVALS * interval)
+    if timeout < interval + 2 * REPORT_INTERVAL:
+        raise Failure(
+            f"Error: -step-timeout must exceed -interval by {2 * REPORT_INTERVAL:g}s or more"
+        )
+    return Timing(interval, timeout)
+
+
+def _roll_out(
+    api: ServiceAPI,
+    output: Output,
+    criteria: Criteria,
+    timing: Timing,
+    *,
+    old: str,
+    new: str,
+    steps: tuple[int, ...],
+) -> Result:
+    resolver = preflight.require_subsets(api.service, api.resolver(), new, old)
+    splitter, _ = api.splitter()
+    state = preflight.recorded_state(splitter)
+    if splitter is not None and state is not None:
+        preflight.require_resumable(splitter, state, old=old, new=new, steps=steps)
+    else:
+        state = weights.plan(splitter, resolver, old=old, new=new, steps=steps or DEFAULT_STEPS)
+    if state is None:
+        return Result("succeeded", "unchanged", f"{new} already has the traffic")
+    echo(*(f"Warning: {each}." for each in preflight.check_mesh(api, resolver, state)), err=True)
+    driver = Rollout(
+        api, output, splitter=splitter, resolver=resolver, criteria=criteria, timing=timing
+    )
+    with termination_interrupts(hangup=True) as signals:
+        output.start(state)
+        return driver.run(state, signals)
+
+
+def _abort(api: ServiceAPI) -> Result:
+    splitter, _ = api.splitter()
+    state = preflight.recorded_state(splitter)
+    if splitter is None or state is None:
+        raise Failure(f"Error: {api.service} has no unfinished rollout")
+    if weights.is_intact(splitter, state):
+        desired, effect = weights.restored(splitter, state), "the former weights are restored"
+    else:
+        desired, effect = with_state(splitter, None), "the weights that someone else set are kept"
+    try:
+        SplitterWriter(api, splitter).write(desired)
+    except Changed as change:
+        return Result("stopped", "changed", change.message)
+    return Result("succeeded", "aborted", f"the rollout to {state.new} is aborted, and {effect}")

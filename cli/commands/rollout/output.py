@@ -1,0 +1,141 @@
+"""What a rollout prints: lines for people, or one JSON object for each event."""
+
+from __future__ import annotations
+
+import shlex
+from math import inf
+from typing import Final, Literal, NamedTuple
+
+from lictor.cli.console.columns import columns
+from lictor.cli.console.errors import Failure
+from lictor.cli.console.formats import to_json
+from lictor.cli.console.terminal import echo, echo_block, echo_data
+from lictor.connect.discovery.rollout_state import RolloutState, Summary
+from lictor.plurals import counted
+
+from .analysis import Decision
+from .step import Step
+
+PROGRESS_INTERVAL: Final = 10.0
+PERCENTILES: Final = ("P50", "P95", "P99")
+TITLES: Final = {"succeeded": "Done", "rolled-back": "Rolled back", "stopped": "Stopped"}
+
+
+class Result(NamedTuple):
+    """How a run ended. After ``stopped``, the former weights were not restored."""
+
+    outcome: Literal["succeeded", "rolled-back", "stopped"]
+    code: str
+    reason: str
+
+    @property
+    def exit_code(self) -> int:
+        """The command's exit code."""
+        if self.outcome == "rolled-back":
+            return {"interrupted": 130, "error": 1}.get(self.code, 2)
+        return 3 if self.outcome == "stopped" else 0
+
+
+class Output:
+    """The events of one run. All but :meth:`result` raise Failure if stdout is closed."""
+
+    def __init__(self, service: str, *, as_json: bool) -> None:
+        self._service = service
+        self._as_json = as_json
+        self._current: tuple[RolloutState, Step] | None = None
+        self._next_progress = inf
+
+    def start(self, state: RolloutState) -> None:
+        """The rollout begins, or is resumed."""
+        verb = "Resuming the rollout of" if state.run else "Rolling out"
+        line = f"{verb} {self._service} from {state.old} to {state.new}. Ctrl-C rolls back."
+        fields = {"From": state.old, "To": state.new, "Steps": state.steps}
+        self._event("start", line, **fields, Resumed=bool(state.run))
+
+    def step(self, state: RolloutState, step: Step) -> None:
+        """The weights of a step were written."""
+        self._current, self._next_progress = (state, step), inf
+        number = f"{state.steps.index(state.step) + 1} of {len(state.steps)}"
+        self._event("step", f"Step {number}: {state.step}% to {state.new}")
+
+    def progress(self, decision: Decision, *, now: float) -> None:
+        """The step is undecided; this is printed every :data:`PROGRESS_INTERVAL` seconds."""
+        if decision.code == "settling":
+            self._next_progress = now + PROGRESS_INTERVAL
+        elif now >= self._next_progress:
+            self._next_progress = now + PROGRESS_INTERVAL
+            why = "" if decision.code == "interval" else f" ({decision.reason})"
+            line = f"  waiting  {self._brief()}{why}"
+            self._event("progress", line, Code=decision.code, Reason=decision.reason)
+
+    def passed(self) -> None:
+        """The step has passed."""
+        self._event("passed", f"  passed   {self._brief()}")
+
+    def result(self, result: Result) -> None:
+        """The run has ended. Unless it succeeded, the last step's figures are the evidence."""
+        is_refused = result.code == "error" and self._current is None
+        line = f"{'Error' if is_refused else TITLES[result.outcome]}: {result.reason}"
+        if self._as_json or not result.exit_code:
+            fields = {"Outcome": result.outcome, "Code": result.code, "Reason": result.reason}
+            try:
+                self._event("result", line, **fields)
+            except Failure as closed:  # the exit code must still tell what became of the splitter
+                echo(closed.message, line, err=True)
+            return
+        echo(line, err=True)
+        if rows := [(name, *_cells(figures)) for name, figures in self._figures()]:
+            header = ("Subset", "Requests", "Success", "4xx", "Open", *PERCENTILES)
+            echo_block(columns([header, *rows]), err=True)
+        if result.outcome == "stopped":
+            abort = f"lictor rollout {shlex.quote(self._service)} -abort"
+            echo(f'The weights were not restored. "{abort}" ends an unfinished rollout.', err=True)
+
+    def _figures(self) -> list[tuple[str, Summary]]:
+        if self._current is None:
+            return []
+        state, step = self._current
+        old = f"{state.old} (earlier)" if step.uses_baseline else state.old
+        return [(old, step.reference), (state.new, step.new.summary())]
+
+    def _brief(self) -> str:
+        return "; ".join(
+            f"{name}: {counted(each.requests, 'request')}"
+            + (f", {_success(each)} ok, P95 {_latencies(each)[1]}" if each.requests else "")
+            for name, each in self._figures()
+        )
+
+    def _event(self, name: str, line: str, **fields: object) -> None:
+        if not self._as_json:
+            echo(line)
+            return
+        if self._current is not None:
+            state, step = self._current
+            fields["Percent"] = state.step
+            fields["Old"] = _document(state.old, step.reference) | {"Earlier": step.uses_baseline}
+            fields["New"] = _document(state.new, step.new.summary())
+        echo_data(to_json({"Event": name, "Service": self._service, **fields}, indent=None))
+
+
+def _document(subset: str, figures: Summary) -> dict[str, object]:
+    return {
+        "Subset": subset,
+        "Requests": figures.requests,
+        "Failures": figures.failures,
+        "ClientErrors": figures.client_errors,
+        "Open": figures.open,
+        **dict(zip(PERCENTILES, figures.percentiles or (None, None, None), strict=True)),
+    }
+
+
+def _cells(figures: Summary) -> list[str]:
+    counts = (figures.requests, _success(figures), figures.client_errors, figures.open)
+    return [*map(str, counts), *_latencies(figures)]
+
+
+def _success(figures: Summary) -> str:
+    return f"{1 - figures.failures / figures.requests:.1%}" if figures.requests else "-"
+
+
+def _latencies(figures: Summary) -> list[str]:
+    return [f"{seconds * 1000:.1f}ms" for seconds in figures.percentiles or ()] or ["-"] * 3

@@ -1,0 +1,131 @@
+"""One step of a rollout: turns readings of the leader's counters into a decision.
+
+Sans-IO: time comes in as ``now``.
+
+Invariants
+    I1  A step passes only on traffic that was sent after its weights were written.
+    I2  It passes only after a whole interval without lost figures, and while figures still arrive.
+    I3  It is decided within :attr:`Timing.longest`.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from dataclasses import dataclass
+from typing import Final
+
+from lictor.connect.breakdown import Breakdown, BreakdownRow
+from lictor.connect.discovery.rollout_state import RolloutState, Summary
+from lictor.connect.latency import FineLatencies
+from lictor.connect.telemetry import REPORT_INTERVAL
+
+from .analysis import Criteria, Decision, Sample, analyze
+
+SETTLE: Final = REPORT_INTERVAL + 1.0
+"""Seconds until the proxies have the new weights, and have reported what they sent before."""
+
+
+@dataclass(frozen=True, slots=True)
+class Timing:
+    """For how many seconds a step is measured, at least and at most."""
+
+    interval: float
+    timeout: float
+
+    @property
+    def longest(self) -> float:
+        """The seconds from the write of a step's weights to its timeout."""
+        return SETTLE + self.timeout
+
+
+class Step:
+    """The figures of both subsets since the weights of ``state`` were written at ``now``."""
+
+    def __init__(
+        self, state: RolloutState, criteria: Criteria, timing: Timing, *, now: float
+    ) -> None:
+        self._state = state
+        self._criteria = criteria
+        self._timing = timing
+        self._began = now
+        self._complete_since: float | None = None
+        """Since when no figures were lost; ``None`` while the step settles."""
+        self._last: Breakdown | None = None
+        self._old = Sample()
+        self.new = Sample()
+
+    @property
+    def uses_baseline(self) -> bool:
+        """Whether the old subset has too little traffic now, so that its earlier figures count."""
+        is_idle = self._state.step == 100 or self._old.requests < self._criteria.min_requests
+        return is_idle and self._state.baseline is not None
+
+    @property
+    def reference(self) -> Summary:
+        """The figures of the old subset with which the new one is compared."""
+        baseline = self._state.baseline
+        return baseline if baseline and self.uses_baseline else self._old.summary()
+
+    def observe(self, reading: Breakdown, *, now: float) -> Decision:
+        """Add what was counted since the last reading, and decide."""
+        last, self._last = self._last or reading, reading
+        known = self.new.requests
+        for sample, subset in ((self._old, self._state.old), (self.new, self._state.new)):
+            _add(sample, _row(last, subset), _row(reading, subset))
+        decision = analyze(self.reference, self.new, self._criteria)
+
+        if self._complete_since is None:
+            if decision.action == "fail" and decision.code != "latency":  # it may warm up
+                return decision
+            if now - self._began >= SETTLE:  # I1
+                self._old, self.new, self._complete_since = Sample(), Sample(), now
+            return Decision("wait", "settling", "the proxies are taking up the weights")
+
+        if reading.truncated or reading.epoch != last.epoch:
+            self._complete_since = now
+        measured = now - self._complete_since
+        return self._timed(decision, measured, is_fresh=self.new.requests > known, now=now)
+
+    def _timed(
+        self, decision: Decision, measured: float, *, is_fresh: bool, now: float
+    ) -> Decision:
+        """``decision`` with regard to the time, after ``measured`` seconds of complete figures."""
+        is_late = now - self._began >= self._timing.longest
+        if decision.action == "pass":  # I2
+            is_short = measured < self._timing.interval
+            if not measured or (is_short and is_late):
+                reason = "figures were lost, in an election or because a table was full"
+                decision = Decision("wait", "figures-lost", reason)
+            elif is_short:
+                decision = Decision("wait", "interval", "within the limits so far")
+            elif not is_fresh:
+                reason = "no further requests to the new subset were reported"
+                decision = Decision("wait", "too-little-traffic", reason)
+        if decision.action == "wait" and is_late:  # I3
+            return Decision("fail", decision.code, f"the step timed out: {decision.reason}")
+        return decision
+
+
+def _row(reading: Breakdown, subset: str) -> BreakdownRow | None:
+    local = (row for row in reading.rows if row.protocol == "http" and not row.datacenter)
+    return next((row for row in local if row.subset == subset), None)
+
+
+def _add(sample: Sample, before: BreakdownRow | None, after: BreakdownRow | None) -> None:
+    """Add the growth of a row's counters. Those of a new row or epoch have started from 0."""
+    sample.open = after.open if after else 0
+    if after is None:
+        return
+    sample.requests += after.total.requests
+    sample.failures += after.total.failures
+    sample.client_errors += after.total.client_errors
+    sample.latencies += _buckets(after.total.fine_latencies)
+    if before is not None and before.total.epoch == after.total.epoch:
+        sample.requests -= before.total.requests
+        sample.failures -= before.total.failures
+        sample.client_errors -= before.total.client_errors
+        sample.latencies -= _buckets(before.total.fine_latencies)
+
+
+def _buckets(fine: FineLatencies | None) -> Counter[int]:
+    return Counter(dict(enumerate(fine.counts, fine.first)) if fine else {})

@@ -1,0 +1,144 @@
+"""The splitter at each point of a rollout. Pure.
+
+A rollout moves weight between the splits of two subsets. It changes nothing else of the entry, so
+their two former weights are enough to restore it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from msgspec.structs import replace
+
+from lictor.cli.console.errors import Failure
+from lictor.connect.discovery.rollout_state import RolloutState, with_state
+from lictor.connect.discovery.traffic_entries import ServiceResolver, ServiceSplitter, Split
+
+
+def plan(
+    splitter: ServiceSplitter | None,
+    resolver: ServiceResolver,
+    *,
+    old: str,
+    new: str,
+    steps: tuple[int, ...],
+) -> RolloutState | None:
+    """The first state of a rollout; ``None`` if ``new`` has all traffic. ``old`` may be empty.
+
+    Raises:
+        Failure: it is not clear which weight should move.
+    """
+    service = resolver.name
+    splits = _by_subset(splitter, resolver)
+    others = sorted(name for name, split in splits.items() if split.weight and name != new)
+    if not others and new in splits and splits[new].weight:
+        return None
+    if not others:
+        raise Failure(f"Error: the splitter of {service} sends all traffic to other services")
+    if not old and len(others) == 1:
+        old = others[0]
+    if old not in others:
+        raise Failure(f"Error: -from must name a subset that has traffic: {', '.join(others)}")
+    if new not in splits and _has_headers(splits[old]):
+        raise Failure(
+            f"Error: the split of {old} changes headers, and {new} has no split",
+            f"Add one to the splitter, with Weight = 0 and the headers that {new} needs.",
+        )
+    unnamed = splitter is not None and any(not each.service_subset for each in splits.values())
+    return RolloutState(
+        old=old,
+        new=new,
+        steps=steps,
+        step=steps[0],
+        before=(splits[old].weight, splits[new].weight if new in splits else None),
+        created=splitter is None,
+        implicit={old: "old", new: "new"}.get(resolver.default_subset, "") if unnamed else "",
+    )
+
+
+def at_step(service: str, splitter: ServiceSplitter | None, state: RolloutState) -> ServiceSplitter:
+    """``splitter`` with the weights of the current step, and with ``state``."""
+    both = state.before[0] + (state.before[1] or 0)
+    share = round(both * state.step / 100, 2)
+    entry = _weighted(splitter or _empty(service), state, round(both - share, 2), share)
+    return with_state(entry, state)
+
+
+def finished(splitter: ServiceSplitter, state: RolloutState) -> ServiceSplitter:
+    """``splitter`` after its last step. An idle split goes, so that its subset can be deleted."""
+    old = _names(state)[0]
+    splits = (
+        split
+        for split in splitter.splits or ()
+        if split.weight or _has_headers(split) or _subset_of(split, splitter) != old
+    )
+    return with_state(replace(splitter, splits=tuple(splits)), None)
+
+
+def restored(splitter: ServiceSplitter, state: RolloutState) -> ServiceSplitter | None:
+    """``splitter`` as it was before the rollout; ``None`` if there was none."""
+    entry = with_state(_weighted(splitter, state, *state.before), None)
+    is_bare = entry == _weighted(_empty(splitter.name), state, *state.before)
+    return None if state.created and is_bare else entry
+
+
+def is_intact(splitter: ServiceSplitter, state: RolloutState) -> bool:
+    """Whether both subsets still have the weights that the rollout gave them."""
+    return at_step(splitter.name, splitter, state).splits == splitter.splits
+
+
+def _by_subset(splitter: ServiceSplitter | None, resolver: ServiceResolver) -> Mapping[str, Split]:
+    """The splits that lead to the service itself. Raises Failure."""
+    found: dict[str, Split] = {}
+    for split in splitter.splits or () if splitter else [Split(weight=100)]:
+        if split.service not in {"", resolver.name}:
+            continue
+        subset = split.service_subset or resolver.default_subset
+        if not subset and split.weight:
+            raise Failure(
+                f"Error: traffic to {resolver.name} goes to all instances, also the new ones",
+                "Set DefaultSubset in its service-resolver to the subset of the old version.",
+            )
+        if subset in found:
+            raise Failure(f"Error: two splits lead to the subset {subset}; merge them")
+        found[subset] = split
+    return found
+
+
+def _weighted(
+    splitter: ServiceSplitter, state: RolloutState, old: float, new: float | None
+) -> ServiceSplitter:
+    """``splitter`` with these two weights. Splits keep their order, and ``None`` removes one."""
+    pending: dict[str | None, float | None] = dict(zip(_names(state), (old, new), strict=True))
+    splits = [
+        replace(split, weight=weight)
+        for split in splitter.splits or ()
+        if (weight := pending.pop(_subset_of(split, splitter), split.weight)) is not None
+    ]
+    splits += (
+        Split(weight=weight, service_subset=name or "")
+        for name, weight in pending.items()
+        if weight is not None
+    )
+    return replace(splitter, splits=tuple(splits))
+
+
+def _names(state: RolloutState) -> tuple[str, str]:
+    """The ``ServiceSubset`` of the old and the new split."""
+    return (
+        "" if state.implicit == "old" else state.old,
+        "" if state.implicit == "new" else state.new,
+    )
+
+
+def _subset_of(split: Split, splitter: ServiceSplitter) -> str | None:
+    """``None`` if the split leads to another service."""
+    return split.service_subset if split.service in {"", splitter.name} else None
+
+
+def _has_headers(split: Split) -> bool:
+    return bool(split.request_headers or split.response_headers)
+
+
+def _empty(service: str) -> ServiceSplitter:
+    return ServiceSplitter(name=service, splits=(), create_index=0, modify_index=0)

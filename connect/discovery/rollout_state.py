@@ -1,0 +1,71 @@
+"""The state of ``lictor rollout``, which it keeps in the ``Meta`` of a service-splitter. Pure.
+
+One write changes the weights and the state, so they cannot disagree. The command resumes from it,
+and the doctor reads its deadline. As JSON it fits the 512 characters of a ``Meta`` value.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated, Final, TypeAlias
+
+import msgspec
+
+from .traffic_entries import ServiceSplitter
+
+META_KEY: Final = "lictor-rollout"
+MAX_STEPS: Final = 20
+
+Count: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=2**62)]
+Percent: TypeAlias = Annotated[int, msgspec.Meta(ge=1, le=100)]
+Weight: TypeAlias = Annotated[float, msgspec.Meta(ge=0, le=100)]
+
+
+class Summary(msgspec.Struct, frozen=True, array_like=True):
+    """The figures of one subset during one step."""
+
+    requests: Count = 0
+    failures: Count = 0
+    client_errors: Count = 0
+    open: Count = 0
+    percentiles: tuple[float, float, float] | None = None
+    """P50, P95 and P99 in seconds; ``None`` if no request was timed."""
+
+
+class RolloutState(msgspec.Struct, frozen=True, kw_only=True):
+    """A rollout in progress."""
+
+    run: str = ""
+    """Identifies the process in charge, so that one that was taken over notices."""
+    old: str
+    new: str
+    steps: Annotated[tuple[Percent, ...], msgspec.Meta(max_length=MAX_STEPS)]
+    step: Percent
+    """The new subset's share of the traffic of both."""
+    before: tuple[Weight, Weight | None]
+    """The weights of the old and the new subset before the rollout; ``None`` for no split."""
+    created: bool
+    """Whether the rollout created the splitter."""
+    implicit: str = ""
+    """``old`` or ``new``, if that subset's split names none and relies on ``DefaultSubset``."""
+    baseline: Summary | None = None
+    """The old subset's figures from the last step in which it had enough traffic."""
+    deadline: Count = 0
+    """The Unix time by which a running command writes the entry again."""
+
+    def __post_init__(self) -> None:
+        if self.step not in self.steps:
+            raise ValueError("the step is not one of the steps")
+
+
+def state_of(splitter: ServiceSplitter | None) -> RolloutState | None:
+    """The rollout that ``splitter`` records, if any. Raises msgspec.DecodeError."""
+    text = (splitter.meta or {}).get(META_KEY) if splitter else None
+    return None if text is None else msgspec.json.decode(text, type=RolloutState)
+
+
+def with_state(splitter: ServiceSplitter, state: RolloutState | None) -> ServiceSplitter:
+    """``splitter`` with this record of a rollout, or with none."""
+    meta = {key: text for key, text in (splitter.meta or {}).items() if key != META_KEY}
+    if state is not None:
+        meta[META_KEY] = msgspec.json.encode(state).decode()
+    return msgspec.structs.replace(splitter, meta=meta or None)

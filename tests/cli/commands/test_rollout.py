@@ -1,0 +1,209 @@
+"""The decisions of ``lictor rollout``: the whole command, on random traffic in virtual time."""
+
+import errno
+import json
+import signal
+import sys
+from functools import partial
+
+import msgspec
+import pytest
+from support.canary import MemoryAgent, Traffic, Version, use_clock
+from support.soak import SEED
+
+from lictor.cli.main import run
+from lictor.client.errors import Unreachable
+from lictor.client.http.blocking import HTTPClient
+from lictor.connect.discovery.rollout_state import MAX_STEPS, RolloutState, Summary
+from lictor.registry.config_entries.validation import MAX_META_VALUE
+
+SEEDS = range(SEED * 200, SEED * 200 + 200)
+
+
+@pytest.fixture
+def roll_out(monkeypatch, capsys):
+    """Returns the exit code and the last event."""
+
+    def roll_out(agent, *flags):
+        use_clock(monkeypatch, now=lambda: agent.now, wall=lambda: agent.now, sleep=agent.sleep)
+        monkeypatch.setattr(HTTPClient, "request", lambda _, *a, **k: agent.request(*a, **k))
+        code = run(["rollout", "api", "-to=v2", "-format=json", *flags])
+        events = [json.loads(line) for line in capsys.readouterr().out.splitlines()]
+        return code, events[-1] if events else None
+
+    return roll_out
+
+
+@pytest.mark.slow
+def test_an_equal_version_is_rarely_rolled_back(roll_out):
+    codes = [roll_out(MemoryAgent(Traffic(seed)))[0] for seed in SEEDS]
+    assert codes.count(0) >= 0.98 * len(SEEDS)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("bad", [Version(errors=0.2), Version(median=0.1)], ids=["errors", "slow"])
+def test_a_bad_version_never_passes_its_first_step(roll_out, bad):
+    for seed in SEEDS:
+        agent = MemoryAgent(Traffic(seed, v2=bad))
+        assert (roll_out(agent)[0], agent.shares) == (2, [10, 0]), seed
+
+
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [
+        (Version(), Version()),
+        (Version(errors=0.3, median=1), Version()),
+        (Version(median=0.0001), Version(median=0.0003)),
+        (Version(slow=0.5), Version(slow=0.5)),
+        (Version(not_found=0.5), Version(not_found=0.5)),
+        (Version(), Version(median=0.03)),
+    ],
+    ids=["equal", "a fix", "below a millisecond", "two modes", "many 404s", "a little slower"],
+)
+def test_a_good_version_gets_all_traffic(roll_out, old, new):
+    agent = MemoryAgent(Traffic(v1=old, v2=new))
+    code, result = roll_out(agent)
+    assert (code, result["Outcome"], agent.shares) == (0, "succeeded", [10, 50, 100, 100])
+    assert agent.splitter["Splits"] == [{"ServiceSubset": "v2", "Weight": 100}]
+    assert "Meta" not in agent.splitter
+    assert agent.now >= 180
+
+
+@pytest.mark.parametrize(
+    ("traffic", "cause", "within"),
+    [
+        ({"v2": Version(errors=1)}, "errors", 5),
+        ({"v2": Version(errors=0.2)}, "errors", 60),
+        ({"v2": Version(not_found=1)}, "client-errors", 5),
+        ({"v2": Version(median=0.1)}, "latency", 60),
+        ({"v2": Version(slow=0.1)}, "latency", 120),
+        ({"v1": Version(errors=1), "v2": Version(errors=1)}, "min-success", 5),
+        ({"v2": Version(hangs=0.2)}, "unfinished", 306),
+        ({"v2": Version(hangs=1)}, "too-little-traffic", 306),
+        ({"rate": 1}, "too-little-traffic", 306),
+        ({"rate": 0}, "too-little-traffic", 306),
+    ],
+)
+def test_a_rollback_gives_its_cause(roll_out, traffic, cause, within):
+    agent = MemoryAgent(Traffic(**traffic))
+    code, result = roll_out(agent)
+    assert (code, result["Code"], agent.shares) == (2, cause, [10, 0])
+    assert agent.now <= within
+
+
+@pytest.mark.parametrize(
+    ("new", "flags"),
+    [
+        (Version(errors=0.2), ["-max-error-increase=25%", "-min-success=70"]),
+        (Version(median=0.1), ["-max-latency-ratio=7.5"]),
+        (Version(median=0.1), ["-latency-tolerance=1s"]),
+    ],
+)
+def test_flags_widen_the_limits(roll_out, new, flags):
+    assert roll_out(MemoryAgent(Traffic(v2=new)), *flags)[0] == 0
+
+
+def test_a_step_waits_for_enough_requests(roll_out):
+    agent = MemoryAgent(Traffic(rate=1, v2=Version(errors=0)))
+    code, result = roll_out(agent, "-steps=10", "-step-timeout=1h")
+    assert code == 0
+    assert result["New"]["Requests"] >= 100
+    assert [each["Weight"] for each in agent.splitter["Splits"]] == [90, 10]
+
+
+def test_the_last_step_is_compared_with_earlier_figures(roll_out):
+    agent = MemoryAgent(Traffic(v2=Version(errors=0)))
+    agent.events[145] = partial(agent.traffic.versions.update, v2=Version(median=0.1))
+    code, result = roll_out(agent)
+    assert (code, result["Code"], agent.shares) == (2, "latency", [10, 50, 100, 0])
+    assert result["Old"]["Earlier"]
+
+
+def test_reports_that_stop_are_no_success(roll_out):
+    agent = MemoryAgent(Traffic(rate=500))
+    agent.events[20] = partial(setattr, agent.traffic, "rate", 0)
+    assert (roll_out(agent)[1]["Code"], agent.shares) == ("too-little-traffic", [10, 0])
+
+
+def test_truncated_figures_are_no_success(roll_out):
+    agent = MemoryAgent(Traffic())
+    agent.figures["Truncated"] = True
+    assert (roll_out(agent)[1]["Code"], agent.shares) == ("figures-lost", [10, 0])
+
+
+def test_an_election_restarts_the_interval_and_keeps_the_counts(roll_out):
+    agent = MemoryAgent(Traffic())
+    agent.events[52] = agent.elect
+    code, result = roll_out(agent, "-steps=10")
+    assert code == 0
+    assert agent.now >= 112
+    assert result["Old"]["Requests"] + result["New"]["Requests"] == 50 * (agent.now - 5)
+
+
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
+def test_a_signal_rolls_back_although_it_is_repeated(roll_out, number, request):
+    before = signal.signal(number, signal.SIG_DFL)  # nohup ignores SIGHUP
+    request.addfinalizer(partial(signal.signal, number, before))
+    agent = MemoryAgent(Traffic())
+    answer = agent.request
+
+    def interrupt(method, *arguments, **options):
+        if method == "PUT" or agent.shares:
+            signal.raise_signal(number)
+        return answer(method, *arguments, **options)
+
+    agent.request = interrupt
+    assert (roll_out(agent)[0], agent.shares) == (130, [10, 0])
+
+
+def test_a_closed_stdout_rolls_back(roll_out, monkeypatch):
+    def write(_):
+        raise BrokenPipeError(errno.EPIPE, "Broken pipe")
+
+    agent = MemoryAgent(Traffic())
+    agent.events[20] = lambda: monkeypatch.setattr(sys.stdout.buffer, "write", write)
+    assert (roll_out(agent)[0], agent.shares) == (1, [10, 0])
+
+
+@pytest.mark.parametrize(("outage", "code", "share"), [(30, 0, 100), (90, 1, 0), (999, 3, 10)])
+def test_an_outage_of_the_agent(roll_out, outage, code, share):
+    agent = MemoryAgent(Traffic())
+    answer = agent.request
+
+    def request(*arguments, **options):
+        if 20 <= agent.now < 20 + outage:
+            raise Unreachable("connection refused")
+        return answer(*arguments, **options)
+
+    agent.request = request
+    assert (roll_out(agent)[0], agent.shares[-1]) == (code, share)
+
+
+@pytest.mark.parametrize(
+    "flag",
+    [
+        "-steps=", "-steps=100", "-steps=0,50", "-steps=50,10", "-steps=10,10", "-steps=10,101",
+        "-steps=x", "-interval=1s", "-step-timeout=1m", "-min-requests=0", "-min-success=nan",
+        "-max-error-increase=101", "-max-latency-ratio=0.5", "-latency-tolerance=-1s", "-abort",
+        "-from=v2", "-from=v3", "-to=", "-to=v9", "-stale", "-format=xml", "another",
+    ],
+)  # fmt: skip
+def test_a_bad_flag_writes_nothing(roll_out, flag):
+    agent = MemoryAgent(Traffic())
+    assert (*roll_out(agent, flag), agent.shares) == (1, None, [])
+
+
+def test_the_largest_state_fits_a_meta_value():
+    state = RolloutState(
+        run="f" * 8,
+        old="a" * 63,
+        new="b" * 63,
+        steps=tuple(range(101 - MAX_STEPS, 101)),
+        step=100,
+        before=(33.33, 33.33),
+        created=False,
+        implicit="old",
+        baseline=Summary(*[2**62] * 4, (123.456789,) * 3),
+        deadline=10**11,
+    )
+    assert len(msgspec.json.encode(state)) <= MAX_META_VALUE

@@ -1,0 +1,142 @@
+"""Random traffic to the versions of ``api``, and an agent in memory for ``lictor rollout``."""
+
+import json
+from bisect import bisect_left
+from dataclasses import dataclass
+from random import Random
+
+import msgspec
+
+from lictor.cli.commands.operator import deadline
+from lictor.cli.commands.rollout import driver
+from lictor.client.core.response import Response
+from lictor.client.errors import refusal
+from lictor.connect.latency import FINE_BOUNDS, summed, trimmed
+from lictor.connect.telemetry import REPORT_INTERVAL, RouteCount
+
+SUBSETS = {name: {"Filter": f"Service.Meta.version == {name}"} for name in ("v1", "v2", "v3")}
+RESOLVER = {"Kind": "service-resolver", "Name": "api", "DefaultSubset": "v1", "Subsets": SUBSETS}
+
+
+@dataclass(frozen=True)
+class Version:
+    """Shares of the requests, and a log-normal latency."""
+
+    errors: float = 0.01
+    not_found: float = 0.0
+    hangs: float = 0.0
+    slow: float = 0.0
+    """The share that takes fifty times as long."""
+    median: float = 0.02
+    sigma: float = 0.5
+
+
+class Traffic:
+    """What a caller's proxy counts."""
+
+    def __init__(self, seed=1, *, rate=50, **versions):
+        self.rate = rate
+        self.versions = dict.fromkeys(SUBSETS, Version()) | versions
+        self._rng = Random(seed)
+        self._open = dict.fromkeys(SUBSETS, 0)
+
+    def report(self, splitter):
+        """The counts of one report, under the weights of ``splitter``."""
+        splits = splitter["Splits"] if splitter else [{"Weight": 100}]
+        names = [each.get("ServiceSubset", "v1") for each in splits]
+        weights = [each["Weight"] for each in splits]
+        chosen = self._rng.choices(names, weights, k=round(self.rate * REPORT_INTERVAL))
+        return [self._count(name, chosen.count(name)) for name in sorted(set(chosen))]
+
+    def _count(self, subset, sent):
+        version, rng = self.versions[subset], self._rng
+        finished = sent - self._some(sent, version.hangs)
+        self._open[subset] += sent - finished
+        failures, slow = self._some(finished, version.errors), self._some(finished, version.slow)
+        buckets = [0] * (len(FINE_BOUNDS) + 1)
+        for number in range(finished):
+            seconds = version.median * rng.lognormvariate(0, version.sigma)
+            buckets[bisect_left(FINE_BOUNDS, seconds * (50 if number < slow else 1))] += 1
+        return RouteCount(
+            destination="api",
+            route="default",
+            service="api",
+            subset=subset,
+            protocol="http",
+            requests=finished,
+            failures=failures,
+            client_errors=self._some(finished - failures, version.not_found),
+            open=self._open[subset],
+            fine_latencies=trimmed(buckets),
+        )
+
+    def _some(self, count, share):
+        return sum(self._rng.random() < share for _ in range(count)) if share else 0
+
+
+def use_clock(monkeypatch, *, now, wall, sleep):
+    """Give the command another time."""
+    for module in (deadline, driver):
+        monkeypatch.setattr(module, "monotonic", now)
+        monkeypatch.setattr(module, "sleep", sleep)
+    monkeypatch.setattr(driver, "time", wall)
+
+
+class MemoryAgent:
+    """Answers the command's requests in virtual time. ``events`` has functions, by second."""
+
+    def __init__(self, traffic):
+        self.traffic = traffic
+        self.now = 0.0
+        self.events = {}
+        self.splitter = None
+        self.shares = []
+        """The weight of ``v2`` in each write."""
+        self.figures = {"Window": 60, "Truncated": False, "Uncounted": 0, "Epoch": "first"}
+        self._rows = {}
+
+    def sleep(self, seconds):
+        self.now += seconds
+        if self.now % REPORT_INTERVAL == 0:
+            for count in self.traffic.report(self.splitter):
+                self._add(count)
+        if event := self.events.get(self.now):
+            event()
+
+    def elect(self):
+        self.figures["Epoch"], self._rows = str(self.now), {}
+
+    def request(self, method, path, query=None, *, body=b"", timeout=None):
+        if method == "GET":
+            return Response(msgspec.json.encode(self._read(path, query)), {})
+        self.splitter = json.loads(body) if body else None
+        self.shares.append(self.splitter["Splits"][-1]["Weight"] if body else 0)
+        return Response(b"true", {})
+
+    def _read(self, path, query):
+        if "traffic" in path:
+            return self.figures | {"Rows": list(self._rows.values())}
+        if "resolver" in path:
+            return RESOLVER | {"CreateIndex": 1, "ModifyIndex": 1}
+        if "health" in path:
+            return [{"Node": {"Node": "n"}, "Service": {"ID": query["filter"]}, "Checks": []}]
+        if "chain" in path:
+            names = dict.fromkeys(("ServiceName", "Namespace", "Datacenter", "StartNode"), "api")
+            nodes = {"api": {"Type": "resolver", "Name": "api"}}
+            return {"Chain": names | {"Protocol": "http", "Nodes": nodes}}
+        if self.splitter is None:
+            raise refusal(404, "", {})
+        return self.splitter
+
+    def _add(self, count):
+        zeros = dict.fromkeys(("Requests", "Failures", "ClientErrors"), 0)
+        empty = zeros | dict.fromkeys(("Rate", "SuccessRate", "P50", "P95", "P99"), 0)
+        empty |= {"Service": "api", "Route": "", "Datacenter": "", "Protocol": "http"}
+        empty["Total"] = zeros | {"Epoch": self.figures["Epoch"], "FineLatencies": None}
+        row = self._rows.setdefault(count.subset, empty)
+        row |= {"Subset": count.subset, "Open": count.open}
+        total = row["Total"]
+        total["Requests"] += count.requests
+        total["Failures"] += count.failures
+        total["ClientErrors"] += count.client_errors
+        total["FineLatencies"] = summed([total["FineLatencies"], count.fine_latencies])
