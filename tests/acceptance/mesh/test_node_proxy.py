@@ -304,3 +304,21 @@ def test_a_service_that_the_token_may_not_serve_waits_for_its_own(app, tmp_path)
             root.put(f"/v1/acl/token/{own['AccessorID']}", identities())
             proxy.until(lambda: "ACLs hide" in proxy.log_path.read_text(), "the filtered list")
         assert secret not in proxy.log_path.read_text()
+
+
+def test_open_connections_of_all_workers_are_counted_for_their_subset(agent, app, tmp_path):
+    resolver = {"Kind": "service-resolver", "Name": "ledger", "DefaultSubset": "v1"}
+    agent.put("/v1/config", resolver | {"Subsets": {"v1": {"OnlyPassing": True}}})
+    register(agent, "ledger", app)
+    port = caller(agent, "teller", "ledger")
+
+    def open_by_subset():
+        rows = agent.get("/v1/lictor/traffic/subsets?service=ledger")["Rows"]
+        return {row["Subset"]: row["Open"] for row in rows}
+
+    with node_proxy(agent, tmp_path, "-workers=2"), ExitStack() as connections:
+        wait_for_echo(port, "traffic")
+        for _ in range(10):
+            assert echoes(connections.enter_context(dial(port)))
+        wait_for("open connections", lambda: open_by_subset() == {"v1": 10})
+    wait_for("closed connections", lambda: open_by_subset() == {"v1": 0})

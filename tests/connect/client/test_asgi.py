@@ -186,6 +186,7 @@ async def test_the_scope_has_what_was_authorized_and_nothing_forged(authority):
             "X-Forwarded-Proto: http",
             "X-Forwarded-Client-Cert: URI=forged",
             "X_Forwarded_Client_Cert: URI=forged",
+            "X-Envoy-Decorator-Operation: forged",
             "X-A: 1",
             "X-A: zoë",
             "Transfer-Encoding: chunked",
