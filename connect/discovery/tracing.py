@@ -27,7 +27,7 @@ MIN_PERCENT: Final = 0.0001
 """Envoy counts in millionths."""
 MAX_LENGTH: Final = 1024
 
-_URL: Final = re.compile(r"https?://[\w.:\[\]-]+(/[\w./~-]*)?", re.ASCII)
+_URL: Final = re.compile(r"https?://([\w.-]+|\[[\da-fA-F:.]+\])(:\d+)?(/[\w./~-]*)?", re.ASCII)
 
 
 class Tracing(Record, frozen=True, kw_only=True):

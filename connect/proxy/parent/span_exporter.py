@@ -40,7 +40,10 @@ async def post(settings: Tracing, body: bytes) -> tuple[int, bytes]:
     """The status and body of the collector's response to ``body``. Raises OSError."""
     tls = None
     if settings.ca_file:  # read each time, so that it can be replaced
-        tls = await asyncio.to_thread(ssl.create_default_context, cafile=settings.ca_file)
+        try:
+            tls = await asyncio.to_thread(ssl.create_default_context, cafile=settings.ca_file)
+        except OSError as error:
+            raise OSError(f"Tracing.CAFile {settings.ca_file}: {error}") from error
     headers = (("Content-Type", "application/json"), UNSAMPLED)
     async with open_response(
         "POST", settings.url, timeout=EXPORT_TIMEOUT, tls=tls, headers=headers, data=body
