@@ -116,9 +116,14 @@ FAULTS: Final = Metric(
 )
 
 FAILURES: Final = Metric("failures", "HTTP requests that failed, by ``classify``.", ENDS)
-LATENCY: Final = Metric("latency", "Of requests; a stream's ends at its head.", ENDS, "histogram")
+STREAM_CORRECTION: Final = Metric(
+    "stream_correction",
+    "Added to REQUEST_SECONDS, it replaces each stream's duration by the time to its head.",
+    ENDS,
+    "histogram",
+)
 OPEN_REQUESTS: Final = Metric("open_requests", "HTTP requests in flight.", ENDS, "gauge")
-UNEXPORTED: Final = (FAILURES, LATENCY, OPEN_REQUESTS)
+UNEXPORTED: Final = (FAILURES, STREAM_CORRECTION, OPEN_REQUESTS)
 """These are only for the reports to the agent."""
 
 METRICS: Final = {

@@ -29,7 +29,6 @@ def tallied(durations):
     for each in durations:
         tally.count(stats.REQUESTS, "outbound", "api", "2xx")
         tally.observe(stats.REQUEST_SECONDS, each, "outbound", "api")
-        tally.observe(stats.LATENCY, each, "outbound", "api")
     return tally.report()
 
 

@@ -6,7 +6,7 @@ from lictor.connect.discovery.route_header import ROUTE_HEADER, decoded
 from lictor.connect.proxy.access_log import Access, tapped, timestamp
 from lictor.connect.proxy.policy.rbac import Admission
 from lictor.connect.proxy.route_counts import RouteKey
-from lictor.connect.proxy.stats import FAILURES, LATENCY, REQUEST_SECONDS, REQUESTS
+from lictor.connect.proxy.stats import FAILURES, REQUEST_SECONDS, REQUESTS, STREAM_CORRECTION
 from lictor.connect.proxy.tcp.worker_state import OK, WorkerState
 from lictor.connect.results import LONG_STREAM, classify
 
@@ -36,10 +36,12 @@ def settle(
     latency, since = duration, what.responded_at
     if since is not None and (what.status == 101 or io.now - since >= LONG_STREAM):
         latency = since - what.began
+        correction = tally.timing(STREAM_CORRECTION, direction, peer)
+        correction.observe(duration, -1)
+        correction.observe(latency)
     result = classify(what.status, grpc_status=what.grpc_status, aborted=what.is_aborted)
     tally.cell(REQUESTS, direction, peer, STATUS_CLASSES[what.status // 100]).value += 1
     tally.timing(REQUEST_SECONDS, direction, peer).observe(duration)
-    tally.timing(LATENCY, direction, peer).observe(latency)
     if result == "failed":
         tally.count(FAILURES, direction, peer)
     if route is not None:

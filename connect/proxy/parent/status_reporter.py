@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Iterator
+from itertools import zip_longest
 from typing import Final, NamedTuple, cast
 
 import msgspec
@@ -136,8 +137,9 @@ def edges_between(
         end = labels[:2]
         if metric in HTTP_FIELDS:
             fields[(*end, "http")][HTTP_FIELDS[metric]] += count
-        elif metric == stats.LATENCY.name:
-            latencies[(*end, "http")] = buckets
+        elif metric in {stats.REQUEST_SECONDS.name, stats.STREAM_CORRECTION.name}:
+            both = zip_longest(latencies.get((*end, "http"), ()), buckets, fillvalue=0)
+            latencies[(*end, "http")] = tuple(map(sum, both))
         elif metric == stats.DENIALS.name:
             fields[("inbound", labels[0], "http" if serves_http else "tcp")]["denied"] += count
         elif end in http or (serves_http and end[:1] == ("inbound",)):
@@ -150,6 +152,8 @@ def edges_between(
         elif metric == stats.CONNECTIONS.name and labels[2] in NOT_CONNECTED:
             fields[(*end, "tcp")]["requests"] += count
             fields[(*end, "tcp")]["failures"] += count
+    # a correction has nothing to correct if the peer's durations were counted as ``other``
+    latencies = {key: tuple(max(0, it) for it in counts) for key, counts in latencies.items()}
     return tuple(
         EdgeCount(
             source=service if direction == "outbound" else peer,

@@ -162,6 +162,7 @@ def test_a_stream_is_open_until_it_ends_and_is_no_latency_outlier(lines, head):
     for count in (*rows(world), edge(world)):
         assert (count.open, count.requests, count.failures) == (0, 1, 0)
         assert FINE_BOUNDS[count.fine_latencies.first] < 1
+        assert count.fine_latencies.counts == (1,)
 
 
 def test_a_hanging_request_is_open_even_after_its_route_is_removed():
