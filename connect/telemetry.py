@@ -6,7 +6,6 @@ Pure. An *edge* is the traffic from one service to another. The proxies at both 
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from collections.abc import Iterable, Mapping
 from hashlib import sha256
 from typing import Final, Literal, TypeAlias
@@ -15,7 +14,7 @@ import msgspec
 
 from lictor import phrases
 
-from .latency import FINE_BOUNDS, LATENCY_BOUNDS, FineLatencies, Range, coarse, estimate, trimmed
+from .latency import FINE_BOUNDS, LATENCY_BOUNDS, FineLatencies, Range, estimate
 from .records import Record
 
 REPORT_INTERVAL: Final = 5.0
@@ -335,54 +334,3 @@ class StreamStatus(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
     """How many of the client's replies referred to an outdated update."""
     unknown_types: list[str]
     """Resource types that the client asked for and the agent does not serve."""
-
-
-class EdgeCounters:
-    """Counts single requests between two reports, for at most :data:`MAX_EDGES` edges."""
-
-    def __init__(self) -> None:
-        self._rows: dict[tuple[str, str, Direction, Transport], list[int]] = {}
-        self.dropped = 0
-        """Requests that were not counted because of the limit."""
-
-    def count(
-        self,
-        source: str,
-        destination: str,
-        *,
-        direction: Direction,
-        protocol: Transport,
-        outcome: Outcome,
-        seconds: float | None,
-    ) -> None:
-        """Count one request or connection. ``seconds`` is ``None`` if it has no latency."""
-        key = (source[:MAX_NAME], destination[:MAX_NAME], direction, protocol)
-        row = self._rows.get(key)
-        if row is None:
-            if len(self._rows) >= MAX_EDGES:
-                self.dropped += 1
-                return
-            row = self._rows[key] = [0] * (len(FINE_BOUNDS) + 4)
-        row[0] += 1
-        row[1] += outcome == "failed"
-        row[2] += outcome == "denied"
-        if seconds is not None:
-            row[3 + bisect_left(FINE_BOUNDS, seconds)] += 1
-
-    def drain(self) -> tuple[EdgeCount, ...]:
-        """Remove and return the counts."""
-        rows, self._rows = self._rows, {}
-        return tuple(
-            EdgeCount(
-                source=source,
-                destination=destination,
-                direction=direction,
-                protocol=protocol,
-                requests=row[0],
-                failures=row[1],
-                denied=row[2],
-                latencies=coarse(row[3:]),
-                fine_latencies=trimmed(row[3:]),
-            )
-            for (source, destination, direction, protocol), row in rows.items()
-        )

@@ -11,17 +11,16 @@ from lictor.connect.latency import FINE_BOUNDS, LATENCY_BOUNDS, FineLatencies
 from lictor.connect.proxy import stats
 from lictor.connect.proxy.parent.prometheus import render
 from lictor.connect.proxy.parent.status_reporter import edges_between
-from lictor.connect.telemetry import EdgeCounters, ProxyReport, report_error
+from lictor.connect.telemetry import ProxyReport, report_error
+from lictor.connect.xds.traffic.counters import Counters
 from lictor.registry.server.leader.traffic import TrafficWindow, summarize
 
 
 def envoy(durations, source="web"):
-    counters = EdgeCounters()
+    counters = Counters()
     for each in durations:
-        counters.count(
-            source, "api", direction="outbound", protocol="http", outcome="ok", seconds=each
-        )
-    return counters.drain()
+        counters.count((source, "api", "outbound", "http", "", None), "ok", each)
+    return counters.drain(now=0).edges
 
 
 def tallied(durations):

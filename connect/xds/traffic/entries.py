@@ -13,7 +13,7 @@ from envoy.data.accesslog.v3.accesslog_pb2 import (
 )
 
 from lictor.connect.intentions.flows import MAX_NAME, OTHER_METHOD, PROTOCOLS, TCP, Flows
-from lictor.connect.results import classify
+from lictor.connect.results import LONG_STREAM, classify
 from lictor.connect.tap import TappedRequest
 from lictor.connect.telemetry import DEFAULT_ROUTE, Direction
 from lictor.connect.xds.resources.access_logs import DETAILS_TAG, MAY_BE_LISTED
@@ -28,8 +28,6 @@ ALLOWED: Final = "allowed by Envoy's RBAC filter"
 DENIED: Final = "denied by Envoy's RBAC filter"
 METHODS: Final = {number: name for name, number in RequestMethod.items() if number}
 NO_TARGET: Final[Target] = ("", "", "")
-LONG_STREAM: Final = 5.0
-"""Seconds of a response body from which a request's latency ends at the response's head."""
 _COMPLETE: Final = "via_upstream"
 """The ``response_code_details`` of a response that was forwarded whole."""
 

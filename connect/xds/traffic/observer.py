@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Final
 
+from msgspec.structs import replace
+
 from lictor.connect.proxy.policy.rbac import RBACFilter
 from lictor.connect.proxycfg.snapshot import Policy, Upstream
 from lictor.connect.tap import TapBuffer
@@ -59,7 +61,7 @@ class Observer:
         found = self._filters[service].admit(source)
         if found.verdict is None or not (found.verdict.blind or found.allowed == allowed):
             return ""
-        return f"{found.rule} ({'allow' if allowed else 'deny'})"
+        return replace(found, allowed=allowed).summary
 
 
 def _targets(upstream: Upstream) -> Iterator[tuple[str, Target]]:
