@@ -70,6 +70,7 @@ nav:
       - Keep it running:
           - guides/upgrading.md
           - guides/observability.md
+          - guides/tap.md
           - guides/tracing.md
           - guides/alerts.md
           - guides/troubleshooting.md

@@ -21,11 +21,13 @@ MAX_RATE: Final = 500
 """Records per second and tap."""
 MAX_PROXY_TAPS: Final = 16
 """Taps that one proxy feeds at a time."""
-LEASE: Final = 10.0
+LEASE: Final = 15.0
 """Seconds for which the leader and a proxy keep a tap that is not renewed."""
+FEED_PATH: Final = "/v1/lictor/proxies/taps"
 TAPPED_HEADER: Final = "X-Lictor-Tapped"
 """In the response to a proxy's report, if a tap is waiting for that proxy."""
 
+_MAX_NUMBER: Final = 2**40
 _STATUS: Final = re.compile(r"[1-5]([0-9][0-9]|xx)")
 _QUERY: Final = re.compile(r"[?#]")
 _PARAMETERS: Final = re.compile(r"(;|%3[bB])[^/]*")
@@ -134,6 +136,50 @@ class TapBatch(Record, frozen=True, kw_only=True):
     """The requests that matched, including those whose records were dropped."""
     requests: tuple[TappedRequest, ...] = ()
     """The records that were kept."""
+
+
+class TapDelivery(Record, frozen=True, kw_only=True):
+    """What a proxy sends for one tap."""
+
+    id: str
+    service: str
+    session: str
+    """Chosen by the proxy when it learns of the tap."""
+    matched: int = 0
+    """The requests that have matched since then."""
+    requests: tuple[TappedRequest, ...] = ()
+
+
+class TapReport(Record, frozen=True, kw_only=True):
+    """A proxy's deliveries, one for each tap that it feeds."""
+
+    node: str = ""
+    proxy_id: str
+    service: str
+    deliveries: tuple[TapDelivery, ...] = ()
+
+    def error(self) -> str:
+        """Why the report is invalid; empty if it is valid."""
+        if len(self.deliveries) > MAX_PROXY_TAPS:
+            return f"a report can feed at most {MAX_PROXY_TAPS} taps"
+        for each in self.deliveries:
+            if len(each.session) > MAX_TEXT or len(each.requests) > MAX_RATE:
+                return f"Session can have {MAX_TEXT} characters, and Requests {MAX_RATE} records"
+            numbers: list[float] = [each.matched]
+            for request in each.requests:
+                numbers += (request.status, request.grpc_status or 0, request.duration)
+            if not all(abs(number) <= _MAX_NUMBER for number in numbers):
+                return f"a number must be at most {_MAX_NUMBER}"
+        return ""
+
+
+class TapAssignment(Record, frozen=True, kw_only=True):
+    """The leader's response to a proxy's deliveries."""
+
+    taps: tuple[Tap, ...] = ()
+    """The taps that the proxy should feed."""
+    complete: bool = False
+    """Whether all other taps have ended. A new leader does not know that yet."""
 
 
 _TEXTS: Final = (

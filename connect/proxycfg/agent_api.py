@@ -74,6 +74,8 @@ class Reply(msgspec.Struct, frozen=True):
     """``X-Consul-ContentHash``, the equivalent for agent-local data."""
     is_filtered: bool = False
     """Whether ACLs have removed results."""
+    is_tapped: bool = False
+    """In the response to a proxy's report, whether a tap is waiting for that proxy."""
 
     def decode(self, shape: type[T]) -> T:
         """Decode the body as ``shape``.

@@ -14,6 +14,7 @@ import msgspec
 from typing_extensions import override
 
 from lictor.connect.breakdown import BreakdownRow, Dimension
+from lictor.connect.tap import TapAssignment, TapReport
 from lictor.connect.telemetry import Edge, ProxyReport, ProxyStatus
 
 from .acl import ACLToken
@@ -32,6 +33,7 @@ from .promotion import PromotionResult, Standing
 from .quota import QuotaStatus
 from .records import CARoot, Record
 from .rotation import RotationProgress, WaitingFor
+from .tap import TapPage, TapSpec
 
 # -- results ---------------------------------------------------------------------------------------
 
@@ -677,7 +679,11 @@ class ListAgents(OperatorRequest, frozen=True, tag="ListAgents"):
 
 
 class ReportProxy(OperatorRequest, frozen=True, tag="ReportProxy"):
-    """Give the leader a proxy's report."""
+    """Give the leader a proxy's report.
+
+    The result is false if the leader needs more from the proxy, namely :class:`FeedTaps`. Older
+    leaders always return true, and older agents ignore it.
+    """
 
     result = bool
     since_rpc = 5
@@ -716,6 +722,36 @@ class ReadTrafficRows(OperatorRequest, frozen=True, tag="ReadTrafficRows"):
     by: Dimension
     service: str = ""
     """Only the rows of this service."""
+
+
+class ReadTap(OperatorRequest, frozen=True, tag="ReadTap"):
+    """Open or renew a tap, and take its records."""
+
+    result = TapPage
+    since_rpc = 12
+
+    spec: TapSpec
+    node: str
+    address: str
+    """With ``node``, the reader's address and agent, for the audit log."""
+
+
+class CloseTap(OperatorRequest, frozen=True, tag="CloseTap"):
+    """End a tap."""
+
+    result = bool
+    since_rpc = 12
+
+    spec: TapSpec
+
+
+class FeedTaps(OperatorRequest, frozen=True, tag="FeedTaps"):
+    """Give the leader the requests that a proxy has collected for taps."""
+
+    result = TapAssignment
+    since_rpc = 12
+
+    report: TapReport
 
 
 class AuditedRequest(msgspec.Struct, frozen=True):
@@ -893,6 +929,9 @@ AnyOperatorRequest: TypeAlias = (
     | StartRotation
     | ReadRotation
     | SurveyHosts
+    | ReadTap
+    | CloseTap
+    | FeedTaps
 )
 
 

@@ -34,7 +34,7 @@ _PREFIXES = {
     "config": ("config", "discovery-chain", "exported-services", "apply"),
     "intentions": ("connect/intentions", "intentions", "flows"),
     "connect": ("connect/ca", "agent/connect", "mesh-root"),
-    "proxies": ("traffic", "proxies", "xds", "listeners", "exposed-checks"),
+    "proxies": ("traffic", "tap", "proxies", "xds", "listeners", "exposed-checks"),
     "status": ("status",),
     "operator": ("operator", "rotation"),
     "hosts": ("host", "hosts", "invitations"),

@@ -22,6 +22,7 @@ from .node_proxy import node_proxy
 from .proxy import proxy
 from .proxy_status import proxy_status
 from .redirect import redirect_traffic
+from .tap import tap
 from .traffic import edges, stat, top
 
 CONFIGURATION: Final = "/v1/connect/ca/configuration"
@@ -48,6 +49,7 @@ connect.add_command(redirect_traffic)
 connect.add_command(edges)
 connect.add_command(stat)
 connect.add_command(top)
+connect.add_command(tap)
 
 ca = Group(
     "ca",

@@ -43,6 +43,7 @@ from lictor.registry.server.operations.mesh_root import MeshRootEndpoint
 from lictor.registry.server.operations.promotion import PromotionEndpoint
 from lictor.registry.server.operations.quota import QuotaEndpoint
 from lictor.registry.server.operations.rotation import RotationEndpoint
+from lictor.registry.server.operations.taps import TapEndpoint
 from lictor.registry.server.operations.tokens import TokenEndpoint
 from lictor.registry.server.reconcile import Member
 from lictor.registry.server.replica import Replica
@@ -257,10 +258,14 @@ def assemble_server(
         )
     )
     server.operations.register(AuditEndpoint(leader.history))
+    taps = TapEndpoint(lambda: replica.machine.state, runtime.clock, leader.history)
+    leader.add_routine(taps)
+    server.operations.register(taps)
     server.operations.register(InvitationEndpoint(server, runtime, membership))
     server.operations.register(
         MeshEndpoint(
             leader.proxies,
+            taps,
             replica,
             datacenter=config.datacenter,
             default_allow=config.default_allow,

@@ -19,6 +19,7 @@ from lictor.connect.proxycfg.agent_api import (
     Credential,
     Reply,
 )
+from lictor.connect.tap import TAPPED_HEADER
 from lictor.error_classifier import code_of_response
 
 from .options import AgentAddress
@@ -78,7 +79,9 @@ class HttpAgent:
             code = code_of_response(response.status, text, response.headers)
             raise AgentRefusal(response.status, text, index, code=code)
         content_hash = response.headers.get("x-consul-contenthash", "")
-        return Reply(bytes(response.body), index, content_hash, FILTERED in response.headers)
+        is_filtered = FILTERED in response.headers
+        is_tapped = TAPPED_HEADER.lower() in response.headers
+        return Reply(bytes(response.body), index, content_hash, is_filtered, is_tapped)
 
     async def respond(
         self, method: str, path: str, query: Query, *, body: bytes, timeout: float, token: str = ""

@@ -25,7 +25,7 @@ from lictor.cli.daemon.logs.output import LOGS, write_stdout
 from lictor.client.errors import BadConnectionSettings
 from lictor.connect.proxy.parent.flow_reporter import report_flows, report_once
 from lictor.connect.proxy.parent.listener_gate import ListenerGate
-from lictor.connect.proxy.parent.status_reporter import StatusReporter
+from lictor.connect.proxy.parent.status_reporter import StatusReporter, send_taps
 from lictor.connect.proxy.parent.supervisor import Process, Start, Supervisor
 from lictor.connect.proxycfg.agent_api import (
     FORBIDDEN,
@@ -37,6 +37,7 @@ from lictor.connect.proxycfg.agent_api import (
 )
 from lictor.connect.proxycfg.snapshot import HTTP, Bounds, Snapshot
 from lictor.connect.proxycfg.watcher import ConfigWatcher
+from lictor.connect.tap_forwarder import TapForwarder
 from lictor.connect.telemetry import ProxyReport, denied_watches, trust_digest
 from lictor.error_codes import ErrorCode
 from lictor.registry.acl.auth.provider_keys import load_key_set
@@ -203,6 +204,9 @@ class Proxy:
             load_keys=lambda provider: load_key_set(provider, runtime.disk),
         )
         supervisor.on_key_miss = feed.refetch_keys
+        self._taps = TapForwarder(
+            clock, runtime.rng, supervisor.collect_taps, partial(send_taps, agent)
+        )
         self._reporter = StatusReporter(
             agent,
             clock,
@@ -211,6 +215,7 @@ class Proxy:
             partial(_serves_http, feed),
             partial(_http_upstreams, feed),
             supervisor.routes,
+            on_tapped=self._taps.wake,
         )
 
     def is_in_charge(self) -> bool:
@@ -226,7 +231,12 @@ class Proxy:
         """Serve until ``stopping`` is set or a task ends, then drain. Raises what a task raised."""
         agent, clock, plan, supervisor = self._agent, self._clock, self._plan, self.supervisor
         running = asyncio.ensure_future(supervisor.run())
-        own = (self.feed.run(), self._reporter.run(), report_flows(agent, clock, supervisor.flows))
+        own = (
+            self.feed.run(),
+            self._reporter.run(),
+            self._taps.run(),
+            report_flows(agent, clock, supervisor.flows),
+        )
         tasks = [asyncio.ensure_future(each) for each in (*own, self._gate.run(), *others)]
         tasks.append(asyncio.ensure_future(supervisor.spans.run()))
         registered: list[asyncio.Task[None]] = []
@@ -248,6 +258,7 @@ class Proxy:
                 supervisor.spans.flush(),
                 report_once(agent, supervisor.flows),
                 self._reporter.report(stopped=True),
+                self._taps.flush(),
             )
             with suppress(TimeoutError):  # in a node proxy they may queue behind many others
                 await asyncio.wait_for(last_reports, GRACE)

@@ -19,6 +19,7 @@ from lictor.connect.proxy import stats
 from lictor.connect.proxy.route_counts import RouteCounts, WorkerRoutes
 from lictor.connect.proxy.tcp.worker_state import NOT_CONNECTED
 from lictor.connect.proxycfg.agent_api import GRACE, NOT_FOUND, Agent, AgentFailure, AgentRefusal
+from lictor.connect.tap import FEED_PATH, TapAssignment, TapReport
 from lictor.connect.telemetry import MAX_EDGES, REPORT_INTERVAL, Direction, EdgeCount, ProxyReport
 from lictor.runtime.interfaces import Clock
 
@@ -49,6 +50,7 @@ class StatusReporter:
         serves_http: Callable[[], bool],
         http_upstreams: Callable[[], Iterable[str]] = tuple,
         routes: WorkerRoutes | None = None,
+        on_tapped: Callable[[ProxyReport], None] = lambda _: None,
     ) -> None:
         """``status`` is the report without traffic; ``None`` until the proxy knows its service."""
         self._agent = agent
@@ -58,6 +60,7 @@ class StatusReporter:
         self._serves_http = serves_http
         self._http_upstreams = http_upstreams
         self._routes = routes or WorkerRoutes()
+        self._on_tapped = on_tapped
         self._reported = stats.Report()
         self._reported_at = clock.now()
         self._sending = asyncio.Lock()
@@ -97,7 +100,7 @@ class StatusReporter:
             routes_truncated=routes.is_truncated,
         )
         try:
-            await self._agent.request(
+            reply = await self._agent.request(
                 "PUT", PATH, {}, body=msgspec.json.encode(report), timeout=GRACE
             )
         except AgentRefusal as refusal:
@@ -108,7 +111,19 @@ class StatusReporter:
             self._routes.restore(routes)
             return True  # the watcher logs that the agent is unreachable
         self._reported, self._reported_at = metrics, now
+        if reply.is_tapped:
+            self._on_tapped(report)
         return True
+
+
+async def send_taps(agent: Agent, report: TapReport) -> TapAssignment | None:
+    """Send tapped requests. ``None`` is a failure, which the tap's reader counts as drops."""
+    try:
+        body = msgspec.json.encode(report)
+        reply = await agent.request("PUT", FEED_PATH, {}, body=body, timeout=GRACE)
+        return reply.decode(TapAssignment)
+    except AgentFailure:
+        return None  # the watcher logs that the agent is unreachable, or refuses the token
 
 
 class _Growth(NamedTuple):

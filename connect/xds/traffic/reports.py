@@ -8,6 +8,8 @@ from typing import Final
 
 import structlog
 
+from lictor.connect.tap import Tap, TapAssignment, TapBatch, TapReport
+from lictor.connect.tap_forwarder import TapForwarder
 from lictor.connect.telemetry import (
     MAX_PROBLEM_LENGTH,
     MAX_PROBLEMS,
@@ -20,7 +22,7 @@ from lictor.connect.xds.feed import Feed
 from lictor.connect.xds.local_agent import LocalAgent
 from lictor.connect.xds.status import PENDING, REJECTED, shortened
 from lictor.registry.errors import RegistryError
-from lictor.registry.model.operator import ReportProxy
+from lictor.registry.model.operator import FeedTaps, ReportProxy
 
 log = structlog.get_logger("xds")
 
@@ -36,6 +38,29 @@ async def report_proxy(
 
     ``status`` gives that of the feed's newest stream.
     """
+
+    async def collect(taps: tuple[Tap, ...]) -> tuple[TapBatch, ...]:
+        return feed.tap.collect(taps)
+
+    async def send(report: TapReport) -> TapAssignment | None:
+        try:
+            taps: TapAssignment = await agent.backend(feed.client.token).operate(FeedTaps(report))
+        except RegistryError as error:
+            log.debug("tapped requests not sent", proxy=report.proxy_id, error=str(error))
+            return None
+        return taps
+
+    forwarder = TapForwarder(agent.runtime.clock, agent.runtime.rng, collect, send)
+    async with asyncio.TaskGroup() as group:
+        forwarding = group.create_task(forwarder.run())
+        await _report_status(agent, feed, status, forwarder)
+        await forwarder.flush()
+        forwarding.cancel()
+
+
+async def _report_status(
+    agent: LocalAgent, feed: Feed, status: Callable[[], StreamStatus | None], taps: TapForwarder
+) -> None:
     clock, ended = agent.runtime.clock, asyncio.Event()
     feed.task.add_done_callback(lambda _: ended.set())
     since, pause, stopped, last = clock.now(), FIRST_REPORT, False, None
@@ -73,12 +98,14 @@ async def report_proxy(
         )
         since = clock.now()
         try:
-            await agent.backend(feed.client.token).operate(ReportProxy(report))
+            is_tapped = not await agent.backend(feed.client.token).operate(ReportProxy(report))
         except RegistryError as error:
             feed.observer.counters.truncated |= counts.truncated or bool(counts.routes)
             log.debug("proxy not reported", proxy=last.proxy_id, error=str(error))
         else:
             agent.proxy_reported(last.proxy_id, feed.service, feed.client.token)
+            if is_tapped and feed.reports_traffic:
+                taps.wake(report)
 
 
 def _is_applied(status: StreamStatus) -> bool:

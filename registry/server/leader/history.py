@@ -73,16 +73,17 @@ class HistoryRoutine:
 
     async def report(
         self, requests: Sequence[AuditedRequest], *, left_out: int, sender: str | None
-    ) -> None:
+    ) -> bool:
         """Record ``requests``. ``left_out`` counts those that the agent could not queue.
 
         ``sender`` is the accessor of the agent's token; ``None`` if the agent is not verified.
+        The result is false if its ration did not suffice for all of them.
 
         Raises:
             RegistryError: they may not be recorded; the agent sends them again.
         """
         if not self._machine.state.retention.audit_max_bytes:
-            return
+            return True
         events = tuple(
             AuditEvent(
                 self._accessor(each.secret),
@@ -99,6 +100,7 @@ class HistoryRoutine:
         self._left_out += max(0, left_out) + len(requests) - len(events)
         if self._left_out:
             self._wake.set()
+        return len(events) == len(requests)
 
     def _admits(self, request: AuditedRequest, sender: str | None) -> bool:
         """Take one record from the ration of the sender, or else of the request's own token."""

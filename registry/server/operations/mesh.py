@@ -22,6 +22,7 @@ from lictor.registry.server.replica import Replica
 from lictor.registry.state.permissions.check import PermissionCheck
 
 from .declarations import Sender, operation, public
+from .taps import TapEndpoint
 
 
 def _may_report(acl: PermissionCheck, request: ReportProxy) -> None:
@@ -77,9 +78,16 @@ class MeshEndpoint:
     """The proxies' reports, which the leader keeps in memory."""
 
     def __init__(
-        self, reports: ProxyReports, replica: Replica, *, datacenter: str, default_allow: bool
+        self,
+        reports: ProxyReports,
+        taps: TapEndpoint,
+        replica: Replica,
+        *,
+        datacenter: str,
+        default_allow: bool,
     ) -> None:
         self._reports = reports
+        self._taps = taps
         self._machine = replica.machine
         self._datacenter = datacenter
         self._intentions = IntentionIndex(default_allow=default_allow)
@@ -91,7 +99,7 @@ class MeshEndpoint:
             self._machine.state, self._intentions, request.report.service, self._datacenter
         )
         self._reports.add(request.report, sender.accessor or "", calls)
-        return True
+        return not self._taps.is_tapped(request.report)
 
     @operation(acl=public, at="leader", filters=_visible_proxies)
     async def list_proxies(self, request: ListProxies, _: Sender) -> Proxies:

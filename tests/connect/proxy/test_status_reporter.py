@@ -9,7 +9,7 @@ from support.manual_clock import ManualClock
 from lictor.connect.proxy import stats
 from lictor.connect.proxy.parent.status_reporter import StatusReporter
 from lictor.connect.proxy.route_counts import Backend, RouteCounters, WorkerRoutes
-from lictor.connect.proxycfg.agent_api import AgentRefusal, AgentUnreachable
+from lictor.connect.proxycfg.agent_api import AgentRefusal, AgentUnreachable, Reply
 from lictor.connect.telemetry import ProxyReport
 
 
@@ -20,6 +20,7 @@ class SlowAgent:
     async def request(self, *_, body, timeout):
         self.edges += json.loads(body).get("Edges", [])
         await asyncio.sleep(0)
+        return Reply(b"true")
 
 
 async def test_the_last_report_does_not_repeat_the_traffic_of_one_in_flight():

@@ -33,6 +33,7 @@ ALLOWED = """
 
     ListPeers ReadHealth ReadState RemovePeer ExpelHost ExpelVoter TransferLeader ListKeyrings
     ChangeKeyrings ReadReplication ReadMeshRotation ReadFederation ReadStanding DescribeSite
+    ReadTap CloseTap FeedTaps
     PlanJoin ReadServers ReadCallers ReadQuota ReportAgent ListAgents ReportProxy ListProxies
     ReadTrafficRows
     ReadTraffic InviteHost ReportAudit StartRotation ReadRotation SurveyHosts

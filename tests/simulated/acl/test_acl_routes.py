@@ -92,6 +92,7 @@ BODIES = {
     "/v1/lictor/flows": [],
     "/v1/lictor/listeners": {"ProxyID": "@", "Service": "@"},
     "/v1/lictor/proxies": {"ProxyID": "@", "Service": "@", "DataPlane": "builtin"},
+    "/v1/lictor/proxies/taps": {"ProxyID": "@", "Service": "@"},
     "/v1/config": {"Kind": "service-defaults", "Name": "@"},
     "/v1/txn": [{"KV": {"Verb": "get", "Key": "@"}}],
     "/v1/query": QUERY,

@@ -51,7 +51,7 @@ CHANGES = {"/v1/lictor/health/service/{service}", "/v1/lictor/health/connect/{se
 
 NOT_SIMULATED = {
     "/v1/agent/monitor", "/v1/agent/metrics/stream", "/v1/agent/host", "/debug/pprof/{profile}",
-    "/v1/snapshot", "/v1/lictor/stream",
+    "/v1/snapshot", "/v1/lictor/stream", "/v1/lictor/tap/{service}",
 }  # fmt: skip
 """Streams, and what looks at the real machine."""
 

@@ -108,6 +108,8 @@ READS = [
     ("PUT /v1/coordinate/update", "", {"Node": "far", "Coord": {"Vec": [0.5] * 8}}),
     ("PUT /v1/lictor/snapshot/dry-run", "", "$snapshot"),
     ("PUT /v1/lictor/migration/plan", "", NO_CONSUL),
+    ("GET /v1/lictor/tap/{service}", "web", None),
+    ("PUT /v1/lictor/proxies/taps", "", {"ProxyID": "p", "Service": "web"}),
     ("PUT /v1/lictor/listeners", "", {"ProxyID": "web-sidecar-proxy", "Service": "web"}),
     ("PUT /v1/lictor/proxies", "", {"ProxyID": "p", "Service": "web", "DataPlane": "builtin",
                                     "Edges": [{**EDGE, "Direction": "outbound", "Requests": 1}]}),
@@ -156,6 +158,8 @@ class ConformanceChecker:
     async def _read(self, route, response):
         if not route.endless:
             return await response.read()
+        if "/tap/" in route.path:
+            return await response.content.readline()
         is_json = response.content_type == "application/json"
         return await response.content.readuntil(b"\n}\n") if is_json else b""
 

@@ -22,7 +22,7 @@ from schemathesis import GenerationMode
 from support.schema.schema_requests import LEAVE, GeneratedRequest, RequestBuilder, cases
 from support.schema.schema_state import MANAGEMENT, PopulatedAgent
 
-STREAMS = frozenset({"/v1/agent/monitor", "/v1/agent/metrics/stream", "/v1/lictor/stream"})
+STREAMS = ("/v1/agent/monitor", "/v1/agent/metrics/stream", "/v1/lictor/stream", "/v1/lictor/tap/")
 NO_ANSWER = 0
 GONE = ("ConnectionRefusedError", "TimeoutError")
 """The placeholder for the response of a process that has ended or hangs."""
@@ -100,7 +100,7 @@ def send(side: PopulatedAgent, request: GeneratedRequest) -> Answer:
                 request.method, request.target, request.body, {"X-Consul-Token": request.token}
             )
             with line.getresponse() as answer:
-                endless = request.path in STREAMS and answer.status == 200
+                endless = request.path.startswith(STREAMS) and answer.status == 200
                 return Answer(answer.status, "" if endless else answer.read().decode("latin-1"))
         except (OSError, http.client.HTTPException) as error:
             return Answer(NO_ANSWER, repr(error))

@@ -8,6 +8,7 @@ from typing import Any, Final, TypedDict
 import msgspec
 from msgspec.structs import replace
 
+from lictor.connect.tap import TAPPED_HEADER
 from lictor.connect.telemetry import Edge, ProxyReport, ProxyStatus, report_error
 from lictor.registry.errors import PermissionDenied
 from lictor.registry.http.routing.errors import bad_request
@@ -47,12 +48,13 @@ async def report_proxy(request: Request) -> Reply[bool]:
     start = request.agent.leaf_postdated_to(report.service)
     report = replace(report, node=request.config.node_name, certificate_postdated_to=start)
     try:
-        await request.server.operate(ReportProxy(report))
+        is_tapped = not await request.server.operate(ReportProxy(report))
     except PermissionDenied as denial:
         request.agent.proxy_refusals.refused(report.proxy_id, str(denial))
         raise
     request.agent.proxy_reported(report.proxy_id, report.service, request.token)
-    return Reply.of(True)  # noqa: FBT003 - the value is the answer
+    headers = {TAPPED_HEADER: "true"} if is_tapped else {}
+    return Reply.of(True, headers=headers)  # noqa: FBT003 - the value is the answer
 
 
 @route("GET", "/v1/lictor/proxies", acl="node:read,service:read", reads=HANDLER_BLOCKS)

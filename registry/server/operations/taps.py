@@ -1,0 +1,107 @@
+"""The operator requests with which a tap is read, and with which proxies feed it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import cache
+from math import inf
+
+from msgspec.structs import replace
+
+from lictor.connect.tap import LEASE, TapAssignment
+from lictor.connect.telemetry import ProxyReport
+from lictor.registry.acl.authorizer import Authorizer
+from lictor.registry.errors import InvalidRequest, Overloaded
+from lictor.registry.model.operator import AuditedRequest, CloseTap, FeedTaps, ReadTap
+from lictor.registry.model.tap import TAP_ROUTE, TapPage
+from lictor.registry.server.leader.history import HistoryRoutine
+from lictor.registry.server.leader.tap_targets import ProxyName, find_targets
+from lictor.registry.server.leader.taps import TapTable
+from lictor.registry.state.permissions.check import PermissionCheck
+from lictor.registry.state.store import State
+from lictor.runtime.interfaces import Clock
+
+from .declarations import Sender, operation
+
+
+def _may_tap(acl: PermissionCheck, request: ReadTap | CloseTap) -> None:
+    acl.require("service", request.spec.service)
+
+
+def _may_feed(acl: PermissionCheck, request: FeedTaps) -> None:
+    for service in {request.report.service, *(each.service for each in request.report.deliveries)}:
+        acl.require("service", service)
+
+
+def _visible_nodes(authorizer: Authorizer, page: TapPage) -> TapPage:
+    visible = cache(lambda node: node if authorizer.allows("node", node, "read") else "")
+    return replace(
+        page,
+        requests=tuple(replace(each, node=visible(each.node)) for each in page.requests),
+        instances=tuple(replace(each, node=visible(each.node)) for each in page.instances),
+    )
+
+
+def _visible_taps(authorizer: Authorizer, assignment: TapAssignment) -> TapAssignment:
+    taps = (it for it in assignment.taps if authorizer.allows("service", it.service, "write"))
+    return replace(assignment, taps=tuple(taps))
+
+
+class TapEndpoint:
+    """The leader's taps. It is also a leader routine, so that each term starts empty."""
+
+    def __init__(self, state: Callable[[], State], clock: Clock, history: HistoryRoutine) -> None:
+        self._state = state
+        self._clock = clock
+        self._history = history
+        self._clear()
+
+    def _clear(self) -> None:
+        state = self._state
+        self._table = TapTable(lambda spec: find_targets(state(), spec))
+        self._complete_at = inf
+
+    def lead(self) -> None:
+        """Give the readers of the previous leader's taps time to open them again."""
+        self._complete_at = self._clock.now() + LEASE
+
+    async def step_down(self) -> None:
+        """Free the taps."""
+        self._clear()
+
+    def is_tapped(self, report: ProxyReport) -> bool:
+        """Whether the proxy that sent ``report`` should feed a tap."""
+        proxy = ProxyName(report.node, report.proxy_id, report.service)
+        return bool(self._table.taps_of(proxy, now=self._clock.now()))
+
+    @operation(acl=_may_tap, at="leader", filters=_visible_nodes)
+    async def read_tap(self, request: ReadTap, sender: Sender) -> TapPage:
+        """Take a tap's records. A tap that this leader does not have is first audited."""
+        spec, accessor = request.spec, sender.accessor or ""
+        if error := spec.error():
+            raise InvalidRequest(error)
+        if not self._table.is_open(spec, accessor, now=self._clock.now()):
+            self._table.require_room(spec, accessor)
+            objects = (f"agents/{request.node}", spec.service)
+            event = AuditedRequest(
+                sender.secret or "", request.address, f"GET {TAP_ROUTE}", objects, denied=False
+            )
+            if not await self._history.report([event], left_out=0, sender=accessor):
+                raise Overloaded("this token opens taps faster than the audit log records them")
+        return self._table.read(spec, accessor, now=self._clock.now())
+
+    @operation(acl=_may_tap, at="leader")
+    async def close_tap(self, request: CloseTap, sender: Sender) -> bool:
+        """End a tap before its lease does."""
+        if self._table.is_open(request.spec, sender.accessor or "", now=self._clock.now()):
+            self._table.close(request.spec.id)
+        return True
+
+    @operation(acl=_may_feed, at="leader", filters=_visible_taps)
+    async def feed_taps(self, request: FeedTaps, _: Sender) -> TapAssignment:
+        """Queue a proxy's records."""
+        if error := request.report.error():
+            raise InvalidRequest(error)
+        now = self._clock.now()
+        taps = self._table.add(request.report, now=now)
+        return TapAssignment(taps=taps, complete=now >= self._complete_at)

@@ -1,0 +1,51 @@
+"""``lictor connect tap``: its output, its notices and its exit codes."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+TAP = "GET /v1/lictor/tap/api"
+ATTACHED = {"Instances": [{"ID": "api-1", "State": "attached"}]}
+REQUEST = {"Time": "2026-01-01T09:14:02.118Z", "Protocol": "http", "Outcome": "ok", "Status": 200}
+HOSTILE = '/\x1b[2J\x9b31m\r\n\u202e[red]<b>  route="forged"'
+
+
+def stream(*updates):
+    return b"".join(json.dumps(each).encode() + b"\n" for each in updates)
+
+
+def test_hostile_text_stays_one_line_of_text_in_both_formats(agent, lictor):
+    request = REQUEST | dict.fromkeys(("Path", "Route", "Intention"), HOSTILE) | {"Source": "\x07"}
+    agent.answers[TAP] = stream(ATTACHED, {"Requests": [request] * 2, "Dropped": 7})
+    found = lictor("connect", "tap", "-count=1", "api")
+    _, line = found.stdout.splitlines()
+    assert (found.code, line.isprintable(), line.count(' route="')) == (0, True, 1)
+    assert "7 dropped" in found.stderr
+    (line,) = lictor("connect", "tap", "-count=1", "-format=json", "api").stdout.splitlines()
+    assert (line.isprintable(), json.loads(line)) == (True, request)
+
+
+@pytest.mark.parametrize("last", [{"Error": "ACL not found"}, {}])
+def test_a_stream_that_breaks_off_is_an_error(agent, lictor, last):
+    agent.answers[TAP] = stream(ATTACHED, {"Requests": [REQUEST]}, last)
+    found = lictor("connect", "tap", "api")
+    assert found.code == 1
+    assert last.get("Error", "closed") in found.stderr
+
+
+@pytest.mark.parametrize(("state", "code"), [("attached", 0), ("silent", 1)])
+def test_a_quiet_period_succeeds_only_if_an_instance_was_attached(agent, lictor, state, code):
+    native = {"ID": "api-2", "State": "unsupported", "Reason": "it is native"}
+    agent.answers[TAP] = stream({"Instances": [{"ID": "api-1", "State": state}, native]}, {}, {})
+    found = lictor("connect", "tap", "-duration=1us", "api")
+    assert (found.code, found.stdout) == (code, "")
+    assert "api-2: it is native" in found.stderr
+
+
+@pytest.mark.parametrize("args", ["", "api web", "-count=0 api", "-duration=0s api"])
+def test_bad_arguments_are_refused(agent, lictor, args):
+    agent.answers[TAP] = stream(ATTACHED, {"Requests": [REQUEST]})
+    found = lictor("connect", "tap", *args.split())
+    assert (found.code, found.stdout) == (1, "")

@@ -1,0 +1,237 @@
+"""Taps from the proxy's buffer to the client: permissions, counts of drops, faults and limits."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+
+import pytest
+from support.polling import eventually
+from support.simulated_acl import READER, accessor, grant, with_tokens
+from support.simulated_cluster import simulated
+from support.simulated_taps import Proxy, Reader
+
+from lictor.connect.tap import FEED_PATH, LEASE
+from lictor.registry.model.commands import DeleteToken
+from lictor.registry.server.leader.taps import MAX_OWNER_TAPS
+
+ADMIN, TEAM, OTHER = (f"aaaaaaaa-0000-0000-0000-0000000000{n}" for n in ("a1", "a2", "a3"))
+SIDECAR = {"Connect": {"SidecarService": {}}}
+
+
+async def register(cluster, name, token="", **fields):
+    body = json.dumps({"Name": name, "Port": 80} | fields).encode()
+    assert await cluster.status("c", "PUT", "/v1/agent/service/register", body, token=token) == 200
+    await asyncio.sleep(1)
+
+
+async def sidecar(cluster, instance="api", token=""):
+    if "c" not in cluster.agents:
+        await cluster.start_client()
+    await register(cluster, "api", token, ID=instance, **SIDECAR)
+    return Proxy(cluster, f"{instance}-sidecar-proxy", "api", token)
+
+
+async def teams(cluster):
+    write = '{ policy = "write" }\n'
+    everything = f'service_prefix "" {write}node_prefix "" {write}operator = "write"\nacl = "write"'
+    await grant(cluster, ADMIN, everything)
+    await grant(cluster, TEAM, f'service "api" {write}')
+    await grant(cluster, OTHER, f'service "web" {write}service "API" {write}')
+
+
+@simulated(1)
+async def test_each_tap_gets_its_matches_and_an_untapped_proxy_sends_nothing(cluster):
+    one, two = await sidecar(cluster, "one"), await sidecar(cluster, "two")
+    await asyncio.sleep(20)
+    assert one.sent == 0
+    errors = await (await Reader.open(cluster, "api?status=5xx")).attached()
+    second = await (await Reader.open(cluster, "api?instance=two")).attached()
+    one.serve(status=503, path="/a;jsessionid=secret?key=secret")
+    two.serve(status=200, path="/b")
+    await asyncio.sleep(2)
+    assert [(it["Node"], it["Instance"], it["Path"]) for it in errors.requests] == [
+        ("c", "one", "/a")
+    ]
+    assert [it["Path"] for it in second.requests] == ["/b"]
+    errors.transport.abort()
+    await asyncio.sleep(4)
+    assert (len(one.buffer.taps), len(two.buffer.taps)) == (0, 1)
+    sent = one.sent
+    await asyncio.sleep(20)
+    assert one.sent == sent
+
+
+@simulated(1)
+async def test_shown_and_dropped_add_up_with_a_rate_limit_and_lost_and_repeated_reports(cluster):
+    proxies = [await sidecar(cluster, "one"), await sidecar(cluster, "two")]
+    reader = await (await Reader.open(cluster, "api?rate=20")).attached()
+    for number in range(1000):
+        proxies[0].copies = number // 100 % 3
+        proxies[number % 2].serve(path=f"/{number}")
+        await asyncio.sleep(0.01)
+    proxies[0].copies = 1
+    await asyncio.sleep(4)
+    assert 150 < len({it["Path"] for it in reader.requests}) == len(reader.requests) <= 230
+    assert len(reader.requests) + reader.dropped == 1000
+    assert sum(it["Instance"] == "one" for it in reader.requests) > 50
+
+
+@simulated(1)
+async def test_a_slow_client_loses_counted_records_and_one_that_stops_reading_is_closed(cluster):
+    proxy = await sidecar(cluster)
+    reader = await (await Reader.open(cluster, "api?rate=500")).attached()
+
+    async def flood(seconds):
+        reader.transport.pause_reading()
+        for _ in range(2 * seconds):
+            proxy.serve(200, path="/" * 250, route="r" * 250)
+            await asyncio.sleep(0.5)
+
+    await flood(12)
+    reader.transport.resume_reading()
+    await asyncio.sleep(3)
+    assert 0 < reader.dropped == 4800 - len(reader.requests)
+    await flood(45)
+    assert not proxy.buffer.taps
+
+
+@pytest.mark.parametrize("fault", ["crash", "transfer"])
+@simulated(3)
+async def test_a_tap_and_its_count_survive_an_election(cluster, fault):
+    proxy = await sidecar(cluster)
+    reader = await (await Reader.open(cluster, "api")).attached()
+    leader = await cluster.leader()
+    for number in range(300):
+        if number == 50 and fault == "crash":
+            cluster.crash(leader)
+        elif number == 50:
+            await cluster.agents[leader].server.hand_over()
+        proxy.serve(path=f"/{number}")
+        await asyncio.sleep(0.1)
+    await asyncio.sleep(3)
+    assert reader.requests[-1]["Path"] == "/299"
+    assert 300 - len(reader.requests) == reader.dropped < 100
+    assert "Interrupted" not in reader.updates[-1]
+
+
+@simulated(1)
+async def test_a_long_outage_stops_the_proxies_and_is_reported_when_the_tap_resumes(cluster):
+    proxy = await sidecar(cluster)
+    reader = await (await Reader.open(cluster, "api")).attached()
+    cluster.crash("s0")
+    await asyncio.sleep(2 * LEASE)
+    assert not proxy.buffer.taps
+    assert reader.updates[-1]["Warning"]
+    await cluster.start("s0")
+    await asyncio.sleep(90)
+    proxy.serve()
+    await asyncio.sleep(2)
+    assert len(reader.requests) == 1
+    assert reader.updates[-1] == {"Interrupted": True}
+
+
+@with_tokens(1)
+async def test_a_tap_needs_write_is_audited_and_ends_with_its_token(cluster):
+    await teams(cluster)
+    proxy = await sidecar(cluster, token=ADMIN)
+    for token in ("", READER, OTHER):
+        assert await cluster.status("c", "GET", "/v1/lictor/tap/api", token=token) == 403
+    assert await cluster.status("c", "GET", "/v1/lictor/tap/API", token=OTHER) == 404
+    reader = await (await Reader.open(cluster, "api", TEAM)).attached()
+    proxy.serve()
+    await eventually(lambda: reader.requests)
+    assert b"Node" not in reader.received
+    _, log = await cluster.request("c", "GET", "/v1/lictor/audit?limit=1000", token=ADMIN)
+    events = [it for it in json.loads(log) if "/tap/" in it["Operation"] and "api" in it["Objects"]]
+    assert [it["Accessor"] for it in events if it["Outcome"] != "denied"] == [accessor(TEAM)]
+    assert accessor(OTHER) in {it["Accessor"] for it in events}
+    await cluster.apply(DeleteToken(accessor(TEAM)))
+    proxy.serve()
+    await asyncio.wait_for(reader.closed, 2)
+    assert len(reader.requests) == 1
+    assert "ACL not found" in reader.updates[-1]["Error"]
+    await asyncio.sleep(LEASE + 4)
+    assert not proxy.buffer.taps
+
+
+@with_tokens(1)
+async def test_only_the_proxies_of_a_service_can_feed_its_tap(cluster):
+    await teams(cluster)
+    proxy = await sidecar(cluster, token=ADMIN)
+    reader = await (await Reader.open(cluster, "api", TEAM)).attached()
+    record = {"Time": "", "Protocol": "http", "Outcome": "ok", "Path": "/a?b", "Instance": "other"}
+
+    async def feed(token, reporter, service, matched=1):
+        delivery = {"ID": proxy.buffer.taps[0].id, "Service": service, "Session": "s"}
+        delivery |= {"Matched": matched, "Requests": [record]}
+        report = {"ProxyID": "api-sidecar-proxy", "Service": reporter, "Deliveries": [delivery]}
+        body = json.dumps(report).encode()
+        status, reply = await cluster.request("c", "PUT", FEED_PATH, body, token=token)
+        await asyncio.sleep(1)
+        return status, b"Taps" in reply
+
+    assert await feed(OTHER, "api", "web") == await feed(OTHER, "web", "api") == (403, False)
+    assert await feed(OTHER, "web", "web") == await feed(OTHER, "API", "API") == (200, False)
+    assert await feed(TEAM, "api", "api", matched=2**70) == (400, False)
+    assert (reader.requests, reader.dropped) == ([], 0)
+    assert await feed(TEAM, "api", "api") == (200, True)
+    assert reader.requests == [record | {"Path": "/a", "Instance": "api"}]
+
+
+@with_tokens(1)
+async def test_a_terminating_gateway_shows_only_the_linked_service_that_is_tapped(cluster):
+    await teams(cluster)
+    await register(cluster, "out", ADMIN, Kind="terminating-gateway")
+    await register(cluster, "api", ADMIN)
+    entry = {"Kind": "terminating-gateway", "Name": "out", "Services": [{"Name": "*"}]}
+    await cluster.request("c", "PUT", "/v1/config", json.dumps(entry).encode(), token=ADMIN)
+    gateway = Proxy(cluster, "out", "out", ADMIN)
+    reader = await (await Reader.open(cluster, "api", TEAM)).attached()
+    gateway.serve(destination="api")
+    gateway.serve(destination="web")
+    await asyncio.sleep(2)
+    assert [it["Destination"] for it in reader.requests] == ["api"]
+    assert await cluster.status("c", "GET", "/v1/lictor/tap/api?destination=web", token=TEAM) == 400
+
+
+@simulated(1)
+async def test_the_stream_names_instances_that_cannot_attach_and_follows_new_ones(cluster):
+    first = await sidecar(cluster)
+    await register(cluster, "api", ID="old", **SIDECAR)
+    await register(cluster, "api", ID="native", Connect={"Native": True})
+    await register(cluster, "api", ID="plain")
+    reader = await Reader.open(cluster, "api")
+    await sidecar(cluster, "new")
+    await asyncio.sleep(15)
+    assert reader.states == {
+        "api": "attached",
+        "new": "attached",
+        "old": "silent",
+        "native": "unsupported",
+        "plain": "unsupported",
+    }
+    await cluster.request("c", "PUT", "/v1/agent/service/deregister/api")
+    await eventually(lambda: "api" not in reader.states)
+    first.serve()  # while it drains
+    await eventually(lambda: reader.requests)
+
+
+@simulated(1)
+async def test_bad_input_and_one_tap_too_many_are_refused(cluster):
+    await sidecar(cluster)
+    bad = "status=6 rate=0 rate=501 rate=x outcome=bad path=a path=/a%3Fb min-duration=1 source=%ff"
+    for query in (*bad.split(), "min-duration=-1s", "method=GET&method=PUT"):
+        assert await cluster.status("c", "GET", f"/v1/lictor/tap/api?{query}") == 400, query
+    for target, status in {
+        "": 400,
+        "none": 404,
+        "api?instance=x": 404,
+        "api-sidecar-proxy": 400,
+    }.items():
+        assert await cluster.status("c", "GET", f"/v1/lictor/tap/{target}") == status, target
+    readers = [await Reader.open(cluster, "api") for _ in range(MAX_OWNER_TAPS)]
+    assert await cluster.status("c", "GET", "/v1/lictor/tap/api") == 429
+    readers[0].transport.abort()
+    await asyncio.sleep(1)
+    assert (await Reader.open(cluster, "api")).updates
