@@ -245,3 +245,15 @@ async def test_a_closed_service_keeps_the_chains_that_lead_to_it_valid(world):
     f.consul.entry("service-resolver", "b", New=1)
     async with f.leading():
         assert not any(is_reachable(f.state, name) for name in "ab")
+
+
+@in_world()
+async def test_a_stopped_mesh_includes_gateways_and_outbound_calls(world):
+    f = Following(world)
+    f.consul.entry("mesh", "", New=1)
+    async with f.leading():
+        guards = entry(f.state, "proxy-defaults", "global").envoy_extensions
+    assert extensions.build(guards, "connect-proxy", {}).outbound.closed
+    assert any(use.outbound for use in support.in_extensions(guards))
+    for kind in ("api", "ingress", "mesh", "terminating"):
+        assert extensions.build(guards, f"{kind}-gateway", {}).inbound.closed

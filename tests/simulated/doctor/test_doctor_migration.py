@@ -21,6 +21,7 @@ def failing(phase, part, **more):
         (failing("mirroring", "catalog"), {"migration-not-syncing": "warning"}),
         (failing("mirroring", "losses"), {"migration-not-syncing": "error"}),
         (failing("mirroring", "replication"), {"migration-not-syncing": "error"}),
+        (MigrationStatus(token_expires_at=1), {"migration-credentials": "error"}),
         (failing("finished", "cutover"), {"migration-consul-in-use": "error"}),
     ],
 )

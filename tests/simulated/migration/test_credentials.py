@@ -6,6 +6,15 @@ import json
 import pytest
 from support import consul_snapshots as saved
 from support.scripted_consul import SECRET
+from support.scripted_migration import (
+    ROOT,
+    beside_consul,
+    findings,
+    records,
+    replace_parts,
+    start,
+    step,
+)
 
 from lictor.registry.compat.encoding import encode_json
 from lictor.registry.hosts.agent_ca import make_root
@@ -13,17 +22,12 @@ from lictor.registry.model.acl import ANONYMOUS_ID, MANAGEMENT_ID
 from lictor.registry.model.migration.record import ConsulAccess
 from lictor.registry.snapshots.consul.fields import binary_time
 
-from .test_lifecycle import (
-    ROOT,
-    _parts,  # noqa: F401 - a fixture
-    beside_consul,
-    findings,
-    records,
-    start,
-    step,
-)
-
 NEW = "cccccccc-1111-1111-1111-111111111111"
+
+
+@pytest.fixture(autouse=True)
+def _parts(monkeypatch):
+    replace_parts(monkeypatch)
 
 
 @pytest.mark.parametrize("what", ["certificate", "token"])
