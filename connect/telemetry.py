@@ -19,6 +19,8 @@ from .records import Record
 
 REPORT_INTERVAL: Final = 5.0
 """Seconds between two reports of a proxy."""
+PROXY_TTL: Final = 45.0
+"""Seconds after its last report until a proxy is taken to have stopped."""
 
 MAX_EDGES: Final = 1024
 """Edges in one report."""
@@ -228,19 +230,16 @@ def report_error(report: ProxyReport) -> str:
         return f"{len(report.edges)} edges in one report, the limit is {MAX_EDGES}"
     if not 0 < report.seconds < MAX_COUNT or not 0 <= report.certificate_expiry < MAX_COUNT:
         return "Seconds must be positive, and CertificateExpiry a Unix time"
-    for edge in report.edges:
-        counts = (edge.requests, edge.failures, edge.denied, edge.open, *edge.latencies)
-        if len(edge.latencies) not in {0, len(LATENCY_BOUNDS) + 1}:
-            return f"Latencies must have {len(LATENCY_BOUNDS) + 1} buckets, or none"
-        if (fine := edge.fine_latencies) is not None:
-            if not fine.is_valid:
-                return f"FineLatencies must lie within {len(FINE_BOUNDS) + 1} buckets"
-            counts += fine.counts
-        if not all(0 <= count <= MAX_COUNT for count in counts):
-            return f"a count must be between 0 and {MAX_COUNT}"
     if len(routes := report.routes or ()) > MAX_ROUTES:
         return f"{len(routes)} routes in one report, the limit is {MAX_ROUTES}"
-    return next(filter(None, map(_route_error, routes)), "")
+    return next(filter(None, (*map(_edge_error, report.edges), *map(_route_error, routes))), "")
+
+
+def _edge_error(edge: EdgeCount) -> str:
+    if len(edge.latencies) not in {0, len(LATENCY_BOUNDS) + 1}:
+        return f"Latencies must have {len(LATENCY_BOUNDS) + 1} buckets, or none"
+    counts = (edge.requests, edge.failures, edge.denied, edge.open, *edge.latencies)
+    return _counts_error(counts, edge.fine_latencies)
 
 
 def _route_error(row: RouteCount) -> str:
@@ -249,16 +248,14 @@ def _route_error(row: RouteCount) -> str:
         return f"a route needs a Destination, and names of at most {MAX_NAME} characters"
     if len(row.route) > MAX_ROUTE_LABEL or not (row.route.isascii() and row.route.isprintable()):
         return f"Route must have at most {MAX_ROUTE_LABEL} printable ASCII characters"
-    fine = row.fine_latencies
+    counts = (row.requests, row.failures, row.client_errors, row.open)
+    return _counts_error(counts, row.fine_latencies)
+
+
+def _counts_error(counts: tuple[int, ...], fine: FineLatencies | None) -> str:
     if fine is not None and not fine.is_valid:
         return f"FineLatencies must lie within {len(FINE_BOUNDS) + 1} buckets"
-    counts = (
-        row.requests,
-        row.failures,
-        row.client_errors,
-        row.open,
-        *(fine.counts if fine else ()),
-    )
+    counts += fine.counts if fine else ()
     if min(counts) < 0 or max(counts) > MAX_COUNT:
         return f"a count must be between 0 and {MAX_COUNT}"
     return ""

@@ -13,6 +13,7 @@ from typing import NamedTuple
 from weakref import WeakValueDictionary
 
 from lictor.connect.proxycfg.agent_api import FILTERED, AgentRefusal, AgentUnreachable, Query, Reply
+from lictor.connect.telemetry import ProxyReport
 from lictor.registry.acl.authorizer import MANAGEMENT, Authorizer
 from lictor.registry.agent.acl.cache import DENY_ALL, ACLCache
 from lictor.registry.agent.acl.tokens import AgentTokens
@@ -55,14 +56,14 @@ class LocalAgent:
         tokens: AgentTokens | None,
         leaf_postdated_to: Callable[[str], int],
         refusals: ProxyRefusals,
-        proxy_reported: Callable[[str, str, str], None],
+        proxy_reported: Callable[[ProxyReport, str], None],
     ) -> None:
         self.facts = facts
         self.leaf_postdated_to = leaf_postdated_to
         """When a service's leaf begins, if that is in the future; otherwise 0."""
         self.refusals = refusals
         self.proxy_reported = proxy_reported
-        """Takes the proxy ID, service and token of a report that the servers accepted."""
+        """Takes a report that the servers accepted, and its token."""
         self.runtime = runtime
         self._calls = SharedCalls(calls, runtime.clock)
         self._local = local

@@ -11,7 +11,7 @@ import structlog
 from typing_extensions import override
 
 from lictor.connect.records import READY_CHECK
-from lictor.connect.telemetry import StreamStatus
+from lictor.connect.telemetry import ProxyReport, StreamStatus
 from lictor.registry.backend.own_token import OwnTokenBackend
 from lictor.registry.client.client import RemoteServers
 from lictor.registry.cluster.keyring import (
@@ -47,6 +47,7 @@ from .health_reporter import HealthReporter
 from .identity import configured_definitions, configured_identity
 from .mesh.leaf_certs import LeafCerts
 from .mesh.proxy_refusals import ProxyRefusals
+from .mesh.route_metrics import RouteMetrics
 from .remote_exec import EVENT as EXEC
 from .remote_exec import RemoteExec
 from .responses import AgentMember, Leaf
@@ -146,6 +147,7 @@ class AgentFacade(Agent):
             self_check=None if config.server else self.self_check,
         )
         self.proxy_refusals = ProxyRefusals(runtime.clock, self._is_proxy)
+        self.route_metrics = RouteMetrics(runtime.clock, config.datacenter)
         self._recent = RecentEvents()
         self._exec = RemoteExec(config.node_name, own, runtime.clock, RealCommands())
         self.xds: XDSAccess | None = None
@@ -425,11 +427,13 @@ class AgentFacade(Agent):
         """See :meth:`.leaf_certs.LeafCerts.postdated_to`."""
         return self.leaves.postdated_to(service)
 
-    def proxy_reported(self, proxy_id: str, service: str, token: str) -> None:
-        """The servers have accepted a proxy's report, so ``token`` may write ``service``.
+    def proxy_reported(self, report: ProxyReport, token: str) -> None:
+        """The servers have accepted a proxy's report, so ``token`` may write its service.
 
         It keeps the proxy and its instance in sync once the token that registered them is deleted.
         """
+        proxy_id, service = report.proxy_id, report.service
+        self.route_metrics.add(report, token)
         self.proxy_refusals.accepted(proxy_id)
         if not self._is_proxy(proxy_id):
             return

@@ -92,6 +92,8 @@ _TITLES = {
     "txn.TxnReadResponse": "Read-only result",
     "losses.Report": "Restore report",
     "replication.Changes": "Replaced records",
+    "breakdown.Breakdown": "Traffic by subset or route",
+    "breakdown.BreakdownRow": "Traffic row",
     "telemetry.Edge": "Traffic",
     "telemetry.EdgeCount": "Traffic count",
 }

@@ -66,6 +66,7 @@ COMPONENTS = {
     "doctor": "Doctor",
     "http": "HTTP",
     "membership": "Gossip",
+    "mesh": "Mesh traffic",
     "proxy": "Sidecars",
     "raft": "Raft",
     "registry": "Queries and caches",
@@ -112,7 +113,7 @@ def agent_modules():
 def declared():
     """All metrics of agents and proxies, sorted by name."""
     found = [
-        _from_call(node)
+        _from_call(node, module)
         for module in agent_modules()
         for node in ast.walk(module)
         if isinstance(node, ast.Call) and node.args and is_metric_name(node.args[0])
@@ -141,12 +142,14 @@ def is_metric_name(node):
     return text.startswith("lictor_") and text not in NOT_METRICS
 
 
-def _from_call(call):
+def _from_call(call, module):
     """Reads ``Kind(name, help, labels)``. Helper functions exist only for histograms."""
     name, help_ = (ast.literal_eval(argument) for argument in call.args[:2])
     constructor = ast.unparse(call.func).lower()
     kind = next((kind for kind in ("counter", "gauge") if kind in constructor), "histogram")
     arguments = [*call.args[2:], *(each.value for each in call.keywords if "label" in each.arg)]
+    constants = {it.target.id: it.value for it in module.body if isinstance(it, ast.AnnAssign)}
+    arguments = [constants["LABELS"] if ast.unparse(it) == "LABELS" else it for it in arguments]
     labels = [
         ast.literal_eval(each) for each in arguments if isinstance(each, ast.List | ast.Tuple)
     ]

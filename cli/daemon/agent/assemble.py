@@ -266,6 +266,7 @@ def _assemble_agent(
         tokens=tokens,
     )
     LeafMetrics(port.metrics, host.leaves)
+    port.metrics.register(host.route_metrics)
     if isinstance(server, Server):
         server.watches.deltas.within(runtime.caches, "deltas")
     cache = Cache(server, runtime)

@@ -103,7 +103,7 @@ async def _report_status(
             feed.observer.counters.truncated |= counts.truncated or bool(counts.routes)
             log.debug("proxy not reported", proxy=last.proxy_id, error=str(error))
         else:
-            agent.proxy_reported(last.proxy_id, feed.service, feed.client.token)
+            agent.proxy_reported(report, feed.client.token)
             if is_tapped and feed.reports_traffic:
                 taps.wake(report)
 

@@ -6,13 +6,13 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
+from lictor.connect.telemetry import PROXY_TTL
 from lictor.registry.errors import Refused, RegistryError
 from lictor.registry.membership.events import Member, MemberStatus
 from lictor.registry.model.format_version import Since
 from lictor.registry.model.questions import ReadCARoots
 from lictor.registry.model.responses import CARoots
 from lictor.registry.model.server_tags import FORMAT
-from lictor.registry.server.leader.proxy_reports import PROXY_TTL
 
 if TYPE_CHECKING:
     from lictor.connect.telemetry import ProxyStatus

@@ -15,6 +15,7 @@ from lictor.connect.breakdown import Dimension
 from lictor.connect.telemetry import (
     MAX_PROBLEM_LENGTH,
     MAX_PROBLEMS,
+    PROXY_TTL,
     Edge,
     ProxyReport,
     ProxyStatus,
@@ -46,9 +47,6 @@ from .traffic import (
     series_key,
     summarize,
 )
-
-PROXY_TTL: Final = 45.0
-"""Seconds after its last report until a proxy is taken to have stopped."""
 
 MAX_PROXIES: Final = 10_000
 

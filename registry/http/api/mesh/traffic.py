@@ -52,7 +52,7 @@ async def report_proxy(request: Request) -> Reply[bool]:
     except PermissionDenied as denial:
         request.agent.proxy_refusals.refused(report.proxy_id, str(denial))
         raise
-    request.agent.proxy_reported(report.proxy_id, report.service, request.token)
+    request.agent.proxy_reported(report, request.token)
     headers = {TAPPED_HEADER: "true"} if is_tapped else {}
     return Reply.of(True, headers=headers)  # noqa: FBT003 - the value is the answer
 
