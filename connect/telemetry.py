@@ -45,7 +45,6 @@ NODE_PROXY: Final = " (node proxy)"
 
 Direction: TypeAlias = Literal["inbound", "outbound"]
 Transport: TypeAlias = Literal["http", "tcp"]
-Outcome: TypeAlias = Literal["ok", "failed", "denied"]
 DataPlane: TypeAlias = Literal["builtin", "envoy", "grpc"]
 
 
