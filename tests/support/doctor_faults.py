@@ -4,6 +4,7 @@ A fault is an async generator: it plants, yields the code and the words of the f
 """
 
 import asyncio
+import json
 from contextlib import asynccontextmanager
 from datetime import UTC, datetime, timedelta
 
@@ -373,3 +374,12 @@ async def a_gateway_s_certificate_expires_in_two_days(site):
     inline = entry("inline-certificate", "shop", **{k: v.bytes().decode() for k, v in pems.items()})
     async with entries(site, inline, gateway_with(site, Kind="inline-certificate", Name="shop")):
         yield "gateway-certificate-expiring", "inline-certificate/shop", "expires"
+
+
+@fault
+async def a_rollout_was_killed(site):
+    state = {"old": "v1", "new": "v2", "steps": [10, 100], "step": 10, "before": [100, None]}
+    state |= {"created": True, "deadline": int(now(site).timestamp())}
+    fields = {"Splits": [{"Weight": 100}], "Meta": {"lictor-rollout": json.dumps(state)}}
+    async with entries(site, entry("service-splitter", "shop-api", **fields)):
+        yield "rollout-abandoned", "service-splitter/shop-api", "10%"

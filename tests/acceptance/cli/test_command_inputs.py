@@ -209,6 +209,8 @@ SERVING = [
     "connect redirect-traffic -proxy-uid=\x1b -proxy-inbound-port=x",
     "run -name=web -- \x1b",
     "run -definition=BAD -- true",
+    "rollout web -to=v2 -steps=\x1b",
+    "rollout \x1b -abort",
     "connect top -sort=\x1b",
     "troubleshoot ports -ports=\x1b",
     "troubleshoot proxy -envoy-admin-endpoint=\x1b",
