@@ -38,6 +38,7 @@ UNCOUNTED: Final = (
     "Warning: the traffic of {} of the calling services is missing. Native and proxyless clients, "
     "older proxies and callers in other datacenters are not counted by subset or route."
 )
+UNLIMITED_WIDTH: Final = 4096
 
 SORT_KEYS: Final = {
     "rate": lambda edge: -edge.rate,
@@ -229,7 +230,8 @@ def _print(rows: Sequence[Sequence[str]], *, names: int, truncated: bool) -> Non
     elif is_terminal():
         from rich.console import Console
 
-        Console().print(_table(rows, names=names))
+        # on a narrow terminal the lines wrap; rich would cut off labels and figures
+        Console(width=UNLIMITED_WIDTH).print(_table(rows, names=names))
     else:
         echo_block(columns(rows))
     if truncated:
@@ -243,10 +245,7 @@ def _table(rows: Sequence[Sequence[str]], *, names: int) -> Table:
 
     table = Table(box=None, pad_edge=False, caption_justify="left")
     for column, title in enumerate(rows[0]):
-        if title == "Route":  # a long label wraps, so that no figure is cut off
-            table.add_column(title, overflow="fold")
-        else:
-            table.add_column(title, justify="left" if column < names else "right", no_wrap=True)
+        table.add_column(title, justify="left" if column < names else "right", no_wrap=True)
     for row in rows[1:]:
         style = "" if row[names + 1] in {"100.00%", "-"} else "yellow"
         table.add_row(*(Text(escape(cell)) for cell in row), style=style)  # Text: no markup

@@ -34,7 +34,7 @@ async def _read(request: Request, by: Dimension) -> Reply[Breakdown]:
         truncated=bool(found.truncated),
         uncounted=len({source for source, _ in found.uncounted}),
         rows=found.rows,
-        epoch=found.epoch,
+        epoch="" if found.hidden == "all" else found.epoch,
     )
     is_partial = found.hidden and not service
     return Reply.of(
