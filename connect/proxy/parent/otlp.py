@@ -4,6 +4,9 @@ The package for the binary encoding cannot be installed beside the extra ``envoy
 older files at the same paths, and the one that pip installs last overwrites the other.
 """
 
+# mypy does not recognize the package's classes as dataclasses.
+# mypy: disable-error-code="call-arg"
+
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping

@@ -31,7 +31,7 @@ RETRYABLE: Final = frozenset({429, 502, 503, 504})
 FLUSH_TIMEOUT: Final = 2.0
 """Seconds that a stopping proxy gives its last spans."""
 MAX_RESPONSE: Final = 16 * 1024
-NEEDS_EXTRA: Final = "Tracing has no effect with the built-in proxy without lictor[tracing]"
+NEEDS_EXTRA: Final = "Tracing has no effect until you install lictor[tracing] and restart the proxy"
 
 log = structlog.get_logger("proxy")
 

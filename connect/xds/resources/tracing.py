@@ -16,7 +16,7 @@ from .clusters import static_cluster
 from .context import Context
 from .key_sources import SYSTEM_ROOTS
 
-COLLECTOR: Final = "lictor_tracing"
+COLLECTOR: Final = "otlp_collector"
 ESCAPE_HATCHES: Final = ("envoy_listener_tracing_json", "envoy_tracing_json")
 LIMITS: Final = {"max_connections": 8, "max_pending_requests": 16}
 """Exports beyond these are dropped, so that a slow collector takes a bounded amount of memory."""

@@ -11,6 +11,7 @@ from urllib.parse import urlencode
 
 import pytest
 from support.jwt_issuer import Issuer
+from support.otlp import collecting
 from support.polling import wait_for
 from support.processes import free_port
 from support.sidecars import application, echo
@@ -237,6 +238,29 @@ def test_access_logs_are_written_in_the_given_format(mesh, tmp_path):
     text = "%REQ(:PATH)% %RESPONSE_CODE% %REQ(X-NONE?X-WHO)% %RESP(X-ANSWER):1% %REQ(X-NONE)%\n"
     mesh.write("proxy-defaults", "global", AccessLogs=logs | {"TextFormat": text})
     wait_for("a text line", lambda: "/text 200 me 4 -" in logged("/text"))
+
+
+def test_spans_connect_the_caller_to_the_application(mesh):
+    parents = []
+
+    def is_connected():
+        parents.extend(mesh.ask("/").seen.headers.get("traceparent", ()))
+        spans = {each.span_id: each for each in collector.spans}
+        for parent in parents:
+            hops, span = [], spans.get(parent.split("-")[2])
+            while span is not None:
+                hops.append((span.service, span.kind))
+                span = spans.get(span.parent_id)
+            if ("web", "client") in hops[1:]:
+                return True
+        return False
+
+    with collecting() as collector, mesh.load():
+        tracing = {"Endpoint": collector.url, "SamplePercent": 100}
+        mesh.write("proxy-defaults", "global", Tracing=tracing)
+        wait_for("a connected trace", is_connected, seconds=60)
+    mesh.reset()
+    mesh.until("tracing is off", lambda: "traceparent" not in mesh.ask("/").seen.headers)
 
 
 def test_unix_sockets_on_both_sides(mesh, tmp_path_factory):

@@ -159,12 +159,12 @@ def test_a_dead_or_silent_collector_costs_no_request(mesh):
     edge, web = mesh.proxies["edge"], mesh.proxies["web"]
     with socket.create_server(("127.0.0.1", 0)) as silent, load(mesh.edge) as statuses:
         set_tracing(mesh.agent, Endpoint=f"http://127.0.0.1:{free_port()}", SamplePercent=100)
-        edge.until(lambda: edge.stat("lictor_tracing.upstream_cx_connect_fail"), "a refusal")
+        edge.until(lambda: edge.stat("otlp_collector.upstream_cx_connect_fail"), "a refusal")
         web.until(lambda: web.counted("lictor_proxy_spans_total", "failed"), "a failed export")
         set_tracing(
             mesh.agent, Endpoint=f"http://127.0.0.1:{silent.getsockname()[1]}", SamplePercent=100
         )
-        edge.until(lambda: edge.stat("lictor_tracing.upstream_rq_timeout"), "a timeout")
+        edge.until(lambda: edge.stat("otlp_collector.upstream_rq_timeout"), "a timeout")
     assert statuses.keys() == {200}
 
 
@@ -177,7 +177,7 @@ def test_an_https_collector_is_verified(mesh, tmp_path):
     with collecting(tls) as secure:
         set_tracing(mesh.agent, Endpoint=secure.url, CAFile=str(ca_file), SamplePercent=100)
         with load(mesh.edge):
-            edge.until(lambda: edge.stat("lictor_tracing.ssl.fail_verify"), "a failed handshake")
+            edge.until(lambda: edge.stat("otlp_collector.ssl.fail_verify"), "a failed handshake")
         assert not secure.spans
         trusted.cert_pem.write_to_path(tmp_path / "new.pem")
         (tmp_path / "new.pem").rename(ca_file)
