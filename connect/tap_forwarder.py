@@ -33,6 +33,7 @@ INTERVAL: Final = 0.5
 IDLE_INTERVAL: Final = 2.0
 """Seconds between two reports while nothing matches."""
 SEND_TIMEOUT: Final = 3.0
+"""Seconds after which a sender gives up on a report."""
 MAX_REPORT_BYTES: Final = 256 << 10
 """Of the records in one report, divided equally among the taps that have any."""
 
@@ -115,11 +116,7 @@ class TapForwarder:
             share = MAX_REPORT_BYTES // max(busy, 1)
             deliveries = tuple(session.deliver(share) for session in self._sessions.values())
             report = msgspec.structs.replace(self._proxy, deliveries=deliveries)
-            try:
-                async with asyncio.timeout(SEND_TIMEOUT):
-                    assignment = await self._send(report)
-            except TimeoutError:
-                assignment = None
+            assignment = await self._send(report)
             self._assign(assignment or TapAssignment(), self._clock.now())
             if self._taps != taps:
                 self._add(await self._collect(self._taps))

@@ -5,13 +5,14 @@ from __future__ import annotations
 import asyncio
 import json
 import re
+from contextlib import suppress
 from random import Random
 
 import msgspec
 
 from lictor.connect.proxy.parent.status_reporter import PATH
 from lictor.connect.tap import FEED_PATH, TAPPED_HEADER, TapAssignment, TapBuffer, TappedRequest
-from lictor.connect.tap_forwarder import TapForwarder
+from lictor.connect.tap_forwarder import SEND_TIMEOUT, TapForwarder
 from lictor.connect.telemetry import REPORT_INTERVAL, ProxyReport
 from support.network_client import Exchange
 from support.polling import eventually
@@ -51,6 +52,11 @@ class Reader(Exchange):
         return self
 
 
+async def _until_teardown(work):
+    with suppress(ConnectionError):
+        await work()
+
+
 class Proxy:
     """The shipped buffer and forwarder, over the HTTP API of the agent ``c``."""
 
@@ -60,7 +66,10 @@ class Proxy:
         self.buffer, self.sent, self.copies = TapBuffer(), 0, 1
         clock = cluster.world.host("c").runtime.clock
         self.forwarder = TapForwarder(clock, Random(proxy_id), self._collect, self._send)
-        self.tasks = [asyncio.ensure_future(it) for it in (self.forwarder.run(), self._report())]
+        self.tasks = [
+            asyncio.ensure_future(_until_teardown(each))
+            for each in (self.forwarder.run, self._report)
+        ]
 
     def serve(self, count=1, **fields):
         usual = {"time": "", "protocol": "http", "outcome": "ok"}
@@ -82,7 +91,10 @@ class Proxy:
 
     async def _send(self, report):
         self.sent += 1
-        responses = [await self._put(FEED_PATH, report) for _ in range(self.copies)]
+        responses = []
+        with suppress(TimeoutError):
+            async with asyncio.timeout(SEND_TIMEOUT):
+                responses = [await self._put(FEED_PATH, report) for _ in range(self.copies)]
         if responses and responses[-1].status == 200:
             return msgspec.json.decode(responses[-1].body, type=TapAssignment)
         return None

@@ -20,6 +20,7 @@ from lictor.connect.proxy.route_counts import RouteCounts, WorkerRoutes
 from lictor.connect.proxy.tcp.worker_state import NOT_CONNECTED
 from lictor.connect.proxycfg.agent_api import GRACE, NOT_FOUND, Agent, AgentFailure, AgentRefusal
 from lictor.connect.tap import FEED_PATH, TapAssignment, TapReport
+from lictor.connect.tap_forwarder import SEND_TIMEOUT
 from lictor.connect.telemetry import MAX_EDGES, REPORT_INTERVAL, Direction, EdgeCount, ProxyReport
 from lictor.runtime.interfaces import Clock
 
@@ -120,7 +121,7 @@ async def send_taps(agent: Agent, report: TapReport) -> TapAssignment | None:
     """Send tapped requests. ``None`` is a failure, which the tap's reader counts as drops."""
     try:
         body = msgspec.json.encode(report)
-        reply = await agent.request("PUT", FEED_PATH, {}, body=body, timeout=GRACE)
+        reply = await agent.request("PUT", FEED_PATH, {}, body=body, timeout=SEND_TIMEOUT)
         return reply.decode(TapAssignment)
     except AgentFailure:
         return None  # the watcher logs that the agent is unreachable, or refuses the token

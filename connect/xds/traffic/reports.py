@@ -9,7 +9,7 @@ from typing import Final
 import structlog
 
 from lictor.connect.tap import Tap, TapAssignment, TapBatch, TapReport
-from lictor.connect.tap_forwarder import TapForwarder
+from lictor.connect.tap_forwarder import SEND_TIMEOUT, TapForwarder
 from lictor.connect.telemetry import (
     MAX_PROBLEM_LENGTH,
     MAX_PROBLEMS,
@@ -23,6 +23,7 @@ from lictor.connect.xds.local_agent import LocalAgent
 from lictor.connect.xds.status import PENDING, REJECTED, shortened
 from lictor.registry.errors import RegistryError
 from lictor.registry.model.operator import FeedTaps, ReportProxy
+from lictor.registry.rpc.timeouts import within
 
 log = structlog.get_logger("xds")
 
@@ -43,8 +44,11 @@ async def report_proxy(
         return feed.tap.collect(taps)
 
     async def send(report: TapReport) -> TapAssignment | None:
+        call = agent.backend(feed.client.token).operate(FeedTaps(report))
         try:
-            taps: TapAssignment = await agent.backend(feed.client.token).operate(FeedTaps(report))
+            taps: TapAssignment = await within(
+                agent.runtime.clock, SEND_TIMEOUT, call, peer="the leader"
+            )
         except RegistryError as error:
             log.debug("tapped requests not sent", proxy=report.proxy_id, error=str(error))
             return None

@@ -18,6 +18,7 @@ from lictor.registry.backend.interface import Backend
 from lictor.registry.errors import NoLeader, Overloaded, RegistryError, Unavailable
 from lictor.registry.model.operator import CloseTap, ReadTap
 from lictor.registry.model.tap import TapInstance, TapPage, TapUpdate
+from lictor.registry.rpc.timeouts import within
 from lictor.runtime.interfaces import Clock
 from lictor.runtime.tasks import cancel_and_wait
 
@@ -100,9 +101,9 @@ class TapReader:
         await cancel_and_wait(self._task)
         self._task = None
         try:
-            async with asyncio.timeout(READ_INTERVAL):
-                await self._servers.operate(CloseTap(self._read.spec))
-        except (RegistryError, TimeoutError) as error:
+            call = self._servers.operate(CloseTap(self._read.spec))
+            await within(self._clock, READ_INTERVAL, call, peer="the leader")
+        except RegistryError as error:
             log.debug("tap left to expire", error=str(error))
 
     async def _run(self) -> None:
@@ -111,14 +112,13 @@ class TapReader:
             await self._clock.sleep(READ_INTERVAL)
             expires = renewed + LEASE - READ_TIMEOUT  # a proxy's own lease may be a little older
             try:
-                async with asyncio.timeout(READ_TIMEOUT):
-                    progress.add(await self._servers.operate(self._read))
+                call = self._servers.operate(self._read)
+                progress.add(await within(self._clock, READ_TIMEOUT, call, peer="the leader"))
                 renewed = self._clock.now()
             except Overloaded as error:  # the tap may have had to make room for another
                 progress.status = replace(progress.status, warning=str(error), interrupted=True)
-            except (NoLeader, Unavailable, TimeoutError) as error:
-                warning = str(error) or "the servers do not respond"
-                progress.status = replace(progress.status, warning=warning)
+            except (NoLeader, Unavailable) as error:
+                progress.status = replace(progress.status, warning=str(error))
             except RegistryError as error:
                 progress.status = replace(progress.status, error=str(error))
             finally:

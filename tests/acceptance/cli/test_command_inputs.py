@@ -211,6 +211,7 @@ SERVING = [
     "run -definition=BAD -- true",
     "rollout web -to=v2 -steps=\x1b",
     "rollout \x1b -abort",
+    "connect tap -path=\x1b \udcff",
     "connect top -sort=\x1b",
     "troubleshoot ports -ports=\x1b",
     "troubleshoot proxy -envoy-admin-endpoint=\x1b",
