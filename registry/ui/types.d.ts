@@ -480,3 +480,36 @@ interface Policy extends ACLLink {
   Datacenters?: string[] | null;
   ModifyIndex: number;
 }
+
+interface TappedRequest {
+  Time: string;
+  Node?: string;
+  Instance?: string;
+  Source?: string;
+  Destination?: string;
+  Protocol: string;
+  Method?: string;
+  Path?: string;
+  Status?: number;
+  GRPCStatus?: number;
+  Outcome: string;
+  Duration?: number;
+  Route?: string;
+  Intention?: string;
+}
+
+interface TapInstance {
+  ID: string;
+  State: string;
+  Reason?: string;
+}
+
+interface TapUpdate {
+  Requests?: TappedRequest[];
+  Instances?: TapInstance[];
+  Dropped?: number;
+  Omitted?: number;
+  Interrupted?: boolean;
+  Warning?: string;
+  Error?: string;
+}

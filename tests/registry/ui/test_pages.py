@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import json
 import re
 from urllib.parse import quote
 
@@ -563,3 +564,36 @@ def test_another_site_cannot_write(tab, demo):
             tab.page.evaluate(script, [f"http://agent.test:{port}/v1/query", query])
         assert sent.value.status == 403
     assert demo.get("query") == []
+
+
+def test_a_tap_starts_on_request_and_shows_hostile_paths_as_text(tab, demo):
+    tab.open("services/api/tap")
+    tab.shows("No tap is running")
+    assert not any("/lictor/tap/" in url for url in tab.requests)
+    tab.field("Status").fill("6")
+    tab.click("Start tap")
+    tab.shows("such as 404")
+    tab.field("Status").fill("")
+    proxy = {"Kind": "connect-proxy", "Port": 1, "Proxy": {"DestinationServiceName": "api"}}
+    demo.put("agent/service/register", proxy | {"Name": "odd", "Check": {"TTL": "1h"}})
+    try:
+        tab.click("Start tap")
+        tab.shows("(allow)")
+        report = {"ProxyID": "odd", "Service": "api"}
+
+        def feed(**fields):
+            return json.loads(demo.call("PUT", "lictor/proxies/taps", report | fields))
+
+        (tap,) = wait_for("the tap", lambda: feed().get("Taps"))
+        request = {"Time": "2100-01-01T00:00:00.000Z", "Protocol": "http", "Method": "GET"}
+        request |= {"Outcome": "failed", "Status": 500, "Route": HOSTILE}
+        paths = ("/<img src=x onerror=alert(1)>", "/\u202egpj.exe\x1b[2J\n", "/" + "w" * 300)
+        delivery = {"ID": tap["ID"], "Service": "api", "Session": "s", "Matched": 3}
+        feed(Deliveries=[delivery | {"Requests": [request | {"Path": each} for each in paths]}])
+        tab.shows(paths[0], r"/\u202egpj.exe\u001b[2J\u000a", HOSTILE)
+        tab.click("Stop")
+        tab.shows("Stopped")
+        wait_for("the end of the tap", lambda: "Taps" not in feed())
+        tab.audit("tap")
+    finally:
+        demo.put("agent/service/deregister/odd", b"")

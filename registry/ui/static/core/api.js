@@ -40,6 +40,8 @@ export function urlOf(path, query = {}) {
   return settings.api + parts.map(encode).join("/") + queryString({ ...query, dc, "path-rest": rest });
 }
 
+const isPage = (/** @type {Response} */ response) => response.headers.get("Content-Type")?.startsWith("text/html");
+
 /**
  * The error for a web page in place of the API's response, which comes from a reverse proxy.
  * @param {Response} response
@@ -57,6 +59,7 @@ function notTheAPI({ status }) {
  * @property {unknown} [body] Bytes, or a value to send as JSON.
  * @property {AbortSignal} [signal]
  * @property {string} [secret] Another token than the user's.
+ * @property {(response: Response) => Promise<string>} [consume] Reads the body of a successful response.
  */
 
 /**
@@ -65,7 +68,7 @@ function notTheAPI({ status }) {
  * @param {string} path
  * @param {Options} [options]
  */
-export async function send(method, path, { query, body, signal, secret = token() } = {}) {
+export async function send(method, path, { query, body, signal, consume, secret = token() } = {}) {
   if (!/^[ -~]*$/.test(secret)) throw new APIError(400, "A token consists of printable ASCII characters.");
   let response;
   let text;
@@ -78,17 +81,38 @@ export async function send(method, path, { query, body, signal, secret = token()
       cache: "no-store",
       redirect: "error",
     });
-    text = await response.text();
+    text = await (consume && response.ok && !isPage(response) ? consume(response) : response.text());
   } catch (error) {
     if (signal?.aborted) throw error;
     throw new APIError(UNREACHABLE, "The agent did not respond.");
   }
-  if (response.headers.get("Content-Type")?.startsWith("text/html")) throw notTheAPI(response);
+  if (isPage(response)) throw notTheAPI(response);
   const code = response.headers.get("X-Lictor-Error") ?? "";
   if (!response.ok) throw new APIError(response.status, text.trim() || response.statusText, code);
   const warnings = response.headers.get("X-Lictor-Warnings");
   if (warnings) writes.dispatchEvent(new CustomEvent("warnings", { detail: JSON.parse(warnings) }));
   return { text, index: response.headers.get("X-Consul-Index") ?? "" };
+}
+
+/**
+ * Follow a stream of JSON lines until it ends. Throws as `send`.
+ * @param {string} path
+ * @param {Options} options
+ * @param {(value: any) => void} onLine
+ */
+export async function lines(path, options, onLine) {
+  /** @param {Response} response */
+  async function consume({ body }) {
+    const reader = body?.pipeThrough(new TextDecoderStream()).getReader();
+    let rest = "";
+    for (let chunk = await reader?.read(); chunk && !chunk.done; chunk = await reader?.read()) {
+      const complete = (rest + chunk.value).split("\n");
+      rest = complete.pop() ?? "";
+      for (const line of complete) onLine(JSON.parse(line));
+    }
+    return rest;
+  }
+  await send("GET", path, { ...options, consume });
 }
 
 /**

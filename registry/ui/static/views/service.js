@@ -15,6 +15,7 @@ import { dns } from "./dns.js";
 import { timeline } from "./history/timeline.js";
 import { intentionsOf } from "./intentions/list.js";
 import { routing } from "./routing.js";
+import { tap } from "./tap.js";
 import { serviceTopology } from "./topology/page.js";
 import { traffic } from "./traffic.js";
 
@@ -23,6 +24,7 @@ const TABS = [
   ["instances", "Instances", instances],
   ["topology", "Topology", serviceTopology],
   ["traffic", "Traffic", traffic],
+  ["tap", "Tap", tap],
   ["routing", "Routing", routing],
   ["intentions", "Intentions", intentionsOf],
   ["dns", "DNS", dns],
