@@ -1,7 +1,7 @@
 """The state of ``lictor rollout``, which it keeps in the ``Meta`` of a service-splitter. Pure.
 
 One write changes the weights and the state, so they cannot disagree. The command resumes from it,
-and the doctor reads its deadline. As JSON it fits the 512 characters of a ``Meta`` value.
+and the doctor reads its deadline. It takes two keys, since a value has at most 512 characters.
 """
 
 from __future__ import annotations
@@ -13,11 +13,13 @@ import msgspec
 from .traffic_entries import ServiceSplitter
 
 META_KEY: Final = "lictor-rollout"
+SETTINGS_KEY: Final = "lictor-rollout-settings"
 MAX_STEPS: Final = 20
 
 Count: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=2**62)]
 Percent: TypeAlias = Annotated[int, msgspec.Meta(ge=1, le=100)]
 Weight: TypeAlias = Annotated[float, msgspec.Meta(ge=0, le=100)]
+Amount: TypeAlias = Annotated[float, msgspec.Meta(ge=0, le=10**10)]
 
 
 class Summary(msgspec.Struct, frozen=True, array_like=True):
@@ -29,6 +31,25 @@ class Summary(msgspec.Struct, frozen=True, array_like=True):
     open: Count = 0
     percentiles: tuple[float, float, float] | None = None
     """P50, P95 and P99 in seconds; ``None`` if no request was timed."""
+
+
+class Settings(msgspec.Struct, frozen=True, kw_only=True):
+    """The flags of these names, by which steps are decided. Times are in seconds."""
+
+    interval: Amount = 60.0
+    step_timeout: Amount | None = None
+    min_requests: Annotated[int, msgspec.Meta(ge=0)] = 100
+    min_success: Amount = 90
+    """In percent."""
+    max_error_increase: Amount = 1
+    """In percentage points."""
+    max_latency_ratio: Amount = 2
+    latency_tolerance: Amount = 0.001
+
+    @property
+    def timeout(self) -> float:
+        """For how long an undecided step is measured."""
+        return 5 * self.interval if self.step_timeout is None else self.step_timeout
 
 
 class RolloutState(msgspec.Struct, frozen=True, kw_only=True):
@@ -51,6 +72,7 @@ class RolloutState(msgspec.Struct, frozen=True, kw_only=True):
     """The old subset's figures from the last step in which it had enough traffic."""
     deadline: Count = 0
     """The Unix time by which a running command writes the entry again."""
+    settings: Settings = Settings()
 
     def __post_init__(self) -> None:
         if self.step not in self.steps:
@@ -59,13 +81,20 @@ class RolloutState(msgspec.Struct, frozen=True, kw_only=True):
 
 def state_of(splitter: ServiceSplitter | None) -> RolloutState | None:
     """The rollout that ``splitter`` records, if any. Raises msgspec.DecodeError."""
-    text = (splitter.meta or {}).get(META_KEY) if splitter else None
-    return None if text is None else msgspec.json.decode(text, type=RolloutState)
+    meta = (splitter.meta if splitter else None) or {}
+    if META_KEY not in meta:
+        return None
+    state = msgspec.json.decode(meta[META_KEY], type=RolloutState)
+    settings = msgspec.json.decode(meta.get(SETTINGS_KEY, "{}"), type=Settings)
+    return msgspec.structs.replace(state, settings=settings)
 
 
 def with_state(splitter: ServiceSplitter, state: RolloutState | None) -> ServiceSplitter:
     """``splitter`` with this record of a rollout, or with none."""
-    meta = {key: text for key, text in (splitter.meta or {}).items() if key != META_KEY}
+    own = {META_KEY, SETTINGS_KEY}
+    meta = {key: text for key, text in (splitter.meta or {}).items() if key not in own}
     if state is not None:
-        meta[META_KEY] = msgspec.json.encode(state).decode()
+        fields = msgspec.structs.asdict(state)
+        meta[SETTINGS_KEY] = msgspec.json.encode(fields.pop("settings")).decode()
+        meta[META_KEY] = msgspec.json.encode(fields).decode()
     return msgspec.structs.replace(splitter, meta=meta or None)

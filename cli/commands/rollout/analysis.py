@@ -18,7 +18,7 @@ from dataclasses import dataclass, field
 from math import hypot, sqrt
 from typing import Final, Literal, NamedTuple
 
-from lictor.connect.discovery.rollout_state import Summary
+from lictor.connect.discovery.rollout_state import Settings, Summary
 from lictor.connect.latency import FINE_BOUNDS, coarse, estimate, trimmed
 
 Z: Final = 3.5
@@ -30,17 +30,6 @@ CLIENT_ERROR_TOLERANCE: Final = 0.1
 OPEN_TOLERANCE: Final = 0.05
 LATENCY_TOLERANCES: Final = {0.5: 0.05, 0.95: 0.025, 0.99: 0.02}
 """By percentile: the further share of requests that may be over its limit."""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Criteria:
-    """What the new subset must meet. Shares are from 0 to 1, and times are in seconds."""
-
-    min_requests: int
-    min_success: float
-    max_error_increase: float
-    max_latency_ratio: float
-    latency_tolerance: float
 
 
 @dataclass(slots=True)
@@ -95,32 +84,32 @@ class _Share(NamedTuple):
         return share - middle + radius, middle + radius - share
 
 
-def analyze(old: Summary, new: Sample, criteria: Criteria) -> Decision:
+def analyze(old: Summary, new: Sample, settings: Settings) -> Decision:
     """The decision on the figures so far. A failure comes before any reason to wait."""
-    unmet = [each for each in _decisions(old, new, criteria) if each.action != "pass"]
+    unmet = [each for each in _decisions(old, new, settings) if each.action != "pass"]
     return min(unmet, key=lambda each: each.action != "fail", default=Decision("pass"))
 
 
-def _decisions(old: Summary, new: Sample, criteria: Criteria) -> Iterator[Decision]:
+def _decisions(old: Summary, new: Sample, settings: Settings) -> Iterator[Decision]:
     for name, requests in (("new", new.requests), ("old", old.requests)):
-        if requests < criteria.min_requests:  # I1
+        if requests < settings.min_requests:  # I1
             reason = (
-                f"the {name} subset finished {requests} of the {criteria.min_requests} "
+                f"the {name} subset finished {requests} of the {settings.min_requests} "
                 "requests that a comparison needs"
             )
             yield Decision("wait", "too-little-traffic", reason)
 
     failed, reference = _Share(new.failures, new.requests), _Share(old.failures, old.requests)
     yield Decision(
-        _compare(failed, reference, criteria.max_error_increase),
+        _compare(failed, reference, settings.max_error_increase / 100),
         "errors",
         _against(failed, reference, "failed"),
     )
     yield Decision(
-        _compare(failed, None, 1 - criteria.min_success),
+        _compare(failed, None, 1 - settings.min_success / 100),
         "min-success",
         f"{1 - failed.value:.1%} of the new subset's requests succeeded, "
-        f"and -min-success is {criteria.min_success * 100:g}%",
+        f"and -min-success is {settings.min_success:g}%",
     )
     refused = _Share(new.client_errors, new.requests), _Share(old.client_errors, old.requests)
     yield Decision(
@@ -136,9 +125,9 @@ def _decisions(old: Summary, new: Sample, criteria: Criteria) -> Iterator[Decisi
     if _compare(*unfinished, OPEN_TOLERANCE) != "pass":
         yield Decision("wait", "unfinished", _against(*unfinished, "are still open"))
 
-    if old.percentiles and new.requests >= criteria.min_requests:  # the first ones may be cold
+    if old.percentiles and new.requests >= settings.min_requests:  # the first ones may be cold
         for share, seconds in zip(LATENCY_TOLERANCES, old.percentiles, strict=True):
-            limit = max(seconds * criteria.max_latency_ratio, seconds + criteria.latency_tolerance)
+            limit = max(seconds * settings.max_latency_ratio, seconds + settings.latency_tolerance)
             slow = _Share(new.slower_than(limit), new.latencies.total())
             expected = _Share((1 - share) * old.requests, old.requests)
             yield Decision(

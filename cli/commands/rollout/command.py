@@ -5,6 +5,8 @@ from __future__ import annotations
 import re
 from typing import Final
 
+from msgspec.structs import replace
+
 from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import command, limit_arguments
 from lictor.cli.console.errors import Failure, UsageError
@@ -13,18 +15,16 @@ from lictor.cli.console.formats import format_flag, wants_json
 from lictor.cli.console.signals import termination_interrupts
 from lictor.cli.console.terminal import echo
 from lictor.client.http.blocking import HTTPClient
-from lictor.connect.discovery.rollout_state import MAX_STEPS, with_state
+from lictor.connect.discovery.rollout_state import MAX_STEPS, Settings, with_state
 from lictor.connect.telemetry import REPORT_INTERVAL
 
 from . import preflight, weights
-from .analysis import MIN_BAD, Criteria
+from .analysis import MIN_BAD
 from .driver import Changed, Rollout, SplitterWriter
 from .output import Output, Result
 from .service_api import ServiceAPI
-from .step import Timing
 
 DEFAULT_STEPS: Final = (10, 50, 100)
-TIMEOUT_INTERVALS: Final = 5
 
 
 def _parse_steps(text: str) -> tuple[int, ...]:
@@ -58,36 +58,36 @@ PERCENT: Final = _number("percent", 0, 100, "%")
     "The percentages that the new subset gets in turn. The default is 10,50,100.",
     default=(),
 )
-@flag("-interval", DURATION, "Measure each step for at least this long.", default=60.0)
+@flag("-interval", DURATION, "Measure each step for at least this long. The default is 1m.")
 @flag(
     "-step-timeout",
     DURATION,
     "Roll back if a step has not passed after this long. The default is five intervals.",
 )
-@flag("-min-requests", DECIMAL, "The requests that a step needs of each subset.", default=100)
+@flag(
+    "-min-requests", DECIMAL, "The requests that a step needs of each subset. The default is 100."
+)
 @flag(
     "-min-success",
     PERCENT,
-    "The success rate that the new subset needs, even if the old one's is lower.",
-    default=90,
+    "The success rate that the new subset needs, even if the old one's is lower. "
+    "The default is 90.",
 )
 @flag(
     "-max-error-increase",
     PERCENT,
-    "By how many percentage points the new subset's error rate may exceed the old one's.",
-    default=1,
+    "By how many percentage points the new subset's error rate may exceed the old one's. "
+    "The default is 1.",
 )
 @flag(
     "-max-latency-ratio",
     _number("number", 1, 1000, "x"),
-    "How many times the old subset's latency the new one's may be.",
-    default=2,
+    "How many times the old subset's latency the new one's may be. The default is 2.",
 )
 @flag(
     "-latency-tolerance",
     DURATION,
-    "Accept this much more latency, whatever the ratio.",
-    default=0.001,
+    "Accept this much more latency, whatever the ratio. The default is 1ms.",
 )
 @flag("-abort", BOOL, "End an unfinished rollout, and restore the weights from before it.")
 @format_flag
@@ -98,20 +98,15 @@ def rollout(
     to: str,
     from_: str,
     steps: tuple[int, ...],
-    interval: float,
-    step_timeout: float | None,
-    min_requests: int,
-    min_success: float,
-    max_error_increase: float,
-    max_latency_ratio: float,
-    latency_tolerance: float,
     abort: bool,
     format: str,
+    **settings: float | None,
 ) -> int:
     """Shifts the traffic of SERVICE to another subset in steps, and rolls back if that is worse.
 
     Each step compares the new subset's errors and latency with the old one's. Too little traffic
-    never passes. Ctrl-C rolls back. If the command was killed, run it again to resume.
+    never passes. Ctrl-C rolls back. If the command was killed, run it again to resume; omitted
+    flags then keep their values.
 
     $ lictor rollout api -to=v2 -steps=10,50,100 -interval=1m
     $ lictor rollout api -abort
@@ -122,52 +117,39 @@ def rollout(
     limit_arguments(args, 1)
     if not args or not args[0] or not (to or abort):
         raise UsageError("Error: name a service, and pass -to or -abort")
-    if abort and (to or from_ or steps):
-        raise Failure("Error: -abort takes no -to, -from or -steps")
+    given = {name: value for name, value in settings.items() if value is not None}
+    if abort and (to or from_ or steps or given):
+        raise Failure("Error: -abort takes none of the flags that describe a rollout")
     if to and to == from_:
         raise Failure("Error: -from and -to name the same subset")
     if agent.settings.stale:
         raise Failure("Error: a rollout cannot use -stale, since it must see its own writes")
-    if min_requests < MIN_BAD:
-        raise Failure(f"Error: -min-requests must be at least {MIN_BAD}")
-    if latency_tolerance < 0:
-        raise Failure("Error: -latency-tolerance must not be negative")
-    criteria = Criteria(
-        min_requests=min_requests,
-        min_success=min_success / 100,
-        max_error_increase=max_error_increase / 100,
-        max_latency_ratio=max_latency_ratio,
-        latency_tolerance=latency_tolerance,
-    )
-    timing = _timing(interval, step_timeout)
     api, output = ServiceAPI(agent, args[0]), Output(args[0], as_json=wants_json(format))
-    if abort:
-        result = _abort(api)
-    else:
-        result = _roll_out(api, output, criteria, timing, old=from_, new=to, steps=steps)
+    result = _abort(api) if abort else _roll_out(api, output, given, old=from_, new=to, steps=steps)
     output.result(result)
     return result.exit_code
 
 
-def _timing(interval: float, timeout: float | None) -> Timing:
-    if interval < REPORT_INTERVAL:
+def _checked(settings: Settings) -> Settings:
+    if settings.min_requests < MIN_BAD:
+        raise Failure(f"Error: -min-requests must be at least {MIN_BAD}")
+    if settings.latency_tolerance < 0:
+        raise Failure("Error: -latency-tolerance must not be negative")
+    if settings.interval < REPORT_INTERVAL:
         raise Failure(
             f"Error: -interval must be at least {REPORT_INTERVAL:g}s, the time between two reports"
         )
-    if timeout is None:
-        return Timing(interval, TIMEOUT_INTERVALS * interval)
-    if timeout < interval + 2 * REPORT_INTERVAL:
+    if settings.timeout < settings.interval + 2 * REPORT_INTERVAL:
         raise Failure(
             f"Error: -step-timeout must exceed -interval by {2 * REPORT_INTERVAL:g}s or more"
         )
-    return Timing(interval, timeout)
+    return settings
 
 
 def _roll_out(
     api: ServiceAPI,
     output: Output,
-    criteria: Criteria,
-    timing: Timing,
+    given: dict[str, float],
     *,
     old: str,
     new: str,
@@ -176,6 +158,7 @@ def _roll_out(
     resolver = preflight.require_subsets(api.service, api.resolver(), new, old)
     splitter, _ = api.splitter()
     state = preflight.recorded_state(splitter)
+    settings = _checked(replace(state.settings if state else Settings(), **given))
     if splitter is not None and state is not None:
         preflight.require_resumable(splitter, state, old=old, new=new, steps=steps)
     else:
@@ -183,12 +166,10 @@ def _roll_out(
     if state is None:
         return Result("succeeded", "unchanged", f"{new} already has the traffic")
     echo(*(f"Warning: {each}." for each in preflight.check_mesh(api, resolver, state)), err=True)
-    driver = Rollout(
-        api, output, splitter=splitter, resolver=resolver, criteria=criteria, timing=timing
-    )
+    driver = Rollout(api, output, splitter=splitter, resolver=resolver)
     with termination_interrupts(hangup=True) as signals:
         output.start(state)
-        return driver.run(state, signals)
+        return driver.run(replace(state, settings=settings), signals)
 
 
 def _abort(api: ServiceAPI) -> Result:

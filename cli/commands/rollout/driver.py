@@ -23,10 +23,10 @@ from lictor.connect.discovery.rollout_state import META_KEY, RolloutState
 from lictor.connect.discovery.traffic_entries import ServiceResolver, ServiceSplitter
 
 from . import weights
-from .analysis import Criteria, Decision
+from .analysis import Decision
 from .output import Output, Result
 from .service_api import RETRY_TIMEOUT, ServiceAPI
-from .step import Step, Timing
+from .step import Step, time_limit
 
 GRACE: Final = 2 * RETRY_TIMEOUT
 """Seconds after a step's timeout from which the rollout counts as abandoned."""
@@ -80,15 +80,11 @@ class Rollout:
         *,
         splitter: ServiceSplitter | None,
         resolver: ServiceResolver,
-        criteria: Criteria,
-        timing: Timing,
     ) -> None:
         self._api = api
         self._output = output
         self._splitter = splitter
         self._resolver = resolver
-        self._criteria = criteria
-        self._timing = timing
         self._writer = SplitterWriter(api, splitter)
 
     def run(self, state: RolloutState, signals: SignalHandler) -> Result:
@@ -111,11 +107,11 @@ class Rollout:
 
     def _take_steps(self, state: RolloutState, signals: SignalHandler) -> Result:
         for percent in state.steps[state.steps.index(state.step) :]:
-            deadline = ceil(time() + self._timing.longest + GRACE)
+            deadline = ceil(time() + time_limit(state.settings, after_loss=True) + GRACE)
             state = replace(state, step=percent, deadline=deadline)
             with signals.deferred():  # or the write could land after the rollback has looked
                 self._writer.write(self._entry(state))
-            step = Step(state, self._criteria, self._timing, now=monotonic())
+            step = Step(state, now=monotonic())
             self._output.step(state, step)
             decision = self._watch(step)
             # failover hides a subset that has died: its requests count for the one that answers

@@ -5,48 +5,39 @@ Sans-IO: time comes in as ``now``.
 Invariants
     I1  A step passes only on traffic that was sent after its weights were written.
     I2  It passes only after a whole interval without lost figures, and while figures still arrive.
-    I3  It is decided within :attr:`Timing.longest`.
+    I3  It is decided within :func:`time_limit`.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from dataclasses import dataclass
 from typing import Final
 
 from lictor.connect.breakdown import Breakdown, BreakdownRow
-from lictor.connect.discovery.rollout_state import RolloutState, Summary
+from lictor.connect.discovery.rollout_state import RolloutState, Settings, Summary
 from lictor.connect.latency import FineLatencies
 from lictor.connect.telemetry import REPORT_INTERVAL
 
-from .analysis import Criteria, Decision, Sample, analyze
+from .analysis import Decision, Sample, analyze
 
 SETTLE: Final = REPORT_INTERVAL + 1.0
 """Seconds until the proxies have the new weights, and have reported what they sent before."""
+LOSS_WINDOW: Final = 60.0
+"""Seconds for which the leader calls its figures truncated after a loss."""
 
 
-@dataclass(frozen=True, slots=True)
-class Timing:
-    """For how many seconds a step is measured, at least and at most."""
-
-    interval: float
-    timeout: float
-
-    @property
-    def longest(self) -> float:
-        """The seconds from the write of a step's weights to its timeout."""
-        return SETTLE + self.timeout
+def time_limit(settings: Settings, *, after_loss: bool) -> float:
+    """The seconds until a step times out. Lost figures extend it, but only once."""
+    return SETTLE + settings.timeout + (LOSS_WINDOW + settings.interval if after_loss else 0.0)
 
 
 class Step:
     """The figures of both subsets since the weights of ``state`` were written at ``now``."""
 
-    def __init__(
-        self, state: RolloutState, criteria: Criteria, timing: Timing, *, now: float
-    ) -> None:
+    def __init__(self, state: RolloutState, *, now: float) -> None:
         self._state = state
-        self._criteria = criteria
-        self._timing = timing
+        self._settings = state.settings
+        self._has_lost = False
         self._began = now
         self._complete_since: float | None = None
         """Since when no figures were lost; ``None`` while the step settles."""
@@ -57,7 +48,7 @@ class Step:
     @property
     def uses_baseline(self) -> bool:
         """Whether the old subset has too little traffic now, so that its earlier figures count."""
-        is_idle = self._state.step == 100 or self._old.requests < self._criteria.min_requests
+        is_idle = self._state.step == 100 or self._old.requests < self._settings.min_requests
         return is_idle and self._state.baseline is not None
 
     @property
@@ -72,7 +63,7 @@ class Step:
         known = self.new.requests
         for sample, subset in ((self._old, self._state.old), (self.new, self._state.new)):
             _add(sample, _row(last, subset), _row(reading, subset))
-        decision = analyze(self.reference, self.new, self._criteria)
+        decision = analyze(self.reference, self.new, self._settings)
 
         if self._complete_since is None:
             if decision.action == "fail" and decision.code != "latency":  # it may warm up
@@ -81,20 +72,23 @@ class Step:
                 self._old, self.new, self._complete_since = Sample(), Sample(), now
             return Decision("wait", "settling", "the proxies are taking up the weights")
 
-        if reading.truncated or reading.epoch != last.epoch:
-            self._complete_since = now
-        measured = now - self._complete_since
+        if reading.epoch != last.epoch:
+            self._complete_since, self._has_lost = now, True
+        elif reading.truncated or last.truncated:
+            self._complete_since = max(self._complete_since, now - reading.window)
+            self._has_lost = True
+        measured = 0.0 if reading.truncated else now - self._complete_since
         return self._timed(decision, measured, is_fresh=self.new.requests > known, now=now)
 
     def _timed(
         self, decision: Decision, measured: float, *, is_fresh: bool, now: float
     ) -> Decision:
         """``decision`` with regard to the time, after ``measured`` seconds of complete figures."""
-        is_late = now - self._began >= self._timing.longest
+        is_late = now - self._began >= time_limit(self._settings, after_loss=self._has_lost)
         if decision.action == "pass":  # I2
-            is_short = measured < self._timing.interval
+            is_short = measured < self._settings.interval
             if not measured or (is_short and is_late):
-                reason = "figures were lost, in an election or because a table was full"
+                reason = "figures were lost, as after an election or a failed report"
                 decision = Decision("wait", "figures-lost", reason)
             elif is_short:
                 decision = Decision("wait", "interval", "within the limits so far")

@@ -19,6 +19,7 @@ pytestmark = [
 ]
 
 LATENCY = 0.1
+RETRIES = {"NumRetries": 2, "RetryOnStatusCodes": [500]}
 SPLITTER = "/v1/config/service-splitter/api"
 
 
@@ -86,20 +87,21 @@ def test_an_equal_version_takes_over_although_the_command_is_killed(mesh):
 
 
 @pytest.mark.parametrize(
-    ("headers", "causes"),
+    ("headers", "route", "causes"),
     [
-        ({"X-Test-Attempts": "%REQ(X-Fault)%"}, {"errors", "min-success"}),
-        ({"X-Test-Sleep": str(5 * LATENCY)}, {"latency"}),
+        ({"X-Test-Attempts": "%REQ(X-Fault)%"}, {}, {"errors", "min-success"}),
+        ({"X-Test-Sleep": str(5 * LATENCY)}, {}, {"latency"}),
+        ({"X-Test-Attempts": "%REQ(X-Fault)%"}, RETRIES, {"errors", "min-success", "latency"}),
     ],
-    ids=["errors", "slow"],
+    ids=["errors", "slow", "retried"],
 )
-def test_a_bad_version_is_rolled_back_in_its_first_step(mesh, headers, causes):
+def test_a_bad_version_is_rolled_back_in_its_first_step(mesh, headers, route, causes):
     splits = [
         {"ServiceSubset": "v1", "Weight": 100},
         {"ServiceSubset": "v2", "Weight": 0, "RequestHeaders": {"Set": headers}},
     ]
     mesh.write("service-splitter", Splits=splits)
-    mesh.route()
+    mesh.route(**route)
     with load(mesh):
         code, result = finish(start(mesh))
     assert (code, result["Percent"], result["Code"] in causes) == (2, 20, True), result

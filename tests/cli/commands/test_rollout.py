@@ -6,11 +6,11 @@ import signal
 import sys
 from functools import partial
 
-import msgspec
 import pytest
 from support.canary import MemoryAgent, Traffic, Version, use_clock
 from support.soak import SEED
 
+from lictor.cli.commands.rollout.weights import at_step
 from lictor.cli.main import run
 from lictor.client.errors import Unreachable
 from lictor.client.http.blocking import HTTPClient
@@ -131,6 +131,14 @@ def test_truncated_figures_are_no_success(roll_out):
     assert (roll_out(agent)[1]["Code"], agent.shares) == ("figures-lost", [10, 0])
 
 
+def test_one_lost_report_only_delays_a_short_step(roll_out):
+    agent = MemoryAgent(Traffic())
+    agent.events[12] = partial(agent.figures.update, Truncated=True)
+    agent.events[72] = partial(agent.figures.update, Truncated=False)
+    assert roll_out(agent, "-steps=10", "-interval=10s")[0] == 0
+    assert agent.now > 72
+
+
 def test_an_election_restarts_the_interval_and_keeps_the_counts(roll_out):
     agent = MemoryAgent(Traffic())
     agent.events[52] = agent.elect
@@ -206,4 +214,4 @@ def test_the_largest_state_fits_a_meta_value():
         baseline=Summary(*[2**62] * 4, (123.456789,) * 3),
         deadline=10**11,
     )
-    assert len(msgspec.json.encode(state)) <= MAX_META_VALUE
+    assert max(map(len, at_step("api", None, state).meta.values())) <= MAX_META_VALUE

@@ -15,6 +15,8 @@ from lictor.client.http.settings import ConnectionSettings
 from lictor.connect.discovery.rollout_state import META_KEY
 from lictor.connect.telemetry import REPORT_INTERVAL
 
+pytestmark = pytest.mark.slow
+
 SPLITTER = "/v1/config/service-splitter/api"
 TEAM = 'service "api" { policy = "write" } node_prefix "" { policy = "read" }'
 START = ("-to=v2", "-interval=5s", "-step-timeout=1m", "-min-requests=20")
@@ -176,7 +178,7 @@ async def test_a_killed_rollout_is_named_and_resumed(cluster, team_of, step, wei
     async with team_of(cluster) as team:
         await team.run(*START, at={step: team.kill})
         await unchanged()
-        await asyncio.sleep(90)
+        await asyncio.sleep(150)
         assert [each["Subject"] for each in await team.abandoned()] == ["service-splitter/api"]
         assert (await team.run("-to=v3")).code == (await team.run(*START, "-steps=5")).code == 1
         team.traffic.versions["v2"] = version
@@ -298,3 +300,26 @@ async def test_it_refuses_an_older_agent_and_a_token_that_only_reads(cluster, te
         done = await team.run(*START)
         assert (done.code, await team.splitter()) == (1, None)
         assert "service:write" in done.text
+
+
+@pytest.mark.parametrize(("flags", "code"), [([], 2), (["-max-latency-ratio=3"], 0)])
+@secured()
+async def test_a_resumed_rollout_keeps_the_flags_that_are_omitted(cluster, team_of, flags, code):
+    async with team_of(cluster) as team:
+        team.traffic.versions["v2"] = Version(errors=0, median=0.032)
+        await team.run(*START, "-max-latency-ratio=1.1", at={1: team.kill})
+        assert (await team.run("-to=v2", *flags)).code == code
+
+
+@secured()
+async def test_the_traffic_of_an_older_proxy_is_named_and_is_no_success(cluster, team_of):
+    async with team_of(cluster) as team:
+        team.traffic.rate = 0
+        await team.write("intentions", Sources=[{"Name": "*", "Action": "allow"}])
+        edge = {"Source": "older", "Destination": "api", "Protocol": "http", "Requests": 999}
+        for service, direction in (("older", "outbound"), ("api", "inbound")):
+            proxy = {"ProxyID": service, "Service": service, "DataPlane": "builtin"}
+            await team.put("lictor/proxies", proxy | {"Edges": [edge | {"Direction": direction}]})
+        done = await team.run(*START)
+        assert (done.code, await team.splitter()) == (2, None)
+        assert "1 calling service" in done.text
