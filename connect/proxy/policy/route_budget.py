@@ -10,13 +10,19 @@ from __future__ import annotations
 from dataclasses import dataclass
 from math import exp
 from typing import Final
+from zlib import crc32
 
-from lictor.connect.proxy.io.shared_memory import SharedMemory
+from lictor.connect.proxy.io.shared_memory import ROWS, SharedMemory
 
 from .rate_limit import TokenBucket
 
 WINDOW: Final = 10
 """Seconds: the mean life of an earned retry, and the time in which the reserve fills."""
+MAX_RESERVES: Final = ROWS // 8
+"""Rows of the shared memory are never freed, so reserves are hashed into this many.
+
+Two routes to different resolvers may therefore share one, which matters only while both fail.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,14 +72,15 @@ class RouteBudgets:
     def __init__(self, shared: SharedMemory | None, upstream: str) -> None:
         self._shared = shared
         self._upstream = upstream
-        self._previous: dict[tuple[str, BudgetLimits], RouteBudget] = {}
-        self._used: dict[tuple[str, BudgetLimits], RouteBudget] = {}
+        self._previous: dict[tuple[int, str, BudgetLimits], RouteBudget] = {}
+        self._used: dict[tuple[int, str, BudgetLimits], RouteBudget] = {}
 
     def of(self, position: int, resolver: str, limits: BudgetLimits) -> RouteBudget:
         """The budget for what the route at ``position`` sends to ``resolver``."""
-        name = f"retries {self._upstream} {position} {resolver}"
-        budget = self._previous.get((name, limits)) or RouteBudget(limits, self._shared, name)
-        return self._used.setdefault((name, limits), budget)
+        slot = (crc32(f"{self._upstream} {resolver}".encode()) + position) % MAX_RESERVES
+        key, name = (position, resolver, limits), f"retry reserve {slot}"
+        budget = self._previous.get(key) or RouteBudget(limits, self._shared, name)
+        return self._used.setdefault(key, budget)
 
     def drop_unused(self) -> None:
         """Forget those that :meth:`of` has not returned since the last call."""

@@ -3,7 +3,7 @@
 import pytest
 
 from lictor.connect.discovery.traffic_entries import RouteDestination
-from lictor.connect.proxy.io.shared_memory import SharedMemory, size_of
+from lictor.connect.proxy.io.shared_memory import ROWS, SharedMemory, size_of
 from lictor.connect.proxy.policy.retries import retry_policy
 from lictor.connect.proxy.policy.route_budget import RouteBudget, RouteBudgets
 
@@ -48,3 +48,12 @@ def test_a_budget_lives_as_long_as_its_route():
     budgets.drop_unused()
     budgets.drop_unused()
     assert budgets.of(0, "v1", DEFAULT) is not first
+
+
+def test_subsets_that_come_and_go_leave_shared_memory_for_other_limits():
+    shared = SharedMemory(memoryview(bytearray(size_of(1))))
+    budgets = RouteBudgets(shared, "api")
+    for release in range(ROWS + 1):
+        assert budgets.of(0, f"v{release}", DEFAULT).spend(now=release * 60.0)
+        budgets.drop_unused()
+    assert shared.row("rate limit") is not None
