@@ -66,15 +66,10 @@ class Client:
 
     An application that declines would otherwise read those bytes as requests, unauthorized.
     """
-    formats_span_tags: bool = False
-    """Whether a tag of a span can be a format string, which keeps the query out of it."""
+    formats_tags: bool = False
+    """Whether a custom tag of a span or of an access log entry can be a format string."""
     has_lua_stats: bool = False
     """Whether it runs Lua as an upstream filter, with access to statistics."""
-    logs_details: bool = False
-    """Whether its access logs can have routes, gRPC statuses and open streams.
-
-    That takes Envoy 1.40, and filter chains other than those of release 0.2.
-    """
     has_ipv6: bool = False
     """Whether it can listen on IPv6 addresses."""
     proxyless: bool = False

@@ -105,7 +105,7 @@ class Feed:
         self._unsupported: tuple[str, ...] = ()
         self.certificate_expiry = 0
         self.trust = ""
-        self.observer = Observer()
+        self.observer = Observer(has_routes=client.has_lease)
         self.tap = self.observer.tap
         self.callers = DeniedCallers()
         self.error: StreamError | None = None

@@ -24,13 +24,8 @@ from .feed import StreamError
 
 MAX_TEXT: Final = 1024
 """Characters of a node ID or a token."""
-FIRST_TO_FORMAT_LOG_TAGS: Final = (1, 40)
-FIRST_TO_HOLD_UPGRADES: Final = (1, 40)
-"""The oldest Envoy that is known to."""
-FIRST_TO_FORMAT_TAGS: Final = (1, 40)
-"""Likewise."""
-FIRST_WITH_LUA_STATS: Final = (1, 40)
-"""Likewise."""
+OLDEST_TESTED: Final = (1, 40)
+"""An older Envoy is not given the recent features that it may lack."""
 MAX_SECONDS: Final = 365 * 86400.0
 
 
@@ -41,7 +36,7 @@ def client_of(node: Any, token: str) -> Client:
     metadata = {key: value.string_value for key, value in node.metadata.fields.items()}
     lease = _seconds(metadata, LEASE_KEY, 0.0)
     build = node.user_agent_build_version.version
-    version = (build.major_number, build.minor_number)
+    is_recent = (build.major_number, build.minor_number) >= OLDEST_TESTED
     return Client(
         node_id=node.id,
         # gRPC's own xDS client cannot send headers
@@ -52,10 +47,9 @@ def client_of(node: Any, token: str) -> Client:
         fail_closed_after=lease and max(lease, MIN_LEASE),
         credential_grace=_seconds(metadata, GRACE_KEY, CREDENTIAL_GRACE),
         injects_token=INJECTOR_KEY in metadata,
-        holds_upgrades=version >= FIRST_TO_HOLD_UPGRADES,
-        formats_span_tags=version >= FIRST_TO_FORMAT_TAGS,
-        has_lua_stats=version >= FIRST_WITH_LUA_STATS,
-        logs_details=LEASE_KEY in metadata and version >= FIRST_TO_FORMAT_LOG_TAGS,
+        holds_upgrades=is_recent,
+        formats_tags=is_recent,
+        has_lua_stats=is_recent,
         has_ipv6=IPV6_KEY in metadata,
         proxyless=PROXYLESS_KEY in metadata,
         identity=metadata.get(IDENTITY_KEY, "")[:MAX_TEXT],

@@ -72,7 +72,7 @@ def test_envoy_traces_all_but_exposed_paths_or_reports_why_not(config, is_recent
         tracing=entry().tracing,
         config=config,
     )
-    parts = sidecar.parts(given, Client(node_id="db", formats_span_tags=is_recent))
+    parts = sidecar.parts(given, Client(node_id="db", formats_tags=is_recent))
     built = [each for part in parts for each in part.build(*part.arguments)]
     listeners = [it for it in built if isinstance(it, Definition) and it.type_url == LISTENER]
     traced = {it.name.split("_")[0]: "OpenTelemetry" in str(it.config) for it in listeners}

@@ -23,6 +23,9 @@ MAY_BE_LISTED: Final = OPEN_INTERVAL - 1
 BUFFER_BYTES: Final = 256 << 10
 DETAILS_TAG: Final = "lictor"
 """The custom tag with the gRPC status, the route's label and its cluster, separated by tabs."""
+LABEL_TAG: Final = "lictor.route"
+"""In its place if Envoy cannot format tags: the label alone. The status is then a logged header."""
+GRPC_STATUS: Final = "grpc-status"
 _HTTP_ENDED: Final[JSON] = {"log_type_filter": {"types": ["DownstreamPeriodic"], "exclude": True}}
 
 _PATH: Final = re.compile(r"%REQ\((?i:(?:x-envoy-original-path\?)?:path)\)")
@@ -173,7 +176,7 @@ def http_logs(settings: AccessLogs, reported: list[JSON], *, probe: str) -> JSON
 def outbound_http_logs(settings: AccessLogs, client: Client, protocol: str, service: str) -> JSON:
     """The members of a caller's HTTP connection manager. The agent also gets its open requests."""
     reported = agent_logs(client, "outbound", protocol, service)
-    if not reported or not client.logs_details:
+    if not reported or not client.has_lease:
         return {"access_log": [*operator_logs(settings), *reported]}
     return {
         "access_log": [*operator_logs(settings, _HTTP_ENDED), *reported],
@@ -202,10 +205,17 @@ def agent_logs(client: Client, direction: Direction, protocol: str, service: str
         "transport_api_version": "V3",
         "buffer_size_bytes": BUFFER_BYTES,
     }
-    if client.logs_details and (details := _details(direction, protocol)):
+    members: JSON = {}
+    details = _details(direction, protocol) if client.has_lease else ""
+    if details and client.formats_tags:
         common["custom_tags"] = [{"tag": DETAILS_TAG, "value": details}]
+    elif details and is_http:
+        label = {"kind": {"route": {}}, "metadata_key": {"key": NAMESPACE, "path": [{"key": KEY}]}}
+        common["custom_tags"] = [{"tag": LABEL_TAG, "metadata": label}]
+        members["additional_response_headers_to_log"] = [GRPC_STATUS]
+        members["additional_response_trailers_to_log"] = [GRPC_STATUS]
     message = f"access_loggers.grpc.v3.{'Http' if is_http else 'Tcp'}GrpcAccessLogConfig"
-    return [extension("agent", message, common_config=common)]
+    return [extension("agent", message, common_config=common, **members)]
 
 
 def _details(direction: Direction, protocol: str) -> str:

@@ -178,7 +178,7 @@ def mesh_filter_chain(
         name,
         protocol=protocol,
         filters=[*_http_authorization(destination), *added.http],
-        reads_route=bool(reported) and context.client.logs_details,
+        reads_route=bool(reported) and context.client.has_lease,
         **http_logs(context.access_logs, reported, probe=probe),
         forward_client_cert_details=(
             "SANITIZE" if mesh.sanitize_x_forwarded_client_cert else "SANITIZE_SET"

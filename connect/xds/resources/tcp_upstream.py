@@ -43,7 +43,7 @@ def _name(stat_prefix: str, upstream: Upstream) -> str:
 def _proxy(context: Context, stat_prefix: str, upstream: Upstream) -> JSON:
     reported = agent_logs(context.client, "outbound", "tcp", upstream.name)
     members = tcp_logs(
-        context.access_logs, reported, failures=True, lists_open=context.client.logs_details
+        context.access_logs, reported, failures=True, lists_open=context.client.has_lease
     )
     members |= connection_hash(upstream.load_balancer) | connect_retries(upstream)
     return tcp_proxy(context, stat_prefix, resolver_cluster(upstream), **members)

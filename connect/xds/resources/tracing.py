@@ -50,7 +50,7 @@ def listener_tracing(snapshot: Snapshot, client: Client, *, is_gateway: bool) ->
     for key in ESCAPE_HATCHES:
         if snapshot.config.get(key):
             raise BadSetting(f"Tracing has no effect on a proxy with {key}")
-    if not client.formats_span_tags:
+    if not client.formats_tags:
         raise BadSetting("Tracing has no effect with an Envoy older than 1.40")
     resource = {"service.instance.id": client.node_id, "lictor.datacenter": snapshot.datacenter}
     name, value = UNSAMPLED

@@ -45,6 +45,8 @@ class Counts(NamedTuple):
     edges: tuple[EdgeCount, ...]
     routes: tuple[RouteCount, ...]
     truncated: bool
+    rows: dict[Key, list[int]]
+    """For :meth:`Counters.restore`."""
 
 
 class Counters:
@@ -106,9 +108,18 @@ class Counters:
             tuple(_edge(*edge, row) for edge, row in edges.items()),
             tuple(_route(key, key[5], row) for key, row in self._rows.items() if key[5]),
             self.truncated,
+            self._rows,
         )
         self._rows, self._routes, self._route_rows, self.truncated = {}, Counter(), 0, False
         return counts
+
+    def restore(self, counts: Counts) -> None:
+        """Add drained ``counts`` again, since their report did not arrive."""
+        self.truncated |= counts.truncated
+        for key, drained in counts.rows.items():
+            row = self._rows.get(key) or self._new_row(key)
+            row[:] = map(add, row, drained)
+            row[_OPEN] = 0
 
 
 def _edge(

@@ -118,7 +118,8 @@ class Traffic:
         request, response, grpc_status = entry.request, entry.response, None
         status, reason = response.response_code.value, response.response_code_details
         if self.protocol != "http":
-            grpc_status = fields.details(common.custom_tags[DETAILS_TAG][: fields.MAX_DETAILS])[0]
+            tag = common.custom_tags[DETAILS_TAG] or fields.substitute_tag(entry)
+            grpc_status = fields.details(tag[: fields.MAX_DETAILS])[0]
         result, grpc_status, _, latency = _ending(common, status, reason, grpc_status)
         if denied := reason != _COMPLETE and reason.startswith("rbac_access_denied"):
             result = "denied"
@@ -140,11 +141,11 @@ class Traffic:
 
     def _outbound_request(self, entry: Any, observer: Observer, now: float) -> None:
         common, counters = entry.common_properties, observer.counters
-        tag = common.custom_tags[DETAILS_TAG][: fields.MAX_DETAILS]
-        grpc_status, route, cluster = fields.details(tag)
+        tag = common.custom_tags[DETAILS_TAG] or fields.substitute_tag(entry)
+        grpc_status, route, cluster = fields.details(tag[: fields.MAX_DETAILS])
         destination = common.route_name[:MAX_NAME] if self.service == "*" else self.service
         target = None
-        if tag and (destination or route):
+        if observer.has_routes and (destination or route):
             # the endpoint's cluster, which after a failover is not the route's
             route, target = route or DEFAULT_ROUTE, observer.targets.get(common.upstream_cluster)
             if target is None:
@@ -185,7 +186,8 @@ class Traffic:
 
     def _outbound_connection(self, common: Any, observer: Observer, now: float) -> None:
         kind, targets, target = common.access_log_type, observer.targets, None
-        if tag := common.custom_tags[DETAILS_TAG][: fields.MAX_DETAILS]:
+        if observer.has_routes:
+            tag = common.custom_tags[DETAILS_TAG][: fields.MAX_DETAILS]
             target = targets.get(common.upstream_cluster)
             target = target or targets.get(fields.details(tag)[2], NO_TARGET)
         key: Key = (observer.service, self.service, "outbound", "tcp", "", target)

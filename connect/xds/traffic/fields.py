@@ -12,6 +12,7 @@ from lictor.connect.intentions.flows import MAX_NAME
 from lictor.connect.proxy.access_log import timestamp
 from lictor.connect.telemetry import MAX_ROUTE_LABEL
 from lictor.connect.xds.resources import route_labels
+from lictor.connect.xds.resources.access_logs import GRPC_STATUS, LABEL_TAG
 
 MAX_DETAILS: Final = 1024
 _GRPC_UNKNOWN: Final = 2
@@ -29,6 +30,13 @@ def details(tag: str) -> tuple[int | None, str, str]:
         status = int(code) if code.isdecimal() and len(code) < 10 else _GRPC_UNKNOWN
     is_valid = label.isascii() and label.isprintable()
     return status, label[:MAX_ROUTE_LABEL] if is_valid else "", cluster
+
+
+def substitute_tag(entry: Any) -> str:
+    """That tag for an HTTP entry of an Envoy that cannot format it. It lacks the cluster."""
+    response = entry.response
+    code = response.response_trailers[GRPC_STATUS] or response.response_headers[GRPC_STATUS]
+    return "\t".join((code[:10].replace("\t", " "), entry.common_properties.custom_tags[LABEL_TAG]))
 
 
 def received_route(common: Any) -> str:

@@ -23,7 +23,9 @@ MAX_FORMER_CLUSTERS: Final = 256
 class Observer:
     """Shared by the access log streams of one proxy."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, has_routes: bool = False) -> None:
+        self.has_routes = has_routes
+        """Whether entries have routes and gRPC statuses; not in the filter chains of 0.2."""
         self.counters = Counters()
         self.tap = TapBuffer()
         self.service = ""
@@ -42,7 +44,8 @@ class Observer:
         self.service, self.is_gateway = service[:MAX_NAME], kind != "connect-proxy"
         outbound = list(clusters.upstreams_in(parts))
         inbound = list(authorization.policies_in(parts))
-        self.is_enabled = all(each[0].client.reports_traffic for each in (*outbound, *inbound))
+        contexts = [each[0] for each in outbound] + [each[0] for each in inbound]
+        self.is_enabled = all(each.client.reports_traffic for each in contexts)
         self._policies, self._filters = {name: policy for _, name, policy in inbound}, {}
         if (upstreams := [each for _, each in outbound]) != self._upstreams:
             current = {name: target for each in upstreams for name, target in _targets(each)}

@@ -21,13 +21,15 @@ from lictor.connect.telemetry import (
 from lictor.connect.xds.feed import Feed
 from lictor.connect.xds.local_agent import LocalAgent
 from lictor.connect.xds.status import PENDING, REJECTED, shortened
-from lictor.registry.errors import RegistryError
+from lictor.registry.errors import InvalidRequest, RegistryError, TooLarge, Unavailable
 from lictor.registry.model.operator import FeedTaps, ReportProxy
 from lictor.registry.rpc.timeouts import within
 
 log = structlog.get_logger("xds")
 
 FIRST_REPORT: Final = 1.0
+MAX_PERIOD: Final = 60.0
+"""Seconds for which undelivered counts are kept. The leader would take older ones for recent."""
 UNCONFIRMED: Final = "unconfirmed"
 """The ``trust`` of an Envoy that has not acknowledged its first configuration."""
 
@@ -97,14 +99,20 @@ async def _report_status(
             stopped=stopped,
             seconds=max(clock.now() - since, 0.001),
             edges=counts.edges,
-            routes=counts.routes if feed.reports_traffic and feed.client.logs_details else None,
+            routes=counts.routes if feed.reports_traffic and feed.observer.has_routes else None,
             routes_truncated=counts.truncated,
         )
         since = clock.now()
         try:
             is_tapped = not await agent.backend(feed.client.token).operate(ReportProxy(report))
         except RegistryError as error:
-            feed.observer.counters.truncated |= counts.truncated or bool(counts.routes)
+            # the leader may have counted it, or would refuse it again
+            is_final = isinstance(error, Unavailable | InvalidRequest | TooLarge)
+            if is_final or report.seconds > MAX_PERIOD:
+                feed.observer.counters.truncated |= counts.truncated or bool(counts.routes)
+            else:
+                feed.observer.counters.restore(counts)
+                since -= report.seconds
             log.debug("proxy not reported", proxy=last.proxy_id, error=str(error))
         else:
             agent.proxy_reported(report, feed.client.token)

@@ -24,7 +24,9 @@ from support.sidecars import application, register
 from lictor.connect.discovery.route_header import ROUTE_HEADER
 from lictor.connect.tap import Tap, TapBuffer, redacted
 from lictor.connect.telemetry import report_error
+from lictor.connect.xds import node
 from lictor.connect.xds.traffic import observer, reports
+from lictor.registry.errors import NoLeader
 from lictor.registry.model.operator import ReportProxy
 from lictor.testing import running_agent
 
@@ -166,8 +168,8 @@ def start_applications(stack, agent):
         )
 
 
-@pytest.fixture(scope="module")
-def mesh(tmp_path_factory):
+@pytest.fixture(scope="module", params=["recent", "older"])
+def mesh(tmp_path_factory, request):
     """``web`` calls ``api`` and ``cart``, and ``billing`` and ``db`` behind a gateway."""
     directory = tmp_path_factory.mktemp("traffic")
     mesh = SimpleNamespace(reports=[], tapped=[], **{name: free_port() for name in PORTS})
@@ -180,15 +182,23 @@ def mesh(tmp_path_factory):
         def offer(self, request):
             mesh.tapped.append(redacted(request))
 
+    attempts = Counter()
+
     def recorded(report, *more, **named):
+        attempts[report.service] += 1
+        if attempts[report.service] % 2:  # every other report fails, which must lose no count
+            raise NoLeader
         mesh.reports.append(report)
         return ReportProxy(report, *more, **named)
 
     with ExitStack() as stack:
         patch = stack.enter_context(pytest.MonkeyPatch.context())
-        patch.setattr(reports, "REPORT_INTERVAL", 0.3)
+        patch.setattr(reports, "REPORT_INTERVAL", 0.15)
         patch.setattr(reports, "ReportProxy", recorded)
         patch.setattr(observer, "TapBuffer", Recording)
+        mesh.is_older = request.param == "older"
+        if mesh.is_older:  # the same program, with the configuration for an older one
+            patch.setattr(node, "OLDEST_TESTED", (99, 0))
         mesh.agent = agent = stack.enter_context(threaded_agent())
         configure_mesh(agent, mesh)
         start_applications(stack, agent)
@@ -206,6 +216,7 @@ def mesh(tmp_path_factory):
         wait_for_status(mesh.billing, 200)
         yield mesh
     assert not any(map(report_error, mesh.reports))
+    assert not any(each.routes_truncated for each in mesh.reports)
 
 
 def rows(mesh, proxy, destination, route):
@@ -242,7 +253,7 @@ def test_requests_count_for_the_route_and_the_subset_that_answered(mesh):
     expected = {
         "default": {f"api/{name}": (count, 0, 0) for name, count in legs.items()},
         "/failover*": {"api/v2": (1, 0, 0)},
-        "/none*": {"api/none": (1, 1, 0)},
+        "/none*": {"/" if mesh.is_older else "api/none": (1, 1, 0)},
         "/fault*": {"/": (1, 1, 0)},
         "/retry*": {"api/v1": (1, 1, 0)},
         "/billing*": {"billing/": (1, 0, 0)},
@@ -324,5 +335,5 @@ def test_long_connections_count_while_they_are_open_and_outlast_new_weights(mesh
     assert counted(mesh, "web", "api", "/long*", 2) == {"api/v1": (2, 1, 0)}
     wait_for("their end", lambda: not now_open())
     assert counted(mesh, "web", "db", "", 1) == {"db/v2": (1, 0, 0)}
-    assert counted(mesh, "web", "gone", "", 1) == {"gone/": (1, 1, 0)}
+    assert counted(mesh, "web", "gone", "", 1) == {"/" if mesh.is_older else "gone/": (1, 1, 0)}
     assert tapped(mesh, protocol="tcp", destination="db").intention == "default (allow)"

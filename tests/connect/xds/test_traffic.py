@@ -26,7 +26,7 @@ def upstream(name, protocol="http"):
 
 
 def calling(name, observer=None, kind="connect-proxy"):
-    observer = observer or Observer()
+    observer = observer or Observer(has_routes=True)
     observer.follow(kind, "web", list(clusters.upstream_parts(OLDER, upstream(name))))
     return observer
 
@@ -63,7 +63,7 @@ def test_an_older_envoy_keeps_its_filter_chains():
 
 @pytest.mark.parametrize("log_name", ["outbound:http:api", "outbound:http:*"])
 def test_an_older_envoy_counts_edges_only(log_name):
-    found = counts(calling("api"), request(500, tag="", route_name="api"), log_name)
+    found = counts(calling("api", Observer()), request(500, tag="", route_name="api"), log_name)
     assert [(it.destination, it.requests, it.failures) for it in found.edges] == [("api", 1, 1)]
     assert not found.routes
 
@@ -84,7 +84,15 @@ def test_a_stream_whose_end_was_lost_does_not_stay_open():
         (row,) = counts(observer, request(access_log_type="DownstreamPeriodic")).routes
         assert (row.open, row.requests) == (1, 0)
     assert observer.counters.drain(now=OPEN_TIMEOUT - 1).edges[0].open == 1
-    assert observer.counters.drain(now=OPEN_TIMEOUT) == ((), (), False)
+    assert observer.counters.drain(now=OPEN_TIMEOUT)[:3] == ((), (), False)
+
+
+def test_restored_counts_add_up_except_for_the_open():
+    observer = calling("api")
+    for message in (request(500), request(access_log_type="DownstreamPeriodic")):
+        observer.counters.restore(counts(observer, message))
+    (row,) = counts(observer, request()).routes
+    assert (row.requests, row.failures, row.open, sum(row.fine_latencies.counts)) == (2, 1, 1, 2)
 
 
 def test_a_connection_that_was_retried_counts_once():
