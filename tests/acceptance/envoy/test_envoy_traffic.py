@@ -20,6 +20,7 @@ from support.envoy import Envoy, Reflect, get, wait_for_status
 from support.polling import wait_for
 from support.processes import free_port
 from support.sidecars import application, register
+from support.soak import sample
 
 from lictor.connect.discovery.route_header import ROUTE_HEADER
 from lictor.connect.tap import Tap, TapBuffer, redacted
@@ -168,7 +169,7 @@ def start_applications(stack, agent):
         )
 
 
-@pytest.fixture(scope="module", params=["recent", "older"])
+@pytest.fixture(scope="module", params=sample(["recent", "older"], 2))
 def mesh(tmp_path_factory, request):
     """``web`` calls ``api`` and ``cart``, and ``billing`` and ``db`` behind a gateway."""
     directory = tmp_path_factory.mktemp("traffic")
