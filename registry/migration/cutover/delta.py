@@ -22,7 +22,7 @@ from lictor.registry.snapshots.consul.kv import KVImporter
 from lictor.registry.snapshots.losses import Loss
 from lictor.registry.state.store import State
 
-from . import snapshot
+from . import lock_delays, snapshot
 
 T = TypeVar("T")
 
@@ -98,7 +98,10 @@ def delta_of(state: State, archive: bytes, *, since: int) -> Delta:
         key_count=len(scan.equal) + len(imported),
         session_count=len(sessions),
         baseline=Baseline(
-            index=index, tokens=scan.lasting[snapshot.TOKEN], queries=scan.lasting[snapshot.QUERY]
+            index=index,
+            tokens=scan.lasting[snapshot.TOKEN],
+            queries=scan.lasting[snapshot.QUERY],
+            deleted_prefixes=lock_delays.covering_prefixes(scan.tombstones),
         ),
         freed=scan.freed.union(deleted),
         losses=scan.losses,
@@ -115,6 +118,7 @@ class _Scan:
         self.imported = State()
         self.equal: set[str] = set()
         self.freed: set[str] = set()
+        self.tombstones: list[bytes] = []
         self.lasting = Counter[int]()
         self.losses: list[Loss] = []
         self._importer = KVImporter(self.imported, self.losses)
@@ -160,6 +164,7 @@ class _Scan:
         self.losses.append(Loss("key", name, left_out([reason])))
 
     def _tombstone(self, raw: Raw) -> None:
+        self.tombstones.append(raw[b"Key"])
         if raw[b"ModifyIndex"] > self._since:
             self.freed.add(text(raw[b"Key"]))
 

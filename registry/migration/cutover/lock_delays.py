@@ -14,10 +14,13 @@ from typing import Final
 import msgspec
 
 from lictor.registry.errors import Refused
+from lictor.registry.limits.budget import metered
 from lictor.registry.migration.consul import ConsulClient
 
 KEYS_PER_PROBE: Final = 63
 """With the invalid operation, as many as Consul 1.8 allows in a transaction."""
+MAX_PREFIXES: Final = 512
+MAX_PREFIX_BYTES: Final = 128
 
 _INVALID: Final = {"Node": {"Verb": "set", "Node": {"Node": ""}}}
 
@@ -28,6 +31,19 @@ class _Error(msgspec.Struct, rename="pascal"):
 
 class _Refusal(msgspec.Struct, rename="pascal"):
     errors: list[_Error]
+
+
+def covering_prefixes(tombstones: Iterable[bytes]) -> tuple[str, ...]:
+    """The names of ``tombstones``, shortened until they are few enough to store."""
+    length = MAX_PREFIX_BYTES
+    prefixes: set[bytes] = set()
+    for name in metered(tombstones):
+        prefixes.add(name[:length])
+        while len(prefixes) > MAX_PREFIXES:
+            length -= 1
+            prefixes = {each[:length] for each in prefixes}
+    # a prefix may end inside a character
+    return tuple(sorted({it.decode(errors="replace").partition("\ufffd")[0] for it in prefixes}))
 
 
 async def running(consul: ConsulClient, keys: Iterable[str]) -> set[str]:

@@ -1,7 +1,8 @@
 """Finds the lock delays of keys that no snapshot of Consul names.
 
 A recursive delete leaves only its prefix behind, but the delays of its keys go on. So for as long
-as a delay can last after the switch, Consul is asked before the first lock of any new key.
+as a delay can last after the switch, Consul is asked before the first lock of a new key under a
+tombstone. A delete of the whole tree leaves none in Consul 1.8.7, so those delays are not found.
 """
 
 from __future__ import annotations
@@ -62,7 +63,9 @@ class UnlistedDelays:
 
     def _is_unknown(self, key: str) -> bool:
         record, entry = self._context.migration.cutover, self._context.state.kv.rows.get(key)
-        if not record.baseline.index or key in record.locks or self._checked.get(key, False):
+        if not key.startswith(record.baseline.deleted_prefixes):
+            return False
+        if key in record.locks or self._checked.get(key, False):
             return False
         return entry is None or (entry.create_index > record.baseline.index and not entry.session)
 

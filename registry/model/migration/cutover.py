@@ -30,6 +30,8 @@ class Baseline(Record, frozen=True, kw_only=True):
     tokens: int = 0
     queries: int = 0
     """Both count the records that do not end by themselves."""
+    deleted_prefixes: tuple[str, ...] = ()
+    """Each of its tombstones begins with one of these."""
 
 
 class CutoverRecord(Record, frozen=True, kw_only=True):

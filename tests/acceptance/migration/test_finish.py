@@ -98,3 +98,5 @@ def test_finish_takes_over_locks_and_reports_a_late_write(tmp_path):
         assert not any(name in late_uses(lictor) for name in ("data/job", "query", "token"))
         assert lictor.get("/v1/kv/data/job")[0]["Session"] == holder
         assert lictor.request("GET", "/v1/kv/stray").status == 404
+        consul.kill()
+        assert acquires(lictor, "ordinary", rival)

@@ -26,6 +26,10 @@ def raw_key(name, value=b"raw"):
     return record(2, {"Key": name, "Value": value, "Flags": 0, "Session": "", **indexes})
 
 
+def tombstone(prefix):
+    return record(5, {"Key": prefix, "ModifyIndex": 1})
+
+
 def client(name, status):
     return {"Name": name, "Addr": "", "Status": status, "Tags": {"role": "node"}}
 
@@ -373,6 +377,7 @@ async def test_the_lock_delay_of_a_key_that_no_snapshot_names_goes_on(world, *, 
         consul.lock("a/job", 1, lock_delay=20 * SECOND)
         consul.commit(c.SetKey("old", b""), c.DestroySession(uid(1)), c.DeleteTree("a/"))
         consul.log.state.kv.forget(consul.log.index)
+        consul.records.append(tombstone("a/"))
         assert not await leader.finish()
         assert not leader.migration.cutover.delayed
         consul.is_down = is_down
@@ -380,10 +385,24 @@ async def test_the_lock_delay_of_a_key_that_no_snapshot_names_goes_on(world, *, 
         step = c.KeyOperation(verb="lock", key="a/job")
         assert UnlistedDelays(leader).unchecked(c.ApplyOperations((step,))) == ["a/job"]
         await leader.clock.sleep(seconds - 1)
-        assert [await can_lock(key) for key in ("a/job", "old", "new")] == [
+        assert [await can_lock(key) for key in ("a/job", "old", "new", "a/new")] == [
             False,
+            True,
             True,
             not is_down,
         ]
         await leader.clock.sleep(2)
         assert await can_lock("a/job")
+
+
+@pytest.mark.parametrize("others", [0, 3000])
+@in_world()
+async def test_consul_is_asked_only_about_keys_under_a_deleted_prefix(world, *, others):
+    deleted = ["a/j", "long" * 10_000, *(f"jobs/{n}/{'x' * 100}" for n in range(others))]
+    async with Leader(world) as leader:
+        leader.consul.records += map(tombstone, [*deleted, "bé".encode()[:-1]])
+        assert not await leader.finish()
+        delays = UnlistedDelays(leader)
+        assert all(delays.unchecked(lock(f"{key}ob", 99)) for key in [*deleted, "bé"])
+        assert not any(delays.unchecked(lock(key, 99)) for key in ("a/other", "new"))
+        assert len(repr(leader.migration.cutover)) < 20_000
