@@ -45,6 +45,9 @@ _ENTRY: Final = "config entry"
 _TRANSPARENT: Final = "transparent"
 _PLACES: Final = ("name", "http", "matches")
 """The fields that tell one source, permission, listener or rule from the others."""
+_AFTER_A_SWAP: Final = (
+    "with -consul-data-dir, the proxy denies its traffic until it is registered again"
+)
 _JWT_LIMITS: Final = ("JWTSupportedAlgs", "BoundIssuer", "ClockSkewLeeway")
 
 
@@ -189,7 +192,8 @@ def _in_proxies(state: State) -> Iterator[Loss]:
         for upstream in proxy.upstreams:
             uses += support.in_config(upstream.config or {}, f"{upstream.destination_name}: ")
         yield from _unsupported("service", service.name, uses)
-        yield from _skipped_extensions("service", service.name, proxy.envoy_extensions)
+        for found in _skipped_extensions("service", service.name, proxy.envoy_extensions):
+            yield replace(found, reason=f"{found.reason}; {_AFTER_A_SWAP}")
         if state.tokens.rows and (setting := added_setting(service, [None])):
             yield deviations.PRIVILEGED_SETTING.found_in("service", service.name, setting)
         served = state.services.rows.get((row.node.lower(), proxy.destination_service_id))
