@@ -567,6 +567,7 @@ def test_another_site_cannot_write(tab, demo):
 
 
 def test_a_tap_starts_on_request_and_shows_hostile_paths_as_text(tab, demo):
+    wait_for("traffic", lambda: demo.get("lictor/traffic?service=api")["Edges"])
     tab.open("services/api/tap")
     tab.shows("No tap is running")
     assert not any("/lictor/tap/" in url for url in tab.requests)
