@@ -25,6 +25,7 @@ from lictor.registry.model.acl import ANONYMOUS_ID
 from lictor.registry.model.commands import AnyCommand, HaltMigration
 from lictor.registry.model.migration.record import (
     ACTIVE,
+    HALTED,
     MIRROR_CHECK,
     WITHDRAWN,
     Fingerprint,
@@ -136,7 +137,7 @@ class ContinuityGuard:
             if migration.phase not in ACTIVE or migration.fingerprint is None:
                 return
             if migration.halted:
-                raise ConsulRefused(f"the migration is halted: {migration.halted}")
+                raise ConsulRefused(HALTED + migration.halted)
             if migration.accepted != self._accepted:  # as after each start of this server
                 is_known = migration.phase == "starting" or await self._has_copies()
                 self._accepted, self._latest = migration.accepted, migration.fingerprint
@@ -157,7 +158,7 @@ class ContinuityGuard:
         self._checked_at = began
 
     async def _halt(self, migration: Migration) -> None:
-        halted = ConsulRefused(f"the migration is halted: {self._break}")
+        halted = ConsulRefused(HALTED + self._break)
         try:
             await self._write(HaltMigration(migration.id, self._break, migration.accepted))
         except RegistryError as error:  # the next response tries again

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from lictor.registry.compat.durations import NANOSECONDS
 from lictor.registry.errors import RegistryError
 from lictor.registry.model.migration.api import MigratingHost, MigrationPart, MigrationStatus
-from lictor.registry.model.migration.record import ACTIVE, Migration
+from lictor.registry.model.migration.record import ACTIVE, HALTED, Migration
 from lictor.registry.queries.token_lookup import stored_token
 from lictor.registry.rpc.timeouts import within
 
@@ -96,10 +96,13 @@ async def _hosts_left(context: Context) -> tuple[MigratingHost, ...] | None:
 
 def _part(context: Context, name: str, differences: Sequence[str]) -> MigrationPart:
     synced_at, now = context.synced_at.get(name), context.runtime.clock.now()
+    problems = context.problems.get(name, ())
+    if not context.migration.halted:  # a part reports a halt until its next round
+        problems = tuple(each for each in problems if not each.startswith(HALTED))
     return MigrationPart(
         name=name,
         synced_seconds_ago=None if synced_at is None else round(now - synced_at, 1),
-        problems=_bounded(context.problems.get(name, ())),
+        problems=_bounded(problems),
         differences=_bounded(differences),
     )
 

@@ -56,6 +56,8 @@ def _echo_status(status: MigrationStatus) -> None:
     echo_section("Parts", [f"{part.name}: {_summary(part)}" for part in status.parts])
     for part in status.parts:
         echo_section(f"Problems of {part.name}", part.problems)
+        if part.name == "losses" and status.phase == "mirroring":
+            echo("Change these records in Consul, or repeat the start with -accept-loss.")
         echo_section(f"Differences in {part.name}", part.differences)
     if status.lictor_hosts is not None:
         echo_clients("Hosts on Lictor", status.lictor_hosts)

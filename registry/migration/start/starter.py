@@ -26,7 +26,7 @@ from lictor.registry.model.operator import StartMigration
 from lictor.registry.server.server import Server
 from lictor.registry.snapshots.consul.differences import differences
 from lictor.registry.snapshots.losses import Loss, line, report_of
-from lictor.registry.snapshots.restore import log_losses
+from lictor.registry.snapshots.restore import MAX_LOGGED_LOSSES, log_losses
 from lictor.registry.state.commands.migration.lifecycle import migration_of
 from lictor.registry.state.store import State
 from lictor.runtime.interfaces import Runtime, uuid4
@@ -147,7 +147,8 @@ class Starter:
             accepted = await self._runtime.offload(lambda _: digests(new))
             write = SetMigrationAccess(current.id, current.consul, accepted_losses=accepted)
             await self._server.write(write, self._origin)
-            log_losses(new)
+            for loss in new[:MAX_LOGGED_LOSSES]:
+                log.warning("migration loss accepted", record=line(loss))
             await replicator.catch_up("acl", "mesh", "queries")
         return replace(plan, losses=tuple(dict.fromkeys(_lines(new))))
 

@@ -19,6 +19,8 @@ WITHDRAWN: Final = (
     "Consul has no node of this migration: it was aborted, or one side has gone back to older data"
 )
 """A reason for a halt. It is stored and compared, so its wording must stay."""
+HALTED: Final = "the migration is halted: "
+"""How the error begins that each part gets during a halt."""
 
 MIRROR_CHECK: Final = "lictorHealth"
 """The liveness check, in Consul, of a node whose agent is Lictor's."""

@@ -35,7 +35,9 @@ def test_capitals_in_a_legacy_token_grant_only_what_was_accepted(pair):
     wait_for("its ID", lambda: all(it["AccessorID"] for it in pair.consul.get("/v1/acl/tokens")))
     wait_for("the copy", lambda: admits(pair.lictor, "late", "/v1/acl/token/self"))
     assert [admits(pair.lictor, each) for each in ("early", "late")] == [True, False]
+    assert "-accept-loss" in pair.migrate("status").stdout
     assert "capitals" in pair.migrate("start", "-accept-loss").stdout
+    assert "left_out" not in pair.lictor.log_path.read_text()
     assert admits(pair.lictor, "late")
     write("late", capitals + 'key "b" { policy = "WRITE" }')
     wait_for("the denial", lambda: not admits(pair.lictor, "late"))

@@ -319,6 +319,7 @@ async def test_a_consul_with_other_data_halts_the_migration_until_the_operator_d
     assert (copied(), await findings(cluster)) == ([], {"migration-stopped": "error"})
     assert (await step(cluster, "start?accept-loss")).status == 409
     assert (await step(cluster, "start?resync")).status == 200
+    assert await findings(cluster) == {}
     assert await eventually(copied) == [400]
 
 
