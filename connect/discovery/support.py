@@ -316,12 +316,6 @@ def in_extensions(extensions: Iterable[EnvoyExtension]) -> Iterator[Use]:
             yield Use(EXTENSION if built else OTHER_EXTENSION, field)
 
 
-def is_skipped(extension: EnvoyExtension) -> bool:
-    """Whether every data plane serves without ``extension``, whichever proxy it is for."""
-    uses = in_extensions([EnvoyExtension(name=extension.name, required=extension.required)])
-    return any(use.setting is OTHER_EXTENSION for use in uses)
-
-
 def in_expose(expose: Expose) -> Iterator[Use]:
     """The uses among exposed paths."""
     for each in expose.paths:

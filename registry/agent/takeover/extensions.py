@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from lictor.connect.discovery.support import is_skipped
 from lictor.registry.agent.persistence import ServiceFile
+from lictor.registry.snapshots.consul.extensions import is_skipped, with_required
 
 
 def skipped_extensions(stored: ServiceFile) -> list[str]:
@@ -19,9 +19,9 @@ def skipped_extensions(stored: ServiceFile) -> list[str]:
 def with_required_extensions(stored: ServiceFile) -> ServiceFile:
     """``stored`` with those extensions required, so that the proxy denies their traffic."""
     proxy = stored.service.proxy
-    extensions = tuple(
-        replace(each, required=True) if is_skipped(each) else each
-        for each in proxy.envoy_extensions
-    )
+    extensions = proxy.envoy_extensions
+    for at, each in enumerate(proxy.envoy_extensions):
+        if is_skipped(each):
+            extensions = with_required(extensions, at)
     proxy = replace(proxy, envoy_extensions=extensions)
     return replace(stored, service=replace(stored.service, proxy=proxy))

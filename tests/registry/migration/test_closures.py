@@ -257,3 +257,19 @@ async def test_a_stopped_mesh_includes_gateways_and_outbound_calls(world):
     assert any(use.outbound for use in support.in_extensions(guards))
     for kind in ("api", "ingress", "mesh", "terminating"):
         assert extensions.build(guards, f"{kind}-gateway", {}).inbound.closed
+
+
+@pytest.mark.parametrize("kind", ["connect-proxy", "api-gateway"])
+@pytest.mark.parametrize("direction", ["inbound", "outbound"])
+@in_world()
+async def test_an_extension_that_patches_outbound_calls_closes_them(world, *, kind, direction):
+    f, patch = following(world), {"ResourceFilter": {"TrafficDirection": direction}}
+    arguments = {"ProxyType": kind, "Patches": [patch]}
+    given = [{"Name": "builtin/property-override", "Arguments": arguments}, {"Name": "other"}]
+    f.consul.entry("service-defaults", "db", EnvoyExtensions=given)
+    async with f.leading():
+        closed = entry(f.state, "service-defaults", "db").envoy_extensions
+    assert all(each.required for each in closed)
+    assert bool(extensions.build(closed, kind, {}).outbound.closed) == (direction == "outbound")
+    built_in = any(use.outbound for use in support.in_extensions(closed))
+    assert built_in == ((kind, direction) == ("connect-proxy", "outbound"))
