@@ -315,6 +315,7 @@ JSON_FIELDS = {
     "PUT /v1/lictor/rotation": "Secret",
     "PUT /v1/lictor/listeners": "Service",
     "PUT /v1/lictor/proxies": "Service",
+    "PUT /v1/lictor/proxies/taps": "Service",
     "PUT /v1/operator/autopilot/configuration": "LastContactThreshold",
     "PUT /v1/operator/keyring": "Key",
     "PUT /v1/query/{query}": "Session",

@@ -101,7 +101,8 @@ def _updates(
     agent: HTTPClient, service: str, query: Mapping[str, str | None]
 ) -> Generator[TapUpdate, None, None]:
     """The lines of the stream. If it ends after the token was replaced, it is opened again."""
-    path, token, update = TAP_ROUTE.format(service=service), None, None
+    path, token = TAP_ROUTE.format(service=service), None
+    update: TapUpdate | None = None
     while token != (token := agent.credentials.token()):
         before = update
         with agent.open("GET", path, dict(query), timeout=SILENCE_TIMEOUT) as stream:

@@ -43,7 +43,7 @@ class TapProgress:
         """The matches of each, and the last read that had it."""
         self._reads = 0
         self._instances: tuple[TapInstance, ...] | None = None
-        self._sent_instances = self._instances
+        self._sent_instances: tuple[TapInstance, ...] | None = None
 
     def add(self, page: TapPage) -> None:
         """Queue the records of ``page``. Any other match that it counts was dropped somewhere."""
