@@ -40,6 +40,8 @@ class MeshSource:
         self._context = context
         self._consul = context.consul
         self._conversion = MeshConversion(context.migration.known_losses)
+        self._kinds = {*TYPE_OF, INTENTIONS}
+        """Also the unknown kinds that Consul has listed, whose closure must not lapse."""
 
     async def read(self, _: Urgent) -> Copy:
         """All records, as Consul had them at one moment."""
@@ -50,6 +52,7 @@ class MeshSource:
             if any(each.consul_index != index for each in lists):
                 continue
             entries = await aside(context, partial(_entries, bodies))
+            self._kinds.update(entry["Kind"] for entry in entries)
             single = b"[]"
             if all(entry["Kind"] != INTENTIONS for entry in entries):
                 single = await self._single_intentions()
@@ -71,8 +74,10 @@ class MeshSource:
             listed = await self._consul.read(f"{ALL_ENTRIES}&wait=1s&index={max(index - 1, 0)}")
             if listed.consul_index >= index:
                 return [listed]
+            outdated = await aside(self._context, partial(items, listed.body))
+            self._kinds.update(entry["Kind"] for entry in outdated)
         lists = []
-        for kind in sorted({*TYPE_OF, INTENTIONS}):
+        for kind in sorted(self._kinds):
             try:
                 lists.append(await self._consul.read(f"/v1/config/{kind}?consistent"))
             except ConsulRefused as error:

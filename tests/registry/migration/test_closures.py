@@ -13,6 +13,7 @@ from lictor.connect.discovery import support
 from lictor.connect.discovery.config_entries import TYPE_OF
 from lictor.connect.intentions.jwt_claims import has_claim
 from lictor.connect.xds.resources import extensions
+from lictor.registry.migration.connections import Response
 from lictor.registry.migration.replication import losses, stored_form
 from lictor.registry.snapshots.consul import deviations
 from lictor.registry.snapshots.consul.acl import DENY_ALL
@@ -273,3 +274,17 @@ async def test_an_extension_that_patches_outbound_calls_closes_them(world, *, ki
     assert bool(extensions.build(closed, kind, {}).outbound.closed) == (direction == "outbound")
     built_in = any(use.outbound for use in support.in_extensions(closed))
     assert built_in == ((kind, direction) == ("connect-proxy", "outbound"))
+
+
+@in_world()
+async def test_an_unknown_kind_stays_closed_while_the_server_of_consul_lags(world):
+    f = following(world)
+    key = f.consul.entry("firewall", "all")
+    async with f.leading() as replicator:
+        f.consul.before["config/"] = lambda: Response(200, {"x-consul-index": "1"}, b"[]")
+        for _ in range(2):
+            await replicator.catch_up()
+            assert not serves(entry(f.state, "proxy-defaults", "global"))
+        f.consul.put("config/", key, None)
+        await replicator.catch_up()
+        assert serves(entry(f.state, "proxy-defaults", "global"))
