@@ -28,6 +28,8 @@ MAX_SEGMENT: Final = 40
 
 _IDENTIFIER: Final = re.compile(r"[0-9]+|(?=[a-fA-F-]*[0-9])[0-9a-fA-F-]{8,}")
 """Numbers and long hexadecimal strings: UUIDs, digests, dates."""
+_CREDENTIAL: Final = re.compile(r"(;|%3[bB]).*=|:.*@")
+"""A parameter such as a session ID, or a user's password. Flows are stored, so they omit these."""
 
 
 class Seen(Record, frozen=True, kw_only=True):
@@ -49,10 +51,11 @@ def pattern_of(path: str) -> str:
     path = path.partition("?")[0]
     if len(path) > MAX_PATH or not path.startswith("/") or not path.isprintable():
         return ANY_PATH
-    return "/".join(
-        IDENTIFIER if len(part) > MAX_SEGMENT or _IDENTIFIER.fullmatch(part) else part
-        for part in path.split("/")
-    )
+    return "/".join(IDENTIFIER if _is_identifier(part) else part for part in path.split("/"))
+
+
+def _is_identifier(part: str) -> bool:
+    return len(part) > MAX_SEGMENT or bool(_IDENTIFIER.fullmatch(part) or _CREDENTIAL.search(part))
 
 
 def matches(http: HTTPPermission, seen: Seen) -> bool | None:
