@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from lictor.connect.breakdown import Breakdown, Dimension
+from lictor.registry.http.routing.options import check_datacenter
 from lictor.registry.http.routing.outcomes import Reply
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.response import FILTERED
@@ -10,7 +11,10 @@ from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.model.operator import ReadTrafficRows, TrafficRows
 
 route = RouteTable(
-    "lictor", {"service": ("string", "Only the rows of this service.")}, since="lictor"
+    "lictor",
+    {"service": ("string", "Only the rows of this service.")},
+    since="lictor",
+    forward="reads",
 )
 
 
@@ -27,6 +31,7 @@ async def read_traffic_by_route(request: Request) -> Reply[Breakdown]:
 
 
 async def _read(request: Request, by: Dimension) -> Reply[Breakdown]:
+    check_datacenter(request.query, request.config.datacenter)
     service = request.query.get("service")
     found: TrafficRows = await request.server.operate(ReadTrafficRows(by, service))
     body = Breakdown(

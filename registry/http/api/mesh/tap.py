@@ -13,6 +13,7 @@ from lictor.registry.compat import durations
 from lictor.registry.errors import NotFound, PermissionDenied
 from lictor.registry.http.routing import audited
 from lictor.registry.http.routing.errors import bad_request
+from lictor.registry.http.routing.options import check_datacenter
 from lictor.registry.http.routing.outcomes import Reply, Stream
 from lictor.registry.http.routing.parameters import Parameter
 from lictor.registry.http.routing.request import Request
@@ -39,12 +40,13 @@ PARAMETERS: Final[dict[str, Parameter]] = {
     "rate": ("integer", "The most requests to send per second: 100 by default, 500 at most."),
 }
 
-route = RouteTable("lictor", PARAMETERS, since="lictor")
+route = RouteTable("lictor", PARAMETERS, since="lictor", forward="reads")
 
 
 @route("GET", TAP_ROUTE, acl="service:write", endless=True, query=tuple(PARAMETERS))
 async def tap_service(request: Request) -> Stream[TapUpdate]:
     """Stream the requests that a service's instances receive, as lines of JSON."""
+    check_datacenter(request.query, request.config.datacenter)
     read = ReadTap(_spec(request), request.config.node_name, request.remote)
     try:
         first: TapPage = await request.server.operate(read)

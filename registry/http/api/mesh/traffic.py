@@ -12,6 +12,7 @@ from lictor.connect.tap import TAPPED_HEADER
 from lictor.connect.telemetry import Edge, ProxyReport, ProxyStatus, report_error
 from lictor.registry.errors import PermissionDenied
 from lictor.registry.http.routing.errors import bad_request
+from lictor.registry.http.routing.options import check_datacenter
 from lictor.registry.http.routing.outcomes import Reply
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.response import FILTERED
@@ -26,7 +27,10 @@ POLL_INTERVAL: Final = 1.0
 """Seconds between two reads from the leader while a blocking query waits."""
 
 route = RouteTable(
-    "lictor", {"service": ("string", "Only the traffic from and to this service.")}, since="lictor"
+    "lictor",
+    {"service": ("string", "Only the traffic from and to this service.")},
+    since="lictor",
+    forward="reads",
 )
 
 
@@ -90,6 +94,7 @@ async def _read(request: Request, make_request: Callable[[int], ListProxies | Re
     This polls: reports are in the leader's memory, so no watch on the replicated state sees them.
     The index is the sum of theirs and that of the token's ACL records, so it rises with either.
     """
+    check_datacenter(request.query, request.config.datacenter)
     options, clock = request.read_options, request.context.runtime.clock
     until = deadline(options.wait, request.context.runtime)
     while True:
