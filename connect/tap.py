@@ -1,7 +1,7 @@
 """Taps: the record of a request, the filter, and the buffer in which a proxy collects matches.
 
 Pure. A proxy counts every request that matches a tap, whether or not it keeps the record. The
-reader subtracts the records that arrive from that count, so a loss at any stage is known exactly.
+reader subtracts the records that arrive from that count, so a later loss is known exactly.
 """
 
 from __future__ import annotations
@@ -136,6 +136,8 @@ class TapBatch(Record, frozen=True, kw_only=True):
     """The requests that matched, including those whose records were dropped."""
     requests: tuple[TappedRequest, ...] = ()
     """The records that were kept."""
+    incomplete: bool = False
+    """Whether requests may have been lost before they could be counted."""
 
 
 class TapDelivery(Record, frozen=True, kw_only=True):
@@ -148,6 +150,8 @@ class TapDelivery(Record, frozen=True, kw_only=True):
     matched: int = 0
     """The requests that have matched since then."""
     requests: tuple[TappedRequest, ...] = ()
+    incomplete: bool = False
+    """Whether that count may be too low."""
 
 
 class TapReport(Record, frozen=True, kw_only=True):
@@ -220,6 +224,11 @@ class TapBuffer:
         """Test this before building a record: it is empty while nothing is tapped."""
         self._matched: dict[str, int] = {}
         self._kept: dict[str, list[TappedRequest]] = {}
+        self._incomplete = False
+
+    def note_loss(self) -> None:
+        """Note that an unknown number of requests were never offered."""
+        self._incomplete = True
 
     def offer(self, request: TappedRequest) -> None:
         """Redact ``request``, and add it to each tap that it matches."""
@@ -232,10 +241,13 @@ class TapBuffer:
 
     def collect(self, taps: Iterable[Tap]) -> tuple[TapBatch, ...]:
         """Remove and return what has matched, and collect for ``taps`` from now on."""
+        lost, self._incomplete = self._incomplete, False
         batches = tuple(
-            TapBatch(id=tap_id, matched=matched, requests=tuple(self._kept[tap_id]))
+            TapBatch(
+                id=tap_id, matched=matched, requests=tuple(self._kept[tap_id]), incomplete=lost
+            )
             for tap_id, matched in self._matched.items()
-            if matched
+            if matched or lost
         )
         self.taps = tuple(taps)
         self._matched = {tap.id: 0 for tap in self.taps}

@@ -44,6 +44,7 @@ class _Session:
     id: str
     expires: float = 0.0
     matched: int = 0
+    incomplete: bool = False
     requests: list[TappedRequest] = field(default_factory=list)
 
     def deliver(self, max_bytes: int) -> TapDelivery:
@@ -58,6 +59,7 @@ class _Session:
             session=self.id,
             matched=self.matched,
             requests=tuple(kept),
+            incomplete=self.incomplete,
         )
 
 
@@ -127,6 +129,7 @@ class TapForwarder:
             if session := self._sessions.get(batch.id):
                 session.matched += batch.matched
                 session.requests += batch.requests
+                session.incomplete |= batch.incomplete
 
     def _assign(self, assignment: TapAssignment, now: float) -> None:
         """Renew the assigned taps. The others last until they expire, if the list is incomplete."""

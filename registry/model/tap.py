@@ -55,6 +55,8 @@ class TapPage(Record, frozen=True, kw_only=True):
     """For each recent session of a proxy, the requests that have matched since it began."""
     instances: tuple[TapInstance, ...]
     omitted: int
+    incomplete: bool = False
+    """Whether a proxy may have served requests that ``matched`` lacks."""
 
 
 class TapUpdate(Record, frozen=True, kw_only=True):
@@ -70,6 +72,10 @@ class TapUpdate(Record, frozen=True, kw_only=True):
     """How many more instances there are than one tap can follow."""
     interrupted: bool = False
     """Whether the servers have lost the tap for a while, so that ``Dropped`` may be too low."""
+    incomplete: bool = False
+    """Whether a proxy has had to attach again, or Envoy may have discarded access log entries, so
+    that ``Dropped`` may be too low.
+    """
     warning: str = ""
     """Why the servers cannot be read at present. The agent keeps trying."""
     error: str = ""

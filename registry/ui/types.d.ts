@@ -510,6 +510,7 @@ interface TapUpdate {
   Dropped?: number;
   Omitted?: number;
   Interrupted?: boolean;
+  Incomplete?: boolean;
   Warning?: string;
   Error?: string;
 }

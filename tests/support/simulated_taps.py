@@ -6,7 +6,6 @@ import asyncio
 import json
 import re
 from contextlib import suppress
-from random import Random
 
 import msgspec
 
@@ -22,8 +21,8 @@ class Reader(Exchange):
     """One connection to the stream. HTTP/1.0, so that the body is not chunked."""
 
     @classmethod
-    async def open(cls, cluster, target, token=""):
-        transport, reader = await cluster.connect("c", cls)
+    async def open(cls, cluster, target, token="", agent="c"):
+        transport, reader = await cluster.connect(agent, cls)
         head = f"GET /v1/lictor/tap/{target} HTTP/1.0\r\nX-Consul-Token: {token}\r\n\r\n"
         transport.write(head.encode())
         reader.transport = transport
@@ -64,8 +63,8 @@ class Proxy:
         self.cluster, self.token = cluster, token
         self.status = ProxyReport(proxy_id=proxy_id, service=service, data_plane="builtin")
         self.buffer, self.sent, self.copies = TapBuffer(), 0, 1
-        clock = cluster.world.host("c").runtime.clock
-        self.forwarder = TapForwarder(clock, Random(proxy_id), self._collect, self._send)
+        runtime = cluster.world.host("c").runtime
+        self.forwarder = TapForwarder(runtime.clock, runtime.rng, self._collect, self._send)
         self.tasks = [
             asyncio.ensure_future(_until_teardown(each))
             for each in (self.forwarder.run, self._report)

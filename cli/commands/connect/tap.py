@@ -34,6 +34,10 @@ ATTACH_TIMEOUT: Final = 15.0
 """Seconds after which ``-duration`` begins even if new instances are still waiting."""
 DROPS_INTERVAL: Final = 5.0
 """Seconds between two notices of dropped requests."""
+INCOMPLETE: Final = (
+    "Warning: more requests may be missing than are counted. A proxy or its agent has restarted,"
+    " or Envoy logs faster than its agent reads."
+)
 MAX_NAMED: Final = 5
 COLORS: Final = {"failed": "red", "denied": "yellow"}
 HEADER: Final = ("Time (UTC)", "Source", "Instance", "Status", "Duration", "Request")
@@ -136,18 +140,22 @@ class Printer:
             self._show_instances(update.instances, update.omitted)
         if update.warning and update.warning != last.warning:
             echo(f"Warning: {update.warning}. Retrying.", err=True)
+        if update.incomplete and not last.incomplete:
+            echo(INCOMPLETE, err=True)
         for request in update.requests[: self._count and self._count - self.shown]:
             self._show_request(request)
             self.shown += 1
         if update.dropped > self._noted_drops and now >= self._drops_due:
             self._noted_drops, self._drops_due = update.dropped, now + DROPS_INTERVAL
             dropped = counted(update.dropped, "request")
-            echo(f"Warning: {dropped} dropped so far. Add a filter, or raise -rate.", err=True)
+            echo(f"Warning: {dropped} dropped so far. Under load, filter or raise -rate.", err=True)
 
     def summarize(self) -> None:
         """Print the totals, if the stream had begun."""
         if (last := self._last) is not None:
-            gap = " The tap was interrupted, so more may be missing." if last.interrupted else ""
+            gap = " More may be missing." if last.incomplete else ""
+            if last.interrupted:
+                gap = " The tap was interrupted, so more may be missing."
             echo(f"{counted(self.shown, 'request')} shown, {last.dropped} dropped.{gap}", err=True)
 
     def _show_instances(self, instances: Sequence[TapInstance], omitted: int) -> None:

@@ -80,6 +80,8 @@ class AccessLogService:
                     traffic.track(message, feed.callers)
                 if backlog.may_have_dropped(message, len(data), wall=wall):
                     observer.counters.truncated |= not inbound
+                    if inbound or observer.is_gateway:
+                        observer.tap.note_loss()
                     self._metrics.late_access_logs.inc()
                 count = traffic.add(message, observer, now=began, wall=int(wall))
                 self._metrics.access_logs.inc(count)

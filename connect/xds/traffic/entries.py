@@ -217,7 +217,7 @@ class Traffic:
             source=source if direction == "inbound" else "",
             destination=destination,
             protocol=self.protocol if grpc_status is None else "grpc",
-            method=METHODS.get(request.request_method, OTHER_METHOD),
+            method=METHODS.get(request.request_method, "OTHER"),
             path=request.path,
             status=entry.response.response_code.value,
             grpc_status=grpc_status,

@@ -58,8 +58,13 @@ class TapProgress:
         kept = page.requests[: min(matched, MAX_PENDING - len(self._pending))]
         self._pending += kept
         self._instances = page.instances
-        dropped = self.status.dropped + matched - len(kept)
-        self.status = replace(self.status, dropped=dropped, omitted=page.omitted, warning="")
+        self.status = replace(
+            self.status,
+            dropped=self.status.dropped + matched - len(kept),
+            omitted=page.omitted,
+            incomplete=self.status.incomplete or page.incomplete,
+            warning="",
+        )
 
     def take(self) -> TapUpdate:
         """What is new since the last call."""

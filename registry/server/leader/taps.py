@@ -71,6 +71,9 @@ class _Lease:
         self._listed_since: dict[Target, float] = {}
         self._omitted = 0
         self._sessions: dict[str, _Session] = {}
+        self._first_sessions: dict[ProxyName, str] = {}
+        """A proxy with a later session has served untapped until it attached again."""
+        self._incomplete = False
         self._busy = 1
         self._queue: list[TappedRequest] = []
 
@@ -78,6 +81,8 @@ class _Lease:
         self._listed_since = {each: self._listed_since.get(each, now) for each in targets}
         attached = [session.target for session in self._sessions.values()]
         self.targets = {it.proxy: it for it in (*attached, *targets) if not it.unsupported}
+        for proxy in self._first_sessions.keys() - self.targets.keys():
+            del self._first_sessions[proxy]
         self._omitted, self.targets_due = omitted, now + TARGETS_INTERVAL
 
     def tap_for(self, proxy: ProxyName) -> Tap:
@@ -89,6 +94,8 @@ class _Lease:
 
     def add(self, proxy: ProxyName, delivery: TapDelivery, now: float) -> None:
         target, known = self.targets[proxy], self._sessions.get(delivery.session)
+        first = self._first_sessions.setdefault(proxy, delivery.session)
+        self._incomplete |= delivery.incomplete or delivery.session != first
         if known is None and len(self._sessions) >= MAX_SESSIONS:
             return
         known = known or _Session(target, 0, now, -inf)
@@ -117,6 +124,7 @@ class _Lease:
                 for target, since in self._listed_since.items()
             ),
             omitted=self._omitted,
+            incomplete=self._incomplete,
         )
 
 

@@ -49,3 +49,10 @@ def test_bad_arguments_are_refused(agent, lictor, args):
     agent.answers[TAP] = stream(ATTACHED, {"Requests": [REQUEST]})
     found = lictor("connect", "tap", *args.split())
     assert (found.code, found.stdout) == (1, "")
+
+
+def test_uncounted_losses_are_noted_once_and_in_the_totals(agent, lictor):
+    agent.answers[TAP] = stream(ATTACHED, *[{"Requests": [REQUEST], "Incomplete": True}] * 3)
+    _, notice, totals = lictor("connect", "tap", "-count=3", "api").stderr.splitlines()
+    assert "missing" in notice
+    assert "missing" in totals

@@ -20,7 +20,7 @@ from lictor.testing import running_agent
 pytestmark = pytest.mark.acceptance
 
 from lictor.connect.xds import feed, server, session, shares  # noqa: E402
-from lictor.connect.xds.traffic import reports  # noqa: E402
+from lictor.connect.xds.traffic import backlog, reports  # noqa: E402
 
 ROOT = "00000000-0000-0000-0000-000000000001"
 PROXY = "web-sidecar-proxy"
@@ -324,6 +324,23 @@ async def test_the_access_log_connections_of_a_proxy_are_not_counted():
             await send(iter([message]))
         for worker in workers:
             await worker.close()
+
+
+async def test_a_backlog_of_access_logs_marks_a_tap_as_incomplete(agent, monkeypatch):
+    from envoy.service.accesslog.v3.als_pb2 import StreamAccessLogsMessage
+
+    monkeypatch.setattr(reports, "REPORT_INTERVAL", 0.1)
+    monkeypatch.setattr(backlog.Backlog, "may_have_dropped", lambda *_, **__: True)
+    monkeypatch.setattr(feed.Feed, "reports_traffic", True)
+    method = "/envoy.service.accesslog.v3.AccessLogService/StreamAccessLogs"
+    identifier = {"node": {"id": PROXY}, "log_name": "inbound:http:web"}
+    message = StreamAccessLogsMessage(identifier=identifier).SerializeToString()
+    proxy, token = agent.client(), [("x-consul-token", ROOT)]
+    await proxy.warm_up()
+    await eventually(lambda: agent.ask("GET", "/v1/catalog/connect/web"), interval=0.02)
+    async with agent.http.get("/v1/lictor/tap/web", headers=token) as tap, asyncio.timeout(30):
+        while b"Incomplete" not in await tap.content.readline():
+            await agent.channel.stream_unary(method)(iter([message]), metadata=token)
 
 
 async def test_the_ports_are_advertised_as_nomad_reads_them(agent):

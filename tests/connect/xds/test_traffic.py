@@ -170,3 +170,10 @@ def test_drops_are_suspected_only_behind_a_backlog(lag, size, expected):
         for at in range(2 * MAX_UNREAD)
     ]
     assert any(found) == expected
+
+
+def test_a_tap_shows_a_method_that_envoy_does_not_log_as_other():
+    observer = calling("api", kind="api-gateway")
+    observer.tap.collect([Tap(id="a", service="web")])
+    counts(observer, request())
+    assert observer.tap.collect(())[0].requests[0].method == "OTHER"

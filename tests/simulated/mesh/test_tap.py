@@ -235,3 +235,45 @@ async def test_bad_input_and_one_tap_too_many_are_refused(cluster):
     readers[0].transport.abort()
     await asyncio.sleep(1)
     assert (await Reader.open(cluster, "api")).updates
+
+
+@simulated(1)
+async def test_a_loss_that_a_proxy_cannot_count_marks_only_the_taps_of_that_time(cluster):
+    proxy = await sidecar(cluster)
+    reader = await (await Reader.open(cluster, "api")).attached()
+    proxy.copies = 0
+    proxy.buffer.note_loss()
+    await asyncio.sleep(3)
+    proxy.copies = 1
+    later = await (await Reader.open(cluster, "api")).attached()
+    assert reader.updates[-1].get("Incomplete")
+    assert not later.updates[-1].get("Incomplete")
+
+
+@pytest.mark.parametrize("downtime", [0, 3 * LEASE])
+@simulated(1)
+async def test_a_tap_is_incomplete_after_a_proxy_attaches_again(cluster, downtime):
+    proxy = await sidecar(cluster)
+    reader = await (await Reader.open(cluster, "api")).attached()
+    for task in proxy.tasks:
+        task.cancel()
+    await asyncio.sleep(downtime)
+    Proxy(cluster, "api-sidecar-proxy", "api")
+    await eventually(lambda: reader.updates[-1].get("Incomplete"))
+
+
+@simulated(1)
+async def test_a_tap_and_the_figures_are_those_of_the_named_datacenter(cluster):
+    proxy = await sidecar(cluster)
+    await cluster.add_datacenter()
+    await asyncio.sleep(10)
+    assert b" 404 " in (await Reader.open(cluster, "api?dc=dc2")).received
+    reader = await (await Reader.open(cluster, "api?dc=dc1", agent="far")).attached()
+    proxy.serve()
+    await eventually(lambda: reader.requests)
+    assert await cluster.get("far", "/v1/lictor/proxies?dc=dc1")
+    assert not await cluster.get("c", "/v1/lictor/proxies?dc=dc2")
+    for path in ("proxies", "traffic", "traffic/subsets", "traffic/routes"):
+        assert await cluster.status("c", "GET", f"/v1/lictor/{path}?dc=dc2") == 200
+        assert await cluster.status("c", "GET", f"/v1/lictor/{path}?dc=dc9") == 500
+    assert await cluster.status("c", "GET", "/v1/lictor/tap/api?dc=dc9") == 500

@@ -46,12 +46,13 @@ const columns = (service) => [
  * @param {TapUpdate} update
  * @param {TapInstance[]} instances
  */
-function notices({ Error: ended, Warning, Interrupted, Omitted }, instances) {
+function notices({ Error: ended, Warning, Interrupted, Incomplete, Omitted }, instances) {
   const reasons = [...new Set(instances.map((each) => each.Reason))].filter(Boolean);
   return [
     ended && notice("bad", `The tap has ended: ${ended}`),
     Warning && notice("warn", `${Warning}. Retrying.`),
     Interrupted && notice("warn", "The tap was interrupted, so more requests may be missing than it has counted."),
+    Incomplete && notice("warn", "More requests may be missing: a proxy or its agent restarted or was overloaded."),
     Omitted && notice("warn", `A tap follows ${instances.length} instances. Use the field Instance to choose one.`),
     reasons.map((reason) => {
       const names = instances.filter((each) => each.Reason === reason).map((each) => visible(each.ID));
