@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
+from functools import partial
 from typing import Final
 
 from prometheus_client import Metric, generate_latest
@@ -15,11 +16,15 @@ from prometheus_client.registry import Collector
 from prometheus_client.utils import floatToGoString
 from typing_extensions import override
 
+from lictor.registry.limits.budget import spend
+
 from .collector import Collection
 from .intervals import Intervals
 
 QUANTILES: Final = (0.5, 0.9, 0.99)
 """Source: Consul."""
+SAMPLE_UNITS: Final = 4
+"""The work units of encoding one sample."""
 
 _FORBIDDEN: Final = re.compile(r"[^a-zA-Z0-9_:]|\A[0-9]")
 _ESCAPES: Final = str.maketrans({"\\": r"\\", '"': r"\"", "\n": r"\n"})
@@ -34,8 +39,11 @@ class _Collected(Collector):
         return self._metrics
 
 
-def exposition(found: Collection, intervals: Intervals, *, now: float) -> bytes:
-    """All of ``found``. A native metric wins over an alias that the prefix gives the same name."""
+def exposition(found: Collection, intervals: Intervals, *, now: float) -> Callable[[], bytes]:
+    """A pure function that encodes all of ``found``, so that a thread can do that.
+
+    A native metric wins over an alias that the prefix gives the same name.
+    """
     families: defaultdict[tuple[str, str], list[str]] = defaultdict(list)
 
     def add(name: str, kind: str, labels: Mapping[str, str], value: float, end: str = "") -> None:
@@ -63,4 +71,9 @@ def exposition(found: Collection, intervals: Intervals, *, now: float) -> bytes:
         for (name, kind), lines in families.items()
         if name not in taken
     )
-    return generate_latest(_Collected(native)) + text.encode()
+    return partial(_encoded, native, text)
+
+
+def _encoded(native: list[Metric], aliases: str) -> bytes:
+    spend(SAMPLE_UNITS * sum(len(metric.samples) for metric in native))
+    return generate_latest(_Collected(native)) + aliases.encode()

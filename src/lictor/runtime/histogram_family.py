@@ -7,7 +7,7 @@ from itertools import accumulate
 from math import inf
 from typing import Final
 
-from prometheus_client.core import HistogramMetricFamily
+from prometheus_client.core import HistogramMetricFamily, Sample
 
 from .histogram import Buckets
 
@@ -21,7 +21,10 @@ class FineHistogram(HistogramMetricFamily):
         self, name: str, text: str, labels: Sequence[str] = (), *, bounds: Sequence[float] = SECONDS
     ) -> None:
         super().__init__(name, text, labels=labels)
-        self._bounds = bounds
+        self._labels = labels
+        self._bounds = {bound: {"le": str(float(bound))} for bound in bounds} | {
+            inf: {"le": "+Inf"}
+        }
         self.fine: dict[tuple[str, ...], dict[float, float]] = {}
         """By label values: the count of each bucket that is not empty, by its upper bound."""
 
@@ -29,7 +32,10 @@ class FineHistogram(HistogramMetricFamily):
         """Add one series, whose bounds include the exported ones; return this family."""
         bounds, counts = (*counted.bounds, inf), counted.counts.copy()  # a thread may be counting
         below = dict(zip(bounds, accumulate(counts), strict=True))
-        buckets = [(str(float(bound)), float(below[bound])) for bound in self._bounds]
-        self.add_metric(labels, [*buckets, ("+Inf", below[inf])], counted.total)
+        # not ``add_metric``, which pairs the labels again for each bucket
+        named, bucket = dict(zip(self._labels, labels, strict=True)), f"{self.name}_bucket"
+        self.samples += [Sample(bucket, named | le, below[at]) for at, le in self._bounds.items()]
+        self.samples.append(Sample(f"{self.name}_count", named, below[inf]))
+        self.samples.append(Sample(f"{self.name}_sum", named, counted.total))
         self.fine[labels] = {bound: n for bound, n in zip(bounds, counts, strict=True) if n}
         return self

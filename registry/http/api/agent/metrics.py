@@ -35,7 +35,7 @@ route = RouteTable(
 
 
 @route("GET", "/v1/agent/metrics", acl="agent:read", query=("format",))
-def read_metrics(request: Request) -> Reply[Metrics | Text]:
+async def read_metrics(request: Request) -> Reply[Metrics | Text]:
     """Read the agent's metrics; ``?format=prometheus`` selects the Prometheus format."""
     require_agent(request, "read")
     accepted = request.headers.get("Accept", "")
@@ -49,8 +49,8 @@ def read_metrics(request: Request) -> Reply[Metrics | Text]:
         context = request.context
         for listener in context.scrape_listeners:
             listener()
-        text = exposition(_collect(request), context.intervals, now=context.runtime.clock.now())
-        return Reply(200, text, PROMETHEUS)
+        encode = exposition(_collect(request), context.intervals, now=context.runtime.clock.now())
+        return Reply(200, await context.workers.run(encode), PROMETHEUS)
     return Reply.of(_now(request))
 
 
