@@ -21,6 +21,7 @@ class Totals(Record, frozen=True, kw_only=True):
     requests: int
     failures: int
     client_errors: int
+    retried: int
     fine_latencies: FineLatencies | None
     """Requests per latency bucket."""
 
@@ -44,6 +45,8 @@ class BreakdownRow(Record, frozen=True, kw_only=True):
     """How many of them failed."""
     client_errors: int
     """How many got a 4xx status or its gRPC equivalent. They are not failures."""
+    retried: int
+    """How many HTTP requests took more than one attempt, whatever their result."""
     open: int
     """The TCP connections, or HTTP requests and streams, that are open now."""
     rate: float

@@ -105,6 +105,8 @@ class RouteCount(Record, frozen=True, kw_only=True):
     open: int = 0
     fine_latencies: FineLatencies | None = None
     """Requests per latency bucket."""
+    retried: int = 0
+    """How many HTTP requests took more than one attempt, whatever their result."""
 
 
 class ProxyReport(Record, frozen=True, kw_only=True):
@@ -247,7 +249,7 @@ def _route_error(row: RouteCount) -> str:
         return f"a route needs a Destination, and names of at most {MAX_NAME} characters"
     if len(row.route) > MAX_ROUTE_LABEL or not (row.route.isascii() and row.route.isprintable()):
         return f"Route must have at most {MAX_ROUTE_LABEL} printable ASCII characters"
-    counts = (row.requests, row.failures, row.client_errors, row.open)
+    counts = (row.requests, row.failures, row.client_errors, row.open, row.retried)
     return _counts_error(counts, row.fine_latencies)
 
 

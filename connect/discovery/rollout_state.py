@@ -31,6 +31,7 @@ class Summary(msgspec.Struct, frozen=True, array_like=True):
     open: Count = 0
     percentiles: tuple[float, float, float] | None = None
     """P50, P95 and P99 in seconds; ``None`` if no request was timed."""
+    retried: Count = 0
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):

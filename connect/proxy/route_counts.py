@@ -39,10 +39,10 @@ class RouteCounts(msgspec.Struct, frozen=True):
 
 
 class _Row:
-    __slots__ = ("client_errors", "failures", "latencies", "open", "requests")
+    __slots__ = ("client_errors", "failures", "latencies", "open", "requests", "retried")
 
     def __init__(self) -> None:
-        self.requests = self.failures = self.client_errors = self.open = 0
+        self.requests = self.failures = self.client_errors = self.retried = self.open = 0
         self.latencies = [0] * (len(FINE_BOUNDS) + 1)
 
 
@@ -55,13 +55,17 @@ class RouteCounters:
         self.is_truncated = False
         """Whether counts were lost since the last drain."""
 
-    def count(self, key: RouteKey, result: Result, seconds: float | None) -> None:
+    def count(
+        self, key: RouteKey, result: Result, seconds: float | None, attempts: int = 1
+    ) -> None:
         """Count one request or connection. ``seconds`` is ``None`` if it has no latency."""
         row = self._rows.get(key) or self._row(key)
         row.requests += 1
         if result != "ok":
             row.failures += result == "failed"
             row.client_errors += result == "client_error"
+        if attempts > 1:
+            row.retried += 1
         if seconds is not None:
             row.latencies[bisect_left(FINE_BOUNDS, seconds)] += 1
 
@@ -75,6 +79,7 @@ class RouteCounters:
             row.requests += each.requests
             row.failures += each.failures
             row.client_errors += each.client_errors
+            row.retried += each.retried
             if (fine := each.fine_latencies) is not None:
                 for bucket, count in enumerate(fine.counts, fine.first):
                     row.latencies[bucket] += count
@@ -121,6 +126,7 @@ def _record(key: RouteKey, row: _Row) -> RouteCount:
         requests=row.requests,
         failures=row.failures,
         client_errors=row.client_errors,
+        retried=row.retried,
         open=row.open,
         fine_latencies=trimmed(row.latencies),
     )

@@ -24,6 +24,7 @@ class Version:
 
     errors: float = 0.01
     not_found: float = 0.0
+    retried: float = 0.0
     hangs: float = 0.0
     slow: float = 0.0
     """The share that takes fifty times as long."""
@@ -66,6 +67,7 @@ class Traffic:
             requests=finished,
             failures=failures,
             client_errors=self._some(finished - failures, version.not_found),
+            retried=self._some(finished, version.retried),
             open=self._open[subset],
             fine_latencies=trimmed(buckets),
         )
@@ -129,7 +131,7 @@ class MemoryAgent:
         return self.splitter
 
     def _add(self, count):
-        zeros = dict.fromkeys(("Requests", "Failures", "ClientErrors"), 0)
+        zeros = dict.fromkeys(("Requests", "Failures", "ClientErrors", "Retried"), 0)
         empty = zeros | dict.fromkeys(("Rate", "SuccessRate", "P50", "P95", "P99"), 0)
         empty |= {"Service": "api", "Route": "", "Datacenter": "", "Protocol": "http"}
         empty["Total"] = zeros | {"Epoch": self.figures["Epoch"], "FineLatencies": None}
@@ -139,4 +141,5 @@ class MemoryAgent:
         total["Requests"] += count.requests
         total["Failures"] += count.failures
         total["ClientErrors"] += count.client_errors
+        total["Retried"] += count.retried
         total["FineLatencies"] = summed([total["FineLatencies"], count.fine_latencies])

@@ -27,6 +27,7 @@ MIN_BAD: Final = 10
 """Fewer bad requests prove nothing: the normal approximation does not hold for them."""
 
 CLIENT_ERROR_TOLERANCE: Final = 0.1
+RETRY_TOLERANCE: Final = 0.05
 OPEN_TOLERANCE: Final = 0.05
 LATENCY_TOLERANCES: Final = {0.5: 0.05, 0.95: 0.025, 0.99: 0.02}
 """By percentile: the further share of requests that may be over its limit."""
@@ -39,6 +40,7 @@ class Sample:
     requests: int = 0
     failures: int = 0
     client_errors: int = 0
+    retried: int = 0
     open: int = 0
     latencies: Counter[int] = field(default_factory=Counter)
     """Requests by the number of their fine bucket."""
@@ -49,7 +51,9 @@ class Sample:
         histograms = coarse(counts), trimmed(counts)
         p50, p95, p99 = (estimate(*histograms, share).value for share in LATENCY_TOLERANCES)
         percentiles = (p50, p95, p99) if p50 and p95 and p99 else None
-        return Summary(self.requests, self.failures, self.client_errors, self.open, percentiles)
+        return Summary(
+            self.requests, self.failures, self.client_errors, self.open, percentiles, self.retried
+        )
 
     def slower_than(self, seconds: float) -> int:
         """The requests that certainly took longer."""
@@ -84,13 +88,16 @@ class _Share(NamedTuple):
         return share - middle + radius, middle + radius - share
 
 
-def analyze(old: Summary, new: Sample, settings: Settings) -> Decision:
-    """The decision on the figures so far. A failure comes before any reason to wait."""
-    unmet = [each for each in _decisions(old, new, settings) if each.action != "pass"]
+def analyze(old: Summary, new: Sample, recent: Sample, settings: Settings) -> Decision:
+    """The decision on the figures so far. A failure comes before any reason to wait.
+
+    ``recent`` is the latest part of ``new``, by which retries are judged.
+    """
+    unmet = [each for each in _decisions(old, new, recent, settings) if each.action != "pass"]
     return min(unmet, key=lambda each: each.action != "fail", default=Decision("pass"))
 
 
-def _decisions(old: Summary, new: Sample, settings: Settings) -> Iterator[Decision]:
+def _decisions(old: Summary, new: Sample, recent: Sample, settings: Settings) -> Iterator[Decision]:
     for name, requests in (("new", new.requests), ("old", old.requests)):
         if requests < settings.min_requests:  # I1
             reason = (
@@ -124,6 +131,10 @@ def _decisions(old: Summary, new: Sample, settings: Settings) -> Iterator[Decisi
     )
     if _compare(*unfinished, OPEN_TOLERANCE) != "pass":
         yield Decision("wait", "unfinished", _against(*unfinished, "are still open"))
+    # So does this: a restart of an instance causes retries too, but they end.
+    retried = _Share(recent.retried, recent.requests), _Share(old.retried, old.requests)
+    if _compare(*retried, max(RETRY_TOLERANCE, settings.max_error_increase / 100)) != "pass":
+        yield Decision("wait", "retries", _against(*retried, "needed a retry"))
 
     if old.percentiles and new.requests >= settings.min_requests:  # the first ones may be cold
         for share, seconds in zip(LATENCY_TOLERANCES, old.percentiles, strict=True):

@@ -123,6 +123,7 @@ def _document(subset: str, figures: Summary) -> dict[str, object]:
         "Requests": figures.requests,
         "Failures": figures.failures,
         "ClientErrors": figures.client_errors,
+        "Retried": figures.retried,
         "Open": figures.open,
         **dict(zip(PERCENTILES, figures.percentiles or (None, None, None), strict=True)),
     }

@@ -10,7 +10,7 @@ Invariants
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, deque
 from typing import Final
 
 from lictor.connect.breakdown import Breakdown, BreakdownRow
@@ -24,6 +24,8 @@ SETTLE: Final = REPORT_INTERVAL + 1.0
 """Seconds until the proxies have the new weights, and have reported what they sent before."""
 LOSS_WINDOW: Final = 60.0
 """Seconds for which the leader calls its figures truncated after a loss."""
+MIN_RECENT: Final = 200
+"""Retries are judged on this many requests or the whole step, so that a lucky few cannot pass."""
 
 
 def time_limit(settings: Settings, *, after_loss: bool) -> float:
@@ -44,6 +46,8 @@ class Step:
         self._last: Breakdown | None = None
         self._old = Sample()
         self.new = Sample()
+        self._marks = deque([(now, 0, 0)])
+        """The time, and the requests and retried requests of ``new``, at recent readings."""
 
     @property
     def uses_baseline(self) -> bool:
@@ -63,13 +67,14 @@ class Step:
         known = self.new.requests
         for sample, subset in ((self._old, self._state.old), (self.new, self._state.new)):
             _add(sample, _row(last, subset), _row(reading, subset))
-        decision = analyze(self.reference, self.new, self._settings)
+        decision = analyze(self.reference, self.new, self._recent(now), self._settings)
 
         if self._complete_since is None:
             if decision.action == "fail" and decision.code != "latency":  # it may warm up
                 return decision
             if now - self._began >= SETTLE:  # I1
                 self._old, self.new, self._complete_since = Sample(), Sample(), now
+                self._marks = deque([(now, 0, 0)])
             return Decision("wait", "settling", "the proxies are taking up the weights")
 
         if reading.epoch != last.epoch:
@@ -79,6 +84,18 @@ class Step:
             self._has_lost = True
         measured = 0.0 if reading.truncated else now - self._complete_since
         return self._timed(decision, measured, is_fresh=self.new.requests > known, now=now)
+
+    def _recent(self, now: float) -> Sample:
+        """The new subset's requests and retries in the last interval, or longer if they are few."""
+        marks, new = self._marks, self.new
+        if new.requests > marks[-1][1]:
+            marks.append((now, new.requests, new.retried))
+        since = now - self._settings.interval
+        earlier = new.requests - max(MIN_RECENT, self._settings.min_requests)
+        while len(marks) > 1 and marks[1][0] <= since and marks[1][1] <= earlier:
+            marks.popleft()
+        _, requests, retried = marks[0]
+        return Sample(requests=new.requests - requests, retried=new.retried - retried)
 
     def _timed(
         self, decision: Decision, measured: float, *, is_fresh: bool, now: float
@@ -113,11 +130,13 @@ def _add(sample: Sample, before: BreakdownRow | None, after: BreakdownRow | None
     sample.requests += after.total.requests
     sample.failures += after.total.failures
     sample.client_errors += after.total.client_errors
+    sample.retried += after.total.retried
     sample.latencies += _buckets(after.total.fine_latencies)
     if before is not None and before.total.epoch == after.total.epoch:
         sample.requests -= before.total.requests
         sample.failures -= before.total.failures
         sample.client_errors -= before.total.client_errors
+        sample.retried -= before.total.retried
         sample.latencies -= _buckets(before.total.fine_latencies)
 
 

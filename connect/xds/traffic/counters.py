@@ -36,7 +36,8 @@ source, a gateway that answered itself.
 
 _COLUMNS: Final = {"ok": 0, "failed": 1, "client_error": 2, "denied": 3}
 _OPEN: Final = 4
-_LATENCIES: Final = 5
+_RETRIED: Final = 5
+_LATENCIES: Final = 6
 
 
 class Counts(NamedTuple):
@@ -61,10 +62,12 @@ class Counters:
         self.truncated = False
         """Whether outbound traffic of this period may be missing."""
 
-    def count(self, key: Key, result: str, seconds: float | None) -> None:
+    def count(self, key: Key, result: str, seconds: float | None, attempts: int = 1) -> None:
         """Count a request or a connection. ``result`` is a ``Result``, or ``denied``."""
         row = self._rows.get(key) or self._new_row(key)
         row[_COLUMNS[result]] += 1
+        if attempts > 1:
+            row[_RETRIED] += 1
         if seconds is not None:
             row[_LATENCIES + bisect_left(FINE_BOUNDS, seconds)] += 1
 
@@ -152,6 +155,7 @@ def _route(key: Key, target: Target, row: list[int]) -> RouteCount:
         requests=sum(row[:_OPEN]),
         failures=row[_COLUMNS["failed"]],
         client_errors=row[_COLUMNS["client_error"]],
+        retried=row[_RETRIED],
         open=row[_OPEN],
         fine_latencies=trimmed(row[_LATENCIES:]),
     )

@@ -159,7 +159,7 @@ class Traffic:
         result, grpc_status, duration, latency = _ending(
             common, response.response_code.value, response.response_code_details, grpc_status
         )
-        counters.count(key, result, latency)
+        counters.count(key, result, latency, common.upstream_request_attempt_count)
         if duration >= MAY_BE_LISTED:
             counters.closed(fields.stream(common))
         if observer.is_gateway and observer.tap.taps:

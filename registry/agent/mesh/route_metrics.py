@@ -23,7 +23,7 @@ from lictor.runtime.histogram_family import FineHistogram
 from lictor.runtime.interfaces import Clock
 
 MAX_SERIES: Final = 500
-"""Sets of labels. Each has 21 samples, and a scrape runs on the event loop."""
+"""Sets of labels. Each has 22 samples, which a scrape collects on the event loop."""
 MAX_GAUGES: Final = 10_000
 IDLE_TTL: Final = 600.0
 """Seconds without traffic after which a series is removed."""
@@ -46,12 +46,14 @@ class _Series:
     requests: int = 0
     failures: int = 0
     client_errors: int = 0
+    retried: int = 0
     latencies: Buckets = field(default_factory=lambda: Buckets(LATENCY_BOUNDS))
 
     def add(self, count: RouteCount) -> None:
         self.requests += count.requests
         self.failures += count.failures
         self.client_errors += count.client_errors
+        self.retried += count.retried
         if fine := count.fine_latencies:
             for seconds, times in zip(_TYPICAL[fine.first :], fine.counts, strict=False):
                 self.latencies.observe(seconds, times)
@@ -115,6 +117,9 @@ class RouteMetrics(Collector):
             "Requests that got a 4xx status or its gRPC equivalent.",
             labels=LABELS,
         )
+        retried = CounterMetricFamily(
+            "lictor_mesh_route_retried", "Requests that took more than one attempt.", labels=LABELS
+        )
         opened = GaugeMetricFamily(
             "lictor_mesh_route_open", "Open requests, streams or TCP connections.", labels=LABELS
         )
@@ -128,9 +133,10 @@ class RouteMetrics(Collector):
             requests.add_metric(key, series.requests)
             failures.add_metric(key, series.failures)
             client_errors.add_metric(key, series.client_errors)
+            retried.add_metric(key, series.retried)
             opened.add_metric(key, self._open.sums.get(key, 0))
             seconds.add(series.latencies, *key)
-        yield from (requests, failures, client_errors, opened, seconds)
+        yield from (requests, failures, client_errors, retried, opened, seconds)
         yield CounterMetricFamily(
             "lictor_mesh_route_dropped",
             "Requests that are in no series, because the agent has reached its limit of series.",

@@ -6,6 +6,7 @@ import subprocess
 import threading
 from collections import Counter
 from contextlib import closing, contextmanager
+from uuid import uuid4
 
 import pytest
 from support.processes import lictor_command
@@ -45,6 +46,7 @@ def load(mesh):
             while not done.is_set():
                 for fault in ("200", "200", "500", "200", "200"):
                     headers = {"X-Test-Sleep": str(LATENCY), "X-Fault": fault}
+                    headers["X-Test-Id"] = uuid4().hex
                     statuses[mesh.ask(headers=headers, connection=connection).status] += 1
 
     threads = [threading.Thread(target=run) for _ in range(8)]
@@ -58,10 +60,10 @@ def load(mesh):
             thread.join()
 
 
-def start(mesh):
+def start(mesh, *more):
     flags = ("-steps=20,50,100", "-interval=5s", "-step-timeout=2m", "-min-requests=50")
     return subprocess.Popen(
-        [*lictor_command(), "rollout", "api", "-to=v2", "-format=json", *flags],
+        [*lictor_command(), "rollout", "api", "-to=v2", "-format=json", *flags, *more],
         env=os.environ | mesh.site.environment(TEAM),
         stdout=subprocess.PIPE,
         text=True,
@@ -106,3 +108,17 @@ def test_a_bad_version_is_rolled_back_in_its_first_step(mesh, headers, route, ca
         code, result = finish(start(mesh))
     assert (code, result["Percent"], result["Code"] in causes) == (2, 20, True), result
     assert mesh.agent.get(SPLITTER)["Splits"] == splits
+
+
+def test_a_version_whose_errors_retries_hide_is_rolled_back(mesh):
+    headers = {"X-Test-Attempts": "%REQ(X-Fault)%,200"}
+    splits = [
+        {"ServiceSubset": "v1", "Weight": 100},
+        {"ServiceSubset": "v2", "Weight": 0, "RequestHeaders": {"Set": headers}},
+    ]
+    mesh.write("service-splitter", Splits=splits)
+    mesh.route(**RETRIES, RetryBudget={"MinPerSecond": 100})
+    with load(mesh) as statuses:
+        code, result = finish(start(mesh, "-step-timeout=30s", "-latency-tolerance=5s"))
+    assert (code, result["Percent"], result["Code"]) == (2, 20, "retries"), result
+    assert statuses.keys() == {200}

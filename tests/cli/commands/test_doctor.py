@@ -99,7 +99,7 @@ def test_traffic_that_the_token_may_not_see_is_not_called_absent(agent, lictor, 
 
 
 def test_stat_by_subset_shows_rows_as_text_and_warns_of_gaps(agent, lictor):
-    counts = {"Requests": 60, "Failures": 30, "ClientErrors": 7}
+    counts = {"Requests": 60, "Failures": 30, "ClientErrors": 7, "Retried": 0}
     row = counts | {
         "Service": "api", "Subset": "v2\x1b[2J", "Route": "", "Datacenter": "dc2", "Open": 3,
         "Protocol": "http", "Rate": 1.0, "SuccessRate": 0.5, "P50": 0.002, "P95": 0.1, "P99": None,

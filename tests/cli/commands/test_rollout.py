@@ -35,13 +35,18 @@ def roll_out(monkeypatch, capsys):
 
 
 @pytest.mark.slow
-def test_an_equal_version_is_rarely_rolled_back(roll_out):
-    codes = [roll_out(MemoryAgent(Traffic(seed)))[0] for seed in SEEDS]
+@pytest.mark.parametrize("both", [Version(), Version(retried=0.2)], ids=["plain", "retried"])
+def test_an_equal_version_is_rarely_rolled_back(roll_out, both):
+    codes = [roll_out(MemoryAgent(Traffic(seed, v1=both, v2=both)))[0] for seed in SEEDS]
     assert codes.count(0) >= 0.98 * len(SEEDS)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("bad", [Version(errors=0.2), Version(median=0.1)], ids=["errors", "slow"])
+@pytest.mark.parametrize(
+    "bad",
+    [Version(errors=0.2), Version(median=0.1), Version(retried=0.2)],
+    ids=["errors", "slow", "retried"],
+)
 def test_a_bad_version_never_passes_its_first_step(roll_out, bad):
     for seed in SEEDS:
         agent = MemoryAgent(Traffic(seed, v2=bad))
@@ -78,6 +83,7 @@ def test_a_good_version_gets_all_traffic(roll_out, old, new):
         ({"v2": Version(median=0.1)}, "latency", 60),
         ({"v2": Version(slow=0.1)}, "latency", 120),
         ({"v1": Version(errors=1), "v2": Version(errors=1)}, "min-success", 5),
+        ({"v2": Version(errors=0, retried=0.2)}, "retries", 306),
         ({"v2": Version(hangs=0.2)}, "unfinished", 306),
         ({"v2": Version(hangs=1)}, "too-little-traffic", 306),
         ({"rate": 1}, "too-little-traffic", 306),
@@ -95,12 +101,29 @@ def test_a_rollback_gives_its_cause(roll_out, traffic, cause, within):
     ("new", "flags"),
     [
         (Version(errors=0.2), ["-max-error-increase=25%", "-min-success=70"]),
+        (Version(retried=0.2), ["-max-error-increase=25%"]),
         (Version(median=0.1), ["-max-latency-ratio=7.5"]),
         (Version(median=0.1), ["-latency-tolerance=1s"]),
     ],
 )
 def test_flags_widen_the_limits(roll_out, new, flags):
     assert roll_out(MemoryAgent(Traffic(v2=new)), *flags)[0] == 0
+
+
+@pytest.mark.parametrize("at", [1, 40, 100, 170])
+def test_the_retries_during_a_restart_only_delay_a_step(roll_out, at):
+    agent = MemoryAgent(Traffic())
+    agent.events[at] = partial(agent.traffic.versions.update, v2=Version(retried=1))
+    agent.events[at + 30] = partial(agent.traffic.versions.update, v2=Version())
+    assert roll_out(agent)[0] == 0
+
+
+def test_a_few_requests_without_retries_do_not_pass_a_step(roll_out):
+    agent = MemoryAgent(Traffic(v2=Version(errors=0, retried=0.5)))
+    agent.events[100] = partial(agent.traffic.versions.update, v2=Version(errors=0))
+    _, result = roll_out(agent, "-interval=5s", "-min-requests=10", "-step-timeout=110s")
+    assert result["Code"] == "retries"
+    assert result["New"]["Retried"] > result["Old"]["Retried"] == 0
 
 
 def test_a_step_waits_for_enough_requests(roll_out):
@@ -211,7 +234,7 @@ def test_the_largest_state_fits_a_meta_value():
         before=(33.33, 33.33),
         created=False,
         implicit="old",
-        baseline=Summary(*[2**62] * 4, (123.456789,) * 3),
+        baseline=Summary(*[2**62] * 4, (123.456789,) * 3, 2**62),
         deadline=10**11,
     )
     assert max(map(len, at_step("api", None, state).meta.values())) <= MAX_META_VALUE

@@ -16,7 +16,7 @@ from lictor.connect.discovery.traffic_entries import Route
 from lictor.connect.latency import FINE_BOUNDS
 from lictor.connect.proxy.ipc import StatsRequest
 from lictor.connect.proxy.parent.status_reporter import edges_between
-from lictor.connect.proxy.route_counts import Backend, RouteCounters
+from lictor.connect.proxy.route_counts import Backend, RouteCounters, RouteCounts
 from lictor.connect.proxy.stats import Report
 from lictor.connect.telemetry import MAX_ROUTES
 
@@ -106,6 +106,14 @@ def test_a_retry_counts_once_for_the_failover_target_that_answered():
     assert [(it.subset, it.requests, it.failures) for it in rows(calling.world)] == [("two", 1, 0)]
     access = calling.world.access_entries[-1].access
     assert (access.route, access.subset, access.attempts) == ("default", "two", 2)
+
+
+@pytest.mark.parametrize(("present", "retried"), [([ONE, TWO], 0), ([TWO], 1)])
+def test_a_request_counts_as_retried_once(present, retried):
+    calling, parent = caller(failover(), present=present), RouteCounters()
+    calling.ask(calling.open())
+    parent.add(RouteCounts(rows(calling.world)))
+    assert [(row.requests, row.retried) for row in parent.drain().rows] == [(1, retried)]
 
 
 def test_a_subset_without_endpoints_has_the_failure():

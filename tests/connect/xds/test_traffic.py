@@ -95,6 +95,12 @@ def test_restored_counts_add_up_except_for_the_open():
     assert (row.requests, row.failures, row.open, sum(row.fine_latencies.counts)) == (2, 1, 1, 2)
 
 
+@pytest.mark.parametrize(("attempts", "retried"), [(0, 0), (1, 0), (2, 1), (3, 1)])
+def test_a_request_counts_as_retried_once(attempts, retried):
+    (row,) = counts(calling("api"), request(upstream_request_attempt_count=attempts)).routes
+    assert (row.requests, row.retried, row.open) == (1, retried, 0)
+
+
 def test_a_connection_that_was_retried_counts_once():
     common = {"response_flags": {"upstream_connection_failure": True}, "upstream_local_address": {}}
     kinds = ("TcpUpstreamConnected", "TcpPeriodic", "TcpConnectionEnd")

@@ -7,11 +7,13 @@ import json
 from bisect import bisect_left
 
 import pytest
+from prometheus_client import generate_latest
 from prometheus_client.parser import text_string_to_metric_families
 from support.simulated_acl import ROOT, form_with_acls, grant
 from support.simulated_cluster import simulated
 
 from lictor.connect.latency import FINE_BOUNDS
+from lictor.registry.limits.budget import is_offloaded
 
 TEAM = "aaaaaaaa-0000-0000-0000-00000000000e"
 TRAFFIC = "/v1/lictor/traffic"
@@ -67,7 +69,7 @@ async def test_rows_sum_over_callers_and_start_again_with_a_new_leader(cluster):
     for _ in range(30):
         await asyncio.sleep(5)
         slow = count("v2", 10, seconds=0.5, Failures=10, Route="/new*")
-        await report(cluster, "web", count("v1", 60, ClientErrors=6), slow, at=at)
+        await report(cluster, "web", count("v1", 60, ClientErrors=6, Retried=3), slow, at=at)
         await report(cluster, "job", count("v1", 30, Datacenter="dc1"), at=at)
     found = await read(cluster, at=at)
     assert cells(found, "Subset", "SuccessRate") == [("v1", 1), ("v2", 0)]
@@ -75,6 +77,7 @@ async def test_rows_sum_over_callers_and_start_again_with_a_new_leader(cluster):
     assert (old["Rate"], new["P50"]) == (pytest.approx(18, rel=0.01), pytest.approx(0.5, rel=0.08))
     assert 11 * 90 <= old["Requests"] == 15 * old["ClientErrors"] <= 12 * 90
     assert old["Total"]["Requests"] == sum(old["Total"]["FineLatencies"]["Counts"]) == 2700
+    assert (30 * old["Retried"], old["Total"]["Retried"]) == (old["Requests"], 90)
     routes = await read(cluster, "routes", at=at)
     assert cells(routes, "Route", "SuccessRate") == [("/new*", 0), ("default", 1)]
 
@@ -217,6 +220,22 @@ async def test_invalid_counts_are_refused(cluster):
 
 
 @simulated()
+async def test_only_a_large_scrape_is_encoded_off_the_event_loop(cluster, monkeypatch):
+    def encode(metrics):
+        offloaded.append(is_offloaded())
+        return generate_latest(metrics)
+
+    offloaded = []
+    monkeypatch.setattr("lictor.registry.telemetry.prometheus.generate_latest", encode)
+    await cluster.form(1, **{"telemetry.prometheus_retention_time": "60s"})
+    for series in (1, 500):
+        await report(cluster, "web", *(count(f"v{number}") for number in range(series)))
+        _, text = await cluster.request("s0", "GET", "/v1/agent/metrics?format=prometheus")
+        assert text.count(b"lictor_mesh_route_requests_total{") == series
+    assert offloaded == [False, True]
+
+
+@simulated()
 async def test_the_agent_exports_a_fair_share_of_series_and_forgets_idle_ones(cluster, monkeypatch):
     async def scraped(source):
         _, text = await cluster.request("s0", "GET", "/v1/agent/metrics?format=prometheus")
@@ -231,10 +250,11 @@ async def test_the_agent_exports_a_fair_share_of_series_and_forgets_idle_ones(cl
     await cluster.form(1, **{"telemetry.prometheus_retention_time": "60s"})
     await report(cluster, "noisy", *(count(f"v{number}") for number in range(10)))
     for _ in range(2):
-        await report(cluster, "web", count("v1", 50, Failures=5, Open=3, Route='/"a\\'))
+        await report(cluster, "web", count("v1", 50, Failures=5, Open=3, Retried=2, Route='/"a\\'))
     found = await scraped("web")
     assert (found["requests_total"], found["failures_total"], found["open"]) == (100, 10, 3)
     assert (found["request_seconds_bucket0.005"], found["request_seconds_bucket0.01"]) == (0, 100)
+    assert found["retried_total"] == 4
     assert found["request_seconds_sum"] == pytest.approx(1, rel=0.08)
     assert await scraped(None) == {"dropped_total": 6}
     await asyncio.sleep(50)
