@@ -27,6 +27,11 @@ ADMIN_TIMEOUT = 1.0
 EXIT_TIMEOUT = 5.0
 """Seconds between SIGTERM and SIGKILL to Envoy."""
 GAUGES = "/stats?type=Gauges&filter=downstream_(cx_active|rq_active|cx_tx_bytes_buffered)$"
+EXPORTS = "/stats?type=Gauges&filter=otlp_collector.upstream_rq_(pending_)?active$"
+"""The exports of spans that are under way. Only an Envoy with ``Tracing`` has these gauges."""
+EXPORT_DELAY = 1.2
+"""Seconds within which Envoy begins to export a span: its flush interval, and a margin."""
+EXPORT_TIMEOUT = 3.0
 
 
 def option(arguments: list[str], name: str) -> str:
@@ -200,10 +205,23 @@ def drain(envoy: Envoy, timeout: float, *, gateway: bool) -> None:
         if work is None or work[1] or work != previous:
             previous, quiet_since = work, now
         elif not work[0] or now - quiet_since >= QUIET_TIME:
+            wait_for_spans(envoy, min(deadline, now + EXPORT_TIMEOUT))
             return
         if not envoy.wait(POLL_INTERVAL):
             return
     _log("The drain timeout has passed; closing the remaining connections")
+
+
+def wait_for_spans(envoy: Envoy, deadline: float) -> None:
+    """Let Envoy export the spans of its last requests, which it would discard when it exits."""
+    due = monotonic() + EXPORT_DELAY
+    try:
+        while (now := monotonic()) < deadline and (gauges := envoy.admin("GET", EXPORTS)):
+            is_idle = all(line.endswith(": 0") for line in gauges.splitlines())
+            if (is_idle and now >= due) or not envoy.wait(POLL_INTERVAL):
+                return
+    except OSError as error:
+        _log(f"Cannot wait for Envoy's last spans: {error}")
 
 
 def _log(text: str) -> None:

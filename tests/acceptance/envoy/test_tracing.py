@@ -189,3 +189,21 @@ def test_without_the_setting_the_context_passes_unchanged(mesh):
     parent = f"00-{secrets.token_hex(16)}-{CALLER}-01"
     wait_for("no spans", lambda: arrived(mesh.edge, traceparent=parent)["traceparent"] == parent)
     assert "traceparent" not in arrived(mesh.edge)
+
+
+def test_an_envoy_that_stops_exports_its_last_spans(mesh, collector, tmp_path):
+    set_tracing(mesh.agent, Endpoint=collector.url)
+    port, trace_id = free_port(), secrets.token_hex(16)
+    register(mesh.agent, "job", free_port(), upstreams={"api": port})
+    envoy = Envoy(mesh.agent, ["-sidecar-for=job"], tmp_path)
+    try:
+        envoy.start()
+        wait_for_status(port, 200)
+        arrived(port, traceparent=f"00-{trace_id}-{CALLER}-01")
+        envoy.stop()
+    finally:
+        envoy.kill()
+    wait_for(
+        "the job's span",
+        lambda: ("job", trace_id) in {(it.service, it.trace_id) for it in collector.spans},
+    )
