@@ -126,6 +126,7 @@ class Printer:
         self.shown = 0
         self.is_waiting = True
         self.was_attached = False
+        self._has_silent = False
         self._as_json = as_json
         self._count = count
         self._last: TapUpdate | None = None
@@ -153,7 +154,7 @@ class Printer:
     def summarize(self) -> None:
         """Print the totals, if the stream had begun."""
         if (last := self._last) is not None:
-            gap = " More may be missing." if last.incomplete else ""
+            gap = " More may be missing." if last.incomplete or self._has_silent else ""
             if last.interrupted:
                 gap = " The tap was interrupted, so more may be missing."
             echo(f"{counted(self.shown, 'request')} shown, {last.dropped} dropped.{gap}", err=True)
@@ -161,6 +162,7 @@ class Printer:
     def _show_instances(self, instances: Sequence[TapInstance], omitted: int) -> None:
         states = [each.state for each in instances]
         self.is_waiting = "waiting" in states
+        self._has_silent = "silent" in states
         self.was_attached |= "attached" in states
         self._widths[2] = max([self._widths[2], *(len(each.id) for each in instances)])
         total = counted(len(instances) + omitted, "instance")

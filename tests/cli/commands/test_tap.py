@@ -42,6 +42,7 @@ def test_a_quiet_period_succeeds_only_if_an_instance_was_attached(agent, lictor,
     found = lictor("connect", "tap", "-duration=1us", "api")
     assert (found.code, found.stdout) == (code, "")
     assert "api-2: it is native" in found.stderr
+    assert ("missing" in found.stderr) == (state == "silent")
 
 
 @pytest.mark.parametrize("args", ["", "api web", "-count=0 api", "-duration=0s api"])
