@@ -11,6 +11,8 @@ from collections.abc import Iterable
 from functools import partial
 from typing import Final, TypeAlias
 
+from msgspec.structs import replace
+
 from lictor.connect.breakdown import Dimension
 from lictor.connect.telemetry import (
     MAX_PROBLEM_LENGTH,
@@ -37,6 +39,7 @@ from lictor.runtime.interfaces import Clock
 
 from .breakdown import BreakdownTable, summarize_rows
 from .permitted_calls import PermittedCalls
+from .silent_callers import SilentCallers
 from .traffic import (
     MAX_GAUGES,
     SLOT,
@@ -77,6 +80,7 @@ class ProxyReports:
         self._next_summary = self._next_expiry = 0.0
         self._open: SharedGauges[SeriesKey] = SharedGauges(MAX_GAUGES)
         self._breakdown = BreakdownTable(f"{self._index:x}")
+        self._silent = SilentCallers(MAX_PROXIES)
         self._all_rows: dict[Dimension, tuple[float, TrafficRows]] = {}
         """Each with the time until which it is reused."""
 
@@ -126,6 +130,7 @@ class ProxyReports:
         if self._open.replace(key, opened, owner):
             self._window.truncated_until = now + WINDOW
         self._breakdown.add(report, key, owner, calls, now)
+        self._silent.add(report, owner, now)
         status = _status(report)
         self._proxies[key] = (status, now + PROXY_TTL, report.trust)
         if report.stopped:
@@ -154,6 +159,7 @@ class ProxyReports:
         self._next_expiry = now + SLOT
         self._window.expire(now=now)
         self._breakdown.expire(now=now)
+        self._silent.expire(now=now)
         self._all_rows.clear()
         for key in [key for key, (_, until, _) in self._proxies.items() if until <= now]:
             self._remove(key)
@@ -188,10 +194,13 @@ class ProxyReports:
 
     async def _summarize_rows(self, request: ReadTrafficRows) -> TrafficRows:
         reading, edges, now = self._breakdown.read(), dict(self._window.series), self._clock.now()
+        last = self._silent.read()
 
         def summary() -> TrafficRows:
-            calls = admitted_calls(edges, request.service, now=now)
-            return summarize_rows(reading, calls, by=request.by, service=request.service, now=now)
+            calls = list(admitted_calls(edges, request.service, now=now))
+            found = summarize_rows(reading, calls, by=request.by, service=request.service, now=now)
+            short = (to for source, to in calls if source in last and last[source].is_missing(now))
+            return replace(found, truncated=tuple(sorted({*found.truncated, *short})))
 
         return await self._workers.run(summary)
 
