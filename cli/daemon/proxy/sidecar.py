@@ -207,10 +207,11 @@ class Proxy:
         self._taps = TapForwarder(
             clock, runtime.rng, supervisor.collect_taps, partial(send_taps, agent)
         )
+        self._status = lambda: amend_report(_status(feed, supervisor))
         self._reporter = StatusReporter(
             agent,
             clock,
-            lambda: amend_report(_status(feed, supervisor)) if self.is_in_charge() else None,
+            lambda: self._status() if self.is_in_charge() else None,
             supervisor.report,
             partial(_serves_http, feed),
             partial(_http_upstreams, feed),
@@ -300,13 +301,14 @@ class ReplaceableProxy(Proxy):
         self._generation = generation
         self._id = plan.proxy if isinstance(plan.proxy, str) else ""
         self.is_retired = False
+        self._last_report: asyncio.Task[None] | None = None
         self.sockets = ProxySockets(
             runtime.clock,
             self._id,
             self.feed,
             self.supervisor,
             generation.successor,
-            retire=self.retire,
+            retire=self._hand_over,
             siblings=siblings,
         )
 
@@ -329,7 +331,14 @@ class ReplaceableProxy(Proxy):
 
         self._generation.proxies[self._id] = self.sockets
         with closing(self.sockets.workers):
-            await super().run(stopping, *others, on_stop=stop)
+            try:
+                await super().run(stopping, *others, on_stop=stop)
+                if self._last_report is not None:
+                    with suppress(TimeoutError):
+                        await asyncio.wait_for(self._last_report, GRACE)
+            finally:
+                if self._last_report is not None:
+                    self._last_report.cancel()
 
     def withdraw(self) -> None:
         """Take no further part in handovers between processes."""
@@ -342,6 +351,11 @@ class ReplaceableProxy(Proxy):
         self.withdraw()
         self._gate.stop_claiming()
         self.supervisor.retire(self._plan.linger_timeout)
+
+    def _hand_over(self) -> None:
+        """Retire, and report once more. Later reports would overwrite the successor's status."""
+        self._last_report = asyncio.create_task(self._reporter.flush(self._status()))
+        self.retire()
 
     async def report_stop(self) -> None:
         """Tell the agent that the proxy has stopped."""

@@ -76,10 +76,14 @@ class StatusReporter:
     async def report(self, *, stopped: bool = False) -> bool:
         """Report now; return whether the agent has the route (Consul's does not)."""
         async with self._sending:  # overlapping reports would both carry the same traffic
-            return await self._send(stopped=stopped)
+            return await self._send(self._status(), stopped=stopped)
 
-    async def _send(self, *, stopped: bool) -> bool:
-        status = self._status()
+    async def flush(self, status: ProxyReport | None) -> None:
+        """Report the remaining traffic of a process that a successor has replaced."""
+        async with self._sending:
+            await self._send(status, stopped=False)
+
+    async def _send(self, status: ProxyReport | None, *, stopped: bool) -> bool:
         if status is None:
             return True
         metrics, now = await self._metrics(), self._clock.now()

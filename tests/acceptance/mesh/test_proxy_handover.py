@@ -136,6 +136,24 @@ def test_replacements_fail_no_call_and_a_deny_reaches_an_old_connection(
         dial(port)
 
 
+def test_a_replaced_proxy_reports_its_last_counts(agent, app, launch):
+    def counted():
+        rows = agent.get("/v1/lictor/traffic/subsets?service=till")["Rows"]
+        return sum(row["Total"]["Requests"] - row["Total"]["Failures"] for row in rows)
+
+    port, calls = free_port(), 1
+    register(agent, "till", app, upstreams={"till": port})
+    first = launch(Sidecar, agent, "-sidecar-for=till")
+    first.start()
+    wait_for_echo(port, "traffic", seconds=TIMEOUT)
+    first.until(counted, "a report")
+    for _ in range(20):
+        calls += call(port)
+    second = launch(Sidecar, agent, "-sidecar-for=till", "-replace")
+    assert first.process.wait(TIMEOUT) == 0
+    second.until(lambda: counted() >= calls, "the counts of both processes")
+
+
 def test_an_instance_replaces_another_at_one_upstream_port(agent, app, launch):
     port = free_port()
     register(agent, "db", app)
