@@ -207,7 +207,9 @@ class Proxy:
         self._taps = TapForwarder(
             clock, runtime.rng, supervisor.collect_taps, partial(send_taps, agent)
         )
-        self._status = lambda: amend_report(_status(feed, supervisor))
+        self._status: Callable[[], ProxyReport | None] = lambda: amend_report(
+            _status(feed, supervisor)
+        )
         self._reporter = StatusReporter(
             agent,
             clock,
