@@ -207,9 +207,7 @@ class Proxy:
         self._taps = TapForwarder(
             clock, runtime.rng, supervisor.collect_taps, partial(send_taps, agent)
         )
-        self._status: Callable[[], ProxyReport | None] = lambda: amend_report(
-            _status(feed, supervisor)
-        )
+        self._amend_report = amend_report
         self._reporter = StatusReporter(
             agent,
             clock,
@@ -220,6 +218,9 @@ class Proxy:
             supervisor.routes,
             on_tapped=self._taps.wake,
         )
+
+    def _status(self) -> ProxyReport | None:
+        return self._amend_report(_status(self.feed, self.supervisor))
 
     def is_in_charge(self) -> bool:
         """Whether the agent hears about the proxy from this process."""
