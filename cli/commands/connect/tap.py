@@ -6,7 +6,7 @@ from collections import defaultdict
 from collections.abc import Generator, Mapping, Sequence
 from contextlib import closing
 from math import inf
-from time import monotonic  # noqa: TID251 - a command has no Runtime
+from time import monotonic, sleep  # noqa: TID251 - a command has no Runtime
 from typing import Final
 
 import msgspec
@@ -19,7 +19,7 @@ from lictor.cli.console.formats import format_flag, to_json, wants_json
 from lictor.cli.console.signals import until_interrupted
 from lictor.cli.console.terminal import echo, echo_styled
 from lictor.client.core.response import decode
-from lictor.client.errors import AgentError
+from lictor.client.errors import AgentError, NotFound
 from lictor.client.http.blocking import HTTPClient
 from lictor.connect.tap import DEFAULT_RATE, MAX_RATE, TappedRequest
 from lictor.plurals import counted
@@ -30,6 +30,9 @@ from lictor.runtime.escaping import escape
 
 SILENCE_TIMEOUT: Final = 30.0
 """Seconds. The agent sends a line about twice a second."""
+RECONNECT_INTERVAL: Final = 1.0
+RECONNECT_TIMEOUT: Final = 60.0
+"""Seconds for which a stream that has broken off is tried again."""
 ATTACH_TIMEOUT: Final = 15.0
 """Seconds after which ``-duration`` begins even if new instances are still waiting."""
 DROPS_INTERVAL: Final = 5.0
@@ -80,7 +83,7 @@ def tap(
         raise Failure("Error: give the name of the service to tap")
     if count == 0 or (duration is not None and duration <= 0):
         raise Failure("Error: -count and -duration must be positive")
-    printer = Printer(as_json=wants_json(format), count=count)
+    printer = Printer(args[0], as_json=wants_json(format), count=count)
     shortest = durations.format(min_duration) if min_duration else None
     query = filters | {"rate": str(rate), "min-duration": shortest}
     began = monotonic() + ATTACH_TIMEOUT
@@ -104,29 +107,48 @@ def tap(
 def _updates(
     agent: HTTPClient, service: str, query: Mapping[str, str | None]
 ) -> Generator[TapUpdate, None, None]:
-    """The lines of the stream. If it ends after the token was replaced, it is opened again."""
-    path, token = TAP_ROUTE.format(service=service), None
-    update: TapUpdate | None = None
-    while token != (token := agent.credentials.token()):
-        before = update
-        with agent.open("GET", path, dict(query), timeout=SILENCE_TIMEOUT) as stream:
-            for line in iter(stream.readline, b""):
-                update = decode(line, TapUpdate)
-                if before is not None:
-                    dropped = before.dropped + update.dropped
-                    update = msgspec.structs.replace(update, dropped=dropped, interrupted=True)
-                yield update
-    raise AgentError((update and update.error) or "the agent has closed the stream")
+    """The lines of the stream. It is opened again if it breaks, or ends with a replaced token."""
+    path, deadline = TAP_ROUTE.format(service=service), None
+    update = TapUpdate()
+    while True:
+        before, token, has_begun = update, agent.credentials.token(), False
+        problem = "the agent has closed the stream"
+        try:
+            with agent.open("GET", path, dict(query), timeout=SILENCE_TIMEOUT) as stream:
+                while (line := stream.readline()).endswith(b"\n"):
+                    update, has_begun = decode(line, TapUpdate), True
+                    if before.interrupted:
+                        dropped = before.dropped + update.dropped
+                        update = msgspec.structs.replace(update, dropped=dropped, interrupted=True)
+                    yield update
+        except AgentError as error:
+            # the instances of an agent that has left are missing until it has joined again
+            may_pass = error.is_transient or isinstance(error, NotFound)
+            if not (may_pass and (has_begun or before.interrupted)):
+                raise
+            problem = str(error)
+        if update.error and token == agent.credentials.token():
+            raise AgentError(update.error)
+        if has_begun:
+            deadline = monotonic() + RECONNECT_TIMEOUT
+        if deadline is None or monotonic() >= deadline:
+            raise AgentError(problem)
+        update = TapUpdate(
+            dropped=update.dropped, interrupted=True, warning=update.error or problem
+        )
+        yield update
+        sleep(RECONNECT_INTERVAL)
 
 
 class Printer:
     """Prints the requests of a stream, and a notice for each change of its status."""
 
-    def __init__(self, *, as_json: bool, count: int | None) -> None:
+    def __init__(self, service: str, *, as_json: bool, count: int | None) -> None:
         self.shown = 0
         self.is_waiting = True
         self.was_attached = False
         self._has_silent = False
+        self._service = service
         self._as_json = as_json
         self._count = count
         self._last: TapUpdate | None = None
@@ -141,6 +163,7 @@ class Printer:
             self._show_instances(update.instances, update.omitted)
         if update.warning and update.warning != last.warning:
             echo(f"Warning: {update.warning}. Retrying.", err=True)
+            self._notices = []  # their repetition shows that the tap is back
         if update.incomplete and not last.incomplete:
             echo(INCOMPLETE, err=True)
         for request in update.requests[: self._count and self._count - self.shown]:
@@ -187,7 +210,7 @@ class Printer:
         if self._as_json:
             echo(to_json(msgspec.to_builtins(request), indent=None))
             return
-        cells = [escape(cell) for cell in _cells(request)]
+        cells = [escape(cell) for cell in _cells(request, self._service)]
         self._widths = list(map(max, self._widths, map(len, cells)))
         if not self.shown:
             echo_styled(self._line(HEADER), bold=True)
@@ -197,7 +220,7 @@ class Printer:
         return "  ".join([*map(str.ljust, cells, self._widths), cells[-1]])
 
 
-def _cells(request: TappedRequest) -> tuple[str, ...]:
+def _cells(request: TappedRequest, service: str) -> tuple[str, ...]:
     """A path has no spaces here, and a label is quoted, so neither can pose as another field."""
     code = (
         str(request.status or "") if request.grpc_status is None else f"grpc-{request.grpc_status}"
@@ -205,7 +228,7 @@ def _cells(request: TappedRequest) -> tuple[str, ...]:
     outcome = "" if code and request.outcome == "ok" else request.outcome
     path = "".join(f"\\u{ord(char):04x}" if char.isspace() else char for char in request.path)
     labels = {
-        "to": "" if request.source else request.destination,
+        "to": "" if request.destination == service else request.destination,
         "route": request.route,
         "intention": request.intention,
     }

@@ -6,6 +6,8 @@ import json
 
 import pytest
 
+from lictor.cli.commands.connect import tap
+
 TAP = "GET /v1/lictor/tap/api"
 ATTACHED = {"Instances": [{"ID": "api-1", "State": "attached"}]}
 REQUEST = {"Time": "2026-01-01T09:14:02.118Z", "Protocol": "http", "Outcome": "ok", "Status": 200}
@@ -28,8 +30,10 @@ def test_hostile_text_stays_one_line_of_text_in_both_formats(agent, lictor):
 
 
 @pytest.mark.parametrize("last", [{"Error": "ACL not found"}, {}])
-def test_a_stream_that_breaks_off_is_an_error(agent, lictor, last):
-    agent.answers[TAP] = stream(ATTACHED, {"Requests": [REQUEST]}, last)
+def test_a_stream_that_breaks_off_is_an_error(agent, lictor, last, monkeypatch):
+    monkeypatch.setattr(tap, "RECONNECT_INTERVAL", 0.01)
+    monkeypatch.setattr(tap, "RECONNECT_TIMEOUT", 0.05)
+    agent.answers[TAP] = [stream(ATTACHED, {"Requests": [REQUEST]}, last), b""]
     found = lictor("connect", "tap", "api")
     assert found.code == 1
     assert last.get("Error", "closed") in found.stderr
@@ -52,8 +56,25 @@ def test_bad_arguments_are_refused(agent, lictor, args):
     assert (found.code, found.stdout) == (1, "")
 
 
+def test_a_tap_reconnects_and_keeps_its_totals(agent, lictor, monkeypatch):
+    monkeypatch.setattr(tap, "RECONNECT_INTERVAL", 0.01)
+    lines = stream(ATTACHED, {"Requests": [REQUEST], "Dropped": 3})
+    agent.answers[TAP] = [lines + b'{"Requ', b"", lines]
+    found = lictor("connect", "tap", "-count=2", "api")
+    assert found.code == 0
+    assert "6 dropped" in found.stderr
+    assert "interrupted" in found.stderr
+
+
 def test_uncounted_losses_are_noted_once_and_in_the_totals(agent, lictor):
     agent.answers[TAP] = stream(ATTACHED, *[{"Requests": [REQUEST], "Incomplete": True}] * 3)
     _, notice, totals = lictor("connect", "tap", "-count=3", "api").stderr.splitlines()
     assert "missing" in notice
     assert "missing" in totals
+
+
+def test_a_destination_is_shown_unless_it_is_the_tapped_service(agent, lictor):
+    requests = [REQUEST | {"Source": "web", "Destination": name} for name in ("api", "db")]
+    agent.answers[TAP] = stream(ATTACHED, {"Requests": requests})
+    _, own, linked = lictor("connect", "tap", "-count=2", "api").stdout.splitlines()
+    assert ("to=" in own, 'to="db"' in linked) == (False, True)
