@@ -8,7 +8,7 @@ from functools import partial
 
 import pytest
 from support.canary import MemoryAgent, Traffic, Version, use_clock
-from support.soak import SEED
+from support.soak import SEED, SOAK
 
 from lictor.cli.commands.rollout.weights import at_step
 from lictor.cli.main import run
@@ -18,6 +18,7 @@ from lictor.connect.discovery.rollout_state import MAX_STEPS, RolloutState, Summ
 from lictor.registry.config_entries.validation import MAX_META_VALUE
 
 SEEDS = range(SEED * 200, SEED * 200 + 200)
+RETRY_SEEDS = SEEDS if SOAK else SEEDS[:10]
 
 
 @pytest.fixture
@@ -37,8 +38,9 @@ def roll_out(monkeypatch, capsys):
 @pytest.mark.slow
 @pytest.mark.parametrize("both", [Version(), Version(retried=0.2)], ids=["plain", "retried"])
 def test_an_equal_version_is_rarely_rolled_back(roll_out, both):
-    codes = [roll_out(MemoryAgent(Traffic(seed, v1=both, v2=both)))[0] for seed in SEEDS]
-    assert codes.count(0) >= 0.98 * len(SEEDS)
+    seeds = RETRY_SEEDS if both.retried else SEEDS
+    codes = [roll_out(MemoryAgent(Traffic(seed, v1=both, v2=both)))[0] for seed in seeds]
+    assert codes.count(0) >= 0.98 * len(seeds)
 
 
 @pytest.mark.slow
@@ -48,7 +50,7 @@ def test_an_equal_version_is_rarely_rolled_back(roll_out, both):
     ids=["errors", "slow", "retried"],
 )
 def test_a_bad_version_never_passes_its_first_step(roll_out, bad):
-    for seed in SEEDS:
+    for seed in RETRY_SEEDS if bad.retried else SEEDS:
         agent = MemoryAgent(Traffic(seed, v2=bad))
         assert (roll_out(agent)[0], agent.shares) == (2, [10, 0]), seed
 
