@@ -97,6 +97,8 @@ async def old_server(incident):
     """All servers are rebuilt from a snapshot. Later one is started on its old directory."""
     site, writer = incident.site, incident.writer
     *_, returning = await incident.roles()
+    # An earlier fault may have emptied its log, and an empty server may join the new cluster.
+    await site.until(lambda: writer.write(returning))
     saved, archive = await save_snapshot(incident)
     await incident.pause(0.0, 1.0)
     disk = incident.world.host(returning).disk
