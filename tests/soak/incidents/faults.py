@@ -3,6 +3,7 @@
 import asyncio
 from contextlib import suppress
 
+from support.polling import eventually
 from support.site.simulated import SimulatedSite
 
 from soak.invariants import hold
@@ -98,7 +99,7 @@ async def old_server(incident):
     site, writer = incident.site, incident.writer
     *_, returning = await incident.roles()
     # An earlier fault may have emptied its log, and an empty server may join the new cluster.
-    await site.until(lambda: writer.write(returning))
+    await eventually(lambda: site.agents[returning].server.machine.state.index, within=60)
     saved, archive = await save_snapshot(incident)
     await incident.pause(0.0, 1.0)
     disk = incident.world.host(returning).disk
