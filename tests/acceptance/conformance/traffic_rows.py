@@ -196,7 +196,8 @@ def test_a_request_is_retried_with_its_body(mesh, policy, retried, final):
 
 
 def test_retries_have_a_budget(mesh):
-    retry = {"NumRetries": 3, "RetryOn": ["5xx"]}
+    # after so many 5xx, a terminating gateway would eject an instance that the next row needs
+    retry = {"NumRetries": 3, "RetryOnStatusCodes": [429]}
     mesh.route(
         *(match(retry, PathExact=path) for path in ("/1", "/25", "/quiet")),
         match(retry | {"RetryBudget": {"Disabled": True}}, PathExact="/all"),
@@ -205,9 +206,9 @@ def test_retries_have_a_budget(mesh):
 
     def attempts(path, count, at_once):
         with ThreadPoolExecutor(at_once) as pool:
-            answers = list(pool.map(mesh.ask, [path] * count, [{"X-Test-Attempts": "500"}] * count))
+            answers = list(pool.map(mesh.ask, [path] * count, [{"X-Test-Attempts": "429"}] * count))
         assert {(each.status, each.headers["proxy-authorization"]) for each in answers} == {
-            (500, None)
+            (429, None)
         }
         return sum(len(each.attempts) for each in answers)
 
