@@ -15,6 +15,7 @@ from support.otlp import collecting
 from support.polling import wait_for
 from support.processes import free_port
 from support.sidecars import application, echo
+from support.soak import SOAK
 
 from .mesh import BUILT_IN
 
@@ -255,8 +256,8 @@ def test_spans_connect_the_caller_to_the_application(mesh):
                 return True
         return False
 
-    # Envoy drains its listeners, and the end of a drain can cut a request
-    load = mesh.load() if mesh.caller is mesh.callee is BUILT_IN else nullcontext()
+    # Envoy drains its listeners, and the end of a drain can cut a request; the soak shows that
+    load = mesh.load() if SOAK or mesh.caller is mesh.callee is BUILT_IN else nullcontext()
     with collecting() as collector, load:
         tracing = {"Endpoint": collector.url, "SamplePercent": 100}
         mesh.write("proxy-defaults", "global", Tracing=tracing)
