@@ -33,6 +33,6 @@ async def confirmed_accessor(context: Context, access: ConsulAccess) -> str | No
     except RegistryError as error:  # not for the caller, who may be anyone
         log.debug("consul did not confirm a token", error=str(error))
         return None
-    # whoever bootstraps a rebuilt Consul has no claim to the secrets of the former one
+    # a management token of a rebuilt Consul must not get the secrets of the former cluster
     known = migration.fingerprint
     return accessor if known is not None and known.origin == now.origin else None

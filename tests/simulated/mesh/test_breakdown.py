@@ -142,7 +142,7 @@ async def test_only_callers_that_intentions_admit_are_counted(cluster):
     some, none = ([{"Action": it, "HTTP": {"PathPrefix": "/a"}}] for it in ("allow", "deny"))
     await intend(cluster, "*", admin="allow", banned="allow")
     await intend(cluster, "api", web="allow", banned="deny", some=some, none=none)
-    for name in ("banned", "none", "stranger"):
+    for name in ("banned", "none", "unlisted"):
         disguised, edges = count(Service=name), [edge(name, "outbound", Requests=1)]
         await report(cluster, name, count(name), disguised, RoutesTruncated=True, Edges=edges)
     for name in ("admin", "some", "web"):
