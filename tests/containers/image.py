@@ -7,6 +7,7 @@ brought along as wheels. apt and pip use their settings on this machine. The res
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import sys
 import tempfile
@@ -112,7 +113,8 @@ def _requirements() -> list[str]:
     """What the image's ``pip install`` needs: to build, and to run."""
     project = tomllib.loads((REPOSITORY / "pyproject.toml").read_text())
     extras = project["project"]["optional-dependencies"]
-    optional = [one for name in ("aws", "envoy", "image", "k8s") for one in extras[name]]
+    (names,) = re.findall(r"'\.\[(.+)]'", (REPOSITORY / "Dockerfile").read_text())
+    optional = [one for name in names.split(",") for one in extras[name]]
     return [*project["build-system"]["requires"], *project["project"]["dependencies"], *optional]
 
 
