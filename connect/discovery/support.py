@@ -14,7 +14,7 @@ from typing import Any, Final
 from lictor.connect.intentions.jwt_config import JWTProvider
 from lictor.connect.records import Expose
 
-from . import header_variables
+from . import extension_scope, header_variables
 from .chain import Chain
 from .config_entries import (
     AccessLogs,
@@ -302,12 +302,11 @@ def in_config(config: Mapping[str, Any], where: str = "") -> Iterator[Use]:
 def in_extensions(extensions: Iterable[EnvoyExtension]) -> Iterator[Use]:
     """The uses among the extensions of a sidecar; those for gateways do not count."""
     for each in extensions:
-        given = {k.replace("_", "").lower(): value for k, value in (each.arguments or {}).items()}
-        if str(given.get("proxytype")).endswith("-gateway"):
+        if extension_scope.SIDECAR not in extension_scope.proxy_types(each):
             continue
-        built = each.name in {"builtin/ext-authz", "builtin/lua"}
-        if each.required or each.name == "builtin/ext-authz":
-            outbound = "outbound" in (given.get("listenertype"), given.get("listener"))
+        built = each.name in extension_scope.SUPPORTED
+        if extension_scope.restricts(each):
+            outbound = extension_scope.OUTBOUND in extension_scope.directions(each)
             required = "required " if each.required else ""
             field = f'the {required}extension "{each.name}" in EnvoyExtensions'
             yield Use(GUARD if built else OTHER_GUARD, field, outbound)

@@ -104,6 +104,7 @@ class CARoots(Record, frozen=True, kw_only=True):
     roots: tuple[CARoot, ...] | None = None
     other_trust_domains: tuple[str, ...] = ()
     first_trust_domain: str = ""
+    migrated_from_consul: bool = False
 
 
 class LeafCert(Record, frozen=True, kw_only=True):

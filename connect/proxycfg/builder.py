@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import msgspec
 
-from lictor.connect.discovery import upgrades
+from lictor.connect.discovery import extension_scope, upgrades
 from lictor.connect.discovery.config_entries import AccessLogs, InstanceRateLimits, TransparentProxy
 
 from . import agent_responses as api
@@ -38,6 +38,8 @@ def assemble(
     service, proxies, mesh = responses.service_defaults, responses.proxy_defaults, responses.mesh
     if service is None or proxies is None or mesh is None:
         return None
+    if roots.migrated_from_consul:
+        spec = _with_required_extensions(spec)
     spec = _with_defaults(replace(spec, upstreams=responses.upstreams), service, proxies)
     own = responses.chains.get(chain_question(spec.service))
     # known without the chain, or a new proxy would accept HTTP as TCP, past its rate limits
@@ -97,6 +99,19 @@ def leaf_of(leaf: api.LeafCert) -> Leaf:
         valid_after=leaf.valid_after,
         valid_before=leaf.valid_before,
     )
+
+
+def _with_required_extensions(spec: ProxySpec) -> ProxySpec:
+    """``spec``, failing closed for the extensions that only Consul ran: one may be a firewall.
+
+    Those of config entries are left to the migration, where the operator can accept their loss.
+    """
+    changed = msgspec.structs.replace
+    extensions = tuple(
+        each if each.name in extension_scope.SUPPORTED else changed(each, required=True)
+        for each in spec.settings.envoy_extensions or ()
+    )
+    return replace(spec, settings=changed(spec.settings, envoy_extensions=extensions))
 
 
 def _with_defaults(

@@ -33,8 +33,13 @@ def restricted(snapshot: Snapshot, plane: DataPlane) -> tuple[Snapshot, tuple[st
         closed = snapshot.policy.closed or guards[0].message(plane)
         snapshot = replace(snapshot, policy=replace(snapshot.policy, closed=closed))
     if any(use.outbound for use in guards):
-        empty = (replace(each, clusters={}, order=(), chain=None) for each in snapshot.upstreams)
-        snapshot = replace(snapshot, upstreams=tuple(empty))
+        empty = (
+            replace(each, clusters={}, order=(), chain=None, dialed_directly=())
+            for each in snapshot.upstreams
+        )
+        transparent = replace(snapshot.mesh.transparent_proxy, mesh_destinations_only=True)
+        mesh = replace(snapshot.mesh, transparent_proxy=transparent)
+        snapshot = replace(snapshot, upstreams=tuple(empty), mesh=mesh)
     return snapshot, tuple(dict.fromkeys(use.message(plane) for use in lacking))
 
 

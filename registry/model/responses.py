@@ -60,6 +60,10 @@ class CARoots(Record, frozen=True, kw_only=True):
     """While the trust domain changes: the others whose services are accepted."""
     first_trust_domain: str = ""
     """If it has changed: the original one, which stays in the names of Envoy's clusters."""
+    migrated_from_consul: bool = False
+    """Set once a live migration has started, and by an agent with ``consul_data_dir``. A proxy
+    then denies traffic if its registration has an Envoy extension that Lictor does not run.
+    """
 
 
 class IssuedLeaf(Record, frozen=True, kw_only=True):

@@ -38,6 +38,7 @@ class RecordsConsul(ConsulClient):
         """By path, what happens at a read that is no watch. It may return the response."""
         self.is_down = False
         self.provider = "consul"
+        self.version, self.experiments = "1.18.0", ["v2dns"]
         self.keys = []
         self._changed = asyncio.Event()
         self.token(999_999, Policies=[{"ID": MANAGEMENT_ID}])
@@ -103,6 +104,10 @@ class RecordsConsul(ConsulClient):
         route, _, key = path.rpartition("/")
         if route in FETCHED:
             return self.lists[FETCHED[route]].get(OWN if key == "self" else key)
+        if path == "agent/self":
+            own = {"Datacenter": "dc1", "NodeName": "s", "NodeID": "s", "Version": self.version}
+            settings = {"Experiments": self.experiments}
+            return {"Config": own | {"Server": True}, "DebugConfig": settings}
         if route == "config":
             return [each for each in self.lists["config/"].values() if key in {"", each["Kind"]}]
         records = list(self.lists[path].values())

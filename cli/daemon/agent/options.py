@@ -151,6 +151,7 @@ def http_config(config: AgentConfig, node_id: str, metrics: MetricNames) -> HTTP
         version=config.version,
         api_compatibility=config.api_compatibility,
         server=config.server,
+        replaces_consul=bool(config.consul_data_dir),
         pretty=config.dev,
         ui=config.ui_config.enabled,
         ui_path=config.ui_config.content_path,

@@ -14,6 +14,14 @@ import msgspec
 
 from lictor.connect.discovery.config_entries import EnvoyExtension
 from lictor.connect.discovery.envoy_operators import EXPRESSIONS, format_problems
+from lictor.connect.discovery.extension_scope import (
+    INBOUND,
+    OUTBOUND,
+    SIDECAR,
+    directions,
+    proxy_types,
+    restricts,
+)
 from lictor.connect.discovery.header_variables import CONTROL
 from lictor.connect.discovery.route_rules import TOKEN, fits_envoy
 from lictor.connect.intentions.permissions import is_pattern
@@ -26,7 +34,6 @@ from .clusters import static_cluster
 
 T = TypeVar("T")
 
-SIDECAR: Final = "connect-proxy"
 LOOPBACK: Final = {"localhost": "127.0.0.1", "127.0.0.1": "127.0.0.1", "[::1]": "::1"}
 STATUSES: Final = frozenset(
     {100, *range(200, 209), 226, *range(300, 306), 307, 308, *range(400, 418), *range(421, 425)}
@@ -223,8 +230,10 @@ def build(
     """Build those for a proxy of ``kind``. ``upstreams`` has the cluster of each upstream."""
     built = Extensions()
     for each in extensions:
-        if _proxy_type(each) == kind:
-            _add(built, each, upstreams)
+        for direction, filters in ((INBOUND, built.inbound), (OUTBOUND, built.outbound)):
+            if kind in proxy_types(each) and direction in directions(each):
+                _add(built, filters, each, upstreams)
+    built.unsupported = list(dict.fromkeys(built.unsupported))
     return built
 
 
@@ -238,49 +247,38 @@ def build_linked(
     """
     built = Extensions()
     for given, is_own in ((central, False), (own, True)):
-        for_gateway = [each for each in given if _proxy_type(each) == kind]
-        replaced = {each.name for each in for_gateway}
+        inbound = [each for each in given if INBOUND in directions(each)]
+        for_gateway = [each for each in inbound if kind in proxy_types(each)]
+        replaced = {each.name for each in for_gateway if proxy_types(each) == {kind}}
         guards = [
             each
-            for each in given
-            if _proxy_type(each) == SIDECAR and _restricts(each) and each.name not in replaced
+            for each in inbound
+            if SIDECAR in proxy_types(each) and restricts(each) and each.name not in replaced
         ]
         # the gateway has the central ones for its kind already
         for each in (*guards, *(for_gateway if is_own else ())):
-            if not _is_outbound(each):
-                _add(built, each, {}, untrusted=is_own)
+            _add(built, built.inbound, each, {}, untrusted=is_own)
     return built
-
-
-def _proxy_type(given: EnvoyExtension) -> object:
-    return _normalized(given.arguments or {}).get("proxytype") or SIDECAR
-
-
-def _is_outbound(given: EnvoyExtension) -> bool:
-    arguments = _normalized(given.arguments or {})
-    return "outbound" in (arguments.get("listener"), arguments.get("listenertype"))
-
-
-def _restricts(given: EnvoyExtension) -> bool:
-    return given.required or given.name == "builtin/ext-authz"
 
 
 def _add(
     built: Extensions,
+    filters: Filters,
     given: EnvoyExtension,
     upstreams: Mapping[str, str],
     *,
     untrusted: bool = False,
 ) -> None:
-    """Add one extension to ``built``.
+    """Add one extension to ``filters``, which are a part of ``built``.
 
     An ``untrusted`` one is a service's on a shared proxy. It may not run code there, or send
     requests of its choice to that host's loopback ports, such as Envoy's admin API.
     """
     arguments = _normalized(given.arguments or {})
-    filters = built.outbound if _is_outbound(given) else built.inbound
-    filters.required |= _restricts(given)
+    filters.required |= restricts(given)
     try:
+        if len(proxy_types(given)) > 1:
+            raise BadSetting("ProxyType does not name one kind of proxy")
         if given.consul_version or given.envoy_version:
             built.unsupported.append(f"extension {given.name}: version constraints are ignored")
         if given.name == "builtin/lua":
@@ -300,7 +298,7 @@ def _add(
             raise BadSetting("only builtin/lua and builtin/ext-authz are supported")
     except BadSetting as error:
         text = f"extension {given.name}: {error}"
-        if _restricts(given):
+        if restricts(given):
             filters.closed = text = f"{text}; traffic is denied without it"
         built.unsupported.append(text)
 

@@ -6,7 +6,6 @@ from typing import Literal, NamedTuple
 
 from msgspec.structs import replace
 
-from .extensions import with_required_extensions
 from .files import AgentFiles
 
 
@@ -36,7 +35,7 @@ def _entries(files: AgentFiles) -> dict[tuple[str, str], object]:
     for name, secret in files.tokens.items():
         found["token", name] = secret
     for service_id, service in files.services.items():
-        found["service", service_id] = with_required_extensions(service)  # as it is copied
+        found["service", service_id] = service
     for check_id, stored in files.checks.items():
         rules, service_id = stored.chk_type, stored.check.service_id
         if rules is None:

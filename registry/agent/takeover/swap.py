@@ -30,7 +30,6 @@ from lictor.registry.membership.addresses import parse_address
 from lictor.registry.membership.errors import InvalidAddress
 from lictor.runtime.interfaces import Disk, Runtime
 
-from .extensions import skipped_extensions, with_required_extensions
 from .files import AgentFiles, read_agent_files
 
 log = structlog.get_logger("agent")
@@ -74,14 +73,6 @@ async def take_over(config: AgentConfig, runtime: Runtime) -> None:
         await _require_stopped(runtime, run.address)
         files, node_id = _read(config, disk, run)
     _write_registrations(disk, target, files)
-    for service_id, stored in files.services.items():
-        if names := skipped_extensions(stored):
-            log.error(
-                "proxy denies traffic, as lictor does not run its extensions",
-                service=service_id,
-                extensions=names,
-                fix="register it again without them, or swap this host back to Consul",
-            )
     tokens = _write_tokens(config, disk, files)
     disk.write_atomic(target / "node-id", node_id.encode())
     disk.write_atomic(
@@ -197,7 +188,7 @@ def _node_id(config: AgentConfig, disk: Disk, files: AgentFiles, *, is_first: bo
 
 def _write_registrations(disk: Disk, target: Path, files: AgentFiles) -> None:
     folders: dict[str, Mapping[str, object]] = {
-        "services": {id_: with_required_extensions(it) for id_, it in files.services.items()},
+        "services": files.services,
         "checks": files.checks,
         "checks/state": files.states,
     }

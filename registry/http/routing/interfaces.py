@@ -75,6 +75,8 @@ class HTTPConfig(msgspec.Struct, frozen=True, kw_only=True):
     """The Consul version whose answers are given where 1.8 and 1.22 differ."""
     server: bool = True
     """Whether this agent is a server."""
+    replaces_consul: bool = False
+    """Whether this agent has ``consul_data_dir``."""
     pretty: bool = False
     """Indent every JSON response, as ``-dev`` agents do."""
     ui_path: str = "/ui/"

@@ -191,7 +191,8 @@ class _Attempt:
         context = self._context
         fork = context.state.fork()
         try:
-            compare = partial(delta_of, fork, archive, since=self._probed_index)
+            since, now = self._probed_index, self._clock.wall()
+            compare = partial(delta_of, fork, archive, context.migration, since=since, now=now)
             delta = await context.runtime.offload(partial(offloaded, compare))
         finally:
             fork.release()

@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import partial
+from math import inf
 from typing import Final, TypeVar
 
 import msgspec
@@ -13,12 +14,15 @@ import msgspec
 from lictor.raft.config import RaftConfig
 from lictor.registry.compat.url import quoted
 from lictor.registry.limits.budget import metered
+from lictor.registry.migration.replication.losses import new_losses
 from lictor.registry.model.commands import StageCutover
 from lictor.registry.model.migration.cutover import Baseline
-from lictor.registry.model.migration.record import MIRROR_CHECK
+from lictor.registry.model.migration.record import MIRROR_CHECK, Migration
 from lictor.registry.model.records import SERF_HEALTH, KVEntry, Session, SessionServiceCheck
 from lictor.registry.snapshots.consul.fields import Raw, left_out, text
 from lictor.registry.snapshots.consul.kv import KVImporter
+from lictor.registry.snapshots.consul.not_built import NOT_BUILT
+from lictor.registry.snapshots.consul.reader import Reader
 from lictor.registry.snapshots.losses import Loss
 from lictor.registry.state.store import State
 
@@ -74,13 +78,20 @@ class Delta:
         )
 
 
-def delta_of(state: State, archive: bytes, *, since: int) -> Delta:
+def delta_of(
+    state: State, archive: bytes, migration: Migration, *, since: int, now: float
+) -> Delta:
     """Compare every key and session of ``archive`` with the copy in ``state``.
 
-    ``since`` is the index up to which lock delays have been looked for. Raises ``Refused``.
+    ``since`` is the index up to which lock delays have been looked for, and ``now`` is the wall
+    time. Raises ``Refused``.
     """
     scan = _Scan(state.kv.rows, since)
-    index = snapshot.visit(archive, scan.visitors())
+    skipped = Counter[int]()
+    index = snapshot.visit(archive, scan.visitors(), skipped)
+    scan.unreplicated.extend(Reader(State()).unknown_types(skipped))
+    if lock_delays.may_follow_full_delete(migration, scan.oldest_key, now=now):
+        scan.tombstones = [b""]
     scan.import_renamed()
     known, staged = state.kv.rows, state.staged_sessions.rows
     imported = scan.imported.kv.rows
@@ -104,7 +115,7 @@ def delta_of(state: State, archive: bytes, *, since: int) -> Delta:
             deleted_prefixes=lock_delays.covering_prefixes(scan.tombstones),
         ),
         freed=scan.freed.union(deleted),
-        losses=scan.losses,
+        losses=new_losses(scan.unreplicated, set(migration.known_losses)) + scan.losses,
     )
 
 
@@ -119,6 +130,9 @@ class _Scan:
         self.equal: set[str] = set()
         self.freed: set[str] = set()
         self.tombstones: list[bytes] = []
+        self.oldest_key: float = inf
+        """The lowest ``CreateIndex``."""
+        self.unreplicated: list[Loss] = []
         self.lasting = Counter[int]()
         self.losses: list[Loss] = []
         self._importer = KVImporter(self.imported, self.losses)
@@ -130,6 +144,7 @@ class _Scan:
             snapshot.TOMBSTONE: self._tombstone,
             snapshot.TOKEN: partial(self._count, snapshot.TOKEN),
             snapshot.QUERY: partial(self._count, snapshot.QUERY),
+            **{kind: partial(self._not_built, kind) for kind in NOT_BUILT},
         }
 
     def import_renamed(self) -> None:
@@ -140,7 +155,12 @@ class _Scan:
             else:
                 self._import(raw)
 
+    def _not_built(self, kind: int, raw: Raw) -> None:
+        if (loss := NOT_BUILT[kind](raw)) is not None:
+            self.unreplicated.append(loss)
+
     def _key(self, raw: Raw) -> None:
+        self.oldest_key = min(self.oldest_key, raw[b"CreateIndex"])
         try:
             name = raw[b"Key"].decode()
         except UnicodeDecodeError:

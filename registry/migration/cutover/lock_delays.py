@@ -13,9 +13,12 @@ from typing import Final
 
 import msgspec
 
+from lictor.registry.compat.durations import NANOSECONDS
 from lictor.registry.errors import Refused
 from lictor.registry.limits.budget import metered
 from lictor.registry.migration.consul import ConsulClient
+from lictor.registry.model.migration.record import Migration
+from lictor.registry.state.commands.sessions import MAX_LOCK_DELAY
 
 KEYS_PER_PROBE: Final = 63
 """With the invalid operation, as many as Consul 1.8 allows in a transaction."""
@@ -31,6 +34,18 @@ class _Error(msgspec.Struct, rename="pascal"):
 
 class _Refusal(msgspec.Struct, rename="pascal"):
     errors: list[_Error]
+
+
+def may_follow_full_delete(migration: Migration, oldest_key: float, *, now: float) -> bool:
+    """Whether a delete of all keys, which leaves no tombstone, may hide a running delay.
+
+    Only a key that is older than any delay rules that out. ``oldest_key`` is an index, and the
+    only one whose time is known is that of the start, until a resync replaces it.
+    """
+    if migration.fingerprint is None or migration.accepted:
+        return True
+    is_recent = now * NANOSECONDS < migration.started_at + MAX_LOCK_DELAY
+    return is_recent or oldest_key > migration.fingerprint.key_index
 
 
 def covering_prefixes(tombstones: Iterable[bytes]) -> tuple[str, ...]:

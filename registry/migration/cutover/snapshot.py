@@ -6,6 +6,7 @@ of every name. ACLs never filter it.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Final, TypeAlias
@@ -38,8 +39,10 @@ async def last_write(consul: ConsulClient, unused_name: str) -> int:
     return max(keys.consul_index, sessions.consul_index)
 
 
-def visit(archive: bytes, visitors: Visitors) -> int:
+def visit(archive: bytes, visitors: Visitors, skipped: Counter[int] | None = None) -> int:
     """Pass each record to the visitor of its type, if any, and return the snapshot's index.
+
+    The other records are counted in ``skipped``, by type.
 
     Raises:
         Refused: the archive is damaged. The visitors may have seen a part of it.
@@ -54,6 +57,8 @@ def visit(archive: bytes, visitors: Visitors) -> int:
         raise Refused(f"cannot read the snapshot of Consul: {error}") from error
     if stream.index is None or stream.kind is not None:
         raise Refused("cannot read the snapshot of Consul: it ends early")
+    if skipped is not None:
+        skipped.update(stream.skipped)
     return stream.index
 
 
@@ -66,6 +71,7 @@ class _Stream:
     def __init__(self, visitors: Visitors) -> None:
         self._visitors = visitors
         self._values = msgpack.Unpacker(raw=True, strict_map_key=False, max_buffer_size=MAX_RECORD)
+        self.skipped = Counter[int]()
         self.index: int | None = None
         self.kind: int | None = None
         """The type of the record that comes next."""
@@ -81,6 +87,7 @@ class _Stream:
                     self.kind = values.unpack() % 256
                 if (visitor := self._visitors.get(self.kind)) is None:
                     values.skip()
+                    self.skipped[self.kind] += 1
                 else:
                     visitor(values.unpack())
                 self.kind = None

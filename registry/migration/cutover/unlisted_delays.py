@@ -2,7 +2,7 @@
 
 A recursive delete leaves only its prefix behind, but the delays of its keys go on. So for as long
 as a delay can last after the switch, Consul is asked before the first lock of a new key under a
-tombstone. A delete of the whole tree leaves none in Consul 1.8.7, so those delays are not found.
+prefix that may have been deleted.
 """
 
 from __future__ import annotations

@@ -26,7 +26,6 @@ from lictor.registry.limits.budget import metered
 from lictor.registry.model.records import ServiceIntentions, SourceIntention, destination_key
 from lictor.registry.snapshots.consul.acl import DENY_ALL
 from lictor.registry.snapshots.consul.deviations import Closure, Path, Widening
-from lictor.registry.snapshots.consul.extensions import with_required
 from lictor.registry.snapshots.losses import Loss
 from lictor.registry.state.store import State
 
@@ -63,8 +62,7 @@ def _close(state: State, found: Widening) -> None:
         case Closure.STRICT:
             _edit(state, found, lambda entry: replace(entry, mutual_tls_mode="strict"))
         case Closure.REQUIRE_EXTENSION:
-            whole, at = replace(found, path=found.path[:-1]), int(found.path[-1])
-            _edit(state, whole, lambda extensions: with_required(extensions, at))
+            _edit(state, found, lambda extension: replace(extension, required=True))
         case Closure.REFUSE_CLAIM:
             _edit(state, found, _unsatisfiable)
         case Closure.EMPTY_RULE:

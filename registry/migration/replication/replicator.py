@@ -24,6 +24,7 @@ from lictor.runtime.interfaces import uuid4
 
 from .acl import ACLSource
 from .ca import CASource
+from .edition import EditionSource
 from .mesh import MeshSource
 from .queries import QuerySource
 from .reads import computed
@@ -31,7 +32,7 @@ from .stream import Source, Stream
 
 log = structlog.get_logger("migration")
 
-StreamName: TypeAlias = Literal["acl", "mesh", "queries", "ca"]
+StreamName: TypeAlias = Literal["acl", "mesh", "queries", "ca", "edition"]
 
 PART: Final = "replication"
 LOSSES: Final = "losses"
@@ -48,6 +49,7 @@ class Replicator:
             "mesh": MeshSource,
             "queries": QuerySource,
             "ca": CASource,
+            "edition": EditionSource,
         }
         if context.config.acl.enabled:
             sources["acl"] = ACLSource

@@ -34,6 +34,8 @@ NEEDS_MANAGEMENT: Final = (
     "the migration needs a token of Consul that has the policy global-management, "
     "and no other policy or role"
 )
+_ENTERPRISE: Final = ("ent", "pro", "prem")
+_RESOURCE_EXPERIMENTS: Final = frozenset({"resource-apis", "v2tenancy"})
 _FEDERATED: Final = "only a single datacenter can move live; restore a snapshot instead"
 
 
@@ -90,6 +92,7 @@ def server_refusals(survey: Survey, config: AgentConfig) -> Iterator[str]:
         if not own.server:
             yield f"{url} is a client agent, which will be swapped; give Consul's servers"
             continue
+        yield from edition_refusals(agent)
         if own.node_id not in survey.raft_ids:
             yield f"{url} is not a server of the same cluster as {next(iter(survey.agents))}"
         for name, theirs, ours in _required_settings(agent, config):
@@ -102,6 +105,21 @@ def server_refusals(survey: Survey, config: AgentConfig) -> Iterator[str]:
         policies = [link.id for link in token.policies or ()]
         if policies != [MANAGEMENT_ID] or token.roles:
             yield NEEDS_MANAGEMENT
+
+
+def edition_refusals(agent: ConsulAgent) -> Iterator[str]:
+    """Whether this server can restrict access with records that replication does not read."""
+    name, version = agent.config.node_name, agent.config.version
+    if version.partition("+")[2].startswith(_ENTERPRISE):
+        yield (
+            f"{name} runs Consul Enterprise, whose namespaces and partitions Lictor cannot follow; "
+            "use the community edition, or restore a snapshot instead"
+        )
+    if found := _RESOURCE_EXPERIMENTS.intersection(agent.setting("Experiments") or ()):
+        yield (
+            f"{name} has the experiments {named(found)}, whose resources Lictor cannot follow; "
+            "turn them off"
+        )
 
 
 def gossip_refusals(target: Target, survey: Survey) -> Iterator[str]:

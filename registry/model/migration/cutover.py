@@ -31,7 +31,7 @@ class Baseline(Record, frozen=True, kw_only=True):
     queries: int = 0
     """Both count the records that do not end by themselves."""
     deleted_prefixes: tuple[str, ...] = ()
-    """Each of its tombstones begins with one of these."""
+    """Each key that was deleted recently begins with one of these."""
 
 
 class CutoverRecord(Record, frozen=True, kw_only=True):

@@ -233,6 +233,8 @@ def read_ca_roots(view: View, _: q.ReadCARoots) -> CARoots:
         roots=tuple(roots),
         other_trust_domains=tuple(f"{each}.consul" for each in domains.accepted if each != current),
         first_trust_domain=f"{domains.first}.consul" if domains.first != current else "",
+        # No proxy serves without the roots. Only a restore changes this, so it needs no watch.
+        migrated_from_consul=bool(view.state.migration.rows),
     )
 
 

@@ -45,9 +45,7 @@ _ENTRY: Final = "config entry"
 _TRANSPARENT: Final = "transparent"
 _PLACES: Final = ("name", "http", "matches")
 """The fields that tell one source, permission, listener or rule from the others."""
-_AFTER_A_SWAP: Final = (
-    "with -consul-data-dir, the proxy denies its traffic until it is registered again"
-)
+_AFTER_A_SWAP: Final = "in a live migration or with -consul-data-dir, the proxy denies that traffic"
 _JWT_LIMITS: Final = ("JWTSupportedAlgs", "BoundIssuer", "ClockSkewLeeway")
 
 

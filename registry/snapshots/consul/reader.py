@@ -58,7 +58,7 @@ class Reader:
         self._kind: int | None = None
         self._record: object = None
         """The one that is being imported."""
-        self._unknown: Counter[int] = Counter()
+        self._skipped: Counter[int] = Counter()
         losses = self.losses
         acl, catalog = ACLImporter(state, losses), CatalogImporter(state, losses)
         kv, intentions = KVImporter(state, losses), IntentionImporter(state, losses)
@@ -122,13 +122,17 @@ class Reader:
             for table in self.state.tables:
                 table.index = max(map(table.modified, table.rows.values()), default=table.index)
                 self.state.index = max(self.state.index, table.index)
-        for kind, count in self._unknown.items():  # I2
+        self.losses.extend(self.unknown_types(self._skipped))
+        return self.state
+
+    def unknown_types(self, counts: Counter[int]) -> Iterator[Loss]:
+        """A loss for each unknown type among the ``counts`` of records by type (I2)."""
+        for kind, count in counts.items():
+            if kind in self._importers or kind in _BOOKKEEPING:
+                continue
             source = "Consul Enterprise" if kind >= _FIRST_ENTERPRISE_TYPE else "a newer Consul"
             problem = f"it is from {source}, and the snapshot has {count} of it"
-            self.losses.append(
-                Loss("unknown record type", str(kind), left_out([problem]), widens_access=True)
-            )
-        return self.state
+            yield Loss("unknown record type", str(kind), left_out([problem]), widens_access=True)
 
     @contextmanager
     def _reading(self) -> Iterator[None]:
@@ -168,8 +172,7 @@ class Reader:
                 self._record = None
             else:
                 unpacker.skip()  # it may have maps that Python cannot build
-                if kind not in _BOOKKEEPING:
-                    self._unknown[kind] += 1
+                self._skipped[kind] += 1
             self._kind = None
 
     def _not_built(self, raw: Any) -> None:

@@ -99,4 +99,5 @@ def test_finish_takes_over_locks_and_reports_a_late_write(tmp_path):
         assert lictor.get("/v1/kv/data/job")[0]["Session"] == holder
         assert lictor.request("GET", "/v1/kv/stray").status == 404
         consul.kill()
-        assert acquires(lictor, "ordinary", rival)
+        lictor.put(f"/v1/kv/data/job?release={holder}")
+        assert acquires(lictor, "data/job", rival)

@@ -5,10 +5,12 @@ import asyncio
 import pytest
 from structlog.testing import capture_logs
 from support.mesh.agent import chain, in_virtual_time
+from support.mesh.authority import DOMAIN
 from support.mesh.watching import Following, agent_of_web, instance, registration
 
 from lictor.connect.proxycfg.agent_api import WAIT, AgentRefusal
 from lictor.connect.proxycfg.chain_updates import WARMING_TIMEOUT
+from lictor.connect.xds.resources import extensions
 from lictor.registry.filter import PREFIX
 
 DEFAULTS = "/v1/config/service-defaults/web"
@@ -64,9 +66,78 @@ def test_an_unsupported_restriction_closes_the_proxy_until_it_is_removed(change,
     assert (opened.policy.closed, later.closed, later.unsupported) == ("", "", ())
 
 
-def test_a_required_outbound_extension_stops_outbound_traffic_too():
-    ((snapshot, _),) = after(extension(Required=True, Arguments={"ListenerType": "outbound"}))
-    assert [each.endpoints for each in snapshot.upstreams] == [(), ()]
+def patch(direction):
+    return {"ResourceFilter": {"TrafficDirection": direction}}
+
+
+@pytest.mark.parametrize("built_in", [False, True])
+@pytest.mark.parametrize(
+    ("arguments", "is_outbound"),
+    [
+        ({}, False),
+        ({"Listener": "Inbound"}, False),
+        ({"Patches": [patch("inbound")]}, False),
+        ({"ListenerType": "outbound"}, True),
+        ({"listener_type": ["OUTBOUND"]}, True),
+        ({"Listener": "outbound", "listener": "inbound"}, True),
+        ({"Listener": "egress"}, True),
+        ({"Listener": {"a": 1}}, True),
+        ({"Patches": [patch("inbound"), patch("outbound")]}, True),
+        ({"patches": {"resource_filter": [{"traffic_direction": "outbound"}]}}, True),
+        ({"Patches": [patch("inbound"), {"Op": "add"}]}, True),
+        ({"Listener": "outbound", "proxy_type": "Connect-Proxy"}, True),
+        ({"Listener": "outbound", "ProxyType": "new-gateway"}, True),
+    ],
+)
+def test_a_required_extension_stops_the_calls_that_it_may_be_for(arguments, is_outbound, built_in):
+    change = extension(Name="builtin/property-override", Required=True, Arguments=arguments)
+    ((snapshot, status),) = after(change, built_in=built_in)
+    assert status.closed
+    assert any(each.endpoints for each in snapshot.upstreams) != is_outbound
+    assert snapshot.mesh.transparent_proxy.mesh_destinations_only == is_outbound
+    envoy = extensions.build(snapshot.extensions, "connect-proxy", {})
+    assert bool(envoy.outbound.closed) == is_outbound
+    assert extensions.build_linked((), snapshot.extensions, "terminating-gateway").inbound.closed
+
+
+@pytest.mark.parametrize("kind", ["connect-proxy", "api-gateway"])
+@pytest.mark.parametrize("required", [False, True])
+def test_envoy_reports_an_unknown_proxy_type_and_does_not_run_the_extension(kind, required):
+    arguments = {"ProxyType": "sidecar", "Listener": "inbound", "Script": "--"}
+    ((snapshot, _),) = after(extension(Required=required, Arguments=arguments), built_in=False)
+    envoy = extensions.build(snapshot.extensions, kind, {})
+    assert (bool(envoy.inbound.closed), envoy.inbound.http) == (required, [])
+    assert "ProxyType" in envoy.unsupported[0]
+
+
+@pytest.mark.parametrize(
+    "arguments", [{"ProxyType": "terminating-gateway", "Listener": "outbound"}, {"ProxyType": "x"}]
+)
+def test_an_extension_that_a_terminating_gateway_skips_replaces_no_guard(arguments):
+    given = [{"Name": "builtin/lua", **it} for it in ({"Required": True}, {"Arguments": arguments})]
+    ((snapshot, _),) = after((DEFAULTS, {"EnvoyExtensions": given}), built_in=False)
+    assert extensions.build_linked((), snapshot.extensions, "terminating-gateway").inbound.closed
+
+
+@pytest.mark.parametrize("built_in", [False, True])
+def test_a_migrated_cluster_requires_the_registered_extensions_that_only_consul_runs(built_in):
+    def registered(name, **arguments):
+        service = registration()
+        service["Proxy"]["EnvoyExtensions"] = [{"Name": name, "Arguments": arguments}]
+        return REGISTRATION, service
+
+    roots = {"TrustDomain": DOMAIN, "MigratedFromConsul": True}
+    (_, before), (_, migrated), (gateway, _), (_, lua), (_, accepted) = after(
+        registered("builtin/wasm"),
+        ("/v1/agent/connect/ca/roots", roots),
+        registered("builtin/wasm", ProxyType="api-gateway"),
+        registered("builtin/lua"),
+        extension(Name="builtin/wasm"),
+        built_in=built_in,
+    )
+    assert "builtin/wasm" in migrated.closed
+    assert extensions.build(gateway.extensions, "api-gateway", {}).inbound.closed
+    assert before.closed == lua.closed == accepted.closed == ""
 
 
 @pytest.mark.parametrize(

@@ -1,5 +1,6 @@
 """Whatever could allow more than in Consul fails closed, until exactly that is accepted."""
 
+import asyncio
 from pathlib import Path
 
 import pytest
@@ -13,6 +14,7 @@ from lictor.connect.discovery import support
 from lictor.connect.discovery.config_entries import TYPE_OF
 from lictor.connect.intentions.jwt_claims import has_claim
 from lictor.connect.xds.resources import extensions
+from lictor.registry.errors import Refused
 from lictor.registry.migration.connections import Response
 from lictor.registry.migration.replication import losses, stored_form
 from lictor.registry.snapshots.consul import deviations
@@ -288,3 +290,32 @@ async def test_an_unknown_kind_stays_closed_while_the_server_of_consul_lags(worl
         f.consul.put("config/", key, None)
         await replicator.catch_up()
         assert serves(entry(f.state, "proxy-defaults", "global"))
+
+
+@pytest.mark.parametrize("kind", ["control-plane-request-limit", "rate-limit"])
+@in_world()
+async def test_a_rate_limit_of_consuls_servers_is_a_loss_that_closes_nothing(world, *, kind):
+    f = following(world)
+    f.consul.entry(kind, "global")
+    async with f.leading():
+        assert kind in f.problems["losses"][0]
+        assert serves(entry(f.state, "proxy-defaults", "global"))
+
+
+@pytest.mark.parametrize(
+    ("named", "change"),
+    [("Enterprise", {"version": "1.18.0+ent"}), ("v2tenancy", {"experiments": ["v2tenancy"]})],
+)
+@in_world()
+async def test_a_consul_that_can_enforce_unreplicated_records_is_a_failure(world, *, named, change):
+    f = following(world)
+    token = f.consul.token(1)
+    async with f.leading() as replicator:
+        vars(f.consul).update(change)
+        await asyncio.sleep(35)
+        assert named in str(f.problems["replication"])
+        f.consul.put("acl/tokens", token, None)
+        await asyncio.sleep(2)
+        assert token not in f.state.tokens.rows
+        with pytest.raises(Refused, match=named):
+            await replicator.catch_up()  # as the finish does

@@ -5,8 +5,9 @@ from functools import partial
 from itertools import count
 
 import pytest
+from msgspec.structs import replace
 from support.catalog import SECOND, check, node, service, uid
-from support.consul_snapshots import record
+from support.consul_snapshots import read, record
 from support.cutover import HEAD_START, LATENCY, Leader, lock
 from support.scenarios import in_world
 
@@ -15,8 +16,10 @@ from lictor.registry.migration.cutover import monitor
 from lictor.registry.migration.cutover.delta import MAX_KEY_BYTES
 from lictor.registry.migration.cutover.monitor import MAX_FINDINGS, SCAN_INTERVAL
 from lictor.registry.migration.cutover.unlisted_delays import UnlistedDelays
+from lictor.registry.migration.replication.losses import digests
 from lictor.registry.model import commands as c
 from lictor.registry.model import questions as q
+from lictor.registry.model.migration.record import Fingerprint
 from lictor.registry.state.quota.growth import growth_of
 from lictor.registry.state.store import State
 
@@ -28,6 +31,17 @@ def raw_key(name, value=b"raw"):
 
 def tombstone(prefix):
     return record(5, {"Key": prefix, "ModifyIndex": 1})
+
+
+def amend(leader, **fields):
+    leader.state.migration.put(replace(leader.migration, **fields), index=leader.state.index)
+
+
+def start_with_a_key(leader, *, age=60, **fields):
+    leader.consul.commit(c.SetKey("from before the start", b""))
+    fingerprint = Fingerprint(key_index=leader.consul.log.index)
+    started_at = int((leader.clock.wall() - age) * SECOND)
+    amend(leader, fingerprint=fingerprint, started_at=started_at, **fields)
 
 
 def client(name, status):
@@ -374,6 +388,7 @@ async def test_the_lock_delay_of_a_key_that_no_snapshot_names_goes_on(world, *, 
 
     async with Leader(world) as leader:
         consul = leader.consul
+        start_with_a_key(leader)
         consul.lock("a/job", 1, lock_delay=20 * SECOND)
         consul.commit(c.SetKey("old", b""), c.DestroySession(uid(1)), c.DeleteTree("a/"))
         consul.log.state.kv.forget(consul.log.index)
@@ -400,9 +415,52 @@ async def test_the_lock_delay_of_a_key_that_no_snapshot_names_goes_on(world, *, 
 async def test_consul_is_asked_only_about_keys_under_a_deleted_prefix(world, *, others):
     deleted = ["a/j", "long" * 10_000, *(f"jobs/{n}/{'x' * 100}" for n in range(others))]
     async with Leader(world) as leader:
+        start_with_a_key(leader)
         leader.consul.records += map(tombstone, [*deleted, "bé".encode()[:-1]])
         assert not await leader.finish()
         delays = UnlistedDelays(leader)
         assert all(delays.unchecked(lock(f"{key}ob", 99)) for key in [*deleted, "bé"])
         assert not any(delays.unchecked(lock(key, 99)) for key in ("a/other", "new"))
         assert len(repr(leader.migration.cutover)) < 20_000
+
+
+@pytest.mark.parametrize("then", [None, {"age": 0}, {"accepted": 1}])
+@pytest.mark.parametrize(("is_down", "seconds"), [(False, 20), (True, 60)])
+@in_world()
+async def test_a_lock_delay_outlasts_a_delete_of_all_keys(world, *, then, is_down, seconds):
+    async with Leader(world) as leader:
+        consul = leader.consul
+        start_with_a_key(leader)
+        consul.lock("job", 1, lock_delay=20 * SECOND)
+        consul.commit(c.DestroySession(uid(1)), c.DeleteTree(""), c.SetKey("later", b""))
+        consul.log.state.kv.forget(consul.log.index)
+        if then:  # the start, or a resync, follows the delete
+            start_with_a_key(leader, **then)
+        assert not await leader.finish()
+        consul.is_down = is_down
+        await leader.clock.sleep(seconds - 1)
+        delays = UnlistedDelays(leader)
+        await delays.check(delays.unchecked(lock("job", 99)))
+        assert not leader.can_lock("job")
+        await leader.clock.sleep(2)
+        assert leader.can_lock("job")
+
+
+UNREPLICATED = {
+    "Permissions": record(42, {"Id": {"Type": {"Group": "auth", "Kind": "TrafficPermissions"}}}),
+    "default policies": record(65, {"Name": "default", "ACLs": {"PolicyDefaults": [{"ID": "p"}]}}),
+    "peering": record(35, {"Name": "east"}),
+    "unknown record": record(63, {}),
+}
+
+
+@pytest.mark.parametrize("name", UNREPLICATED)
+@pytest.mark.parametrize("force", [False, True])
+@in_world()
+async def test_an_unreplicated_record_needs_force_unless_it_was_accepted(world, *, name, force):
+    async with Leader(world) as leader:
+        leader.consul.records.append(UNREPLICATED[name])
+        assert name in await leader.finish()
+        if not force:
+            amend(leader, known_losses=digests(read(UNREPLICATED[name])[0]))
+        assert not await leader.finish(force=force)

@@ -6,7 +6,6 @@ from hashlib import md5, sha256
 from pathlib import Path
 
 import pytest
-from structlog.testing import capture_logs
 from support.managed import Managed, start_enrolled
 from support.polling import eventually
 from support.simulated_cluster import simulated
@@ -300,28 +299,13 @@ async def test_the_changes_since_the_swap_are_listed(cluster):
     ]
 
 
-@simulated(1)
-async def test_an_extension_that_lictor_does_not_run_is_required_until_it_is_removed(cluster):
-    async def required():
-        found = await cluster.get("c", "/v1/agent/service/proxy")
-        return [bool(each.get("Required")) for each in found["Proxy"].get("EnvoyExtensions", ())]
-
-    host, proxy = Host(cluster), {"DestinationServiceName": "api"}
-    extensions = [
-        {"Name": "builtin/lua", "Arguments": {"Script": "--", "Listener": "inbound"}},
-        {"Name": "builtin/wasm"},
-        {"Name": "builtin/wasm", "Arguments": {"ProxyType": "api-gateway"}},
-    ]
-    host.service("proxy", Kind="connect-proxy", Proxy=proxy | {"EnvoyExtensions": extensions})
-    with capture_logs() as logs:
-        for _ in range(2):
-            await host.start()
-            assert await required() == [False, True, True]
-    assert [(it["service"], it["log_level"]) for it in logs if "extensions" in it] == [
-        ("proxy", "error")
-    ]
+@simulated(1, **{"connect.enabled": True})
+async def test_a_proxy_keeps_its_extensions_and_is_told_that_consul_ran_them(cluster):
+    host, extensions = Host(cluster), [{"Name": "builtin/wasm"}]
+    proxy = {"DestinationServiceName": "api", "EnvoyExtensions": extensions}
+    host.service("proxy", Kind="connect-proxy", Proxy=proxy)
+    await host.start(**{"connect.enabled": True})
+    await asyncio.sleep(10)
+    assert (await cluster.get("c", "/v1/agent/connect/ca/roots"))["MigratedFromConsul"]
+    assert (await host.services())["proxy"]["Proxy"]["EnvoyExtensions"] == extensions
     assert changes(read_agent_files(host.disk, OLD), read_agent_files(host.disk, NEW)) == []
-    plain = {"Name": "proxy", "Kind": "connect-proxy", "Port": 80, "Proxy": proxy}
-    await host.put("service/register", plain)
-    await host.start()
-    assert await required() == []

@@ -92,6 +92,22 @@ async def test_a_start_is_refused_if_neither_side_has_a_gossip_key(cluster):
     assert records(cluster) == [None]
 
 
+@beside_consul(1, **{"connect.enabled": True})
+async def test_every_agent_tells_its_proxies_of_the_migration_also_after_its_end(cluster):
+    async def told():
+        await asyncio.sleep(10)
+        found = [await cluster.get(name, "/v1/agent/connect/ca/roots") for name in ("s0", "c")]
+        return {each.get("MigratedFromConsul") for each in found}
+
+    await cluster.start_client("c", encrypt=KEY, **{"connect.enabled": True})
+    assert await told() == {None}
+    await start(cluster)
+    assert await told() == {True}
+    await step(cluster, "abort?force")
+    await until_phase(cluster, "aborted")
+    assert await told() == {True}
+
+
 def with_body(path, body):
     return lambda consul: consul.bodies.update({path: body})
 
@@ -112,6 +128,8 @@ REFUSALS = [
     ("acl.default_policy", lambda consul: consul.settings.update(ACLResolverSettings=NESTED)),
     ("key_list_policy", lambda consul: consul.settings.update(ACLEnableKeyListPolicy=True)),
     ("connect.enabled", lambda consul: consul.settings.update(ConnectEnabled=True)),
+    ("Enterprise", lambda consul: consul.config.update(Version="1.19.2+ent.fips1402")),
+    ("resource-apis", lambda consul: consul.settings.update(Experiments=["resource-apis"])),
     ("client agent", lambda consul: consul.config.update(Server=False)),
     ("same cluster", lambda consul: consul.config.update(NodeID="other")),
     ("global-management", with_body("/v1/acl/token/self", {"Policies": [MANAGES, {"ID": "p"}]})),

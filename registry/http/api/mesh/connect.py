@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+from operator import attrgetter
 from typing import Annotated, Any, Final, TypedDict
 
 import msgspec
+from msgspec.structs import replace
 
 from lictor import phrases
 from lictor.connect.ca import spiffe
 from lictor.connect.intentions import match as rules
 from lictor.registry.agent.responses import Leaf
+from lictor.registry.compat.encoding import encode_json
 from lictor.registry.compat.json_decode import Shape, Uint, declare
 from lictor.registry.errors import Refused
 from lictor.registry.http.api.intentions.responses import Intention, intentions_from
@@ -157,7 +160,13 @@ def read_agent_roots(request: Request) -> Ask[CARoots]:
     require_connect(request)
     cache = request.context.cache_headers.headers(ROOTS) | NO_LEADER
     known = cache["X-Cache"] == "HIT"  # the headers no longer change, so it can be cached
-    return Ask(ReadCARoots(), lambda answer: Reply(200, answer.body, JSON, cache), cacheable=known)
+    encode = _as_migrated if request.config.replaces_consul else attrgetter("body")
+    return Ask(ReadCARoots(), lambda it: Reply(200, encode(it), JSON, cache), cacheable=known)
+
+
+def _as_migrated(answer: Answer) -> bytes:
+    """A host can also replace Consul's agent before a live migration, or without one."""
+    return encode_json(replace(answer.value, migrated_from_consul=True))
 
 
 @route(
