@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from datetime import UTC, datetime
 from typing import Final
 
-from lictor.registry.model.migration.api import MigrationPart
+from lictor.registry.model.migration.api import MigrationPart, MigrationStatus
 
 from .facts import Facts, Finding, error, known, warning
 
@@ -16,19 +16,27 @@ EXPIRY_ERROR: Final = 86_400
 
 
 def stopped(facts: Facts) -> Iterator[Finding]:
-    """No migration from Consul is halted or aborted."""
+    """No migration from Consul is halted or aborted, or has failed closed."""
     status = known(facts.migration)
+    if status.closed:
+        yield error(
+            "access",
+            f"The migration failed closed at {_time(status.closes_at)}: Lictor rejects Consul's "
+            "tokens, signs no certificate, and denies calls in the mesh.",
+            "Restore replication; see `lictor migrate status`. To trust the outdated copies for "
+            "longer, repeat `lictor migrate start` with a higher -max-stale.",
+        )
     if status.halted:
         yield error(
             "migration",
-            f"{status.halted}. Changes no longer cross between the two sides.",
+            f"{status.halted}. Changes no longer cross between the two sides.{_deadline(status)}",
             "If Consul's data are right, repeat `lictor migrate start` with -resync.",
         )
     elif status.phase == "aborted":
         yield warning(
             "migration",
             "The migration was aborted. This cluster refuses keys and sessions, and its copies "
-            "of Consul's tokens and intentions are outdated.",
+            f"of Consul's tokens and intentions are outdated.{_deadline(status)}",
             "Stop this cluster, or run `lictor migrate start` again.",
         )
 
@@ -50,7 +58,7 @@ def not_syncing(facts: Facts) -> Iterator[Finding]:
             finding = error if part.name == "replication" else warning  # it carries revocations
             yield finding(
                 part.name,
-                _summary(part),
+                _summary(part) + (_deadline(status) if finding is error else ""),
                 "See `lictor migrate status`. To replace the addresses or the token for Consul, "
                 "repeat `lictor migrate start`.",
             )
@@ -66,7 +74,7 @@ def credentials(facts: Facts) -> Iterator[Finding]:
             yield finding(
                 name,
                 f"The migration needs its {name} to reach Consul, but that is valid only until "
-                f"{datetime.fromtimestamp(end, UTC):%Y-%m-%dT%H:%M:%SZ}.",
+                f"{_time(end)}.",
                 f"Repeat `lictor migrate start` with a new {name}.",
             )
 
@@ -88,3 +96,12 @@ def _summary(part: MigrationPart) -> str:
     first, *others = part.problems
     more = f" (and {len(others)} more)" if others else ""
     return f"The migration reports: {first}{more}."
+
+
+def _deadline(status: MigrationStatus) -> str:
+    is_pending = status.closes_at and not status.closed
+    return f" Lictor fails closed at {_time(status.closes_at)}." if is_pending else ""
+
+
+def _time(seconds: int) -> str:
+    return f"{datetime.fromtimestamp(seconds, UTC):%Y-%m-%dT%H:%M:%SZ}"

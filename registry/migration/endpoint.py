@@ -16,7 +16,7 @@ from lictor.registry.errors import NoLeader, Refused
 from lictor.registry.membership.pool import Pool
 from lictor.registry.model.migration.api import MigrationPlan, MigrationStatus
 from lictor.registry.model.migration.forwarding import ForwardedResponse
-from lictor.registry.model.migration.record import ACTIVE
+from lictor.registry.model.migration.record import ACTIVE, Migration
 from lictor.registry.model.operator import (
     AbortMigration,
     FinishMigration,
@@ -25,13 +25,14 @@ from lictor.registry.model.operator import (
     RecoverMigration,
     StartMigration,
 )
+from lictor.registry.queries.token_resolver import MIGRATION_OPERATOR
 from lictor.registry.server.operations.declarations import Sender, ignores_token, operation
 from lictor.registry.server.server import Server
 from lictor.registry.state.commands.migration.lifecycle import migration_of
 from lictor.registry.state.consul_owned import refusal
 from lictor.registry.state.permissions.check import PermissionCheck, management
 from lictor.runtime.interfaces import Runtime
-from lictor.runtime.tasks import TaskSet
+from lictor.runtime.tasks import TaskSet, cancel_and_wait
 
 if TYPE_CHECKING:
     from .driver import Driver, Leadership
@@ -40,15 +41,26 @@ MAX_RECOVERIES: Final = 4
 """Unknown tokens that Consul is asked about at a time. Any further one is denied."""
 
 
+def _is_operator(authorizer: Authorizer) -> bool:
+    """No stored policy can have that name, because of its space."""
+    return authorizer.decide("operator", "", "read").policy == MIGRATION_OPERATOR.policy
+
+
+def _may_steer(acl: PermissionCheck, request: object) -> None:
+    """Require ``acl:write``, or what a closed migration has left of it."""
+    if not _is_operator(acl.authorizer):
+        management(acl, request)
+
+
 def _may_read(acl: PermissionCheck, request: ReadMigration) -> None:
     acl.require("operator", "", "read")
     if request.compare:
-        management(acl, request)
+        _may_steer(acl, request)
 
 
 def _visible_status(authorizer: Authorizer, status: MigrationStatus) -> MigrationStatus:
     """A problem can name any record."""
-    if authorizer.allows("acl", "", "write"):
+    if authorizer.allows("acl", "", "write") or _is_operator(authorizer):
         return status
     parts = (
         replace(part, problems=(f"{counted(len(part.problems), 'problem')}, shown with acl:write",))
@@ -72,6 +84,8 @@ class MigrationEndpoint:
         self._confirming = asyncio.Semaphore(MAX_RECOVERIES)
         self._closing = TaskSet()
         self._is_closed = False
+        self._stale_clock: asyncio.Task[None] | None = None
+        self._timed_id = ""
 
     def start(self) -> None:
         """Follow the record and the leadership. Gossip has started."""
@@ -87,7 +101,7 @@ class MigrationEndpoint:
         for task in list(self._closing):
             await task
 
-    @operation(acl=management, at="leader")
+    @operation(acl=_may_steer, at="leader")
     async def start_migration(self, request: StartMigration, sender: Sender) -> MigrationPlan:
         """Plan, start or resume a migration. One at a time, as each may hold a whole snapshot."""
         from .start.starter import Starter, target_of
@@ -148,7 +162,7 @@ class MigrationEndpoint:
             await self._require_leadership().cutover.begin(request.options, origin)
         return await self.read_migration(ReadMigration(), sender)
 
-    @operation(acl=management, at="leader")
+    @operation(acl=_may_steer, at="leader")
     async def abort_migration(self, request: AbortMigration, sender: Sender) -> MigrationStatus:
         """Begin the abort, unless it is done."""
         from .abort import begin_abort
@@ -162,8 +176,28 @@ class MigrationEndpoint:
             await begin_abort(self._require_driver().context, request, origin)
         return await self.read_migration(ReadMigration(), sender)
 
+    def _update_stale_clock(self, migration: Migration | None) -> None:
+        """It outlasts the driver, because an aborted cluster still has its copies."""
+        leads = self._server.raft.is_leader and not self._is_closed
+        wanted = migration.id if leads and migration and migration.consul_owns else ""
+        if wanted == self._timed_id:
+            return
+        self._closing.start(cancel_and_wait(self._stale_clock))
+        self._timed_id, self._stale_clock = wanted, None
+        if wanted:
+            from .staleness import run_clock
+
+            self._stale_clock = asyncio.create_task(
+                run_clock(
+                    self._server,
+                    self._runtime.clock,
+                    lambda: self.driver.leadership if self.driver else None,
+                )
+            )
+
     def _update(self) -> None:
         migration = migration_of(self._server.machine.state)
+        self._update_stale_clock(migration)
         if migration is not None and (migration.has_ended or self._is_closed):
             migration = None
         if self.driver and (migration is None or migration.id != self.driver.context.id):

@@ -37,6 +37,9 @@ async def status_of(
         started_at=migration.started_at // NANOSECONDS,
         phase_since=migration.phase_since // NANOSECONDS,
         halted=migration.halted,
+        max_stale_seconds=migration.max_stale,
+        closes_at=migration.closes_at // NANOSECONDS,
+        closed=migration.closed,
         finish_failure=tuple(migration.cutover.failure.splitlines()),
         late_uses=migration.cutover.findings,
     )

@@ -804,6 +804,15 @@ class SetMigrationAccess(Command, frozen=True, tag="migration-access"):
     """If given, the migration follows this Consul from now on, and a halt ends."""
     accepted_losses: tuple[str, ...] = ()
     """The digests of further losses that the operator accepts."""
+    max_stale: float = 0.0
+    """The new ``Migration.max_stale``; 0 keeps it."""
+
+
+class SetMigrationStale(Command, frozen=True, tag="migration-stale"):
+    """Set ``Migration.stale_since``, and close or open the migration as its bound demands."""
+
+    id: str
+    since: int
 
 
 class HaltMigration(Command, frozen=True, tag="migration-halt"):

@@ -137,7 +137,7 @@ ADDITIONS: Final[dict[int, Additions]] = {
         | {"ApplyConsulChanges"}
         | {"MirrorNode", "SetNodeOwner", "ReleaseNodes"}
         | {"BeginCutover", "FailCutover", "StageCutover", "CompleteCutover", "UpdateCutover"}
-        | {"HaltMigration"}
+        | {"HaltMigration", "SetMigrationStale"}
         | {"AdoptHosts", "SetHostTrust", "SetInvitation", "DeleteInvitations", "EnrollHost"}
         | {"ReplaceHostKey", "ConfirmHostKey", "SetHostStatuses", "RecordAbsences", "RemoveHost"},
         fields={

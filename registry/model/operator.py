@@ -806,6 +806,8 @@ class StartMigration(OperatorRequest, frozen=True, tag="StartMigration"):
     resync: bool = False
     dry_run: bool = False
     origin: Origin = SERVER
+    max_stale: float = 0.0
+    """Seconds; 0 keeps the stored bound, or takes the default."""
 
 
 class RecoverMigration(OperatorRequest, frozen=True, tag="RecoverMigration"):

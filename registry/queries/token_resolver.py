@@ -29,6 +29,7 @@ from lictor.registry.errors import NoToken, RegistryError
 from lictor.registry.limits.budget import is_offloaded
 from lictor.registry.model.acl import ANONYMOUS_ID, UNKNOWN_TOKEN, ACLPolicy, ACLRole, ACLToken
 from lictor.registry.model.acl_settings import ACLSettings
+from lictor.registry.state.consul_owned import TOO_STALE, is_closed
 from lictor.registry.state.remote_tokens import OUTAGE, RemoteToken
 from lictor.registry.state.store import State
 from lictor.registry.state.table import Table, Topic
@@ -58,6 +59,9 @@ class Granted(msgspec.Struct, frozen=True, dict=True):
 EVERYTHING: Final = Granted("", (Grant("global-management", MANAGEMENT_RULES),), "allow")
 """The grants of the servers themselves, and of every caller when ACLs are disabled."""
 
+MIGRATION_OPERATOR: Final = Grant("closed migration", 'operator = "read"')
+"""What is left of ``acl:write`` while a migration is closed. Its own steps accept that."""
+
 
 class _Resolution(msgspec.Struct, eq=False):
     """A resolved token. It holds in any state that still has the records it was made from."""
@@ -67,6 +71,7 @@ class _Resolution(msgspec.Struct, eq=False):
     remote: RemoteToken | None
     """In place of ``token``, if that is only in the primary datacenter."""
     cursors_index: int
+    migration_index: int
     roles: tuple[tuple[str, ACLRole | None], ...]
     policies: tuple[tuple[str, ACLPolicy | None], ...]
     """The linked records by ID; ``None`` for a dangling link."""
@@ -83,6 +88,8 @@ class _Resolution(msgspec.Struct, eq=False):
         """Whether resolving the token in ``state`` would give the same. Records are immutable."""
         token = self.token
         if state.tokens.rows.get(self.accessor) is not token:
+            return False
+        if state.migration.index != self.migration_index:
             return False
         if (remote := self.remote) is not None:
             cache = state.remote_tokens
@@ -149,6 +156,8 @@ def resolve(view: View, secret: str, settings: ACLSettings) -> Granted:
             with timer.running() if timer else nullcontext():
                 found = find_token(own, secret) if secret else _anonymous(own)
                 granted = granted_to(own, found, settings)
+                if own.state.migration.rows and is_closed(own):
+                    granted = _while_closed(own.state, granted)
         except PrimaryDown as down:
             if not down.allows:
                 raise
@@ -222,6 +231,7 @@ def _remember(
         own.state.tokens.rows.get(granted.accessor),
         found.remote,
         own.state.cursors.index,
+        own.state.migration.index,
         read_from(own.state.roles),
         read_from(own.state.policies),
         settings,
@@ -269,6 +279,19 @@ def granted_to(view: View, found: Found | None, settings: ACLSettings) -> Grante
     if token.rules:
         grants = (*grants, Grant(OWN_RULES, _own_rules(token.rules)))
     return Granted(token.accessor_id, grants, settings.default)
+
+
+def _while_closed(state: State, granted: Granted) -> Granted:
+    """What a token keeps when Consul may have revoked it long ago.
+
+    Raises:
+        NoToken: nothing. Agents take any other error for an outage, and apply their down policy.
+    """
+    if state.hosts.count("token", granted.accessor):  # Lictor's own
+        return granted
+    if granted.authorizer.allows("acl", "", "write"):
+        return Granted(granted.accessor, (MIGRATION_OPERATOR,), "deny")
+    raise NoToken(f"{NOT_FOUND}: {TOO_STALE}")
 
 
 def _anonymous(view: View) -> Found | None:

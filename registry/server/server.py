@@ -149,6 +149,7 @@ class Server(WriteAPI):
         self.may_answer = replica.may_answer
         self.may_be_stale = replica.may_be_stale
         self.confirm = replica.confirm
+        self.next_log_time = replica.next_log_time
         self.for_datacenter = datacenters.get
         self.older_servers = membership.older_servers
         self.known_areas = membership.areas

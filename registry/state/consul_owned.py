@@ -17,6 +17,12 @@ from lictor.registry.model.apply import KV
 from lictor.registry.model.migration.record import WITHDRAWN
 
 from .store import ONLY, State
+from .table import Topic
+from .view import View
+
+CLOSURE: Final[Topic] = ("migration", "closure")
+"""Touched when a migration fails closed, or opens again."""
+TOO_STALE: Final = "the migration has not copied Consul's ACLs and intentions within -max-stale"
 
 KEYS: Final = "the keys"
 SESSIONS: Final = "the sessions"
@@ -76,11 +82,21 @@ def refuse_owned(state: State, request: object) -> None:
         raise refusal(state, KEYS)
 
 
-def refuse_signing_after_abort(state: State) -> None:
+def is_closed(view: View) -> bool:
+    """Whether the copies of Consul's records are too old to grant access."""
+    migration = view.state.migration.rows[ONLY]
+    view.topics.add(CLOSURE)
+    view.raise_index(migration.closure_index)
+    return migration.closed
+
+
+def refuse_signing_when_stale(state: State) -> None:
     """Raise ``Refused`` if Consul's mesh trusts this CA, but Consul's revocations have ceased."""
     for migration in state.migration.rows.values():
         if migration.phase == "aborted" or migration.halted == WITHDRAWN:
             raise Refused("no certificate is signed: the migration from Consul has stopped")
+        if migration.closed:
+            raise Refused(f"no certificate is signed: {TOO_STALE}")
 
 
 def refusal(state: State, records: str) -> Refused:

@@ -24,12 +24,29 @@ class Part:
         self._context = context
         self._report = partial(context.report, name)
         self.copied = []
+        self._name = name
+        self._is_running = False
+        self._confirmed_at = None
+
+    @property
+    def is_failing(self):
+        return self._name in self._context.problems
+
+    @property
+    def confirmed_at(self):
+        if self.copied and self._is_running and not self.is_failing:
+            self._confirmed_at = self._context.runtime.clock.now()
+        return self._confirmed_at
 
     async def run(self):
         watch = self._context.consul.watch(LIST, on_error=lambda error: self._report(str(error)))
-        async for response in watch:
-            self.copied.append(response.consul_index)
-            self._report()
+        self._is_running = True
+        try:
+            async for response in watch:
+                self.copied.append(response.consul_index)
+                self._report()
+        finally:
+            self._is_running = False
 
     async def compare(self):
         return await self._context.consul.read_json(LIST, list[str])

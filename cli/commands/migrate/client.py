@@ -86,9 +86,17 @@ class MigrationClient:
         self.deadline = Deadline(timeout)
         self.has_changed_token = False
 
-    def request(self, method: str, path: str, *flags: str, body: object = b"") -> Response:
+    def request(
+        self,
+        method: str,
+        path: str,
+        *flags: str,
+        body: object = b"",
+        values: dict[str, str] | None = None,
+    ) -> Response:
         """Send a request below :data:`MIGRATION`, also across an election. Raises AgentError."""
-        return self.deadline.retry(partial(self._send, method, path, flags, body))
+        query = dict.fromkeys(filter(None, flags), "true") | (values or {})
+        return self.deadline.retry(partial(self._send, method, path, query, body))
 
     def status(self) -> MigrationStatus:
         """The status, without a comparison."""
@@ -96,7 +104,7 @@ class MigrationClient:
 
     def reach(self) -> MigrationStatus:
         """:meth:`status`, tried once: an agent that was never there is not awaited."""
-        return self._send("GET", "", (), b"").decode(MigrationStatus)
+        return self._send("GET", "", {}, b"").decode(MigrationStatus)
 
     def wait_while(self, phase: str) -> MigrationStatus:
         """Show the problems until ``phase`` is over. Raises Failure if the time is up."""
@@ -115,9 +123,8 @@ class MigrationClient:
                 )
         return status
 
-    def _send(self, method: str, path: str, flags: tuple[str, ...], body: object) -> Response:
+    def _send(self, method: str, path: str, query: dict[str, str], body: object) -> Response:
         def send(agent: HTTPClient) -> Response:
-            query = dict.fromkeys(filter(None, flags), "true")
             return agent.request(
                 method, MIGRATION + path, query, body=body, timeout=REQUEST_TIMEOUT
             )

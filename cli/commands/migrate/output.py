@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from lictor.cli.commands.host.listing import time_text
 from lictor.cli.console.columns import columns
 from lictor.cli.console.terminal import echo, echo_block
-from lictor.registry.model.migration.api import MigratingHost
+from lictor.registry.compat import durations
+from lictor.registry.model.migration.api import MigratingHost, MigrationStatus
 
 
 def echo_section(title: str, lines: Sequence[str]) -> None:
@@ -22,3 +24,14 @@ def echo_clients(title: str, hosts: Sequence[MigratingHost]) -> None:
     if clients:
         rows = [(it.name, it.address, "alive" if it.alive else "failed") for it in clients]
         echo_block("\n".join(f"  {row}" for row in columns(rows).splitlines()))
+
+
+def echo_staleness(status: MigrationStatus) -> None:
+    """Say when the bound on outdated copies runs out or ran out, if replication is behind."""
+    if status.closes_at:
+        bound, verb = durations.format(status.max_stale_seconds), "ran" if status.closed else "runs"
+        echo(
+            f"Replication is behind, and -max-stale={bound} {verb} out at "
+            f"{time_text(status.closes_at)}.",
+            "From then on, Lictor rejects Consul's tokens and denies calls in the mesh.",
+        )

@@ -10,17 +10,18 @@ import msgspec
 from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import command, limit_arguments
 from lictor.cli.console.errors import Failure, error_prefix
-from lictor.cli.console.flags import BOOL, flag
+from lictor.cli.console.flags import BOOL, DURATION, flag
 from lictor.cli.console.formats import format_flag, to_json, wants_json
 from lictor.cli.console.terminal import echo, echo_data
 from lictor.client.core.response import Response
 from lictor.client.errors import PermissionDenied, Refused
 from lictor.client.http.blocking import HTTPClient
+from lictor.registry.compat import durations
 from lictor.registry.model.migration.api import MigrationPlan
 from lictor.registry.model.migration.record import ConsulAccess
 
 from .client import ConsulFlags, MigrationClient, access_of, consul_flags, timeout_flag
-from .output import echo_clients, echo_section
+from .output import echo_clients, echo_section, echo_staleness
 
 _ACCEPT_LOSS: Final = "Go on although losses could widen access."
 _RESYNC: Final = "End a halt, and replace Lictor's copies with what Consul has now."
@@ -65,19 +66,21 @@ def plan(
 @consul_flags
 @flag("-accept-loss", BOOL, _ACCEPT_LOSS)
 @flag("-resync", BOOL, _RESYNC)
+@flag("-max-stale", DURATION, "Fail closed after this time without replication. At first 1h.")
 @timeout_flag
 def start(
     agent: HTTPClient,
     args: tuple[str, ...],
     accept_loss: bool,
     resync: bool,
+    max_stale: float | None,
     timeout: float,
     **consul: Unpack[ConsulFlags],
 ) -> None:
     """Imports Consul's state into a new Lictor cluster, and keeps both in sync.
 
     Consul's tokens replace Lictor's. The command ends when hosts can move.
-    Repeat it to replace the addresses, the token or the certificates.
+    Repeat it to replace the addresses, the token, the certificates or -max-stale.
     With -accept-loss, that also accepts the losses that have arisen since.
 
     $ lictor migrate start -consul-addr=10.0.0.1:8500 -consul-token-file=token
@@ -88,13 +91,19 @@ def start(
     with error_prefix("Error starting the migration"):
         with suppress(PermissionDenied):  # Consul may yet vouch for its token
             client.reach()
-        found = _send(client, "/start", access, accept_loss=accept_loss, resync=resync)
+        found = _send(
+            client, "/start", access, accept_loss=accept_loss, resync=resync, max_stale=max_stale
+        )
         _echo_plan(found)
         _require_no_refusals(found)
-        phase = client.wait_while("starting").phase
+        status = client.wait_while("starting")
     if client.has_changed_token:
         echo("Lictor now accepts Consul's tokens, and no longer the one that you gave it.")
-    if phase == "mirroring":
+    phase = status.phase
+    if found.resumed and (status.closes_at or status.halted):
+        echo("The settings are stored. `lictor migrate status` shows when replication works again.")
+        echo_staleness(status)
+    elif phase == "mirroring":
         echo("The migration is running. Swap the agents of the hosts, one at a time.")
     elif found.resumed:
         echo(f"The migration is {phase}.")
@@ -109,11 +118,18 @@ def _required_access(flags: ConsulFlags) -> ConsulAccess:
 
 
 def _send(
-    client: MigrationClient, path: str, access: ConsulAccess, *, accept_loss: bool, resync: bool
+    client: MigrationClient,
+    path: str,
+    access: ConsulAccess,
+    *,
+    accept_loss: bool,
+    resync: bool,
+    max_stale: float | None = None,
 ) -> MigrationPlan:
     flags = ("accept-loss" if accept_loss else "", "resync" if resync else "")
+    values = None if max_stale is None else {"max-stale": durations.format(max_stale)}
     try:
-        return client.request("PUT", path, *flags, body=access).decode(MigrationPlan)
+        return client.request("PUT", path, *flags, body=access, values=values).decode(MigrationPlan)
     except Refused as error:
         if error.status != 409:
             raise

@@ -15,7 +15,7 @@ from lictor.plurals import counted
 from lictor.registry.model.migration.api import MigrationPart, MigrationStatus
 
 from .client import ConsulFlags, MigrationClient, access_of, consul_flags
-from .output import echo_clients, echo_section
+from .output import echo_clients, echo_section, echo_staleness
 
 
 @command("status", http=Http.SERVER, summary="Compare both sides, and list the hosts that are left")
@@ -48,6 +48,7 @@ def _echo_status(status: MigrationStatus) -> None:
     echo(f"The migration is {status.phase}, since {time_text(status.phase_since)}.")
     if status.halted:
         echo(f"It is halted: {status.halted}.", "To go on, repeat the start with -resync.")
+    echo_staleness(status)
     if status.in_sync is not None:
         echo("Both sides are in sync." if status.in_sync else "The two sides are not in sync.")
     echo_section("The last finish failed", status.finish_failure)

@@ -30,6 +30,7 @@ from lictor.registry.model.commands import (
 from lictor.registry.model.migration.forwarding import (
     FORWARDED,
     KEY,
+    NOT_COPIED,
     ForwardedRequest,
     ForwardedResponse,
     ForwardedSession,
@@ -66,6 +67,11 @@ async def forward(request: Request, route: Route, refusal: RegistryError) -> Ren
     if is_copied and reply.status == 200 and route.audit.reports == "denied":  # it had no command
         with_rest = not route.audit.secret_in_path
         audited.report_request(request, route.path, denied=False, with_rest=with_rest)
+    if canonical(NOT_COPIED) in reply.headers:
+        raise Unavailable(
+            "Consul has applied this write, but Lictor has not copied it, so it does not hold on "
+            "moved hosts yet; see `lictor migrate status`"
+        )
     return Render(partial(_page, request, route, reply))
 
 

@@ -22,12 +22,13 @@ from msgspec.structs import replace
 
 from lictor.raft.errors import NotLeader, RaftError
 from lictor.registry.acl.authorizer import compile_rights
-from lictor.registry.errors import NoLeader, PermissionDenied, RegistryError, Unavailable
+from lictor.registry.errors import NoLeader, PermissionDenied, Refused, RegistryError, Unavailable
 from lictor.registry.migration.connections import Response
 from lictor.registry.migration.consul import ConsulUnreachable
 from lictor.registry.migration.context import Context
 from lictor.registry.model.migration.forwarding import (
     FORWARDED,
+    NOT_COPIED,
     SESSION_CREATE,
     TRANSACTION,
     Copy,
@@ -46,6 +47,7 @@ from lictor.runtime.tasks import cancel_and_wait
 
 from . import capabilities, catalog_writes, translation
 from .reads import Query, Reads
+from .revocations import revoke_copy
 from .slots import Shares
 from .write_gate import WriteGate
 
@@ -121,7 +123,12 @@ class Forwarder:
         if response is None:
             return None
         translate = partial(translation.response_to, request, response)
-        return await self._context.server.evaluator.workers.run_after_write(translate)
+        translated = await self._context.server.evaluator.workers.run_after_write(translate)
+        is_accepted = request.is_write and response.status == 200
+        is_behind = is_accepted and not await self._is_enforced(request, token)
+        if is_behind and response.body.strip() != b"false":  # a failed ?cas has changed nothing
+            return replace(translated, headers={NOT_COPIED: "true"})
+        return translated
 
     async def _unless_stopped(self, work: Coroutine[object, None, T]) -> T | None:
         if self._is_stopped:
@@ -181,14 +188,23 @@ class Forwarder:
                 return None
             response = await self._send(prepared, token)
             await self._confirm_acknowledgement(term)
+        return response
+
+    async def _is_enforced(self, request: ForwardedRequest, token: str) -> bool:
+        """Wait for the copy of an accepted write. False if it decides on access, and is missing."""
         nodes = catalog_writes.written_nodes(request)
         copy: Copy | None = "catalog" if nodes else FORWARDED[request.method, request.route].copy
-        if copy is not None and response.status == 200:
-            try:
+        try:
+            if copy is not None:
                 await self._unless_stopped(self._catch_up(copy, nodes))
-            except (RegistryError, RaftError) as error:  # Consul has the write all the same
-                log.warning("forwarded write not copied yet", records=copy, error=str(error))
-        return response
+        except (RegistryError, RaftError) as error:  # Consul has the write all the same
+            log.warning("forwarded write not copied yet", records=copy, error=str(error))
+        else:
+            return True
+        try:
+            return copy not in {"acl", "mesh"} or await revoke_copy(self._context, request, token)
+        except (RegistryError, RaftError):  # I4; the caller is told
+            return False
 
     async def _send(self, request: ForwardedRequest, token: str) -> Response:
         target = translation.target_of(request)
@@ -224,6 +240,10 @@ class Forwarder:
 
     async def _prepare(self, request: ForwardedRequest, token: str) -> ForwardedRequest:
         """``request`` with the names and indexes that its records have in Consul."""
+        if request.route == "/v1/acl/login":  # each retry would leave a token in Consul
+            migration = self._context.migration
+            if migration.closed or migration.halted:
+                raise Refused("no login is possible while the migration does not follow Consul")
         shares, reads = await self._connect()
         await capabilities.require_support(
             self._consul, shares.reads, request, self._accessor(token)

@@ -65,7 +65,7 @@ def deleted_rows(name: str, wanted: Collection[Hashable], state: State) -> list[
     return [
         (name, key, None)
         for key, record in metered(getattr(state, name).rows.items())
-        if key not in wanted and not _is_own(state, record)
+        if key not in wanted and not is_own(state, record)
     ]
 
 
@@ -75,7 +75,7 @@ def revoked_rows(secret: str, state: State) -> list[Row]:
     return [] if revoked is None else [("tokens", revoked.accessor_id, None)]
 
 
-def _is_own(state: State, record: object) -> bool:
+def is_own(state: State, record: object) -> bool:
     """Whether it is built in, or serves the hosts that Lictor manages."""
     if isinstance(record, ACLToken):
         accessor = record.accessor_id

@@ -57,6 +57,18 @@ class Replicator:
             name: Stream(context, source, partial(self._write, name), self._report)
             for name, source in sources.items()
         }
+        self._access = [it for name, it in self._streams.items() if name not in {"queries", "ca"}]
+
+    @property
+    def confirmed_at(self) -> float | None:
+        """When ACLs and mesh records were last equal to Consul's; ``None`` if not in this term."""
+        times = [each.confirmed_at for each in self._access if each.confirmed_at is not None]
+        return min(times) if len(times) == len(self._access) else None
+
+    @property
+    def is_failing(self) -> bool:
+        """Whether the last round of one of their streams has failed."""
+        return any(each.error for each in self._access)
 
     async def run(self) -> None:
         """Replicate until cancelled."""

@@ -74,6 +74,8 @@ class Stream:
         """Set at the end of the next round that begins."""
         self._is_stopped = False
         self.is_synced = False
+        self.confirmed_at: float | None = None
+        """When the last good round began."""
         self.error: RegistryError | None = None
         """Why the last round failed."""
         self._copy = Copy({})
@@ -93,11 +95,13 @@ class Stream:
             while True:
                 self._due.clear()
                 ended, self._next = self._next, asyncio.Event()
+                began = self._clock.now()
                 self.error = await self._attempt()
                 self.is_synced = self.error is None
                 self._on_round()
                 ended.set()
                 if self.is_synced:
+                    self.confirmed_at = began
                     backoff.reset()
                     until = self._clock.now() + self._source.interval
                     await self._clock.wait(self._due, until=until)

@@ -74,11 +74,11 @@ def target_refusals(target: Target, state: State) -> Iterator[str]:
 
 
 def down_policy_refusals(config: AgentConfig) -> Iterator[str]:
-    """A server enforces its copies of Consul's tokens however old they are."""
+    """A server enforces its copies of Consul's tokens until ``-max-stale`` runs out."""
     if config.acl.enabled and config.acl.down_policy == "deny":
         yield (
             "acl.down_policy is deny on Lictor's leader, but copies of Consul's tokens stay valid "
-            "while Consul is unreachable; use extend-cache on Lictor's servers until the finish"
+            "for -max-stale; lower that, and use extend-cache on Lictor's servers until the finish"
         )
 
 

@@ -21,7 +21,7 @@ from lictor.registry.migration.replication.losses import accepted_by_import, dig
 from lictor.registry.migration.replication.replicator import Replicator
 from lictor.registry.model.commands import Origin, SetMigrationAccess
 from lictor.registry.model.migration.api import MigrationPlan
-from lictor.registry.model.migration.record import Fingerprint, Migration
+from lictor.registry.model.migration.record import DEFAULT_MAX_STALE, Fingerprint, Migration
 from lictor.registry.model.operator import StartMigration
 from lictor.registry.server.server import Server
 from lictor.registry.snapshots.consul.differences import differences
@@ -111,6 +111,7 @@ class Starter:
                 consul=self._access,
                 fingerprint=fingerprint,
                 known_losses=known,
+                max_stale=self._request.max_stale or DEFAULT_MAX_STALE,
             )
             await import_state(self._runtime, self._server, theirs, migration, self._origin)
             log_losses(losses)
@@ -118,8 +119,13 @@ class Starter:
         return plan
 
     async def _resume(self, current: Migration) -> MigrationPlan:
-        """Replace the credentials; with ``resync``, also go on after a halt."""
-        if self._access == current.consul and not (current.halted or self._request.dry_run):
+        """Replace the credentials or the bound; with ``resync``, also go on after a halt."""
+        max_stale = self._request.max_stale
+        meets_halt = current.halted and (self._request.resync or not max_stale)
+        if self._access == current.consul and not (meets_halt or self._request.dry_run):
+            if max_stale:  # Consul may be away
+                write = SetMigrationAccess(current.id, self._access, max_stale=max_stale)
+                await self._server.write(write, self._origin)
             return MigrationPlan(resumed=True)
         found = await survey(self._runtime, self._access, known=current.consul.addresses)
         plan = replace(self._plan_of(found), resumed=True)
@@ -131,7 +137,9 @@ class Starter:
             advice = "to replace Lictor's copies with what this Consul has, add -resync"
             return _with(plan, refusals=[f"{reason}; {advice}"])
         if not self._request.dry_run:
-            write = SetMigrationAccess(current.id, self._access, now if reason else None)
+            write = SetMigrationAccess(
+                current.id, self._access, now if reason else None, max_stale=max_stale
+            )
             await self._server.write(write, self._origin)
         return plan
 

@@ -85,3 +85,9 @@ class MigrationStatus(Record, frozen=True, kw_only=True, omit_defaults=False):
     """When the token for Consul expires, in seconds since the epoch; 0 if it does not."""
     certificate_expires_at: int = 0
     """The same for the client certificate; 0 without one."""
+    max_stale_seconds: float = 0.0
+    """For how long the copies of ACLs and intentions grant access without replication."""
+    closes_at: int = 0
+    """When that time runs out or ran out, in seconds since the epoch; 0 while replication works."""
+    closed: bool = False
+    """Whether it has run out, so that Consul's tokens are rejected and the mesh denies."""

@@ -15,6 +15,9 @@ TRANSACTION: Final = "/v1/txn"
 KEY: Final = "/v1/kv/{key}"
 EXACT_INTENTION: Final = "/v1/connect/intentions/exact"
 
+NOT_COPIED: Final = "not-copied"
+"""Among the headers of a write that Consul has applied, but Lictor does not enforce yet."""
+
 
 class Forwarding(NamedTuple):
     """How one route is forwarded."""

@@ -22,6 +22,10 @@ WITHDRAWN: Final = (
 HALTED: Final = "the migration is halted: "
 """How the error begins that each part gets during a halt."""
 
+DEFAULT_MAX_STALE: Final = 3600.0
+LONGEST_MAX_STALE: Final = 30 * 86_400.0
+"""Both are seconds."""
+
 MIRROR_CHECK: Final = "lictorHealth"
 """The liveness check, in Consul, of a node whose agent is Lictor's."""
 
@@ -88,6 +92,14 @@ class Migration(Record, frozen=True, kw_only=True):
     known_losses: tuple[str, ...] = ()
     """Digests of the accepted losses. Replication reports any other, and makes it fail closed."""
     cutover: CutoverRecord = CutoverRecord()
+    max_stale: float = DEFAULT_MAX_STALE
+    """Seconds for which the copies of ACLs and intentions grant access without replication."""
+    stale_since: int = 0
+    """The log time at which they were last known to be current; 0 while replication works."""
+    closed: bool = False
+    """Whether ``max_stale`` has run out."""
+    closure_index: int = 0
+    """The index at which ``closed`` last changed."""
     create_index: int = 0
     modify_index: int = 0
 
@@ -100,3 +112,12 @@ class Migration(Record, frozen=True, kw_only=True):
     def has_ended(self) -> bool:
         """Whether nothing is left to do, and the credentials are erased."""
         return self.phase in {"finished", "aborted"} and not self.consul.addresses
+
+    @property
+    def closes_at(self) -> int:
+        """The log time at which ``max_stale`` runs out; 0 while replication works."""
+        return self.stale_since and self.stale_since + int(self.max_stale * 1e9)
+
+    def is_overdue(self, time: int) -> bool:
+        """Whether it must be closed at the log time ``time``."""
+        return 0 < self.closes_at <= time

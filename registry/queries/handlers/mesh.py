@@ -4,15 +4,17 @@ from __future__ import annotations
 
 from functools import partial
 from operator import attrgetter
-from typing import Any
+from typing import Any, Final
 
 from msgspec.structs import replace
 
 from lictor.connect.discovery.chain import Chain
 from lictor.connect.discovery.config_entries import WILDCARD
 from lictor.connect.intentions.flows import Flow
+from lictor.connect.intentions.match import precedence
 from lictor.registry.acl.authorizer import Authorizer
 from lictor.registry.acl.permissions import denial, require_any
+from lictor.registry.config_entries.intentions import CONSUL
 from lictor.registry.config_entries.kinds import may_read_entry, require_entry_read
 from lictor.registry.filter import ENTRY_FIELDS, FLOW_FIELDS
 from lictor.registry.limits.budget import ordered, spend
@@ -22,17 +24,36 @@ from lictor.registry.model.records import (
     CAConfiguration,
     CADomains,
     ServiceIntentions,
+    SourceIntention,
     destination_key,
 )
 from lictor.registry.model.responses import CARoots
 from lictor.registry.queries.acl_filter import Caller, public, requires, rows_where
 from lictor.registry.queries.declarations import query
 from lictor.registry.state import mesh_config
+from lictor.registry.state.consul_owned import TOO_STALE, is_closed
 from lictor.registry.state.gateway_status import Statuses
+from lictor.registry.state.past import PastTable
 from lictor.registry.state.view import View
 
 from .catalog import service_health
 from .catalog_acl import may_read_instance
+
+_DENY_ALL: Final = ServiceIntentions(
+    name=WILDCARD,
+    sources=(
+        SourceIntention(
+            name=WILDCARD,
+            action="deny",
+            precedence=precedence(WILDCARD, WILDCARD),
+            type=CONSUL,
+            description=TOO_STALE,
+        ),
+    ),
+    create_index=0,
+    modify_index=0,
+)
+"""The only intention that matches while a migration is closed. It is never stored."""
 
 
 def _intentions(
@@ -100,6 +121,9 @@ def _matching_intentions(
 def match_intentions(view: View, question: q.MatchIntentions) -> list[ServiceIntentions]:
     """The intentions that match a source or destination."""
     view.raise_index(view.state.intentions.index)
+    state = view.state
+    if state.migration.rows and not isinstance(state.intentions, PastTable) and is_closed(view):
+        return [_DENY_ALL]
     ends = (
         (question.destination, question.namespace),
         (WILDCARD, question.namespace),

@@ -31,7 +31,7 @@ from lictor.registry.model.responses import IssuedLeaf
 from lictor.registry.server.federation.primary import Primary
 from lictor.registry.server.leader.routine import LeaderRoutine
 from lictor.registry.state.commands.mesh.ca import has_own_ca
-from lictor.registry.state.consul_owned import consul_owns, refuse_signing_after_abort
+from lictor.registry.state.consul_owned import consul_owns, refuse_signing_when_stale
 from lictor.registry.state.store import ONLY
 from lictor.registry.state.table import Topic
 from lictor.runtime.backoff import Backoff
@@ -189,7 +189,7 @@ class CAManager:
             Overloaded: the signing rate limit is exceeded.
         """
         await self._await_initialization()
-        refuse_signing_after_abort(self._machine.state)
+        refuse_signing_when_stale(self._machine.state)
         trust = self._machine.state.ca_trust.rows.get(ONLY)
         if trust is None or self._store.active() is None:
             raise self._not_ready()

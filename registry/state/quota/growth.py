@@ -314,6 +314,7 @@ EXEMPT: Final[frozenset[type[c.Command]]] = frozenset({
     # a migration from Consul
     c.MirrorNode, c.SetNodeOwner, c.ReleaseNodes,
     c.HaltMigration,
+    c.SetMigrationStale,
     c.SetMigrationPhase, c.SetMigrationAccess,
     c.ApplyConsulChanges,
 })  # fmt: skip

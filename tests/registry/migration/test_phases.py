@@ -10,7 +10,12 @@ import pytest
 from support import consul_snapshots as saved
 
 from lictor.registry.errors import Refused
-from lictor.registry.model.commands import HaltMigration, SetMigrationAccess, SetMigrationPhase
+from lictor.registry.model.commands import (
+    HaltMigration,
+    SetMigrationAccess,
+    SetMigrationPhase,
+    SetMigrationStale,
+)
 from lictor.registry.model.migration.record import ConsulAccess, Fingerprint, Migration, Phase
 from lictor.registry.state.commands.migration import lifecycle
 from lictor.registry.state.commands.migration.restore import keep_migration
@@ -104,3 +109,15 @@ def test_an_agent_loads_only_the_endpoint_of_the_package():
     )
     loaded = subprocess.check_output([sys.executable, "-P", "-c", program], text=True)
     assert loaded.split() == ["lictor.registry.migration.endpoint"]
+
+
+def test_the_finish_ends_a_closure_for_good():
+    tx = Transaction(state_in("finishing"))
+    tx.begin(2, 10**15)
+    for since in (1, tx.time):  # a later report does not restart the clock
+        lifecycle.set_stale(tx, SetMigrationStale("m", since))
+        assert lifecycle.migration_of(tx.state).closed
+    lifecycle.enter_phase(tx, lifecycle.migration_of(tx.state), "finished")
+    with pytest.raises(Refused):
+        lifecycle.set_stale(tx, SetMigrationStale("m", 1))
+    assert not lifecycle.migration_of(tx.state).closed

@@ -249,7 +249,7 @@ REASONS = {
         /v1/lictor/migration/finish
         MirrorNode SetNodeOwner ReleaseNodes
         /v1/lictor/migration /v1/lictor/migration/plan /v1/lictor/migration/start
-        /v1/lictor/migration/abort HaltMigration
+        /v1/lictor/migration/abort HaltMigration SetMigrationStale
         SetMigrationPhase SetMigrationAccess
         ApplyConsulChanges
     """,

@@ -4,16 +4,18 @@ from __future__ import annotations
 
 from typing import Final
 
-from lictor.registry.errors import PermissionDenied
+from lictor.registry.compat import durations
+from lictor.registry.errors import InvalidRequest, PermissionDenied
 from lictor.registry.http.api.hosts.records import as_conflict
 from lictor.registry.http.routing.options import check_datacenter
 from lictor.registry.http.routing.outcomes import Reply
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.route_options import NOT_AUDITED
 from lictor.registry.http.routing.routes import RouteTable
+from lictor.registry.limits import input_limits
 from lictor.registry.model.migration.api import MigrationPlan, MigrationStatus
 from lictor.registry.model.migration.cutover import CutoverOptions
-from lictor.registry.model.migration.record import ConsulAccess
+from lictor.registry.model.migration.record import LONGEST_MAX_STALE, ConsulAccess
 from lictor.registry.model.operator import (
     AbortMigration,
     FinishMigration,
@@ -31,6 +33,10 @@ route = RouteTable(
         "compare": ("flag", "Compare both sides, and list their hosts. Needs `acl:write`."),
         ACCEPT_LOSS: ("flag", "Go on although losses could widen access."),
         "resync": ("flag", "End a halt, and follow what Consul has now."),
+        "max-stale": (
+            "duration",
+            "Fail closed after this time without replication. At first `1h`.",
+        ),
         "force": ("flag", "Abort although Lictor has live client agents or external nodes."),
         "abandon": ("flag", "End at once, and leave Lictor's nodes in Consul's catalog."),
     },
@@ -65,7 +71,7 @@ async def plan_migration(request: Request) -> Reply[MigrationPlan]:
     "PUT",
     f"{MIGRATION}/start",
     acl="acl:write",
-    query=(ACCEPT_LOSS, "resync"),
+    query=(ACCEPT_LOSS, "resync", "max-stale"),
     body=ConsulAccess,
     errors={409: MigrationPlan},
 )
@@ -109,6 +115,7 @@ async def _start(request: Request, *, dry_run: bool) -> MigrationPlan:
         resync=request.is_on("resync"),
         dry_run=dry_run,
         origin=request.origin,
+        max_stale=0.0 if dry_run else _max_stale(request),
     )
     try:
         plan: MigrationPlan = await request.server.operate(start)
@@ -120,3 +127,17 @@ async def _start(request: Request, *, dry_run: bool) -> MigrationPlan:
             raise
         plan = recovered if recovered.refusals else await request.server.operate(start)
     return plan
+
+
+def _max_stale(request: Request) -> float:
+    if "max-stale" not in request.query:
+        return 0.0
+    text = request.query.get("max-stale")
+    input_limits.NAME.check(len(text), "max-stale")
+    try:
+        seconds = durations.parse(text)
+    except durations.InvalidDuration as error:
+        raise InvalidRequest(f"Invalid max-stale: {error}") from error
+    if not 1 <= seconds <= LONGEST_MAX_STALE:
+        raise InvalidRequest(f"max-stale must be from 1s to {LONGEST_MAX_STALE / 3600:g}h")
+    return seconds

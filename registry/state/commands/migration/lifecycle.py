@@ -7,8 +7,14 @@ from typing import Final
 from msgspec.structs import replace
 
 from lictor.registry.errors import Refused
-from lictor.registry.model.commands import HaltMigration, SetMigrationAccess, SetMigrationPhase
+from lictor.registry.model.commands import (
+    HaltMigration,
+    SetMigrationAccess,
+    SetMigrationPhase,
+    SetMigrationStale,
+)
 from lictor.registry.model.migration.record import ACTIVE, ConsulAccess, Migration, Phase
+from lictor.registry.state.consul_owned import CLOSURE
 from lictor.registry.state.declarations import command
 from lictor.registry.state.permissions.check import management
 from lictor.registry.state.store import ONLY, State, Transaction
@@ -40,7 +46,17 @@ def require_phase(state: State, id_: str, *phases: Phase) -> Migration:
 
 def enter_phase(tx: Transaction, migration: Migration, phase: Phase) -> None:
     """Store ``migration`` in ``phase``. The caller has checked that it may enter it."""
-    tx.put(tx.state.migration, replace(migration, phase=phase, phase_since=tx.time))
+    _store(tx, replace(migration, phase=phase, phase_since=tx.time))
+
+
+def _store(tx: Transaction, migration: Migration) -> None:
+    """Store ``migration``, closed if its bound has run out. A finished one has no copies."""
+    if not migration.consul_owns:
+        migration = replace(migration, stale_since=0)
+    if (closed := migration.is_overdue(tx.state.time)) != migration.closed:
+        migration = replace(migration, closed=closed, closure_index=tx.index)
+        tx.touch(CLOSURE)
+    tx.put(tx.state.migration, migration)
 
 
 @command(acl=management)
@@ -68,7 +84,8 @@ def set_access(tx: Transaction, write: SetMigrationAccess) -> bool:
         migration = replace(migration, fingerprint=write.fingerprint, accepted=accepted, halted="")
         if migration.phase == "mirroring":  # Consul may lack all copies
             migration = replace(migration, phase="starting", phase_since=tx.time)
-    tx.put(tx.state.migration, replace(migration, consul=write.consul))
+    max_stale = write.max_stale or migration.max_stale
+    _store(tx, replace(migration, consul=write.consul, max_stale=max_stale))
     return True
 
 
@@ -79,4 +96,13 @@ def halt(tx: Transaction, write: HaltMigration) -> bool:
     if migration.accepted != write.accepted:
         return False
     tx.put(tx.state.migration, replace(migration, halted=write.reason))
+    return True
+
+
+@command(acl=management)
+def set_stale(tx: Transaction, write: SetMigrationStale) -> bool:
+    """Record the age of the copies. Raises ``Refused`` after the finish."""
+    migration = require_phase(tx.state, write.id, *ACTIVE, "aborting", "aborted")
+    since = write.since and (migration.stale_since or write.since)  # a new leader may not know it
+    _store(tx, replace(migration, stale_since=since))
     return True

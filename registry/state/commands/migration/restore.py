@@ -72,6 +72,9 @@ def keep_migration(state: State, restored: State, *, time: int) -> None:
     else:
         is_over = saved.phase in {"finished", "aborted"}
         kept = replace(saved, consul=ConsulAccess(), halted="" if is_over else RESTORED)
+        if kept.consul_owns:
+            kept = replace(kept, stale_since=kept.stale_since or restored.time)
+            kept = replace(kept, closed=kept.is_overdue(time))
     restored.migration.put(kept, index=restored.index)
 
 

@@ -326,6 +326,7 @@ MANAGEMENT_ONLY = {
     # a migration from Consul
     c.MirrorNode, c.SetNodeOwner, c.ReleaseNodes,
     c.HaltMigration,
+    c.SetMigrationStale,
     c.SetMigrationPhase, c.SetMigrationAccess,
     c.ApplyConsulChanges,
     c.BeginCutover, c.FailCutover, c.StageCutover, c.CompleteCutover, c.UpdateCutover,
