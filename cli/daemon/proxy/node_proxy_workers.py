@@ -14,7 +14,7 @@ from lictor.connect.proxy.io.shared_memory import SharedMemory
 from lictor.connect.proxy.parent.supervisor import Process
 from lictor.connect.proxy.worker.node import serve
 
-from .workers import Child, Workers
+from .workers import Child, WorkerConnection, Workers
 
 
 class WorkerPool:
@@ -64,7 +64,7 @@ class ServiceWorkers:
             on_error.enter_context(ours)
             child = self._pool.add_service(number, [theirs.fileno(), sockets, *self._memory])
             on_error.pop_all()
-        worker = _ServiceWorker(child, talk, self._shared)
+        worker = _ServiceWorker(child, ours, talk, self._shared)
         loop = asyncio.get_running_loop()
         transport, _ = await loop.create_unix_connection(lambda: worker, sock=ours)
         return worker, transport
@@ -75,28 +75,21 @@ class ServiceWorkers:
             os.close(self._memory.pop())
 
 
-class _ServiceWorker(asyncio.Protocol):
+class _ServiceWorker(WorkerConnection):
     """One service in one process. It has ended when its IPC socket closes."""
 
-    def __init__(self, child: Child, talk: asyncio.Protocol, shared: SharedMemory | None) -> None:
+    def __init__(
+        self, child: Child, link: socket.socket, talk: asyncio.Protocol, shared: SharedMemory | None
+    ) -> None:
+        super().__init__(link, talk)
         self.pid = child.pid
         self._child = child
-        self._talk = talk
         self._shared = shared
-        self._transport: asyncio.BaseTransport | None = None
         self._ended = asyncio.Event()
 
     @override
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = transport
-        self._talk.connection_made(transport)
-
-    @override
-    def data_received(self, data: bytes) -> None:
-        self._talk.data_received(data)
-
-    @override
     def connection_lost(self, exc: Exception | None) -> None:
+        super().connection_lost(exc)
         if self._shared is not None:
             self._shared.forget(self._child.number)
         self._ended.set()

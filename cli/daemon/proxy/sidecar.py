@@ -357,11 +357,16 @@ class ReplaceableProxy(Proxy):
 
     def _hand_over(self) -> None:
         """Retire, and report once more. Later reports would overwrite the successor's status."""
-        self._last_report = asyncio.create_task(self._reporter.flush(self._status()))
+        self._last_report = asyncio.create_task(self._report_rest(self._status()))
         self.retire()
+
+    async def _report_rest(self, status: ProxyReport | None) -> None:
+        await self.supervisor.report(GRACE)  # no later report takes the counts of a slow worker
+        await self._reporter.flush(status)
 
     async def report_stop(self) -> None:
         """Tell the agent that the proxy has stopped."""
+        await self.supervisor.report(GRACE)
         await self._reporter.report(stopped=True)
 
     async def _start(

@@ -13,9 +13,12 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final, NoReturn
 
+from typing_extensions import override
+
 from lictor.connect.proxy.io.epoll import map_shared_memory, shared_memory
 from lictor.connect.proxy.parent.supervisor import Process
 from lictor.connect.proxy.worker.main import serve
+from lictor.connect.proxy.worker.parent_link import CHUNK_BYTES
 
 HANDLED: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGCHLD)
 """The signals that the parent's event loop handles."""
@@ -32,6 +35,7 @@ class Child:
         self.number = number
         self.code: int | None = None
         self.ended = asyncio.Event()
+        self.on_exit: Callable[[], None] = lambda: None
 
     async def wait(self) -> int:
         """Wait for the process to exit; return its exit code."""
@@ -43,6 +47,43 @@ class Child:
         """Kill the process."""
         if self.code is None:  # not reaped yet, so the ID is still its own
             os.kill(self.pid, signal.SIGKILL)
+
+
+class WorkerConnection(asyncio.Protocol):
+    """Passes on to ``talk`` all that a worker has sent over ``link``, including its last counts.
+
+    A write to a worker that has just exited fails, and asyncio then closes the socket unread.
+    """
+
+    def __init__(self, link: socket.socket, talk: asyncio.Protocol) -> None:
+        self._link = link
+        self._talk = talk
+        self._transport: asyncio.BaseTransport | None = None
+
+    @override
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = transport
+        self._talk.connection_made(transport)
+
+    @override
+    def data_received(self, data: bytes) -> None:
+        self._talk.data_received(data)
+
+    @override
+    def connection_lost(self, exc: Exception | None) -> None:
+        if isinstance(exc, ConnectionError):
+            self.read_rest()
+
+    def read_rest(self) -> None:
+        """Read what is left in the socket of a worker that has exited."""
+        while data := self._receive():
+            self._talk.data_received(data)
+
+    def _receive(self) -> bytes:
+        try:
+            return self._link.recv(CHUNK_BYTES)
+        except OSError:  # it is empty or closed
+            return b""
 
 
 class Workers:
@@ -65,7 +106,9 @@ class Workers:
         """Start a worker that keeps only a socket pair's end, ``sockets`` and the shared memory."""
         child, ours = self.fork(number, lambda link: self._serve(link, number, sockets), sockets)
         loop = asyncio.get_running_loop()
-        transport, _ = await loop.create_unix_connection(lambda: talk, sock=ours)
+        connection = WorkerConnection(ours, talk)
+        transport, _ = await loop.create_unix_connection(lambda: connection, sock=ours)
+        child.on_exit = connection.read_rest
         return child, transport
 
     def fork(
@@ -101,6 +144,7 @@ class Workers:
                     self._shared.forget(child.number)
                 child.code = os.waitstatus_to_exitcode(status)
                 child.ended.set()
+                child.on_exit()
 
     def _become_worker(self, link: int, run: Callable[[int], None], keep: int | None) -> NoReturn:
         """Run in the child. It never returns to the parent's code, nor frees its objects.

@@ -9,7 +9,7 @@ import asyncio
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from itertools import zip_longest
-from typing import Final, NamedTuple, cast
+from typing import Final, Literal, NamedTuple, cast
 
 import msgspec
 from msgspec.structs import replace
@@ -29,6 +29,8 @@ UNSUPPORTED_RETRY: Final = 3600.0
 """Seconds until an agent without this route is tried again; it may have been upgraded."""
 BODY_REFUSED: Final = frozenset({400, 413})
 """Statuses after which the same counts by route would fail every later report too."""
+FLUSH_ATTEMPTS: Final = 5
+FLUSH_PAUSE: Final = 1.0
 
 GAUGES: Final = frozenset({stats.OPEN.name, stats.OPEN_REQUESTS.name})
 HTTP_FIELDS: Final = {
@@ -76,16 +78,24 @@ class StatusReporter:
     async def report(self, *, stopped: bool = False) -> bool:
         """Report now; return whether the agent has the route (Consul's does not)."""
         async with self._sending:  # overlapping reports would both carry the same traffic
-            return await self._send(self._status(), stopped=stopped)
+            return await self._send(self._status(), stopped=stopped) != "unsupported"
 
     async def flush(self, status: ProxyReport | None) -> None:
-        """Report the remaining traffic of a process that a successor has replaced."""
-        async with self._sending:
-            await self._send(status, stopped=False)
+        """Report the remaining traffic of a process that a successor has replaced.
 
-    async def _send(self, status: ProxyReport | None, *, stopped: bool) -> bool:
+        A failure is retried, since no later report makes up for it.
+        """
+        for _ in range(FLUSH_ATTEMPTS):
+            async with self._sending:
+                if await self._send(status, stopped=False) != "unavailable":
+                    return
+            await self._clock.sleep(FLUSH_PAUSE)
+
+    async def _send(
+        self, status: ProxyReport | None, *, stopped: bool
+    ) -> Literal["done", "refused", "unavailable", "unsupported"]:
         if status is None:
-            return True
+            return "done"
         metrics, now = await self._metrics(), self._clock.now()
         expiry = (s.value for s in metrics.series if s.metric == stats.CERTIFICATE_EXPIRY.name)
         routes = self._routes.drain()
@@ -111,14 +121,16 @@ class StatusReporter:
         except AgentRefusal as refusal:
             is_lost = refusal.status in BODY_REFUSED
             self._routes.restore(RouteCounts(is_truncated=True) if is_lost else routes)
-            return refusal.status != NOT_FOUND
+            if refusal.status == NOT_FOUND:
+                return "unsupported"
+            return "unavailable" if refusal.status >= 500 or refusal.status == 429 else "refused"
         except AgentFailure:
             self._routes.restore(routes)
-            return True  # the watcher logs that the agent is unreachable
+            return "unavailable"  # the watcher logs that the agent is unreachable
         self._reported, self._reported_at = metrics, now
         if reply.is_tapped:
             self._on_tapped(report)
-        return True
+        return "done"
 
 
 async def send_taps(agent: Agent, report: TapReport) -> TapAssignment | None:

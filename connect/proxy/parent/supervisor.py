@@ -167,9 +167,9 @@ class Supervisor:
             return False
         return not any(each.failing or each.is_opening for each in self._configured.values())
 
-    async def report(self) -> Report:
+    async def report(self, timeout: float = REPORT_TIMEOUT) -> Report:
         """The summed metrics; a worker that does not respond contributes its last report."""
-        await self._request(ipc.StatsRequest(), self._counted)
+        await self._request(ipc.StatsRequest(), self._counted, timeout)
         return merge((self._aggregator.total(), self._tally.report()))
 
     async def collect_taps(self, taps: tuple[Tap, ...]) -> list[TapBatch]:
@@ -177,18 +177,21 @@ class Supervisor:
 
         The records of a worker that responds late are returned by the next call.
         """
-        await self._request(ipc.CollectTaps(taps), self._collected)
+        await self._request(ipc.CollectTaps(taps), self._collected, REPORT_TIMEOUT)
         batches, self._tapped = self._tapped, []
         return batches
 
-    async def _request(self, message: ipc.ToWorker, replied: dict[int, asyncio.Event]) -> None:
+    async def _request(
+        self, message: ipc.ToWorker, replied: dict[int, asyncio.Event], timeout: float
+    ) -> None:
         """Send ``message`` to every worker, and wait for their replies or the timeout."""
         waiting = []
         for number in tuple(self._lines):
-            replied[number] = asyncio.Event()
+            if number not in replied or replied[number].is_set():  # or another caller waits for it
+                replied[number] = asyncio.Event()
             waiting.append(replied[number])
             self._send(number, ipc.frame(message))
-        until = self._clock.now() + REPORT_TIMEOUT
+        until = self._clock.now() + timeout
         for event in waiting:
             await self._clock.wait(event, until=until)
 
@@ -273,6 +276,9 @@ class Supervisor:
             self._aggregator.retire(number)
             self.routes.retire(number, has_crashed=not self._leaving)
             self._on_inbound_drained(number)
+            for replied in (self._counted, self._collected):
+                if number in replied:
+                    replied.pop(number).set()
             line.close()
             process.kill()
 

@@ -77,6 +77,7 @@ class Worker:
         """Why the latest leaf could not be applied."""
         self._unfollowed: dict[str, str] = {}
         """Listeners whose upstream could not be updated, or whose address is withheld, and why."""
+        self._is_finishing = False
         self._desired: ListenerSpecs = {}
         self._inbound_listeners: set[str] = set()
         self.state = WorkerState(
@@ -321,10 +322,13 @@ class Worker:
         """Drain in order, and reset the connections that remain after ``timeout`` seconds."""
         self._drainer.drain(timeout)
 
-    def send_last_reports(self) -> None:
-        """Send what the parent has not collected yet, before the worker exits."""
-        self.on_message(ipc.StatsRequest())
-        self.on_message(ipc.CollectTaps(()))
+    def finish(self) -> bool:
+        """Send what the parent has not collected yet; return whether the worker may exit now."""
+        if not self._is_finishing:
+            self._is_finishing = True
+            self.on_message(ipc.StatsRequest())
+            self.on_message(ipc.CollectTaps(()))
+        return self._parent.is_flushed
 
     def _on_drain_phase(self) -> None:
         still_open = self._still_open()
@@ -390,6 +394,5 @@ def serve(fd: int, shared: SharedMemory | None, sockets: int | None = None) -> N
     system = EpollIO()
     worker = Worker(system, system.inherited(fd), shared, sockets)
     gc.freeze()  # startup objects live forever, so the collector can skip them
-    while not worker.done:
+    while not (worker.done and worker.finish()):
         system.turn()
-    worker.send_last_reports()

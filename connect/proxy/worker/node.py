@@ -42,8 +42,7 @@ class NodeWorker:
 
     def _turn(self) -> None:
         for loop in self._scheduler.turn():
-            if (service := self._services.get(loop)) is not None and service[0].done:
-                service[0].send_last_reports()
+            if (service := self._services.get(loop)) and service[0].done and service[0].finish():
                 self._remove(loop)
 
     def _receive(self) -> None:

@@ -49,6 +49,11 @@ class ParentLink:
         """Whether the parent is not reading, so that optional messages should wait."""
         return len(self._unsent) > MAX_UNSENT
 
+    @property
+    def is_flushed(self) -> bool:
+        """Whether nothing waits to be sent to a parent that is still there."""
+        return self._gone or not self._unsent
+
     def _ready(self, events: int) -> None:
         if events & WRITE:
             self._send()

@@ -6,18 +6,20 @@ import os
 import shlex
 import signal
 import socket
+import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
-from support import processes
+from support import processes, stalled_proxy
 from support.agent_pair import has_root, running
 from support.node_proxy import NodeProxy
 from support.polling import wait_for
 from support.processes import MESH, REPOSITORY, free_port
 from support.sidecars import (
+    EACH_WORKER,
     TIMEOUT,
     Sidecar,
     application,
@@ -136,22 +138,39 @@ def test_replacements_fail_no_call_and_a_deny_reaches_an_old_connection(
         dial(port)
 
 
-def test_a_replaced_proxy_reports_its_last_counts(agent, app, launch):
-    def counted():
-        rows = agent.get("/v1/lictor/traffic/subsets?service=till")["Rows"]
-        return sum(row["Total"]["Requests"] - row["Total"]["Failures"] for row in rows)
+def counted(agent, service):
+    rows = agent.get(f"/v1/lictor/traffic/subsets?service={service}")["Rows"]
+    return sum(row["Total"]["Requests"] - row["Total"]["Failures"] for row in rows)
 
+
+def test_a_replaced_proxy_reports_its_last_counts(agent, app, launch):
     port, calls = free_port(), 1
     register(agent, "till", app, upstreams={"till": port})
     first = launch(Sidecar, agent, "-sidecar-for=till")
     first.start()
     wait_for_echo(port, "traffic", seconds=TIMEOUT)
-    first.until(counted, "a report")
+    first.until(lambda: counted(agent, "till"), "a report")
     for _ in range(20):
         calls += call(port)
     second = launch(Sidecar, agent, "-sidecar-for=till", "-replace")
     assert first.process.wait(TIMEOUT) == 0
-    second.until(lambda: counted() >= calls, "the counts of both processes")
+    second.until(lambda: counted(agent, "till") >= calls, "the counts of both processes")
+
+
+@pytest.mark.parametrize("stall", ["parent", "worker", "backlog"])
+@pytest.mark.parametrize("kind", [Sidecar, NodeProxy])
+def test_a_stall_during_a_replacement_loses_no_count(agent, app, launch, kind, stall):
+    port, name = free_port(), f"{kind.subcommand}-{stall}"
+    flags = [f"-sidecar-for={name}"] if kind is Sidecar else []
+    register(agent, name, app, upstreams={name: port})
+    command = [sys.executable, stalled_proxy.__file__, stall, "lictor.cli.main"]
+    first = launch(kind, agent, *flags, "-workers=2", command=command)
+    wait_for_echo(port, "traffic", seconds=TIMEOUT)
+    first.start()
+    assert all(call(port) for _ in range(20))
+    launch(kind, agent, *flags, "-replace")
+    assert first.process.wait(TIMEOUT) == 0
+    assert counted(agent, name) >= 20 + EACH_WORKER
 
 
 def test_an_instance_replaces_another_at_one_upstream_port(agent, app, launch):

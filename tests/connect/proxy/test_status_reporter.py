@@ -5,9 +5,10 @@ import json
 
 import pytest
 from support.manual_clock import ManualClock
+from support.mesh.agent import LoopClock, in_virtual_time
 
 from lictor.connect.proxy import stats
-from lictor.connect.proxy.parent.status_reporter import StatusReporter
+from lictor.connect.proxy.parent.status_reporter import FLUSH_ATTEMPTS, StatusReporter
 from lictor.connect.proxy.route_counts import Backend, RouteCounters, WorkerRoutes
 from lictor.connect.proxycfg.agent_api import AgentRefusal, AgentUnreachable, Reply
 from lictor.connect.telemetry import ProxyReport
@@ -69,3 +70,33 @@ async def test_the_counts_of_a_failed_report_are_sent_again_or_said_to_be_lost(
     await reporter.report()
     assert [(row.get("Requests", 0), row["Open"]) for row in sent[1]["Routes"]] == counts
     assert sent[1].get("RoutesTruncated", False) == is_truncated
+
+
+@pytest.mark.parametrize(
+    ("failures", "attempts"),
+    [
+        ([AgentUnreachable(), AgentRefusal(500, "No cluster leader")], 3),
+        ([AgentUnreachable()] * 99, FLUSH_ATTEMPTS),
+        ([AgentRefusal(403, "Permission denied")], 1),
+        ([AgentRefusal(404, "")], 1),
+    ],
+)
+def test_the_last_report_of_a_replaced_proxy_outlasts_a_short_outage(failures, attempts):
+    class FailingAgent(SlowAgent):
+        async def request(self, *_, **options):
+            reply = await super().request(**options)
+            if failure := next(pending, None):
+                raise failure
+            return reply
+
+    async def metrics():
+        return tally.report()
+
+    async def main():
+        await StatusReporter(agent, LoopClock(), lambda: None, metrics, lambda: True).flush(status)
+
+    agent, tally, pending = FailingAgent(), stats.Tally(), iter(failures)
+    tally.count(stats.DENIALS, "web", "default", "7")
+    status = ProxyReport(proxy_id="db-proxy", service="db", data_plane="builtin")
+    in_virtual_time(main)
+    assert [edge["Denied"] for edge in agent.edges] == [1] * attempts

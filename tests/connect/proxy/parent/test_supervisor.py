@@ -420,3 +420,14 @@ def test_late_tap_records_come_once_with_the_next_collection():
             assert await pool.supervisor.collect_taps(()) == []
 
     in_virtual_time(main)
+
+
+@pytest.mark.parametrize("act", [lambda it: it.end(0), lambda it: it.send(StatsReport(Report()))])
+def test_a_reply_or_an_exit_ends_the_wait_of_every_report(act):
+    async def main():
+        async with FakePool() as pool, asyncio.timeout(0.5):
+            pool.workers[0].unresponsive = True
+            asyncio.get_running_loop().call_later(0.1, act, pool.workers[0])
+            await asyncio.gather(pool.supervisor.report(), pool.supervisor.report())
+
+    in_virtual_time(main)
