@@ -256,7 +256,7 @@ def test_spans_connect_the_caller_to_the_application(mesh):
                 return True
         return False
 
-    # Envoy drains its listeners, and the end of a drain can cut a request; the soak shows that
+    # Envoy gives an idle pooled connection no notice of a drain, whose end can cut its next request
     load = mesh.load() if SOAK or mesh.caller is mesh.callee is BUILT_IN else nullcontext()
     with collecting() as collector, load:
         tracing = {"Endpoint": collector.url, "SamplePercent": 100}
