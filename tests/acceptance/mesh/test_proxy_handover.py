@@ -10,6 +10,7 @@ import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
+from itertools import product
 from pathlib import Path
 
 import pytest
@@ -30,7 +31,7 @@ from support.sidecars import (
     register,
     wait_for_echo,
 )
-from support.soak import SOAK
+from support.soak import SOAK, sample
 
 pytestmark = [pytest.mark.acceptance, pytest.mark.needs_linux]
 
@@ -157,8 +158,9 @@ def test_a_replaced_proxy_reports_its_last_counts(agent, app, launch):
     second.until(lambda: counted(agent, "till") >= calls, "the counts of both processes")
 
 
-@pytest.mark.parametrize("stall", ["parent", "worker", "backlog"])
-@pytest.mark.parametrize("kind", [Sidecar, NodeProxy])
+@pytest.mark.parametrize(
+    ("kind", "stall"), sample(product([Sidecar, NodeProxy], ["parent", "worker", "backlog"]), 2)
+)
 def test_a_stall_during_a_replacement_loses_no_count(agent, app, launch, kind, stall):
     port, name = free_port(), f"{kind.subcommand}-{stall}"
     flags = [f"-sidecar-for={name}"] if kind is Sidecar else []
