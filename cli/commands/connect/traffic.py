@@ -16,6 +16,7 @@ from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.flags import TEXT, flag
 from lictor.cli.console.formats import format_flag, to_json, wants_json
 from lictor.cli.console.terminal import echo, echo_block, echo_data, is_terminal
+from lictor.client.errors import NotFound
 from lictor.client.http.blocking import HTTPClient
 from lictor.connect.breakdown import Breakdown, BreakdownRow
 from lictor.connect.latency import Range, summed
@@ -165,7 +166,15 @@ def _get(
     limit_arguments(args, 1)
     query = {"service": args[0] if args else None, "index": index or None}
     with error_prefix("Error reading traffic"):
-        response = agent.get(path, query | ({"wait": "10s"} if index else {}))
+        try:
+            response = agent.get(path, query | ({"wait": "10s"} if index else {}))
+        except NotFound as error:
+            if path == TRAFFIC:
+                raise
+            raise Failure(
+                "Error: this agent has no figures by subset or route",
+                "Omit -by, or upgrade the servers, agents and proxies to Lictor 0.3.0 or later.",
+            ) from error
         found = response.decode(shape)
     if response.is_hidden:
         raise Failure("Error reading traffic: the token lacks service:read on any service")

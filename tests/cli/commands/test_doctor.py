@@ -99,7 +99,7 @@ def test_traffic_that_the_token_may_not_see_is_not_called_absent(agent, lictor, 
 
 
 def test_stat_by_subset_shows_rows_as_text_and_warns_of_gaps(agent, lictor):
-    counts = {"Requests": 60, "Failures": 30, "ClientErrors": 7, "Retried": 0}
+    counts = {"Requests": 60, "Failures": 30, "ClientErrors": 7, "Retried": 0, "Cancelled": 0}
     row = counts | {
         "Service": "api", "Subset": "v2\x1b[2J", "Route": "", "Datacenter": "dc2", "Open": 3,
         "Protocol": "http", "Rate": 1.0, "SuccessRate": 0.5, "P50": 0.002, "P95": 0.1, "P99": None,
@@ -114,3 +114,8 @@ def test_stat_by_subset_shows_rows_as_text_and_warns_of_gaps(agent, lictor):
     found = lictor("connect", "stat", "-by=subset", "-format=json")
     assert (json.loads(found.stdout), found.stderr.count("Warning")) == ([row], 2)
     assert lictor("connect", "stat", "-by=path").code == 1
+
+
+def test_stat_by_subset_names_the_release_that_an_older_agent_needs(agent, lictor):
+    found = lictor("connect", "stat", "-by=subset")
+    assert (found.code, "0.3.0" in found.stderr) == (1, True)
