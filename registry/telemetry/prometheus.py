@@ -8,8 +8,9 @@ from __future__ import annotations
 import re
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
+from copy import copy
 from functools import partial
-from typing import Final
+from typing import Final, TypeAlias
 
 from prometheus_client import Metric, generate_latest
 from prometheus_client.registry import Collector
@@ -26,6 +27,9 @@ QUANTILES: Final = (0.5, 0.9, 0.99)
 SAMPLE_UNITS: Final = 4
 """The work units of encoding one sample."""
 
+SampleFilter: TypeAlias = Callable[[str, Mapping[str, str]], bool]
+"""Decides by a sample's name and labels."""
+
 _FORBIDDEN: Final = re.compile(r"[^a-zA-Z0-9_:]|\A[0-9]")
 _ESCAPES: Final = str.maketrans({"\\": r"\\", '"': r"\"", "\n": r"\n"})
 
@@ -39,8 +43,10 @@ class _Collected(Collector):
         return self._metrics
 
 
-def exposition(found: Collection, intervals: Intervals, *, now: float) -> Callable[[], bytes]:
-    """A pure function that encodes all of ``found``, so that a thread can do that.
+def exposition(
+    found: Collection, intervals: Intervals, is_visible: SampleFilter, *, now: float
+) -> Callable[[], bytes]:
+    """A pure function that encodes what is visible of ``found``, so that a thread can do that.
 
     A native metric wins over an alias that the prefix gives the same name.
     """
@@ -71,9 +77,12 @@ def exposition(found: Collection, intervals: Intervals, *, now: float) -> Callab
         for (name, kind), lines in families.items()
         if name not in taken
     )
-    return partial(_encoded, native, text)
+    return partial(_encoded, native, text, is_visible)
 
 
-def _encoded(native: list[Metric], aliases: str) -> bytes:
+def _encoded(native: list[Metric], aliases: str, is_visible: SampleFilter) -> bytes:
     spend(SAMPLE_UNITS * sum(len(metric.samples) for metric in native))
-    return generate_latest(_Collected(native)) + aliases.encode()
+    shown = list(map(copy, native))
+    for metric in shown:
+        metric.samples = [one for one in metric.samples if is_visible(one.name, one.labels)]
+    return generate_latest(_Collected(shown)) + aliases.encode()

@@ -12,7 +12,10 @@ from .inventory import Inventory, Token
 METRICS_POLICY: Final = "lictor-metrics"
 REPLICATION_POLICY: Final = "lictor-replication"
 POLICIES: Final = {
-    METRICS_POLICY: 'agent_prefix "" { policy = "read" }',
+    METRICS_POLICY: (
+        'agent_prefix "" { policy = "read" }\n'
+        'service_prefix "" { policy = "read" intentions = "deny" }'
+    ),
     REPLICATION_POLICY: 'acl = "write"',
 }
 """Rules by policy name."""

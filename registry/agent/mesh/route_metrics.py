@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from hashlib import sha256
 from itertools import pairwise
@@ -28,6 +28,7 @@ MAX_GAUGES: Final = 10_000
 IDLE_TTL: Final = 600.0
 """Seconds without traffic after which a series is removed."""
 
+PREFIX: Final = "lictor_mesh_route_"
 LABELS: Final = ("source", "destination", "route", "target", "subset", "target_dc", "protocol")
 
 _TYPICAL: Final = (
@@ -38,6 +39,13 @@ _TYPICAL: Final = (
 """The seconds that stand for each fine bucket, since reports have no sum."""
 
 Labels: TypeAlias = tuple[str, ...]
+
+
+def is_visible(may_read: Callable[[str], bool], name: str, labels: Mapping[str, str]) -> bool:
+    """Whether a token may see a sample. Those of a route need each service that they name."""
+    if not name.startswith(PREFIX):
+        return True
+    return all(may_read(labels[it]) for it in ("source", "destination", "target") if labels.get(it))
 
 
 @dataclass(slots=True)

@@ -24,7 +24,7 @@ def process(**names):
     telemetry = Telemetry(registry, dict, MetricNames(**names))
 
     def text(now=0.0):
-        return exposition(telemetry.collect(), intervals, now=now)().decode()
+        return exposition(telemetry.collect(), intervals, lambda *_: True, now=now)().decode()
 
     def scrape(now=0.0):
         lines = [line.rsplit(" ", 1) for line in text(now).splitlines() if line[0] != "#"]

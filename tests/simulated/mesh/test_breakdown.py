@@ -12,6 +12,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from support.simulated_acl import ROOT, form_with_acls, grant
 from support.simulated_cluster import simulated
 
+from lictor.cli.commands.init.grants import METRICS_POLICY, POLICIES
 from lictor.connect.latency import FINE_BOUNDS
 from lictor.registry.limits.budget import is_offloaded
 
@@ -261,3 +262,21 @@ async def test_the_agent_exports_a_fair_share_of_series_and_forgets_idle_ones(cl
     assert (await scraped("web"))["open"] == 0
     await asyncio.sleep(600)
     assert await scraped("web") == {}
+
+
+@pytest.mark.parametrize("query", ["", "?format=prometheus"])
+@simulated()
+async def test_metrics_name_only_the_routes_that_the_token_may_read(cluster, query):
+    async def sees(rules):
+        token = await cluster.create_token(rules)
+        status, text = await cluster.request("s0", "GET", f"/v1/agent/metrics{query}", token=token)
+        assert status == 200
+        return text.count(b"/hidden")
+
+    await form_with_acls(cluster, 1, **{"telemetry.prometheus_retention_time": "60s"})
+    await report(cluster, "web", count(Route="/hidden*", Service="db"), token=ROOT)
+    await asyncio.sleep(10)
+    assert not await sees('agent_prefix "" { policy = "read" }')
+    assert await sees(POLICIES[METRICS_POLICY]) > 1
+    for name in ("web", "api", "db"):
+        assert not await sees(f'{POLICIES[METRICS_POLICY]} service "{name}" {{ policy = "deny" }}')

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from datetime import UTC, datetime
+from functools import cache, partial
 from math import isfinite
 from typing import Final
 
+from lictor.registry.agent.mesh import route_metrics
 from lictor.registry.compat.encoding import encode_json, indent_json
 from lictor.registry.compat.json_encode import go_float
 from lictor.registry.http.routing.errors import StatusError
@@ -15,7 +17,7 @@ from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.telemetry.collector import Collection, Telemetry
 from lictor.registry.telemetry.intervals import Delta
-from lictor.registry.telemetry.prometheus import exposition
+from lictor.registry.telemetry.prometheus import SampleFilter, exposition
 
 from .acl import require_agent
 from .responses import Gauge, Metrics, SampledValue
@@ -49,7 +51,9 @@ async def read_metrics(request: Request) -> Reply[Metrics | Text]:
         context = request.context
         for listener in context.scrape_listeners:
             listener()
-        encode = exposition(_collect(request), context.intervals, now=context.runtime.clock.now())
+        encode = exposition(
+            _collect(request), context.intervals, _filter(request), now=context.runtime.clock.now()
+        )
         return Reply(200, await context.workers.run(encode), PROMETHEUS)
     return Reply.of(_now(request))
 
@@ -85,14 +89,20 @@ def _collect(request: Request) -> Collection:
     return Telemetry(context.metrics, process, request.config.metrics).collect()
 
 
+def _filter(request: Request) -> SampleFilter:
+    allows = request.authorizer.allows
+    return partial(route_metrics.is_visible, cache(lambda name: allows("service", name, "read")))
+
+
 def _now(request: Request) -> Metrics:
-    telemetry = _collect(request)
+    telemetry, is_visible = _collect(request), _filter(request)
     ours = (
         Gauge(name=sample.name, value=go_float(sample.value), labels=sample.labels)
         for metric in telemetry.native()
         if metric.type == "gauge"
         for sample in metric.samples
         if isfinite(sample.value)  # unknown values are not finite, which JSON cannot encode
+        and is_visible(sample.name, sample.labels)
     )
     theirs = (
         Gauge(name=one.name, value=go_float(one.value), labels=dict(one.labels))
@@ -101,6 +111,7 @@ def _now(request: Request) -> Metrics:
     )
     clock = request.context.runtime.clock
     grown = request.context.intervals.last(telemetry.counted(), now=clock.now())
+    grown = [one for one in grown if is_visible(one.name, one.labels)]  # all tokens share the list
     moment = datetime.fromtimestamp(int(clock.wall()), UTC)
     return Metrics(
         timestamp=f"{moment:%Y-%m-%d %H:%M:%S} +0000 UTC",
