@@ -22,6 +22,7 @@ class Totals(Record, frozen=True, kw_only=True):
     failures: int
     client_errors: int
     retried: int
+    cancelled: int
     fine_latencies: FineLatencies | None
     """Requests per latency bucket."""
 
@@ -47,6 +48,8 @@ class BreakdownRow(Record, frozen=True, kw_only=True):
     """How many got a 4xx status or its gRPC equivalent. They are not failures."""
     retried: int
     """How many HTTP requests took more than one attempt, whatever their result."""
+    cancelled: int
+    """How many HTTP requests did not fail, but their caller left before the response ended."""
     open: int
     """The TCP connections, or HTTP requests and streams, that are open now."""
     rate: float

@@ -107,6 +107,8 @@ class RouteCount(Record, frozen=True, kw_only=True):
     """Requests per latency bucket."""
     retried: int = 0
     """How many HTTP requests took more than one attempt, whatever their result."""
+    cancelled: int = 0
+    """How many HTTP requests did not fail, but their caller left before the response ended."""
 
 
 class ProxyReport(Record, frozen=True, kw_only=True):
@@ -249,7 +251,7 @@ def _route_error(row: RouteCount) -> str:
         return f"a route needs a Destination, and names of at most {MAX_NAME} characters"
     if len(row.route) > MAX_ROUTE_LABEL or not (row.route.isascii() and row.route.isprintable()):
         return f"Route must have at most {MAX_ROUTE_LABEL} printable ASCII characters"
-    counts = (row.requests, row.failures, row.client_errors, row.open, row.retried)
+    counts = (row.requests, row.failures, row.client_errors, row.open, row.retried, row.cancelled)
     return _counts_error(counts, row.fine_latencies)
 
 

@@ -32,6 +32,7 @@ class Summary(msgspec.Struct, frozen=True, array_like=True):
     percentiles: tuple[float, float, float] | None = None
     """P50, P95 and P99 in seconds; ``None`` if no request was timed."""
     retried: Count = 0
+    cancelled: Count = 0
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
@@ -46,6 +47,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     """In percentage points."""
     max_latency_ratio: Amount = 2
     latency_tolerance: Amount = 0.001
+    allow_unmeasured: bool = False
 
     @property
     def timeout(self) -> float:

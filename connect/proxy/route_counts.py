@@ -39,10 +39,19 @@ class RouteCounts(msgspec.Struct, frozen=True):
 
 
 class _Row:
-    __slots__ = ("client_errors", "failures", "latencies", "open", "requests", "retried")
+    __slots__ = (
+        "cancelled",
+        "client_errors",
+        "failures",
+        "latencies",
+        "open",
+        "requests",
+        "retried",
+    )
 
     def __init__(self) -> None:
         self.requests = self.failures = self.client_errors = self.retried = self.open = 0
+        self.cancelled = 0
         self.latencies = [0] * (len(FINE_BOUNDS) + 1)
 
 
@@ -56,9 +65,18 @@ class RouteCounters:
         """Whether counts were lost since the last drain."""
 
     def count(
-        self, key: RouteKey, result: Result, seconds: float | None, attempts: int = 1
+        self,
+        key: RouteKey,
+        result: Result,
+        seconds: float | None,
+        attempts: int = 1,
+        *,
+        has_left: bool = False,
     ) -> None:
-        """Count one request or connection. ``seconds`` is ``None`` if it has no latency."""
+        """Count one request or connection. ``seconds`` is ``None`` if it has no latency.
+
+        ``has_left`` is whether the caller left before the end of the response.
+        """
         row = self._rows.get(key) or self._row(key)
         row.requests += 1
         if result != "ok":
@@ -66,6 +84,8 @@ class RouteCounters:
             row.client_errors += result == "client_error"
         if attempts > 1:
             row.retried += 1
+        if has_left and result != "failed":
+            row.cancelled += 1
         if seconds is not None:
             row.latencies[bisect_left(FINE_BOUNDS, seconds)] += 1
 
@@ -80,6 +100,7 @@ class RouteCounters:
             row.failures += each.failures
             row.client_errors += each.client_errors
             row.retried += each.retried
+            row.cancelled += each.cancelled
             if (fine := each.fine_latencies) is not None:
                 for bucket, count in enumerate(fine.counts, fine.first):
                     row.latencies[bucket] += count
@@ -127,6 +148,7 @@ def _record(key: RouteKey, row: _Row) -> RouteCount:
         failures=row.failures,
         client_errors=row.client_errors,
         retried=row.retried,
+        cancelled=row.cancelled,
         open=row.open,
         fine_latencies=trimmed(row.latencies),
     )

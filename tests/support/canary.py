@@ -25,6 +25,7 @@ class Version:
     errors: float = 0.01
     not_found: float = 0.0
     retried: float = 0.0
+    cancelled: float = 0.0
     hangs: float = 0.0
     slow: float = 0.0
     """The share that takes fifty times as long."""
@@ -68,6 +69,7 @@ class Traffic:
             failures=failures,
             client_errors=self._some(finished - failures, version.not_found),
             retried=self._some(finished, version.retried),
+            cancelled=self._some(finished - failures, version.cancelled),
             open=self._open[subset],
             fine_latencies=trimmed(buckets),
         )
@@ -95,7 +97,7 @@ class MemoryAgent:
         self.shares = []
         """The weight of ``v2`` in each write."""
         self.figures = {"Window": 60, "Truncated": False, "Uncounted": 0, "Epoch": "first"}
-        self._rows = {}
+        self.rows = {}
 
     def sleep(self, seconds):
         self.now += seconds
@@ -106,7 +108,7 @@ class MemoryAgent:
             event()
 
     def elect(self):
-        self.figures["Epoch"], self._rows = str(self.now), {}
+        self.figures["Epoch"], self.rows = str(self.now), {}
 
     def request(self, method, path, query=None, *, body=b"", timeout=None):
         if method == "GET":
@@ -117,7 +119,7 @@ class MemoryAgent:
 
     def _read(self, path, query):
         if "traffic" in path:
-            return self.figures | {"Rows": list(self._rows.values())}
+            return self.figures | {"Rows": list(self.rows.values())}
         if "resolver" in path:
             return RESOLVER | {"CreateIndex": 1, "ModifyIndex": 1}
         if "health" in path:
@@ -131,15 +133,16 @@ class MemoryAgent:
         return self.splitter
 
     def _add(self, count):
-        zeros = dict.fromkeys(("Requests", "Failures", "ClientErrors", "Retried"), 0)
+        zeros = dict.fromkeys(("Requests", "Failures", "ClientErrors", "Retried", "Cancelled"), 0)
         empty = zeros | dict.fromkeys(("Rate", "SuccessRate", "P50", "P95", "P99"), 0)
         empty |= {"Service": "api", "Route": "", "Datacenter": "", "Protocol": "http"}
         empty["Total"] = zeros | {"Epoch": self.figures["Epoch"], "FineLatencies": None}
-        row = self._rows.setdefault(count.subset, empty)
+        row = self.rows.setdefault(count.subset, empty)
         row |= {"Subset": count.subset, "Open": count.open}
         total = row["Total"]
         total["Requests"] += count.requests
         total["Failures"] += count.failures
         total["ClientErrors"] += count.client_errors
         total["Retried"] += count.retried
+        total["Cancelled"] += count.cancelled
         total["FineLatencies"] = summed([total["FineLatencies"], count.fine_latencies])

@@ -28,7 +28,10 @@ MIN_BAD: Final = 10
 
 CLIENT_ERROR_TOLERANCE: Final = 0.1
 RETRY_TOLERANCE: Final = 0.05
-OPEN_TOLERANCE: Final = 0.05
+MAX_STREAM_TOLERANCE: Final = 0.04
+FEW_OPEN: Final = 2
+"""So many requests may just be in flight, although they are a large share of little traffic."""
+FEW_OPEN_TOLERANCE: Final = 0.05
 LATENCY_TOLERANCES: Final = {0.5: 0.05, 0.95: 0.025, 0.99: 0.02}
 """By percentile: the further share of requests that may be over its limit."""
 
@@ -41,6 +44,7 @@ class Sample:
     failures: int = 0
     client_errors: int = 0
     retried: int = 0
+    cancelled: int = 0
     open: int = 0
     latencies: Counter[int] = field(default_factory=Counter)
     """Requests by the number of their fine bucket."""
@@ -52,7 +56,13 @@ class Sample:
         p50, p95, p99 = (estimate(*histograms, share).value for share in LATENCY_TOLERANCES)
         percentiles = (p50, p95, p99) if p50 and p95 and p99 else None
         return Summary(
-            self.requests, self.failures, self.client_errors, self.open, percentiles, self.retried
+            self.requests,
+            self.failures,
+            self.client_errors,
+            self.open,
+            percentiles,
+            self.retried,
+            self.cancelled,
         )
 
     def slower_than(self, seconds: float) -> int:
@@ -124,12 +134,21 @@ def _decisions(old: Summary, new: Sample, recent: Sample, settings: Settings) ->
         "client-errors",
         _against(*refused, "got a client error such as 404"),
     )
+    cancelled = _Share(new.cancelled, new.requests), _Share(old.cancelled, old.requests)
+    yield Decision(
+        _compare(*cancelled, _hang_tolerance(cancelled[1], settings)),
+        "cancelled",
+        _against(*cancelled, "were given up by their caller"),
+    )
     # This only waits: a request that hangs looks like a long poll, until that ends.
     unfinished = (
         _Share(new.open, new.open + new.requests),
         _Share(old.open, old.open + old.requests),
     )
-    if _compare(*unfinished, OPEN_TOLERANCE) != "pass":
+    tolerance = _hang_tolerance(unfinished[1], settings)
+    if new.open <= FEW_OPEN:
+        tolerance = max(tolerance, FEW_OPEN_TOLERANCE)
+    if _compare(*unfinished, tolerance) != "pass":
         yield Decision("wait", "unfinished", _against(*unfinished, "are still open"))
     # So does this: a restart of an instance causes retries too, but they end.
     retried = _Share(recent.retried, recent.requests), _Share(old.retried, old.requests)
@@ -147,6 +166,11 @@ def _decisions(old: Summary, new: Sample, recent: Sample, settings: Settings) ->
                 f"{slow.value:.0%} of the new subset's requests took over {limit * 1000:.1f}ms, "
                 f"and the old one's P{share * 100:g} is {seconds * 1000:.1f}ms",
             )
+
+
+def _hang_tolerance(old: _Share, settings: Settings) -> float:
+    """That of errors, and more if the old subset shows that the service has streams."""
+    return settings.max_error_increase / 100 + min(old.value, MAX_STREAM_TOLERANCE)
 
 
 def _compare(

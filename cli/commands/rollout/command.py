@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from types import EllipsisType
 from typing import Final
 
 from msgspec.structs import replace
@@ -89,6 +90,12 @@ PERCENT: Final = _number("percent", 0, 100, "%")
     DURATION,
     "Accept this much more latency, whatever the ratio. The default is 1ms.",
 )
+@flag(
+    "-allow-unmeasured",
+    BOOL,
+    "Go on although some callers are not measured, such as native clients and older proxies.",
+    default=...,
+)
 @flag("-abort", BOOL, "End an unfinished rollout, and restore the weights from before it.")
 @format_flag
 def rollout(
@@ -100,7 +107,7 @@ def rollout(
     steps: tuple[int, ...],
     abort: bool,
     format: str,
-    **settings: float | None,
+    **settings: float | EllipsisType | None,
 ) -> int:
     """Shifts the traffic of SERVICE to another subset in steps, and rolls back if that is worse.
 
@@ -117,7 +124,7 @@ def rollout(
     limit_arguments(args, 1)
     if not args or not args[0] or not (to or abort):
         raise UsageError("Error: name a service, and pass -to or -abort")
-    given = {name: value for name, value in settings.items() if value is not None}
+    given = {name: value for name, value in settings.items() if isinstance(value, int | float)}
     if abort and (to or from_ or steps or given):
         raise Failure("Error: -abort takes none of the flags that describe a rollout")
     if to and to == from_:
@@ -165,11 +172,12 @@ def _roll_out(
         state = weights.plan(splitter, resolver, old=old, new=new, steps=steps or DEFAULT_STEPS)
     if state is None:
         return Result("succeeded", "unchanged", f"{new} already has the traffic")
+    state = replace(state, settings=settings)
     echo(*(f"Warning: {each}." for each in preflight.check_mesh(api, resolver, state)), err=True)
     driver = Rollout(api, output, splitter=splitter, resolver=resolver)
     with termination_interrupts(hangup=True) as signals:
         output.start(state)
-        return driver.run(replace(state, settings=settings), signals)
+        return driver.run(state, signals)
 
 
 def _abort(api: ServiceAPI) -> Result:
@@ -184,5 +192,5 @@ def _abort(api: ServiceAPI) -> Result:
     try:
         SplitterWriter(api, splitter).write(desired)
     except Changed as change:
-        return Result("stopped", "changed", change.message)
+        return Result("stopped", "changed", change.message, change.is_abortable)
     return Result("succeeded", "aborted", f"the rollout to {state.new} is aborted, and {effect}")

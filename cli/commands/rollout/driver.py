@@ -35,6 +35,14 @@ GRACE: Final = 2 * RETRY_TIMEOUT
 class Changed(Failure):
     """Another writer has changed an entry on which the rollout depends."""
 
+    is_abortable = True
+
+
+class Superseded(Changed):
+    """The splitter records another run or none, so that this one has left nothing to abort."""
+
+    is_abortable = False
+
 
 class SplitterWriter:
     """Replaces the splitter, which had the content ``current``, and keeps I1."""
@@ -49,8 +57,10 @@ class SplitterWriter:
         found, index = self._api.splitter()
         if found in self._own:
             return found, index
-        if _record(found) and _record(found) not in map(_record, self._own):
-            raise Changed("another run of lictor rollout has taken over")
+        if not _record(found):
+            raise Superseded("someone else has ended the rollout, or changed the service-splitter")
+        if _record(found) not in map(_record, self._own):
+            raise Superseded("another run of lictor rollout has taken over")
         raise Changed("someone else has changed the service-splitter")
 
     def write(self, desired: ServiceSplitter | None) -> None:
@@ -95,7 +105,7 @@ class Rollout:
             finally:
                 signals.ignore()
         except Changed as change:
-            return Result("stopped", "changed", change.message)
+            return Result("stopped", "changed", change.message, change.is_abortable)
         except KeyboardInterrupt:
             result = Result("rolled-back", "interrupted", "the command was interrupted")
         except (ClientError, Failure) as error:
@@ -114,7 +124,7 @@ class Rollout:
             step = Step(state, now=monotonic())
             self._output.step(state, step)
             decision = self._watch(step)
-            # failover hides a subset that has died: its requests count for the one that answers
+            # the subset may have died since the last report
             if decision.action == "pass" and not self._has_instances(state.new):
                 decision = Decision("fail", "unhealthy", f"{state.new} has no healthy instance")
             if decision.action == "fail":
@@ -143,7 +153,8 @@ class Rollout:
                 return Result("stopped", "old-subset-down", reason)
             self._writer.write(self._original(state))
         except Changed as change:
-            return Result("stopped", "changed", f"{cause.reason}; then {change.message}")
+            reason = f"{cause.reason}; then {change.message}"
+            return Result("stopped", "changed", reason, change.is_abortable)
         except ClientError as error:
             reason = f"{cause.reason}; then the rollback failed: {error}"
             return Result("stopped", "rollback-failed", reason)

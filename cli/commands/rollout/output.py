@@ -27,6 +27,8 @@ class Result(NamedTuple):
     outcome: Literal["succeeded", "rolled-back", "stopped"]
     code: str
     reason: str
+    is_abortable: bool = True
+    """Whether a run that stopped is still the one that the splitter records."""
 
     @property
     def exit_code(self) -> int:
@@ -87,7 +89,7 @@ class Output:
         if rows := [(name, *_cells(figures)) for name, figures in self._figures()]:
             header = ("Subset", "Requests", "Success", "4xx", "Open", *PERCENTILES)
             echo_block(columns([header, *rows]), err=True)
-        if result.outcome == "stopped":
+        if result.outcome == "stopped" and result.is_abortable:
             abort = f"lictor rollout {shlex.quote(self._service)} -abort"
             echo(f'The weights were not restored. "{abort}" ends an unfinished rollout.', err=True)
 
@@ -124,6 +126,7 @@ def _document(subset: str, figures: Summary) -> dict[str, object]:
         "Failures": figures.failures,
         "ClientErrors": figures.client_errors,
         "Retried": figures.retried,
+        "Cancelled": figures.cancelled,
         "Open": figures.open,
         **dict(zip(PERCENTILES, figures.percentiles or (None, None, None), strict=True)),
     }

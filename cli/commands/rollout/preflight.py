@@ -66,6 +66,7 @@ def require_resumable(
 def check_mesh(api: ServiceAPI, resolver: ServiceResolver, state: RolloutState) -> list[str]:
     """Check that the traffic can be moved and measured, and return warnings."""
     warnings = _check_chain(api.chain())
+    _check_failover(resolver, state.new)
     try:
         figures = api.figures()
     except NotFound as error:
@@ -83,9 +84,23 @@ def check_mesh(api: ServiceAPI, resolver: ServiceResolver, state: RolloutState) 
             f"the requests of {counted(uncounted, 'calling service')} are moved but not measured; "
             "older proxies, native clients and other datacenters do not count by subset"
         )
+        if not (state.settings.allow_unmeasured or state.run):
+            raise Failure(
+                f"Error: {warnings[-1]}",
+                "Pass -allow-unmeasured to judge the version by the other callers alone.",
+            )
     if not state.run:  # a resumed rollout must get the chance to roll back
         _check_instances(api, resolver, state)
     return warnings
+
+
+def _check_failover(resolver: ServiceResolver, new: str) -> None:
+    """A request that fails over counts for the target that answers it, as a success."""
+    if resolver.failover.keys() & {new, "*"}:
+        raise Failure(
+            f"Error: the resolver's Failover applies to {new}, and would hide its failures",
+            'Until the rollout has ended, list only the other subsets in Failover, and not "*".',
+        )
 
 
 def _check_instances(api: ServiceAPI, resolver: ServiceResolver, state: RolloutState) -> None:

@@ -83,7 +83,15 @@ class Step:
             self._complete_since = max(self._complete_since, now - reading.window)
             self._has_lost = True
         measured = 0.0 if reading.truncated else now - self._complete_since
+        if decision.action == "pass" and self._has_unmeasured(reading):
+            reason = "the requests of some callers are not measured; see -allow-unmeasured"
+            decision = Decision("wait", "unmeasured", reason)
         return self._timed(decision, measured, is_fresh=self.new.requests > known, now=now)
+
+    def _has_unmeasured(self, reading: Breakdown) -> bool:
+        """Whether the new subset may fail requests unseen, and the user has not accepted that."""
+        gets_tcp = any(it.protocol == "tcp" and it.subset == self._state.new for it in reading.rows)
+        return (reading.uncounted > 0 or gets_tcp) and not self._settings.allow_unmeasured
 
     def _recent(self, now: float) -> Sample:
         """The new subset's requests and retries in the last interval, or longer if they are few."""
@@ -131,12 +139,14 @@ def _add(sample: Sample, before: BreakdownRow | None, after: BreakdownRow | None
     sample.failures += after.total.failures
     sample.client_errors += after.total.client_errors
     sample.retried += after.total.retried
+    sample.cancelled += after.total.cancelled
     sample.latencies += _buckets(after.total.fine_latencies)
     if before is not None and before.total.epoch == after.total.epoch:
         sample.requests -= before.total.requests
         sample.failures -= before.total.failures
         sample.client_errors -= before.total.client_errors
         sample.retried -= before.total.retried
+        sample.cancelled -= before.total.cancelled
         sample.latencies -= _buckets(before.total.fine_latencies)
 
 

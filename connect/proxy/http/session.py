@@ -77,7 +77,7 @@ class Session:
         """Set once the next request is to be the last one."""
         self._is_from_proxy = False
         self._left = False
-        """Whether the downstream has sent EOF; it may still wait for its response."""
+        """Whether the downstream has failed or sent EOF; after EOF it may await its response."""
         self._closed = False
         self._going_on = False
         self._timer: Timer | None = None
@@ -205,6 +205,7 @@ class Session:
 
     def broken(self, why: str) -> None:
         """The downstream connection failed. An idle one may end without close_notify."""
+        self._left = True
         is_idle = self._exchange is None and self._held_until is None and not self._buffer
         self.abort("" if is_idle and why == TRUNCATED and not self.congested else why)
 
@@ -391,6 +392,8 @@ class Session:
         self._exchange = None
         assert served is not None
         served.outcome, served.reason = outcome, reason
+        if self._left:
+            served.has_caller_left = served.status != 101
         self._side.served(served)
 
     # -- timeouts ----------------------------------------------------------------------------------

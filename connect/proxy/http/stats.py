@@ -45,7 +45,7 @@ def settle(
     if result == "failed":
         tally.count(FAILURES, direction, peer)
     if route is not None:
-        state.routes.count(route, result, latency, what.attempts)
+        state.routes.count(route, result, latency, what.attempts, has_left=what.has_caller_left)
     is_logged = what.outcome != OK or (state.snapshot and state.snapshot.access_log)
     is_tapped = state.tap.taps and direction == "inbound"
     if not (is_logged or is_tapped or what.span):

@@ -37,7 +37,8 @@ source, a gateway that answered itself.
 _COLUMNS: Final = {"ok": 0, "failed": 1, "client_error": 2, "denied": 3}
 _OPEN: Final = 4
 _RETRIED: Final = 5
-_LATENCIES: Final = 6
+_CANCELLED: Final = 6
+_LATENCIES: Final = 7
 
 
 class Counts(NamedTuple):
@@ -62,12 +63,25 @@ class Counters:
         self.truncated = False
         """Whether outbound traffic of this period may be missing."""
 
-    def count(self, key: Key, result: str, seconds: float | None, attempts: int = 1) -> None:
-        """Count a request or a connection. ``result`` is a ``Result``, or ``denied``."""
+    def count(
+        self,
+        key: Key,
+        result: str,
+        seconds: float | None,
+        attempts: int = 1,
+        *,
+        has_left: bool = False,
+    ) -> None:
+        """Count a request or a connection. ``result`` is a ``Result``, or ``denied``.
+
+        ``has_left`` is whether the caller left before the end of the response.
+        """
         row = self._rows.get(key) or self._new_row(key)
         row[_COLUMNS[result]] += 1
         if attempts > 1:
             row[_RETRIED] += 1
+        if has_left and result != "failed":
+            row[_CANCELLED] += 1
         if seconds is not None:
             row[_LATENCIES + bisect_left(FINE_BOUNDS, seconds)] += 1
 
@@ -156,6 +170,7 @@ def _route(key: Key, target: Target, row: list[int]) -> RouteCount:
         failures=row[_COLUMNS["failed"]],
         client_errors=row[_COLUMNS["client_error"]],
         retried=row[_RETRIED],
+        cancelled=row[_CANCELLED],
         open=row[_OPEN],
         fine_latencies=trimmed(row[_LATENCIES:]),
     )

@@ -156,10 +156,12 @@ class Traffic:
             counters.still_open(fields.stream(common), key, now=now)
             return
         response = entry.response
-        result, grpc_status, duration, latency = _ending(
-            common, response.response_code.value, response.response_code_details, grpc_status
+        status, reason = response.response_code.value, response.response_code_details
+        result, grpc_status, duration, latency = _ending(common, status, reason, grpc_status)
+        has_left = reason != _COMPLETE and status != 101 and fields.caller_left(common)
+        counters.count(
+            key, result, latency, common.upstream_request_attempt_count, has_left=has_left
         )
-        counters.count(key, result, latency, common.upstream_request_attempt_count)
         if duration >= MAY_BE_LISTED:
             counters.closed(fields.stream(common))
         if observer.is_gateway and observer.tap.taps:

@@ -32,8 +32,11 @@ MAX_TOTAL: Final = 2**53
 """A row starts again before a count exceeds what JSON readers keep exact."""
 
 _COUNTS: Final = msgspec.msgpack.Decoder(list[int])
-_ZERO: Final = msgspec.msgpack.encode([0] * (4 + len(FINE_BOUNDS) + 1))
-"""Requests, failures, client errors, retried, then the fine latency buckets. Most take one byte."""
+_ZERO: Final = msgspec.msgpack.encode([0] * (5 + len(FINE_BOUNDS) + 1))
+"""Requests, failures, client errors, retried, cancelled, then the fine latency buckets.
+
+Most take one byte.
+"""
 
 Mark: TypeAlias = Literal["truncated", "counts", "cannot count"]
 """What held for a service within the window: its rows lost counts, or a proxy of it reported with
@@ -123,8 +126,9 @@ class BreakdownTable:
         counts[1] += count.failures
         counts[2] += count.client_errors
         counts[3] += count.retried
+        counts[4] += count.cancelled
         if fine := count.fine_latencies:
-            for position, more in enumerate(fine.counts, 4 + fine.first):
+            for position, more in enumerate(fine.counts, 5 + fine.first):
                 counts[position] += more
         if max(counts) > MAX_TOTAL:
             return self._added(None, count, seconds, now)
@@ -178,7 +182,7 @@ def _figures(reading: Reading, key: RowKey, now: float) -> BreakdownRow:
     row = reading.rows[key]
     oldest, total = _recent(row, now)[0], _COUNTS.decode(row.counts)
     before = _COUNTS.decode(oldest.before)
-    requests, failures, client_errors, retried, *buckets = map(sub, total, before)
+    requests, failures, client_errors, retried, cancelled, *buckets = map(sub, total, before)
     latencies, fine = coarse(buckets), trimmed(buckets)
     p50, p95, p99 = (estimate(latencies, fine, share).value for share in (0.5, 0.95, 0.99))
     return BreakdownRow(
@@ -191,6 +195,7 @@ def _figures(reading: Reading, key: RowKey, now: float) -> BreakdownRow:
         failures=failures,
         client_errors=client_errors,
         retried=retried,
+        cancelled=cancelled,
         open=reading.open.get(key, 0),
         rate=per_second(requests, began=oldest.began, updated=row.updated, now=now),
         success_rate=success_rate(requests, failures, 0),
@@ -203,6 +208,7 @@ def _figures(reading: Reading, key: RowKey, now: float) -> BreakdownRow:
             failures=total[1],
             client_errors=total[2],
             retried=total[3],
-            fine_latencies=trimmed(total[4:]),
+            cancelled=total[4],
+            fine_latencies=trimmed(total[5:]),
         ),
     )

@@ -275,6 +275,7 @@ def test_grpc_calls_are_judged_by_their_status(mesh):
         next(call)
         call.cancel()
         assert counted(mesh, "web", "cart", "default", 7) == {"cart/": (7, 2, 2)}
+    assert sum(it.cancelled for it in rows(mesh, "web", "cart", "default")) == 1
     failed = tapped(mesh, path="/shop.Cart/INTERNAL")
     assert (failed.status, failed.grpc_status, failed.outcome) == (200, 13, "failed")
     assert failed.route == "x"
@@ -334,6 +335,7 @@ def test_long_connections_count_while_they_are_open_and_outlast_new_weights(mesh
         wait_for("them", lambda: now_open() == {("api", "v1"): 2, ("db", "v2"): 1}, seconds=30)
         assert web.stat("listener_modified") == listeners
     assert counted(mesh, "web", "api", "/long*", 2) == {"api/v1": (2, 1, 0)}
+    assert sum(it.cancelled for it in rows(mesh, "web", "api", "/long*")) == 1
     wait_for("their end", lambda: not now_open())
     assert counted(mesh, "web", "db", "", 1) == {"db/v2": (1, 0, 0)}
     assert counted(mesh, "web", "gone", "", 1) == {"/" if mesh.is_older else "gone/": (1, 1, 0)}

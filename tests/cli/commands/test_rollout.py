@@ -87,6 +87,9 @@ def test_a_good_version_gets_all_traffic(roll_out, old, new):
         ({"v1": Version(errors=1), "v2": Version(errors=1)}, "min-success", 5),
         ({"v2": Version(errors=0, retried=0.2)}, "retries", 306),
         ({"v2": Version(hangs=0.2)}, "unfinished", 306),
+        ({"v2": Version(errors=0, hangs=0.03)}, "unfinished", 306),
+        ({"v2": Version(errors=0, cancelled=0.03)}, "cancelled", 306),
+        ({"v2": Version(cancelled=0.2)}, "cancelled", 60),
         ({"v2": Version(hangs=1)}, "too-little-traffic", 306),
         ({"rate": 1}, "too-little-traffic", 306),
         ({"rate": 0}, "too-little-traffic", 306),
@@ -154,6 +157,39 @@ def test_truncated_figures_are_no_success(roll_out):
     agent = MemoryAgent(Traffic())
     agent.figures["Truncated"] = True
     assert (roll_out(agent)[1]["Code"], agent.shares) == ("figures-lost", [10, 0])
+
+
+@pytest.mark.parametrize("both", [Version(cancelled=0.3), Version(hangs=0.3)])
+def test_streams_of_both_versions_are_no_fault(roll_out, both):
+    assert roll_out(MemoryAgent(Traffic(v1=both, v2=both)))[0] == 0
+
+
+def test_one_request_in_flight_does_not_hold_up_a_short_step(roll_out):
+    agent = MemoryAgent(Traffic(rate=5, v2=Version(errors=0)))
+    agent.events = dict.fromkeys(range(5, 60), lambda: agent.rows["v2"].update(Open=1))
+    assert roll_out(agent, "-steps=50", "-interval=5s", "-min-requests=10")[0] == 0
+
+
+def test_an_unmeasured_caller_needs_consent(roll_out):
+    agent = MemoryAgent(Traffic())
+    agent.figures["Uncounted"] = 1
+    assert (*roll_out(agent), agent.shares) == (1, None, [])
+    assert roll_out(agent, "-allow-unmeasured")[0] == 0
+
+
+@pytest.mark.parametrize(("until", "cause"), [(100, ""), (999, "unmeasured")])
+def test_no_step_passes_while_a_new_caller_is_unmeasured(roll_out, until, cause):
+    agent = MemoryAgent(Traffic())
+    agent.events[20] = partial(agent.figures.update, Uncounted=1)
+    agent.events[until] = partial(agent.figures.update, Uncounted=0)
+    assert roll_out(agent, "-steps=10")[1]["Code"] == cause
+    assert agent.now >= 100
+
+
+def test_no_step_passes_while_the_new_subset_gets_plain_tcp(roll_out):
+    agent = MemoryAgent(Traffic())
+    agent.events[20] = lambda: agent.rows.update(tcp=agent.rows["v2"] | {"Protocol": "tcp"})
+    assert roll_out(agent)[1]["Code"] == "unmeasured"
 
 
 def test_one_lost_report_only_delays_a_short_step(roll_out):
@@ -236,7 +272,7 @@ def test_the_largest_state_fits_a_meta_value():
         before=(33.33, 33.33),
         created=False,
         implicit="old",
-        baseline=Summary(*[2**62] * 4, (123.456789,) * 3, 2**62),
+        baseline=Summary(*[2**62] * 4, (123.456789,) * 3, 2**62, 2**62),
         deadline=10**11,
     )
     assert max(map(len, at_step("api", None, state).meta.values())) <= MAX_META_VALUE

@@ -219,3 +219,24 @@ def test_a_destination_that_fills_the_table_loses_its_own_rows():
     assert sizes == {"before": 5, "large": MAX_ROUTES - 10, "after": 5}
     assert counts.is_truncated
     assert not table.drain().is_truncated
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "cancelled"),
+    [(b"", FINE, 1), (CHUNKED, b"0\r\n\r\n", 1), (FINE, b"", 0), (b"", reply(500), 0)],
+    ids=["late head", "late body", "in time", "failed"],
+)
+def test_a_request_whose_caller_gave_up_is_cancelled(before, after, cancelled):
+    calling, parent = caller(), RouteCounters()
+    app = calling.open()
+    app.send(get("/orders"))
+    calling.settle()
+    (peer,) = calling.callers[ONE]
+    for step in (lambda: before and peer.send(before), app.read, app.close):
+        step()
+        calling.settle()
+    if after:
+        peer.send(after)
+        calling.settle()
+    parent.add(RouteCounts(rows(calling.world)))
+    assert [(row.requests, row.cancelled) for row in parent.drain().rows] == [(1, cancelled)]

@@ -194,7 +194,8 @@ async def test_a_second_run_takes_over(cluster, team_of, second, weights):
         assert (await team.run(*second)).code == 0
 
     async with team_of(cluster) as team:
-        assert (await team.run(*START, at={1: run_again})).code == 3
+        done = await team.run(*START, at={1: run_again})
+        assert (done.code, "-abort" in done.text) == (3, False)
         assert await team.weights() == weights
 
 
@@ -271,6 +272,8 @@ async def test_a_revoked_token_stops_it(cluster, team_of):
         ("resolver", {"Subsets": SUBSETS}, "DefaultSubset"),
         ("resolver", RESOLVER | {"Subsets": SUBSETS | {"v1": {}}}, "n/v2"),
         ("resolver", RESOLVER | {"Subsets": SUBSETS | {"v2": SUBSETS["v3"]}}, "Filter"),
+        ("resolver", RESOLVER | {"Failover": {"v2": {"ServiceSubset": "v1"}}}, "Failover"),
+        ("resolver", RESOLVER | {"Failover": {"*": {"Datacenters": ["dc2"]}}}, "Failover"),
         ("router", {"Routes": [{"Destination": {"ServiceSubset": "v1"}}]}, "service-router"),
         ("splitter", {"Splits": [split("v1", 50), split("v3", 50)]}, "-from"),
         ("splitter", {"Splits": [split("v1", 50), split("", 50)]}, "merge"),
@@ -320,6 +323,15 @@ async def test_the_traffic_of_an_older_proxy_is_named_and_is_no_success(cluster,
         for service, direction in (("older", "outbound"), ("api", "inbound")):
             proxy = {"ProxyID": service, "Service": service, "DataPlane": "builtin"}
             await team.put("lictor/proxies", proxy | {"Edges": [edge | {"Direction": direction}]})
-        done = await team.run(*START)
-        assert (done.code, await team.splitter()) == (2, None)
-        assert "1 calling service" in done.text
+        for flags, code in (((), 1), (("-allow-unmeasured",), 2)):
+            done = await team.run(*START, *flags)
+            assert (done.code, await team.splitter()) == (code, None)
+            assert "1 calling service" in done.text
+
+
+@secured()
+async def test_a_version_whose_callers_give_up_is_rolled_back(cluster, team_of):
+    async with team_of(cluster) as team:
+        await team.put("config", RESOLVER | {"Failover": {"v1": {"ServiceSubset": "v3"}}})
+        team.traffic.versions["v2"] = Version(errors=0, cancelled=0.3)
+        assert ((await team.run(*START)).code, await team.splitter()) == (2, None)
