@@ -27,8 +27,8 @@ QUANTILES: Final = (0.5, 0.9, 0.99)
 SAMPLE_UNITS: Final = 4
 """The work units of encoding one sample."""
 
-SampleFilter: TypeAlias = Callable[[str, Mapping[str, str]], bool]
-"""Decides by a sample's name and labels."""
+SampleFilter: TypeAlias = Callable[[Mapping[str, str]], bool]
+"""Decides by a sample's labels."""
 
 _FORBIDDEN: Final = re.compile(r"[^a-zA-Z0-9_:]|\A[0-9]")
 _ESCAPES: Final = str.maketrans({"\\": r"\\", '"': r"\"", "\n": r"\n"})
@@ -84,5 +84,5 @@ def _encoded(native: list[Metric], aliases: str, is_visible: SampleFilter) -> by
     spend(SAMPLE_UNITS * sum(len(metric.samples) for metric in native))
     shown = list(map(copy, native))
     for metric in shown:
-        metric.samples = [one for one in metric.samples if is_visible(one.name, one.labels)]
+        metric.samples = [one for one in metric.samples if is_visible(one.labels)]
     return generate_latest(_Collected(shown)) + aliases.encode()

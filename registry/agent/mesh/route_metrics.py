@@ -28,7 +28,6 @@ MAX_GAUGES: Final = 10_000
 IDLE_TTL: Final = 600.0
 """Seconds without traffic after which a series is removed."""
 
-PREFIX: Final = "lictor_mesh_route_"
 LABELS: Final = ("source", "destination", "route", "target", "subset", "target_dc", "protocol")
 
 _TYPICAL: Final = (
@@ -41,9 +40,9 @@ _TYPICAL: Final = (
 Labels: TypeAlias = tuple[str, ...]
 
 
-def is_visible(may_read: Callable[[str], bool], name: str, labels: Mapping[str, str]) -> bool:
+def is_visible(may_read: Callable[[str], bool], labels: Mapping[str, str]) -> bool:
     """Whether a token may see a sample. Those of a route need each service that they name."""
-    if not name.startswith(PREFIX):
+    if not all(it in labels for it in LABELS):
         return True
     return all(may_read(labels[it]) for it in ("source", "destination", "target") if labels.get(it))
 

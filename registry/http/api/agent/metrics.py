@@ -102,7 +102,7 @@ def _now(request: Request) -> Metrics:
         if metric.type == "gauge"
         for sample in metric.samples
         if isfinite(sample.value)  # unknown values are not finite, which JSON cannot encode
-        and is_visible(sample.name, sample.labels)
+        and is_visible(sample.labels)
     )
     theirs = (
         Gauge(name=one.name, value=go_float(one.value), labels=dict(one.labels))
@@ -111,7 +111,7 @@ def _now(request: Request) -> Metrics:
     )
     clock = request.context.runtime.clock
     grown = request.context.intervals.last(telemetry.counted(), now=clock.now())
-    grown = [one for one in grown if is_visible(one.name, one.labels)]  # all tokens share the list
+    grown = [one for one in grown if is_visible(one.labels)]  # all tokens share the list
     moment = datetime.fromtimestamp(int(clock.wall()), UTC)
     return Metrics(
         timestamp=f"{moment:%Y-%m-%d %H:%M:%S} +0000 UTC",
