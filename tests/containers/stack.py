@@ -85,8 +85,10 @@ class Stack:
         run("docker", "restart", self._container(service), seconds=UP_SECONDS)
 
     def services(self) -> set[str]:
-        """Those that have a container."""
-        return set(words_of(self._call(*DC2, "ps", "--all", "--services", seconds=ASK_SECONDS)))
+        """Those that have a container. Compose 1 would list all that the file defines."""
+        ours = f"--filter=label=com.docker.compose.project={PROJECT}"
+        service = '--format={{.Label "com.docker.compose.service"}}'
+        return set(words_of(run("docker", "ps", "--all", ours, service, seconds=ASK_SECONDS)))
 
     def kill(self, *agents: str) -> None:
         """SIGKILL, as a crash would."""
