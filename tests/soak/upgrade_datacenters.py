@@ -5,6 +5,8 @@ with replicated ones. After every upgraded agent both must still have exactly th
 no request may fail: through the sidecars, to the API with a token of the secondary, or with a token
 that both datacenters have. Then traffic must cross.
 
+Later releases federate from the start. There, traffic must cross after every upgraded agent.
+
     PYTHONPATH=tests python -m soak.upgrade_datacenters
 """
 
@@ -33,6 +35,8 @@ from soak.upgrade import MAX_WRITES, RELEASES, SECONDS, SETTINGS, call, install,
 
 OTHER = {"dc1": "dc2", "dc2": "dc1"}
 ACLS = ("own", "replicated")
+BEFORE_FEDERATION = RELEASES[1]
+"""The last release in which each datacenter has its own CA and intentions."""
 SHARED = str(uuid.uuid4())
 """The secret of a token that was created in both datacenters."""
 POLICIES = {
@@ -54,7 +58,7 @@ class Datacenter(ProcessCluster):
         primary: Datacenter | None,
     ) -> None:
         """With a ``primary`` that has ``replicates_tokens``, it has no ACLs of its own."""
-        self.replicates_tokens = False
+        self.replicates_tokens = self.is_federated = False
         self._has_copies = primary is not None and primary.replicates_tokens
         self.name = name
         self.management = primary.management if self._has_copies else str(uuid.uuid4())
@@ -160,7 +164,8 @@ class Datacenter(ProcessCluster):
             return send(self.client, method, f"/v1/kv/{path}", token=token).status == expected
 
         other = OTHER[self.name]
-        return {
+        across = {"mesh, remote": partial(self.reaches, other)} if self.is_federated else {}
+        return across | {
             "mesh": partial(self.reaches, self.name),
             "own token": partial(status, "PUT", f"{self.name}/key", self.app),
             "own token, denied": partial(status, "PUT", f"{other}/key", self.app, 403),
@@ -255,6 +260,9 @@ def join(primary: Datacenter, secondary: Datacenter) -> None:
 
     replaced = (secondary.directory / "replaced/dc2/service-defaults/both.json").read_text()
     primary.call("PUT", "/v1/config", replaced)
+
+
+def check_replication(primary: Datacenter, secondary: Datacenter) -> None:
     primary.call(
         "PUT", "/v1/connect/intentions/exact?source=web&destination=db", {"Action": "deny"}
     )
@@ -268,7 +276,9 @@ def join(primary: Datacenter, secondary: Datacenter) -> None:
             assert "Traceback" not in agent.log_path.read_text(), agent.name
 
 
-def run(directory: Path, release: list[str], first: str, servers: int, acls: str) -> None:
+def run(
+    directory: Path, release: list[str], first: str, servers: int, acls: str, *, is_federated: bool
+) -> None:
     print(f"{first} is upgraded first; the secondary's ACLs are {acls}")
     with ExitStack() as stack:
         port = stack.enter_context(application()).port
@@ -278,27 +288,36 @@ def run(directory: Path, release: list[str], first: str, servers: int, acls: str
             each = Datacenter(directory / f"{first}-{acls}-{name}", name, servers, release, primary)
             datacenters.append(stack.enter_context(each))
             each.replicates_tokens = acls == "replicated"
+            each.is_federated = is_federated
             each.launch()
             each.wait_until_healthy()
             each.fill(port)
         upgrade(sorted(datacenters, key=lambda each: each.name != first))
-        join(*datacenters)
+        if not is_federated:
+            join(*datacenters)
+        check_replication(*datacenters)
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--commit", default=RELEASES[-1], help="the release to start from")
-    parser.add_argument("--installed", help="the lictor script of a release, in place of that")
+    parser.add_argument("--commit", choices=RELEASES[1:], help="the only release to start from")
+    parser.add_argument("--installed", help="the lictor script of that release")
     parser.add_argument("--first", choices=OTHER, help="the only datacenter to upgrade first")
     parser.add_argument("--servers", type=int, default=3, help="of each datacenter")
     parser.add_argument("--acls", choices=ACLS, help="the only kind of ACLs of the secondary")
     options = parser.parse_args()
-    with tempfile.TemporaryDirectory(prefix="lictor-upgrade-") as scratch:
-        directory = Path(scratch)
-        release = [options.installed] if options.installed else install(options.commit, directory)
-        for first in [options.first] if options.first else OTHER:
-            for acls in [options.acls] if options.acls else ACLS:
-                run(directory, release, first, options.servers, acls)
+    if options.installed and not options.commit:
+        parser.error("--installed needs --commit")
+    for commit in [options.commit] if options.commit else (BEFORE_FEDERATION, RELEASES[-1]):
+        print(f"from {commit}")
+        federated = commit != BEFORE_FEDERATION
+        kinds = ["replicated"] if federated else [options.acls] if options.acls else ACLS
+        with tempfile.TemporaryDirectory(prefix="lictor-upgrade-") as scratch:
+            directory = Path(scratch)
+            release = [options.installed] if options.installed else install(commit, directory)
+            for first in [options.first] if options.first else OTHER:
+                for acls in kinds:
+                    run(directory, release, first, options.servers, acls, is_federated=federated)
 
 
 if __name__ == "__main__":
