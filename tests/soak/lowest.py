@@ -21,6 +21,7 @@ TESTS = [
     f"tests/{name}" for name in ("cli", "client", "connect", "dns", "registry", "runtime", "sync")
 ]
 BROWSER_TESTS = "tests/registry/ui"
+NEEDS_SCHEMATHESIS = "tests/registry/http/docs/test_openapi.py::test_the_document_is_valid_openapi"
 OWN_EXTRAS = ("dev", "bench", "bench-proxy", "soak", "image", "test-uwsgi")
 """The extras that users do not install."""
 
@@ -65,7 +66,7 @@ def main() -> int:
         # old libraries may warn of each other
         pytest = [venv / "bin/pytest", "-q", "-p", "no:cacheprovider", "-W", "default"]
         everything = [*pytest, *TESTS, "-n", "auto", "--dist", "loadfile", "--timeout", "300"]
-        everything += ["--ignore", BROWSER_TESTS]
+        everything += ["--ignore", BROWSER_TESTS, "--deselect", NEEDS_SCHEMATHESIS]
         tour = [venv / "bin/lictor", "demo", "-tour"]
         variables = os.environ | {"PATH": f"{venv}/bin{os.pathsep}{os.environ['PATH']}"}
         codes = [
