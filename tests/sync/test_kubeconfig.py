@@ -105,6 +105,13 @@ def test_the_ca_and_the_client_certificate_are_followed(kube, tmp_path, is_inlin
         assert cluster.cluster_id() == "one"
 
 
+def test_a_certificate_for_another_address_is_refused(kube, tmp_path):
+    kube.tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    kube.ca.issue_cert("127.0.0.2").configure_cert(kube.tls)
+    with pytest.raises(KubernetesError, match="match"):
+        connect(tmp_path, kube.url, "token").cluster_id()
+
+
 def test_a_changed_kubeconfig_does_not_lead_to_another_cluster(kube, tmp_path):
     cluster, path = connect(tmp_path, kube.url, "token"), tmp_path / "config"
     with closing(FakeKubernetes("two")) as other:

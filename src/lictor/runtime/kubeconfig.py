@@ -182,6 +182,8 @@ def _token(user: _Section, files: list[Path]) -> str:
 
 def _tls_context(authority: bytes, chain: bytes, key: bytes, *, verify: bool) -> ssl.SSLContext:
     context = new_context(ssl.PROTOCOL_TLS_CLIENT, verify=verify)
+    # urllib3 then matches the name itself. Version 1 gives OpenSSL none for an IP address.
+    context.check_hostname = False
     if authority:
         add_trust_anchors(context, authority)
     elif verify:
