@@ -256,6 +256,7 @@ def _session(request: Request, name: str) -> str:
         check_datacenter(
             request.query, request.config.datacenter
         )  # an unknown datacenter comes first
+        request.defer_authorization("key", request.rest)
         raise Refused(
             f"{phrases.MISSING_SESSION}: a lock is acquired and released with a session's ID"
         )

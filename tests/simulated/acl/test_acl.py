@@ -377,3 +377,10 @@ async def test_dns_finds_a_new_service_after_many_missing_names(cluster, where):
     await cluster.request(leader, "PUT", "/v1/agent/service/register", new.encode(), token=WRITER)
     await asyncio.sleep(0.3)
     assert len((await dns("fine.service.consul")).rr) == 1
+
+
+@with_tokens(1)
+async def test_a_lock_without_a_session_is_denied_before_it_is_refused(cluster):
+    for verb in ("acquire", "release"):
+        for token, status in ((WRITER, 500), (READER, 403), (READER[:-1] + "e", 403)):
+            assert await cluster.status("c", "PUT", f"/v1/kv/a/x?{verb}=", token=token) == status
