@@ -12,6 +12,7 @@ from typing import Final
 from msgspec.structs import replace
 from typing_extensions import override
 
+from lictor.connect.discovery import support
 from lictor.connect.discovery.chain import Chain
 from lictor.connect.proxycfg import agent_responses as api
 from lictor.connect.proxycfg.agent_api import Question
@@ -20,8 +21,8 @@ from lictor.connect.proxycfg.spec import UpstreamSpec
 from lictor.connect.proxycfg.trust_domains import in_each
 from lictor.connect.proxycfg.upstreams import Caller, upstream_of
 from lictor.connect.proxycfg.watch_set import COALESCE, WatchSet
-from lictor.connect.proxycfg.watcher import ROOTS
-from lictor.connect.proxycfg.watches import AgentResponses, chain_question
+from lictor.connect.proxycfg.watcher import PROXY_DEFAULTS, ROOTS
+from lictor.connect.proxycfg.watches import AgentResponses, chain_question, defaults_question
 from lictor.error_codes import DENIALS
 
 from .client import CERTIFICATE_PROVIDER, Client, Publish
@@ -74,6 +75,8 @@ class ProxylessSource:
             self._watches
         )
         self._services: list[str] = []
+        self._guards: list[support.Use] | None = None
+        """The extensions that must see the client's calls; ``None`` while they are unknown."""
 
     def subscribe(self, listeners: Set[str]) -> None:
         """Each listener is a service."""
@@ -91,8 +94,11 @@ class ProxylessSource:
         return {question.path: str(why) for question, why in failing if why.code in DENIALS}
 
     def unsupported(self) -> list[str]:
-        """None: the parts name them."""
-        return []
+        """Why the client gets no endpoints. The parts name the other settings."""
+        return [
+            f"{each.field} is not supported by gRPC clients, which therefore get no endpoints"
+            for each in self._guards or ()
+        ]
 
     async def run(self) -> None:
         """Watch until cancelled."""
@@ -113,21 +119,34 @@ class ProxylessSource:
     def _read(self) -> None:
         responses = self._responses
         responses.roots, responses.chains = self._watches.read(ROOTS, api.CARoots), {}
+        self._guards = self._read_guards()
         for question in map(chain_question, self._services):
             if response := self._watches.read(question, api.ChainResponse):
                 responses.chains[question] = response.chain
                 for each in responses.targets(response.chain).values():
                     responses.instances(each)
 
+    def _read_guards(self) -> list[support.Use] | None:
+        if not (service := self._client.identity):  # its calls are outside the mesh
+            return []
+        shared = self._watches.read(PROXY_DEFAULTS, api.ProxyDefaultsEntry)
+        own = self._watches.read(defaults_question(service), api.ServiceDefaultsEntry)
+        if shared is None or own is None:
+            return None
+        extensions = (*(shared.envoy_extensions or ()), *(own.envoy_extensions or ()))
+        return [each for each in support.in_extensions(extensions) if each.outbound]
+
     def _refresh(self) -> None:
         """Publish, unless that would tell a reconnecting client that its service is gone."""
         responses, roots = self._responses, self._responses.roots
         known = [name for name in self._services if chain_question(name) in responses.chains]
-        if roots is None or not known:
+        if roots is None or self._guards is None or not known:
             return
         caller = Caller.of(roots, self._agent.facts.datacenter, Locality(), "")
         specs = (UpstreamSpec(name, Address(host="", port=0)) for name in known)
         upstreams = [upstream_of(each, responses, caller) for each in specs]
+        if self._guards:
+            upstreams = [each.without_endpoints() for each in upstreams]
         domains = caller.trust_domains if self._client.identity else ()
         self._publish(part for each in upstreams for part in parts(each, trust_domains=domains))
 

@@ -94,3 +94,21 @@ def test_a_proxyless_client_with_a_certificate_is_subject_to_intentions(mesh, tm
         wait_for("both instances", lambda: answers() == {"a": 6, "b": 6})
         intend(mesh.agent, "kiosk", "cart", "deny")
         wait_for("the denial", lambda: answers() == {"PERMISSION_DENIED": 12})
+
+
+def test_a_proxyless_client_makes_no_call_without_a_required_outbound_extension(mesh, tmp_path):
+    def require(entry, listener):
+        lua = {"Name": "builtin/lua", "Required": True}
+        lua["Arguments"] = {"Listener": listener, "Script": "function envoy_on_request(h) end"}
+        mesh.agent.put("/v1/config", entry | {"EnvoyExtensions": [lua] if listener else []})
+
+    own = {"Kind": "service-defaults", "Name": "till"}
+    shared = {"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "grpc"}}
+    path = bootstrap(mesh, tmp_path, "-service=till", f"-cert-dir={tmp_path / 'certs'}")
+    with grpc_client("xds:///cart", "secure", bootstrap=path) as answers:
+        for entry, harmless in ((own, "inbound"), (shared, "")):
+            require(entry, "outbound")
+            wait_for("the closure", lambda: answers() == {"UNAVAILABLE": 12})
+            assert "builtin/lua" in json.dumps(streams(mesh.agent)["till-grpc"])
+            require(entry, harmless)
+            wait_for("both instances", lambda: answers() == {"a": 6, "b": 6})
