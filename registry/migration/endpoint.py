@@ -16,7 +16,7 @@ from lictor.registry.errors import NoLeader, Refused
 from lictor.registry.membership.pool import Pool
 from lictor.registry.model.migration.api import MigrationPlan, MigrationStatus
 from lictor.registry.model.migration.forwarding import ForwardedResponse
-from lictor.registry.model.migration.record import ACTIVE, Migration
+from lictor.registry.model.migration.record import ACTIVE, ConsulAccess, Migration
 from lictor.registry.model.operator import (
     AbortMigration,
     FinishMigration,
@@ -106,6 +106,7 @@ class MigrationEndpoint:
         """Plan, start or resume a migration. One at a time, as each may hold a whole snapshot."""
         from .start.starter import Starter, target_of
 
+        await self._refuse_revoked(sender, request.consul)
         origin = replace(request.origin, accessor=sender.accessor or "")
         async with self._starting:
             target = target_of(self._config, self._server, self._lan)
@@ -158,6 +159,7 @@ class MigrationEndpoint:
         """Begin the cutover, unless it has begun or is done."""
         migration = migration_of(self._server.machine.state)
         if migration is None or migration.phase != "finished":
+            await self._refuse_revoked(sender)
             origin = replace(request.origin, accessor=sender.accessor or "")
             await self._require_leadership().cutover.begin(request.options, origin)
         return await self.read_migration(ReadMigration(), sender)
@@ -167,6 +169,7 @@ class MigrationEndpoint:
         """Begin the abort, unless it is done."""
         from .abort import begin_abort
 
+        await self._refuse_revoked(sender)
         migration = migration_of(self._server.machine.state)
         if migration is not None and migration.phase == "finished":
             reason = "the migration has finished: Consul no longer has the current keys"
@@ -175,6 +178,12 @@ class MigrationEndpoint:
             origin = replace(request.origin, accessor=sender.accessor or "")
             await begin_abort(self._require_driver().context, request, origin)
         return await self.read_migration(ReadMigration(), sender)
+
+    async def _refuse_revoked(self, sender: Sender, offered: ConsulAccess | None = None) -> None:
+        if self.driver is not None and sender.secret:
+            from .operators import refuse_revoked
+
+            await refuse_revoked(self.driver.context, sender.secret, offered)
 
     def _update_stale_clock(self, migration: Migration | None) -> None:
         """It outlasts the driver, because an aborted cluster still has its copies."""

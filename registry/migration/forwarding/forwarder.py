@@ -47,7 +47,7 @@ from lictor.runtime.tasks import cancel_and_wait
 
 from . import capabilities, catalog_writes, translation
 from .reads import Query, Reads
-from .revocations import revoke_copy
+from .revocations import revoke_copy, revoke_unknown
 from .slots import Shares
 from .write_gate import WriteGate
 
@@ -124,6 +124,8 @@ class Forwarder:
             return None
         translate = partial(translation.response_to, request, response)
         translated = await self._context.server.evaluator.workers.run_after_write(translate)
+        if request.route == "/v1/acl/logout":
+            await revoke_unknown(self._context, request, token, response)
         is_accepted = request.is_write and response.status == 200
         is_behind = is_accepted and not await self._is_enforced(request, token)
         if is_behind and response.body.strip() != b"false":  # a failed ?cas has changed nothing

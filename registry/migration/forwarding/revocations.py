@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import msgspec
 
+from lictor.error_classifier import code_of_text
+from lictor.error_codes import ErrorCode
+from lictor.registry.migration.connections import Response
 from lictor.registry.migration.context import Context
 from lictor.registry.migration.replication.copies import is_own
 from lictor.registry.model.commands import ApplyConsulChanges
@@ -13,8 +16,18 @@ from lictor.registry.queries.token_lookup import stored_token
 from lictor.registry.state.commands.federation.replicated_changes import changes_of, weight_of
 
 
+async def revoke_unknown(
+    context: Context, logout: ForwardedRequest, secret: str, response: Response
+) -> None:
+    """End a token that only Lictor still knows. Its holder takes Consul's error for its end."""
+    code = code_of_text(response.body.decode(errors="replace"), response.status)
+    is_behind = context.migration.stale_since or context.migration.halted
+    if is_behind and code is ErrorCode.ACL_NOT_FOUND:
+        await revoke_copy(context, logout, secret)
+
+
 async def revoke_copy(context: Context, request: ForwardedRequest, secret: str) -> bool:
-    """Whether ``request``, which Consul has accepted, deletes a token that is now gone here too."""
+    """Whether ``request`` deletes a token, gone from Consul, that is now gone here too."""
     state = context.state
     match request.method, request.route:
         case "DELETE", "/v1/acl/token/{accessor}":

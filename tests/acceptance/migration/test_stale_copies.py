@@ -1,6 +1,7 @@
 """Lictor fails closed while it cannot follow a real Consul."""
 
 import json
+import shutil
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -68,3 +69,42 @@ def test_during_a_halt_a_forwarded_deletion_revokes_and_keys_outlast_the_bound(t
         pair.migrate("start", "-resync")
         wait_for("the reopening", lambda: status_for(MANAGEMENT, "/v1/acl/tokens") == 200)
         assert [status_for(each["SecretID"]) for each in (gone, kept)] == [403, 200]
+
+
+def test_a_token_that_consul_has_revoked_cannot_steer_and_can_log_out(tmp_path):
+    def send(token, method, path, body=None):
+        return lictor.request(method, path, body, {"X-Consul-Token": token["SecretID"]}).status
+
+    def step(token, name, secret=""):
+        access = {"Addresses": [consul.url], "Token": secret or own["SecretID"]}
+        return send(token, "PUT", f"{MIGRATION}/{name}", json.dumps(access))
+
+    with Pair(tmp_path) as pair:
+        consul, lictor = pair.start().consul, pair.lictor
+        links = {"Policies": [{"Name": "global-management"}]}
+        own, deleted, reader, kept = (consul.put("/v1/acl/token", links).json() for _ in range(4))
+        consul.put("/v1/acl/policy", {"Name": "read", "Rules": 'acl = "read"'})
+        pair.token_file.write_text(own["SecretID"])
+        pair.migrate("start", "-max-stale=10m")
+        lictor.put("/v1/catalog/register", {"Node": "external", "Address": "127.0.0.1"})
+        assert send(kept, "GET", "/v1/kv/a") == 404
+        consul.request("DELETE", f"/v1/acl/token/{own['AccessorID']}")
+        wait_for("the deadline", lambda: lictor.get(MIGRATION)["ClosesAt"])
+        consul.request("DELETE", f"/v1/acl/token/{deleted['AccessorID']}")
+        consul.put(f"/v1/acl/token/{reader['AccessorID']}", {"Policies": [{"Name": "read"}]})
+        assert step(kept, "start?max-stale=1s") == 200
+        wait_for("the closure", lambda: lictor.get(MIGRATION)["Closed"])
+        for name in ("start?max-stale=1h", "start?resync", "abort?force"):
+            assert [step(each, name) for each in (deleted, reader)] == [403, 403]
+        assert step(kept, "abort") == 409, "it names the external node"
+        assert step(kept, "start?max-stale=1h") == 200
+
+        assert send(deleted, "GET", "/v1/catalog/nodes") == 200
+        assert send(deleted, "POST", "/v1/acl/logout") == 403
+        assert send(deleted, "GET", "/v1/catalog/nodes") == 403
+
+        consul.kill()  # a rebuilt Consul knows none of the tokens, but has revoked none
+        shutil.rmtree(consul.data_dir)
+        consul.launch()
+        consul.wait_until_ready()
+        assert step(kept, "start?resync", MANAGEMENT) == 200

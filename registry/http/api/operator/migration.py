@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
+from lictor.error_codes import ErrorCode
 from lictor.registry.compat import durations
-from lictor.registry.errors import InvalidRequest, PermissionDenied
+from lictor.registry.errors import InvalidRequest, PermissionDenied, Refused
 from lictor.registry.http.api.hosts.records import as_conflict
 from lictor.registry.http.routing.options import check_datacenter
 from lictor.registry.http.routing.outcomes import Reply
@@ -104,7 +105,12 @@ async def abort_migration(request: Request) -> Reply[MigrationStatus]:
     """Begin to remove Lictor's nodes from Consul. That is done when the phase is `aborted`."""
     check_datacenter(request.query, request.config.datacenter)
     abort = AbortMigration(request.is_on("force"), request.is_on("abandon"), request.origin)
-    return Reply.of(await request.server.operate(abort))
+    try:
+        return Reply.of(await request.server.operate(abort))
+    except Refused as refusal:
+        if refusal.code is ErrorCode.CONFLICT:  # so the leader has authorized the token
+            request.deferred_check = None  # no token has acl:write while the migration is closed
+        raise
 
 
 async def _start(request: Request, *, dry_run: bool) -> MigrationPlan:
