@@ -11,9 +11,11 @@ from __future__ import annotations
 import argparse
 import base64
 import json
+import shutil
 import tarfile
 import tempfile
 from collections.abc import Iterator
+from fnmatch import fnmatchcase
 from pathlib import Path
 
 import msgspec.inspect as types
@@ -25,6 +27,7 @@ from lictor.registry.rpc import codec as rpc_codec
 from lictor.registry.rpc import versions as rpc_versions
 
 from .agents import GOSSIP_KEY, agents, send, tables
+from .host_files import managed_hosts, takeover_files
 from .population import CLIENT_READS, SERVER_READS, populate
 from .samples import FIXTURES, Sampler, decoded, goals_met, goals_of, stored_samples, type_of
 from .values import describe
@@ -32,14 +35,15 @@ from .wire_types import FORMATS, handshake_peer, valid
 
 UNRELEASED = "next"
 
-FEDERATION_TABLES = {
-    "primary-identity",
-    "replication",
-    "replication-parts",
-    "ca-domains",
-    "token-versions",
-}
-"""A datacenter that is alone leaves these empty. ``wire.jsonl`` has rows of them."""
+UNFILLED_TABLES = (
+    *("primary-identity", "replication", "replication-parts", "ca-domains", "token-versions"),
+    *("hosts", "host-*", "invitations", "removed-keys"),
+    *("promotion", "migration", "migration-sessions", "node-owners"),
+)
+"""Patterns of the tables that need a second datacenter, managed hosts or a migration from Consul.
+
+The fixture cluster leaves them empty. A test requires rows of each in ``wire.jsonl``.
+"""
 
 
 def wire_samples(existing: list[dict]) -> Iterator[dict]:
@@ -116,7 +120,8 @@ def write_data_directories(target: Path) -> None:
                 packed.add(agent.data_dir, "data", filter=anonymous)
     rows = tables(archive)
     empty = {name for name in rows if not rows[name]}
-    assert empty <= FEDERATION_TABLES, empty - FEDERATION_TABLES
+    exempt = {name for name in rows if any(fnmatchcase(name, it) for it in UNFILLED_TABLES)}
+    assert empty <= exempt, empty - exempt
     (target / "archive.snap").write_bytes(archive)
     write_json(target / "tables.json", rows)
     write_json(target / "responses.json", responses)
@@ -134,12 +139,17 @@ def main() -> None:
     if version != UNRELEASED and target.exists():
         parser.error(f"{version} is released, and its fixtures never change")
     samples = list(wire_samples(stored_samples("v*") if version == UNRELEASED else []))
-    target.mkdir(exist_ok=True)
-    (target / "wire.jsonl").write_text("".join(json.dumps(each) + "\n" for each in samples))
-    if version != UNRELEASED:
-        write_json(target / "handshakes.json", list(handshakes()))
-        write_json(target / "errors.json", errors())
-        write_data_directories(target)
+    with tempfile.TemporaryDirectory() as scratch:  # a failure leaves no partial folder
+        staged = Path(scratch) / version
+        staged.mkdir()
+        (staged / "wire.jsonl").write_text("".join(json.dumps(each) + "\n" for each in samples))
+        if version != UNRELEASED:
+            write_json(staged / "handshakes.json", list(handshakes()))
+            write_json(staged / "errors.json", errors())
+            write_json(staged / "takeover.json", takeover_files())
+            write_json(staged / "hosts.json", managed_hosts())
+            write_data_directories(staged)
+        shutil.copytree(staged, target, dirs_exist_ok=True)
     print(f"{len(samples)} wire samples in {target.name}")
 
 

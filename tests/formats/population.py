@@ -1,4 +1,4 @@
-"""Fills every table of the fixture server, and every file of the client agent, through the API."""
+"""Fills the tables of the fixture server, and the files of the client agent, through the API."""
 
 from __future__ import annotations
 
@@ -21,7 +21,12 @@ from .agents import (
 )
 
 CONFIG_ENTRIES = [
-    {"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http", "limit": 7}},
+    {
+        "Kind": "proxy-defaults",
+        "Name": "global",
+        "Config": {"protocol": "http", "limit": 7},
+        "Tracing": {"Endpoint": "http://127.77.0.1:14318", "SamplePercent": 2.5},
+    },
     {"Kind": "service-defaults", "Name": "web", "Protocol": "http", "Meta": {"team": "shop"}},
     {
         "Kind": "service-resolver",
@@ -38,7 +43,17 @@ CONFIG_ENTRIES = [
     {
         "Kind": "service-router",
         "Name": "web",
-        "Routes": [{"Match": {"HTTP": {"PathPrefix": "/api"}}, "Destination": {"Service": "api"}}],
+        "Routes": [
+            {
+                "Match": {"HTTP": {"PathPrefix": "/api"}},
+                "Destination": {
+                    "Service": "api",
+                    "NumRetries": 2,
+                    "RetryOn": ["5xx"],
+                    "RetryBudget": {"Percent": 15, "MinPerSecond": 4},
+                },
+            }
+        ],
     },
     {
         "Kind": "ingress-gateway",

@@ -8,7 +8,7 @@ import tarfile
 import pytest
 
 from formats.agents import GOSSIP_KEY, HOSTS, MANAGEMENT, agents, send, tables, wait_for
-from formats.samples import FIXTURES
+from formats.samples import FIXTURES, stored_samples
 from formats.values import differences
 from lictor.registry.acl.authorizer import READ_ONLY
 from lictor.registry.http.api.intentions.responses import go_time
@@ -70,6 +70,11 @@ def assert_responds_as_released(agent, responses, token):
 def test_the_snapshot_archive_has_every_row_of_every_table(version):
     found = tables((FIXTURES / version / "archive.snap").read_bytes())
     assert list(differences(expected(version, "tables"), found)) == []
+
+
+def test_a_table_that_is_empty_in_the_archive_has_rows_in_the_wire_samples(version):
+    empty = {f"table/{name}" for name, rows in expected(version, "tables").items() if not rows}
+    assert empty - {each["format"] for each in stored_samples(version) if each["value"]} == set()
 
 
 @pytest.mark.slow

@@ -229,12 +229,13 @@ def test_released_errors_keep_their_tags_and_base_classes():
             assert (bases, str(error)) == (expected["is"], "rpc error making call: the reason")
             sent = outcome.encode(rpc_codec.failed(rpc_codec.KINDS[tag]("the reason")))
             body = outcome.header_bytes
-            assert outcome.parse(sent[body:]) == [*outcome.parse(data[body:]), error.code]
+            before = outcome.parse(data[body:])
+            added = [] if before[-1] == error.code else [error.code]  # before format 10
+            assert outcome.parse(sent[body:]) == [*before, *added]
 
 
 def test_every_error_tag_is_known_to_the_last_release():
-    answers_only_newer_calls = {"Gone"}
-    assert set(rpc_codec.KINDS) - answers_only_newer_calls <= set(released("errors.json")[-1])
+    assert set(rpc_codec.KINDS) <= set(released("errors.json")[-1])
 
 
 def test_an_error_without_a_tag_is_sent_as_its_nearest_base_class():
