@@ -25,7 +25,7 @@ from lictor.registry.model.operator import (
     RecoverMigration,
     StartMigration,
 )
-from lictor.registry.queries.token_resolver import MIGRATION_OPERATOR
+from lictor.registry.queries.token_resolver import is_migration_operator
 from lictor.registry.server.operations.declarations import Sender, ignores_token, operation
 from lictor.registry.server.server import Server
 from lictor.registry.state.commands.migration.lifecycle import migration_of
@@ -41,14 +41,9 @@ MAX_RECOVERIES: Final = 4
 """Unknown tokens that Consul is asked about at a time. Any further one is denied."""
 
 
-def _is_operator(authorizer: Authorizer) -> bool:
-    """No stored policy can have that name, because of its space."""
-    return authorizer.decide("operator", "", "read").policy == MIGRATION_OPERATOR.policy
-
-
 def _may_steer(acl: PermissionCheck, request: object) -> None:
     """Require ``acl:write``, or what a closed migration has left of it."""
-    if not _is_operator(acl.authorizer):
+    if not is_migration_operator(acl.authorizer):
         management(acl, request)
 
 
@@ -60,7 +55,7 @@ def _may_read(acl: PermissionCheck, request: ReadMigration) -> None:
 
 def _visible_status(authorizer: Authorizer, status: MigrationStatus) -> MigrationStatus:
     """A problem can name any record."""
-    if authorizer.allows("acl", "", "write") or _is_operator(authorizer):
+    if authorizer.allows("acl", "", "write") or is_migration_operator(authorizer):
         return status
     parts = (
         replace(part, problems=(f"{counted(len(part.problems), 'problem')}, shown with acl:write",))

@@ -281,6 +281,11 @@ def granted_to(view: View, found: Found | None, settings: ACLSettings) -> Grante
     return Granted(token.accessor_id, grants, settings.default)
 
 
+def is_migration_operator(authorizer: Authorizer) -> bool:
+    """Whether it may only steer a closed migration. No stored policy has a space in its name."""
+    return authorizer.decide("operator", "", "read").policy == MIGRATION_OPERATOR.policy
+
+
 def _while_closed(state: State, granted: Granted) -> Granted:
     """What a token keeps when Consul may have revoked it long ago.
 

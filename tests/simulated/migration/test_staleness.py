@@ -1,6 +1,7 @@
 """Copies of Consul's tokens and intentions stop granting access when they are too old."""
 
 import asyncio
+import json
 
 import pytest
 from support import consul_snapshots as saved
@@ -22,8 +23,11 @@ from support.scripted_migration import (
 )
 from support.simulated_cluster import SimulatedCluster
 
+from lictor.registry.compat.encoding import encode_json
 from lictor.registry.errors import Refused
+from lictor.registry.hosts.agent_ca import make_root
 from lictor.registry.model.commands import HaltMigration
+from lictor.registry.model.migration.record import ConsulAccess
 from lictor.registry.state.consul_owned import refuse_signing_when_stale
 
 APP = "bbbbbbbb-1111-1111-1111-111111111111"
@@ -158,3 +162,17 @@ async def test_a_round_that_never_ends_counts_as_a_failure(cluster):
     cluster.agents["s0"].migration.driver._duties["replication"].cancel()
     await asyncio.sleep(120)
     await eventually(lambda: records(cluster)[0].closed)
+
+
+@beside_consul(1)
+async def test_a_large_ca_bundle_does_not_lock_the_operator_out(cluster):
+    root, _ = make_root(now=cluster.world.host("s0").runtime.clock.wall(), days=365)
+    access = json.loads(encode_json(ConsulAccess(ca_pem=root.certificate * 40)))
+    bundle = {name: value for name, value in access.items() if value}
+    await begin(cluster)
+    await start(cluster, token=SECRET, **bundle)
+    cluster.consul.host.crash()
+    await asyncio.sleep(105)
+    assert await answers(cluster) == {403}
+    assert (await step(cluster, "start?max-stale=1h", **bundle)).status == 200
+    assert await answers(cluster) == {200}
