@@ -16,13 +16,15 @@ from typing_extensions import override
 
 from lictor.registry.acl.authorizer import Access, Authorizer, Resource
 from lictor.registry.acl.permissions import require
+from lictor.registry.errors import PermissionDenied
 from lictor.registry.limits.budget import metered
 from lictor.registry.model.acl import ANONYMOUS_ID
 from lictor.registry.model.acl_settings import ACLSettings
 from lictor.registry.model.questions import Question
+from lictor.registry.state.consul_owned import TOO_STALE
 from lictor.registry.state.view import View
 
-from .token_resolver import Granted, resolve
+from .token_resolver import Granted, is_migration_operator, resolve
 
 HIDDEN: Final = "<hidden>"
 """Replaces a secret that the caller may not see. Source: Consul."""
@@ -69,8 +71,14 @@ class Caller(msgspec.Struct, eq=False):
         """
         require(self.authorizer, resource, name, access)
 
+    def require_lists(self) -> None:
+        """Deny a token from which a closed migration hides all rows, as if they were removed."""
+        if self.view.state.migration.rows and is_migration_operator(self.authorizer):
+            raise PermissionDenied(f"Permission denied: {TOO_STALE}")
+
     def note_filtered(self) -> None:
         """Note that a result was omitted. As in Consul, an anonymous caller is not told."""
+        self.require_lists()
         if self.granted.accessor not in {"", ANONYMOUS_ID}:
             self.view.filtered = True
 

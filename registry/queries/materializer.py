@@ -158,6 +158,7 @@ class Materializer:
         caller = Caller(view, plan.token.secret, plan.token.manner) if plan.token else None
         if caller:
             caller.granted  # noqa: B018 - an unknown token causes no work
+            caller.require_lists()
             source.authorize(caller)
         result = known or self._begin(view, plan, source, watched=watched)
         if result is None:

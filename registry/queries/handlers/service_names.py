@@ -113,6 +113,7 @@ class NameRows(RowSource):
 def _readable_names(
     view: View, caller: Caller, question: NameServices, matches: Matches
 ) -> dict[str, list[str]]:
+    caller.require_lists()
     names, allows = name_services(view, question, matches), caller.authorizer.allows
     shown = {name: tags for name, tags in names.items() if allows("service", name, "read")}
     # not noted after ?filter, which could otherwise probe the content of hidden records

@@ -176,3 +176,26 @@ async def test_a_large_ca_bundle_does_not_lock_the_operator_out(cluster):
     assert await answers(cluster) == {403}
     assert (await step(cluster, "start?max-stale=1h", **bundle)).status == 200
     assert await answers(cluster) == {200}
+
+
+@beside_consul(1)
+async def test_a_closed_management_token_gets_a_denial_and_no_empty_list(cluster):
+    """A template or a load balancer would drop its backends."""
+    await begin(cluster)
+    await cluster.start_client("c")
+    fail(cluster)
+    await asyncio.sleep(60)
+    lists = (NODES, "/v1/catalog/services", "/v1/health/service/consul", "/v1/health/state/any")
+    reads = [(at, path) for at in cluster.agents for path in lists]
+    watches = []
+    for at, path in reads:
+        index = (await cluster.response(at, "GET", path, token=SECRET)).headers["x-consul-index"]
+        watch = cluster.status(at, "GET", f"{path}?index={index}", token=SECRET)
+        watches.append(asyncio.create_task(watch))
+    await asyncio.sleep(45)
+    assert {each.result() for each in watches} == {403}
+    for at, path in reads:
+        for mode in ("", "?stale", "?cached"):
+            assert await cluster.status(at, "GET", path + mode, token=SECRET) == 403
+    filtered = "/v1/catalog/services?filter=Node!=x"
+    assert await cluster.status("c", "GET", filtered, token=SECRET) == 403
