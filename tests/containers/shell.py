@@ -8,8 +8,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
-LAST_LINES = 30
-"""Lines of a failed command's output that are printed."""
+LAST_LINES = 120
+"""Lines of a failed command's output that are printed; a report of the doctor fits."""
 
 
 class CommandFailed(Exception):
