@@ -28,8 +28,10 @@ FIRST_HOLD: Final = 10.0
 
 An Envoy that reconnects has a working configuration, which a partial one would break.
 """
-HOLD: Final = 0.3
-"""The same for later snapshots, such as one that routes to a new service."""
+HOLD: Final = 3.0
+"""The same for later snapshots. A route to a new service gives 503 until it has endpoints."""
+SHORT_HOLD: Final = 0.3
+"""The same if access changes, or if a watch fails or has already outlasted a wait."""
 POLL: Final = 0.02
 
 
@@ -56,14 +58,20 @@ class SnapshotSource(Generic[S]):
         watcher: Callable[[Callable[[S], None]], Watcher],
         parts: Callable[[S], Iterable[Part]],
         publish: Publish,
+        *,
+        access: Callable[[S], object],
     ) -> None:
-        """``watcher`` makes the watcher, given the function that receives its snapshots."""
+        """``watcher`` makes the watcher, given the function that receives its snapshots.
+
+        ``access`` selects the part of a snapshot that enforces intentions.
+        """
+        self._access = access
         self._clock = agent.runtime.clock
-        self._watcher = watcher(self._received)
         self._parts = parts
         self._publish = publish
         self._snapshot: S | None = None
         self._changed = asyncio.Event()
+        self._watcher = watcher(self._received)
 
     def _received(self, snapshot: S) -> None:
         self._snapshot = snapshot
@@ -73,14 +81,26 @@ class SnapshotSource(Generic[S]):
         """Watch until cancelled."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._watcher.run())
-            hold = FIRST_HOLD
+            last: S | None = None
+            was_settled = False
             while await self._changed.wait():
-                until, hold = self._clock.now() + hold, HOLD
-                while not self._watcher.settled and self._clock.now() < until:
+                began = self._clock.now()
+                while not self._watcher.settled:
+                    if self._clock.now() - began >= self._hold(last, was_settled=was_settled):
+                        break
                     await self._clock.sleep(POLL)
                 self._changed.clear()
-                assert self._snapshot is not None
-                self._publish(self._parts(self._snapshot))
+                last, was_settled = self._snapshot, self._watcher.settled
+                assert last is not None
+                self._publish(self._parts(last))
+
+    def _hold(self, last: S | None, *, was_settled: bool) -> float:
+        """For how long the current snapshot waits, given the ``last`` one that was published."""
+        if last is None or self._snapshot is None:
+            return FIRST_HOLD
+        is_only_slow = was_settled and not self._watcher.status().failing
+        keeps_access = self._access(last) == self._access(self._snapshot)
+        return HOLD if is_only_slow and keeps_access else SHORT_HOLD
 
     def subscribe(self, listeners: Set[str]) -> None:
         """A proxy gets all its listeners."""
@@ -114,12 +134,16 @@ def _sidecar(agent: LocalAgent, client: Client, publish: Publish) -> Source:
         ),
         lambda snapshot: sidecar.parts(snapshot, client),
         publish,
+        access=lambda snapshot: snapshot.policy,
     )
 
 
 def _gateway(build: Builder, agent: LocalAgent, client: Client, publish: Publish) -> Source:
     watcher = partial(GatewayWatcher, agent, client, build)
-    return SnapshotSource[list[Part]](agent, watcher, list, publish)
+    has_intentions = build is terminating.parts
+    return SnapshotSource[list[Part]](
+        agent, watcher, list, publish, access=lambda parts: parts if has_intentions else None
+    )
 
 
 SourceFactory: TypeAlias = Callable[[LocalAgent, Client, Publish], Source]

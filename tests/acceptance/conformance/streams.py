@@ -3,6 +3,7 @@
 import http.client
 import time
 import uuid
+from contextlib import closing
 
 BROKEN = (OSError, http.client.HTTPException)
 
@@ -17,7 +18,9 @@ class Stream:
         headers = {"Host": "api", "X-Test-Id": self._name, "X-Test-Stream": "1"}
         self._connection.request("GET", "/stream", headers=headers)
         self._response = self._connection.getresponse()
-        assert self._response.status == 200
+        if self._response.status != 200:
+            with closing(self._connection):
+                raise AssertionError(f"{self._response.status}: {self._response.read()!r}")
         self.instance = self._requests[self._name][-1].instance
 
     def __repr__(self):
