@@ -53,6 +53,8 @@ class Envoy(Sidecar):
     """``connect envoy``, with the interface of the built-in sidecar."""
 
     threads: int = 1
+    drain_time: int | None = 1
+    """``None`` leaves the command's default."""
 
     def launch(self):
         environment = {**os.environ, "PYTHONSAFEPATH": "1", "CONSUL_HTTP_TOKEN": self.token}
@@ -61,7 +63,8 @@ class Envoy(Sidecar):
             *(f"-admin-bind=127.0.0.1:{self.admin}", f"-envoy-binary={packaged_binary()}"),
             *self.arguments,
             *("--", "--concurrency", str(self.threads), "-l", "warn"),
-            *("--file-flush-interval-msec", "50", "--drain-time-s", "1"),
+            *("--file-flush-interval-msec", "50"),
+            *(("--drain-time-s", str(self.drain_time)) if self.drain_time else ()),
         ]
         with self.log_path.open("ab") as log:
             self.process = subprocess.Popen(
@@ -80,6 +83,10 @@ class Envoy(Sidecar):
         """The sum of the statistics whose names match."""
         found = json.loads(self.ask(f"/stats?format=json&filter={pattern}"))["stats"]
         return sum(each.get("value", 0) for each in found)
+
+    def is_draining(self):
+        """Whether it still has a listener or a filter chain that was replaced."""
+        return self.stat("^listener_manager.total_.*_draining") > 0
 
     def kill(self):
         """Kill the parent, and wait until Envoy has died with it."""

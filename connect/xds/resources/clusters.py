@@ -6,12 +6,22 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Final, cast
 
+import msgspec
+
 from lictor.connect.discovery.chain import Node
 from lictor.connect.discovery.compiler import is_valid_sni
 from lictor.connect.discovery.hosts import is_ip
 from lictor.connect.discovery.traffic_entries import LoadBalancer
 from lictor.connect.proxycfg.snapshot import Address, Cluster, Ejection, Endpoint, Upstream
-from lictor.connect.xds.resource import CLUSTER, JSON, Built, Definition, Part, Unsupported
+from lictor.connect.xds.resource import (
+    CLUSTER,
+    JSON,
+    Built,
+    Definition,
+    Part,
+    Unsupported,
+    version_of,
+)
 
 from . import retry_budget, tls
 from .base import (
@@ -284,6 +294,8 @@ def _upstream_clusters(
         config |= protocol_options(
             upstream.protocol, common_http_protocol_options=common, **filters
         )
+        if upstream.protocol in HTTP_PROTOCOLS and context.client.has_lease:
+            config["metadata"] = _pool_version(context)
         config["outlier_detection"] = outlier_detection(upstream.ejection)
         config["circuit_breakers"] = circuit_breakers(
             upstream.max_connections,
@@ -303,6 +315,17 @@ def _upstream_clusters(
         )
         yield Definition(CLUSTER, config)
     yield from failover_clusters(upstream)
+
+
+def _pool_version(context: Context) -> JSON:
+    """Cluster metadata that changes with the mesh-wide settings that drain the callees' listeners.
+
+    An idle connection gets no notice of a drain, whose end would cut its next request. Envoy closes
+    the idle connections of a cluster that changes, and lets its requests finish.
+    """
+    settings = (context.tracing, context.access_logs, context.mesh.tls, context.mesh.http)
+    version = version_of(msgspec.json.encode(settings, order="sorted"))
+    return {"filter_metadata": {"lictor": {"pool_version": version}}}
 
 
 def _overridden(upstream: Upstream, config: JSON) -> JSON:

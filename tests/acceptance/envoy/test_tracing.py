@@ -20,6 +20,8 @@ from support.sidecars import Sidecar, register
 pytestmark = [pytest.mark.slow, pytest.mark.needs_envoy]
 
 CALLER = "b7ad6b7169203331"
+DRAIN = 600
+"""Each test changes the setting, and no drain ends during one. ``test_envoy_drain`` covers that."""
 HOPS = [
     ("edge", "server"),
     ("edge", "client"),
@@ -76,9 +78,9 @@ def running_mesh(directory, endpoint):
         gateway = {"Kind": "api-gateway", "Name": "edge", "Address": "127.0.0.1"}
         agent.put("/v1/agent/service/register", gateway | {"Port": free_port()})
         proxies = {
-            "edge": Envoy(agent, ["-gateway=api", "-proxy-id=edge"], directory),
+            "edge": Envoy(agent, ["-gateway=api", "-proxy-id=edge"], directory, drain_time=DRAIN),
             "web": Sidecar(agent, ["-sidecar-for=web"], directory),
-            "api": Envoy(agent, ["-sidecar-for=api"], directory),
+            "api": Envoy(agent, ["-sidecar-for=api"], directory, drain_time=DRAIN),
         }
         for each in proxies.values():
             stack.callback(each.kill if isinstance(each, Envoy) else each.stop)
