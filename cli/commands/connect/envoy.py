@@ -97,7 +97,7 @@ def _run(agent: HTTPClient, args: tuple[str, ...], **values: Any) -> None:
         echo_data(text)
     else:
         timeout = values["drain_timeout"]
-        exec_envoy(binary, text.encode(), args, monitor, drain_timeout=timeout, gateway=bool(kind))
+        exec_envoy(binary, text.encode(), args, monitor, drain_timeout=timeout, gateway_kind=kind)
 
 
 def _with_followed_files(

@@ -19,6 +19,7 @@ from typing import Final, NoReturn
 import lictor
 from lictor.cli.console.errors import Failure
 from lictor.cli.envoy_monitor.monitor import Settings
+from lictor.connect.proxycfg.snapshot import GATEWAY_CONNECTION_AGE
 from lictor.runtime.os_text import os_reason
 
 from . import envoy_parent
@@ -34,6 +35,8 @@ HOT_RESTART_FLAGS: Final = (
 )
 DRAIN_TIME: Final = 5
 """Seconds for which a replaced filter chain keeps its connections. Envoy's default is 600."""
+MESH_GATEWAY_DRAIN_TIME: Final = round(GATEWAY_CONNECTION_AGE) + DRAIN_TIME
+"""A mesh gateway cannot announce a drain, so it waits until callers replace their connections."""
 SECRET_VARIABLES: Final = ("_HTTP_TOKEN", "_HTTP_AUTH")
 
 
@@ -100,7 +103,7 @@ def exec_envoy(
     monitor: Settings,
     *,
     drain_timeout: float,
-    gateway: bool,
+    gateway_kind: str,
 ) -> NoReturn:
     """Become Envoy's parent. The bootstrap has the token, so it is passed in a file without a name.
 
@@ -120,12 +123,13 @@ def exec_envoy(
         if "--drain-strategy" not in arguments:  # or old filters serve on for ten minutes
             command += ["--drain-strategy", "immediate"]
         if not envoy_parent.option(list(arguments), "--drain-time-s"):
-            command += ["--drain-time-s", str(DRAIN_TIME)]
+            seconds = MESH_GATEWAY_DRAIN_TIME if gateway_kind == "mesh-gateway" else DRAIN_TIME
+            command += ["--drain-time-s", str(seconds)]
         environment[envoy_parent.MONITOR_VARIABLE] = json.dumps(
             [str(Path(lictor.__file__).parent.parent), monitor]
         )
         parent = [sys.executable, "-I", "-S", envoy_parent.__file__, str(drain_timeout)]
-        parent += ["gateway" if gateway else "sidecar", address_file]
+        parent += ["gateway" if gateway_kind else "sidecar", address_file]
         signal.pthread_sigmask(signal.SIG_SETMASK, envoy_parent.HANDLED)
         os.execve(sys.executable, [*parent, *command, *arguments], environment)  # noqa: S606
     except OSError as error:

@@ -43,4 +43,4 @@ def conformance_site(tmp_path_factory):
 def mesh(column):
     """The column's mesh, without the entries of earlier rows."""
     yield column
-    column.reset()
+    column.end_row()

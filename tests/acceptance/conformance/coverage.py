@@ -115,6 +115,11 @@ EXEMPT = [
         {*BALANCING, "instances_get_their_registered_weights"},
     ),
     (
+        "the column has no mesh gateway",
+        {*WITH_ENVOY_CALLEE, "envoy>built-in", "built-in>built-in", "node-proxy"} - {MESH},
+        {"a_drain_of_mesh_gateways_costs_no_short_request"},
+    ),
+    (
         "a change of AccessLogs drains an Envoy, and the write warns (docs/guides/envoy.md)",
         {*WITH_ENVOY_CALLEE, "envoy>built-in"},
         {"an_unrelated_setting_costs_nothing[access-logs]"},

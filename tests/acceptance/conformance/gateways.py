@@ -148,6 +148,7 @@ class MeshGateways(WithGateways):
     """``api`` and ``db`` are in dc2, behind a mesh gateway in each datacenter."""
 
     callee_agent = second_datacenter.CLIENT
+    drain_time = 13
     upstream_fields = {"Datacenter": "dc2", "MeshGateway": {"Mode": "local"}}  # noqa: RUF012
 
     def __init__(self, site):

@@ -179,6 +179,7 @@ def test_a_permissive_service_accepts_plaintext_until_it_is_strict_again(mesh):
         assert "x-forwarded-client-cert" not in seen.headers
         mesh.write("service-defaults", Protocol="http", MutualTLSMode="strict")
         mesh.until("plaintext fails", lambda: mesh.ask(port=port).status == 0)
+        mesh.until_the_proxies_follow()  # Envoy applies the routes just after the listener
         assert mesh.ask(connection=open_connection).status in {0, 403}
 
 

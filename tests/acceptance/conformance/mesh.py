@@ -19,6 +19,7 @@ from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass
 from functools import partial
 
+from support.envoy import Envoy
 from support.polling import wait_for
 from support.processes import free_port
 from support.sidecars import ALWAYS_PASSING
@@ -40,6 +41,8 @@ BASELINE = {
     ("service-intentions", "db"): ALLOW_WEB,
 }
 """The entries with which each row begins."""
+DRAINING_KINDS = {"mesh", "proxy-defaults", "service-defaults"}
+"""The entries that can change the listeners of a callee's Envoy."""
 STAYS = {"leave_on_terminate": False, "gossip_lan.suspicion_mult": 60}
 """An agent that restarts does not leave, and is not declared failed if the machine is busy."""
 TEAM = "table"
@@ -115,6 +118,8 @@ class Mesh:
     """Sidecars on both sides. ``gateways`` has the other columns."""
 
     callee_agent = "c1"
+    drain_time = 1
+    """The longest of its Envoys, in seconds."""
     has_routers = True
     has_tcp_port = True
     upstream_fields: dict = {}  # noqa: RUF012
@@ -134,7 +139,7 @@ class Mesh:
         """Takes the column off the site."""
         self._numbers = itertools.count(1)
         self._written: set[tuple[str, str]] = set()
-        self._has_db = False
+        self._has_db = self._may_drain = False
 
     # -- set-up ------------------------------------------------------------------------------------
 
@@ -233,6 +238,8 @@ class Mesh:
             flags += ("-workers=2",)  # so that rows show what must hold across them
         site = self.site
         proxy = site.new_proxy(agent, token, site.directory, *flags, is_envoy=plane == ENVOY)
+        if "-gateway=mesh" in flags:  # which must outlast the connections of its callers
+            proxy.drain_time = None
         (stack or self.stack).callback(proxy.kill if plane == ENVOY else proxy.stop)
         return proxy.launch()
 
@@ -256,6 +263,7 @@ class Mesh:
     def write(self, kind: str, name: str = "api", **fields) -> None:
         """Write an entry for this row. Follow it with :meth:`route` or :meth:`until`."""
         self._written.add((kind, name))
+        self._may_drain |= kind in DRAINING_KINDS
         self.put(kind, name, **fields)
 
     def resolve(self, **fields) -> None:
@@ -362,6 +370,16 @@ class Mesh:
             self.delete(kind, name)
         self.route()
         self.until("requests pass", lambda: self.ask().status == 200)
+
+    def end_row(self) -> None:
+        """Undo a row's entries and wait out their drains, which would cut the next row's calls."""
+        self.reset()
+        envoys = [each for each in self.proxies.values() if isinstance(each, Envoy)]
+        if self._may_drain and envoys:
+            self.until_the_proxies_follow()
+            self.reset()
+            wait_for("the end of the drains", lambda: not any(map(Envoy.is_draining, envoys)))
+        self._may_drain = False
 
     # -- traffic -----------------------------------------------------------------------------------
 

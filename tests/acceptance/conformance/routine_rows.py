@@ -1,7 +1,4 @@
-"""Conformance rows for routine work, which costs no request and no open stream.
-
-The tests' Envoys have a drain time of 1 s, so a change that closes a connection does it quickly.
-"""
+"""Conformance rows for routine work, which costs no request and no open stream."""
 
 import signal
 from contextlib import ExitStack, closing, contextmanager
@@ -16,8 +13,8 @@ from .application import Instance
 from .mesh import ALLOW_WEB, NO_EJECTION
 from .streams import Stream
 
-PAST_THE_DRAIN = 2.5
-"""Seconds for which a stream must go on after a change."""
+PAST_THE_DRAIN = 1.5
+"""Seconds for which a stream must outlast the drain that a change could have caused."""
 
 
 @contextmanager
@@ -104,7 +101,7 @@ def test_a_restart_of_an_agent_costs_nothing(mesh, side):
         finally:
             mesh.site.run(mesh.site.start(name))
         mesh.until_the_proxies_follow()
-        assert_complete(opened, after=PAST_THE_DRAIN)
+        assert_complete(opened, after=mesh.drain_time + PAST_THE_DRAIN)
 
 
 def test_a_deploy_costs_nothing(mesh):
@@ -178,7 +175,7 @@ def test_an_intention_for_another_caller_costs_nothing(mesh, change):
     kind, name, sources = UNRELATED[change]
     with streams(mesh, mesh.db_port) as opened, mesh.load():
         mesh.write(kind, name, Sources=sources)
-        assert_complete(opened, after=PAST_THE_DRAIN)
+        assert_complete(opened, after=mesh.drain_time + PAST_THE_DRAIN)
 
 
 @pytest.mark.parametrize("change", ["access-logs", "timeouts", "another-service"])
@@ -194,7 +191,22 @@ def test_an_unrelated_setting_costs_nothing(mesh, change, tmp_path):
         else:
             mesh.write("service-defaults", "other", Protocol="grpc")
             mesh.write("service-intentions", "other", **ALLOW_WEB)
-        assert_complete(opened, after=PAST_THE_DRAIN)
+        assert_complete(opened, after=mesh.drain_time + PAST_THE_DRAIN)
+
+
+def test_a_drain_of_mesh_gateways_costs_no_short_request(mesh, tmp_path):
+    gateways = [mesh.proxies[name] for name in ("near", "far")]
+
+    def draining():
+        assert mesh.ask("/", {"X-Test-Sleep": "0.2"}, b"once").status == 200
+        return [each.is_draining() for each in gateways]
+
+    mesh.route(ServiceSubset="v2")  # whose sidecar does not drain
+    assert not any(draining())
+    logs = {"Enabled": True, "Type": "file", "Path": str(tmp_path / "access.log")}
+    mesh.write("proxy-defaults", "global", AccessLogs=logs)
+    wait_for("the drains", lambda: all(draining()))
+    wait_for("their end", lambda: not any(draining()))
 
 
 @pytest.mark.parametrize(("denied", "allowed"), [("api", "db"), ("db", "api")], ids=["http", "tcp"])
