@@ -19,6 +19,7 @@ from support.kubernetes_objects import (
 from support.polling import wait_for
 from support.sync_world import CLOCK, ONE, TWO
 
+import lictor.testing
 from lictor.client import Client
 from lictor.sync import api, to_catalog, to_kubernetes, worker
 from lictor.sync.errors import SyncError
@@ -212,6 +213,21 @@ def test_the_commands_do_not_load_the_sync():
         "assert not {'lictor.sync', 'kubernetes'} & {*sys.modules}"
     )
     subprocess.run([sys.executable, "-P", "-c", program], check=True, timeout=60)
+
+
+def test_both_directions_add_and_remove_without_acls(world):
+    address = world.stack.enter_context(lictor.testing.cluster(1)).servers[0].address
+    world.server = SimpleNamespace(address=address, token="")
+    world.admin = world.stack.enter_context(Client(address))
+    register_external(world.admin, "db")
+    world.start(k8s_write_namespace="other")
+    world.expect("web", ONE)
+    world.expect_names("db")
+    world.kube.delete(service("web"))
+    deregister(world.admin, "machine")
+    world.expect("web")
+    world.expect_names()
+    assert not world.logged("failed, and is retried")
 
 
 def test_a_service_keeps_its_name_in_kubernetes_until_only_pods_have_it(world):

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from typing import Final
 
 from lictor import phrases
 from lictor.client import Client, ClientError, PermissionDenied
-from lictor.client.errors import parsing_response
 from lictor.registry.model.sync_status import LOCK_KEY
 from lictor.runtime.credentials import POLL_INTERVAL, RejectionBackoff
 
@@ -19,12 +18,11 @@ from .errors import SyncError
 from .health import CATALOG, KUBERNETES, Health
 from .objects import EndpointSlice, Service
 from .options import Options
+from .permissions import allowed
 from .term import Retries
 
 INTERVAL: Final = 5.0
 """Seconds between two probes that succeed."""
-MAX_QUESTIONS: Final = 64
-"""Of one request for permissions."""
 
 
 def probe_kubernetes(api: Kubernetes, options: Options) -> None:
@@ -41,7 +39,8 @@ def probe_catalog(client: Client, options: Options) -> None:
     needed = {"key": options.key_prefix + LOCK_KEY}
     if options.to_consul:
         needed["node"] = options.consul_node_name
-    for kind, name, is_allowed in _may_write(client, list(needed.items())):
+    answers = allowed(client, "write", list(needed.items()))
+    for (kind, name), is_allowed in zip(needed.items(), answers, strict=True):
         if not is_allowed:
             raise PermissionDenied(
                 403, f"{phrases.PERMISSION_DENIED}: the token lacks {kind}:write on {name}"
@@ -51,20 +50,7 @@ def probe_catalog(client: Client, options: Options) -> None:
 
 def may_write_any(client: Client, services: set[str]) -> bool:
     """Whether the token may write one of ``services``. Raises AgentError."""
-    answers = _may_write(client, [("service", name) for name in services])
-    return any(is_allowed for _, _, is_allowed in answers)
-
-
-def _may_write(
-    client: Client, resources: Sequence[tuple[str, str]]
-) -> Iterator[tuple[str, str, bool]]:
-    for at in range(0, len(resources), MAX_QUESTIONS):
-        batch = resources[at : at + MAX_QUESTIONS]
-        body = [{"Resource": kind, "Segment": name, "Access": "write"} for kind, name in batch]
-        response = client.http.request("POST", "/v1/internal/acl/authorize", body=body)
-        with parsing_response():
-            answers = [(it["Resource"], it["Segment"], it["Allow"]) for it in response.value()]
-        yield from answers
+    return any(allowed(client, "write", [("service", name) for name in services]))
 
 
 @contextmanager

@@ -18,6 +18,7 @@ from .external_names import Write
 from .informer import Informer
 from .objects import Service
 from .options import Options
+from .permissions import allowed
 from .term import REFUSAL_RETRY, Ended, Reporter, Term, log
 
 BATCH_WINDOW: Final = 0.1
@@ -129,11 +130,9 @@ def is_gone(client: Client, name: str, options: Options) -> bool:
 
     The anonymous token is not told of filtering, so its permission is checked as well.
     """
-    question = [{"Resource": "service", "Segment": name, "Access": "read"}]
+    if not all(allowed(client, "read", [("service", name)])):
+        return False
     with parsing_response():
-        decision = client.http.request("POST", "/v1/internal/acl/authorize", body=question).value()
-        if not decision[0]["Allow"]:
-            return False
         found = client.http.request("GET", f"/v1/catalog/service/{name}", {"consistent": ""})
         is_synced = (options.consul_k8s_tag in (it["ServiceTags"] or ()) for it in found.value())
         return not found.is_filtered and all(is_synced)
