@@ -8,6 +8,7 @@ from functools import partial
 from lictor.raft.machine import LongCommand
 from lictor.registry.limits.budget import offloaded, ordered, popped
 from lictor.registry.queries.answer_cache import AnswerCache
+from lictor.registry.queries.row_source import ChangedRanges, changed_ranges
 from lictor.registry.state.remote_tokens import RemoteTokens
 from lictor.registry.state.store import State
 from lictor.registry.state.table import Topic
@@ -74,11 +75,12 @@ class FSM:
                 topics.add(topic)
         keys.reverse()  # those of a tree are now ascending, and quick to sort
         keys = ordered(keys)
+        ranges = changed_ranges(fork, topics)
 
         def publish() -> object:
             self.state.adopt(fork)
             self.answers.touch_keys("kv", keys)
-            self._announce(topics)
+            self._announce(topics, ranges)
             return result
 
         return publish
@@ -92,9 +94,9 @@ class FSM:
             self._announce(touched)
         return results
 
-    def _announce(self, touched: set[Topic]) -> None:
+    def _announce(self, touched: set[Topic], ranges: ChangedRanges | None = None) -> None:
         if touched:
-            self.answers.touch(touched)
+            self.answers.touch(touched, ranges)
             for listener in self._listeners:
                 listener(touched)
 

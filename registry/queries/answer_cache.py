@@ -30,6 +30,7 @@ from .evaluate import LOOKUPS, ask, split_filter
 from .materialized import Materialized, Selection
 from .materializer import RECORD_COST, Materializer, Plan, plan_of
 from .residents import Residents
+from .row_source import ChangedRanges
 from .token_resolver import ResolvedTokens, resolve_live
 from .topic_index import TopicIndex
 
@@ -329,14 +330,17 @@ class AnswerCache:
         self._residents.put(answer, answer.cost)
         self._trim(keep=answer)
 
-    def touch(self, topics: set[Topic]) -> None:
-        """Invalidate every answer that depends on one of ``topics`` and wake its watchers."""
+    def touch(self, topics: set[Topic], ranges: ChangedRanges | None = None) -> None:
+        """Invalidate every answer that depends on one of ``topics`` and wake its watchers.
+
+        A long command also gives their ``ranges``, and its KV keys to :meth:`touch_keys`.
+        """
         for changes in self._recordings:
             changes.add(topics)
         if not self._tokens.secrets.keys().isdisjoint(topics):
             self._tokens.touch(topics)
         if self._results:
-            self._results.touch(self.state, topics)
+            self._results.touch(self.state, topics, ranges)
         for answer in self._by_topic.touched(topics) if self._answers else ():
             self._forget(answer)
 

@@ -34,7 +34,7 @@ from .declarations import QUERIES
 from .evaluate import FILTERS
 from .materialized import Materialized, Outdated, Predicate, Result, Selection
 from .residents import Residents
-from .row_source import RowSource, changed_records, count_in
+from .row_source import ChangedRanges, RowSource, changed_records, count_in
 from .topic_index import TopicIndex
 
 FEW_RECORDS: Final = 16
@@ -303,14 +303,20 @@ class Materializer:
 
     # -- following the state -----------------------------------------------------------------------
 
-    def touch(self, state: State, topics: set[Topic]) -> None:
-        """Mark the records that ``topics`` affect, and invalidate the answers of their results."""
+    def touch(self, state: State, topics: set[Topic], ranges: ChangedRanges | None) -> None:
+        """Mark the records that ``topics`` affect, and invalidate the answers of their results.
+
+        A long command has too many records to mark, so the results of its ``ranges`` are dropped.
+        """
         self._index = state.index
         stale = dict.fromkeys(self._by_topic.touched(topics), True)
         for result in stale:
             stale[result] = result.row_topics.isdisjoint(topics)
-        for result, within, key in self._affected(state, topics):
-            stale[result] = result.mark(within, key) and stale.get(result, True)
+        if ranges is None:
+            for result, within, key in self._affected(state, topics):
+                stale[result] = result.mark(within, key) and stale.get(result, True)
+        else:
+            stale |= dict.fromkeys(self._within(ranges), False)
         for result, is_kept in stale.items():
             if is_kept:
                 self._invalidate(result.topic)
@@ -328,6 +334,12 @@ class Materializer:
         for within, key in self._by_range.prefixes(topics):
             for result in results[within]:
                 yield result, within, key
+
+    def _within(self, ranges: ChangedRanges) -> Iterator[Result]:
+        results = self._by_range.dependents
+        for join, changed in ranges.items():
+            for within in results.keys() & changed:
+                yield from (each for each in results[within] if join in each.source.joins)
 
     def touch_keys(self, table: str, keys: list[str]) -> None:
         """Drop the results that have one of very many ``keys``, which are ascending."""

@@ -10,6 +10,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Hashable, Iterable, Iterator
 from typing import Any, ClassVar, Literal, TypeAlias
 
+from lictor.registry.limits.budget import metered
 from lictor.registry.state.store import State
 from lictor.registry.state.table import Table, Topic
 from lictor.registry.state.view import View
@@ -22,6 +23,8 @@ Range: TypeAlias = tuple[Any, ...]
 
 Join: TypeAlias = Literal["own", "node", "checks"]
 """What a row is made of: its own record, that record's node, the checks of an instance."""
+
+ChangedRanges: TypeAlias = dict[Join, set[Range]]
 
 
 class RowSource(ABC):
@@ -132,6 +135,14 @@ def changed_records(state: State, topics: Iterable[Topic]) -> Iterator[Change]:
             assert isinstance(name, tuple)
             affected = (name,) if name[1] else services.entry("node", name[0])
             yield from _in_ranges(services, affected, "checks")
+
+
+def changed_ranges(state: State, topics: Iterable[Topic]) -> ChangedRanges:
+    """The ranges of :func:`changed_records`, for a worker thread with very many ``topics``."""
+    found: ChangedRanges = {}
+    for within, _, join in metered(changed_records(state, metered(topics))):
+        found.setdefault(join, set()).add(within)
+    return found
 
 
 def _in_ranges(table: Table[Any], keys: Iterable[Hashable], join: Join) -> Iterator[Change]:

@@ -60,6 +60,8 @@ class TopicIndex(Generic[T]):
     def prefixes(self, topics: Collection[Topic]) -> Iterator[tuple[Topic, str]]:
         """Each key in ``topics`` with each of its prefixes that has a dependent."""
         for table, lengths in self._prefix_lengths.items():
+            if (table,) not in topics:  # a change of a key also touches its table
+                continue
             for topic in topics:
                 if len(topic) == 3 and topic[0] == table and topic[1] == "key":
                     key = str(topic[2])

@@ -10,6 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from large_states import CROWDED, HOLDER, METHOD, READER, key_of
+from support.call_counts import counted_calls
 
 from lictor.raft.simulation.world import World
 from lictor.registry import queries as q
@@ -297,6 +298,25 @@ def test_a_long_command_is_unseen_until_it_is_whole_and_ends_in_the_same_state(c
     assert [ours.live for ours, _ in watched] == [theirs.live for _, theirs in watched]
     for question in questions:
         assert made.answers.get(question).value == q.ask(answer_cache.View(made.state), question)
+
+
+async def test_a_long_command_costs_the_loop_nothing_for_each_record_of_a_materialized_list():
+    async def calls_to_publish(records):
+        reading = Reading()
+        made = reading.machine
+        made.rebuild(large_states.build(keys=0, records=records).snapshot().frames())()
+        questions = [q.ChecksInState("any"), q.NameServices(), q.ServiceHealth("web")]
+        found = [await reading.evaluator.read(each) for each in questions]
+        publish = made.apply_some([entry(made, c.DeregisterEntity(CROWDED))])(lambda: None)
+        with counted_calls() as calls:
+            publish()
+        assert [each.live for each in found] == [False, False, True]
+        for each in questions:
+            now = await reading.evaluator.read(each)
+            assert now.value == q.ask(answer_cache.View(made.state), each)
+        return calls.total()
+
+    assert await calls_to_publish(600) == await calls_to_publish(1200)
 
 
 def delete_one_by_one(tx, rows, keys):
