@@ -2,12 +2,18 @@
 
 from __future__ import annotations
 
+import asyncio
+import re
+from contextlib import suppress
 from dataclasses import replace
 
 import pytest
 
+import lictor.testing
 from bench.stalls import Row
-from bench.worst_http import CASES, ROUTES, WITHOUT_BODY
+from bench.worst_http import CASES, JSON_FIELDS, ROUTES, UUID, WITHOUT_BODY
+from lictor.client import AgentError, Client
+from lictor.registry.http.routing.request import LARGE_BODY, Request
 
 FINE = Row("input", wait=0.2, busy=0.1, tenth=0.1, full=1.4, terms=0)
 
@@ -15,6 +21,29 @@ FINE = Row("input", wait=0.2, busy=0.1, tenth=0.1, full=1.4, terms=0)
 def test_every_route_has_a_worst_input():
     covered = {route for case in CASES for route in case.routes} | set(WITHOUT_BODY)
     assert covered == set(ROUTES)
+
+
+def test_no_route_decodes_a_large_body_on_the_event_loop(monkeypatch):
+    decode, decoded, on_loop = Request.decode, [], []
+
+    def watched(request, *arguments, **options):
+        decoded.append(key)
+        with suppress(RuntimeError):  # a worker thread has no loop
+            asyncio.get_running_loop()
+            on_loop.append(key)
+        return decode(request, *arguments, **options)
+
+    with (
+        lictor.testing.cluster(1, acls=True) as cluster,
+        Client(cluster.servers[0].address, token=cluster.token) as client,
+    ):
+        monkeypatch.setattr(Request, "decode", watched)
+        for key in JSON_FIELDS:
+            method, path = re.sub(r"\{\w+\}", UUID, key).split()
+            with pytest.raises(AgentError):
+                client.http.request(method, path, body=b'{"x":"' + b"x" * LARGE_BODY)
+    assert decoded
+    assert on_loop == []
 
 
 @pytest.mark.parametrize(

@@ -112,7 +112,9 @@ def list_invitations(_: Request) -> ListInvitations:
 async def invite_host(request: Request) -> Reply[NewInvitation]:
     """Make an invitation with which a host, or a group of hosts, can enroll."""
     check_datacenter(request.query, request.config.datacenter)
-    wanted = request.decode(InvitationRequest) if request.body else InvitationRequest()
+    wanted = InvitationRequest()
+    if request.body:
+        wanted = await request.process_body(request.decode, InvitationRequest)
     return Reply.of(await request.server.operate(InviteHost(wanted, request.origin)))
 
 

@@ -46,7 +46,7 @@ class JoinBody(Record, frozen=True, kw_only=True):
 )
 async def plan_join(request: Request) -> Reply[JoinPlan]:
     """Show how this datacenter differs from the primary, and what a join would do."""
-    body = _body(request)
+    body = await request.process_body(_body, request)
     order = PlanJoin(body.primary_token or request.secret, _choices(body))
     return Reply.of(await request.server.operate(order))
 
@@ -54,7 +54,7 @@ async def plan_join(request: Request) -> Reply[JoinPlan]:
 @route("PUT", "/v1/lictor/federation/join", acl=ACL, body=JoinBody)
 async def join_primary(request: Request) -> Reply[JoinPlan]:
     """Join this datacenter to the primary, if ``Digest`` is still that of its plan."""
-    body = _body(request)
+    body = await request.process_body(_body, request)
     secret = body.primary_token or request.secret
     order = JoinPrimary(secret, _choices(body), body.digest, body.accept_changes, request.origin)
     return Reply.of(await request.server.operate(order))

@@ -96,7 +96,9 @@ async def finish_migration(request: Request) -> Reply[MigrationStatus]:
     If the phase returns to `mirroring`, ``FinishFailure`` says why.
     """
     check_datacenter(request.query, request.config.datacenter)
-    options = request.decode(CutoverOptions) if request.body else CutoverOptions()
+    options = CutoverOptions()
+    if request.body:
+        options = await request.process_body(request.decode, CutoverOptions)
     return Reply.of(await request.server.operate(FinishMigration(options, request.origin)))
 
 
@@ -116,7 +118,7 @@ async def abort_migration(request: Request) -> Reply[MigrationStatus]:
 async def _start(request: Request, *, dry_run: bool) -> MigrationPlan:
     check_datacenter(request.query, request.config.datacenter)
     start = StartMigration(
-        request.decode(ConsulAccess),
+        await request.process_body(request.decode, ConsulAccess),
         accept_loss=request.is_on(ACCEPT_LOSS),
         resync=request.is_on("resync"),
         dry_run=dry_run,
