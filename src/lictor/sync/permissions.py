@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from lictor import phrases
 from lictor.client import Client, PermissionDenied
 from lictor.client.errors import parsing_response
+from lictor.error_codes import ErrorCode
 
 MAX_QUESTIONS: Final = 64
 """Of one request."""
@@ -21,7 +21,7 @@ def allowed(client: Client, access: str, resources: Sequence[tuple[str, str]]) -
         try:
             response = client.http.request("POST", "/v1/internal/acl/authorize", body=body)
         except PermissionDenied as error:
-            if phrases.ACL_DISABLED not in str(error):
+            if error.code is not ErrorCode.ACL_DISABLED:
                 raise
             answers = [True] * len(batch)
         else:
