@@ -425,8 +425,18 @@ class Exchange:
 
     def _complete(self) -> None:
         assert self._answer is not None
-        reusable = self._answer.persistent and self._sent_all and not self._buffer
-        self._finish(reusable=reusable)
+        is_persistent = self._answer.persistent
+        if not is_persistent and self._link is not None and self._is_draining(self._answer):
+            self._route.pool.drop_idle(self._link.key)
+        self._finish(reusable=is_persistent and self._sent_all and not self._buffer)
+
+    def _is_draining(self, last: ResponseHead) -> bool:
+        """Whether a proxy that ends a connection with ``last`` will end its idle ones too.
+
+        Envoy gives those no notice, and cuts off a request that is on one when its drain ends.
+        An error or an early response may end only its own connection.
+        """
+        return self._route.is_to_proxy and self._sent_all and last.status < 400
 
     def _finish(self, *, reusable: bool) -> None:
         assert self._answer is not None

@@ -1,4 +1,4 @@
-"""A change that drains a callee's Envoy, while its caller's Envoy has many idle connections."""
+"""A change that drains a callee's Envoy, while its caller's proxy has many idle connections."""
 
 import threading
 import time
@@ -10,7 +10,7 @@ import pytest
 from support.envoy import Envoy, Reflect, get, wait_for_status, xds_agent
 from support.polling import wait_for
 from support.processes import free_port
-from support.sidecars import register
+from support.sidecars import Sidecar, register
 
 pytestmark = [pytest.mark.slow, pytest.mark.needs_envoy]
 
@@ -34,9 +34,10 @@ class Server(ThreadingHTTPServer):
 
 
 @pytest.fixture(scope="module")
-def pair(tmp_path_factory):
-    """The agent, the callee's Envoy, and the caller's port."""
-    directory, port = tmp_path_factory.mktemp("drain"), free_port()
+def mesh(tmp_path_factory):
+    """The agent, the callee's Envoy, and the port of each caller."""
+    directory = tmp_path_factory.mktemp("drain")
+    ports = {"envoy": free_port(), "built-in": free_port()}
     with ExitStack() as stack:
         agent = xds_agent(directory)
         stack.callback(agent.kill)
@@ -45,28 +46,26 @@ def pair(tmp_path_factory):
         stack.callback(app.shutdown)
         agent.put("/v1/config", {"Kind": "service-defaults", "Name": "api", "Protocol": "http"})
         register(agent, "api", app.server_port)
-        register(agent, "web", free_port(), upstreams={"api": port})
-        for name in ("web", "api"):
+        for name, port in ports.items():
+            register(agent, name, free_port(), upstreams={"api": port})
+        built_in = Sidecar(agent, ["-sidecar-for=built-in", "-workers=1"], directory)
+        stack.callback(built_in.stop)
+        built_in.start()
+        for name in ("envoy", "api"):
             envoy = Envoy(agent, [f"-sidecar-for={name}"], directory, drain_time=None)
             stack.callback(envoy.kill)
             envoy.start()
-        wait_for_status(port, 200)
-        yield agent, envoy, port
+        for port in ports.values():
+            wait_for_status(port, 200)
+        yield agent, envoy, ports
 
 
-@pytest.mark.parametrize("setting", ["Tracing", "AccessLogs", "TLS", "HTTP"])
-def test_a_mesh_wide_change_costs_no_request_on_a_pooled_connection(pair, setting):
-    agent, callee, port = pair
-    defaults, mesh = {"Kind": "proxy-defaults", "Name": "global"}, {"Kind": "mesh"}
-    entry, value = {
-        "Tracing": (defaults, {"Endpoint": f"http://127.0.0.1:{free_port()}"}),
-        "AccessLogs": (defaults, {"Enabled": True, "TextFormat": "%RESPONSE_CODE%"}),
-        "TLS": (mesh, {"Incoming": {"TLSMinVersion": "TLSv1_3"}}),
-        "HTTP": (mesh, {"SanitizeXForwardedClientCert": True}),
-    }[setting]
+def post_through_drain(mesh, caller, entry):
+    """Fill the pool of ``caller``, write ``entry``, and send POSTs until its drain has ended."""
+    agent, callee, ports = mesh
 
     def post(path="/"):
-        assert get(port, path, method="POST").status == 200
+        assert get(ports[caller], path, method="POST").status == 200
 
     def is_draining():
         post()
@@ -74,6 +73,23 @@ def test_a_mesh_wide_change_costs_no_request_on_a_pooled_connection(pair, settin
 
     with ThreadPoolExecutor(POOLED) as threads:
         list(threads.map(post, ["/together"] * POOLED))
-    agent.put("/v1/config", entry | {setting: value})
+    agent.put("/v1/config", entry)
     wait_for("the drain", is_draining)
     wait_for("its end", lambda: not is_draining())
+
+
+@pytest.mark.parametrize("setting", ["Tracing", "AccessLogs", "TLS", "HTTP"])
+def test_a_mesh_wide_change_costs_no_request_on_a_pooled_connection(mesh, setting):
+    defaults, mesh_entry = {"Kind": "proxy-defaults", "Name": "global"}, {"Kind": "mesh"}
+    entry, value = {
+        "Tracing": (defaults, {"Endpoint": f"http://127.0.0.1:{free_port()}"}),
+        "AccessLogs": (defaults, {"Enabled": True, "TextFormat": "%RESPONSE_CODE%"}),
+        "TLS": (mesh_entry, {"Incoming": {"TLSMinVersion": "TLSv1_3"}}),
+        "HTTP": (mesh_entry, {"SanitizeXForwardedClientCert": True}),
+    }[setting]
+    post_through_drain(mesh, "envoy", entry | {setting: value})
+
+
+def test_a_change_of_one_service_costs_a_built_in_caller_no_request(mesh):
+    entry = {"Kind": "service-defaults", "Name": "api", "Protocol": "http"}
+    post_through_drain(mesh, "built-in", entry | {"MaxRequestHeadersKB": 90})

@@ -210,6 +210,19 @@ def test_an_endpoint_that_leaves_gets_close_notify_on_its_idle_connection():
     assert (peer.closed, peer.cut_off) == (True, False)
 
 
+@pytest.mark.parametrize(("status", "connections"), [(200, 4), (403, 3)])
+def test_idle_connections_are_replaced_once_their_endpoint_announces_a_drain(status, connections):
+    calling = Calling(ONE)
+    app, *others = (calling.open() for _ in range(3))
+    for other in others:
+        other.send(get())
+    assert len(calling.ask(app)[1]) == 3
+    last = b"HTTP/1.1 %d X\r\nConnection: close\r\nContent-Length: 0\r\n\r\n" % status
+    assert calling.ask(app, answer=last)[0].startswith(last[:12])
+    assert calling.ask(app, get(method="POST"))[0] == FINE
+    assert len(calling.callers[ONE]) == connections
+
+
 def test_idle_connections_time_out():
     calling = Calling(ONE)
     app = calling.open()
