@@ -68,19 +68,24 @@ class FSM:
         [result], touched = apply_in_order(fork, [entry])
         keys: list[str] = []
         topics: set[Topic] = set()
+        in_order: list[Topic] = []
         for topic in popped(touched):
             if topic[:2] == ("kv", "key"):
                 keys.append(str(topic[2]))
-            else:
+            elif topic not in topics:
                 topics.add(topic)
+                in_order.append(topic)
         keys.reverse()  # those of a tree are now ascending, and quick to sort
         keys = ordered(keys)
         ranges = changed_ranges(fork, topics)
 
         def publish() -> object:
+            nonlocal topics
             self.state.adopt(fork)
             self.answers.touch_keys("kv", keys)
             self._announce(topics, ranges)
+            del topics
+            in_order.clear()  # freeing them in the set's random order takes five times as long
             return result
 
         return publish

@@ -10,6 +10,7 @@ Invariants
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from heapq import heapify, heappop, heappush
 from typing import Final
 
@@ -32,6 +33,9 @@ class SessionLeases:
 
     def __len__(self) -> int:
         return len(self._deadlines)
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._deadlines)
 
     def renew(self, session: str, *, ttl: float, now: float) -> None:
         """Start or restart the lease of ``session``. ``ttl`` is in seconds."""

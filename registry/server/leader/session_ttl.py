@@ -97,13 +97,16 @@ class SessionExpiry:
         if ("sessions",) not in topics:
             return
         rows = self._machine.state.sessions.rows
-        for topic in topics:
-            if topic[:2] == ("sessions", "key"):
-                session = rows.get(topic[2])
-                if session is None:
-                    self._leases.cancel(str(topic[2]))
-                elif not self._leases.holds(session.id):
-                    self.renew(session)
+        if len(topics) > len(rows) + len(self._leases):  # as after the removal of a large node
+            keys = [key for key in (*self._leases, *rows) if ("sessions", "key", key) in topics]
+        else:
+            keys = [topic[2] for topic in topics if topic[:2] == ("sessions", "key")]
+        for key in keys:
+            session = rows.get(key)
+            if session is None:
+                self._leases.cancel(str(key))
+            elif not self._leases.holds(session.id):
+                self.renew(session)
 
     async def _expire_leases(self) -> None:
         clock, begin = self._clock, asyncio.get_running_loop().create_task

@@ -1,13 +1,23 @@
 """What a leader does, it does as long as it leads: no longer, and no less."""
 
-from support.catalog import OTHER, SESSION, session
+import pytest
+from support.catalog import OTHER, SESSION, node, session
 from support.scenarios import run_by
 
 from lictor.raft.simulation.world import World
 from lictor.registry.errors import Overloaded
 from lictor.registry.fsm.fsm import FSM
 from lictor.registry.membership.coordinates import Coordinate
-from lictor.registry.model.commands import DestroySession, UpdateCoordinates
+from lictor.registry.model.commands import (
+    SERVER,
+    CreateSession,
+    DeregisterEntity,
+    DestroySession,
+    Entry,
+    RegisterEntity,
+    UpdateCoordinates,
+    encode,
+)
 from lictor.registry.model.records import NodeCoordinate
 from lictor.registry.server.leader.coordinates import CoordinateBatcher, CoordinateLimits
 from lictor.registry.server.leader.routine import LeaderRoutine
@@ -175,3 +185,31 @@ async def test_coordinates_are_written_by_a_leader_that_had_just_stepped_down(cl
     await clock.sleep(60.0)
     await keeper.step_down()
     assert written == [UpdateCoordinates((coordinate,))]
+
+
+@pytest.mark.parametrize(("removed", "kept"), [(1, 100), (100, 1)])
+def test_removing_a_node_cancels_its_leases_and_renews_no_other(removed, kept):
+    machine, expired = FSM(), []
+
+    def apply(command):
+        machine.apply([(machine.state.index + 1, encode(Entry(1, SERVER, command)))])
+
+    async def submit(command):
+        expired.append(command)
+
+    async def story(clock):
+        keeper = SessionExpiry(machine, clock, submit)
+        keeper.lead()
+        ids = [f"{SESSION[:-3]}{number:03}" for number in range(kept + removed)]
+        for name, own in (("kept", ids[:kept]), ("removed", ids[kept:])):
+            apply(RegisterEntity(node(name)))
+            for id_ in own:
+                apply(CreateSession(session(id_, name, ttl="10s", node_checks=None)))
+        assert keeper.active == kept + removed
+        await clock.sleep(15.0)
+        apply(DeregisterEntity("removed"))
+        await clock.sleep(6.0)
+        assert expired == [DestroySession(id_) for id_ in ids[:kept]]
+        await keeper.step_down()
+
+    play(story)
