@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
-from datetime import UTC, datetime
 from typing import Final
 
 from lictor import phrases
 from lictor.raft.errors import Busy, ChangeRefused, HandingOver, OutcomeUnknown
 from lictor.registry.compat import durations
+from lictor.registry.compat.timestamps import rfc3339
 from lictor.registry.compat.url import quoted
 from lictor.registry.errors import Overloaded, Refused, Unavailable
 from lictor.registry.model.operator import (
@@ -286,4 +286,4 @@ def _instant(health: Health) -> str:
     """When a server's health last changed, to the second, in Consul's format."""
     if health.since is None:
         return NEVER
-    return f"{datetime.fromtimestamp(int(health.since_wall), UTC):%Y-%m-%dT%H:%M:%SZ}"
+    return rfc3339(health.since_wall)

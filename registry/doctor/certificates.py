@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from datetime import UTC, datetime
+from datetime import datetime
 from typing import Final
 
 from lictor.connect.discovery.config_entries import KIND_OF
@@ -12,6 +12,7 @@ from lictor.connect.discovery.gateway_entries import (
     FileSystemCertificate,
     InlineCertificate,
 )
+from lictor.registry.compat.timestamps import rfc3339
 from lictor.registry.config.tls_files import EXPIRY_WARNING
 from lictor.registry.limits.budget import metered, spend
 from lictor.registry.model.operator import IN_USE
@@ -107,7 +108,7 @@ def _validity(subject: str, pem: str, now: float) -> Iterator[Finding]:
         return
     yield from expiring(subject, period.not_after, now, fix)
     if (start := period.not_before) > now + MAX_SKEW:
-        yield error(subject, f"the certificate is not valid before {_rfc3339(start)}", fix)
+        yield error(subject, f"the certificate is not valid before {rfc3339(start)}", fix)
 
 
 def postdated_certificates(facts: Facts) -> Iterator[Finding]:
@@ -118,7 +119,7 @@ def postdated_certificates(facts: Facts) -> Iterator[Finding]:
     )
     for subject, start, is_in_use in _certificate_starts(facts):
         if start > facts.now + MAX_SKEW:
-            moment = _rfc3339(start)
+            moment = rfc3339(start)
             if is_in_use:
                 yield error(subject, f"the certificate is not valid before {moment}", fix)
             else:
@@ -163,13 +164,8 @@ def expiring(
 ) -> Iterator[Finding]:
     """A finding if the certificate has expired, or will ``within`` that many seconds."""
     if expiry < now + within:
-        moment = _rfc3339(expiry)
+        moment = rfc3339(expiry)
         if expiry <= now:
             yield error(subject, f"the certificate expired at {moment}", fix)
         else:
             yield warning(subject, f"the certificate expires at {moment}", fix)
-
-
-def _rfc3339(seconds: float) -> str:
-    """A Unix time in RFC 3339."""
-    return f"{datetime.fromtimestamp(max(seconds, 0), UTC):%Y-%m-%dT%H:%M:%SZ}"

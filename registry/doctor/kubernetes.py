@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterator
-from datetime import UTC, datetime
 from typing import Final, NamedTuple
 
 from lictor.plurals import counted
+from lictor.registry.compat.timestamps import rfc3339
 from lictor.registry.model import sync_status as sync
 from lictor.registry.model.records import CheckServiceNode
 
@@ -34,8 +34,7 @@ def stopped_syncs(facts: Facts) -> Iterator[Finding]:
         cause, is_recent = "It is not being synced, and its sync left no time", False
         if status is not None:
             since = status.stopped_at or facts.now
-            moment = f"{datetime.fromtimestamp(since, UTC):%Y-%m-%dT%H:%M:%SZ}"
-            cause = f"It has not been synced since {moment}"
+            cause = f"It has not been synced since {rfc3339(since)}"
             is_recent = facts.now - since < TAKEOVER
         removal = f"delete the keys below {sync.prefix_of(node, cluster)}"
         if instances:

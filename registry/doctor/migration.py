@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from datetime import UTC, datetime
 from typing import Final
 
+from lictor.registry.compat.timestamps import rfc3339
 from lictor.registry.model.migration.api import MigrationPart, MigrationStatus
 
 from .facts import Facts, Finding, error, known, warning
@@ -21,7 +21,7 @@ def stopped(facts: Facts) -> Iterator[Finding]:
     if status.closed:
         yield error(
             "access",
-            f"The migration failed closed at {_time(status.closes_at)}: Lictor rejects Consul's "
+            f"The migration failed closed at {rfc3339(status.closes_at)}: Lictor rejects Consul's "
             "tokens, signs no certificate, and denies calls in the mesh.",
             "Restore replication; see `lictor migrate status`. To trust the outdated copies for "
             "longer, repeat `lictor migrate start` with a higher -max-stale.",
@@ -74,7 +74,7 @@ def credentials(facts: Facts) -> Iterator[Finding]:
             yield finding(
                 name,
                 f"The migration needs its {name} to reach Consul, but that is valid only until "
-                f"{_time(end)}.",
+                f"{rfc3339(end)}.",
                 f"Repeat `lictor migrate start` with a new {name}.",
             )
 
@@ -100,8 +100,4 @@ def _summary(part: MigrationPart) -> str:
 
 def _deadline(status: MigrationStatus) -> str:
     is_pending = status.closes_at and not status.closed
-    return f" Lictor fails closed at {_time(status.closes_at)}." if is_pending else ""
-
-
-def _time(seconds: int) -> str:
-    return f"{datetime.fromtimestamp(seconds, UTC):%Y-%m-%dT%H:%M:%SZ}"
+    return f" Lictor fails closed at {rfc3339(status.closes_at)}." if is_pending else ""

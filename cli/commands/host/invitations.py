@@ -16,11 +16,10 @@ from lictor.cli.console.flags import BOOL, INT, TEXT, flag, text_named
 from lictor.cli.console.formats import format_flag, read_text, to_json, wants_json
 from lictor.cli.console.terminal import echo, echo_block, echo_data
 from lictor.client.http.blocking import HTTPClient
+from lictor.registry.compat.timestamps import rfc3339
 from lictor.registry.hosts import invitation_text
 from lictor.registry.model.host_api import InvitationInfo, InvitationRequest, NewInvitation
 from lictor.registry.model.hosts import INVITATION_ID
-
-from .listing import time_text
 
 INVITATIONS: Final = "/v1/lictor/invitations"
 _DURATION: Final = text_named("duration")
@@ -74,7 +73,7 @@ def invite(
         echo_data(to_json(answer.value()))
         return
     echo(made.secret)
-    until = time_text(made.expires_at)
+    until = rfc3339(made.expires_at)
     echo(f"Invitation {made.id} admits {_whom(made)} to {made.datacenter} until {until}.", err=True)
 
 
@@ -113,7 +112,7 @@ def _row(invitation: InvitationInfo) -> tuple[str, ...]:
         "server" if invitation.server else "client",
         invitation.used_by or invitation.name or f"{invitation.name_prefix}*",
         f"{invitation.hosts}/{invitation.max_hosts}",
-        time_text(invitation.expires_at),
+        rfc3339(invitation.expires_at),
         _state(invitation),
     )
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from datetime import UTC, datetime
 from typing import Final
 
 import msgspec
@@ -16,6 +15,7 @@ from lictor.cli.console.formats import format_flag, to_json, wants_json
 from lictor.cli.console.terminal import echo, echo_block, echo_data
 from lictor.client.errors import AgentError
 from lictor.client.http.blocking import HTTPClient
+from lictor.registry.compat.timestamps import rfc3339
 from lictor.registry.model.host_api import AgentCA, HostInfo
 
 HOSTS: Final = "/v1/lictor/hosts"
@@ -69,14 +69,9 @@ def _row(host: HostInfo, generation: int) -> tuple[str, ...]:
         "server" if host.server else "client",
         host.status,
         credentials if host.generation else "-",
-        time_text(host.certificate_expires_at) if host.certificate_expires_at else "-",
+        rfc3339(host.certificate_expires_at) if host.certificate_expires_at else "-",
         host.invitation_id or "(adopted)",
     )
-
-
-def time_text(seconds: int) -> str:
-    """A time since the epoch, in RFC 3339."""
-    return f"{datetime.fromtimestamp(seconds, UTC):%Y-%m-%dT%H:%M:%SZ}"
 
 
 @command("ca", http=Http.SERVER, summary="Print the agent CA's certificates")

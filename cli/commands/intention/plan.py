@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections import Counter
-from datetime import UTC, datetime
 from typing import Any, Final
 
 import msgspec
@@ -15,9 +14,9 @@ from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.flags import TEXT, flag
 from lictor.cli.console.formats import format_flag, read_text_file, to_json, wants_json
 from lictor.cli.console.terminal import echo, echo_data
-from lictor.client.errors import parsing_response
 from lictor.client.http.blocking import HTTPClient
 from lictor.plurals import counted
+from lictor.registry.compat.timestamps import rfc3339
 
 PLAN: Final = "/v1/lictor/intentions/plan"
 
@@ -59,11 +58,9 @@ class Change(msgspec.Struct, frozen=True, rename="pascal"):
     def lines(self) -> list[str]:
         """The output lines for this change."""
         what = f"{self.method} {self.path}" if self.path else "connections"
-        with parsing_response():
-            last = datetime.fromtimestamp(self.last_seen, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
         ends = f"{self.source} => {self.destination}"
         return [
-            f"{self.effect}: {ends}, {what} ({self.count} seen, last {last})",
+            f"{self.effect}: {ends}, {what} ({self.count} seen, last {rfc3339(self.last_seen)})",
             f"  today  {' or '.join(one.reason for one in self.before)}",
             f"  then   {' or '.join(one.reason for one in self.after)}",
         ]

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from lictor.cli.commands.host.listing import time_text
 from lictor.cli.console.columns import columns
 from lictor.cli.console.terminal import echo, echo_block
 from lictor.registry.compat import durations
+from lictor.registry.compat.timestamps import rfc3339
 from lictor.registry.model.migration.api import MigratingHost, MigrationStatus
 
 
@@ -32,6 +32,6 @@ def echo_staleness(status: MigrationStatus) -> None:
         bound, verb = durations.format(status.max_stale_seconds), "ran" if status.closed else "runs"
         echo(
             f"Replication is behind, and -max-stale={bound} {verb} out at "
-            f"{time_text(status.closes_at)}.",
+            f"{rfc3339(status.closes_at)}.",
             "From then on, Lictor rejects Consul's tokens and denies calls in the mesh.",
         )

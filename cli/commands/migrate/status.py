@@ -6,12 +6,12 @@ from typing import Unpack
 
 from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import command, limit_arguments
-from lictor.cli.commands.host.listing import time_text
 from lictor.cli.console.errors import error_prefix
 from lictor.cli.console.formats import format_flag, to_json, wants_json
 from lictor.cli.console.terminal import echo, echo_data
 from lictor.client.http.blocking import HTTPClient
 from lictor.plurals import counted
+from lictor.registry.compat.timestamps import rfc3339
 from lictor.registry.model.migration.api import MigrationPart, MigrationStatus
 
 from .client import ConsulFlags, MigrationClient, access_of, consul_flags
@@ -45,7 +45,7 @@ def show_status(
 
 
 def _echo_status(status: MigrationStatus) -> None:
-    echo(f"The migration is {status.phase}, since {time_text(status.phase_since)}.")
+    echo(f"The migration is {status.phase}, since {rfc3339(status.phase_since)}.")
     if status.halted:
         echo(f"It is halted: {status.halted}.", "To go on, repeat the start with -resync.")
     echo_staleness(status)

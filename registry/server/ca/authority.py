@@ -22,6 +22,7 @@ from lictor.connect.ca import authority as rules
 from lictor.connect.ca import certificates
 from lictor.connect.ca.spiffe import AgentIdentity, ServiceIdentity
 from lictor.connect.discovery.config_entries import IngressGateway
+from lictor.registry.compat.timestamps import rfc3339
 from lictor.registry.errors import InvalidRequest, Refused, RegistryError
 from lictor.registry.fsm.fsm import FSM
 from lictor.registry.model.commands import SERVER, Origin, PruneRoot, SetAuthority
@@ -44,7 +45,7 @@ from .join_survey import Survey
 from .metrics import AuthorityMetrics
 from .own import OwnCA
 from .rate_limit import SigningRateLimiter
-from .roots import cross_signed_of, expiry_of, instant, records_of, unused_roots
+from .roots import cross_signed_of, expiry_of, records_of, unused_roots
 from .secondary import SecondaryCA, refuse_root_settings
 from .store import NOT_READY, CAStore, Submit, Transport
 from .validation import check_credential_files, checked, state_for_tests
@@ -235,8 +236,8 @@ class CAManager:
             service_uri=leaf.uri if service else "",
             agent=agent,
             agent_uri=leaf.uri if agent else "",
-            valid_after=instant(leaf.validity.not_before),
-            valid_before=instant(leaf.validity.not_after),
+            valid_after=rfc3339(leaf.validity.not_before),
+            valid_before=rfc3339(leaf.validity.not_after),
             root_id=root.id,
             not_before=leaf.validity.not_before,
             not_after=leaf.validity.not_after,

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from datetime import UTC, datetime, timedelta
+from datetime import datetime
 from typing import Final
 
 from lictor.connect.ca import authority as rules
 from lictor.connect.ca import certificates
+from lictor.registry.compat.timestamps import rfc3339
 from lictor.registry.model.records import CARoot, CASigner
 from lictor.registry.model.responses import RENEWAL_PERIOD
 from lictor.registry.state.commands.mesh.ca import active_signer
@@ -38,8 +39,8 @@ def records_of(
         serial_number=certificate.serial_number & (2**64 - 1),
         signing_key_id=certificates.colon_hex(certificates.subject_key_id(signing)),
         external_trust_domain=cluster_id,
-        not_before=instant(validity.not_before),
-        not_after=instant(validity.not_after),
+        not_before=rfc3339(validity.not_before),
+        not_after=rfc3339(validity.not_after),
         root_cert=root.certificate,
         intermediate_certs=(*parents, *cross_signed, *filter(None, [intermediate])) or None,
         active=True,
@@ -132,9 +133,3 @@ def supersedes(new: CARoot, old: CARoot) -> bool:
 def expiry_of(root: CARoot) -> float:
     """When ``root`` expires, in seconds since the Unix epoch."""
     return datetime.fromisoformat(root.not_after).timestamp()
-
-
-def instant(seconds: int) -> str:
-    """``seconds`` since the Unix epoch in Go's time format."""
-    moment = datetime.fromtimestamp(0, UTC) + timedelta(seconds=seconds)
-    return moment.strftime("%Y-%m-%dT%H:%M:%SZ")
