@@ -119,8 +119,8 @@ class Served:
     """Whether the upstream or a timeout cut the response short."""
     responded_at: float | None = None
     """When the head of the upstream's response arrived."""
-    has_caller_left: bool = False
-    """Whether the downstream closed before the end of the response. Never set for a tunnel."""
+    left_at: float | None = None
+    """When the downstream closed, or sent EOF, before the end of the response."""
 
 
 class Counters(Protocol):

@@ -186,7 +186,7 @@ class OutboundRequests:
         """Those of the request in flight; there is at most one."""
         self._body: BufferedBody | None = None
         self._label = ""
-        """The route of the request in flight, once it has one."""
+        """The route of the request in flight, from when it has one until it is counted."""
         self._backend = NO_BACKEND
         """Where that route leads, until an attempt has an endpoint."""
         self._app = app
@@ -208,6 +208,12 @@ class OutboundRequests:
     def open_route(self) -> RouteKey | None:
         """The key of the request in flight."""
         return self._route_key(what) if (what := self.in_flight) else None
+
+    def count_if_cancelled(self) -> None:
+        """Count the request in flight now, if its caller has left. It is then not open."""
+        what, key = self.in_flight, self.open_route
+        if what is not None and key and stats.count_if_cancelled(self._state, what, key):
+            self._label = ""
 
     def _route_key(self, what: Served) -> RouteKey | None:
         """``None`` for a malformed request, and for a prepared query, which has no routes."""

@@ -76,8 +76,6 @@ class Session:
         self._drain_grace: float | None = None
         """Set once the next request is to be the last one."""
         self._is_from_proxy = False
-        self._left = False
-        """Whether the downstream has failed or sent EOF; after EOF it may await its response."""
         self._closed = False
         self._going_on = False
         self._timer: Timer | None = None
@@ -184,7 +182,8 @@ class Session:
 
     def ended(self) -> None:
         """The downstream closed its sending side."""
-        self._ending = self._left = True
+        self._ending = True
+        self._note_departure()
         if self._held_until is not None and self._body is None:
             return
         if self._exchange is None:
@@ -205,9 +204,14 @@ class Session:
 
     def broken(self, why: str) -> None:
         """The downstream connection failed. An idle one may end without close_notify."""
-        self._left = True
+        self._note_departure()
         is_idle = self._exchange is None and self._held_until is None and not self._buffer
         self.abort("" if is_idle and why == TRUNCATED and not self.congested else why)
+
+    def _note_departure(self) -> None:
+        """The downstream has failed or sent EOF; after EOF it may await its response."""
+        if self._served is not None and self._served.left_at is None:
+            self._served.left_at = self._io.now
 
     # -- exchange callbacks ------------------------------------------------------------------------
 
@@ -392,8 +396,6 @@ class Session:
         self._exchange = None
         assert served is not None
         served.outcome, served.reason = outcome, reason
-        if self._left:
-            served.has_caller_left = served.status != 101
         self._side.served(served)
 
     # -- timeouts ----------------------------------------------------------------------------------
@@ -415,11 +417,12 @@ class Session:
         Otherwise the application could wait for it indefinitely.
         """
         exchange = self._exchange
+        has_left = self._served is not None and self._served.left_at is not None
         if (
             exchange is not None
             and not exchange.tunnelling
-            and (self._left or exchange.route.timeouts.idle is None)
-            and (self._left or self._body is not None or self.congested)
+            and (has_left or exchange.route.timeouts.idle is None)
+            and (has_left or self._body is not None or self.congested)
             and before == self.received_bytes + self.sent_bytes
         ):
             self.abort("stream idle timeout", "timeout")

@@ -17,6 +17,23 @@ HTTP = "http"
 STATUS_CLASSES = ("aborted", *(f"{digit}xx" for digit in range(1, 10)))
 MAX_HEADER = 1024
 """Characters of a header value in the access log."""
+CANCEL_AFTER = 5.0
+"""Seconds after its caller's EOF from which an unfinished request counts as it stands.
+
+The request itself goes on, since the caller may have closed only its sending side.
+"""
+
+
+def count_if_cancelled(state: WorkerState, what: Served, route: RouteKey) -> bool:
+    """Count a request in flight for its route, if its caller has left; return whether it did."""
+    if what.left_at is None or state.io.now < what.left_at + CANCEL_AFTER or what.status == 101:
+        return False
+    end, head = what.left_at, what.responded_at
+    if head is not None and end - head >= LONG_STREAM:
+        end = head
+    result = classify(what.status, grpc_status=what.grpc_status)
+    state.routes.count(route, result, end - what.began, what.attempts, has_left=True)
+    return True
 
 
 def settle(
@@ -45,7 +62,8 @@ def settle(
     if result == "failed":
         tally.count(FAILURES, direction, peer)
     if route is not None:
-        state.routes.count(route, result, latency, what.attempts, has_left=what.has_caller_left)
+        has_left = what.left_at is not None and what.status != 101
+        state.routes.count(route, result, latency, what.attempts, has_left=has_left)
     is_logged = what.outcome != OK or (state.snapshot and state.snapshot.access_log)
     is_tapped = state.tap.taps and direction == "inbound"
     if not (is_logged or is_tapped or what.span):

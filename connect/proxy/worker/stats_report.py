@@ -24,9 +24,10 @@ def stats_report(state: WorkerState, dropped_entries: int) -> StatsReport:
         if peer := inbound.requesting_peer:
             requests.count(OPEN_REQUESTS, "inbound", peer)
     for one in state.outbound:
-        if isinstance(one, (Outbound, OutboundRequests)) and (key := one.open_route):
-            routes[key] += 1
         if isinstance(one, OutboundRequests) and one.in_flight is not None:
             requests.count(OPEN_REQUESTS, "outbound", one.upstreams.upstream.name)
+            one.count_if_cancelled()
+        if isinstance(one, (Outbound, OutboundRequests)) and (key := one.open_route):
+            routes[key] += 1
     metrics = Report(state.tally.report().series + requests.report().series)
     return StatsReport(metrics, dropped_entries, state.routes.drain(routes.items()))

@@ -1,6 +1,7 @@
 """A worker's counts by route and subset, and the edges that must agree with them."""
 
 from collections import Counter
+from socket import SHUT_WR
 
 import pytest
 from msgspec import convert
@@ -14,6 +15,7 @@ from lictor.connect.discovery.chain import ChainFailover, ChainRoute, ChainSplit
 from lictor.connect.discovery.route_header import ROUTE_HEADER
 from lictor.connect.discovery.traffic_entries import Route
 from lictor.connect.latency import FINE_BOUNDS
+from lictor.connect.proxy.http.stats import CANCEL_AFTER
 from lictor.connect.proxy.ipc import StatsRequest
 from lictor.connect.proxy.parent.status_reporter import edges_between
 from lictor.connect.proxy.route_counts import Backend, RouteCounters, RouteCounts
@@ -240,3 +242,29 @@ def test_a_request_whose_caller_gave_up_is_cancelled(before, after, cancelled):
         calling.settle()
     parent.add(RouteCounts(rows(calling.world)))
     assert [(row.requests, row.cancelled) for row in parent.drain().rows] == [(1, cancelled)]
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "counts"),
+    [(CHUNKED, b"0\r\n\r\n", (1, 0, 1)), (b"", FINE, (1, 1, 0))],
+    ids=["stalled body", "no head"],
+)
+def test_a_stalled_request_is_counted_once_and_soon_after_its_caller_left(before, after, counts):
+    calling = caller(router(RequestTimeout="-1s"))
+    app = calling.open()
+    app.send(get("/orders"))
+    calling.settle()
+    (peer,) = calling.callers[ONE]
+    for step in (lambda: before and peer.send(before), app.read, lambda: app.shutdown(SHUT_WR)):
+        step()
+        calling.settle()
+    calling.world.pass_time(1)
+    assert [(row.requests, row.open) for row in rows(calling.world)] == [(0, 1)]
+    calling.world.pass_time(CANCEL_AFTER)
+    (row,) = rows(calling.world)
+    assert (row.requests, row.failures, row.cancelled, row.open) == (*counts, 0)
+    assert rows(calling.world) == ()
+    peer.send(after)
+    calling.settle()
+    assert app.read().endswith(after[-5:])  # the caller had closed only its sending side
+    assert rows(calling.world) == ()
