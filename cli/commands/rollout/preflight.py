@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 import msgspec
 
 from lictor.cli.console.errors import Failure
 from lictor.client.errors import NotFound
+from lictor.connect.breakdown import Breakdown
 from lictor.connect.discovery.chain import Chain
 from lictor.connect.discovery.compiler import HTTP_LIKE
 from lictor.connect.discovery.rollout_state import META_KEY, RolloutState, state_of
@@ -74,24 +77,29 @@ def check_mesh(api: ServiceAPI, resolver: ServiceResolver, state: RolloutState) 
             "Error: this agent has no figures by subset",
             "Upgrade the servers, the agents and the callers' proxies to Lictor 0.3.0 or later.",
         ) from error
+    unmeasured = list(_unmeasured(figures))
+    if unmeasured and not (state.settings.allow_unmeasured or state.run):
+        raise Failure(
+            f"Error: {unmeasured[0]}",
+            "Pass -allow-unmeasured to judge the version by the other callers alone.",
+        )
+    if not state.run:  # a resumed rollout must get the chance to roll back
+        _check_instances(api, resolver, state)
+    return warnings + unmeasured
+
+
+def _unmeasured(figures: Breakdown) -> Iterator[str]:
+    """Describe the callers whose requests are not counted by subset."""
     if any(row.protocol == "tcp" for row in figures.rows):
-        warnings.append(
+        yield (
             "some callers send plain TCP, which is neither split nor measured; "
             "callers by HTTP/2 or gRPC need Envoy"
         )
     if uncounted := figures.uncounted:
-        warnings.append(
+        yield (
             f"the requests of {counted(uncounted, 'calling service')} are moved but not measured; "
             "older proxies, native clients and other datacenters do not count by subset"
         )
-        if not (state.settings.allow_unmeasured or state.run):
-            raise Failure(
-                f"Error: {warnings[-1]}",
-                "Pass -allow-unmeasured to judge the version by the other callers alone.",
-            )
-    if not state.run:  # a resumed rollout must get the chance to roll back
-        _check_instances(api, resolver, state)
-    return warnings
 
 
 def _check_failover(resolver: ServiceResolver, new: str) -> None:

@@ -90,7 +90,7 @@ class Step:
 
     def _has_unmeasured(self, reading: Breakdown) -> bool:
         """Whether the new subset may fail requests unseen, and the user has not accepted that."""
-        gets_tcp = any(it.protocol == "tcp" and it.subset == self._state.new for it in reading.rows)
+        gets_tcp = any(it.protocol == "tcp" for it in reading.rows)
         return (reading.uncounted > 0 or gets_tcp) and not self._settings.allow_unmeasured
 
     def _recent(self, now: float) -> Sample:
@@ -118,7 +118,7 @@ class Step:
             elif is_short:
                 decision = Decision("wait", "interval", "within the limits so far")
             elif not is_fresh:
-                reason = "no further requests to the new subset were reported"
+                reason = "the next report of requests to the new subset has not arrived"
                 decision = Decision("wait", "too-little-traffic", reason)
         if decision.action == "wait" and is_late:  # I3
             return Decision("fail", decision.code, f"the step timed out: {decision.reason}")

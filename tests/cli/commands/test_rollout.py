@@ -186,10 +186,15 @@ def test_no_step_passes_while_a_new_caller_is_unmeasured(roll_out, until, cause)
     assert agent.now >= 100
 
 
-def test_no_step_passes_while_the_new_subset_gets_plain_tcp(roll_out):
+@pytest.mark.parametrize("subset", ["v1", "v2"])
+def test_no_step_passes_while_a_caller_sends_plain_tcp(roll_out, subset):
+    """A connection to the old subset would move to the new one after the rollout."""
     agent = MemoryAgent(Traffic())
-    agent.events[20] = lambda: agent.rows.update(tcp=agent.rows["v2"] | {"Protocol": "tcp"})
+    agent.events[20] = lambda: agent.rows.update(tcp=agent.rows[subset] | {"Protocol": "tcp"})
     assert roll_out(agent)[1]["Code"] == "unmeasured"
+    agent.shares.clear()
+    assert (*roll_out(agent), agent.shares) == (1, None, [])
+    assert roll_out(agent, "-allow-unmeasured")[0] == 0
 
 
 def test_one_lost_report_only_delays_a_short_step(roll_out):
