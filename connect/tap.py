@@ -31,7 +31,7 @@ _MAX_NUMBER: Final = 2**40
 _STATUS: Final = re.compile(r"[1-5]([0-9][0-9]|xx)")
 _QUERY: Final = re.compile(r"[?#]")
 _PARAMETERS: Final = re.compile(r"(;|%3[bB])[^/]*")
-_USERINFO: Final = re.compile(r"(^|//|:/)[^/]*@")
+_USERINFO: Final = re.compile(r"(^|//|:/|/(?=[^/:]*:[^/]*@))[^/]*@")
 
 
 class TappedRequest(Record, frozen=True, kw_only=True):

@@ -21,6 +21,7 @@ def request(**fields):
         ("/a%3Bjsessionid=secret", "/a"),
         ("http://user:sec@ret@host/a", "http://host/a"),
         ("/fetch/https:/user:secret@host", "/fetch/https:/host"),
+        ("/user:secret@host/a", "/host/a"),  # "//user:..." once its slashes are merged
         ("user:secret@host:443", "host:443"),
         ("//user:" + "secret" * 100 + "@host", "//host"),
         ("/users/@ann", "/users/@ann"),

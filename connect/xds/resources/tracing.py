@@ -21,7 +21,7 @@ ESCAPE_HATCHES: Final = ("envoy_listener_tracing_json", "envoy_tracing_json")
 LIMITS: Final = {"max_connections": 8, "max_pending_requests": 16}
 """Exports beyond these are dropped, so that a slow collector takes a bounded amount of memory."""
 
-_PATH_END: Final = r"[;?#]|\x253[bB]|[:/]/[^/]*@"
+_PATH_END: Final = r"[;?#]|\x253[bB]|[:/]/[^/]*@|/[^/]*:[^/]*@"
 """The start of a query, of parameters or of user information."""
 _PATH: Final = (
     "(request.path.matches('^.*$')"  # false unless it is UTF-8

@@ -141,6 +141,11 @@ def test_one_trace_connects_a_gateway_and_two_services(mesh, collector):
         assert (span.name, span.is_error) == ("GET", False)
 
 
+def test_a_password_in_a_path_stays_out_of_the_spans(mesh, collector):
+    trace_id = arrived(mesh.edge, "//user:SECRET@host/a")["traceparent"].split("-")[1]
+    assert "SECRET" not in repr(collector.trace(trace_id, len(HOPS)))
+
+
 def test_the_callers_trace_and_decision_are_continued(mesh, collector):
     set_tracing(mesh.agent, Endpoint=collector.url, SamplePercent=0)
     for port in (mesh.edge, mesh.upstream):
