@@ -138,6 +138,18 @@ class TerminatingGateway(WithGateways):
     def endpoint_of(self, instance):
         return instance
 
+    def resolve(self, **fields):
+        """The gateways choose the instance, and may get a hash policy later than the caller."""
+        super().resolve(**fields)
+        policies = fields.get("LoadBalancer", {}).get("HashPolicies", ())
+        keys = [f'"{each.get("FieldValue", "source_ip")}"'.encode() for each in policies]
+
+        def has_keys(instance):
+            routes = self.proxies[instance].ask("/config_dump?resource=dynamic_route_configs")
+            return all(key in routes for key in keys)
+
+        self.until("the gateways hash too", lambda: all(map(has_keys, SUBSETS)))
+
     def add_callee(self, body, stack=None):
         plain = {key: value for key, value in body.items() if key != "Connect"}
         token = self.token_of(body["Name"])
