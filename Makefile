@@ -84,6 +84,7 @@ soak: $(STAMP)  ## Run long randomized tests: fault injection, fuzzing and crash
 			&& PYTHONPATH=tests $(BIN)/python -m soak.http_framing --seed $(SEED); \
 		else echo "atheris is not available: skipping coverage-guided fuzzing"; fi
 	@tests/acceptance/get_peers.sh || true
+	@if command -v npm >/dev/null; then tests/registry/ui/lint.sh --install; fi
 	LICTOR_SOAK=1 SEED=$(SEED) $(BIN)/pytest -n auto --dist loadfile --timeout 1800 -p no:cacheprovider \
 		--hypothesis-seed=$(SEED)
 	PYTHONPATH=tests $(BIN)/python -m soak.schema --seed $(SEED)
