@@ -19,7 +19,8 @@ DOMAIN = r"(consul|corp\.example|test\.example)"
 TAGGED = ip_address("2001:db8::88").reverse_pointer
 """The reverse name of an address that the fixture has only as a tagged one."""
 NON_TERMINAL = re.compile(
-    rf"((_[^.]*\.)?({KIND}\.)?|(b\.web|dot\.[^.]+)\.service\.|(node|dot)\.node\.|dotted\.query\.)"
+    rf"((_[^.]*\.)?({KIND}\.)?|(b\.web|dot\.[^.]+)\.service\.|(node|dot)\.node\."
+    r"|dotted\.(_[^.]*\.)?query\.)"  # also above _q.dotted._tcp.query
     rf"(dc1\.)?{DOMAIN}"
 )
 
