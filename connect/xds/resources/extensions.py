@@ -25,15 +25,16 @@ from lictor.connect.discovery.extension_scope import (
 from lictor.connect.discovery.header_variables import CONTROL
 from lictor.connect.discovery.route_rules import TOKEN, fits_envoy
 from lictor.connect.intentions.permissions import is_pattern
-from lictor.connect.proxycfg.settings import seconds
 from lictor.connect.proxycfg.snapshot import Address
 from lictor.connect.xds.resource import JSON
+from lictor.registry.compat import durations
 
 from .base import MAX_UINT32, BadSetting, duration, extension, regex
 from .clusters import static_cluster
 
 T = TypeVar("T")
 
+DEFAULT_TIMEOUT: Final = "1s"
 LOOPBACK: Final = {"localhost": "127.0.0.1", "127.0.0.1": "127.0.0.1", "[::1]": "::1"}
 STATUSES: Final = frozenset(
     {100, *range(200, 209), 226, *range(300, 306), 307, 308, *range(400, 418), *range(421, 425)}
@@ -330,7 +331,7 @@ def _add_authz(
         raise BadSetting("exactly one of GrpcService and HttpService must be set")
     _check_limits(config)
     cluster = _cluster(built, service.target, upstreams, protocol="grpc" if grpc else "http")
-    timeout = duration(seconds(service.target.timeout, 1.0))
+    timeout = _timeout(built, service.target)
     if authz.insert_options is not None:
         built.unsupported.append("extension builtin/ext-authz: it always follows the intentions")
     shared: JSON = {
@@ -379,6 +380,20 @@ def _check_limits(config: _AuthzConfig) -> None:
     authority = config.grpc_service.authority if config.grpc_service else ""
     if CONTROL.search(authority) or not fits_envoy("authority", authority):
         raise BadSetting("Authority is not a valid header value")
+
+
+def _timeout(built: Extensions, target: _Target) -> str:
+    """Raises BadSetting."""
+    try:
+        seconds = durations.parse(target.timeout or DEFAULT_TIMEOUT)
+    except durations.InvalidDuration:
+        built.unsupported.append(
+            f"extension builtin/ext-authz: Timeout is not a duration, so {DEFAULT_TIMEOUT} applies"
+        )
+        return DEFAULT_TIMEOUT
+    if seconds < 0:
+        raise BadSetting("Timeout must not be negative")
+    return duration(seconds)
 
 
 def _cluster(

@@ -125,6 +125,7 @@ def test_a_broken_rule_keeps_its_requests_and_a_weight_of_0_gets_none(mesh):
     assert (broken.status, broken.headers.get("leg")) == (503, None)
 
 
+@pytest.mark.timeout(340 + 60 * ROUNDS)
 def test_envoy_accepts_every_generated_entry_that_a_write_accepts(mesh):
     entries = Entries(Random(SEED), SERVICES, mesh.ports, mesh.directory)
     accepted, refused, problems = Counter(), Counter(), {}
