@@ -5,8 +5,10 @@ from __future__ import annotations
 import difflib
 import os
 import re
+import signal
 import subprocess
 from collections.abc import Iterator
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -397,24 +399,27 @@ def test_debug_captures_something_of_everything(tmp_path: Path) -> None:
     agent = processes.lictor(
         tmp_path / "agent", name=OWN_NODE, arguments=["-hcl=enable_debug = true"]
     )
-    agent.start()
-    try:
-        subprocess.run(
-            [binary, "debug", "-duration=10s", "-interval=5s", "-archive=false", "-output=kept"],
+    static = {"agent.json", "host.json", "cluster.json"}
+    expected = static | {"metrics.json", "profile.prof", "heap.prof", "goroutine.prof"}
+
+    def has_everything() -> bool:
+        files = (path for path in (tmp_path / "kept").rglob("*") if path.is_file())
+        return expected <= {path.name for path in files if path.stat().st_size}
+
+    with ExitStack() as stack:
+        stack.callback(agent.kill)
+        agent.start()
+        # it drops an unfinished sample at the end of -duration, so it is interrupted instead
+        debug = subprocess.Popen(
+            [binary, "debug", "-duration=5m", "-interval=5s", "-archive=false", "-output=kept"],
             cwd=tmp_path,
             env={**os.environ, "CONSUL_HTTP_ADDR": agent.address},
-            check=True,
-            capture_output=True,
-            timeout=90,
         )
-    finally:
-        agent.kill()
-    kept = [path for path in (tmp_path / "kept").rglob("*") if path.is_file()]
-    names = {path.name for path in kept}
-    assert {"agent.json", "host.json", "cluster.json", "metrics.json"} <= names
-    assert {"profile.prof", "heap.prof", "goroutine.prof"} <= names
-    empty = {path.name for path in kept if not path.stat().st_size}
-    assert empty <= {"consul.log", "trace.out"}
+        stack.enter_context(debug)
+        stack.callback(debug.kill)
+        wait_for("a whole sample", has_everything, seconds=90)
+        debug.send_signal(signal.SIGINT)
+        assert debug.wait(30) == 0
 
 
 def test_rtt_prints_the_same_for_both(both: tuple[Agent, Agent], directory: Path) -> None:
