@@ -420,6 +420,10 @@ def test_debug_captures_something_of_everything(tmp_path: Path) -> None:
         wait_for("a whole sample", has_everything, seconds=90)
         debug.send_signal(signal.SIGINT)
         assert debug.wait(30) == 0
+    kept = tmp_path / "kept"
+    first_sample = min(path for path in kept.iterdir() if path.is_dir())
+    files = [*kept.glob("*.json"), *first_sample.iterdir()]
+    assert {path.name for path in files if not path.stat().st_size} <= {"consul.log", "trace.out"}
 
 
 def test_rtt_prints_the_same_for_both(both: tuple[Agent, Agent], directory: Path) -> None:
