@@ -77,7 +77,7 @@ def _as_failure(acl: PermissionCheck, command: RegisterEntity) -> RegisterEntity
     if not is_one_check or not acl.may_write_node(node) or _changes_node(acl, command):
         return None
     (check,), failed = command.checks, None
-    for known in _checks(acl, node, check.check_id):
+    for known in acl.checks(node, check.check_id):
         if known is None or (known.node, known.service_id) != (node, check.service_id):
             return None
         if check.status not in {CRITICAL, CRITICAL if known.status == CRITICAL else WARNING}:
@@ -180,13 +180,9 @@ def _require_instance(acl: PermissionCheck, node: str, id_: str) -> bool:
     return bool(found)
 
 
-def _checks(acl: PermissionCheck, node: str, check_id: str) -> list[HealthCheck | None]:
-    return acl.versions("check", acl.state.checks, (node.lower(), check_id))
-
-
 def _write_check(acl: PermissionCheck, check: HealthCheck, allowed: str = "") -> None:
     """Require write on the check's new and old owner; the instance ``allowed`` is exempt."""
-    known = _checks(acl, check.node, check.check_id)
+    known = acl.checks(check.node, check.check_id)
     owners = [check.service_id, *(each.service_id for each in known if each)]
     if check.check_id in NODE_CHECKS:
         owners.append("")
@@ -219,7 +215,7 @@ def deregister(acl: PermissionCheck, command: DeregisterEntity) -> None:
                 f"{phrases.UNKNOWN_SERVICE} '{command.service_id}'", code=ErrorCode.UNKNOWN_SERVICE
             )
         return
-    checks = [each for each in _checks(acl, node, command.check_id) if each]
+    checks = [each for each in acl.checks(node, command.check_id) if each]
     if not checks:
         raise Refused(f"{phrases.UNKNOWN_CHECK} '{command.check_id}'", code=ErrorCode.UNKNOWN_CHECK)
     for check in checks:

@@ -15,7 +15,7 @@ from lictor.registry.acl.authorizer import Access, Authorizer, Resource
 from lictor.registry.acl.permissions import require, require_stored
 from lictor.registry.compat.url import quoted
 from lictor.registry.errors import PermissionDenied
-from lictor.registry.model.records import NodeService, destination_key
+from lictor.registry.model.records import HealthCheck, NodeService, destination_key
 from lictor.registry.state.store import State
 from lictor.registry.state.table import Table
 
@@ -44,6 +44,11 @@ class PermissionCheck:
         row = self.state.services.rows.get(key)
         found = [None if row is None else row.service, *self.in_flight.versions("instance", key)]
         return [*found, None] if None in self.in_flight.versions("node", key[0]) else found
+
+    def checks(self, node: str, check_id: str) -> list[HealthCheck | None]:
+        """The versions of a health check."""
+        found = self.versions("check", self.state.checks, (node.lower(), check_id))
+        return [*found, None] if None in self.in_flight.versions("node", node.lower()) else found
 
     def _spellings(self, service: str) -> Iterator[str]:
         """The name of ``service`` in each of its stored instances and proxies."""

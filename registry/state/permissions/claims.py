@@ -27,10 +27,12 @@ def registration(state: State, earlier: InFlight, command: c.RegisterEntity) -> 
 
 
 def deregistration(_state: State, _: InFlight, command: c.DeregisterEntity) -> Iterator[Claim]:
-    """The removal of an instance or a node."""
+    """The removal of an instance, a check or a node."""
     if command.service_id:
         yield ("instance", (command.node.lower(), command.service_id)), None
-    elif not command.check_id:
+    elif command.check_id:
+        yield ("check", (command.node.lower(), command.check_id)), None
+    else:
         yield ("node", command.node.lower()), None
 
 
@@ -53,6 +55,8 @@ def _step(state: State, earlier: InFlight, step: c.Operation) -> Iterator[Claim]
             yield ("instance", (step.node.lower(), step.service.id)), None
         case c.CheckOperation() if step.verb in SETS:
             yield _check(step.check)
+        case c.CheckOperation() if step.verb in DELETES:
+            yield ("check", (step.check.node.lower(), step.check.check_id)), None
 
 
 def _node(state: State, earlier: InFlight, node: Node) -> Iterator[Claim]:

@@ -249,6 +249,27 @@ def test_a_check_cannot_be_taken_from_its_node(world):
     assert not allowed(caller, RegisterEntity(known, service("web"), (taken,)))
 
 
+LISTED = check("n1", "listed", service_name="db")
+
+
+@pytest.mark.parametrize(
+    "removal",
+    [
+        DeregisterEntity("n1"),
+        DeregisterEntity("N1", check_id="listed"),
+        ApplyOperations((CheckOperation("delete", LISTED),)),
+    ],
+    ids=["node", "check", "transaction"],
+)
+def test_a_check_whose_removal_is_in_flight_is_authorized_as_a_new_one(world, removal):
+    again = RegisterEntity(world.state.nodes.rows["n1"], checks=(LISTED,))
+    world.do(again)
+    caller = permission_check(world, 'node "n1" { policy = "write" }')
+    assert allowed(caller, again)
+    caller.in_flight.hold(COMMANDS[type(removal)].claims(world.state, caller.in_flight, removal))
+    assert not allowed(caller, again)
+
+
 def test_transaction_steps_cannot_take_over_other_services_records(world):
     world.do(RegisterEntity(world.state.nodes.rows["n2"], checks=(check("n2", "serfHealth"),)))
     world.do(RegisterEntity(world.state.nodes.rows["n2"], service("web")))
