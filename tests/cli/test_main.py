@@ -184,6 +184,16 @@ def test_a_read_imports_only_what_it_needs():
     assert done.stdout == "[]\n"
 
 
+@pytest.mark.slow
+def test_starting_envoy_does_not_import_the_agents_configuration():
+    code = (
+        "import sys, lictor.cli.commands.connect.envoy;"
+        "print(sorted({'rich', 'lictor.registry.config'} & set(sys.modules)))"
+    )
+    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
+    assert done.stdout == "[]\n"
+
+
 def test_a_missing_command_module_is_an_error(lictor, monkeypatch):
     monkeypatch.setitem(main.COMMANDS, "absent", ("absent", "A test."))
     outcome = lictor("absent")

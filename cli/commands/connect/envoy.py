@@ -19,7 +19,6 @@ from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.flags import BOOL, DURATION, INT, PAIR, TEXT, Flag
 from lictor.cli.console.formats import read_file
 from lictor.cli.console.terminal import echo, echo_data
-from lictor.cli.daemon.agent.host_env import interface_addresses
 from lictor.cli.daemon.proxy.envoy import (
     exec_envoy,
     find_binary,
@@ -45,7 +44,6 @@ from lictor.connect.xds.bootstrap_tls import PEMFile, Store, TLSFiles, can_poll
 from lictor.connect.xds.client import MIN_LEASE
 from lictor.connect.xds.resources.base import BadSetting
 from lictor.connect.xds.status import TESTED_ENVOY_VERSIONS
-from lictor.registry.config.templates import InvalidAddress, fill
 
 from .proxy import HIDDEN_BY_ACLS, registered_proxy_id, start_timeout_flag, wait_for_registration
 
@@ -263,12 +261,21 @@ def _gateway_kind(values: Mapping[str, Any]) -> str:
     return f"{gateway}-gateway" if gateway else ""
 
 
-def _address(what: str, text: str) -> Address:
-    """Parse ``[host][:port]``, where the host may be a go-sockaddr template."""
+def _expanded(what: str, template: str) -> str:
+    # imported here: the agent's configuration would double the start-up time of every Envoy
+    from lictor.cli.daemon.agent.host_env import interface_addresses
+    from lictor.registry.config.templates import InvalidAddress, fill
+
     try:
-        text = fill(text, interface_addresses)
+        return fill(template, interface_addresses)
     except InvalidAddress as error:
         raise BadSetting(f"{what}: {error}") from error
+
+
+def _address(what: str, text: str) -> Address:
+    """Parse ``[host][:port]``, where the host may be a go-sockaddr template."""
+    if "{{" in text:
+        text = _expanded(what, text)
     if ":" not in text or text.endswith("]"):
         return Address(host=text.strip("[]"), port=GATEWAY_PORT)
     found = parse_address(what, text, host="-")

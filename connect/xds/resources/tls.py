@@ -14,7 +14,7 @@ from lictor.connect.proxycfg.snapshot import Leaf
 from lictor.connect.proxycfg.trust_domains import in_each
 from lictor.connect.telemetry import trust_digest
 from lictor.connect.xds.resource import JSON, SECRET, Built, Definition
-from lictor.registry.rpc.tls import SUITES
+from lictor.registry.compat.cipher_suites import SUITES
 
 from .base import ADS, HTTP2, HTTP_PROTOCOLS, extension
 from .context import Context
