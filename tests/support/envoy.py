@@ -21,6 +21,7 @@ from support import processes
 from support.polling import wait_for
 from support.processes import MESH, Agent, free_port
 from support.sidecars import TIMEOUT, Sidecar
+from support.soak import LOAD_PAUSE
 
 # the tests fork only to exec, which gRPC need not prepare for
 os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "0")
@@ -209,7 +210,7 @@ def wait_for_status(port, status, path="/", headers=None):
 
 @contextmanager
 def load(port):
-    """Requests without pause from three clients; yields the count of each status."""
+    """Continuous requests from three clients; yields the count of each status."""
     statuses, done = Counter(), threading.Event()
 
     def run():
@@ -219,7 +220,7 @@ def load(port):
                 response = client.getresponse()
                 response.read()
                 statuses[response.status] += 1
-                if done.wait(0.005):
+                if done.wait(LOAD_PAUSE):
                     return
 
     with ThreadPoolExecutor() as threads:

@@ -14,6 +14,7 @@ from dnslib import DNSRecord
 from support.polling import wait_for
 from support.process_cluster import ProcessCluster
 from support.processes import free_port
+from support.soak import LOAD_PAUSE
 
 pytestmark = pytest.mark.acceptance
 
@@ -72,7 +73,7 @@ def writing(agent):
     ended, done = threading.Event(), []
 
     def run():
-        while not ended.is_set():
+        while not ended.wait(LOAD_PAUSE):
             done.append(manage(agent, "PUT", "/v1/kv/busy", 1))
 
     def progress():

@@ -370,6 +370,8 @@ def test_traffic_counts_are_within_one_percent_of_what_was_sent(mesh):
 
     with mesh.service("counted", Port=app), mesh.service(source, Connect=sidecar):
         wait_for("an answer", lambda: mesh.ask("/", port=port).status == 200, interval=0.5)
-        assert all(mesh.ask("/", port=port).status == 200 for _ in range(sent))
+        for _ in range(sent // 20):  # a connection costs more than a request
+            with closing(mesh.connect(port)) as connection:
+                assert {mesh.ask(connection=connection).status for _ in range(20)} == {200}
         wait_for("the reports", lambda: total() > sent, seconds=30)
         assert total() <= 1.01 * sent

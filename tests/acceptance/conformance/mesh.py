@@ -24,7 +24,7 @@ from support.polling import wait_for
 from support.processes import free_port
 from support.sidecars import ALWAYS_PASSING
 from support.site.processes import ProcessSite
-from support.soak import SOAK
+from support.soak import LOAD_PAUSE, SOAK
 
 from .application import Instance, Seen
 
@@ -406,14 +406,15 @@ class Mesh:
         return Counter(self.ask(*arguments, **options).seen.instance for _ in range(count))
 
     @contextmanager
-    def load(self, target: str = "/") -> Iterator[list[Answer]]:
+    def load(self, target: str = "/", *, is_long: bool = False) -> Iterator[list[Answer]]:
         """Requests on three persistent connections during the block; none of them may fail."""
         answers: list[Answer] = []
         done = threading.Event()
+        pause = LOAD_PAUSE if is_long or SOAK else 0.01  # a brief change must meet requests too
 
         def run() -> None:
             with closing(self.connect()) as connection:
-                while not done.wait(0.002 if SOAK else 0.01):
+                while not done.wait(pause):
                     answers.append(self.ask(target, connection=connection))
 
         with ThreadPoolExecutor(3) as pool:

@@ -45,7 +45,7 @@ def start_again(proxy):
 
 def test_sigterm_to_one_of_several_proxies_costs_nothing(mesh):
     proxy = mesh.proxies["v1"]
-    with streams(mesh) as opened, mesh.load() as answers:
+    with streams(mesh) as opened, mesh.load(is_long=True) as answers:
         try:
             proxy.process.send_signal(signal.SIGTERM)
             assert_complete(opened, after=1.5)
@@ -94,7 +94,7 @@ def test_sigterm_to_the_callers_proxy_lets_open_streams_finish(mesh):
 def test_a_restart_of_an_agent_costs_nothing(mesh, side):
     mesh.start_db()
     name = "c0" if side == "caller" else mesh.callee_agent
-    with streams(mesh, mesh.db_port) as opened, mesh.load() as answers:
+    with streams(mesh, mesh.db_port) as opened, mesh.load(is_long=True) as answers:
         mesh.site.agents[name].stop()
         try:
             wait_for_more("requests without the agent", answers, 100)
@@ -108,7 +108,7 @@ def test_a_deploy_costs_nothing(mesh):
     def answered_by(instance):
         return wait_for(f"{instance} answers", lambda: mesh.ask().seen.instance == instance)
 
-    with streams(mesh) as opened, mesh.load(), ExitStack() as stack:
+    with streams(mesh) as opened, mesh.load(is_long=True), ExitStack() as stack:
         with mesh.deployed("v3") as withdraw:
             answered_by("v3")
             for _ in range(100):
@@ -173,7 +173,7 @@ UNRELATED = {
 def test_an_intention_for_another_caller_costs_nothing(mesh, change):
     mesh.start_db()
     kind, name, sources = UNRELATED[change]
-    with streams(mesh, mesh.db_port) as opened, mesh.load():
+    with streams(mesh, mesh.db_port) as opened, mesh.load(is_long=True):
         mesh.write(kind, name, Sources=sources)
         assert_complete(opened, after=mesh.drain_time + PAST_THE_DRAIN)
 
@@ -181,7 +181,7 @@ def test_an_intention_for_another_caller_costs_nothing(mesh, change):
 @pytest.mark.parametrize("change", ["access-logs", "timeouts", "another-service"])
 def test_an_unrelated_setting_costs_nothing(mesh, change, tmp_path):
     mesh.start_db()
-    with streams(mesh, mesh.db_port) as opened, mesh.load():
+    with streams(mesh, mesh.db_port) as opened, mesh.load(is_long=True):
         if change == "access-logs":
             logs = {"Enabled": True, "Type": "file", "Path": str(tmp_path / "access.log")}
             mesh.write("proxy-defaults", "global", AccessLogs=logs)

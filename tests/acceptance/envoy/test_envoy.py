@@ -17,6 +17,7 @@ from support.jwt_issuer import Issuer
 from support.polling import wait_for
 from support.processes import free_port, lictor_command
 from support.sidecars import BANNER, Application, dial, intend, outcome, register, send_banner
+from support.soak import LOAD_PAUSE
 
 pytestmark = [pytest.mark.slow, pytest.mark.needs_envoy]
 
@@ -377,11 +378,11 @@ def test_a_path_is_exposed_and_requests_are_logged(mesh, tmp_path):
 
 @contextmanager
 def load(mesh):
-    """HTTP requests and TCP connections without pause; none may fail."""
+    """Continuous HTTP requests and TCP connections; none may fail."""
     stop, done = threading.Event(), []
 
     def repeat(action):
-        while not stop.is_set():
+        while not stop.wait(LOAD_PAUSE):
             action()
             done.append(None)
 

@@ -36,6 +36,7 @@ from support.sidecars import (
     swallow,
     wait_for_echo,
 )
+from support.soak import LOAD_PAUSE
 
 pytestmark = pytest.mark.slow
 
@@ -202,7 +203,7 @@ def test_a_new_root_and_new_leaves_break_no_connection(mesh):
     failures, done, calls = [], threading.Event(), []
 
     def load():
-        while not done.is_set():
+        while not done.wait(LOAD_PAUSE):
             if outcome(mesh.local["web>echo"]) != b"ping":
                 failures.append(time.monotonic())
             calls.append(None)

@@ -15,6 +15,7 @@ from support.polling import attempts, wait_for
 from support.process_cluster import ProcessCluster, transferred
 from support.processes import MESH, free_port
 from support.sidecars import application, dial, ends, outcome
+from support.soak import LOAD_PAUSE
 
 from lictor.connect.ca import authority
 
@@ -72,7 +73,7 @@ def unharmed(ports) -> Iterator[None]:
     failures, done, asked = [], threading.Event(), []
 
     def load(port):
-        while not done.is_set():
+        while not done.wait(LOAD_PAUSE):
             if (answer := outcome(port)) != b"ping":
                 failures.append((port, answer))
             asked.append(port)

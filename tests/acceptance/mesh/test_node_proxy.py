@@ -29,6 +29,7 @@ from support.sidecars import (
     register,
     wait_for_echo,
 )
+from support.soak import LOAD_PAUSE
 
 pytestmark = [pytest.mark.acceptance, pytest.mark.needs_linux]
 
@@ -85,7 +86,7 @@ def load(port):
 
     def run():
         with dial(port) as old:
-            while not done.wait(0.002):
+            while not done.wait(LOAD_PAUSE):
                 results.append(outcome(port) == b"ping" and echoes(old))
 
     with ThreadPoolExecutor(2) as pool:
