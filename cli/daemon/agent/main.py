@@ -231,8 +231,16 @@ async def _serve(
             task.cancel()
         collector.stop()
         await agent.close()
+        _ignore_supervisor_signals(loop)
         if config.pid_file:
             runtime.disk.remove(Path(config.pid_file))
+
+
+def _ignore_supervisor_signals(loop: asyncio.AbstractEventLoop) -> None:
+    """Keep the exit code: a loop that closes would let these signals kill the process again."""
+    for number in (signal.SIGTERM, signal.SIGHUP):
+        loop.remove_signal_handler(number)
+        signal.signal(number, signal.SIG_IGN)
 
 
 def _stamps(files: ConfigFiles, config: AgentConfig) -> Stamps:

@@ -109,3 +109,22 @@ def test_a_supervisors_signals_are_handled_at_any_time(make_agent):
     assert agent.request("PUT", "/v1/agent/leave", timeout=30.0).status == 200
     assert agent.stop() == 0  # a leave and then a stop, as with systemd
     assert not pid_file.exists()
+
+
+@pytest.mark.slow
+def test_signals_to_an_agent_that_has_left_do_not_change_its_exit_code(make_agent):
+    agent: Agent = make_agent()
+    pid_file = agent.directory / "agent.pid"
+    agent.arguments = [*agent.arguments, f"-pid-file={pid_file}"]
+    agent.start()
+    wait_for("its number", pid_file.exists)
+    agent.put("/v1/agent/leave")
+    wait_for("the end of its shutdown", lambda: not pid_file.exists(), interval=0.001)
+
+    def has_exited():
+        agent.process.send_signal(signal.SIGHUP)
+        agent.process.send_signal(signal.SIGTERM)
+        return agent.process.poll() is not None
+
+    wait_for("its exit", has_exited, interval=0.001)
+    assert agent.stop() == 0
