@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from datetime import datetime
+from itertools import chain
 from typing import Final
 
 from lictor.connect.discovery.config_entries import KIND_OF
@@ -117,17 +118,22 @@ def postdated_certificates(facts: Facts) -> Iterator[Finding]:
         "Compare the clocks of this agent, the leader and the signer, and correct the wrong one. "
         "Replace a file that was made under a wrong clock."
     )
-    for subject, start, is_in_use in _certificate_starts(facts):
-        if start > facts.now + MAX_SKEW:
-            moment = rfc3339(start)
-            if is_in_use:
-                yield error(subject, f"the certificate is not valid before {moment}", fix)
-            else:
-                yield warning(subject, f"the next certificate is not valid before {moment}", fix)
+    future = (
+        (*each, True) for each in _certificate_starts(facts) if each[1] > facts.now + MAX_SKEW
+    )
+    for subject, start, is_in_use in chain(_postdated_leaves(facts), future):
+        moment = rfc3339(start)
+        if is_in_use:
+            yield error(subject, f"the certificate is not valid before {moment}", fix)
+        else:
+            yield warning(subject, f"the next certificate is not valid before {moment}", fix)
 
 
-def _certificate_starts(facts: Facts) -> Iterator[tuple[str, float, bool]]:
-    """Each certificate's subject and start, and whether it is in use."""
+def _postdated_leaves(facts: Facts) -> Iterator[tuple[str, float, bool]]:
+    """Each one's subject and start, and whether it is in use.
+
+    Each agent has judged its own by its clock. Ours may be the wrong one, so it does not overrule.
+    """
     for service, (start, has_other) in sorted(facts.postdated_leaves.items()):
         yield f"{facts.node}: leaf of {service}", start, not has_other
     named = {(facts.node, service) for service in facts.postdated_leaves}
@@ -139,15 +145,19 @@ def _certificate_starts(facts: Facts) -> Iterator[tuple[str, float, bool]]:
         for service, start, has_other in report.health.postdated_leaves if report.health else ():
             if (report.node, service) not in named:
                 yield f"{report.node}: leaf of {service}", start, not has_other
+
+
+def _certificate_starts(facts: Facts) -> Iterator[tuple[str, float]]:
+    """The subject and start of the CA's certificates and of the agents' files."""
     for root in () if isinstance(facts.roots, Unknown) else facts.roots.roots:
         if root.active:
-            yield root.name, datetime.fromisoformat(root.not_before).timestamp(), True
+            yield root.name, datetime.fromisoformat(root.not_before).timestamp()
             for pem in root.intermediate_certs or ():
                 from lictor.connect.ca import certificates  # saves 7 MB without a mesh
 
                 validity = certificates.validity_of(certificates.read_certificate(pem))
-                yield f"{root.name}: intermediate", validity.not_before, True
-    yield from ((subject, start, True) for subject, start in _file_starts(facts))
+                yield f"{root.name}: intermediate", validity.not_before
+    yield from _file_starts(facts)
     known(facts.roots)
     known(facts.proxies)
 

@@ -43,6 +43,13 @@ async def test_a_fault_is_named_until_it_is_repaired(own_site, name):
 
 
 @on_site
+async def test_the_leader_names_the_leaves_that_its_own_clock_has_postdated(own_site):
+    async with FAULTS["the_leader_s_clock_is_ahead"](own_site) as finding:
+        await until_named(own_site, *finding, at=await own_site.leader(), within=60)
+    await until_healthy(own_site)
+
+
+@on_site
 async def test_a_client_agent_sees_a_healthy_site_too(own_site):
     await until_healthy(own_site, at="c1")
 
