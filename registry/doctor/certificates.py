@@ -118,9 +118,8 @@ def postdated_certificates(facts: Facts) -> Iterator[Finding]:
         "Compare the clocks of this agent, the leader and the signer, and correct the wrong one. "
         "Replace a file that was made under a wrong clock."
     )
-    future = (
-        (*each, True) for each in _certificate_starts(facts) if each[1] > facts.now + MAX_SKEW
-    )
+    latest = facts.now + MAX_SKEW
+    future = ((name, start, True) for name, start in _certificate_starts(facts) if start > latest)
     for subject, start, is_in_use in chain(_postdated_leaves(facts), future):
         moment = rfc3339(start)
         if is_in_use:
@@ -130,9 +129,9 @@ def postdated_certificates(facts: Facts) -> Iterator[Finding]:
 
 
 def _postdated_leaves(facts: Facts) -> Iterator[tuple[str, float, bool]]:
-    """Each one's subject and start, and whether it is in use.
+    """The subject and start of each leaf that is not valid yet, and whether it is in use.
 
-    Each agent has judged its own by its clock. Ours may be the wrong one, so it does not overrule.
+    The agent that holds a leaf decides this, because the clock of this agent may be the wrong one.
     """
     for service, (start, has_other) in sorted(facts.postdated_leaves.items()):
         yield f"{facts.node}: leaf of {service}", start, not has_other

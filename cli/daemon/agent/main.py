@@ -237,7 +237,7 @@ async def _serve(
 
 
 def _ignore_supervisor_signals(loop: asyncio.AbstractEventLoop) -> None:
-    """Keep the exit code: a loop that closes would let these signals kill the process again."""
+    """Keep the exit code. Closing the loop would restore the default action, which kills."""
     for number in (signal.SIGTERM, signal.SIGHUP):
         loop.remove_signal_handler(number)
         signal.signal(number, signal.SIG_IGN)
