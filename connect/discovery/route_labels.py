@@ -21,6 +21,8 @@ from .traffic_entries import HTTPMatch, Route
 
 _MAX_STEM: Final = MAX_ROUTE_LABEL - 8
 """Leaves room for a number."""
+_MAX_NAME: Final = _MAX_STEM // 2
+_AFTER_NAME: Final = ": "
 _UNESCAPED: Final = " " + punctuation.replace("#", "")
 
 
@@ -31,10 +33,16 @@ def router_labels(routes: Iterable[Route]) -> tuple[str, ...]:
 
 def gateway_labels(route: HTTPRoute) -> tuple[str, ...]:
     """A label for each rule of an ``http-route``, such as ``shop: GET /orders*``."""
+    name = _escaped(route.name, _MAX_NAME) + _AFTER_NAME
     return _unique(
-        f"{route.name}: " + " | ".join(map(_gateway_match, rule.matches or (RuleMatch(),)))
+        name + " | ".join(map(_gateway_match, rule.matches or (RuleMatch(),)))
         for rule in route.rules
     )
+
+
+def is_gateway_label(label: str) -> bool:
+    """Whether ``label`` may describe an ``http-route``. It is true of all that do."""
+    return _AFTER_NAME in label
 
 
 def _router_match(match: HTTPMatch) -> str:
@@ -67,13 +75,19 @@ def _described(methods: str, path: str, headers: Iterable[str], query: Iterable[
     return " ".join(filter(None, parts)) or DEFAULT_ROUTE
 
 
+def _escaped(text: str, limit: int) -> str:
+    """``text`` as printable ASCII. A hash stands for what exceeds ``limit``."""
+    text = quote(text.strip(), safe=_UNESCAPED, errors="replace")
+    if len(text) <= limit:
+        return text
+    return f"{text[: limit - 9]}...{sha256(text.encode()).hexdigest()[:6]}"
+
+
 def _unique(descriptions: Iterable[str]) -> tuple[str, ...]:
     seen: Counter[str] = Counter()
     labels = []
     for text in descriptions:
-        stem = quote(text.strip(), safe=_UNESCAPED, errors="replace")
-        if len(stem) > _MAX_STEM:
-            stem = f"{stem[: _MAX_STEM - 9]}...{sha256(stem.encode()).hexdigest()[:6]}"
+        stem = _escaped(text, _MAX_STEM)
         seen[stem] += 1
         labels.append(stem if seen[stem] == 1 else f"{stem} #{seen[stem]}")
     return tuple(labels)

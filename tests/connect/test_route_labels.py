@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from lictor.connect.discovery.gateway_entries import HTTPRoute
-from lictor.connect.discovery.route_labels import gateway_labels, router_labels
+from lictor.connect.discovery.route_labels import gateway_labels, is_gateway_label, router_labels
 from lictor.connect.discovery.traffic_entries import Route
 from lictor.connect.results import classify
 from lictor.connect.telemetry import MAX_ROUTE_LABEL
@@ -31,6 +31,14 @@ def test_a_gateways_label_names_the_route_and_each_match():
     rules = [{"Matches": [{"Path": each} for each in paths]}, {}]
     route = {"Name": "shop", "Parents": [], "Rules": rules, "CreateIndex": 1, "ModifyIndex": 1}
     assert gateway_labels(msgspec.convert(route, HTTPRoute)) == ("shop: /a | /b/*", "shop: default")
+
+
+@given(st.text(min_size=1) | st.sampled_from(["a" * 200, "é" * 99, " "]), st.text())
+def test_a_gateways_label_is_recognized_however_long_the_name_of_its_route(name, path):
+    rules = [{"Matches": [{"Path": {"Match": "exact", "Value": f"/{path}"}}]}] * 2
+    route = {"Name": name, "Parents": [], "Rules": rules, "CreateIndex": 1, "ModifyIndex": 1}
+    assert all(map(is_gateway_label, gateway_labels(msgspec.convert(route, HTTPRoute))))
+    assert not any(map(is_gateway_label, labels({"PathRegex": "/(?:a)" * 50}, {}, {})))
 
 
 @given(st.lists(st.text() | st.sampled_from(["a", "a #2", "é" * 99, "é" * 100])))

@@ -2,8 +2,13 @@
 
 from __future__ import annotations
 
+from collections import Counter
+from collections.abc import Iterable, Iterator
+
 from msgspec.structs import replace
 
+from lictor.connect.breakdown import BreakdownRow
+from lictor.connect.discovery.route_labels import is_gateway_label
 from lictor.registry.acl.agent_health import hidden_share
 from lictor.registry.acl.authorizer import Authorizer
 from lictor.registry.limits.budget import metered
@@ -56,6 +61,23 @@ def _may_read_rows(acl: PermissionCheck, request: ReadTrafficRows) -> None:
         acl.require("service", request.service, "read")
 
 
+def _readable_rows(authorizer: Authorizer, rows: Iterable[BreakdownRow]) -> Iterator[BreakdownRow]:
+    """The label of a gateway's rule quotes an ``http-route``, which needs ``mesh:read``.
+
+    A service's owner may see it too, as it receives those requests.
+    """
+    reads_routes, hidden = authorizer.allows("mesh", "", "read"), Counter[str]()
+    for row in metered(rows):
+        if not authorizer.allows("service", row.service, "read"):
+            continue
+        is_shown = reads_routes or not is_gateway_label(row.route)
+        if is_shown or authorizer.allows("service", row.service, "write"):
+            yield row
+        else:
+            hidden[row.service] += 1
+            yield replace(row, route=f"hidden #{hidden[row.service]}")
+
+
 def _visible_rows(authorizer: Authorizer, result: TrafficRows) -> TrafficRows:
     def may_read(service: str) -> bool:
         return authorizer.allows("service", service, "read")
@@ -63,7 +85,7 @@ def _visible_rows(authorizer: Authorizer, result: TrafficRows) -> TrafficRows:
     callers: dict[str, str] = {}  # numbered, since the token may not be allowed their names
     return replace(
         result,
-        rows=tuple(each for each in metered(result.rows) if may_read(each.service)),
+        rows=tuple(_readable_rows(authorizer, result.rows)),
         truncated=tuple(filter(may_read, metered(result.truncated))),
         uncounted=tuple(
             (callers.setdefault(source, str(len(callers))), destination)

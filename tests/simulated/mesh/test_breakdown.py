@@ -178,6 +178,30 @@ async def test_a_team_reads_its_rows_without_rights_on_the_callers(cluster):
     assert (await read(cluster, service="", at="c"))["Rows"] == []
 
 
+@pytest.mark.parametrize(
+    ("rules", "labels"),
+    [
+        ('service "api" { policy = "read" }', ["hidden #1", "hidden #2"]),
+        ('service "api" { policy = "write" }', ["shop: /a*", "shop: /b*"]),
+        ('service "api" { policy = "read" }\nmesh = "read"', ["shop: /a*", "shop: /b*"]),
+    ],
+)
+@simulated()
+async def test_a_gateways_rules_are_named_only_to_the_owner_and_to_readers_of_routes(
+    cluster, rules, labels
+):
+    await form_with_acls(cluster, 1)
+    await grant(cluster, TEAM, rules)
+    await intend(cluster, "api", gateway="allow", token=ROOT)
+    routes = (count("v1", n, Route=it) for n, it in enumerate(("/c", "shop: /a*", "shop: /b*"), 1))
+    await report(cluster, "gateway", *routes, token=ROOT)
+    for service in ("api", ""):
+        found = await read(cluster, "routes", service, token=TEAM)
+        assert cells(found, "Route", "Requests") == list(
+            zip(["/c", *labels], [1, 2, 3], strict=True)
+        )
+
+
 @simulated(1)
 async def test_missing_callers_and_lost_counts_are_stated_for_a_minute(cluster):
     seen = [edge(name, "inbound", Requests=1) for name in ("web", "older", "native")]
