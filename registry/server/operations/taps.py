@@ -5,26 +5,51 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import cache
 from math import inf
+from typing import Final
 
 from msgspec.structs import replace
 
+from lictor.connect.discovery.gateway_entries import API_GATEWAY
 from lictor.connect.tap import LEASE, TapAssignment
 from lictor.connect.telemetry import ProxyReport
-from lictor.registry.acl.authorizer import Authorizer
+from lictor.registry.acl.authorizer import Access, Authorizer
+from lictor.registry.acl.permissions import denial
 from lictor.registry.errors import InvalidRequest, Overloaded
 from lictor.registry.model.operator import AuditedRequest, CloseTap, FeedTaps, ReadTap
 from lictor.registry.model.tap import TAP_ROUTE, TapPage
 from lictor.registry.server.leader.history import HistoryRoutine
 from lictor.registry.server.leader.tap_targets import ProxyName, find_targets
 from lictor.registry.server.leader.taps import TapTable
+from lictor.registry.state.mesh_config import INGRESS, TERMINATING
 from lictor.registry.state.permissions.check import PermissionCheck
 from lictor.registry.state.store import State
 from lictor.runtime.interfaces import Clock
 
 from .declarations import Sender, operation
 
+_BEHIND_GATEWAY: Final[dict[str, Access]] = {
+    API_GATEWAY: "read",
+    INGRESS: "read",
+    TERMINATING: "write",
+}
+"""The access to a service that each kind of gateway needs in order to carry its requests."""
 
-def _may_tap(acl: PermissionCheck, request: ReadTap | CloseTap) -> None:
+
+def _may_tap(acl: PermissionCheck, request: ReadTap) -> None:
+    """A gateway's routes can change during a tap, so they do not narrow what it requires."""
+    spec = request.spec
+    acl.require("service", spec.service)
+    for kind, access in _BEHIND_GATEWAY.items():
+        if (kind, spec.service.lower()) not in acl.state.config_entries.rows:
+            continue
+        if spec.filter.destination:
+            acl.require("service", spec.filter.destination, access)
+        elif not acl.authorizer.allows_all("service", "", access):
+            lacking = denial(acl.authorizer, access, "service")
+            raise lacking.reworded(f"{lacking} on all services; tap one destination of the gateway")
+
+
+def _may_close(acl: PermissionCheck, request: CloseTap) -> None:
     acl.require("service", request.spec.service)
 
 
@@ -90,7 +115,7 @@ class TapEndpoint:
                 raise Overloaded("this token opens taps faster than the audit log records them")
         return self._table.read(spec, accessor, now=self._clock.now())
 
-    @operation(acl=_may_tap, at="leader")
+    @operation(acl=_may_close, at="leader")
     async def close_tap(self, request: CloseTap, sender: Sender) -> bool:
         """End a tap before its lease does."""
         if self._table.is_open(request.spec, sender.accessor or "", now=self._clock.now()):

@@ -15,7 +15,7 @@ from lictor.connect.tap import FEED_PATH, LEASE
 from lictor.registry.model.commands import DeleteToken
 from lictor.registry.server.leader.taps import MAX_OWNER_TAPS
 
-ADMIN, TEAM, OTHER = (f"aaaaaaaa-0000-0000-0000-0000000000{n}" for n in ("a1", "a2", "a3"))
+ADMIN, TEAM, OTHER, WHOLE, PART = (f"aaaaaaaa-0000-0000-0000-0000000000a{n}" for n in range(1, 6))
 SIDECAR = {"Connect": {"SidecarService": {}}}
 
 
@@ -193,6 +193,40 @@ async def test_a_terminating_gateway_shows_only_the_linked_service_that_is_tappe
     await asyncio.sleep(2)
     assert [it["Destination"] for it in reader.requests] == ["api"]
     assert await cluster.status("c", "GET", "/v1/lictor/tap/api?destination=web", token=TEAM) == 400
+
+
+GATEWAYS = {
+    "api-gateway": {"Listeners": [{"Name": "a", "Port": 80, "Protocol": "http"}]},
+    "ingress-gateway": {"Listeners": [{"Port": 80, "Services": [{"Name": "db"}]}]},
+    "terminating-gateway": {"Services": [{"Name": "*"}]},
+}
+
+
+@pytest.mark.parametrize("kind", GATEWAYS)
+@with_tokens(1)
+async def test_a_gateway_shows_no_request_that_the_token_could_not_carry(cluster, kind):
+    enough, too_little = ("write", "read") if kind == "terminating-gateway" else ("read", "deny")
+    await teams(cluster)
+    await register(cluster, "edge", ADMIN, Kind=kind)
+    rules = f'service "edge" {{ policy = "write" }}\nservice_prefix "" {{ policy = "{enough}" }}\n'
+    await grant(cluster, WHOLE, rules)
+    await grant(cluster, PART, rules + f'service "db" {{ policy = "{too_little}" }}')
+    gateway = Proxy(cluster, "edge", "edge", ADMIN)
+    early = await (await Reader.open(cluster, "edge", PART)).attached()
+    entry = json.dumps({"Kind": kind, "Name": "edge"} | GATEWAYS[kind]).encode()
+    assert await cluster.status("c", "PUT", "/v1/config", entry, token=ADMIN) == 200
+    gateway.serve(destination="db")
+    await eventually(early.closed.done)
+    assert (early.requests, "Permission denied" in early.updates[-1]["Error"]) == ([], True)
+    for target in ("edge", "edge?destination=db"):
+        assert await cluster.status("c", "GET", f"/v1/lictor/tap/{target}", token=PART) == 403
+    part = await (await Reader.open(cluster, "edge?destination=api", PART)).attached()
+    whole = await (await Reader.open(cluster, "edge", WHOLE)).attached()
+    for destination in ("api", "db"):
+        gateway.serve(destination=destination)
+    await asyncio.sleep(2)
+    assert ([it["Destination"] for it in part.requests], part.dropped) == (["api"], 0)
+    assert len(whole.requests) == 2
 
 
 @simulated(1)

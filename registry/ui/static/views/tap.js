@@ -11,6 +11,7 @@ import { count, NONE, number } from "../core/format.js";
 import { lictor } from "../core/shell.js";
 
 const MAX_ROWS = 200;
+const NEEDS = "service:write, and for a gateway also access to all services";
 
 /** A caller's text, with escapes for the characters that are invisible or reorder their neighbors. */
 const visible = (text = "") =>
@@ -105,8 +106,7 @@ function follow(signal, service, query) {
   const either = AbortSignal.any([signal, stop.signal]);
   lines(`lictor/tap/${service}`, { query, signal: either }, onUpdate).then(
     () => draw(false),
-    (error) =>
-      draw(false, !either.aborted && (error.isDenial ? failure(error, "service:write") : notice("bad", error.message))),
+    (error) => draw(false, !either.aborted && (error.isDenial ? failure(error, NEEDS) : notice("bad", error.message))),
   );
   return [status, content];
 }
