@@ -26,6 +26,7 @@ from .resource import Part, Resources
 from .shares import PER_TOKEN, Budget, TokenShare
 from .traffic.denied_callers import DeniedCallers
 from .traffic.observer import Observer
+from .traffic.tap_sender import TapSender
 
 log = structlog.get_logger("xds")
 
@@ -95,7 +96,8 @@ async def authorize_proxy(agent: LocalAgent, client: Client) -> tuple[str, str]:
 class Feed:
     """The resources of one client. Nothing is published without a check of the token."""
 
-    def __init__(self, agent: LocalAgent, client: Client) -> None:
+    def __init__(self, agent: LocalAgent, client: Client, former: Feed | None = None) -> None:
+        """``former`` is that of the same Envoy's last stream. Its counts and taps go on."""
         self.client = client
         self.kind = ""
         self.service = ""
@@ -105,8 +107,11 @@ class Feed:
         self._unsupported: tuple[str, ...] = ()
         self.certificate_expiry = 0
         self.trust = ""
-        self.observer = Observer(has_routes=client.has_lease)
-        self.tap = self.observer.tap
+        self.observer: Observer = (
+            former.observer if former else Observer(has_routes=client.has_lease)
+        )
+        self.taps: TapSender = former.taps if former else TapSender(agent, self.observer.tap)
+        self.taps.token = client.token
         self.callers = DeniedCallers()
         self.error: StreamError | None = None
         """Why the feed has ended."""

@@ -5,8 +5,10 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from dataclasses import replace
 from functools import partial
 from typing import Any, Final
+from weakref import ref
 
 import grpc
 import structlog
@@ -47,6 +49,8 @@ MAX_STREAMS_PER_CLIENT: Final = 16
 """For one node ID and token. A hot restart needs two, and a dead stream may linger."""
 MAX_REQUEST_BYTES: Final = 4 << 20
 FIRST_REQUEST_TIMEOUT: Final = 10.0
+RECONNECT_TIMEOUT: Final = 10.0
+"""Seconds for which an Envoy's counts and taps wait for its next stream, as with a new token."""
 LISTING_TIMEOUT: Final = 0.2
 """Seconds between the requests with which an Envoy lists its resources, all at once."""
 MAX_CLOSED: Final = 64
@@ -98,7 +102,7 @@ class XDSServer:
         self._feeds: dict[object, Feed] = {}
         self._sessions: dict[Feed, list[Session]] = {}
         self._serving: dict[str, Feed] = {}
-        """By node ID, the feed of a proxy that was last updated."""
+        """By node ID, the feed of a proxy that was last updated. It stays briefly after its end."""
         self._open = 0
         self._rejecting = 0
         self._proxyless = 0
@@ -194,7 +198,9 @@ class XDSServer:
     async def _receive_logs(self, first: bytes, token: str, context: Any) -> bytes:
         def feed_of(node: Any, authorizer: Authorizer) -> Feed | None:
             # around a rotation, this stream and the proxy's ADS stream have different tokens
-            feed = self._feeds.get(client_of(node, token)) or self._serving.get(node.id)
+            feed = self._feeds.get(client_of(node, token))
+            if feed is None or feed.resources is None:
+                feed = self._serving.get(node.id)
             if feed is None or feed.resources is None:
                 return None
             if feed.service and not authorizer.allows("service", feed.service, "write"):
@@ -223,20 +229,31 @@ class XDSServer:
                 self._agent.runtime.offload(lambda _: protos.preload())
             )
         await asyncio.shield(self._preloading)
+        former = None
         if delta and first.node.user_agent_name == "envoy" and not client.proxyless:
-            await self._admit_envoy(session, first, context)
+            identity = await self._admit_envoy(session, first, context)
+            if first.initial_resource_versions:  # a new process has none
+                former = self._former_feed(client, identity)
         try:
-            with self._counted(client.token, "streams"), self._attached(session) as feed:
+            with self._counted(client.token, "streams"), self._attached(session, former) as feed:
+                del former  # or each feed would keep the last one alive
                 await session.run(feed, first, context)
         except StreamError as error:
             self._note_closed(session, error)
             raise
 
-    async def _admit_envoy(self, session: Session, first: Any, context: Any) -> None:
-        """Authorize an Envoy, or make it fail closed in time. Raises StreamError."""
+    def _former_feed(self, client: Client, identity: tuple[str, str]) -> Feed | None:
+        """The feed that ``client`` had as the same kind and service, with whichever token."""
+        feed = self._serving.get(client.node_id)
+        if feed is None or (feed.kind, feed.service) != identity:
+            return None
+        return feed if replace(feed.client, token=client.token) == client else None
+
+    async def _admit_envoy(self, session: Session, first: Any, context: Any) -> tuple[str, str]:
+        """An Envoy's kind and service. Raises StreamError after making it fail closed in time."""
         client = session.client
         try:
-            await authorize_proxy(self._agent, client)
+            return await authorize_proxy(self._agent, client)
         except StreamError as error:
             self._note_closed(session, error)
             if self._rejecting < MAX_REJECTED_STREAMS:
@@ -269,7 +286,7 @@ class XDSServer:
             await within(self._clock, FIRST_REQUEST_TIMEOUT, respond(), peer="Envoy")
 
     @contextmanager
-    def _attached(self, session: Session) -> Iterator[Feed]:
+    def _attached(self, session: Session, former: Feed | None) -> Iterator[Feed]:
         """Count ``session`` as open and give it a feed. Raises StreamError above the limits."""
         client = session.client
         if self._open >= MAX_STREAMS:
@@ -280,10 +297,11 @@ class XDSServer:
         key = session if client.proxyless else client  # those choose their resources
         feed = self._feeds.get(key)
         if feed is None or feed.error is not None:
-            feed = self._feeds[key] = Feed(self._agent, client)
+            feed = self._feeds[key] = Feed(self._agent, client, former)
             self._tasks.add(feed.task)
             reporting = report_proxy(self._agent, feed, partial(self._newest_status, feed))
             self._tasks.start(reporting)
+        del former
         if len(feed.listeners) >= MAX_STREAMS_PER_CLIENT:
             message = f"this proxy has {MAX_STREAMS_PER_CLIENT} streams"
             raise StreamError("RESOURCE_EXHAUSTED", message)
@@ -315,7 +333,12 @@ class XDSServer:
         if self._feeds.get(key) is feed:
             del self._feeds[key]
         if self._serving.get(feed.client.node_id) is feed:
-            del self._serving[feed.client.node_id]
+            self._tasks.start(self._expire(feed.client.node_id, ref(feed)))
+
+    async def _expire(self, node_id: str, ended: ref[Feed]) -> None:
+        await self._clock.sleep(RECONNECT_TIMEOUT)
+        if (feed := self._serving.get(node_id)) is not None and feed is ended():
+            del self._serving[node_id]
 
     def _newest_status(self, feed: Feed) -> StreamStatus | None:
         newest = next(reversed(self._sessions.get(feed, ())), None)

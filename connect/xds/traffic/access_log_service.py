@@ -66,18 +66,9 @@ class AccessLogService:
         ended = asyncio.Event()
         reporting = asyncio.create_task(self._report(traffic, token, ended))
         try:
-            while not reporting.done():
+            while True:
                 began, feed = self._clock.now(), feed_of(node, authorizer)
-                # figures travel in the proxy's report, which speaks only for its own service,
-                # or for the linked ones of a terminating gateway
-                observer, wall = Observer(), self._clock.wall()
-                if feed is not None and (
-                    not inbound or feed.service == traffic.service or feed.kind == TERMINATING
-                ):
-                    observer = feed.observer
-                    if traffic.by_sni:
-                        traffic.link(feed.callers.tables, partial(_may_write, authorizer))
-                    traffic.track(message, feed.callers)
+                observer, wall = _observer(feed, traffic, message, authorizer), self._clock.wall()
                 if backlog.may_have_dropped(message, len(data), wall=wall):
                     observer.counters.truncated |= not inbound
                     if inbound or observer.is_gateway:
@@ -86,7 +77,10 @@ class AccessLogService:
                 count = traffic.add(message, observer, now=began, wall=int(wall))
                 self._metrics.access_logs.inc(count)
                 await self._pace(began)
-                if feed is None or feed.client.token != token:  # else the feed checks the token
+                if reporting.done():
+                    break
+                # a running feed checks its own token
+                if feed is None or feed.task.done() or feed.client.token != token:
                     authorizer = await self._authorize(token, traffic)
                 if (data := await context.read()) is grpc.aio.EOF:
                     break
@@ -126,6 +120,25 @@ class AccessLogService:
                     for flow in flows:
                         traffic.flows.add(flow)
                     break
+
+
+def _observer(
+    feed: Feed | None, traffic: Traffic, message: Any, authorizer: Authorizer
+) -> Observer:
+    """Where ``message`` counts, after ``feed`` has noted its connections.
+
+    Figures travel in the proxy's report, which speaks only for its own service, or for the linked
+    ones of a terminating gateway. Those of others go to an observer that nobody reads.
+    """
+    if feed is None:
+        return Observer()
+    is_own = feed.service == traffic.service or feed.kind == TERMINATING
+    if traffic.direction == "inbound" and not is_own:
+        return Observer()
+    if traffic.by_sni:
+        traffic.link(feed.callers.tables, partial(_may_write, authorizer))
+    traffic.track(message, feed.callers)
+    return feed.observer
 
 
 def _may_write(authorizer: Authorizer, service: str) -> bool:

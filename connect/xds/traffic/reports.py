@@ -8,8 +8,6 @@ from typing import Final
 
 import structlog
 
-from lictor.connect.tap import Tap, TapAssignment, TapBatch, TapReport
-from lictor.connect.tap_forwarder import SEND_TIMEOUT, TapForwarder
 from lictor.connect.telemetry import (
     MAX_PROBLEM_LENGTH,
     MAX_PROBLEMS,
@@ -22,8 +20,7 @@ from lictor.connect.xds.feed import Feed
 from lictor.connect.xds.local_agent import LocalAgent
 from lictor.connect.xds.status import PENDING, REJECTED, shortened
 from lictor.registry.errors import InvalidRequest, RegistryError, TooLarge, Unavailable
-from lictor.registry.model.operator import FeedTaps, ReportProxy
-from lictor.registry.rpc.timeouts import within
+from lictor.registry.model.operator import ReportProxy
 
 log = structlog.get_logger("xds")
 
@@ -41,31 +38,16 @@ async def report_proxy(
 
     ``status`` gives that of the feed's newest stream.
     """
-
-    async def collect(taps: tuple[Tap, ...]) -> tuple[TapBatch, ...]:
-        return feed.tap.collect(taps)
-
-    async def send(report: TapReport) -> TapAssignment | None:
-        call = agent.backend(feed.client.token).operate(FeedTaps(report))
-        try:
-            taps: TapAssignment = await within(
-                agent.runtime.clock, SEND_TIMEOUT, call, peer="the leader"
-            )
-        except RegistryError as error:
-            log.debug("tapped requests not sent", proxy=report.proxy_id, error=str(error))
-            return None
-        return taps
-
-    forwarder = TapForwarder(agent.runtime.clock, agent.runtime.rng, collect, send)
+    forwarder = feed.taps.forwarder
     async with asyncio.TaskGroup() as group:
         forwarding = group.create_task(forwarder.run())
-        await _report_status(agent, feed, status, forwarder)
+        await _report_status(agent, feed, status)
         await forwarder.flush()
         forwarding.cancel()
 
 
 async def _report_status(
-    agent: LocalAgent, feed: Feed, status: Callable[[], StreamStatus | None], taps: TapForwarder
+    agent: LocalAgent, feed: Feed, status: Callable[[], StreamStatus | None]
 ) -> None:
     clock, ended = agent.runtime.clock, asyncio.Event()
     feed.task.add_done_callback(lambda _: ended.set())
@@ -117,7 +99,8 @@ async def _report_status(
         else:
             agent.proxy_reported(report, feed.client.token)
             if is_tapped and feed.reports_traffic:
-                taps.wake(report)
+                feed.taps.token = feed.client.token
+                feed.taps.forwarder.wake(report)
 
 
 def _is_applied(status: StreamStatus) -> bool:

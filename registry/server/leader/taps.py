@@ -44,7 +44,8 @@ BUSY_FOR: Final = 2.0
 """Seconds after a match for which a proxy has a part of the tap's rate."""
 ATTACH_TIMEOUT: Final = 2.5 * REPORT_INTERVAL
 SILENT: Final = (
-    "its proxy does not attach; it may be stopped, too old, or an xDS client without access logs"
+    "its proxy does not attach; it may be stopped, too old, without a valid token, or an xDS client"
+    " without access logs"
 )
 
 

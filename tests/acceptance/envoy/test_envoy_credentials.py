@@ -1,6 +1,8 @@
 """A real Envoy whose token is rotated or revoked, or whose agent is gone."""
 
 import os
+import re
+import signal
 import socket
 import ssl
 import subprocess
@@ -130,6 +132,32 @@ def test_a_rotation_keeps_connections_and_a_revocation_ends_them(mesh):
     mesh.new_token()
     envoy.start(seconds=20)
     wait_for("traffic", mesh.serves)
+
+
+def test_a_rotation_costs_no_count_of_the_figures_or_of_a_tap(mesh):
+    def counted():
+        return sum(each["Requests"] for each in mesh.agent.get("/v1/lictor/traffic")["Edges"])
+
+    token = mesh.new_token()
+    mesh.envoy("-sidecar-for=db")
+    command = [*lictor_command(), "connect", "tap", f"-http-addr={mesh.agent.address}", "db"]
+    pipes = {"stdout": subprocess.DEVNULL, "stderr": subprocess.PIPE}
+    tap = mesh.stack.enter_context(subprocess.Popen(command, text=True, **pipes))
+    mesh.stack.callback(tap.kill)
+    assert any("Attached to 1 of 1" in line for line in tap.stderr)
+    for number in range(60):
+        if number in {10, 35}:
+            old, token = token, mesh.new_token()
+            if number == 35:
+                mesh.agent.request("DELETE", old)
+        assert mesh.serves()
+        time.sleep(0.1)
+    wait_for("every connection in the figures", lambda: counted() == 60, seconds=20)
+    time.sleep(2)  # the tap may be a little behind
+    tap.send_signal(signal.SIGINT)
+    summary = tap.communicate()[1].splitlines()[-1]
+    shown, dropped = re.fullmatch(r"(\d+) requests shown, (\d+) dropped\.", summary).groups()
+    assert int(shown) + int(dropped) == 60
 
 
 def test_a_new_token_is_used_while_the_old_one_is_valid(mesh):
