@@ -98,12 +98,23 @@ class _Share(NamedTuple):
         return share - middle + radius, middle + radius - share
 
 
-def analyze(old: Summary, new: Sample, recent: Sample, settings: Settings) -> Decision:
+def analyze(
+    old: Summary, new: Sample, recent: Sample, early: tuple[Sample, Sample], settings: Settings
+) -> Decision:
     """The decision on the figures so far. A failure comes before any reason to wait.
 
-    ``recent`` is the latest part of ``new``, by which retries are judged.
+    ``recent`` is the latest part of ``new``, by which retries are judged. ``early`` came before
+    ``old`` and ``new``. Its errors count too, since outlier detection may have hidden their cause.
     """
-    unmet = [each for each in _decisions(old, new, recent, settings) if each.action != "pass"]
+    reference = _Share(old.failures + early[0].failures, old.requests + early[0].requests)
+    failed = _Share(new.failures + early[1].failures, new.requests + early[1].requests)
+    with_early = Decision(
+        _compare(failed, reference, settings.max_error_increase / 100),
+        "errors",
+        _against(failed, reference, "failed, counting the step's first seconds"),
+    )
+    decisions = (*_decisions(old, new, recent, settings), with_early)
+    unmet = [each for each in decisions if each.action != "pass"]
     return min(unmet, key=lambda each: each.action != "fail", default=Decision("pass"))
 
 

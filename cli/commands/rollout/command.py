@@ -56,7 +56,8 @@ PERCENT: Final = _number("percent", 0, 100, "%")
 @flag(
     "-steps",
     Kind("list", _parse_steps),
-    "The percentages that the new subset gets in turn. The default is 10,50,100.",
+    "The percentages that the new subset gets in turn; the first must be below 100. "
+    "The default is 10,50,100.",
     default=(),
 )
 @flag("-interval", DURATION, "Measure each step for at least this long. The default is 1m.")

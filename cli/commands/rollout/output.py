@@ -76,6 +76,8 @@ class Output:
 
     def result(self, result: Result) -> None:
         """The run has ended. Unless it succeeded, the last step's figures are the evidence."""
+        if warning := self._warning(result):
+            echo(f"Warning: {warning}.", err=True)
         is_refused = result.code == "error" and self._current is None
         line = f"{'Error' if is_refused else TITLES[result.outcome]}: {result.reason}"
         if self._as_json or not result.exit_code:
@@ -92,6 +94,24 @@ class Output:
         if result.outcome == "stopped" and result.is_abortable:
             abort = f"lictor rollout {shlex.quote(self._service)} -abort"
             echo(f'The weights were not restored. "{abort}" ends an unfinished rollout.', err=True)
+
+    def _warning(self, result: Result) -> str:
+        """Names the traffic that may not follow the weights with which the run has ended."""
+        if self._current is None:
+            return ""
+        state, step = self._current
+        if result.outcome == "succeeded" and step.unmoved:
+            return (
+                f"{state.old} still got {counted(step.unmoved, 'request')} at 100%, as by a "
+                "Redirect or a route that names it; keep it running until you have "
+                "changed DefaultSubset and such routes"
+            )
+        if result.outcome == "rolled-back" and step.lacks_reports:
+            return (
+                "some proxies have not reported; one whose agent is down keeps sending traffic "
+                f"to {state.new} until the agent is back"
+            )
+        return ""
 
     def _figures(self) -> list[tuple[str, Summary]]:
         if self._current is None:

@@ -98,7 +98,8 @@ def _unmeasured(figures: Breakdown) -> Iterator[str]:
     if uncounted := figures.uncounted:
         yield (
             f"the requests of {counted(uncounted, 'calling service')} are moved but not measured; "
-            "older proxies, native clients and other datacenters do not count by subset"
+            "older proxies, Envoys without the access log service, native clients and other "
+            "datacenters do not count by subset"
         )
 
 

@@ -26,6 +26,9 @@ LOSS_WINDOW: Final = 60.0
 """Seconds for which the leader calls its figures truncated after a loss."""
 MIN_RECENT: Final = 200
 """Retries are judged on this many requests or the whole step, so that a lucky few cannot pass."""
+FIGURES_LOST: Final = Decision(
+    "wait", "figures-lost", "figures are missing, as after an election or from a silent proxy"
+)
 
 
 def time_limit(settings: Settings, *, after_loss: bool) -> float:
@@ -46,6 +49,8 @@ class Step:
         self._last: Breakdown | None = None
         self._old = Sample()
         self.new = Sample()
+        self._early = Sample(), Sample()
+        """What the old and the new subset finished while the step settled."""
         self._marks = deque([(now, 0, 0)])
         """The time, and the requests and retried requests of ``new``, at recent readings."""
 
@@ -61,18 +66,29 @@ class Step:
         baseline = self._state.baseline
         return baseline if baseline and self.uses_baseline else self._old.summary()
 
+    @property
+    def unmoved(self) -> int:
+        """The requests that the old subset has finished although its weight is 0."""
+        return self._old.requests if self._state.step == 100 else 0
+
+    @property
+    def lacks_reports(self) -> bool:
+        """Whether the last figures were incomplete."""
+        return self._last is not None and self._last.truncated
+
     def observe(self, reading: Breakdown, *, now: float) -> Decision:
         """Add what was counted since the last reading, and decide."""
         last, self._last = self._last or reading, reading
         known = self.new.requests
         for sample, subset in ((self._old, self._state.old), (self.new, self._state.new)):
             _add(sample, _row(last, subset), _row(reading, subset))
-        decision = analyze(self.reference, self.new, self._recent(now), self._settings)
+        decision = analyze(self.reference, self.new, self._recent(now), self._early, self._settings)
 
         if self._complete_since is None:
             if decision.action == "fail" and decision.code != "latency":  # it may warm up
                 return decision
             if now - self._began >= SETTLE:  # I1
+                self._early = self._old, self.new
                 self._old, self.new, self._complete_since = Sample(), Sample(), now
                 self._marks = deque([(now, 0, 0)])
             return Decision("wait", "settling", "the proxies are taking up the weights")
@@ -110,15 +126,16 @@ class Step:
     ) -> Decision:
         """``decision`` with regard to the time, after ``measured`` seconds of complete figures."""
         is_late = now - self._began >= time_limit(self._settings, after_loss=self._has_lost)
+        if decision.code == "too-little-traffic" and self.lacks_reports:
+            decision = FIGURES_LOST
         if decision.action == "pass":  # I2
             is_short = measured < self._settings.interval
             if not measured or (is_short and is_late):
-                reason = "figures were lost, as after an election or a failed report"
-                decision = Decision("wait", "figures-lost", reason)
+                decision = FIGURES_LOST
             elif is_short:
                 decision = Decision("wait", "interval", "within the limits so far")
             elif not is_fresh:
-                reason = "the next report of requests to the new subset has not arrived"
+                reason = "no further requests to the new subset were reported"
                 decision = Decision("wait", "too-little-traffic", reason)
         if decision.action == "wait" and is_late:  # I3
             return Decision("fail", decision.code, f"the step timed out: {decision.reason}")

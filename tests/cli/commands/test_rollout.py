@@ -23,13 +23,14 @@ RETRY_SEEDS = SEEDS if SOAK else SEEDS[:10]
 
 @pytest.fixture
 def roll_out(monkeypatch, capsys):
-    """Returns the exit code and the last event."""
+    """Returns the exit code and the last event, and keeps stderr in ``warnings``."""
 
     def roll_out(agent, *flags):
         use_clock(monkeypatch, now=lambda: agent.now, wall=lambda: agent.now, sleep=agent.sleep)
         monkeypatch.setattr(HTTPClient, "request", lambda _, *a, **k: agent.request(*a, **k))
         code = run(["rollout", "api", "-to=v2", "-format=json", *flags])
-        events = [json.loads(line) for line in capsys.readouterr().out.splitlines()]
+        output, roll_out.warnings = capsys.readouterr()
+        events = [json.loads(line) for line in output.splitlines()]
         return code, events[-1] if events else None
 
     return roll_out
@@ -153,10 +154,40 @@ def test_reports_that_stop_are_no_success(roll_out):
     assert (roll_out(agent)[1]["Code"], agent.shares) == ("too-little-traffic", [10, 0])
 
 
-def test_truncated_figures_are_no_success(roll_out):
-    agent = MemoryAgent(Traffic())
+@pytest.mark.parametrize("rate", [50, 0])
+def test_truncated_figures_are_no_success_and_put_the_rollback_in_doubt(roll_out, rate):
+    agent = MemoryAgent(Traffic(rate=rate))
     agent.figures["Truncated"] = True
     assert (roll_out(agent)[1]["Code"], agent.shares) == ("figures-lost", [10, 0])
+    assert "v2" in roll_out.warnings
+
+
+def test_errors_count_although_an_ejection_ends_them_while_the_step_settles(roll_out):
+    agent = MemoryAgent(Traffic(rate=3, v1=Version(errors=0), v2=Version(errors=0.7)))
+    agent.events[5] = partial(agent.traffic.versions.update, v2=Version(errors=0))
+    _, result = roll_out(agent, "-steps=50", "-interval=10s", "-min-requests=10")
+    assert (result["Code"], agent.shares) == ("errors", [50, 0])
+
+
+def test_errors_of_both_versions_while_a_step_settles_are_no_fault(roll_out):
+    agent = MemoryAgent(Traffic(rate=200, v1=Version(errors=0.08), v2=Version(errors=0.08)))
+    agent.events[5] = partial(agent.traffic.versions.update, v1=Version(), v2=Version())
+    assert roll_out(agent, "-steps=50", "-interval=5s", "-step-timeout=20s")[0] == 0
+
+
+def test_the_background_errors_of_heavy_traffic_are_no_fault(roll_out):
+    assert roll_out(MemoryAgent(Traffic(rate=2000)), "-interval=5s")[0] == 0
+
+
+@pytest.mark.parametrize("bypasses", [True, False])
+def test_traffic_that_stays_with_the_old_subset_is_named(roll_out, bypasses):
+    def call_by_a_redirect():
+        agent.rows["v1"]["Total"]["Requests"] += 7 * bypasses
+
+    agent = MemoryAgent(Traffic())
+    agent.events = dict.fromkeys(range(5, 999, 5), call_by_a_redirect)
+    assert roll_out(agent)[0] == 0
+    assert ("DefaultSubset" in roll_out.warnings) == bypasses
 
 
 @pytest.mark.parametrize("both", [Version(cancelled=0.3), Version(hangs=0.3)])
