@@ -39,7 +39,7 @@ from lictor.runtime.interfaces import Clock
 
 from .breakdown import BreakdownTable, summarize_rows
 from .permitted_calls import PermittedCalls
-from .silent_callers import SilentCallers
+from .silent_callers import SilentCallers, short_of_reports
 from .traffic import (
     MAX_GAUGES,
     SLOT,
@@ -199,7 +199,7 @@ class ProxyReports:
         def summary() -> TrafficRows:
             calls = list(admitted_calls(edges, request.service, now=now))
             found = summarize_rows(reading, calls, by=request.by, service=request.service, now=now)
-            short = (to for source, to in calls if source in last and last[source].is_missing(now))
+            short = short_of_reports(last, calls, edges, now=now)
             return replace(found, truncated=tuple(sorted({*found.truncated, *short})))
 
         return await self._workers.run(summary)

@@ -132,6 +132,14 @@ def per_second(requests: int, *, began: float, updated: float, now: float) -> fl
     return round(requests / max(elapsed, 1.0), 3)
 
 
+def recent_rate(series: Series | None, *, now: float) -> float:
+    """The requests per second at one end of an edge."""
+    if series is None or not (slots := _recent(series.slots, now)):
+        return 0.0
+    requests = sum(slot.counts[0] for slot in slots)
+    return per_second(requests, began=slots[0].began, updated=series.updated, now=now)
+
+
 def admitted_calls(
     table: Mapping[SeriesKey, Series], service: str, *, now: float
 ) -> Iterator[tuple[str, str]]:

@@ -13,13 +13,14 @@ async def report(cluster, service, **fields):
     await cluster.call("s0", "PUT", "/v1/lictor/proxies", body)
 
 
-async def serve(cluster, seconds, *reporting):
+async def serve(cluster, seconds, *reporting, counted=100):
     """``api`` gets requests from ``web``, of whose proxies only those named report."""
+    sent = CALLS | {"Direction": "outbound", "Requests": counted // max(len(reporting), 1)}
     for _ in range(seconds // 5):
         await asyncio.sleep(5)
-        await report(cluster, "api", Edges=[CALLS | {"Requests": 10}])
+        await report(cluster, "api", Edges=[CALLS | {"Requests": 100}], Seconds=5)
         for proxy in reporting:
-            await report(cluster, "web", ProxyID=proxy)
+            await report(cluster, "web", ProxyID=proxy, Edges=[sent], Seconds=5)
 
 
 async def is_truncated(cluster, service="api"):
@@ -36,6 +37,26 @@ async def test_figures_are_truncated_while_a_silent_caller_sends_requests(cluste
         assert await is_truncated(cluster)
     assert not await is_truncated(cluster, "db")
     await asyncio.sleep(61)
+    assert not await is_truncated(cluster)
+
+
+@pytest.mark.parametrize(("counted", "is_lost"), [(60, True), (100, False)])
+@simulated(1)
+async def test_one_silent_proxy_is_a_loss_if_its_requests_still_arrive(cluster, counted, is_lost):
+    await serve(cluster, 60, "a", "b")
+    await serve(cluster, 15, "a", counted=counted)
+    assert await is_truncated(cluster) == is_lost
+    await serve(cluster, 120, "a", counted=counted)
+    assert await is_truncated(cluster) == is_lost
+    await serve(cluster, 75, "a", "b")
+    assert not await is_truncated(cluster)
+
+
+@simulated(1)
+async def test_retries_are_no_loss_while_every_proxy_reports(cluster):
+    await serve(cluster, 10, "a", "b")
+    await report(cluster, "web", ProxyID="b", Stopped=True)
+    await serve(cluster, 60, "a", counted=60)
     assert not await is_truncated(cluster)
 
 
