@@ -17,7 +17,7 @@ from lictor.connect.proxycfg.agent_responses import (
     ServiceDefaultsEntry,
 )
 from lictor.connect.telemetry import ProxyStatus
-from lictor.registry.config_entries.warnings import Read, after_write
+from lictor.registry.config_entries.warnings import Read, after_write, before_write
 
 T = TypeVar("T")
 
@@ -51,8 +51,14 @@ def silent_callers(agent: HTTPClient, service: str) -> list[str]:
     return support.surviving_streams(service) if has_envoy else []
 
 
-def of_entry(agent: HTTPClient, entry: object, before: Chain | None) -> list[str]:
-    """The warnings for ``entry``. ``before`` is the former chain of a resolver's service."""
+def read_before(agent: HTTPClient, kind: str, name: str) -> Any:
+    """What the warnings need to know of the time before a change of this entry."""
+    read = before_write(kind, name)
+    return read and _response(agent, read)
+
+
+def of_entry(agent: HTTPClient, entry: object, before: object) -> list[str]:
+    """The warnings for ``entry``. ``before`` is from :func:`read_before`."""
     reading, response = after_write(entry, before), None
     while True:
         try:

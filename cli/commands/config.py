@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
@@ -19,9 +19,6 @@ from lictor.error_codes import ErrorCode
 
 from . import history
 from .base import Group
-
-if TYPE_CHECKING:
-    from lictor.connect.discovery.chain import Chain
 
 config = Group(
     "config",
@@ -67,7 +64,7 @@ def write(agent: HTTPClient, args: tuple[str, ...], cas: bool, modify_index: int
         raise Failure("Error: expected one argument: the entry's file, or - for stdin")
     entry = _read_entry(args[0])
     label = _label(entry)
-    before = _resolved_chain(agent, label)
+    before = _read_before(agent, label)
     try:
         with error_prefix(f"Error writing config entry {label}"):
             query = {"cas": str(modify_index) if cas else None}
@@ -99,15 +96,15 @@ def _read_entry(path: str) -> dict[str, Any]:
     return entry
 
 
-def _resolved_chain(agent: HTTPClient, label: str) -> Chain | None:
-    """The present chain of the service, if ``label`` is that of its resolver."""
+def _read_before(agent: HTTPClient, label: str) -> Any:
+    """What the warnings compare the entry ``label`` with."""
     from lictor.cli.api import entry_warnings  # here, so that the other commands start faster
 
     kind, _, name = label.partition("/")
-    return entry_warnings.chain_of(agent, name) if kind == "service-resolver" and name else None
+    return entry_warnings.read_before(agent, kind, name)
 
 
-def _warnings(agent: HTTPClient, document: dict[str, Any], before: Chain | None) -> list[str]:
+def _warnings(agent: HTTPClient, document: dict[str, Any], before: object) -> list[str]:
     """The settings of a written entry that a data plane lacks, and its effects on other entries."""
     # imported here, so that the other commands start faster
     from lictor.cli.api import entry_warnings
@@ -227,6 +224,7 @@ def delete(
         raise Failure("Error: -cas needs the entry's current index in -modify-index")
     if modify_index and not cas:
         raise Failure("Error: -modify-index has no effect unless you add -cas")
+    before = _read_before(agent, kind) if kind == "proxy-defaults" else None
     with error_prefix(f"Error deleting config entry {kind}/{name}"):
         query = {"cas": str(modify_index) if cas else None}
         answer = agent.delete(f"/v1/config/{kind}/{name}", query)
@@ -238,3 +236,8 @@ def delete(
             "again"
         )
     echo(f"Config entry deleted: {kind}/{name}")
+    if before is not None:
+        from lictor.connect.discovery import support  # here, as above
+
+        for warning in support.interruptions(before, None):
+            echo(f"Warning: {warning}", err=True)

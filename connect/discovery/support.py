@@ -248,15 +248,23 @@ def warnings(uses: Iterable[Use]) -> list[str]:
     return list(dict.fromkeys(found))
 
 
-def interruptions(entry: object) -> list[str]:
-    """Warnings for `config write` of the connections that Envoy closes because of ``entry``."""
-    logs = entry.access_logs if isinstance(entry, ProxyDefaults) else AccessLogs()
-    if logs.enabled and logs not in (AccessLogs(enabled=True, type=one) for one in ("", "stdout")):
-        return [
-            "if this changes AccessLogs, Envoy closes the TCP connections, WebSockets and gRPC"
-            " streams that are open, after its --drain-time-s"
-        ]
-    return []
+def interruptions(before: ProxyDefaults | None, after: ProxyDefaults | None) -> list[str]:
+    """The warnings of the connections that Envoy closes when ``proxy-defaults`` changes."""
+
+    def settings(entry: ProxyDefaults | None) -> tuple[object, object]:
+        logs = (entry and entry.access_logs) or AccessLogs()
+        is_switched = logs in (AccessLogs(enabled=True, type=one) for one in ("", "stdout"))
+        return entry and entry.tracing, logs if logs.enabled and not is_switched else None
+
+    closed = {"Tracing": "HTTP connections", "AccessLogs": "TCP and HTTP connections"}
+    return [
+        f"{name} has changed, so Envoy closes its {what} after its --drain-time-s, with any request"
+        " or stream that is still in progress"
+        for (name, what), old, new in zip(
+            closed.items(), settings(before), settings(after), strict=True
+        )
+        if old != new
+    ]
 
 
 def surviving_streams(service: str, protocol: str = "") -> list[str]:

@@ -9,7 +9,7 @@ from urllib.parse import urlsplit
 
 from lictor.connect.records import Record
 
-from .hosts import canonical_host
+from .hosts import canonical_host, is_ip
 
 TRACES_PATH: Final = "/v1/traces"
 """Source: the OTLP specification, OTLP/HTTP."""
@@ -76,7 +76,7 @@ def tracing_problems(tracing: Tracing | None) -> Iterator[str]:
     if not _has_valid_endpoint(tracing):
         yield (
             "Tracing.Endpoint must be the URL of an OTLP/HTTP collector, such as"
-            " http://127.0.0.1:4318, without credentials or a query"
+            " http://127.0.0.1:4318, without credentials, a query or percent escapes"
         )
     if tracing.percent != 0 and not MIN_PERCENT <= tracing.percent <= 100:
         yield f"Tracing.SamplePercent must be 0, or from {MIN_PERCENT} to 100"
@@ -89,13 +89,7 @@ def tracing_problems(tracing: Tracing | None) -> Iterator[str]:
 
 def tracing_warnings(tracing: Tracing | None) -> Iterator[str]:
     """The warnings for a write of the valid setting ``tracing``."""
-    if tracing is None:
-        return
-    yield (
-        "if this changes Tracing, Envoy closes the WebSockets and gRPC streams that are open,"
-        " after its --drain-time-s"
-    )
-    if tracing.address[1] == GRPC_PORT:
+    if tracing is not None and tracing.address[1] == GRPC_PORT:
         yield f"port {GRPC_PORT} usually serves OTLP/gRPC; Tracing needs OTLP/HTTP, usually on 4318"
 
 
@@ -106,4 +100,5 @@ def _has_valid_endpoint(tracing: Tracing) -> bool:
         host, port = tracing.address
     except ValueError:
         return False
-    return bool(port and canonical_host(host))
+    is_partial_ip = not is_ip(host) and host.rpartition(".")[2].isdigit()  # such as 127.1
+    return bool(port and canonical_host(host)) and not is_partial_ip

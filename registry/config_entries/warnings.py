@@ -51,23 +51,31 @@ class Read(NamedTuple):
 Reading: TypeAlias = Generator[Read, Any, T]
 
 
-def after_write(entry: Any, before: Chain | None) -> Reading[list[str]]:
-    """The warnings for ``entry``. ``before`` is the former chain of a resolver's service."""
+def before_write(kind: str, name: str) -> Read | None:
+    """What to read before an entry is written, as the ``before`` of :func:`after_write`."""
+    if kind == KIND_OF[ServiceResolver] and name:
+        return Read(Chain, name)
+    return Read(ProxyDefaults, GLOBAL) if kind == KIND_OF[ProxyDefaults] else None
+
+
+def after_write(entry: Any, before: Any) -> Reading[list[str]]:
+    """The warnings for ``entry``. ``before`` is the response to :func:`before_write`, if any."""
     uses = list(support.in_entry(entry))
     others = yield from _statuses(entry)
     others += yield from _long_timeouts(entry)
     others += shadowed_rules(entry)
     others += _missing_port(entry)
-    others += tracing_warnings(entry.tracing) if isinstance(entry, ProxyDefaults) else ()
+    if isinstance(entry, ProxyDefaults):
+        others += (*support.interruptions(before, entry), *tracing_warnings(entry.tracing))
     # without a chain, as when the mesh is disabled, no proxy reads the entry
     if support.has_chain(entry) and (chain := (yield Read(Chain, entry.name))):
         if isinstance(entry, ServiceDefaults) and not entry.protocol:
             uses = list(support.in_entry(replace(entry, protocol=chain.protocol)))
             others += yield from _uninherited_protocol(chain.protocol)
         uses += support.in_chain(chain, chain.protocol)
-        others += support.retargeted(before, chain) if before else ()
+        others += support.retargeted(before, chain) if isinstance(before, Chain) else ()
     uses += yield from _behind_gateways(entry)
-    return [*support.warnings(uses), *support.interruptions(entry), *exposures(entry), *others]
+    return [*support.warnings(uses), *exposures(entry), *others]
 
 
 def _missing_port(entry: object) -> list[str]:

@@ -38,6 +38,7 @@ def test_an_endpoint_has_a_default_port_and_path(endpoint, url, address):
         *({"Endpoint": each} for each in ("", "otel.test:4318", "grpc://a", "http://", "http://[")),
         *({"Endpoint": f"http://a{it}"} for it in (":0", ":99999", ":secret@b", "/?secret", "\n")),
         {"Endpoint": "http://[::1]x"},
+        {"Endpoint": "http://127.1"},
         *({"SamplePercent": each} for each in (-1, 101, 1e-9, float("nan"))),
         {"CAFile": "/ca.pem"},
         {"CAFile": "ca.pem", "Endpoint": "https://a"},

@@ -30,6 +30,23 @@ def test_write_warns_of_open_streams(lictor, agent, tmp_path, protocol, entry, w
     assert (outcome.code, "--drain-time-s" in outcome.stderr) == (0, warns)
 
 
+@pytest.mark.parametrize("field", ["Tracing", "AccessLogs"])
+@pytest.mark.parametrize(
+    ("change", "warns"), [("same", False), ("without", True), ("delete", True)]
+)
+def test_only_a_change_of_a_setting_warns_also_its_removal(
+    lictor, agent, tmp_path, field, change, warns
+):
+    bare = {"Kind": "proxy-defaults", "Name": "global"}
+    stored = LOGS if field == "AccessLogs" else bare | {"Tracing": {"Endpoint": "http://a"}}
+    path = "/v1/config/proxy-defaults/global"
+    agent.answers |= {"PUT /v1/config": True, f"GET {path}": stored, f"DELETE {path}": {}}
+    (file := tmp_path / "entry.json").write_text(json.dumps(stored if change == "same" else bare))
+    words = ("delete", f"-filename={file}") if change == "delete" else ("write", str(file))
+    outcome = lictor("config", *words)
+    assert (outcome.code, field in outcome.stderr) == (0, warns)
+
+
 def resolved(protocol, target, *failover):
     resolver = {"Target": target, "ConnectTimeout": "5s"}
     resolver |= {"Failover": {"Targets": failover}} if failover else {}

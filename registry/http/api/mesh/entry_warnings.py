@@ -10,8 +10,7 @@ import structlog
 
 from lictor.connect.discovery.chain import Chain, Overrides
 from lictor.connect.discovery.config_entries import KIND_OF, AnyEntry
-from lictor.connect.discovery.traffic_entries import ServiceResolver
-from lictor.registry.config_entries.warnings import Read, after_write
+from lictor.registry.config_entries.warnings import Read, after_write, before_write
 from lictor.registry.errors import RegistryError, Unavailable
 from lictor.registry.http.routing.outcomes import Reply
 from lictor.registry.http.routing.request import Request
@@ -42,8 +41,8 @@ async def write_with_warnings(
     if not isinstance(command, SetConfigEntry):
         return Reply.of(bool(await write()))
     entry, before = command.entry, None
-    if isinstance(entry, ServiceResolver):
-        before = await _read(request, Read(Chain, entry.name), "stale")
+    if read := before_write(KIND_OF[type(entry)], entry.name):
+        before = await _read(request, read, "stale")
     done = bool(await write())
     found = _bounded(await _warnings(request, entry, before)) if done else []
     for each in found:
@@ -53,7 +52,7 @@ async def write_with_warnings(
     return Reply.of(done, headers={HEADER: json.dumps(found)} if found else None)
 
 
-async def _warnings(request: Request, entry: AnyEntry, before: Chain | None) -> list[str]:
+async def _warnings(request: Request, entry: AnyEntry, before: object) -> list[str]:
     """A follower may not have applied the write yet, so stale reads are only for an election."""
     fresh = _evaluate(request, entry, before, "default")
     try:
@@ -62,9 +61,7 @@ async def _warnings(request: Request, entry: AnyEntry, before: Chain | None) -> 
         return await _evaluate(request, entry, before, "stale")
 
 
-async def _evaluate(
-    request: Request, entry: AnyEntry, before: Chain | None, mode: Mode
-) -> list[str]:
+async def _evaluate(request: Request, entry: AnyEntry, before: object, mode: Mode) -> list[str]:
     reading, response = after_write(entry, before), None
     while True:
         try:
