@@ -12,7 +12,7 @@ from lictor.connect.xds.resource import CLUSTER, JSON, TYPE_PREFIX, Built, Defin
 
 from . import tls
 from .base import BadSetting, duration, extension
-from .clusters import static_cluster
+from .clusters import protocol_options, static_cluster
 from .context import Context
 from .key_sources import SYSTEM_ROOTS
 
@@ -20,6 +20,8 @@ COLLECTOR: Final = "otlp_collector"
 ESCAPE_HATCHES: Final = ("envoy_listener_tracing_json", "envoy_tracing_json")
 LIMITS: Final = {"max_connections": 8, "max_pending_requests": 16}
 """Exports beyond these are dropped, so that a slow collector takes a bounded amount of memory."""
+MAX_CONNECTION_AGE: Final = 15.0
+"""Seconds after which the collector's certificate is verified again, with the current CA file."""
 
 _PATH_END: Final = r"[;?#]|\x253[bB]|[:/]/[^/]*@|/[^/]*:[^/]*@"
 """The start of a query, of parameters or of user information."""
@@ -31,6 +33,14 @@ _IS_GRPC: Final = (
     "'content-type' in request.headers"
     " && request.headers['content-type'].startsWith('application/grpc')"
 )
+_COPIED_HEADERS: Final = {
+    "downstream_cluster": "x-envoy-downstream-service-cluster",
+    "grpc.content_type": "content-type",
+    "grpc.timeout": "grpc-timeout",
+    "guid:x-client-trace-id": "x-client-trace-id",
+    "guid:x-request-id": "x-request-id",
+}
+"""Envoy's own tags that have the value of a request's header."""
 _TAGS: Final = {
     "http.request.method": "%REQ(:METHOD)%",
     "http.response.status_code": "%RESPONSE_CODE%",
@@ -40,6 +50,11 @@ _TAGS: Final = {
     "grpc.path": f"%CEL({_IS_GRPC} ? {_PATH} : ''):256%",
     # only ASCII: one value that is not UTF-8 makes a strict collector refuse the whole batch
     "user_agent": "%CEL(request.useragent.matches('^[ -~]*$') ? request.useragent : '-'):256%",
+    **{
+        tag: f"%CEL('{it}' in request.headers && !request.headers['{it}'].matches('^[ -~]*$')"
+        " ? '-' : '')%"
+        for tag, it in _COPIED_HEADERS.items()
+    },
 }
 
 
@@ -113,6 +128,8 @@ def collector(settings: Tracing | None) -> Built:
     cluster["circuit_breakers"] = {"thresholds": [LIMITS]}
     cluster["wait_for_warm_on_init"] = False  # or a slow DNS server would delay all other clusters
     if settings.uses_tls:
+        age = {"max_connection_duration": duration(MAX_CONNECTION_AGE)}
+        cluster |= protocol_options("http", common_http_protocol_options=age)
         yield (secret := tls.ca_file_secret(settings.ca_file or SYSTEM_ROOTS))
         cluster["transport_socket"] = extension(
             "tls",

@@ -17,6 +17,8 @@ from support.polling import wait_for
 from support.processes import free_port
 from support.sidecars import Sidecar, register
 
+from lictor.connect.xds.resources.tracing import MAX_CONNECTION_AGE
+
 pytestmark = [pytest.mark.slow, pytest.mark.needs_envoy]
 
 CALLER = "b7ad6b7169203331"
@@ -131,6 +133,8 @@ def test_one_trace_connects_a_gateway_and_two_services(mesh, collector):
     assert [(each.service, each.kind) for each in spans] == HOPS
     assert (spans[0].parent_id, spans[-1].span_id) == ("", parent_id)
     assert "SECRET" not in repr(spans)
+    assert spans[0].attributes["grpc.content_type"] == "application/grpc"
+    assert "grpc.timeout" not in spans[0].attributes
     expected = {
         "http.request.method": "GET",
         "url.path": "/orders",
@@ -139,6 +143,19 @@ def test_one_trace_connects_a_gateway_and_two_services(mesh, collector):
     for span in spans:
         assert span.attributes.items() >= expected.items()
         assert (span.name, span.is_error) == ("GET", False)
+
+
+def test_headers_that_are_not_utf8_spoil_no_batch(mesh, collector):
+    names = (
+        "grpc-timeout",
+        "x-request-id",
+        "x-client-trace-id",
+        "x-envoy-downstream-service-cluster",
+    )
+    sent = dict.fromkeys(names, "\xe9") | {"content-type": "application/grpc\xe9"}
+    for content_type in ({}, {"content-type": "application/grpc"}):
+        trace_id = arrived(mesh.edge, **sent | content_type)["traceparent"].split("-")[1]
+        assert len(collector.trace(trace_id, len(HOPS))) == len(HOPS)
 
 
 def test_a_password_in_a_path_stays_out_of_the_spans(mesh, collector):
@@ -189,6 +206,15 @@ def test_an_https_collector_is_verified(mesh, tmp_path):
         trusted.cert_pem.write_to_path(tmp_path / "new.pem")
         (tmp_path / "new.pem").rename(ca_file)
         wait_for_spans(mesh, secure)
+        failures = edge.stat("otlp_collector.ssl.fail_verify")
+        other.cert_pem.write_to_path(tmp_path / "new.pem")
+        (tmp_path / "new.pem").rename(ca_file)
+
+        def is_refused_again():
+            arrived(mesh.edge)
+            return edge.stat("otlp_collector.ssl.fail_verify") > failures
+
+        wait_for("a handshake with the new CA", is_refused_again, seconds=MAX_CONNECTION_AGE + 20)
 
 
 def test_without_the_setting_the_context_passes_unchanged(mesh):
