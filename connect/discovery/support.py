@@ -252,9 +252,10 @@ def interruptions(before: ProxyDefaults | None, after: ProxyDefaults | None) -> 
     """The warnings of the connections that Envoy closes when ``proxy-defaults`` changes."""
 
     def settings(entry: ProxyDefaults | None) -> tuple[object, object]:
-        logs = (entry and entry.access_logs) or AccessLogs()
-        is_switched = logs in (AccessLogs(enabled=True, type=one) for one in ("", "stdout"))
-        return entry and entry.tracing, logs if logs.enabled and not is_switched else None
+        logs = entry.access_logs if entry else None
+        switched = (AccessLogs(enabled=True, type=one) for one in ("", "stdout"))
+        is_own = logs is not None and logs.enabled and logs not in switched
+        return entry and entry.tracing, logs if is_own else None
 
     closed = {"Tracing": "HTTP connections", "AccessLogs": "TCP and HTTP connections"}
     return [
