@@ -39,7 +39,7 @@ DROPS_INTERVAL: Final = 5.0
 """Seconds between two notices of dropped requests."""
 INCOMPLETE: Final = (
     "Warning: more requests may be missing than are counted. A proxy or its agent has restarted,"
-    " or Envoy logs faster than its agent reads."
+    " an Envoy's token was deleted, or Envoy logs faster than its agent reads."
 )
 MAX_NAMED: Final = 5
 COLORS: Final = {"failed": "red", "denied": "yellow"}

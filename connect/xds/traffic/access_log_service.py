@@ -18,7 +18,8 @@ from lictor.connect.xds.feed import Feed, StreamError, authorize
 from lictor.connect.xds.local_agent import LocalAgent
 from lictor.connect.xds.metrics import XDSMetrics
 from lictor.registry.acl.authorizer import Authorizer
-from lictor.registry.errors import RegistryError
+from lictor.registry.errors import RegistryError, Unavailable
+from lictor.registry.rpc.timeouts import within
 
 from .backlog import Backlog
 from .entries import Traffic
@@ -28,6 +29,7 @@ log = structlog.get_logger("xds")
 
 INTERVAL: Final = 2.0
 """Seconds between reports to the servers."""
+LAST_READ_TIMEOUT: Final = 0.1
 BATCH: Final = 1000
 LOOP_SHARE: Final = 0.2
 """The share of the agent's time that entries may take. Envoy drops what is not read."""
@@ -61,35 +63,47 @@ class AccessLogService:
             traffic = Traffic(message.identifier.log_name)
         except ValueError as error:
             raise StreamError("INVALID_ARGUMENT", "the log name is not one of ours") from error
-        inbound = traffic.direction == "inbound"
         authorizer = await self._authorize(token, traffic)
         ended = asyncio.Event()
         reporting = asyncio.create_task(self._report(traffic, token, ended))
+        observer, is_counted = Observer(), False
         try:
             while True:
                 began, feed = self._clock.now(), feed_of(node, authorizer)
                 observer, wall = _observer(feed, traffic, message, authorizer), self._clock.wall()
                 if backlog.may_have_dropped(message, len(data), wall=wall):
-                    observer.counters.truncated |= not inbound
-                    if inbound or observer.is_gateway:
-                        observer.tap.note_loss()
+                    observer.note_loss(traffic.direction)
                     self._metrics.late_access_logs.inc()
                 count = traffic.add(message, observer, now=began, wall=int(wall))
+                is_counted = True
                 self._metrics.access_logs.inc(count)
                 await self._pace(began)
                 if reporting.done():
-                    break
+                    reporting.result()  # it ends early only with an error
                 # a running feed checks its own token
                 if feed is None or feed.task.done() or feed.client.token != token:
                     authorizer = await self._authorize(token, traffic)
                 if (data := await context.read()) is grpc.aio.EOF:
                     break
+                is_counted = False
                 message = _decoded(data)
                 if traffic.by_sni:  # the token may have gained or lost a linked service
                     authorizer = await self._authorize(token, traffic)
+        except StreamError:
+            if not is_counted or await self._has_more(context):
+                observer.note_loss(traffic.direction)
+            raise
         finally:
             ended.set()
             await reporting
+
+    async def _has_more(self, context: Any) -> bool:
+        """Whether a stream that must end has another message. Envoy does not send it again."""
+        try:
+            data = await within(self._clock, LAST_READ_TIMEOUT, context.read(), peer="Envoy")
+        except Unavailable:
+            return False
+        return data is not grpc.aio.EOF
 
     async def _authorize(self, token: str, traffic: Traffic) -> Authorizer:
         service = traffic.service if traffic.direction == "inbound" and not traffic.by_sni else ""

@@ -52,6 +52,12 @@ class Observer:
             former = [each for each in self.targets.items() if each[0] not in current]
             self._upstreams, self.targets = upstreams, dict(former[-MAX_FORMER_CLUSTERS:]) | current
 
+    def note_loss(self, direction: str) -> None:
+        """Note that an unknown number of entries of ``direction`` will never be read."""
+        self.counters.truncated |= direction != "inbound"
+        if direction == "inbound" or self.is_gateway:
+            self.tap.note_loss()
+
     def intention(self, source: str, service: str, *, allowed: bool) -> str:
         """The rule that decides for ``source``; empty if it cannot have given that verdict.
 

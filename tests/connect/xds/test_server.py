@@ -343,6 +343,35 @@ async def test_a_backlog_of_access_logs_marks_a_tap_as_incomplete(agent, monkeyp
             await agent.channel.stream_unary(method)(iter([message]), metadata=token)
 
 
+async def test_access_logs_that_a_deleted_token_leaves_unread_mark_a_tap_as_incomplete(
+    agent, monkeypatch
+):
+    from envoy.service.accesslog.v3.als_pb2 import StreamAccessLogsMessage
+
+    async def messages():
+        for _ in range(3000):
+            yield StreamAccessLogsMessage(identifier=identifier).SerializeToString()
+            await asyncio.sleep(0.01)
+
+    monkeypatch.setattr(reports, "REPORT_INTERVAL", 0.1)
+    monkeypatch.setattr(feed.Feed, "reports_traffic", True)
+    send = agent.channel.stream_unary(
+        "/envoy.service.accesslog.v3.AccessLogService/StreamAccessLogs"
+    )
+    identifier = {"node": {"id": PROXY}, "log_name": "inbound:http:web"}
+    proxy, old, root = agent.client(), await agent.token("web"), [("x-consul-token", ROOT)]
+    await proxy.warm_up()
+    await eventually(lambda: agent.ask("GET", "/v1/catalog/connect/web"), interval=0.02)
+    call = send(messages(), metadata=[("x-consul-token", old["SecretID"])])
+    async with agent.http.get("/v1/lictor/tap/web", headers=root) as tap, asyncio.timeout(15):
+        while b"attached" not in (line := await tap.content.readline()):
+            assert b"Incomplete" not in line
+        await agent.ask("DELETE", f"/v1/acl/token/{old['AccessorID']}")
+        assert await call.code() is grpc.StatusCode.UNAUTHENTICATED
+        while b"Incomplete" not in await tap.content.readline():
+            pass
+
+
 async def test_the_ports_are_advertised_as_nomad_reads_them(agent):
     found = await agent.ask("GET", "/v1/agent/self")
     assert (found["DebugConfig"]["GRPCPort"], found["DebugConfig"]["GRPCTLSPort"]) == (
