@@ -37,7 +37,8 @@ TRUNCATED: Final = "Warning: the mesh has more edges than the servers keep; some
 ROWS_TRUNCATED: Final = "Warning: some traffic is missing, because proxies or servers lost counts."
 UNCOUNTED: Final = (
     "Warning: the traffic of {} of the calling services is missing. Native and proxyless clients, "
-    "older proxies and callers in other datacenters are not counted by subset or route."
+    "older proxies, Envoys without the access log service and callers in other datacenters "
+    "are not counted by subset or route."
 )
 UNLIMITED_WIDTH: Final = 4096
 

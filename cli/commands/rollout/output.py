@@ -102,13 +102,13 @@ class Output:
         state, step = self._current
         if result.outcome == "succeeded" and step.unmoved:
             return (
-                f"{state.old} still got {counted(step.unmoved, 'request')} at 100%, as by a "
+                f"{state.old} still got {counted(step.unmoved, 'request')} at 100%, through a "
                 "Redirect or a route that names it; keep it running until you have "
                 "changed DefaultSubset and such routes"
             )
         if result.outcome == "rolled-back" and step.lacks_reports:
             return (
-                "some proxies have not reported; one whose agent is down keeps sending traffic "
+                "the figures were incomplete; a proxy whose agent is down keeps sending traffic "
                 f"to {state.new} until the agent is back"
             )
         return ""
