@@ -290,12 +290,12 @@ def test_manual_addresses_in_source_deployment_files_and_alert_rules_exist():
 
 
 def test_the_changes_and_the_formats_have_this_version():
-    assert (
-        re.findall(r"^## (\S+)", (ROOT / "CHANGES.md").read_text(), re.MULTILINE)[0] == __version__
-    )
-    assert (
-        f"| {__version__} | {FORMAT_VERSION} |" in (ROOT / "docs/reference/formats.md").read_text()
-    )
+    releases = re.findall(r"^## (\d\S+)", (ROOT / "CHANGES.md").read_text(), re.MULTILINE)
+    assert releases[0] == __version__
+    formats = (ROOT / "docs/reference/formats.md").read_text()
+    rows = re.findall(r"^\| ([\w.]+)[^|]* \| (\d+) \|", formats, re.MULTILINE)
+    assert rows[0] in {(__version__, str(FORMAT_VERSION)), ("unreleased", str(FORMAT_VERSION))}
+    assert __version__ in dict(rows)
 
 
 @pytest.mark.slow

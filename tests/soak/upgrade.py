@@ -37,8 +37,8 @@ from lictor.dns.codec.names import from_text
 from lictor.dns.codec.records import A
 from lictor.dns.codec.wire import build_query, parse_reply
 
-RELEASES = ("35f9886", "3605bc4c", "ebf9c573")
-"""The first commit of format version 1, and the last of versions 3 and 9."""
+RELEASES = ("35f9886", "3605bc4c", "ebf9c573", "d5565948")
+"""The released commits, oldest first. A clone may have no tags."""
 
 SECONDS = 60.0
 MAX_WRITES = 200_000
