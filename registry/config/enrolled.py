@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from ipaddress import ip_address
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
+from lictor.registry.errors import InvalidConfig
 from lictor.registry.hosts.credentials import CA_FILE, IDENTITY_FILE, Credentials, require_same_host
 
 from .addresses import is_any, one_ip
 from .templates import Interfaces, InvalidAddress
+
+Route: TypeAlias = Callable[[str], str]
+"""This host's source address for a ``host[:port]``; empty if it has no route there."""
 
 LOOPBACK: Final = "127.0.0.1"
 
@@ -35,18 +39,23 @@ SECURE: Final[Mapping[str, object]] = {
 
 
 def enrolled_defaults(
-    held: Credentials | None, given: Mapping[str, Any], interfaces: Interfaces
+    held: Credentials | None, given: Mapping[str, Any], interfaces: Interfaces, route: Route
 ) -> dict[str, object]:
     """The settings below the ``given`` ones, by path; none unless the host has enrolled.
 
     Raises:
-        InvalidConfig: ``given`` has another name, datacenter or role than the host's record.
+        InvalidConfig: ``given`` has another name, datacenter or role than the host's record, or
+            the host has no address to bind.
     """
     if held is None or held.enrollment is None:
         return {}
     place, directory = held.grant.placement, Path(given["data_dir"]).absolute()
     require_same_host(place, given["data_dir"], given)
-    bind = _address(given, "bind_addr", interfaces) or _present(held.enrollment.address, interfaces)
+    if given.get("bind_addr"):
+        bind = _address(given, "bind_addr", interfaces) or LOOPBACK
+    else:
+        servers = [*given.get("retry_join", ()), *place.servers, *place.primary_servers]
+        bind = _bind_address(held.enrollment.address, list(map(route, servers)), interfaces)
     local = bind if ip_address(bind).is_loopback else LOOPBACK
     public = bind if is_any(bind) else " ".join(dict.fromkeys([local, bind]))
     found = {
@@ -89,8 +98,22 @@ def _address(given: Mapping[str, Any], path: str, interfaces: Interfaces) -> str
     return ""
 
 
-def _present(address: str, interfaces: Interfaces) -> str:
-    """``address`` if the host still has it, or else the wildcard."""
-    if ip_address(address).is_loopback or any(each.address == address for each in interfaces()):
-        return address
-    return "::" if ":" in address else "0.0.0.0"  # noqa: S104 - the default of bind_addr
+def _bind_address(enrolled_at: str, sources: list[str], interfaces: Interfaces) -> str:
+    """The address from which the host reaches the servers, given its ``sources`` for each.
+
+    A host that has enrolled at a private address never moves to a public one: while its private
+    network is down, the default route claims to lead to the servers.
+    """
+    first = ip_address(enrolled_at)
+    if first.is_loopback or enrolled_at in sources:
+        return enrolled_at
+    for source in map(ip_address, filter(None, sources)):
+        if not source.is_loopback and (first.is_global or not source.is_global):
+            return str(source)
+    if any(each.address == enrolled_at for each in interfaces()):
+        return enrolled_at
+    kind = "address" if first.is_global else "private address"
+    raise InvalidConfig(
+        f"this host no longer has the address {enrolled_at}, and no other {kind} has a route to "
+        "the servers. Bring up the network, or set bind_addr."
+    )

@@ -7,7 +7,7 @@ from random import Random
 
 from lictor.cli.commands.init import grants
 from lictor.cli.daemon.agent.hosts.enroll import enroll
-from lictor.registry.config import InterfaceAddress, sources
+from lictor.registry.config import sources
 from lictor.registry.config.enrolled import enrolled_defaults
 from lictor.registry.hosts import agent_ca, invitation_text
 from lictor.registry.hosts.credentials import read_credentials
@@ -62,7 +62,7 @@ async def start_enrolled(cluster, name, text=None, **settings):
     held = read_credentials("/data", host.disk.read)
     held = held or await enroll_host(cluster, name, text, **settings)
     given = sources.from_flags({"data_dir": "/data"} | settings)
-    defaults = enrolled_defaults(held, given, lambda: [InterfaceAddress("eth0", host.address)])
+    defaults = enrolled_defaults(held, given, tuple, lambda _: host.address)
     placed = {
         key: it for key, it in defaults.items() if not key.startswith(("ports.", "addresses."))
     }

@@ -141,10 +141,47 @@ def test_an_enrolled_host_has_the_settings_of_init(held):
     del written["data_dir"], written["tls"]["defaults"]
     written.pop("file_relative_paths", None)
     enrolled, given = replace(held, enrollment=Enrollment(address="10.0.0.5")), {"data_dir": "/d"}
-    found = enrolled_defaults(enrolled, given, lambda: [InterfaceAddress("eth0", "10.0.0.5")])
+    found = enrolled_defaults(
+        enrolled, given, lambda: [InterfaceAddress("eth0", "10.0.0.5")], lambda _: ""
+    )
     assert sources.merge(sources.from_flags(found), written) == sources.from_flags(found)
-    assert enrolled_defaults(enrolled, given, tuple)["bind_addr"] != "10.0.0.5"
-    assert enrolled_defaults(held, given, tuple) == {}
+    assert enrolled_defaults(held, given, tuple, lambda _: "") == {}
+
+
+def listening(held, first, sources, present=(), **given):
+    """The bind and HTTPS addresses of a host with these source addresses for its servers."""
+    routes = {f"10.0.9.{number}:8300": source for number, source in enumerate(sources)}
+    grant = replace(held.grant, placement=replace(held.grant.placement, servers=tuple(routes)))
+    found = enrolled_defaults(
+        replace(held, grant=grant, enrollment=Enrollment(address=first)),
+        {"data_dir": "/d"} | given,
+        lambda: [InterfaceAddress("eth0", each) for each in ("172.17.0.1", *present)],
+        (routes | {"10.7.0.1": "10.7.0.5"}).get,
+    )
+    return {found["bind_addr"], *found["addresses.https"].split()} - {"127.0.0.1"}
+
+
+@pytest.mark.parametrize(
+    ("first", "sources", "present", "bound"),
+    [
+        ("10.0.0.5", ["", "127.0.0.1", "10.0.0.6"], [], "10.0.0.6"),
+        ("10.0.0.5", ["10.0.0.6"], ["10.0.0.5"], "10.0.0.6"),
+        ("10.0.0.5", ["10.1.0.5", "10.0.0.5"], ["10.0.0.5"], "10.0.0.5"),
+        ("10.0.0.5", ["11.0.0.5"], ["10.0.0.5"], "10.0.0.5"),
+        ("11.0.0.5", ["11.0.0.6"], [], "11.0.0.6"),
+        ("fd00::5", ["fd00::6"], [], "fd00::6"),
+    ],
+)
+def test_an_enrolled_host_binds_where_it_reaches_the_servers(held, first, sources, present, bound):
+    assert listening(held, first, sources, present) == {bound}
+
+
+@pytest.mark.parametrize("source", ["", "11.0.0.5"])
+def test_an_enrolled_host_without_a_private_route_needs_a_setting(held, source):
+    with pytest.raises(InvalidConfig, match="bind_addr"):
+        listening(held, "10.0.0.5", [source])
+    assert listening(held, "10.0.0.5", [source], bind_addr="11.0.0.5") == {"11.0.0.5"}
+    assert listening(held, "10.0.0.5", [source], retry_join=["10.7.0.1"]) == {"10.7.0.5"}
 
 
 @pytest.mark.parametrize(

@@ -5,15 +5,19 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections.abc import Mapping
+from functools import cache
 from pathlib import Path
 from typing import Any
 
 from lictor.cli.console.terminal import echo
 from lictor.registry.config.consul_directory import shared_directory
 from lictor.registry.config.enrolled import enrolled_defaults
+from lictor.registry.config.sections import Ports
 from lictor.registry.config.templates import Interfaces
 from lictor.registry.errors import InvalidConfig
 from lictor.registry.hosts.credentials import Credentials, read_credentials
+from lictor.registry.membership.addresses import parse_address
+from lictor.registry.membership.errors import InvalidAddress
 from lictor.runtime.system import SystemDisk, system_runtime
 
 
@@ -23,6 +27,7 @@ class HostDefaults:
     def __init__(self, enroll_file: str = "") -> None:
         self._enroll_file = enroll_file
         self._held: Credentials | None = None
+        self._route = cache(source_address)
 
     def below(self, given: Mapping[str, Any], *, interfaces: Interfaces) -> dict[str, object]:
         """The settings below the ``given`` ones. Raises InvalidConfig."""
@@ -41,7 +46,22 @@ class HostDefaults:
             if self._enroll_file:
                 raise InvalidConfig(f"Cannot enroll: {error}") from error
             return {}  # `lictor validate` may run as another user; a start fails with the reason
-        return enrolled_defaults(self._held, given, interfaces)
+        return enrolled_defaults(self._held, given, interfaces, self._route)
+
+
+def source_address(server: str) -> str:
+    """This host's address on the route to ``server``; empty for a name, or without a route."""
+    try:
+        family, kind, _, _, address = socket.getaddrinfo(
+            *parse_address(server, Ports().server),
+            type=socket.SOCK_DGRAM,
+            flags=socket.AI_NUMERICHOST,
+        )[0]
+        with socket.socket(family, kind) as probe:
+            probe.connect(address)  # only selects the route; no packet is sent
+            return str(probe.getsockname()[0])
+    except (OSError, InvalidAddress, ValueError):
+        return ""
 
 
 async def _enroll(file: Path, given: Mapping[str, Any], interfaces: Interfaces) -> Credentials:
