@@ -182,3 +182,30 @@ async def test_only_a_removal_stops_an_agent(cluster, tmp_path):
     assert not early.credentials.removed.done()
     await site.adopt()
     await eventually(lambda: early.credentials.held, within=120)
+
+
+@pytest.mark.parametrize("name", ["s2", "c0", "t0"])
+@simulated()
+async def test_a_host_with_a_new_disk_fetches_the_rotated_gossip_key(cluster, tmp_path, name):
+    servers, secondary = (3 if name == "s2" else 1), (["t0"] if name == "t0" else [])
+    site = await Managed(cluster, tmp_path).form(servers, clients=["c0"], secondary=secondary)
+    await site.until_confirmed()
+    await rotate(site, "gossip-key")
+    cluster.wipe(name)
+    agent = await site.start(name, node_id="00000000-0000-4000-8000-000000000001")
+    await eventually(lambda: agent.port.keyring.keys == cluster.agents["s0"].port.keyring.keys)
+    await until_all_write(site)
+    await site.until_confirmed()
+    await cluster.until_voters(servers)
+
+
+@simulated()
+async def test_a_removed_host_with_a_new_disk_gets_no_gossip_key(cluster, tmp_path):
+    site = await Managed(cluster, tmp_path).form(clients=["c0"])
+    await site.until_confirmed()
+    cluster.wipe("c0")
+    await cluster.apply(RemoveHost("dc1", "c0"))
+    await rotate(site, "gossip-key")
+    agent = await site.start("c0")
+    await eventually(agent.credentials.removed.done)
+    assert agent.port.keyring.keys != cluster.agents["s0"].port.keyring.keys

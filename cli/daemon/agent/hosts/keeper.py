@@ -1,17 +1,19 @@
 """Starts the renewal of an agent's credentials once its cluster manages its hosts.
 
-Until then it costs nothing: no task, no connection, and no import of ``cryptography``.
+Until then it opens no connection and does not import ``cryptography``, unless a join fails.
 """
 
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from lictor.registry.backend.membership import MembershipView
 from lictor.registry.config import AgentConfig
 from lictor.registry.hosts.credentials import Credentials, read_credentials
 from lictor.registry.rpc.tls_material import Substitute
+from lictor.registry.server.server import Server
+from lictor.runtime.backoff import Backoff
 from lictor.runtime.interfaces import Runtime
 from lictor.runtime.tasks import cancel_and_wait
 
@@ -20,6 +22,10 @@ from .interfaces import AgentParts
 if TYPE_CHECKING:
     from .local_host import LocalHost
     from .refresh import Refresher
+
+JOIN_PATIENCE: Final = 5.0
+"""Seconds after which an agent that has not joined suspects its gossip key."""
+MAX_JOIN_PATIENCE: Final = 60.0
 
 
 def stored_credentials(config: AgentConfig, runtime: Runtime) -> Credentials | None:
@@ -52,6 +58,7 @@ class CredentialKeeper:
         self._local: LocalHost | None = None
         self._refresher: Refresher | None = None
         self._task: asyncio.Task[None] | None = None
+        self._joining: asyncio.Task[None] | None = None
         self._is_running = False
         self.removed: asyncio.Future[str] = asyncio.get_running_loop().create_future()
         """Done when the cluster has said that this host is removed; has a message for the log."""
@@ -70,6 +77,8 @@ class CredentialKeeper:
         """Begin to follow the cluster. Gossip must be running."""
         self._is_running = True
         self.notice_servers()
+        if self._can_hold and self._refresher is None and self._agent.port.keyring is not None:
+            self._joining = asyncio.get_running_loop().create_task(self._ask_until_joined())
 
     def notice_servers(self) -> None:
         """The servers, or the generation that they advertise, may have changed."""
@@ -85,7 +94,34 @@ class CredentialKeeper:
     async def close(self) -> None:
         """Stop renewing."""
         self._is_running = False
-        await cancel_and_wait(self._task)
+        await cancel_and_wait(self._joining, self._task)
+
+    async def _ask_until_joined(self) -> None:
+        backoff = Backoff(JOIN_PATIENCE, MAX_JOIN_PATIENCE)
+        while True:
+            await self._runtime.clock.sleep(backoff.next())
+            if self._refresher is not None or self._has_joined:
+                return
+            from .first_grant import fetch_first_grant  # loads cryptography
+
+            if await fetch_first_grant(self._host(), self._runtime):
+                self.refresh_soon()
+
+    @property
+    def _has_joined(self) -> bool:
+        agent = self._agent
+        if not isinstance(agent.server, Server):
+            return bool(agent.servers())
+        assert agent.cluster is not None
+        lacks_primary = agent.config.retry_join_wan and not agent.cluster.wan_servers(
+            agent.primary.name
+        )
+        return agent.server.known_leader and not lacks_primary
+
+    @property
+    def _can_hold(self) -> bool:
+        config = self._agent.config
+        return bool(config.data_dir and not config.dev and config.tls.internal_rpc.key_file)
 
     def _host(self) -> LocalHost:
         from .local_host import LocalHost  # loads cryptography
@@ -95,9 +131,7 @@ class CredentialKeeper:
         return self._local
 
     def _started(self) -> Refresher | None:
-        config = self._agent.config
-        can_hold = config.data_dir and not config.dev and config.tls.internal_rpc.key_file
-        if self._refresher is None and self._is_running and can_hold:
+        if self._refresher is None and self._is_running and self._can_hold:
             from .refresh import Refresher  # loads cryptography
 
             local = self._host()

@@ -204,12 +204,22 @@ class LocalHost:
         """Where to ask: the live servers, the remembered ones, and those of ``retry_join``."""
         config, live = self._agent.config, [each.rpc_address for each in self.servers()]
         found = [*self._runtime.rng.sample(live, len(live)), *held.grant.placement.servers]
-        if self.is_cut_off and config.retry_join:
-            port = config.ports.server
-            with suppress(MembershipError, OSError):  # the join reports it
-                gossip = await join_addresses(config.retry_join, self._runtime.offload)
-                found += [Listen(parse_address(each, port)[0], port).text for each in gossip]
-        return found
+        return found + (await self._server_ports(config.retry_join) if self.is_cut_off else [])
+
+    async def unseen_servers(self) -> list[str]:
+        """The server ports of the hosts to join that gossip does not show as live servers."""
+        config = self._agent.config
+        live = {each.rpc_address for each in (*self.servers(), *self.primary_servers())}
+        wan = config.retry_join_wan if self.is_behind_primary else ()
+        ports = await self._server_ports((*config.retry_join, *wan))
+        return [each for each in ports if each not in live]
+
+    async def _server_ports(self, join: Sequence[str]) -> list[str]:
+        port = self._agent.config.ports.server
+        with suppress(MembershipError, OSError):  # the join reports it
+            gossip = await join_addresses(join, self._runtime.offload) if join else ()
+            return [Listen(parse_address(each, port)[0], port).text for each in gossip]
+        return []
 
     async def rejoin(self, place: Placement) -> None:
         """Join the servers of ``place`` that gossip has lost, as with a retired key."""
