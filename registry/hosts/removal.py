@@ -7,7 +7,8 @@ from typing import Final
 
 from lictor.registry.model.hosts import Host, Invitation, RemovedKey
 
-CLIENT_SECRETS: Final = ("gossip-key",)
+CLIENT_SECRETS: Final = ("gossip-key", "mesh-root")
+"""A client agent never has the root's key, but its leaves are valid until that root is retired."""
 SERVER_SECRETS: Final = ("management-token", "gossip-key", "agent-ca", "mesh-root")
 """By their names in ``lictor operator rotate``. The token is first: it can read the others."""
 

@@ -2,16 +2,24 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Final
 
 from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import command, limit_arguments
+from lictor.cli.commands.operator import mesh_root
 from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.flags import BOOL, TEXT, flag
 from lictor.cli.console.formats import format_flag, to_json, wants_json
 from lictor.cli.console.terminal import echo, echo_block, echo_data
 from lictor.client.http.blocking import HTTPClient
 from lictor.registry.model.operator import HostRemoval
+
+MESH_NOTE: Final = """
+Its proxies close when its agent learns of the removal. But its mesh certificates
+stay valid until they expire, or until the mesh root is rotated. So if its agent
+is stopped or cut off, run `lictor operator rotate mesh-root`.
+"""
 
 CLIENT_ADVICE: Final = """\
 It knew the gossip key, and the tokens of the programs that used its agent.{invitation}
@@ -35,15 +43,26 @@ If the host or its disk may be in other hands:
 @command("remove", http=Http.CLIENT, usage="[options] NAME", summary="Remove a host, and refuse it")
 @flag("-datacenter", TEXT, "The host's datacenter; by default the agent's.", default="")
 @flag("-force", BOOL, "Remove a server even if its datacenter does not answer.")
+@flag(
+    "-rotate-mesh-root", BOOL, "Then rotate the mesh root, which ends the host's mesh certificates."
+)
 @format_flag
 def remove(
-    agent: HTTPClient, args: tuple[str, ...], *, datacenter: str, force: bool, format: str
+    agent: HTTPClient,
+    args: tuple[str, ...],
+    *,
+    datacenter: str,
+    force: bool,
+    rotate_mesh_root: bool,
+    format: str,
 ) -> None:
     """Ends a host's connections, vote and tokens, and refuses its key from now on.
 
     It needs no access to the host. A server that the quorum needs stays.
+    The host's mesh certificates stay valid until the mesh root is rotated.
 
     $ lictor host remove web-1
+    $ lictor host remove -rotate-mesh-root web-2
     """
     limit_arguments(args, 1)
     as_json = wants_json(format)
@@ -58,10 +77,18 @@ def remove(
     if as_json:
         echo_data(to_json(answer.value()))
     else:
-        _describe(removal)
+        _describe(removal, is_rotating=rotate_mesh_root)
+    if rotate_mesh_root:
+        report = partial(echo, err=as_json)
+        report(
+            "",
+            "Rotating the mesh root. The host's mesh certificates are valid until that ends.",
+            "If it stops early, run `lictor operator rotate mesh-root`.",
+        )
+        mesh_root.rotate_mesh_root(agent, report=report)
 
 
-def _describe(removal: HostRemoval) -> None:
+def _describe(removal: HostRemoval, *, is_rotating: bool) -> None:
     host = f"{'server' if removal.server else 'client'} {removal.name} of {removal.datacenter}"
     echo(f"Removed the {host}" if removal.removed else f"The {host} was already removed")
     echo("")
@@ -71,3 +98,5 @@ def _describe(removal: HostRemoval) -> None:
     note = GROUP_NOTE if removal.invitations else ""
     echo_block(advice.format(invitation=note))
     echo(*commands)
+    if not is_rotating:
+        echo_block(MESH_NOTE, end="")

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Final
+from collections.abc import Callable
+from typing import Final, TypeAlias
 
 from msgspec.structs import replace
 
@@ -11,14 +12,21 @@ from lictor.cli.commands.base import command, limit_arguments
 from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.flags import BOOL, DURATION, flag
 from lictor.cli.console.terminal import echo
+from lictor.client.errors import Refused
 from lictor.client.http.blocking import HTTPClient
+from lictor.error_codes import ErrorCode
 from lictor.registry.model.federation import FederationStatus
+from lictor.registry.model.host_api import HostInfo
 from lictor.registry.model.mesh_rotation import MeshRotation
 
 from .deadline import Deadline
 from .federation import FEDERATION
 
+Report: TypeAlias = Callable[..., None]
+"""Prints lines of progress."""
+
 MESH_ROOT: Final = "/v1/lictor/mesh-root"
+TIMEOUT: Final = 600.0
 FOLLOW_TIMEOUT: Final = 90.0
 """Seconds for the secondaries to follow a forced retirement, which may come at the timeout."""
 DOWN_POLLS: Final = 15
@@ -27,42 +35,69 @@ DOWN_POLLS: Final = 15
 
 @command("mesh-root", http=Http.CLIENT, summary="Replace the root of the service mesh")
 @flag("-force", BOOL, "Retire the old root although hosts are down, and at the timeout.")
-@flag("-timeout", DURATION, "How long to wait for new leaves.", default=600.0)
+@flag("-timeout", DURATION, "How long to wait for new leaves.", default=TIMEOUT)
 def mesh_root(agent: HTTPClient, args: tuple[str, ...], force: bool, timeout: float) -> None:
     """Creates a new root with the current settings, and retires the old one.
 
     It first waits until every datacenter, agent and proxy has moved to the new
     root, which takes at least 35 seconds. Afterwards the mesh refuses all that
     the old key has signed. If it is interrupted, run it again to continue.
+    A second rotation follows if a host may have been removed during the first.
 
     $ lictor operator rotate mesh-root
     """
     limit_arguments(args, 0)
+    rotate_mesh_root(agent, timeout=timeout, force=force)
+
+
+def rotate_mesh_root(
+    agent: HTTPClient, *, timeout: float = TIMEOUT, force: bool = False, report: Report = echo
+) -> None:
+    """Rotate, and do so once more if a removed host may have leaves of the new root."""
     with error_prefix("Error rotating the mesh root"):
         status = agent.get(FEDERATION).decode(FederationStatus)
         if not any(it.name == "ca" and it.state == "not-federated" for it in status.streams):
             agent = HTTPClient(replace(agent.settings, datacenter=status.primary_datacenter))
-        rotation = _Rotation(agent, timeout, force=force)
-        rotation.begin()
-        rotation.await_leaves()
-        rotation.retire()
+        hosts = _hosts(agent, timeout)
+        was_running = _Rotation(agent, timeout, report, force=force).run()
+        # A removed client leaves no record, so any earlier rotation may have included one.
+        if hosts and (was_running or hosts - _hosts(agent, timeout)):
+            report("Rotating again, in case a removed host has leaves of the new root.")
+            _Rotation(agent, timeout, report, force=force).run()
+
+
+def _hosts(agent: HTTPClient, timeout: float) -> set[tuple[str, str, int]]:
+    """The recorded hosts; none if the cluster does not manage them."""
+    try:
+        answer = Deadline(timeout).retry(lambda: agent.get("/v1/lictor/hosts"))
+    except Refused as error:
+        if error.code is ErrorCode.OLDER_SERVER:
+            return set()
+        raise
+    return {(it.datacenter, it.name, it.enrolled_at) for it in answer.decode(list[HostInfo])}
 
 
 class _Rotation:
-    def __init__(self, agent: HTTPClient, timeout: float, *, force: bool) -> None:
+    def __init__(self, agent: HTTPClient, timeout: float, report: Report, *, force: bool) -> None:
+        self._report = report
         self._agent = agent
         self._deadline = Deadline(timeout)
         self._force = force
         self._shown: set[str] = set()
 
-    def begin(self) -> None:
+    def run(self) -> bool:
+        """Start or continue a rotation, and finish it; return whether one was running."""
         found = self._request("GET")
         if found.retiring:
-            echo(f"Continuing the rotation to the root {found.root_id}")
+            self._report(f"Continuing the rotation to the root {found.root_id}")
         else:
-            echo(f"Created the root {self._request('PUT', '/rotate', root=found.root_id).root_id}")
+            created = self._request("PUT", "/rotate", root=found.root_id)
+            self._report(f"Created the root {created.root_id}")
+        self._await_leaves()
+        self._retire()
+        return bool(found.retiring)
 
-    def await_leaves(self) -> None:
+    def _await_leaves(self) -> None:
         """Return once two looks in a row find nothing, so that the last leaf is in its proxy."""
         quiet = 0
         while (found := self._request("GET")).retiring:
@@ -74,7 +109,7 @@ class _Rotation:
             if (quiet > 1 and not is_blocked) or not self._deadline.pause():
                 return
 
-    def retire(self) -> None:
+    def _retire(self) -> None:
         """The leader checks the hosts again, and the secondaries follow it."""
         query = {"force": "true"} if self._force else {}
         if self._force:
@@ -83,9 +118,9 @@ class _Rotation:
             self._show(found)
             if not self._deadline.pause():
                 raise _unfinished(found)
-        echo("Retired the old root. The mesh refuses the certificates that it signed.")
+        self._report("Retired the old root. The mesh refuses the certificates that it signed.")
         if found.down:
-            echo("These may still trust it:", *(f"  {each}" for each in found.down))
+            self._report("These may still trust it:", *(f"  {each}" for each in found.down))
 
     def _request(self, method: str, path: str = "", **query: str) -> MeshRotation:
         answer = self._deadline.retry(lambda: self._agent.request(method, MESH_ROOT + path, query))
@@ -96,12 +131,13 @@ class _Rotation:
             for text in texts:
                 if text not in self._shown:
                     self._shown.add(text)
-                    echo(f"{label} {text}")
+                    self._report(f"{label} {text}")
 
 
 def _unfinished(found: MeshRotation) -> Failure:
     return Failure(
         "Error: the new root is in use, but the old one is still trusted",
         *(f"  {each}" for each in (*found.down, *found.waiting)),
-        "Start or remove the hosts that are down, or add -force. Then run this command again.",
+        "Start or remove the hosts that are down, and run `lictor operator rotate mesh-root`.",
+        "With -force, that command goes on without them.",
     )

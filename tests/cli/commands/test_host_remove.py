@@ -12,7 +12,7 @@ def removal(*, server):
     return host | {"Removed": True, "KnownSecrets": list(known_secrets(server=server))}
 
 
-@pytest.mark.parametrize(("server", "rotations"), [(False, 1), (True, 4)])
+@pytest.mark.parametrize(("server", "rotations"), [(False, 2), (True, 4)])
 def test_it_names_an_existing_command_for_each_shared_secret(lictor, agent, server, rotations):
     agent.answers["DELETE /v1/lictor/host/a"] = removal(server=server)
     lines = [line.split() for line in lictor("host", "remove", "a").stdout.splitlines()]

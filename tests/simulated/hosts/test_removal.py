@@ -42,7 +42,7 @@ async def test_a_removed_client_loses_its_connection_tokens_and_node(cluster, tm
 
     removal = await managed.call("DELETE", HOST + "CA", at="ca")
 
-    assert (removal["Removed"], removal["KnownSecrets"]) == (True, ["gossip-key"])
+    assert (removal["Removed"], removal["KnownSecrets"]) == (True, ["gossip-key", "mesh-root"])
     assert accessors
     assert state.tokens.rows.keys().isdisjoint(accessors)
     await asyncio.sleep(2)

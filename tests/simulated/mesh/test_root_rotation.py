@@ -3,6 +3,7 @@
 import asyncio
 
 import pytest
+from support.managed import Managed
 from support.mesh.trust import LEAF, ROOTS, accepts, mutual_trust
 from support.polling import eventually
 from support.simulated_acl import MANAGED, ROOT
@@ -26,14 +27,14 @@ def rotate(monkeypatch, capfd):
     cli = SimulatedCLI(monkeypatch, capfd)
     monkeypatch.setattr(deadline, "POLL_INTERVAL", 0)
 
-    def run(cluster, *flags, **options):
+    def run(cluster, *flags, command=("operator", "rotate", "mesh-root"), **options):
         requests = iter(range(100, -1, -1))
 
         async def slowly(send, *_):
             await asyncio.sleep(2)
             return await send() if next(requests) else (400, b"too many requests")
 
-        return cli(cluster, "operator", "rotate", "mesh-root", *flags, through=slowly, **options)
+        return cli(cluster, *command, *flags, through=slowly, **options)
 
     return run
 
@@ -132,3 +133,29 @@ async def test_a_supplied_key_is_replaced_but_a_weak_token_or_supplied_root_is_r
 def test_an_agent_confirms_by_the_roots_of_its_leaves(roots, counts):
     report = AgentReport(node="c", state="reported", health=AgentHealth(leaf_roots=roots))
     assert list(map(len, lagging_agents([report], "new"))) == counts
+
+
+@pytest.mark.parametrize("rotation", ["none", "unfinished", "running"])
+@simulated()
+async def test_it_ends_the_leaves_of_a_removed_host_that_is_out_of_reach(
+    cluster, rotate, tmp_path, rotation
+):
+    site = await Managed(cluster, tmp_path).form(1, clients=["c"])
+    await site.until_confirmed()
+    if rotation == "unfinished":
+        await site.call("PUT", f"{MESH_ROOT}/rotate")
+    elif rotation == "running":
+        running = asyncio.ensure_future(rotate(cluster, token=site.token))
+        await eventually(lambda: len(site.state().ca_roots.rows) == 2)
+    leaf = await site.call("GET", f"{LEAF}web", at="c")
+    cluster.crash("c")
+
+    if rotation == "running":
+        await site.call("DELETE", "/v1/lictor/host/c")
+    else:
+        command = ("host", "remove", "-rotate-mesh-root", "c")
+        running = rotate(cluster, command=command, token=site.token)
+    done = await running
+
+    assert done.code == 0, done.text
+    assert not accepts(await site.call("GET", ROOTS), leaf)
