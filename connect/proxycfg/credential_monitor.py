@@ -9,6 +9,7 @@ Invariants
 from __future__ import annotations
 
 import asyncio
+from math import inf
 from typing import Final
 
 from lictor.runtime.credentials import POLL_INTERVAL, RejectionBackoff
@@ -17,7 +18,7 @@ from lictor.runtime.logs.library_log import LibraryLog
 
 from .agent_api import MAX_BACKOFF, Agent, AgentFailure, Authenticated, Question, credential_of
 from .credential_grace import Closure
-from .rejections import is_denial, is_rejection, lacks_permission, permissions
+from .rejections import is_denial, is_rejection, is_removal, lacks_permission, permissions
 from .watch_set import WatchSet
 
 MAX_RETRY_DELAY: Final = 5.0
@@ -41,6 +42,7 @@ class CredentialMonitor:
         self._essential: tuple[Question, ...] = ()
         self._task: asyncio.Task[None] | None = None
         """Confirms a denial, or repeats the rejected watches."""
+        self._is_host_removed = False
         self.rejection = ""
         """Why the credential is not accepted; empty if it is."""
 
@@ -49,6 +51,8 @@ class CredentialMonitor:
         """When the proxy fails closed; ``None`` unless its credential is rejected."""
         if self._backoff.since is None:
             return None
+        if self._is_host_removed:
+            return Closure(-inf, "the proxy's host is no longer a member of the cluster")
         reason = f"the proxy's token or certificate was rejected for {self._grace:g} seconds"
         return Closure(self._backoff.since + self._grace, reason)
 
@@ -74,6 +78,7 @@ class CredentialMonitor:
         """Examine the watches without which the proxy of ``service`` must not serve."""
         self._service, self._essential = service, essential
         failures = self._failures().values()
+        self._is_host_removed |= any(map(is_removal, failures))
         if self.rejection:
             if not failures and all(each in self._watches.responses for each in essential):
                 self._accept()  # C1
@@ -123,6 +128,7 @@ class CredentialMonitor:
     def _accept(self) -> None:
         self._cancel()
         self.rejection = ""
+        self._is_host_removed = False
         self._backoff.accepted()
         log.info("credential accepted", service=self._service)
         self._watches.release()

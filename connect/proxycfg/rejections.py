@@ -38,7 +38,14 @@ def is_rejection(failure: AgentFailure) -> bool:
     """Whether ``failure`` alone proves that the token or a certificate is not accepted."""
     if isinstance(failure, AgentUnreachable):
         return _is_certificate_error(failure)
-    return isinstance(failure, IntentionsHidden) or _is_forbidden(failure, ErrorCode.ACL_NOT_FOUND)
+    return isinstance(failure, IntentionsHidden) or _is_forbidden(
+        failure, ErrorCode.ACL_NOT_FOUND, ErrorCode.HOST_REMOVED
+    )
+
+
+def is_removal(failure: AgentFailure) -> bool:
+    """Whether the agent's host is out of the cluster, so that no new credential can help."""
+    return _is_forbidden(failure, ErrorCode.HOST_REMOVED)
 
 
 def may_be_outage(failure: AgentFailure) -> bool:

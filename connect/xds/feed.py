@@ -53,6 +53,8 @@ def take(share: TokenShare, budget: Budget, count: int = 1) -> None:
 
 async def authorize(agent: LocalAgent, token: str, service: str) -> Authorizer:
     """Require a known token, with ``service:write`` on ``service`` if given. Raises StreamError."""
+    if agent.removal:
+        raise StreamError("PERMISSION_DENIED", agent.removal)
     try:
         authorizer = await agent.authorizer(token)
     except NoToken as error:

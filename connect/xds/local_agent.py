@@ -64,6 +64,8 @@ class LocalAgent:
         self.refusals = refusals
         self.proxy_reported = proxy_reported
         """Takes a report that the servers accepted, and its token."""
+        self.removal = ""
+        """Why this host is no longer a member of the cluster; empty while it is."""
         self.runtime = runtime
         self._calls = SharedCalls(calls, runtime.clock)
         self._local = local

@@ -154,6 +154,10 @@ class XDSServer:
         )
         return sorted(found, key=lambda each: each.proxy_id)
 
+    def announce_removal(self, reason: str) -> None:
+        """Reject all streams. Each Envoy reconnects, and then loses its listeners at once."""
+        self._agent.removal = reason
+
     async def close(self) -> None:
         """End the streams and their watches. Stop the gRPC server first."""
         await cancel_and_wait(*self._tasks)
@@ -274,6 +278,9 @@ class XDSServer:
                 )
                 message = await self._read(context, LISTING_TIMEOUT)
         del message  # it can be large
+        if self._agent.removal:
+            client = replace(client, credential_grace=0.0)
+            error = StreamError("PERMISSION_DENIED", self._agent.removal)
         stream = RejectedStream(client, error.code, str(error), held)
         await self._clock.sleep(stream.delay(self._clock.wall()))
 

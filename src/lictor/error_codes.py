@@ -289,7 +289,7 @@ class ErrorCode(StrEnum):
     )
     HOST_REMOVED = (
         "host-removed",
-        "The cluster has no host with this key.",
+        "The cluster has no host with this key, or the agent is a refused copy of a host.",
         "Empty the data directory, and enroll with a new invitation.",
     )
 

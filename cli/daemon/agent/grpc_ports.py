@@ -185,6 +185,11 @@ class GRPCPorts:
             log.info("grpc listener started", address=address.host, port=address.port)
         return self._xds
 
+    def announce_removal(self, reason: str) -> None:
+        """Make every Envoy of this agent fail closed."""
+        if self._xds is not None:
+            self._xds.announce_removal(reason)
+
     async def close(self) -> None:
         """Close the ports and every stream."""
         for listener in self._listeners:

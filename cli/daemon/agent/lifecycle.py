@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from pathlib import Path
 from ssl import SSLContext
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import structlog
 
@@ -53,6 +53,9 @@ if TYPE_CHECKING:
     from .watch_handlers import Watch, Watches
 
 log = structlog.get_logger("agent")
+
+REMOVAL_NOTICE: Final = 12.0
+"""Seconds for which a removed agent keeps its ports open. Proxies retry at least every five."""
 
 
 class RunningAgent:
@@ -271,6 +274,20 @@ class RunningAgent:
             if isinstance(self.server, Server):
                 await self.server.hand_over()
             await self.cluster.close(leave=True)
+
+    async def announce_removal(self) -> None:
+        """Make this host's proxies fail closed; call :meth:`close` next.
+
+        They would take a plain exit for an outage, and go on with the leaves that they have.
+        """
+        reason = "this host is no longer a member of the cluster; the agent's log says why"
+        self._grpc.announce_removal(reason)
+        await self._http.announce_removal(reason)
+        await self.credentials.close()
+        await self.host.retire()
+        await self._dns.close()
+        await self._stop_gossip()
+        await self._runtime.clock.sleep(REMOVAL_NOTICE)
 
     def servers(self) -> list[ServerInfo]:
         """The live servers, according to gossip."""

@@ -218,6 +218,7 @@ async def _serve(
             return 1
         if removed.done():
             log.error("agent stopped: it is no longer a member", reason=removed.result())
+            await agent.announce_removal()
             return EXIT_REMOVED
         code = end.code.result()
         log.info("requesting shutdown", leaving=code == EXIT_LEFT)

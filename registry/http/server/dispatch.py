@@ -89,6 +89,8 @@ class Dispatcher:
         self._scoped = partial(_with_token, context)
         self._usual_context = lru_cache(maxsize=MAX_CONTEXTS)(self._scoped)
         self._call = _call_handler if context.tokens is None else call_with_acls
+        self.refusal: Reply | None = None
+        """If set, the reply to every request."""
 
     def begin(self, sent: Message) -> Work:
         """Respond to ``sent`` synchronously if possible; otherwise start the work.
@@ -96,6 +98,8 @@ class Dispatcher:
         Raises:
             BadRequest: the target is malformed.
         """
+        if self.refusal is not None:
+            return self._encoder.wire(sent, self.refusal)
         if sent.method == "GET" and (found := self._cache.find(sent)) is not None:
             if not isinstance(found, Wire):
                 return Pending(found, partial(self._retry, sent))

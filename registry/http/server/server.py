@@ -10,6 +10,7 @@ from functools import cached_property, lru_cache, partial
 from prometheus_client.registry import CollectorRegistry
 
 from lictor import __version__
+from lictor.error_codes import ErrorCode
 from lictor.registry.agent.acl.accessors import Accessors
 from lictor.registry.agent.acl.cache import ACLCache
 from lictor.registry.agent.acl.tokens import AgentTokens
@@ -21,6 +22,7 @@ from lictor.registry.http.api.compatibility import adapted
 from lictor.registry.http.api.table import GROUPS
 from lictor.registry.http.docs.openapi import document
 from lictor.registry.http.routing.interfaces import DNSExplainer, HTTPConfig, ProcessAccess
+from lictor.registry.http.routing.outcomes import Reply
 from lictor.registry.http.routing.request import ServerContext
 from lictor.registry.http.routing.routes import Router, RouteTable
 from lictor.registry.limits.callers import Callers
@@ -184,6 +186,11 @@ class HTTPServer:
             loop = asyncio.get_running_loop()
             self._tasks = (loop.create_task(stalled),)
         return self._connections
+
+    async def announce_removal(self, reason: str, *, grace: float = 1.0) -> None:
+        """Refuse all further requests. Connections close, so that blocking queries are repeated."""
+        self._dispatcher.refusal = Reply(403, reason.encode(), code=ErrorCode.HOST_REMOVED)
+        await self.connection_limiter.close(grace)
 
     async def close(self, *, grace: float = 0.5) -> None:
         """Stop listening and close every connection; requests in progress get ``grace`` seconds."""

@@ -8,6 +8,7 @@ from support.mesh.agent import MATCH, in_virtual_time
 from support.mesh.watching import Following, agent_of_web
 
 from lictor.connect.proxycfg.agent_api import AgentRefusal, AgentUnreachable, Credential
+from lictor.error_codes import ErrorCode
 
 AUTHORIZE = "/v1/internal/acl/authorize"
 DEFAULTS = "/v1/config/service-defaults/web"
@@ -115,6 +116,30 @@ def test_a_rejected_token_is_tried_rarely_and_a_new_one_at_once():
             assert len(agent.requests) <= 40
             agent.answers, agent.credential = good, lambda: Credential("new")
             await asyncio.sleep(0.6)
+            assert not following.newest.policy.closed
+
+    in_virtual_time(main)
+
+
+@pytest.mark.parametrize("before", [{}, {MATCH: UNKNOWN}, {MATCH: NO_LEADER}])
+def test_the_proxy_of_a_removed_host_closes_without_a_grace_until_the_host_is_back(before):
+    async def main():
+        agent = agent_of_web()
+        good = dict(agent.answers)
+        async with Following(agent, credential_grace=3600) as following:
+            answer(agent, before)
+            await asyncio.sleep(20)
+            agent.set(MATCH, AgentRefusal(403, "", code=ErrorCode.HOST_REMOVED))
+            await asyncio.sleep(5.1)
+            assert following.newest.policy.is_revoked
+            agent.leave()
+            await asyncio.sleep(60)
+            assert following.newest.policy.is_revoked
+            agent.answers = good
+            agent.come_back()
+            await asyncio.sleep(5.1)
+            agent.set(MATCH, UNKNOWN)  # which has its grace again
+            await asyncio.sleep(5)
             assert not following.newest.policy.closed
 
     in_virtual_time(main)
