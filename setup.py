@@ -5,6 +5,7 @@ without links, they are small text files, so those packages are taken from their
 """
 
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 from setuptools import find_packages, setup
 
@@ -13,8 +14,11 @@ LINKED = ("cli", "connect", "dns", "raft", "registry")
 unlinked = [name for name in LINKED if not Path("src", "lictor", name).is_dir()]
 below = [f"{name}.{inner}" for name in unlinked for inner in find_packages(name)]
 
-setup(
-    packages=[*find_packages("src"), *(f"lictor.{name}" for name in (*unlinked, *below))],
-    package_dir={"": "src", **{f"lictor.{name}": name for name in unlinked}},
-    package_data={"": ["py.typed", "static/**/*"]},
-)
+# setuptools packs all that is in its build folder, and never removes an earlier release from it.
+with TemporaryDirectory() as build:
+    setup(
+        packages=[*find_packages("src"), *(f"lictor.{name}" for name in (*unlinked, *below))],
+        package_dir={"": "src", **{f"lictor.{name}": name for name in unlinked}},
+        package_data={"": ["py.typed", "static/**/*"]},
+        options={"build": {"build_base": build}},
+    )

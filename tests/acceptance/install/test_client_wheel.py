@@ -19,6 +19,8 @@ NAMES = ("lictor", "lictor-client")
 OPTIONAL = {"gevent", "pydantic", "pydantic_settings", "uwsgi"}
 """Imported only in a program that has loaded them."""
 
+LEFTOVER = b"# of an earlier release"
+
 HAS_SERVER = """
 from importlib.util import find_spec
 from lictor.client import Client
@@ -63,7 +65,13 @@ def files(wheel):
 
 @pytest.fixture(scope="module")
 def source(tmp_path_factory):
-    return without_links(tmp_path_factory.mktemp("source"))
+    """With the leftovers of an earlier release's builds."""
+    folder = without_links(tmp_path_factory.mktemp("source"))
+    for build in (folder / "build", folder / wheels.CLIENT / "build"):
+        for name in ("lib/lictor/removed.py", "lib/lictor/__init__.py"):
+            (build / name).parent.mkdir(parents=True, exist_ok=True)
+            (build / name).write_bytes(LEFTOVER)
+    return folder
 
 
 @pytest.fixture(scope="module")
@@ -90,6 +98,24 @@ def alone(small, tmp_path_factory):
 
 def test_both_distributions_allow_the_same_versions():
     assert requirements(wheels.CLIENT) <= requirements(".")
+
+
+def test_a_wheel_has_nothing_of_an_earlier_build(small, whole):
+    assert LEFTOVER not in {*files(small).values(), *files(whole).values()}
+
+
+def test_the_source_distribution_gives_the_same_wheel(source, small, tmp_path):
+    script = "import sys; from setuptools import build_meta; build_meta.build_sdist(sys.argv[1])"
+    wheels.call(sys.executable, "-P", "-c", script, tmp_path, cwd=source / wheels.CLIENT)
+    wheels.call("tar", "-xf", *tmp_path.glob("*.tar.gz"), "--strip-components=1", cwd=tmp_path)
+    assert files(wheels.build(tmp_path)).keys() >= files(small).keys()
+
+
+def test_an_editable_client_imports_the_sources(source, tmp_path):
+    environment = wheels.Environment(tmp_path)
+    environment.install("--no-build-isolation", "--editable", source / wheels.CLIENT)
+    found = environment.run("-c", "import lictor.client; print(lictor.client.__file__)")
+    assert found.startswith(str(source / "src"))
 
 
 def test_no_file_has_two_owners(small, whole):
