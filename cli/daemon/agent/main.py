@@ -23,6 +23,7 @@ from lictor.cli.daemon.logs.output import LOGS, write_stdout
 from lictor.cli.daemon.logs.syslog import Syslog
 from lictor.raft.errors import StorageError
 from lictor.registry.config import AgentConfig
+from lictor.registry.config.consul_directory import refuse_consul_server_data
 from lictor.registry.config.tls_files import tls_paths
 from lictor.registry.errors import RegistryError
 from lictor.registry.server.server import Server
@@ -92,6 +93,8 @@ def run_agent(
         log.warning(warning)
     raise_file_limit()
     try:
+        if config.server and not config.dev:
+            refuse_consul_server_data(config.data_dir, runtime.disk)
         sys.setswitchinterval(SWITCH_INTERVAL)
         return uvloop.run(_serve(config, runtime, read_config, files or ConfigFiles(())))
     except (RegistryError, StorageError) as error:

@@ -17,6 +17,7 @@ from lictor.registry.agent.mesh.sidecar import with_sidecar
 from lictor.registry.agent.registrations import validate_configured
 from lictor.registry.config import AgentConfig, InvalidConfig
 from lictor.registry.config.cloud_join import PROVIDERS, parse_query
+from lictor.registry.config.consul_directory import refuse_consul_server_data
 from lictor.registry.config.ignored_settings import no_effect
 from lictor.registry.config.keys import OBSOLETE
 from lictor.registry.config.startup_checks import check_start
@@ -72,6 +73,8 @@ def check_host(config: AgentConfig) -> None:
     """Check the files, users and groups that the configuration names. Raises InvalidConfig."""
     with closing(SystemDisk()) as disk:
         Security(config.tls, datacenter=config.datacenter, domain=config.domain, disk=disk)
+        if config.server and not config.dev:
+            refuse_consul_server_data(config.data_dir, disk)
     ui_files(config)
     if any(address.is_unix for address in (*config.listeners.http, *config.listeners.https)):
         permissions(config.unix_sockets)

@@ -90,3 +90,21 @@ def test_consuls_data_directory_is_checked_while_its_agent_runs(lictor, tmp_path
     assert (outcome.code, sum("0" * 32 in line for line in outcome.stderr.splitlines())) == (1, 2)
     assert lictor("validate", "-skip-host-checks", str(config)).code == 0
     assert not new.exists()
+
+
+@pytest.mark.parametrize(
+    ("files", "code"),
+    [
+        ({"wal/wal-meta.db": b""}, 1),
+        ({"raft.db": bytes(16) + bytes.fromhex("edda0ced 02000000")}, 1),
+        ({"wal/wal-meta.db": b"", "raft.db": b"SQLite format 3\0" + bytes(8)}, 0),
+    ],
+    ids=["WAL", "BoltDB", "used by an earlier release"],
+)
+def test_a_server_refuses_consuls_raft_log(lictor, tmp_path, files, code):
+    config, raft = tmp_path / "a.hcl", tmp_path / "data/raft"
+    config.write_text(f'server = true bind_addr = "127.0.0.1" data_dir = "{raft.parent}"')
+    for name, content in files.items():
+        (raft / name).parent.mkdir(parents=True, exist_ok=True)
+        (raft / name).write_bytes(content)
+    assert lictor("validate", str(config)).code == code

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from lictor.cli.console.terminal import echo
-from lictor.registry.config.consul_directory import shared_directory
+from lictor.registry.config.consul_directory import refuse_consul_server_data, shared_directory
 from lictor.registry.config.enrolled import enrolled_defaults
 from lictor.registry.config.sections import Ports
 from lictor.registry.config.templates import Interfaces
@@ -69,6 +69,7 @@ async def _enroll(file: Path, given: Mapping[str, Any], interfaces: Interfaces) 
 
     runtime = system_runtime()
     try:
+        refuse_consul_server_data(given["data_dir"], runtime.disk)
         return await enroll(
             file,
             given,
