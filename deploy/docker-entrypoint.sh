@@ -13,16 +13,43 @@ if [ -n "${CONSUL_LOCAL_CONFIG:-}" ]; then
     (umask 077 && printf '%s\n' "$CONSUL_LOCAL_CONFIG" >"$local_config")
 fi
 
+# Every agent starts here, and reads CONSUL_LOCAL_CONFIG once: with the folder, or else first.
+run_agent() {
+    unread=$local_config previous=
+    for word; do
+        shift && set -- "$@" "$word"
+        case "$previous ${word%/}" in
+        *-config-dir[=\ ]"${config_dir%/}")
+            [ -w "$config_dir" ] || set -- "$@" ${unread:+"-config-file=$unread"}
+            unread=
+            ;;
+        *-config-file[=\ ]"$local_config") unread= ;;
+        esac
+        previous=$word
+    done
+    exec lictor agent ${unread:+"-config-file=$unread"} "$@"
+}
+
 case ${1:--} in
 agent) shift ;;
 -*) exec lictor "$@" ;;
-consul) shift && exec lictor "$@" ;;
+consul | lictor | */bin/consul | */bin/lictor)
+    shift
+    [ "${1:-}" = agent ] || exec lictor "$@"
+    shift
+    run_agent "$@"
+    ;;
 *)
     # A command of Lictor's goes before a program of the same name, such as `watch`.
-    if command -v "$1" >/dev/null && ! lictor -h | grep -qF "    $1  "; then
-        exec "$@"
+    if ! command -v "$1" >/dev/null || lictor -h | grep -qF "    $1  "; then
+        exec lictor "$@"
     fi
-    exec lictor "$@"
+    if [ -n "$local_config" ] && [ ! -w "$config_dir" ]; then
+        echo "==> An agent that $1 starts would not get CONSUL_LOCAL_CONFIG, because user $(id -u) cannot" \
+            "write to $config_dir. Make that folder writable, or move the settings to a file in it." >&2
+        exit 1
+    fi
+    exec "$@"
     ;;
 esac
 
@@ -43,12 +70,9 @@ fi
 if [ -n "${CONSUL_DATA_DIR:-}" ]; then
     set -- "-data-dir=$CONSUL_DATA_DIR" "$@"
 fi
-if [ -n "$local_config" ] && [ "$local_config" != "$config_dir/local.json" ]; then
-    set -- "-config-file=$local_config" "$@"
-fi
 case " $* " in
 *-config-dir[=\ ]"$config_dir "* | *-config-dir[=\ ]"$config_dir/ "*) ;; # not twice
 *) set -- "-config-dir=$config_dir" "$@" ;;
 esac
 # A file rather than -data-dir, which would override a data_dir in the caller's files.
-exec lictor agent "-config-file=$here/image-defaults.json" "$@"
+run_agent "-config-file=$here/image-defaults.json" "$@"

@@ -17,6 +17,9 @@ from support.processes import REPOSITORY, Agent, Ports, lictor_command
 
 UNIT = REPOSITORY / "deploy/lictor.service"
 ENTRY = REPOSITORY / "deploy/docker-entrypoint.sh"
+PRINT_CONFIGURATION = """#!/bin/sh
+for word; do cat -- "${word#*=}" "${word#*=}"/*.json 2>/dev/null || true; done
+"""
 
 pytestmark = pytest.mark.needs_linux
 
@@ -150,3 +153,36 @@ def test_other_commands_of_the_image(image, words, variables, code, expected):
         image(*words, **variables), capture_output=True, text=True, timeout=30, check=False
     )
     assert (done.returncode, expected in done.stdout + done.stderr) == (code, True), done.stderr
+
+
+@pytest.mark.parametrize("is_writable", [True, False])
+@pytest.mark.parametrize(
+    "line",
+    [
+        "agent",
+        "agent -config-dir {}",
+        "consul agent -dev -config-dir={}/",
+        "/bin/consul agent -config-dir {}",
+        "lictor agent -dev",
+        "consul agent -config-file={}/local.json",
+        "sh -c 'lictor agent -config-dir={}'",
+    ],
+)
+def test_the_local_config_is_read_once_or_nothing_starts(tmp_path, image, line, is_writable):
+    (tmp_path / "bin/lictor").write_text(PRINT_CONFIGURATION)
+    if not is_writable:
+        (tmp_path / "config").rmdir()  # root may write to every folder that exists
+    words = shlex.split(line.format(tmp_path / "config"))
+    command = image(*words, CONSUL_LOCAL_CONFIG='{"acl": {}}', TMPDIR=tmp_path)
+    done = subprocess.run(command, capture_output=True, text=True, timeout=30, check=False)
+    expected = (1, 0) if words[0] == "sh" and not is_writable else (0, 1)
+    assert (done.returncode, done.stdout.count('"acl"')) == expected, done.stderr
+
+
+def test_a_server_leaves_the_volume_of_a_consul_server_unchanged(tmp_path, image):
+    (tmp_path / "data/raft/wal").mkdir(parents=True)
+    (tmp_path / "config/a.json").write_text(json.dumps({"ports": ports_of(Ports.draw())}))
+    command = image("agent", "-server", "-bootstrap", "-bind=127.0.0.1")
+    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    assert (done.returncode, "snapshot" in done.stderr) == (1, True)
+    assert {path.name for path in (tmp_path / "data").rglob("*")} == {"raft", "wal"}
