@@ -7,8 +7,6 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final, cast
 
-import structlog
-
 from lictor import phrases
 from lictor.registry.errors import NoLeader, NoServers, RegistryError, Unavailable
 from lictor.registry.limits.rate_limits import RateLimiter
@@ -36,8 +34,6 @@ from lictor.runtime.tasks import cancel_and_wait
 
 from .server_connection import NO_SERVERS, RETRY_INTERVAL, ServerConnection, unreachable
 from .server_list import ServerList
-
-log = structlog.get_logger("client")
 
 LEADER_CALLS: Final = (Write, Renew, Operate)
 """Calls that only the leader executes."""
@@ -215,7 +211,7 @@ class ServerFailover:
         try:
             outcome = await self._callers.call(address, call)
         except OSError as error:
-            log.warning("server not reached", server=address, error=str(error))
+            self._callers.log_unreachable(address, error)
             self.failed(address)
             raise
         except Unavailable:

@@ -19,7 +19,7 @@ from lictor.registry.errors import NoLeader, NoServers, Overloaded, RegistryErro
 from lictor.registry.model.questions import Mode
 from lictor.registry.rpc.codec import raised, result_of
 from lictor.registry.rpc.connection import Caller
-from lictor.registry.rpc.pool import ConnectionPool
+from lictor.registry.rpc.pool import UNREACHABLE_LOG_PERIOD, ConnectionPool
 from lictor.registry.rpc.protocol import (
     Failed,
     Fence,
@@ -31,6 +31,7 @@ from lictor.registry.rpc.protocol import (
     Status,
 )
 from lictor.runtime.interfaces import Clock, Runtime
+from lictor.runtime.logs.throttle import LogThrottle
 from lictor.runtime.tasks import TaskSet, cancel_and_wait
 
 from .server_list import ServerList
@@ -95,6 +96,7 @@ class ServerConnection:
     ) -> None:
         self._clock: Clock = runtime.clock
         self._callers = callers
+        self._outage_log = LogThrottle(UNREACHABLE_LOG_PERIOD)
         self._rotation = rotation
         self._servers = servers
         self._agents = agents
@@ -293,7 +295,7 @@ class ServerConnection:
                 try:
                     caller = await self._callers.connected(address)
                 except OSError as error:
-                    log.warning("server not reached", server=address, error=str(error))
+                    self._callers.log_unreachable(address, error)
                     unreached = unreachable(address, error)
                     self._rotation.failed(address)
                     continue
@@ -325,7 +327,8 @@ class ServerConnection:
         try:
             await self.attached()
         except RegistryError as error:
-            log.warning("no server reached", error=str(error))
+            if count := self._outage_log.due(type(error), self._clock.now()):
+                log.warning("no server reached", error=str(error), count=count)
 
     async def _monitor(self) -> None:
         """Ping, sweep and rebalance while there are copies or fences, until cancelled."""

@@ -6,6 +6,7 @@ import errno
 import os
 import re
 import socket
+import ssl
 from typing import Final
 
 _CALL_FAILED: Final = re.compile(r"Connect call failed \('([^']+)', (\d+)")
@@ -54,6 +55,10 @@ def reason(error: OSError) -> str:
     """The cause of a dial error, without the address."""
     if isinstance(error, TimeoutError) and error.errno != errno.ETIMEDOUT:
         return "timed out"
+    if isinstance(error, ssl.SSLError):  # its errno is OpenSSL's, not the system's
+        from lictor.runtime.tls import describe_tls_error  # loads asyncio
+
+        return describe_tls_error(error)
     number = error.errno
     if number is None and "Connect call failed" in str(error):
         number = errno.ECONNREFUSED if "Errno 111" in str(error) else None

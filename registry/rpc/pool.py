@@ -10,8 +10,10 @@ from typing import Any, Final
 import structlog
 
 from lictor.raft.transport.handshake import Handshake
+from lictor.registry.compat import error_text
 from lictor.registry.hosts.admission import REFUSED_KEY
 from lictor.runtime.interfaces import Clock, Network
+from lictor.runtime.logs.throttle import LogThrottle
 from lictor.runtime.rejections import Reason, Rejections
 from lictor.runtime.tasks import cancel_and_wait
 
@@ -33,6 +35,9 @@ PING_TIMEOUT: Final = 2.0
 
 REFUTATION_TIME: Final = 3.0
 """Seconds that gossip may still call a server failed after it has accepted a connection."""
+
+UNREACHABLE_LOG_PERIOD: Final = 15.0
+"""Seconds between two lines for one server and cause. The doctor reports the third line."""
 
 
 class _HandshakeTimeout(ConnectionRefusedError):
@@ -72,6 +77,7 @@ class ConnectionPool:
         """The liveness monitor of each connection with pending calls."""
         self._newest = ("", 0.0)
         """The address that was connected to last, and when."""
+        self._unreachable = LogThrottle(UNREACHABLE_LOG_PERIOD)
 
     @property
     def has_new_connection(self) -> bool:
@@ -148,6 +154,12 @@ class ConnectionPool:
             if caller is None or not caller.is_open:
                 raise
             return caller  # retired, but it works while the server is too busy for a handshake
+
+    def log_unreachable(self, address: str, error: OSError) -> None:
+        """Log a failure to connect; repeated ones are counted in a later line."""
+        cause = error_text.reason(error)
+        if count := self._unreachable.due((address, cause), self._clock.now()):
+            log.warning("server not reached", server=address, error=cause, count=count)
 
     def _opened(self, address: str, opening: asyncio.Task[Caller]) -> None:
         self._opening.pop(address, None)

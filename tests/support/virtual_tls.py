@@ -46,5 +46,6 @@ class _Checked(ssl.SSLObject):
 
         if not is_valid(peer) or not any(map(is_valid, self.context.get_ca_certs(True))):
             error = ssl.SSLCertVerificationError(ssl.SSL_ERROR_SSL, "expired in virtual time")
+            error.verify_code = 10
             error.verify_message = "certificate has expired, or is not yet valid"
             raise error

@@ -26,6 +26,9 @@ ProtocolT = TypeVar("ProtocolT", bound=asyncio.BaseProtocol)
 FIRST_BYTE: Final = 0x16
 """The first byte of every TLS stream: a handshake record. Source: RFC 8446, section 5.1."""
 
+VALIDITY_HINTS: Final = {9: "; compare the clocks", 10: "; renew it, or compare the clocks"}
+"""By OpenSSL's verification code: not yet valid, and expired."""
+
 READ_BYTES: Final = 64 * 1024
 
 
@@ -251,7 +254,8 @@ class SecureStream(asyncio.Transport, asyncio.Protocol):
 def describe_tls_error(error: Exception) -> str:
     """A short description of a TLS handshake error."""
     if isinstance(error, ssl.SSLCertVerificationError):
-        return f"certificate not accepted: {error.verify_message.rstrip('.')}"
+        hint = VALIDITY_HINTS.get(error.verify_code, "")
+        return f"certificate not accepted: {error.verify_message.rstrip('.')}{hint}"
     if isinstance(error, ssl.SSLError) and error.reason:
         return error.reason.replace("_", " ").lower()
     return str(error)

@@ -1,8 +1,10 @@
 """A client agent's choice of server, and its reads and writes when one fails."""
 
 import asyncio
+import ssl
 
 import pytest
+from structlog.testing import capture_logs
 
 from lictor.raft.transport.handshake import Versions
 from lictor.registry.agent.cache import Cache
@@ -280,3 +282,23 @@ async def test_a_cached_blocking_query_returns_when_the_servers_reset(cluster, c
     async with asyncio.timeout(10.0):
         assert (await waiting).answer.value.value == b"anew"
     await cache.close()
+
+
+@with_client("s1", "s2")
+async def test_an_unreachable_server_is_logged_seldom_and_with_a_count(cluster, client):
+    for server in cluster.servers.values():
+        cluster.world.crash(server.host)
+    with capture_logs() as lines:
+        for _ in range(5):
+            reads = [client.read(ReadKey(f"{number}")) for number in range(20)]
+            await asyncio.gather(*reads, return_exceptions=True)
+            await asyncio.sleep(4)
+    counts = [line["count"] for line in lines if line["log_level"] == "warning"]
+    assert len(counts) <= 8
+    assert sum(counts) > 50
+
+
+def test_a_certificate_that_is_not_yet_valid_names_the_clock():
+    error = ssl.SSLCertVerificationError(ssl.SSL_ERROR_SSL, "verify failed")
+    error.verify_code, error.verify_message = 9, "certificate is not yet valid"
+    assert "clock" in server_connection.unreachable("127.0.0.1:8300", error)

@@ -1,4 +1,4 @@
-from lictor.cli.daemon.logs.throttle import MAX_KEYS, PERIOD, LogThrottle
+from lictor.runtime.logs.throttle import MAX_KEYS, PERIOD, LogThrottle
 
 
 def test_the_first_is_logged_at_once_and_repeats_are_counted():
