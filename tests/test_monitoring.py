@@ -77,8 +77,15 @@ SAVED = 'lictor_snapshot_last_success_timestamp_seconds{{job="dc1", instance="{}
 SCHEDULE = {'lictor_snapshot_interval_seconds{job="dc1", instance="a"}': "900x70"}
 BACKUP_FAILURES = 'lictor_snapshot_failures_total{job="dc1", instance="a"}'
 FREE = 'lictor_agent_disk_free_bytes{job="dc1", instance="a"}'
+CALLS = 'lictor_mesh_route_{}_total{{source="web", destination="api"}}'.format
 
 HISTORIES = {
+    "few calls fail": (None, {CALLS("requests"): "0+100x70", CALLS("failures"): "0+1x70"}),
+    "half of the calls fail": (
+        "LictorUpstreamFailing",
+        {CALLS("requests"): "0+100x70", CALLS("failures"): "0x60 50+50x9"},
+    ),
+    "a finding of three minutes": (None, {FINDINGS("a", "x", "error"): "_x65 1 1 1 1 stale"}),
     "a finding of one run": (
         None,
         {FINDINGS("a", "x", "error"): "_x67 1 stale", RUNS("ok"): "0+1x70"},

@@ -1,18 +1,18 @@
 # Prometheus alert rules for Lictor. They assume one scrape job for each datacenter.
 groups:
   - name: lictor-doctor
-    # One alert for each code. The three minutes bridge a change of leader.
+    # One alert for each code. The three minutes bridge a change of leader, and are added to `for`.
     rules:
       - alert: LictorDoctorError
         expr: max by (job, group, code) (max_over_time(lictor_doctor_findings{severity="error"}[3m])) > 0
-        for: 5m
+        for: 8m
         labels: {severity: critical}
         annotations:
           summary: "The doctor finds the error {{ $labels.code }} in {{ $labels.job }}"
           runbook: "Run lictor doctor, which names the subject and the fix."
       - alert: LictorDoctorWarning
         expr: max by (job, group, code) (max_over_time(lictor_doctor_findings{severity="warning"}[3m])) > 0
-        for: 15m
+        for: 18m
         labels: {severity: warning}
         annotations:
           summary: "The doctor warns of {{ $labels.code }} in {{ $labels.job }}"
@@ -194,13 +194,16 @@ groups:
         annotations:
           summary: "The proxy {{ $labels.instance }} has no healthy instance of {{ $labels.peer }}"
       - alert: LictorUpstreamFailing
+        # The agents export these series for both kinds of proxy. `peer` is for existing routes and silences.
         expr: >-
-          sum by (peer) (rate(lictor_proxy_requests_total{direction="outbound", status=~"5xx|aborted"}[5m]))
-          / sum by (peer) (rate(lictor_proxy_requests_total{direction="outbound"}[5m])) > 0.05
+          label_replace(
+            sum by (destination) (rate(lictor_mesh_route_failures_total[5m]))
+            / sum by (destination) (rate(lictor_mesh_route_requests_total[5m])) > 0.05,
+            "peer", "$1", "destination", "(.*)")
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "More than 5 % of the requests to {{ $labels.peer }} fail"
+          summary: "More than 5 % of the requests to {{ $labels.destination }} fail"
   - name: lictor-datacenters
     rules:
       - alert: LictorDatacenterFailed
