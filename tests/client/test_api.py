@@ -138,6 +138,12 @@ def test_a_failing_check_keeps_an_instance_out_of_discovery(c, web):
         assert (c.instances(web), len(c.health.service(web)[0].checks)) == ([], 3)
 
 
+def test_a_registration_removes_the_checks_that_a_killed_process_left(c, web):
+    c.agent.register(web, port=1, checks=[Check(tcp="127.0.0.1:1")])
+    with c.register(web, port=1):
+        assert len(wait_for("the service", lambda: c.instances(web))) == 1
+
+
 def test_a_session_holds_a_key_until_it_is_destroyed(c, p):
     session = c.sessions.create(name="mine", ttl=30, behavior="delete", lock_delay=0)
     assert c.kv.put(f"{p}a", "", acquire=session)

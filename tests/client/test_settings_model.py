@@ -43,6 +43,7 @@ def model(request):
     [
         (int, {"x": b"10", "unknown": b"\xff", "": b"", "x/": b""}, 10),
         (int, {"x": b"\xef\xbb\xbf10\r\n"}, 10),
+        (int, {"x": b"10", "owner": b"a", "owner/mail": b"b", "owner/mail/work": b"c"}, 10),
         (float | None, {"x": b"1.5"}, 1.5),
         (bool, {"x": b"False"}, False),
         (str, {"x": b" 010\n"}, " 010\n"),

@@ -158,7 +158,7 @@ class KeptRegistration:
         self._definition = dict(definition)
         self._sidecar_id = sidecar_id
         self._is_incomplete = False
-        self._may_have_stale_checks = follow is not None
+        self._may_have_stale_checks = True
         """Whether the agent may have checks that only another process had defined."""
         self._check = ""
         self._interval = CONFIRM_INTERVAL

@@ -122,13 +122,19 @@ def build(model: type[T], prefix: str, values: Mapping[str, bytes]) -> T:
 def _search(validate: Callable[[Tree], T], prefix: str, keys: Mapping[Path, _Key]) -> T:
     """Replace the readings that ``validate`` rejects, until it accepts all."""
     while True:
-        tree = _tree(prefix, keys)
+        tree, conflicts = _tree(keys)
         try:
-            return validate(tree)
+            settings = validate(tree)
         except _Rejected as rejected:
             faults: tuple[_Fault, ...] = rejected.args
         except Exception as error:  # the model's own checks may raise anything
             raise InvalidSettings(prefix, f"the model raised {error!r}") from error
+        else:
+            for path in conflicts:
+                if not _is_ignored(validate, keys, path, settings):
+                    reason = keys[path].reason or "it also has keys below it"
+                    raise InvalidSettings(prefix + keys[path].name, reason)
+            return settings
         by_key: dict[Path, _Fault] = {}
         for fault in faults:
             at = fault.path
@@ -138,6 +144,17 @@ def _search(validate: Callable[[Tree], T], prefix: str, keys: Mapping[Path, _Key
             key = keys.get(path) or _Key("/".join(path), None, iter(()))
             if not key.advance(fault, fault.path[len(path) :]) and fault is faults[0]:
                 raise InvalidSettings(prefix + key.name, key.reason)
+
+
+def _is_ignored(
+    validate: Callable[[Tree], T], keys: Mapping[Path, _Key], path: Path, settings: T
+) -> bool:
+    """Whether the keys below ``path`` give the same ``settings`` as the key at ``path``."""
+    tree, _ = _tree({other: key for other, key in keys.items() if other != path})
+    try:
+        return validate(tree) == settings
+    except Exception:  # noqa: BLE001 - the model's own checks may raise anything
+        return False
 
 
 def _keys(values: Mapping[str, bytes], model: inspect.Type | None) -> dict[Path, _Key]:
@@ -208,19 +225,23 @@ def _readings(value: bytes) -> Iterator[object]:
     yield value
 
 
-def _tree(prefix: str, keys: Mapping[Path, _Key]) -> Tree:
-    """The keys below a JSON object override its members."""
+def _tree(keys: Mapping[Path, _Key]) -> tuple[Tree, list[Path]]:
+    """The values as a tree, and the keys whose value hides the keys below them.
+
+    The keys below a JSON object override its members.
+    """
     tree: Tree = {}
+    conflicts = set()
     for path, key in sorted(keys.items()):
         folder = tree
         for depth, name in enumerate(path[:-1], 1):
             if not isinstance(inner := folder.setdefault(name, {}), dict):
-                above = next(keys[path[:n]] for n in range(depth, 0, -1) if path[:n] in keys)
-                reason = above.reason or "it also has keys below it"
-                raise InvalidSettings(prefix + above.name, reason)
+                conflicts.add(next(path[:n] for n in range(depth, 0, -1) if path[:n] in keys))
+                break
             folder = inner
-        folder[path[-1]] = key.reading
-    return tree
+        else:
+            folder[path[-1]] = key.reading
+    return tree, sorted(conflicts)
 
 
 def _pydantic(model: type[T], tree: Tree) -> T:
