@@ -109,9 +109,47 @@ class _Loader(yaml.BaseLoader):
         return UNTAGGED
 
 
-def _refuse_ambiguous(text: str) -> None:
+def _compose_with_libyaml(text: str) -> list[yaml.Node]:
+    class Loader(yaml.composer.Composer, yaml.CBaseLoader):
+        """Composes in Python, because deep nesting overflows the stack of the C composer."""
+
+        resolve = _Loader.resolve
+
+        def __init__(self, stream: str) -> None:
+            yaml.CBaseLoader.__init__(self, stream)
+            yaml.composer.Composer.__init__(self)
+
+    documents = list(yaml.compose_all(text, Loader=Loader))
+    _refuse_ambiguous(text, Loader)
+    return documents
+
+
+def _compose(text: str) -> list[yaml.Node]:
+    """The documents of ``text``. Each of PyYAML's two parsers refuses some valid YAML.
+
+    Only the Python parser reads escaped surrogate pairs, and only LibYAML reads a ``?`` in a flow
+    collection, or a tab between tokens.
+    """
+    try:
+        documents = list(yaml.compose_all(text, Loader=_Loader))
+    except yaml.MarkedYAMLError as error:
+        if not yaml.__with_libyaml__:
+            raise
+        try:
+            return _compose_with_libyaml(text)
+        except yaml.MarkedYAMLError as other:
+            raise max(error, other, key=_position) from None
+    _refuse_ambiguous(text, _Loader)
+    return documents
+
+
+def _position(error: yaml.MarkedYAMLError) -> int:
+    return error.problem_mark.index if error.problem_mark else 0
+
+
+def _refuse_ambiguous(text: str, loader: type) -> None:
     """Refuse what PyYAML, which follows YAML 1.1, would split otherwise than YAML 1.2 does."""
-    for token in yaml.scan(text, Loader=_Loader):
+    for token in yaml.scan(text, Loader=loader):
         start, end = token.start_mark.index, token.end_mark.index
         is_joined = text[end : end + 1] not in " \t\r\n,]}"
         is_indicator = isinstance(token, yaml.KeyToken | yaml.AnchorToken) and start < end
@@ -127,8 +165,7 @@ def _yaml(text: str) -> Tree:
         raise ValueError("it has one of the noncharacters U+FDD0 to U+FDD2")
     source = text.translate(str.maketrans(YAML_11_BREAKS, STAND_INS))
     try:
-        documents = list(yaml.compose_all(source, Loader=_Loader))
-        _refuse_ambiguous(source)
+        documents = _compose(source)
     except yaml.MarkedYAMLError as error:
         mark = error.problem_mark
         where = f" at {mark.line + 1}:{mark.column + 1}" if mark else ""

@@ -42,6 +42,10 @@ DOCUMENTS = {
         'a: "x\x85y"\nb: x \u2028 y\nc: [!!str 1, !!int "2"]\nd: "\\ud83d\\ude00" # \u2029e: 1\n',
         {"a": "x\x85y", "b": "x \u2028 y", "c": '["1",2]', "d": "😀"},
     ),
+    "b.yml": (
+        "é: [http://h/p?q=1, 2, '3']\nb: &b x\t# note\nc:\t*b\n",
+        {"é": '["http://h/p?q=1",2,"3"]', "b": "x", "c": "x"},
+    ),
     "a.JSON": (
         '{"v": 1.10,\n"big": 12345678901234567890, "o": {"e": 1E3, "t": true, "n": null},\n'
         '"l": [1.0, "1.0"], "a b": "é"}',
@@ -118,6 +122,8 @@ ALIASES = "a0: &a0 [x, x]\n" + "".join(
         ({"a.yml": "k: !vault hunter2"}, "!vault"),
         ({"a.yml": "k: 'hunter2\nl: 1"}, "2:5"),
         ({"a.yml": "k:\u00a01\nl: 1"}, "U+00A0"),
+        ({"a.yml": "k:\t" + "[" * 100_000}, "nest"),
+        ({"a.yml": "é:\té\nk: [?x]"}, "line 2"),
         ({"a.yml": "k: &k [*k]"}, "nested"),
         pytest.param({"a.yml": ALIASES}, "more than", marks=pytest.mark.slow),
         ({"a.properties": b"k=caf\xe9"}, "UTF-8"),
