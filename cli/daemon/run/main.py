@@ -34,7 +34,7 @@ from lictor.runtime.tasks import cancel_and_wait
 from .agent import AgentLink
 from .instance import Instance
 from .options import RunFailed, RunPlan
-from .processes import adopt_orphans, exit_as, is_in_foreground, reap_orphans
+from .processes import adopt_orphans, exit_as, reap_orphans, receive_terminal_signals
 from .registration import define, register_again, registered, wait_for_agent
 from .sidecars import SIDECARS, Sidecar
 from .waiting import Deadline
@@ -50,8 +50,6 @@ FORWARDED: Final = frozenset(
 )
 JOB_CONTROL: Final = frozenset({signal.SIGTTIN, signal.SIGTTOU})
 """Forwarded only without a terminal. With one they must stop us, so that the shell notices."""
-FROM_TERMINAL: Final = frozenset({signal.SIGINT, signal.SIGQUIT, signal.SIGWINCH})
-"""In the foreground the program gets these itself, and decides what they mean."""
 ERROR_PREFIXES: Final[dict[type[Exception], str]] = {
     PermissionDenied: "the agent refused the token: ",
     AdminFailed: "cannot listen on -admin-addr: ",
@@ -81,6 +79,8 @@ class Run:
             if number != signal.SIGHUP or signal.getsignal(number) != signal.SIG_IGN:  # nohup
                 asyncio.get_running_loop().add_signal_handler(number, self._on_signal, number)
         signal.pthread_sigmask(signal.SIG_SETMASK, ())
+        if has_terminal():
+            receive_terminal_signals(self._on_signal)
         async with self._stack:
             serving = self._essential(self._serve())
             await self._ending.wait()
@@ -170,10 +170,10 @@ class Run:
         task.add_done_callback(ended)
         return task
 
-    def _on_signal(self, number: int) -> None:
+    def _on_signal(self, number: int, from_terminal: bool = False) -> None:
         instance = self._instance
         program = instance.program if instance and instance.is_running else None
-        if program and number in FROM_TERMINAL and is_in_foreground():
+        if program and from_terminal:
             return
         if program and number in FORWARDED | JOB_CONTROL:
             program.send(number)

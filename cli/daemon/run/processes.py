@@ -9,7 +9,8 @@ import resource
 import shutil
 import signal
 import sys
-from collections.abc import Container, Mapping, Sequence
+import threading
+from collections.abc import Callable, Container, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Final, NoReturn
@@ -25,6 +26,10 @@ from .options import NOT_EXECUTABLE, NOT_FOUND, RunFailed
 REAP_INTERVAL: Final = 0.5
 PR_SET_CHILD_SUBREAPER: Final = 36
 """Source: prctl(2)."""
+SI_KERNEL: Final = 0x80
+"""Source: sigaction(2)."""
+FROM_TERMINAL: Final = frozenset({signal.SIGINT, signal.SIGQUIT, signal.SIGWINCH})
+"""A terminal sends these to the program too, which decides what they mean."""
 
 log = structlog.get_logger("run")
 
@@ -45,6 +50,7 @@ class Child:
         is_program: bool,
         descriptors: Sequence[int] = (),
     ) -> None:
+        mask = signal.pthread_sigmask(signal.SIG_UNBLOCK, FROM_TERMINAL)  # a child inherits it
         try:
             self._process = Subprocess(
                 command,
@@ -61,6 +67,8 @@ class Child:
             if code == NOT_FOUND and shutil.which(command[0]):
                 message += "; its interpreter is missing, so check its #! line and its line endings"
             raise RunFailed(message, code=code) from error
+        finally:
+            signal.pthread_sigmask(signal.SIG_SETMASK, mask)
         self._grace = grace
         self.pid = self._process.pid
         owned.add(self.pid)
@@ -127,16 +135,20 @@ def _reap(owned: Container[int]) -> None:
             os.waitid(os.P_PID, found.si_pid, os.WEXITED | os.WNOHANG)
 
 
-def is_in_foreground() -> bool:
-    """Whether the terminal sends its signals to our process group."""
-    try:
-        terminal = os.open("/dev/tty", os.O_RDONLY | os.O_NOCTTY)
-        try:
-            return os.tcgetpgrp(terminal) == os.getpgrp()
-        finally:
-            os.close(terminal)
-    except OSError:
-        return False
+def receive_terminal_signals(handle: Callable[[int, bool], None]) -> None:
+    """Call ``handle`` with each of :data:`FROM_TERMINAL`, and whether the terminal sent it.
+
+    A signal handler does not learn the sender. Call this before any other thread starts.
+    """
+    loop = asyncio.get_running_loop()
+
+    def receive() -> None:
+        with suppress(RuntimeError):  # the loop has closed, and the process is exiting
+            while received := signal.sigwaitinfo(FROM_TERMINAL):
+                loop.call_soon_threadsafe(handle, received.si_signo, received.si_code == SI_KERNEL)
+
+    signal.pthread_sigmask(signal.SIG_BLOCK, FROM_TERMINAL)
+    threading.Thread(target=receive, daemon=True).start()
 
 
 def exit_as(code: int) -> NoReturn:
@@ -146,5 +158,6 @@ def exit_as(code: int) -> NoReturn:
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))  # keep the program's core file
     if -code != signal.SIGKILL:
         signal.signal(-code, signal.SIG_DFL)
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, {-code})
     signal.raise_signal(-code)
     sys.exit(128 - code)  # process 1 survives its own signals

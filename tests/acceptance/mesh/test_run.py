@@ -165,6 +165,22 @@ def test_mutual_upstreams_start_and_ctrl_c_reaches_only_the_program(runs, node):
     assert "around the mesh" in pong.log
 
 
+def test_a_signal_from_a_process_works_in_a_terminal(runs, node):
+    keyboard, terminal = os.openpty()
+    runs.callback(os.close, keyboard)
+    runs.callback(os.close, terminal)
+    prefix = [sys.executable, "-I", "-S", "-c", WITH_TERMINAL]
+    source = "import signal, time\n"
+    source += "signal.signal(signal.SIGQUIT, lambda *_: print('quit', flush=True))\n"
+    source += "print('started', flush=True)\nfor _ in range(6000): time.sleep(0.1)"
+    run = runs.start("-name=job", *python(source), prefix=prefix, stdin=terminal)
+    run.until("the start", lambda: "started\n" in run.output)
+    run.process.send_signal(signal.SIGQUIT)
+    run.until("the forwarded signal", lambda: "quit" in run.output)
+    run.process.send_signal(signal.SIGINT)
+    assert run.wait() == -signal.SIGTERM
+
+
 def responds(port):
     try:
         return get(port).status == 200
