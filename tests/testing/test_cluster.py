@@ -3,10 +3,12 @@
 import asyncio
 import http.client
 import json
+import multiprocessing
 import socket
 import subprocess
 import sys
 import textwrap
+import time
 from contextlib import closing
 
 import pytest
@@ -243,3 +245,26 @@ def test_a_clean_run_logs_nothing_and_leaves_nothing(tmp_path, structlog):
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert (done.returncode, done.stderr) == (0, "")
     assert [line.split()[-1] for line in done.stdout.splitlines()] == ["mine"] * 4, done.stdout
+
+
+@pytest.mark.filterwarnings("ignore:.*multi-threaded:DeprecationWarning")
+def test_a_server_restarts_beside_a_forked_worker():
+    def work():
+        started.set()
+        time.sleep(100)
+
+    context = multiprocessing.get_context("fork")
+    started = context.Event()
+    with cluster(1) as c:
+        (server,) = c.servers
+        call(server, "PUT", "kv/a", "1")
+        worker = context.Process(target=work)
+        worker.start()
+        try:
+            assert started.wait(30)
+            c.restart(server)
+            assert call(server, "GET", "kv/a?raw") == 1
+            assert resolve(server, "consul.service.consul")
+        finally:
+            worker.kill()
+            worker.join()

@@ -9,7 +9,7 @@ import socket
 from collections.abc import Callable
 from contextlib import ExitStack
 from typing import Any, Final, TypeVar, cast
-from weakref import WeakKeyDictionary
+from weakref import WeakKeyDictionary, WeakSet
 
 from typing_extensions import override
 
@@ -22,6 +22,22 @@ ProtocolT = TypeVar("ProtocolT", bound=asyncio.BaseProtocol)
 Address = tuple[str, int]
 
 PORT_ATTEMPTS: Final = 20
+
+_SOCKETS: Final[WeakSet[socket.socket]] = WeakSet()
+_TRANSPORTS: Final[WeakSet[asyncio.BaseTransport]] = WeakSet()
+
+
+def _release_in_child() -> None:
+    """Keep a test's forked worker from holding the ports and connections of a stopped server."""
+    sockets = [*_SOCKETS, *(each.get_extra_info("socket") for each in _TRANSPORTS)]
+    null = os.open(os.devnull, os.O_RDWR)
+    for each in sockets:
+        if each is not None and each.fileno() >= 0:
+            os.dup2(null, each.fileno(), inheritable=False)  # its owner still closes the number
+    os.close(null)
+
+
+os.register_at_fork(after_in_child=_release_in_child)
 
 
 class Port:
@@ -56,6 +72,7 @@ class Port:
             datagrams.connect((HOST, self.number))  # every other sender gets "port unreachable"
             on_error.pop_all()
         self._held = {socket.SOCK_STREAM: stream, socket.SOCK_DGRAM: datagrams}
+        _SOCKETS.update(self._held.values())
 
     def take_stream(self) -> socket.socket:
         """The bound TCP socket, for a server to listen on and to close."""
@@ -155,6 +172,7 @@ class ServerNetwork(SystemNetwork):
             port,
             shared=shared,
         )
+        _TRANSPORTS.add(transport)
         return listener, transport, protocol
 
     def _drops(self, peer: Address) -> bool:
@@ -165,6 +183,7 @@ class ServerNetwork(SystemNetwork):
             _abort(transport)
             return False
         self._transports[transport] = peer
+        _TRANSPORTS.add(transport)
         return True
 
 
