@@ -6,13 +6,15 @@ until the token's permissions, read from the servers, pass :attr:`~.request.Requ
 
 from __future__ import annotations
 
-from collections.abc import Awaitable
-from typing import Final, NoReturn
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Final, NoReturn, TypeVar
 
 from lictor.error_codes import ErrorCode
 from lictor.registry.acl.authorizer import Access
 from lictor.registry.acl.permissions import require
-from lictor.registry.errors import PermissionDenied, Refused
+from lictor.registry.backend.interface import Reader
+from lictor.registry.errors import PermissionDenied, Refused, RegistryError
 from lictor.registry.model.commands import Command
 from lictor.registry.model.questions import ReadRights
 
@@ -21,12 +23,14 @@ from .outcomes import Ask, Outcome
 from .request import Request
 from .routes import Route
 
+T = TypeVar("T")
+
 ACL_PERMISSIONS: Final[dict[str, Access]] = {"acl:read": "read", "acl:write": "write"}
 """Permissions without a resource name, for which the route alone determines the ACL check."""
 
 
 async def require_acl_at_servers(request: Request, access: Access) -> None:
-    """Require ``acl:<access>`` now: before a lookup by secret, or before rules are parsed.
+    """Require ``acl:<access>`` now, in this datacenter: before a lookup by secret.
 
     Permissions are read in the default consistency mode, so ``down_policy`` and the recovery token
     grant none.
@@ -37,6 +41,34 @@ async def require_acl_at_servers(request: Request, access: Access) -> None:
     require((await request.server.read(ReadRights())).value.authorizer, "acl", "", access)
 
 
+async def here_or_in_primary(request: Request, read: Callable[[Reader], Awaitable[T]]) -> T:
+    """Run ``read`` for a write that the primary authorizes: there, if it is denied here.
+
+    Raises:
+        PermissionDenied: the primary denies it too, or does not answer.
+    """
+    try:
+        return await read(request.server)
+    except PermissionDenied:
+        name = request.config.current_primary
+        if name not in {"", request.config.datacenter}:
+            primary = request.server.for_datacenter(name)
+            if primary is not None:
+                with suppress(RegistryError):
+                    return await read(primary)
+        raise
+
+
+async def run_deferred_check(request: Request, *, in_primary: bool) -> None:
+    """Raise ``PermissionDenied`` unless the token passes the request's deferred check, if any."""
+
+    async def check(servers: Reader) -> None:
+        if request.deferred_check is not None:
+            request.deferred_check((await servers.read(ReadRights())).value.authorizer)
+
+    await (here_or_in_primary(request, check) if in_primary else check(request.server))
+
+
 def call_with_acls(route: Route, request: Request) -> Outcome | Awaitable[Outcome]:
     """Call the route's handler with ACLs enabled, so that a denial precedes a validation error."""
     if route.acl in ACL_PERMISSIONS:
@@ -44,24 +76,24 @@ def call_with_acls(route: Route, request: Request) -> Outcome | Awaitable[Outcom
     try:
         outcome = route.handler(request)
     except Refused as refusal:
-        return _refuse(request, refusal)
+        return _refuse(route, request, refusal)
     # the last test is slow
     if type(outcome) is Ask or isinstance(outcome, Command) or not isinstance(outcome, Awaitable):
         return outcome
-    return _awaited(request, outcome)
+    return _awaited(route, request, outcome)
 
 
-async def _awaited(request: Request, outcome: Awaitable[Outcome]) -> Outcome:
+async def _awaited(route: Route, request: Request, outcome: Awaitable[Outcome]) -> Outcome:
     try:
         return await outcome
     except Refused as refusal:
-        await _refuse(request, refusal)
+        await _refuse(route, request, refusal)
 
 
-async def _refuse(request: Request, refusal: Refused) -> NoReturn:
+async def _refuse(route: Route, request: Request, refusal: Refused) -> NoReturn:
     """Raise ``refusal``, or the ACL denial that takes precedence."""
     is_first = isinstance(refusal, PermissionDenied | UnknownDatacenter)
     is_first |= refusal.code is ErrorCode.OWNED_BY_CONSUL  # Consul authorizes it
-    if request.deferred_check is not None and not is_first:
-        request.deferred_check((await request.server.read(ReadRights())).value.authorizer)
+    if not is_first:
+        await run_deferred_check(request, in_primary=route.in_primary and route.method != "GET")
     raise refusal

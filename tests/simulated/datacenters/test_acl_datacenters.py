@@ -202,3 +202,53 @@ async def test_a_local_token_that_can_find_nothing_elsewhere_is_named_in_the_log
             await cluster.get("far", "/v1/health/connect/api?dc=dc1", token=made["SecretID"])
     warnings = [each for each in logs if each["log_level"] == "warning"]
     assert [each["accessor"] for each in warnings] == [made["AccessorID"]]
+
+
+async def administrator_of(cluster, datacenter):
+    rules = 'acl = "write" mesh = "write"'
+    await make(cluster, "s0", "policy", Name=datacenter, Rules=rules, Datacenters=[datacenter])
+    return (await make(cluster, "s0", "token", Policies=[{"Name": datacenter}]))["SecretID"]
+
+
+@pytest.mark.parametrize("query", ["?dc=dc1", ""])
+@simulated(1, form=form_both)
+async def test_the_primary_authorizes_writes_of_global_records(cluster, query):
+    await cluster.start_client("c", datacenter="dc2", retry_join=["far"])
+    await until_known(cluster, "c")
+    allowed, denied = [await administrator_of(cluster, each) for each in ("dc1", "dc2")]
+
+    async def write(name, method, path, body=b""):
+        assert await cluster.status(name, method, path + query, body, token=denied) == 403
+        return await cluster.call(name, method, path + query, body, token=allowed)
+
+    for name in ("far", "c"):
+        for what, key in (("token", "AccessorID"), ("policy", "ID"), ("role", "ID")):
+            made = await write(name, "PUT", f"/v1/acl/{what}", {"Name": "x"})
+            path = f"/v1/acl/{what}/{made[key]}"
+            await write(name, "PUT", path, {"Name": "y"})
+            if what == "token":
+                await write(name, "PUT", f"{path}/clone", {})
+            await write(name, "DELETE", path)
+        invalid = {"Policies": [{"Name": "missing"}]}
+        path = f"/v1/acl/token{query}"
+        assert await cluster.status(name, "PUT", path, invalid, token=allowed) == 500
+
+
+@simulated(1, form=form_both)
+async def test_the_named_datacenter_authorizes_and_stores_its_own_records(cluster):
+    await cluster.start_client()
+    await until_known(cluster, "c")
+    for datacenter, status in (("dc1", 403), ("dc2", 200)):
+        secret = await administrator_of(cluster, datacenter)
+        for path, body in (
+            ("acl/token", {"Local": True}),
+            ("internal/service-virtual-ip", {"Service": "web"}),
+        ):
+            found = await cluster.status("c", "PUT", f"/v1/{path}?dc=dc2", body, token=secret)
+            assert found == status
+        path, body = "/v1/internal/acl/authorize?dc=dc2", [{"Resource": "acl", "Access": "write"}]
+        [decision] = await cluster.call("c", "POST", path, body, token=secret)
+        assert decision["Allow"] == (status == 200)
+    for name, count in (("s0", 0), ("far", 1)):
+        tokens = await cluster.get(name, "/v1/acl/tokens", token=ROOT)
+        assert sum(each["Local"] for each in tokens) == count

@@ -106,7 +106,6 @@ class PermissionDecision(PermissionCheck, frozen=True, kw_only=True):
     acl="public",
     local_acl=True,
     read_only=True,
-    query=("dc",),
     body=list[PermissionCheck],
 )
 def authorize(request: Request) -> Reply[list[PermissionDecision]]:

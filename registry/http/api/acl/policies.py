@@ -10,7 +10,7 @@ from lictor.registry.acl.policy import check_size, validate_rules
 from lictor.registry.compat.uuids import uuid_problem
 from lictor.registry.errors import Refused
 from lictor.registry.http.api.lists import caseless, records
-from lictor.registry.http.routing.acl_precedence import require_acl_at_servers
+from lictor.registry.http.routing.acl_precedence import run_deferred_check
 from lictor.registry.http.routing.errors import bad_request, checked_uuid
 from lictor.registry.http.routing.outcomes import Ask, Reply
 from lictor.registry.http.routing.request import Request
@@ -92,7 +92,7 @@ def read_named_policy(request: Request) -> Ask[Policy]:
 
 async def _write_policy(request: Request, body: PolicyBody, id_: str) -> Reply[Policy]:
     """Update the policy ``id_``, or create one if that is empty."""
-    await require_acl_at_servers(request, "write")
+    await run_deferred_check(request, in_primary=True)  # before the rules are parsed
     record = ACLPolicy(
         id=id_ or uuid4(request.context.runtime.rng),
         name=body.name,

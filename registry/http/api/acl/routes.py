@@ -9,6 +9,7 @@ from typing import Any, Final, TypeVar
 from lictor import phrases
 from lictor.error_codes import ErrorCode
 from lictor.registry.errors import Overloaded, PermissionDenied, Unavailable
+from lictor.registry.http.routing.acl_precedence import here_or_in_primary
 from lictor.registry.http.routing.errors import StatusError
 from lictor.registry.http.routing.outcomes import Ask, Reply
 from lictor.registry.http.routing.request import Request
@@ -43,7 +44,7 @@ route = RouteTable(
         "servicename": ("string", "Only tokens with this service identity."),
         "expanded": ("boolean", "Include the token's policies and roles, with their rules."),
     },
-    forward="reads",
+    forward="all",
     audit=AUDIT_DENIED,
     in_primary=True,
     quirks=RPC_WITH_INDEX,
@@ -97,10 +98,12 @@ async def written(
 
 
 async def stored_record(request: Request, question: Question) -> Any:
-    """The record that ``question`` reads; from the primary if it is not replicated yet."""
-    found, config = (await request.server.read(question)).value, request.config
-    is_global = isinstance(question, ReadPolicy | ReadRole | ReadToken)
-    if found is None and is_global and config.current_primary not in {"", config.datacenter}:
+    """The record that ``question`` reads; from the primary if it is missing or denied here."""
+    if not isinstance(question, ReadPolicy | ReadRole | ReadToken):
+        return (await request.server.read(question)).value
+    found = (await here_or_in_primary(request, lambda servers: servers.read(question))).value
+    config = request.config
+    if found is None and config.current_primary not in {"", config.datacenter}:
         primary = request.server.for_datacenter(config.current_primary)
         return None if primary is None else (await primary.read(question)).value
     return found

@@ -12,6 +12,7 @@ from lictor.registry.compat.durations import NANOSECONDS
 from lictor.registry.compat.uuids import secret_uuid, uuid_problem
 from lictor.registry.errors import PermissionDenied, Refused
 from lictor.registry.http.api.lists import by, records
+from lictor.registry.http.routing.acl_precedence import here_or_in_primary
 from lictor.registry.http.routing.errors import bad_request, checked_uuid
 from lictor.registry.http.routing.outcomes import Ask, Reply
 from lictor.registry.http.routing.request import Request
@@ -40,7 +41,7 @@ MAX_INSTANT: Final = 2**63 - 1
 """The last expiration time that a command can carry, in nanoseconds since the Unix epoch."""
 
 
-@route("PUT", "/v1/acl/bootstrap", acl="public", body=BootstrapBody)
+@route("PUT", "/v1/acl/bootstrap", acl="public", body=BootstrapBody, forward="none")
 async def bootstrap_acls(request: Request) -> Reply[Token]:
     """Bootstrap ACLs: create the initial management token. Succeeds only once."""
     body = BootstrapBody()
@@ -132,7 +133,7 @@ async def clone_token(request: Request) -> Reply[Token]:
     """Clone a token."""
     body = await request.process_body(request.decode, TokenBody)
     accessor = checked_uuid(request.rest, "token")
-    old = (await request.server.read(ReadToken(accessor))).value
+    old = (await here_or_in_primary(request, lambda it: it.read(ReadToken(accessor)))).value
     if old is None:
         raise PermissionDenied(NOT_FOUND, code=ErrorCode.ACL_NOT_FOUND)
     if old.auth_method:

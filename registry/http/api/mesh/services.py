@@ -114,7 +114,7 @@ class AssignedVirtualIPs(TypedDict):
     local_acl=True,
     since="1.16",
     audit=AUDIT_DENIED,
-    query=("dc",),
+    forward="all",
     body=ManualVirtualIPsBody,
 )
 def assign_virtual_ips(request: Request) -> Propose[AssignedVirtualIPs]:
