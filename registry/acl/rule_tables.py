@@ -183,6 +183,17 @@ class RuleTable:
             other = self._find_folded(folded[:length], is_prefix=True)
         return other
 
+    def denies_a_spelling(self, name: str) -> bool:
+        """Whether a ``deny`` matches ``name`` only in another letter case."""
+        folded = name.lower()
+        starts = ((folded[:length], True) for length in self._folded_lengths)
+        return any(
+            layer.rules(is_prefix=is_prefix)[each].access == "deny" and not name.startswith(each)
+            for key, is_prefix in ((folded, False), *starts)
+            for layer in (self.base, self.overlay)
+            for each in layer.spellings[is_prefix].get(key, ())
+        )
+
     @cached_property
     def _folded_lengths(self) -> list[int]:
         return sorted({*self.base.folded_lengths, *self.overlay.folded_lengths}, reverse=True)
@@ -257,6 +268,10 @@ class ReadableNames:
         if self._has_all or not prefix:
             return self._has_all
         return all(held.gives("read") for held in self._table.below(prefix))
+
+    def has_caseless(self, name: str) -> bool:
+        """Whether it has ``name``, and no rule denies another spelling of it."""
+        return self._has_all or (name in self and not self._table.denies_a_spelling(name))
 
     @cached_property
     def _changes(self) -> _Readability:

@@ -160,6 +160,9 @@ class Materializer:
             caller.granted  # noqa: B018 - an unknown token causes no work
             caller.require_lists()
             source.authorize(caller)
+            name = source.proxied
+            if name and not caller.authorizer.readable("service").has_caseless(name):
+                return None  # the query's ACL rule decides, by the stored spelling
         result = known or self._begin(view, plan, source, watched=watched)
         if result is None:
             return None

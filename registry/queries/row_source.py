@@ -42,6 +42,8 @@ class RowSource(ABC):
     """The estimated size of what it remembers."""
     prefix = ""
     """What all guarded names start with."""
+    proxied = ""
+    """The service whose proxies or gateways the rows are. A token must be able to read it too."""
 
     def __init__(self, question: Any, matches: Callable[[Any], bool] | None = None) -> None:
         """``matches`` is given only with :attr:`applies_filter`."""

@@ -83,7 +83,7 @@ def _instance_sort_key(row: ServiceInstance) -> Key:
 
 
 @query(
-    acl=acl.CATALOG_SERVICES,
+    acl=acl.of_readable_service(acl.CATALOG_SERVICES),
     filter=CATALOG_SERVICE_FIELDS,
     near=attrgetter("node"),
     rows=InstanceRows,
@@ -93,7 +93,12 @@ def service_instances(view: View, question: q.ServiceInstances) -> list[CatalogS
     return [catalog_service(node, row.service) for node, row in instances(view, question)]
 
 
-@query(acl=acl.INSTANCES, filter=HEALTH_FIELDS, near=attrgetter("node.name"), rows=HealthRows)
+@query(
+    acl=acl.of_readable_service(acl.INSTANCES),
+    filter=HEALTH_FIELDS,
+    near=attrgetter("node.name"),
+    rows=HealthRows,
+)
 def service_health(view: View, question: q.ServiceHealth) -> list[CheckServiceNode]:
     """See :class:`~.questions.ServiceHealth`."""
     result: list[CheckServiceNode] = []

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from operator import attrgetter
 from typing import Final
 
@@ -12,7 +12,9 @@ from lictor.registry.limits.budget import metered
 from lictor.registry.model import questions as q
 from lictor.registry.model.records import CheckServiceNode, Node, NodeService
 from lictor.registry.model.responses import NodeDump, NodeServiceList, NodeWithServices
-from lictor.registry.queries.acl_filter import Caller, RowsNamed
+from lictor.registry.queries.acl_filter import ACLFilter, Caller, RowsNamed
+from lictor.registry.state import mesh_config
+from lictor.registry.state.view import View
 
 NODES: Final = RowsNamed(node=attrgetter("name"))
 CHECKS: Final = RowsNamed(node=attrgetter("node"), service=lambda check: check.service_name or None)
@@ -23,6 +25,43 @@ CATALOG_SERVICES: Final = RowsNamed(node=attrgetter("node"), service=attrgetter(
 def may_read_instance(caller: Caller, found: CheckServiceNode) -> bool:
     """Whether the instance's node and service are readable."""
     return INSTANCES.allows(caller, found)
+
+
+def of_readable_service(rows: RowsNamed) -> ACLFilter:
+    """The rule ``rows``, which also hides the proxies and gateways of an unreadable service."""
+
+    def apply(
+        caller: Caller, question: q.ServiceInstances | q.ServiceHealth, value: Iterable[object]
+    ) -> object:
+        lists_proxies = question.connect or getattr(question, "ingress", False)
+        if lists_proxies and not may_read_service(caller, question.name):
+            return []
+        return rows(caller, question, value)
+
+    return apply
+
+
+def may_read_service(caller: Caller, name: str) -> bool:
+    """Whether the service that ``name`` finds is readable. Lookups ignore case; rules do not."""
+    readable = caller.authorizer.readable("service")
+    if readable.has_caseless(name):
+        return True
+    return all(each in readable for each in set(_spellings(caller.view, name.lower())) or {name})
+
+
+def _spellings(view: View, key: str) -> Iterator[str]:
+    """The name of a service in its instances and proxies, or else in the links of gateways."""
+    table = view.state.services
+    own = [row.service.name for row in view.by(table, "name", key)]
+    own += [row.service.proxy.destination_service_name for row in view.by(table, "connect", key)]
+    if not own:
+        own = [
+            link.service.name
+            for kind in (mesh_config.INGRESS, mesh_config.TERMINATING)
+            for gateway in mesh_config.gateways_of(view, key, kind)
+            for link in mesh_config.gateway_services(view, gateway, only=key)
+        ]
+    return (name for name in own if name.lower() == key)
 
 
 def address_owner(

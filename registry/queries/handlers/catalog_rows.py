@@ -158,6 +158,8 @@ class InstanceRows(RowSource):
         super().__init__(question, matches)
         self._tags = frozenset(tag.lower() for tag in question.tags)
         self._kinds: dict[Range, str] = {}
+        if question.connect or getattr(question, "ingress", False):
+            self.proxied = question.name
 
     @override
     def ranges(self, view: View) -> tuple[Range, ...]:

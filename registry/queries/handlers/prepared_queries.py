@@ -19,7 +19,7 @@ from lictor.registry.model.prepared_query import (
     is_named,
 )
 from lictor.registry.model.records import CheckServiceNode
-from lictor.registry.queries.acl_filter import HIDDEN, Caller, rows_where
+from lictor.registry.queries.acl_filter import HIDDEN, Caller
 from lictor.registry.queries.declarations import query
 from lictor.registry.queries.prepared.selection import exclusion_reasons
 from lictor.registry.queries.prepared.templates import interpolated
@@ -27,7 +27,7 @@ from lictor.registry.state.commands import prepared_queries
 from lictor.registry.state.view import View
 
 from .catalog import instances
-from .catalog_acl import may_read_instance
+from .catalog_acl import INSTANCES, may_read_instance, may_read_service
 from .catalog_rows import checks_on
 from .coordinates import distance_from
 
@@ -68,7 +68,9 @@ def _explained(
     return _without_token(caller, query)
 
 
-def _executed(caller: Caller, _: q.ExecuteQuery, match: QueryMatch | None) -> QueryMatch | None:
+def _executed(
+    caller: Caller, question: q.ExecuteQuery, match: QueryMatch | None
+) -> QueryMatch | None:
     """Filter by the query's own token if it has one, otherwise by the caller's."""
     if match is None:
         return None
@@ -78,6 +80,9 @@ def _executed(caller: Caller, _: q.ExecuteQuery, match: QueryMatch | None) -> Qu
     readable = [
         position for position, found in enumerate(match.nodes) if may_read_instance(reader, found)
     ]
+    criteria = match.query.service
+    if (question.connect or criteria.connect) and not may_read_service(reader, criteria.service):
+        readable = []
     if len(readable) < len(match.nodes):
         caller.note_filtered()
     return QueryMatch(
@@ -137,7 +142,13 @@ def fail_over_query(_view: View, _: q.FailOverQuery) -> list[CheckServiceNode]:
     return []
 
 
-@query(acl=rows_where(may_read_instance))
+def _found(caller: Caller, question: q.FindInstances, value: list[CheckServiceNode]) -> object:
+    if question.connect and not may_read_service(caller, question.service):
+        return []
+    return INSTANCES(caller, question, value)
+
+
+@query(acl=_found)
 def find_instances(view: View, question: q.FindInstances) -> list[CheckServiceNode]:
     """The instances that an unnamed query selects."""
     criteria = QueryService(
