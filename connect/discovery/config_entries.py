@@ -378,13 +378,13 @@ class IngressDefaults(Record, frozen=True, kw_only=True):
 
 
 class IngressService(Record, frozen=True, kw_only=True):
-    """A service behind a listener; ``*`` is every service with the listener's protocol.
+    """A service behind a listener; ``*`` is a wildcard for those with the listener's protocol.
 
     Fields as in :class:`IngressDefaults`.
     """
 
     name: str
-    """Required. The service to call. On an HTTP listener, ``*`` is every service with the
+    """Required. The service to call. On an HTTP listener, ``*`` is a wildcard for those with the
     listener's protocol.
     """
     hosts: tuple[str, ...] | None
@@ -470,7 +470,7 @@ class LinkedService(Record, frozen=True, kw_only=True):
     """A service outside the mesh; ``*`` is every service."""
 
     name: str = ""
-    """Required. A service that the gateway stands in for, or ``*`` for all."""
+    """Required. A service that the gateway stands in for, or the wildcard ``*``."""
     ca_file: str = ""
     """A PEM file on the gateway's host that verifies the service's certificate. Without it, the
     gateway connects in plaintext.

@@ -12,6 +12,7 @@ from typing_extensions import override
 
 from lictor.connect.records import READY_CHECK
 from lictor.connect.telemetry import ProxyReport, StreamStatus
+from lictor.registry.backend.membership import wildcard_rules
 from lictor.registry.backend.own_token import OwnTokenBackend
 from lictor.registry.client.client import RemoteServers
 from lictor.registry.cluster.keyring import (
@@ -276,6 +277,12 @@ class AgentFacade(Agent):
         own = pool.name
         ordered = sorted(pool.members(), key=lambda member: (member.name != own, member.name))
         return [self_info.member(member) for member in ordered]
+
+    def wildcard_rules(self, datacenter: str) -> frozenset[bool]:
+        """For each known server of ``datacenter``, whether a gateway's ``*`` is narrow there."""
+        pools = (pool for pool in (self._pool(), self._pool(wan=True)) if pool is not None)
+        found = ([it for it in pool.members() if it.tags.get("dc") == datacenter] for pool in pools)
+        return wildcard_rules(next(filter(None, found), ()))
 
     def _pool(self, *, wan: bool = False) -> Pool | None:
         if self.cluster is None:

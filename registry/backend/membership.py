@@ -6,12 +6,12 @@ at once. So it gets a view, in which this agent is alone until gossip attaches i
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Protocol
 
 from lictor.registry.errors import Refused, Unavailable
-from lictor.registry.membership.events import Member
-from lictor.registry.model.server_tags import ServerInfo
+from lictor.registry.membership.events import Member, MemberStatus
+from lictor.registry.model.server_tags import API_COMPATIBILITY, ServerInfo
 from lictor.registry.rpc.protocol import Area
 
 from .primary_view import PrimaryView
@@ -90,3 +90,12 @@ class MembershipView:
         if self._gossip is None:
             raise Unavailable("gossip is not running")
         self._gossip.fire(name, payload)
+
+
+def wildcard_rules(members: Iterable[Member]) -> frozenset[bool]:
+    """For each server, whether a gateway's ``*`` is narrow there; both values if none is known."""
+    return frozenset(
+        each.tags.get(API_COMPATIBILITY) == "1.22"
+        for each in members
+        if each.tags.get("role") == "consul" and each.status is not MemberStatus.LEFT
+    ) or frozenset({False, True})

@@ -268,7 +268,7 @@ class AgentConfig(Section, frozen=True):
     http_config: HTTPConfig = HTTPConfig()
     api_compatibility: Annotated[
         str,
-        Key("`1.22` gives [today's Consul's answers](deviations.md#api_compatibility) over HTTP."),
+        Key("`1.22` gives [today's Consul's answers](deviations.md#api_compatibility)."),
     ] = "1.8"
     ui_config: UIConfig = UIConfig()
     enable_debug: Annotated[bool, Key("Serve pprof.", default="false; true in dev mode")] = False

@@ -26,8 +26,10 @@ MEMORY: Final = "lictor_memory"
 PRIMARY: Final = "lictor_primary"
 RESTARTING: Final = "lictor_restart"
 HOST_GENERATION: Final = "lictor_hosts"
+API_COMPATIBILITY: Final = "lictor_api"
 OWN_TAGS: Final = frozenset(
     {
+        API_COMPATIBILITY,
         FAILED_CHECKS,
         RAFT_ID,
         FORMAT,

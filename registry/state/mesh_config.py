@@ -6,6 +6,8 @@ All reads go through a :class:`~.view.View`, which tracks the answer's dependenc
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -29,6 +31,7 @@ from lictor.connect.discovery.config_entries import (
 )
 from lictor.connect.discovery.traffic_entries import ServiceResolver, ServiceRouter, ServiceSplitter
 from lictor.registry.errors import Refused
+from lictor.registry.model.migration.record import NARROW_WILDCARDS
 from lictor.registry.model.records import (
     AnyConfigEntry,
     CheckServiceNode,
@@ -36,6 +39,7 @@ from lictor.registry.model.records import (
     ServiceIntentions,
 )
 
+from .store import ONLY
 from .view import View
 
 INGRESS: Final = "ingress-gateway"
@@ -210,19 +214,23 @@ def chain_of(
 # -- gateways -------------------------------------------------------------------------------------
 
 
-def gateway_services(view: View, gateway: str, *, only: str | None = None) -> list[GatewayService]:
+def gateway_services(
+    view: View, gateway: str, *, only: str | None = None, narrow: bool | None = None
+) -> list[GatewayService]:
     """The services linked to ``gateway``, by name and port; wildcards are expanded.
 
     With ``only``, a wildcard stands for that service at most, and does not depend on all others.
+    ``narrow`` overrides the server's rule for wildcards. No command may depend on that rule.
     """
     view.raise_index(view.state.config_entries.index)
     found: list[GatewayService] = []
     for kind in (INGRESS, TERMINATING):
         entry = view.get(view.state.config_entries, (kind, gateway.lower()))
+        expand = partial(_wildcard_services, view, kind, only, narrow=narrow)
         if isinstance(entry, IngressGateway):
-            found += _ingress_services(view, entry, only)
+            found += _ingress_services(view, entry, expand)
         elif isinstance(entry, TerminatingGateway):
-            found += _terminating_services(view, entry, only)
+            found += _terminating_services(entry, expand)
     return sorted(found, key=lambda row: (row.service.name, row.port))
 
 
@@ -241,7 +249,9 @@ def gateways_of(view: View, service: str, kind: str) -> list[str]:
     )
 
 
-def _ingress_services(view: View, entry: IngressGateway, only: str | None) -> list[GatewayService]:
+def _ingress_services(
+    view: View, entry: IngressGateway, expand: Callable[[], list[str]]
+) -> list[GatewayService]:
     found: dict[tuple[int, str], GatewayService] = {}
     """By port and name, as a service may be listed twice. Explicit names precede wildcards."""
     for listener in entry.listeners or ():
@@ -250,7 +260,7 @@ def _ingress_services(view: View, entry: IngressGateway, only: str | None) -> li
                 row = _ingress_row(entry, listener, service, service.name)
                 found[listener.port, service.name] = row
                 continue
-            for name in _typical_services(view, only):
+            for name in expand():
                 if protocol_of(ViewEntries(view), name) == listener.protocol:
                     row = _ingress_row(entry, listener, service, name)
                     found.setdefault((listener.port, name), row)
@@ -274,7 +284,7 @@ def _ingress_row(
 
 
 def _terminating_services(
-    view: View, entry: TerminatingGateway, only: str | None
+    entry: TerminatingGateway, expand: Callable[[], list[str]]
 ) -> list[GatewayService]:
     named = {service.name for service in entry.services or ()}
     found = []
@@ -283,9 +293,7 @@ def _terminating_services(
             found.append(_terminating_row(entry, service, service.name))
         else:
             found += [
-                _terminating_row(entry, service, name)
-                for name in sorted({*_typical_services(view, only), *external_destinations(view)})
-                if name not in named
+                _terminating_row(entry, service, name) for name in expand() if name not in named
             ]
     return found
 
@@ -314,13 +322,43 @@ def external_destinations(view: View) -> list[str]:
     return [each.name for each in entries]
 
 
-def _typical_services(view: View, only: str | None) -> list[str]:
+def _has_narrow_wildcards(view: View) -> bool:
+    """By the server's setting, or because Consul has them during a live migration."""
+    state = view.state
+    if state.narrow_wildcards or not state.migration.rows:
+        return state.narrow_wildcards
+    migration = view.get(state.migration, ONLY)
+    assert migration is not None
+    return migration.consul_owns and NARROW_WILDCARDS in migration.known_losses
+
+
+def _wildcard_services(
+    view: View, kind: str, only: str | None, *, narrow: bool | None
+) -> list[str]:
+    """The names that ``*`` stands for in a gateway of ``kind``, whatever their protocols.
+
+    A narrow wildcard has only the services in the mesh for an ingress gateway, and only those with
+    an instance that is not native for a terminating gateway. Both have the external destinations.
+    """
+    if narrow is None:
+        narrow = view.has_narrow_wildcard = _has_narrow_wildcards(view)
+    names = _typical_services(view, only, with_native=kind == INGRESS or not narrow)
+    if kind == INGRESS:
+        if not narrow:
+            return names
+        names = [name for name in names if view.by(view.state.services, "connect", name.lower())]
+    return sorted({*names, *external_destinations(view)})
+
+
+def _typical_services(view: View, only: str | None, *, with_native: bool = True) -> list[str]:
     """The names of services that are neither proxies nor gateways, nor the servers themselves."""
     table = view.state.services
     view.raise_index(table.index)
     names = {
         row.service.name
         for row in (view.all(table) if only is None else view.by(table, "name", only.lower()))
-        if not row.service.kind and row.service.name != "consul"
+        if not row.service.kind
+        and row.service.name != "consul"
+        and (with_native or not row.service.connect.native)
     }
     return sorted(names)

@@ -390,6 +390,8 @@ class State:
         """By secret. Not replicated: the answer cache provides it."""
         self.resolve_timer: Stopwatch | None = None
         """Times the resolution of tokens on a server. It is not replicated either."""
+        self.narrow_wildcards = False
+        """This server's rule for ``*`` in gateways. It is a setting, so no command may read it."""
 
     @property
     def tables(self) -> tuple[Table[Any], ...]:

@@ -87,7 +87,7 @@ def assemble_server(
     async def submit(command: AnyCommand, origin: Origin = SERVER) -> object:
         return await server.write(command, origin)  # leader routines use the one write path too
 
-    machine = FSM(runtime.caches)
+    machine = FSM(runtime.caches, narrow_wildcards=config.api_compatibility == "1.22")
     tuning = tune(within_memory(raft_config(config, node_id), runtime.memory_limit()))
     transport = port.transport(tuning.address)
     raft = Node(

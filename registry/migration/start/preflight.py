@@ -47,6 +47,7 @@ class Target:
     hosts: tuple[MigratingHost, ...]
     other_datacenters: tuple[str, ...]
     older_servers: Mapping[str, int]
+    wildcard_rules: frozenset[bool]
     quota_bytes: int
     gossip_keys: frozenset[str] = field(repr=False)
 

@@ -26,6 +26,9 @@ DEFAULT_MAX_STALE: Final = 3600.0
 LONGEST_MAX_STALE: Final = 30 * 86_400.0
 """Both are seconds."""
 
+NARROW_WILDCARDS: Final = "narrow-wildcards"
+"""Among ``known_losses`` if the ``*`` of Consul's gateways is narrow. It is stored."""
+
 MIRROR_CHECK: Final = "lictorHealth"
 """The liveness check, in Consul, of a node whose agent is Lictor's."""
 

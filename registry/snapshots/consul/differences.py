@@ -5,7 +5,7 @@ The sources are the tables of ``deviations.py`` and ``connect/discovery/support.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 from typing import Final
 
 import msgspec
@@ -40,6 +40,7 @@ from . import deviations
 from .deviations import Closure, Deviation, Path, Widening, widening
 from .gateway_differences import in_gateway
 from .policy_rules import levels_in_capitals
+from .wildcards import wildcard_differences
 
 _ENTRY: Final = "config entry"
 _TRANSPARENT: Final = "transparent"
@@ -49,9 +50,10 @@ _AFTER_A_SWAP: Final = "in a live migration or with -consul-data-dir, the proxy 
 _JWT_LIMITS: Final = ("JWTSupportedAlgs", "BoundIssuer", "ClockSkewLeeway")
 
 
-def differences(state: State) -> list[Loss]:
+def differences(state: State, wildcard_rules: Container[bool] = (False,)) -> list[Loss]:
     """What the records of an imported ``state`` would do differently."""
     found = (*_in_entries(state), *_in_proxies(state), *_in_acls(state))
+    found += tuple(wildcard_differences(state, wildcard_rules))
     return list(dict.fromkeys(Loss(it.kind, it.name, it.reason, it.widens_access) for it in found))
 
 

@@ -11,6 +11,7 @@ from support.consul_snapshots import read, record
 from support.cutover import HEAD_START, LATENCY, Leader, lock
 from support.scenarios import in_world
 
+from lictor.registry.config_entries.validation import read_entry
 from lictor.registry.errors import Gone, Refused, Unavailable
 from lictor.registry.migration.cutover import monitor
 from lictor.registry.migration.cutover.delta import MAX_KEY_BYTES
@@ -19,9 +20,11 @@ from lictor.registry.migration.cutover.unlisted_delays import UnlistedDelays
 from lictor.registry.migration.replication.losses import digests
 from lictor.registry.model import commands as c
 from lictor.registry.model import questions as q
-from lictor.registry.model.migration.record import Fingerprint
+from lictor.registry.model.migration.record import NARROW_WILDCARDS, Fingerprint
+from lictor.registry.state.mesh_config import gateway_services
 from lictor.registry.state.quota.growth import growth_of
 from lictor.registry.state.store import State
+from lictor.registry.state.view import View
 
 
 def raw_key(name, value=b"raw"):
@@ -464,3 +467,22 @@ async def test_an_unreplicated_record_needs_force_unless_it_was_accepted(world, 
         if not force:
             amend(leader, known_losses=digests(read(UNREPLICATED[name])[0]))
         assert not await leader.finish(force=force)
+
+
+@in_world()
+async def test_a_service_that_a_wildcard_would_begin_to_publish_needs_force(world):
+    async with Leader(world) as leader:
+        state, leader.members = leader.state, list
+        later = replace(leader.migration, known_losses=(NARROW_WILDCARDS,))
+        state.migration.put(later, index=state.index)
+        listener = {"Port": 80, "Protocol": "http", "Services": [{"Name": "*"}]}
+        for kind, fields in (
+            ("service-defaults", {"Name": "billing", "Protocol": "http"}),
+            ("ingress-gateway", {"Name": "in", "Listeners": [listener]}),
+        ):
+            state.config_entries.put(read_entry(kind, fields), index=state.index)
+        leader.commit(c.RegisterEntity(node("host"), service("billing")))
+        assert "billing" in await leader.finish()
+        assert not gateway_services(View(leader.state), "in")
+        assert not await leader.finish(force=True)
+        assert gateway_services(View(leader.state), "in")

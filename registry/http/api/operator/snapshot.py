@@ -108,6 +108,7 @@ async def _restore(request: Request, *, dry_run: bool) -> tuple[Report, dict[str
         accept_loss=_is_set(request, ACCEPT_LOSS),
         datacenter=None if _is_set(request, OTHER_DATACENTER) else request.config.datacenter,
         dry_run=dry_run,
+        wildcard_rules=request.agent.wildcard_rules(request.config.datacenter),
     )
     assert request.chunks is not None
     left_out = await operation.run(

@@ -1,0 +1,171 @@
+"""What ``*`` stands for in ingress and terminating gateways, also after a move from Consul."""
+
+import asyncio
+
+import pytest
+from support import consul_snapshots as saved
+from support import scripted_migration as migration
+from support.simulated_cluster import simulated
+
+from lictor.registry.state.mesh_config import gateway_services
+from lictor.registry.state.view import View
+
+ANY = {"Services": [{"Name": "*"}]}
+LISTENER = {"Port": 80, "Protocol": "http"} | ANY
+ENTRIES = (
+    {"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}},
+    {"Kind": "ingress-gateway", "Name": "in", "Listeners": [LISTENER]},
+    {"Kind": "terminating-gateway", "Name": "out"} | ANY,
+)
+NATIVE = {"Connect": {"Native": True}}
+ALL = ["mixed", "native", "plain", "web"]
+LINKS = {"1.8": [ALL, ALL], "1.22": [["mixed", "native", "web"], ["mixed", "plain", "web"]]}
+
+
+def sidecar(name):
+    proxy = {"DestinationServiceName": name}
+    return {"Service": f"{name}-proxy", "Kind": "connect-proxy", "Proxy": proxy}
+
+
+SERVICES = (
+    *({"Service": name} for name in ("web", "plain", "mixed")),
+    sidecar("web"),
+    {"Service": "native"} | NATIVE,
+    {"Service": "mixed", "ID": "mixed2"} | NATIVE,
+    {"Service": "in", "Kind": "ingress-gateway"},
+    {"Service": "out", "Kind": "terminating-gateway"},
+)
+
+
+async def register(cluster, service):
+    body = {"Node": "n", "Address": "10.9.9.9", "Service": {"Port": 1} | service}
+    await cluster.call("s0", "PUT", "/v1/catalog/register", body)
+
+
+async def deploy(cluster, setting):
+    await cluster.form(1, api_compatibility=setting)
+    await cluster.start_client(api_compatibility="1.8")
+    for entry in ENTRIES:
+        await cluster.call("s0", "PUT", "/v1/config", entry)
+    for service in SERVICES:
+        await register(cluster, service)
+    await asyncio.sleep(5)
+
+
+async def links(cluster):
+    paths = (f"/v1/catalog/gateway-services/{name}" for name in ("in", "out"))
+    found = [await cluster.call("c", "GET", path) for path in paths]
+    return [[row["Service"]["Name"] for row in rows] for rows in found]
+
+
+async def watch(cluster, path):
+    index = (await cluster.response("c", "GET", path)).headers["x-consul-index"]
+    task = asyncio.ensure_future(cluster.get("c", f"{path}?index={index}"))
+    await asyncio.sleep(1)
+    return task
+
+
+@pytest.mark.parametrize("setting", LINKS)
+@simulated()
+async def test_every_read_follows_the_setting_of_the_servers(cluster, setting):
+    await deploy(cluster, setting)
+    published, terminated = LINKS[setting]
+    assert await links(cluster) == LINKS[setting]
+    topology = await cluster.get("c", "/v1/internal/ui/service-topology/in?kind=ingress-gateway")
+    assert [each["Name"] for each in topology["Upstreams"]] == published
+    for name in ALL:
+        assert bool(await cluster.get("c", f"/v1/health/ingress/{name}")) == (name in published)
+        answer = await cluster.dns("c", f"{name}.ingress.consul")
+        assert bool(answer.rr) == (name in published)
+        rows = await cluster.get("c", f"/v1/health/connect/{name}")
+        assert any(row["Service"]["ID"] == "out" for row in rows) == (name in terminated)
+
+
+@simulated()
+async def test_named_services_and_destinations_are_linked(cluster):
+    await deploy(cluster, "1.22")
+    destination = {"Addresses": ["x.test"], "Port": 80}
+    for entry in (
+        {"Kind": "service-defaults", "Name": "x", "Destination": destination},
+        ENTRIES[1] | {"Listeners": [LISTENER | {"Services": [{"Name": "*"}, {"Name": "plain"}]}]},
+        ENTRIES[2] | {"Services": [{"Name": "*"}, {"Name": "native"}]},
+    ):
+        await cluster.call("s0", "PUT", "/v1/config", entry)
+    assert await links(cluster) == [[*ALL, "x"]] * 2
+
+
+@simulated()
+async def test_watches_follow_a_sidecar_and_a_native_instance(cluster):
+    await deploy(cluster, "1.22")
+    for service, path, count in (
+        (sidecar("plain"), "health/ingress/plain", 1),
+        ({"Service": "plain-proxy"}, "health/ingress/plain", 0),
+        (sidecar("plain"), "catalog/gateway-services/in", 4),
+        ({"Service": "native", "ID": "2"}, "health/connect/native", 2),
+        ({"Service": "other", "ID": "2"}, "health/connect/native", 1),
+    ):
+        task = await watch(cluster, f"/v1/{path}")
+        await register(cluster, service)
+        assert len(await asyncio.wait_for(task, 2)) == count
+
+
+@simulated()
+async def test_a_watch_follows_a_change_of_the_setting(cluster):
+    await deploy(cluster, "1.8")
+    for number in range(20):  # so that the list is materialized
+        await register(cluster, {"Service": "native", "ID": f"n{number}"} | NATIVE)
+    paths = ("catalog/gateway-services/in", "health/ingress/plain", "health/connect/native")
+    tasks = [await watch(cluster, f"/v1/{path}") for path in paths]
+    cluster.crash("s0")
+    await cluster.start("s0", api_compatibility="1.22")
+    assert [len(await asyncio.wait_for(task, 60)) for task in tasks] == [3, 0, 21]
+
+
+def consul_records(version):
+    yield from map(saved.entry, ENTRIES)
+    yield saved.record(0, saved.NODE)
+    for each in (*SERVICES, {"Service": "consul", "Meta": {"version": version}}):
+        service = saved.SERVICE | {"ID": each["Service"]} | each
+        service["Proxy"] = saved.SERVICE["Proxy"] | each.get("Proxy", {})
+        yield saved.record(0, saved.NODE | {"Service": service})
+
+
+@pytest.mark.parametrize(
+    ("version", "settings", "named", "widens"),
+    [
+        ("1.14.0", ("1.8", "1.8"), ["native", "plain"], True),
+        ("", ("1.22", "1.8"), ["native", "plain"], True),
+        ("1.14.0", ("1.22", "1.22"), [], False),
+        ("1.8.7", ("1.8", "1.8"), [], False),
+        ("1.8.7", ("1.22", "1.22"), ["native", "plain"], False),
+    ],
+)
+@simulated()
+async def test_an_import_names_each_service_that_changes(cluster, version, settings, named, widens):
+    cluster.expect(2)
+    for number, setting in enumerate(settings):
+        await cluster.start(f"s{number}", api_compatibility=setting)
+    await cluster.until_voters(2)
+    await cluster.start_client(api_compatibility="1.22" if widens else "1.8")
+    await asyncio.sleep(5)
+    archive = saved.archive(*consul_records(version))
+    report = await cluster.call("c", "PUT", "/v1/lictor/snapshot/dry-run", archive)
+    found = [(it["Name"], it["WidensAccess"]) for it in report["Differences"] if it["Name"] in ALL]
+    assert found == [(name, widens) for name in named]
+    assert await cluster.status("c", "PUT", "/v1/snapshot", archive) == (409 if widens else 200)
+    if not widens:
+        assert await links(cluster) == LINKS[settings[0]]
+
+
+@pytest.mark.parametrize(("version", "rule"), [("1.14.0", "1.22"), ("1.8.7", "1.8")])
+@migration.beside_consul(1)
+async def test_a_live_migration_links_no_more_than_consul(cluster, monkeypatch, version, rule):
+    migration.replace_parts(monkeypatch)
+    cluster.consul.records += consul_records(version)
+    plan = (await migration.step(cluster, "plan", token=migration.ROOT)).json()
+    assert bool(plan["Refusals"]) == ("plain" in str(plan["Differences"])) == (rule == "1.22")
+    assert (await migration.step(cluster, "start?accept-loss", token=migration.ROOT)).status == 200
+    await migration.until_phase(cluster, "mirroring")
+    view = View(cluster.servers["s0"].machine.state)
+    found = [[it.service.name for it in gateway_services(view, name)] for name in ("in", "out")]
+    assert [[name for name in each if name in ALL] for each in found] == LINKS[rule]
