@@ -12,7 +12,7 @@ from lictor.registry.model.questions import Question
 from lictor.registry.queries.answer import Answer
 from lictor.runtime.interfaces import Clock
 
-from .backend import HOLD_TIMEOUT, DNSBackend
+from .backend import DNSBackend
 from .codec.names import Name
 from .codec.records import Record
 from .codec.wire import SERVFAIL, Query
@@ -48,7 +48,7 @@ class AsyncQuery:
         self._source = source
         self._recursors = recursors
         self._clock = clock
-        self._until = clock.now() + HOLD_TIMEOUT
+        self._until = clock.now() + source.options.hold_timeout
         self._known: dict[tuple[Question, str], Answer | RegistryError | None] = {}
         self._datacenters: Sequence[str] | None = None
         self._outside: dict[tuple[Name, int], Sequence[Record]] = {}

@@ -14,9 +14,6 @@ from lictor.runtime.interfaces import Runtime
 from .errors import NeedsAnswer, NeedsDatacenters
 from .options import DNSOptions
 
-HOLD_TIMEOUT: Final = 7.0
-"""Seconds that a query waits for a leader. Source: Consul, ``rpc_hold_timeout``."""
-
 RETRY_INTERVAL: Final = 0.1
 """Seconds between attempts; jitter makes it up to twice as long."""
 

@@ -41,3 +41,5 @@ class DNSOptions(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
     """Maximum age of a cached answer while the servers are unreachable; 0 is no limit."""
     translate_wan_addrs: bool = False
     """Answer with WAN addresses for other datacenters."""
+    hold_timeout: float = 7.0
+    """How long a query waits for a leader."""

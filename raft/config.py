@@ -63,7 +63,10 @@ class RaftConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
     election_ticks: int = 20
     """The minimum election timeout; the actual one is random, up to twice as long."""
     lease_fraction: float = 0.9
-    """The duration of the leader lease, as a fraction of the minimum election timeout."""
+    """The duration of the leader lease, as a fraction of the minimum election timeout.
+
+    The lease must be shorter than the election timeout of every other member too.
+    """
     boot_delay: bool = True
     """Grant no vote for one election timeout after the start. Only tests turn this off."""
     log_stalls: bool = True

@@ -12,7 +12,7 @@ from support.sidecars import EACH_WORKER, application, intend, outcome, wait_for
 
 pytestmark = pytest.mark.story
 
-PATIENT = "-hcl=performance { raft_multiplier = 3 }"
+PATIENT = "-hcl=performance { raft_multiplier = 6 }"
 """Other tests keep the machine busy, which must not cause an election."""
 
 

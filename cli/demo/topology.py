@@ -208,6 +208,5 @@ def _here(ports: Ports) -> Iterator[str]:
     yield f"-server-port={ports.server}"
     yield f"-serf-lan-port={ports.serf_lan}"
     yield f"-serf-wan-port={ports.serf_wan}"
-    yield "-hcl=performance { raft_multiplier = 1 }"
     # The agents start together, so the first join attempt fails.
     yield '-hcl=retry_interval = "200ms"'

@@ -8,6 +8,7 @@ Invariants
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Final
 
 import structlog
 
@@ -18,6 +19,9 @@ from lictor.runtime.interfaces import Clock
 from .metrics import RaftMetrics
 
 log = structlog.get_logger("raft")
+
+MAX_TICKS_ALONE: Final = 20
+"""The longest sleep of a sole voter, and so the wait of a new member for heartbeats."""
 
 
 class Ticker:
@@ -89,5 +93,6 @@ class Ticker:
     def _max_quiet_ticks(self) -> int:
         """Ticks that may be slept through: no message can set an earlier deadline."""
         config = self._config
+        alone = min(config.election_ticks, MAX_TICKS_ALONE)
         is_alone = self._core().is_sole_voter
-        return (config.election_ticks if is_alone else config.heartbeat_ticks) - 1
+        return (alone if is_alone else config.heartbeat_ticks) - 1

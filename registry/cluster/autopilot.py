@@ -32,6 +32,16 @@ MIN_VOTERS: Final = 3
 """The smallest cluster that tolerates a failure."""
 
 
+def overridden(given: Autopilot, stored: AutopilotSettings) -> list[str]:
+    """The settings that an agent's configuration changes, but for which the cluster has its own."""
+    wanted, default = settings_of(given), settings_of(Autopilot())
+    return [
+        name
+        for name in given.__struct_fields__
+        if getattr(wanted, name) not in {getattr(default, name), getattr(stored, name)}
+    ]
+
+
 def settings_of(given: Autopilot) -> AutopilotSettings:
     """An agent's autopilot configuration as the replicated record."""
     return AutopilotSettings(

@@ -30,6 +30,7 @@ from .autopilot import (
     Stats,
     assess,
     failure_tolerance,
+    overridden,
     promotion,
     removal,
     settings_of,
@@ -121,6 +122,12 @@ class AutopilotLoop:
         """
         if self._first_round is None:
             self._first_round = self._clock.now()
+            if names := overridden(self._config.autopilot, await self.settings()):
+                log.warning(
+                    "configured autopilot settings have no effect after the bootstrap",
+                    settings=",".join(names),
+                    fix="lictor operator autopilot set-config",
+                )
         settings = await self.settings()
         await self._examine(seen, settings)
         if await self._identify(alive, seen):

@@ -67,9 +67,6 @@ log = structlog.get_logger("cluster")
 RECONCILE_INTERVAL: Final = 60.0
 """Seconds between two full reconciliations of catalog and gossip. Source: Consul."""
 
-AUTOPILOT_INTERVAL: Final = 1.0
-"""Seconds between two autopilot rounds."""
-
 FIRST_JOIN_INTERVAL: Final = 0.5
 """Seconds between the first two join attempts; the interval then doubles."""
 
@@ -478,7 +475,7 @@ class Cluster:
         while True:
             self._changed.clear()
             now = self._clock.now()
-            wait = AUTOPILOT_INTERVAL
+            wait = self._config.timings.server_health_interval
             self._advertise()
             self._eviction.run_round()
             self._advertise_generation(server)

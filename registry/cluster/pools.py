@@ -128,7 +128,7 @@ def _tuned(
         coordinates=not config.disable_coordinates,
         verify_incoming=config.encrypt_verify_incoming,
         verify_outgoing=config.encrypt_verify_outgoing,
-        reconnect_timeout=reconnect_timeout or profile.reconnect_timeout,
+        reconnect_timeout=reconnect_timeout,
     )
 
 

@@ -18,7 +18,9 @@ from .build import DEV, build, duration_problems
 from .debug import debug_config
 from .ignored_settings import no_effect, warn_about_ignored
 from .legacy import migrate
+from .ranges import within_ranges
 from .templates import InterfaceAddress, Interfaces
+from .unused_settings import unused_settings
 from .warnings import notices, open_port_warnings
 
 __all__ = [
@@ -112,6 +114,8 @@ def load(
     if dev and not config.node_id:
         config = msgspec.structs.replace(config, node_id=uuid4(rng))
     validation.check(config, read=read)
+    config = within_ranges(config, given, warn=warnings.append)
+    warnings.extend(unused_settings(config, given))
     if given.get("bootstrap_expect") == 1:
         warnings.append("bootstrap_expect = 1: this server elects itself, as with bootstrap = true")
     warnings.extend(

@@ -10,6 +10,7 @@ from typing_extensions import override
 from lictor.registry.model.server_tags import COMPATIBLE_VERSION
 
 from .keys import ENTERPRISE, INTERNAL, OBSOLETE, Computed, Duration, Key, Section, ignored, refused
+from .raft_timing import LEADER_LEASE, MIN_ELECTION_TIMEOUT
 from .sections import (
     RPC,
     XDS,
@@ -72,10 +73,10 @@ class Listeners(Computed, frozen=True):
 class Timings(Computed, frozen=True):
     """Timings in seconds that are derived from other settings or from dev mode."""
 
-    raft_heartbeat_timeout: float = 5.0
-    raft_election_timeout: float = 5.0
-    raft_leader_lease_timeout: float = 2.5
-    server_health_interval: float = 2.0
+    raft_heartbeat_timeout: float = MIN_ELECTION_TIMEOUT
+    raft_election_timeout: float = MIN_ELECTION_TIMEOUT
+    raft_leader_lease_timeout: float = LEADER_LEASE
+    server_health_interval: float = 1.0
     coordinate_update_period: float = 5.0
     coordinate_update_batch_size: int = 128
     coordinate_update_max_batches: int = 5
@@ -202,10 +203,8 @@ class AgentConfig(Section, frozen=True):
     skip_leave_on_interrupt: Annotated[
         bool, Key("Do not leave on SIGINT.", default="false for clients, true for servers")
     ] = False
-    reconnect_timeout: Annotated[Duration, Key("Reap failed members after.", default="72h")] = 0.0
-    reconnect_timeout_wan: Annotated[Duration, Key("The same for the WAN pool.", default="72h")] = (
-        0.0
-    )
+    reconnect_timeout: Annotated[Duration, Key("Reap failed members after.")] = 259_200.0
+    reconnect_timeout_wan: Annotated[Duration, Key("The same for the WAN pool.")] = 259_200.0
     advertise_reconnect_timeout: Annotated[
         Duration, Key("Client agents: the `reconnect_timeout` that others apply to this one.")
     ] = 0.0
@@ -221,11 +220,11 @@ class AgentConfig(Section, frozen=True):
 
     # Raft
     performance: Performance = Performance()
-    raft_snapshot_threshold: Annotated[int, Key("Entries before a snapshot.", default="16384")] = 0
+    raft_snapshot_threshold: Annotated[int, Key("Entries before a snapshot.")] = 16_384
     raft_snapshot_interval: Annotated[
         Duration, ignored("The threshold is checked as entries are applied.")
     ] = 0.0
-    raft_trailing_logs: Annotated[int, Key("Entries left after a snapshot.", default="10000")] = 0
+    raft_trailing_logs: Annotated[int, Key("Entries left after a snapshot.")] = 10_240
     raft_prevote_disabled: Annotated[bool, ignored("Elections always use pre-vote.")] = False
     raft_logstore: Annotated[dict[str, Any], _ONE_LOG_STORE] = field(default_factory=dict)
     raft_boltdb: Annotated[dict[str, Any], _ONE_LOG_STORE] = field(default_factory=dict)
@@ -254,7 +253,7 @@ class AgentConfig(Section, frozen=True):
     default_query_time: Annotated[Duration, Key("Default wait of a blocking query.")] = 300.0
     max_query_time: Annotated[Duration, Key("Longest blocking query; 10m at most.")] = 600.0
     discovery_max_stale: Annotated[Duration, Key("Above 0, discovery reads are stale.")] = 0.0
-    session_ttl_min: Annotated[Duration, Key("Minimum session TTL.", default="10s")] = 0.0
+    session_ttl_min: Annotated[Duration, Key("Minimum session TTL.")] = 10.0
     use_streaming_backend: Annotated[
         bool, ignored("Client agents always share one watch per query.")
     ] = True
@@ -307,7 +306,7 @@ class AgentConfig(Section, frozen=True):
     log_json: Annotated[bool, Key("Log JSON.")] = False
     log_file: Annotated[str, Key("Also log to this file.")] = ""
     log_rotate_bytes: Annotated[int, Key("Rotate at this size; 0: no limit.")] = 0
-    log_rotate_duration: Annotated[Duration, Key("Rotate at this age.", default="24h")] = 0.0
+    log_rotate_duration: Annotated[Duration, Key("Rotate at this age.")] = 86_400.0
     log_rotate_max_files: Annotated[int, Key("Old files to retain; 0: all, -1: none.")] = 0
     enable_syslog: Annotated[bool, Key("Also log to syslog.")] = False
     syslog_facility: Annotated[str, Key("Syslog facility.")] = "LOCAL0"

@@ -12,7 +12,7 @@ from lictor.registry.compat.error_text import problem_list
 from lictor.registry.errors import InvalidConfig
 from lictor.registry.model.server_tags import COMPATIBLE_VERSION
 
-from . import definitions
+from . import definitions, raft_timing
 from .addresses import detect_advertised, expand, is_any, is_ip, listen_at, one_ip
 from .agent import AgentConfig, Listen, Listeners, Timings
 from .keys import Section, fields
@@ -37,21 +37,13 @@ DEV: Final[Mapping[str, object]] = {
     "gossip_wan.probe_timeout": "100ms",
     "gossip_wan.suspicion_mult": 3,
     "log_level": "DEBUG",
-    "performance.raft_multiplier": 1,
     "ports.grpc": 8502,
     "server": True,
     "ui_config.enabled": True,
 }
 """The defaults of dev mode; every source overrides them."""
 
-_DEV_TIMINGS: Final = Timings(
-    raft_heartbeat_timeout=0.035,
-    raft_election_timeout=0.052,
-    raft_leader_lease_timeout=0.02,
-    server_health_interval=0.01,
-    coordinate_update_period=0.1,
-    flow_update_period=0.1,
-)
+_DEV_TIMINGS: Final = Timings(coordinate_update_period=0.1, flow_update_period=0.1)
 
 
 def build(
@@ -81,7 +73,7 @@ def build(
         dev=dev,
         services=tuple(definitions.service(found) for found in services),
         checks=tuple(definitions.check(found) for found in checks),
-        timings=_DEV_TIMINGS if dev else _timings(config.performance.raft_multiplier),
+        timings=_timings(config.performance.raft_multiplier, dev=dev),
     )
 
 
@@ -119,7 +111,16 @@ def _fill_in(merged: dict[str, Any], *, hostname: str) -> None:
     if lookup(merged, "auto_encrypt.tls"):
         put(merged, "tls.internal_rpc.verify_outgoing", True)  # noqa: FBT003 - likewise
     _fill_in_local_limit(merged)
+    _fill_in_hold(merged)
     _fold_numbers(merged)
+
+
+def _fill_in_hold(merged: dict[str, Any]) -> None:
+    """By default, a request waits for a leader for longer than an election takes."""
+    multiplier = lookup(merged, "performance.raft_multiplier")
+    if multiplier is not None and lookup(merged, "performance.rpc_hold_timeout") is None:
+        hold = raft_timing.max_election_timeout(multiplier) + raft_timing.HOLD_MARGIN
+        put(merged, "performance.rpc_hold_timeout", durations.format(hold))
 
 
 def _fill_in_local_limit(merged: dict[str, Any]) -> None:
@@ -173,11 +174,12 @@ def _duration(path: str, text: str, errors: list[str]) -> float:
         return 0.0
 
 
-def _timings(multiplier: int) -> Timings:
-    return Timings(
-        raft_heartbeat_timeout=1.0 * multiplier,
-        raft_election_timeout=1.0 * multiplier,
-        raft_leader_lease_timeout=0.5 * multiplier,
+def _timings(multiplier: int, *, dev: bool) -> Timings:
+    timeout = raft_timing.election_timeout(multiplier)
+    return msgspec.structs.replace(
+        _DEV_TIMINGS if dev else Timings(),
+        raft_heartbeat_timeout=timeout,
+        raft_election_timeout=timeout,
     )
 
 

@@ -302,7 +302,7 @@ _ROWS: Final[dict[str, Reading]] = {
     "TaggedAddresses": _value("tagged_addresses"),
     "Telemetry": debug_groups.telemetry,
     "TranslateWANAddrs": _value("translate_wan_addrs"),
-    "TxnMaxReqLen": _value("limits.txn_max_req_len"),
+    "TxnMaxReqLen": lambda config: config.limits.txn_max_bytes,
     "UIContentPath": _value("ui_config.content_path"),
     "UIDir": _value("ui_config.dir"),
     "UnixSocketGroup": _value("unix_sockets.group"),

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple
 
 
@@ -67,7 +67,7 @@ def migrate(merged: dict[str, Any], *, warn: Callable[[str], None]) -> None:
         put(merged, "acl.enabled", True)  # noqa: FBT003 - the setting's value
 
 
-def lookup(values: dict[str, Any], path: str) -> Any:
+def lookup(values: Mapping[str, Any], path: str) -> Any:
     """The value at ``path``; ``None`` when it is not set."""
     inner: Any = values
     for name in path.split("."):

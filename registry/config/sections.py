@@ -17,7 +17,7 @@ class Ports(Section, frozen=True):
     dns: Annotated[int, Key("DNS, over TCP and UDP.")] = 8600
     http: Annotated[int, Key("The HTTP API and the UI.")] = 8500
     https: Annotated[int, Key("The HTTP API over TLS.")] = -1
-    grpc: Annotated[int, Key("xDS for Envoy.", default="-1; 8502 in dev mode")] = -1
+    grpc: Annotated[int, Key("xDS for Envoy, in plaintext.", default="-1; 8502 in dev mode")] = -1
     grpc_tls: Annotated[int, Key("xDS over TLS.")] = -1
     server: Annotated[int, Key("Server RPC and Raft.")] = 8300
     serf_lan: Annotated[int, Key("Gossip within the datacenter.")] = 8301
@@ -107,7 +107,7 @@ class DNSConfig(Section, frozen=True):
     recursor_timeout: Annotated[Duration, Key("Timeout per recursor.", reload=True)] = 2.0
     recursor_strategy: Annotated[str, Key("`sequential` or `random`.", reload=True)] = "sequential"
     disable_compression: Annotated[bool, Key("Disable name compression.", reload=True)] = False
-    udp_answer_limit: Annotated[int, Key("Maximum answers over UDP without EDNS.", reload=True)] = 3
+    udp_answer_limit: Annotated[int, Key("Answers over UDP without EDNS, 1 to 8.", reload=True)] = 3
     a_record_limit: Annotated[int, Key("Most A or AAAA answers; 0: all.", reload=True)] = 0
     enable_additional_node_meta_txt: Annotated[
         bool, Key("Add node metadata as TXT to SRV and ANY answers.", reload=True)
@@ -206,25 +206,37 @@ class Limits(Section, frozen=True):
     ] = 0
     request_limits: RequestLimits = RequestLimits()
 
+    @property
+    def txn_max_bytes(self) -> int:
+        """The limit of a transaction's body, which is at least that of a value."""
+        return max(self.kv_max_value_size, self.txn_max_req_len)
+
 
 class Performance(Section, frozen=True):
     """Timing of the cluster."""
 
     raft_multiplier: Annotated[
-        int, Key("Scales Raft's timeouts, 1 to 10.", default="5; 1 in dev mode")
+        int,
+        Key(
+            "6 to 10 give an [election timeout](../decisions/0006-raft-timing.md) of 1 to 5 s; "
+            "1 to 5 give 0.5 s."
+        ),
     ] = 5
     leave_drain_time: Annotated[
         Duration, ignored("Client agents retry at another server when one leaves.")
     ] = 5.0
-    rpc_hold_timeout: Annotated[Duration, Key("How long a request waits for a leader.")] = 7.0
+    rpc_hold_timeout: Annotated[
+        Duration,
+        Key("How long a request waits for a leader.", default="7s; more with `raft_multiplier`"),
+    ] = 7.0
     enable_xds_load_balancing: Annotated[
         bool, ignored("Each agent serves xDS to its own proxies only.")
     ] = True
     grpc_keepalive_interval: Annotated[
-        Duration, ignored("Agents do not use gRPC with each other.")
+        Duration, Key("Time between pings on an xDS connection.")
     ] = 30.0
     grpc_keepalive_timeout: Annotated[
-        Duration, ignored("Agents do not use gRPC with each other.")
+        Duration, Key("Close an xDS connection if a ping takes longer.")
     ] = 20.0
 
 
@@ -334,7 +346,9 @@ class Telemetry(Section, frozen=True):
     filter_default: Annotated[bool, Key("Export metrics that match no rule.", reload=True)] = True
     metrics_prefix: Annotated[str, Key("Prefix of Consul's metric names.")] = "consul"
     prefix_filter: Annotated[tuple[str, ...], Key("`+keep` and `-drop` rules.", reload=True)] = ()
-    prometheus_retention_time: Annotated[Duration, Key("Above 0, enables Prometheus.")] = 0.0
+    prometheus_retention_time: Annotated[
+        Duration, Key("Any value above 0 enables Prometheus; metrics do not expire.")
+    ] = 0.0
     statsd_address: Annotated[str, Key("A statsd, host:port.")] = ""
     statsite_address: Annotated[str, Key("A statsite, host:port.")] = ""
     dogstatsd_addr: Annotated[str, Key("A DogStatsD, host:port.")] = ""

@@ -16,6 +16,7 @@ from lictor.registry.errors import InvalidConfig, InvalidRequest
 from .addresses import is_any
 from .agent import AgentConfig
 from .consul_directory import shared_directory
+from .raft_timing import MAX_MULTIPLIER
 
 MIN_LEAF_TTL: Final = 3600.0
 MAX_LEAF_TTL: Final = 8760 * 3600.0
@@ -84,8 +85,8 @@ def _early(config: AgentConfig) -> Iterator[str]:
                 "both turns the range off"
             )
     multiplier = config.performance.raft_multiplier
-    if not 1 <= multiplier <= 10:
-        yield f"performance.raft_multiplier is {multiplier}; use 1 to 10"
+    if not 1 <= multiplier <= MAX_MULTIPLIER:
+        yield f"performance.raft_multiplier is {multiplier}; use 1 to {MAX_MULTIPLIER}"
     if is_any(config.advertise_lan):
         yield (
             f"advertise_addr is the wildcard {config.advertise_lan}; give an address that other "

@@ -10,9 +10,8 @@ from typing import Any, Final
 from .agent import AgentConfig
 from .exposure import open_port_reason
 from .ignored_settings import no_effect
+from .raft_timing import max_election_timeout
 from .security import ACLConfig
-
-"""Relative to the data directory."""
 
 _DNS_LABEL: Final = re.compile(r"[A-Za-z0-9-]+")
 _DANGEROUS: Final = (
@@ -32,6 +31,12 @@ def notices(config: AgentConfig) -> Iterator[str]:
     yield from _about_names(config)
     yield from _about_servers(config)
     yield from _about_secondary(config)
+    election = max_election_timeout(config.performance.raft_multiplier)
+    if config.performance.rpc_hold_timeout < election:
+        yield (
+            "performance.rpc_hold_timeout is shorter than an election, which can take "
+            f"{election:g}s: requests can fail while a leader is replaced"
+        )
     if (
         config.enable_script_checks
         and not config.acl.enabled

@@ -25,6 +25,10 @@ The names are Consul's. *Reload* means that `lictor reload` or SIGHUP applies a 
 settings need a restart. Keys of Consul that Lictor does not implement are listed at the end, as
 [refused](#refused) or [without effect](#without-effect).
 
+The agent and `validate` also warn about a setting that needs another one, such as `tls.https`
+without `ports.https`. A number that the agent cannot use, such as an interval of 0, is refused, or
+replaced with a warning that gives the value in use.
+
 With `auto_reload_config`, the agent reloads about a second after a configuration file or a TLS file
 has changed. If a file is invalid, it logs why and keeps its configuration. Without it, the agent
 still follows its TLS files and the

@@ -67,7 +67,7 @@ def main():
         site = ProcessSite(Path(directory))
         shrink_budgets(site)
         for name in site.servers:  # the jobs take all CPU time of the machine
-            site.overrides[name]["performance.raft_multiplier"] = 10
+            site.overrides[name]["performance.raft_multiplier"] = 7
         with site:
             try:
                 sizes, failures = run(site, options.jobs, options.concurrency)

@@ -173,6 +173,7 @@ class Agent:
 
     def command_line(self) -> list[str]:
         ports = self.ports
+        is_consul = consul_binary() in map(str, self.command)
         role = ["-server", "-bootstrap-expect=1"] if self.is_server else []
         return [
             *self.command,
@@ -188,7 +189,7 @@ class Agent:
             f"-serf-wan-port={ports.serf_wan}",
             "-grpc-port=-1",
             "-log-level=warn",
-            "-hcl=performance { raft_multiplier = 1 }",
+            *(["-hcl=performance { raft_multiplier = 1 }"] if is_consul else []),
             "-hcl=disable_update_check = true",
             *self.arguments,
         ]

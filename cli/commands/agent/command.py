@@ -29,11 +29,13 @@ def _run(args: tuple[str, ...], **values: Any) -> int:
     from lictor.cli.daemon.agent.gc_tuning import paused
 
     with paused():
+        import structlog
+
         from lictor.cli.daemon.agent.config_files import ConfigFiles
         from lictor.cli.daemon.agent.host_env import load_on_host
         from lictor.cli.daemon.agent.hosts.defaults import HostDefaults
         from lictor.cli.daemon.agent.preflight import check_settings, startup_warnings
-        from lictor.registry.config import Loaded
+        from lictor.registry.config import AgentConfig, Loaded
         from lictor.registry.errors import InvalidConfig
 
     if args:
@@ -56,6 +58,13 @@ def _run(args: tuple[str, ...], **values: Any) -> int:
         check_settings(loaded.config)
         return Loaded(loaded.config, (*loaded.warnings, *startup_warnings(loaded.config)))
 
+    def reread() -> AgentConfig:
+        again = read()
+        for warning in again.warnings:
+            if warning not in loaded.warnings:  # the start has shown those
+                structlog.get_logger("agent").warning(warning)
+        return again.config
+
     with reloads_blocked():
         files = ConfigFiles(paths, values["hcl"], values["config_format"])
         try:
@@ -67,7 +76,7 @@ def _run(args: tuple[str, ...], **values: Any) -> int:
         with paused():
             from lictor.cli.daemon.agent.main import run_agent
 
-        return run_agent(loaded.config, loaded.warnings, lambda: read().config, files)
+        return run_agent(loaded.config, loaded.warnings, reread, files)
 
 
 agent: Final = Command("agent", callback=_run, params=[*flags()])

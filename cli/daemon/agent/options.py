@@ -15,7 +15,6 @@ from lictor.raft.config import RaftConfig
 from lictor.registry.agent.acl.tokens import AgentTokens
 from lictor.registry.agent.checks.dial import SYSTEM_TLS, CheckTLS
 from lictor.registry.config import AgentConfig, InvalidConfig, Listen
-from lictor.registry.config.sections import Limits
 from lictor.registry.http.routing.interfaces import HTTPConfig
 from lictor.registry.http.routing.metrics_proxy import MetricsProxy
 from lictor.registry.limits.rate_limits import Limit, RateLimits
@@ -28,29 +27,26 @@ from lictor.registry.telemetry.collector import MetricNames, PrefixFilter
 from lictor.registry.telemetry.sinks import Sink
 from lictor.runtime.interfaces import Runtime
 
-MIN_SESSION_TTL: Final = 10.0
 SNAPSHOT_INTERVAL: Final = 3600.0
 
 RAFT_TICK: Final = 0.025
-"""Seconds. Elections after 0.5 to 1 s of silence, a heartbeat each 75 ms."""
-
-CONSUL_MULTIPLIER: Final = 5
-"""The ``raft_multiplier`` at which our timing is unscaled: Consul's default, for a slow machine."""
+"""Seconds. A leader sends a heartbeat every three ticks."""
 
 
 def raft_config(config: AgentConfig, node_id: str) -> RaftConfig:
     """The Raft configuration of this server, at its advertised address."""
     rpc: Listen = config.listeners.rpc
-    usual = RaftConfig()
+    election = config.timings.raft_election_timeout
     return RaftConfig(
         bootstrap=(config.bootstrap or config.dev) and not config.read_replica,
-        read_timeout=config.performance.rpc_hold_timeout,
+        read_timeout=config.performance.rpc_hold_timeout or election,
         address=Listen(config.advertise_lan, rpc.port).text,
         name=node_id,
         tick=RAFT_TICK,
-        multiplier=max(1, round(config.performance.raft_multiplier / CONSUL_MULTIPLIER)),
-        snapshot_threshold=config.raft_snapshot_threshold or usual.snapshot_threshold,
-        trailing_logs=config.raft_trailing_logs or usual.trailing_logs,
+        election_ticks=round(election / RAFT_TICK),
+        lease_fraction=config.timings.raft_leader_lease_timeout / election,
+        snapshot_threshold=config.raft_snapshot_threshold,
+        trailing_logs=config.raft_trailing_logs,
     )
 
 
@@ -181,7 +177,7 @@ def http_config(config: AgentConfig, node_id: str, metrics: MetricNames) -> HTTP
         discovery_max_stale=config.discovery_max_stale,
         filter_unprintable=not config.disable_http_unprintable_char_filter,
         kv_max_value_size=config.limits.kv_max_value_size,
-        txn_max_req_len=max(config.limits.kv_max_value_size, config.limits.txn_max_req_len),
+        txn_max_req_len=config.limits.txn_max_bytes,
         validate_keys=not config.disable_kv_key_validation,
         head_timeout=given.read_header_timeout or usual.head_timeout,
         body_timeout=given.read_timeout or usual.body_timeout,
@@ -191,7 +187,7 @@ def http_config(config: AgentConfig, node_id: str, metrics: MetricNames) -> HTTP
         handshake_timeout=config.limits.https_handshake_timeout,
         max_connections_per_client=config.limits.http_max_conns_per_client,
         max_connections_per_local_client=config.limits.http_max_conns_per_local_client,
-        session_ttl_min=config.session_ttl_min or MIN_SESSION_TTL,
+        session_ttl_min=config.session_ttl_min,
         enable_debug=config.enable_debug,
         metrics=metrics,
         prometheus_retention=config.telemetry.prometheus_retention_time,
@@ -234,8 +230,7 @@ def rate_limits(config: AgentConfig) -> RateLimits:
     if not config.server:
         if not 0 < limits.rpc_rate < math.inf:
             return RateLimits()
-        burst = limits.rpc_max_burst if limits.rpc_max_burst > 0 else Limits().rpc_max_burst
-        shared = Limit("rpc_rate", limits.rpc_rate, burst)
+        shared = Limit("rpc_rate", limits.rpc_rate, limits.rpc_max_burst)
         return RateLimits(shared, shared)
     if requests.mode not in {"permissive", "enforcing"}:
         return RateLimits()
@@ -313,5 +308,6 @@ def dns_options(config: AgentConfig) -> DNSOptions:
         ),
         use_cache=given.use_cache,
         cache_max_age=given.cache_max_age,
+        hold_timeout=config.performance.rpc_hold_timeout,
         translate_wan_addrs=config.translate_wan_addrs,
     )

@@ -75,8 +75,13 @@ def read_options(query: Query, headers: Mapping[str, str]) -> ReadOptions:
 
 def bounded(read: ReadOptions, config: HTTPConfig) -> ReadOptions:
     """Apply the configured default and maximum wait time to the blocking query ``read``."""
-    wait = min(read.wait if read.wait > 0 else config.default_query_time, config.max_query_time)
+    wait = bounded_wait(read.wait, config)
     return read if wait == read.wait else msgspec.structs.replace(read, wait=wait)
+
+
+def bounded_wait(wait: float, config: HTTPConfig) -> float:
+    """The seconds to block for a ``?wait``, which is 0 if there is none."""
+    return min(wait if wait > 0 else config.default_query_time, config.max_query_time)
 
 
 def consistency(query: Query, headers: Mapping[str, str]) -> tuple[Mode, float, bool]:

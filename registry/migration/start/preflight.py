@@ -252,7 +252,7 @@ def _advised_settings(
     yield (
         "session_ttl_min",
         durations.format(DEFAULT_TTL_MIN) if theirs == "0s" else theirs,
-        durations.format(config.session_ttl_min or DEFAULT_TTL_MIN),
+        durations.format(config.session_ttl_min),
     )
     if config.acl.enabled:
         yield "acl.down_policy", agent.setting("ACLDownPolicy"), config.acl.down_policy

@@ -67,8 +67,9 @@ def test_the_agent_meets_the_readiness_checks_of_the_go_sdk(agent):
 
 def test_changed_files_are_applied_and_a_broken_one_changes_nothing(agent):
     file = agent.directory / "conf" / "web.hcl"
-    file.write_text('service { name = "web" port = 1 }')
+    file.write_text('service { name = "web" port = 1 } dns_config { udp_answer_limit = 20 }')
     wait_for("the new service", lambda: "web" in agent.get("/v1/agent/services"))
+    wait_for("the warning", lambda: "udp_answer_limit = 20" in agent.log())
     file.write_text('service { name = "web" port = ')
     wait_for("the complaint", lambda: "configuration not reloaded" in agent.log())
     assert "web" in agent.get("/v1/agent/services")

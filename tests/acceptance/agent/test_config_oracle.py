@@ -275,4 +275,17 @@ def test_the_running_configuration_is_shown_as_consul_shows_it(tmp_path):
     assert (ours.pop("DefaultIntentionPolicy"), ours.pop("AutoReloadConfig")) == ("", False)
     assert (ours.pop("GRPCTLSAddrs"), ours.pop("GRPCTLSPort")) == ([], -1)
     assert ours.pop("TLS")["InternalRPC"]["CertFile"] == theirs["CertFile"]
+    # Lictor reports its own timing, and the default that Consul shows as 0.
+    theirs |= {
+        "ConsulRaftElectionTimeout": "500ms",
+        "ConsulRaftHeartbeatTimeout": "500ms",
+        "ConsulRaftLeaderLeaseTimeout": "450ms",
+        "ConsulServerHealthInterval": "1s",
+        "RaftSnapshotThreshold": 16_384,
+        "RaftTrailingLogs": 10_240,
+        "ReconnectTimeoutLAN": "72h0m0s",
+        "ReconnectTimeoutWAN": "72h0m0s",
+        "SessionTTLMin": "10s",
+    }
+    theirs["Logging"]["LogRotateDuration"] = "24h0m0s"
     assert ours == theirs

@@ -204,7 +204,7 @@ def test_dev_mode_has_the_lowest_precedence():
         True,
         "DEBUG",
     )
-    assert found.timings.raft_election_timeout == 0.052
+    assert found.timings.raft_election_timeout == 0.5
 
 
 def test_dev_mode_makes_up_a_node_id_from_the_rng():
@@ -218,11 +218,6 @@ def test_expecting_one_server_is_bootstrap():
         Mentions("bootstrap_expect = 1"),
         Mentions("bootstrap = true:"),
     )
-
-
-def test_rafts_timing_is_scaled():
-    found = config("performance { raft_multiplier = 2 }").timings
-    assert (found.raft_heartbeat_timeout, found.raft_leader_lease_timeout) == (2.0, 1.0)
 
 
 def test_names_are_folded_and_defaulted():

@@ -48,8 +48,8 @@ def test_a_server_with_acls_warns_of_an_open_server_port(tmp_path, fragment, has
 
 
 def test_rate_limits_do_not_warn_as_unimplemented(tmp_path):
-    limits = """limits { rpc_rate = 1 rpc_max_burst = 1
-        request_limits { mode = "enforcing" read_rate = 5 write_rate = 5 } }"""
+    limits = 'limits { request_limits { mode = "enforcing" read_rate = 5 write_rate = 5 } }'
+    assert warnings(tmp_path, "server = false limits { rpc_rate = 1 rpc_max_burst = 1 }") == ()
     assert warnings(tmp_path, KEY, limits) == ()
 
 

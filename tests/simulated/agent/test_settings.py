@@ -3,6 +3,7 @@
 import asyncio
 
 import pytest
+from structlog.testing import capture_logs
 from support.polling import eventually
 from support.simulated_cluster import FEW, simulated
 
@@ -103,3 +104,21 @@ async def test_a_server_that_was_stopped_for_too_long_does_not_start(cluster, wo
     await asyncio.sleep(2 * 3600)
     with pytest.raises(InvalidConfig, match=r"server_rejoin_age_max \(6h0m0s\)"):
         check_absence(config, host.runtime)
+
+
+@simulated(1, max_query_time="2s")
+async def test_max_query_time_bounds_the_queries_that_the_agent_answers_itself(cluster):
+    await cluster.call("s0", "PUT", "/v1/agent/service/register", {"Name": "web"})
+    content = (await cluster.get("s0", "/v1/agent/service/web"))["ContentHash"]
+    for path in (f"/v1/agent/service/web?hash={content}", "/v1/event/list?index=1"):
+        await asyncio.wait_for(cluster.get("s0", f"{path}&wait=1m"), 3)
+
+
+@simulated(1)
+async def test_a_changed_autopilot_setting_is_named_as_unused(cluster):
+    await asyncio.sleep(3)
+    cluster.crash("s0")
+    with capture_logs() as lines:
+        await cluster.start("s0", **{"autopilot.max_trailing_logs": 9})
+        await asyncio.sleep(5)
+    assert [each["settings"] for each in lines if "settings" in each] == ["max_trailing_logs"]

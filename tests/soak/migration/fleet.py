@@ -150,7 +150,7 @@ class Fleet:
             "encrypt": GOSSIP_KEY if side == "consul" else NEW_GOSSIP_KEY,
             "retry_join": [each.address for each in self.servers[side]],
             "retry_interval": "1s",
-            "performance": {"raft_multiplier": 2},
+            "performance": {"raft_multiplier": 2 if side == "consul" else 5},
             "connect": {"enabled": True},
             "acl": acl | {"tokens": tokens},
             "ca_file": self._pem("consul-agent-ca"),

@@ -144,14 +144,12 @@ class ProcessSite(Site):
             del settings["api_compatibility"]
         config_file = agent.directory / "agent.json"
         write_private(config_file, json.dumps(nested(settings), indent=2).encode())
-        multiplier = settings.get("performance.raft_multiplier", 5)
         agent.arguments = [
             f"-config-file={config_file}",
             processes.METRICS,
             # These replace the defaults of `processes.Agent`, which would override the file.
             f"-bootstrap-expect={settings.get('bootstrap_expect', 0)}",
             f"-log-level={settings.get('log_level', 'info')}",
-            f"-hcl=performance {{ raft_multiplier = {multiplier} }}",
         ]
         agent.launch()
 

@@ -19,7 +19,6 @@ from lictor.registry.http.routing.outcomes import Reply
 from lictor.registry.http.routing.request import ACL_INTERVAL, Request
 from lictor.registry.http.routing.route_options import HANDLER_BLOCKS
 from lictor.registry.http.routing.routes import RouteTable
-from lictor.registry.queries.blocking import MAX_WAIT
 from lictor.runtime.interfaces import uuid4
 
 from . import acl as agent_acl
@@ -89,7 +88,8 @@ async def list_events(request: Request) -> Reply[list[EventResponse]]:
     wait, index = waiting(request.query)
     name = request.query.get("name")
     clock = request.context.runtime.clock
-    until = clock.now() + (min(wait, MAX_WAIT) if wait > 0 else MAX_WAIT)
+    longest = request.config.max_query_time
+    until = clock.now() + (min(wait, longest) if wait > 0 else longest)
     events, last = await request.agent.events(name)
     while True:
         readable = agent_acl.events(request, events)

@@ -25,7 +25,7 @@ from lictor.registry.http.api.lists import by, by_text, records
 from lictor.registry.http.api.mesh.xds import xds_self
 from lictor.registry.http.routing import audited
 from lictor.registry.http.routing.errors import StatusError, bad_request
-from lictor.registry.http.routing.options import refuse_namespace, waiting
+from lictor.registry.http.routing.options import bounded_wait, refuse_namespace, waiting
 from lictor.registry.http.routing.outcomes import JSON, Empty, Render, Reply, Text
 from lictor.registry.http.routing.pagination import Listing
 from lictor.registry.http.routing.request import Request
@@ -229,7 +229,7 @@ def list_services(request: Request) -> Render[dict[str, AgentService]]:
 )
 async def read_service(request: Request) -> Reply[AgentService]:
     """Read a local service; ``?hash`` blocks until its content hash changes."""
-    wait, _ = waiting(request.query)
+    wait = bounded_wait(waiting(request.query)[0], request.config)
     refuse_namespace(request.query, request.headers)
     agent_acl.require_known(request, request.rest)
     service = await request.agent.service(request.rest, hash_=request.query.get("hash"), wait=wait)
