@@ -4,7 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from ipaddress import ip_address
+from math import inf
 from typing import TYPE_CHECKING, Final
+
+import structlog
 
 from lictor.registry.config import Listen
 from lictor.registry.errors import RegistryError
@@ -19,6 +22,11 @@ from lictor.runtime.interfaces import Clock
 
 if TYPE_CHECKING:
     from lictor.registry.server.federation.stream import StreamFollower
+
+log = structlog.get_logger("cluster")
+
+COPY_LOG_INTERVAL: Final = 10.0
+"""Minimum seconds between two warnings about copies, for all hosts together."""
 
 CATCH_UP_TIMEOUT: Final = 1.0
 """Seconds that a connection waits for the records. Its caller gives up after two."""
@@ -40,6 +48,7 @@ class ServerHostRecords:
         self.is_stalled = False
         """Whether the records may lack the keys of a quorum, without which they cannot change."""
         self._led_at = clock.now()
+        self._copy_logged_at = -inf
 
     @property
     def is_managed(self) -> bool:
@@ -125,6 +134,17 @@ class ServerHostRecords:
         except ValueError:
             return ""  # an older agent sends none
         return "" if claimed == ip_address(member.address) else member.address
+
+    def log_copy(self, host: Host, *, original: str, copy: str) -> None:
+        """Warn of a refused copy. ``lictor doctor`` shows the warning while it repeats."""
+        if (now := self._clock.now()) >= self._copy_logged_at + COPY_LOG_INTERVAL:
+            self._copy_logged_at = now
+            log.warning(
+                "second address of a host refused",
+                member=host.name,
+                reason=f"it runs at {original}, and {copy} has its key too",
+                fix="if that is a copy, stop it, or enroll it with an empty data directory",
+            )
 
     # -- members of the LAN pool -------------------------------------------------------------------
 

@@ -19,6 +19,9 @@ UNRECORDED: Final = f"{REFUSED_KEY}: no host has this key"
 OTHER_ROLE: Final = f"{REFUSED_KEY}: it is not that of a server of this datacenter"
 OTHER_CLIENT: Final = f"{REFUSED_KEY}: only servers know the keys of other client agents"
 
+ALREADY_RUNNING: Final = "is already running at"
+"""In the refusal of a host that is alive at another address. Agents search for it."""
+
 TAG_LENGTH: Final = 16
 """Characters of a key ID in gossip. The tag only labels a member; TLS proves the key."""
 

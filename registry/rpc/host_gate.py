@@ -25,6 +25,7 @@ import structlog
 from lictor.raft.transport.handshake import Rejected
 from lictor.raft.transport.stream import Stream
 from lictor.registry.hosts.admission import (
+    ALREADY_RUNNING,
     REMOVED,
     UNRECORDED,
     PeerKey,
@@ -79,6 +80,9 @@ class HostRecords(Protocol):
 
     def running_elsewhere(self, host: Host, address: str) -> str:
         """The address at which ``host`` is alive, if that is not the host of ``address``."""
+
+    def log_copy(self, host: Host, *, original: str, copy: str) -> None:
+        """Report that ``host`` was refused at the address ``copy``."""
 
 
 @dataclass(slots=True)
@@ -174,9 +178,10 @@ class HostGate:
 
         def check(address: str) -> None:
             if other := records.running_elsewhere(host, address):
+                records.log_copy(host, original=other, copy=address.rpartition(":")[0].strip("[]"))
                 raise Rejected(
                     Reason.WRONG_IDENTITY,
-                    f'the host "{host.name}" is already running at {other}; '
+                    f'the host "{host.name}" {ALREADY_RUNNING} {other}; '
                     "enroll each host with a data directory of its own",
                 )
 

@@ -33,6 +33,7 @@ from lictor.registry.cluster.identity import ClusterIdentity
 from lictor.registry.cluster.pools import load_keyring
 from lictor.registry.config import AgentConfig, InvalidConfig, Listen
 from lictor.registry.datadir.checksums import ChecksummedDisk
+from lictor.registry.hosts.credentials import Credentials
 from lictor.registry.http.server.server import HTTPServer
 from lictor.registry.model.questions import Question
 from lictor.registry.queries.answer import Answer
@@ -48,6 +49,7 @@ from .assemble_server import assemble_server
 from .caches import cache_budget
 from .diagnostics import Diagnostics
 from .grpc_ports import GRPCPorts
+from .hosts.copies import copy_refusal, report_copy
 from .hosts.keeper import stored_credentials, tls_substitute
 from .lifecycle import RunningAgent
 from .listeners import listener_errors
@@ -89,6 +91,8 @@ async def start_agent(
         OSError: a listener cannot be bound.
         StorageError: the stored data cannot be used.
     """
+    if refusal := copy_refusal(config, runtime):
+        raise InvalidConfig(refusal)
     runtime = replace(runtime, caches=cache_budget(config, runtime))
     has_run = False
     if config.data_dir and not config.dev:
@@ -102,14 +106,7 @@ async def start_agent(
         has_run = "node-id" in runtime.disk.names(Path(config.data_dir))
     node_id = _node_id(config, runtime)
     issued = stored_credentials(config, runtime)
-    port = RPCPort(
-        config,
-        runtime,
-        keyring=load_keyring(config, runtime, issued=issued),
-        metrics=CollectorRegistry(),
-        identity=_identity(config, runtime),
-        substitute=tls_substitute(issued, config),
-    )
+    port = _rpc_port(config, runtime, issued)
     tokens = agent_tokens(config, runtime)
     membership = MembershipView(config.datacenter, config.primary_datacenter)
     log_storage = rpc = None
@@ -175,6 +172,23 @@ async def start_agent(
     if not embedded:
         COLLECTOR.install()
     return await _started(running, give_up, log_storage, joined, has_run=has_run)
+
+
+async def run_refused_copy(config: AgentConfig, runtime: Runtime) -> None:
+    """What a refused copy does in place of :func:`start_agent`. It opens no listener."""
+    if (issued := stored_credentials(config, runtime)) is not None:
+        await report_copy(config, runtime, _rpc_port(config, runtime, issued), issued)
+
+
+def _rpc_port(config: AgentConfig, runtime: Runtime, issued: Credentials | None) -> RPCPort:
+    return RPCPort(
+        config,
+        runtime,
+        keyring=load_keyring(config, runtime, issued=issued),
+        metrics=CollectorRegistry(),
+        identity=_identity(config, runtime),
+        substitute=tls_substitute(issued, config),
+    )
 
 
 async def _started(

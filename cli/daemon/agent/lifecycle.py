@@ -28,6 +28,7 @@ from lictor.registry.config.reload import reload
 from lictor.registry.config_entries.bootstrap import bootstrap_commands
 from lictor.registry.fsm.fsm import FSM
 from lictor.registry.http.server.server import HTTPServer
+from lictor.registry.membership.events import Event
 from lictor.registry.membership.metrics import MembershipMetrics
 from lictor.registry.membership.pool import Pool
 from lictor.registry.migration.endpoint import MigrationEndpoint
@@ -41,6 +42,7 @@ from lictor.runtime.interfaces import Listener, Runtime
 
 from .caches import maintain_caches
 from .grpc_ports import GRPCPorts
+from .hosts.copies import CopyDetector
 from .hosts.keeper import CredentialKeeper
 from .listeners import listener_errors, with_ipv4
 from .monitoring import Monitoring
@@ -108,6 +110,7 @@ class RunningAgent:
         self.auto_encrypt: AutoEncrypt | None = None
         self.credentials = CredentialKeeper(self, runtime, membership)
         port.gate.on_refused = self.credentials.refresh_soon
+        self.copy = CopyDetector(self, runtime, lambda: self.credentials.held)
         self._leaving: asyncio.Task[None] | None = None
         self._watches: Watches | None = None
         self._never: asyncio.Future[BaseException] = asyncio.get_running_loop().create_future()
@@ -204,7 +207,7 @@ class RunningAgent:
             boundary=identity,
             aliens=ConsulFilter(identity.report),
             tags=identity.tagged(tags),
-            events=lambda event: cluster.receive(event),
+            events=self._on_lan_event,
             metrics=metrics,
         )
         cluster = Cluster(
@@ -236,6 +239,11 @@ class RunningAgent:
             self.migration = MigrationEndpoint(self.config, self._runtime, server, pool)
             self.migration.start()
         self.credentials.start()
+
+    def _on_lan_event(self, event: Event) -> None:
+        assert self.cluster is not None
+        self.cluster.receive(event)
+        self.copy.observe(event)
 
     async def _open_wan(self, tags: dict[str, str], metrics: MembershipMetrics) -> Pool | None:
         """Start a server's WAN pool; ``None`` if WAN gossip is disabled."""
@@ -398,3 +406,4 @@ class RunningAgent:
             await self.migration.close()
         if self.cluster is not None:
             await self.cluster.close()
+        await self.copy.close()

@@ -8,6 +8,7 @@ import resource
 import signal
 import sys
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -34,12 +35,13 @@ from lictor.runtime.os_text import fatal_reason, open_error
 from lictor.runtime.system import SystemDisk, system_runtime
 from lictor.runtime.tasks import TaskSet
 
-from .assemble import start_agent
+from .assemble import run_refused_copy, start_agent
 from .config_files import ConfigFiles, reload_on_change
 from .credentials import follow_credentials
 from .gc_sweeps import sweep_garbage
 from .gc_tuning import Collector
 from .heap_trim import run_heap_trim
+from .hosts.copies import copy_refusal
 from .last_seen import check_absence, record_presence
 from .lifecycle import RunningAgent
 from .systemd import Notifier
@@ -54,7 +56,8 @@ EXIT_NOT_LEFT: Final = 1
 process supervisor may restart the agent."""
 
 EXIT_REMOVED: Final = 78
-"""The exit code of a removed host, which no restart helps. Source: ``EX_CONFIG`` of sysexits.h."""
+"""The exit code of a removed host or a refused copy, which no restart helps. Source:
+``EX_CONFIG`` of sysexits.h."""
 
 SWITCH_INTERVAL: Final = 0.0005
 """The GIL switch interval, in seconds. The Raft log's writer thread needs the GIL several times per
@@ -96,7 +99,7 @@ def run_agent(
         if config.server and not config.dev:
             refuse_consul_server_data(config.data_dir, runtime.disk)
         sys.setswitchinterval(SWITCH_INTERVAL)
-        return uvloop.run(_serve(config, runtime, read_config, files or ConfigFiles(())))
+        return uvloop.run(_run(config, runtime, read_config, files or ConfigFiles(())))
     except (RegistryError, StorageError) as error:
         echo_error(f"==> {error}")
     except OSError as error:
@@ -161,14 +164,45 @@ def _output(config: AgentConfig, runtime: Runtime) -> Callable[[str], None]:
     return write
 
 
+async def _run(
+    config: AgentConfig,
+    runtime: Runtime,
+    read_config: Callable[[], AgentConfig] | None,
+    files: ConfigFiles,
+) -> int:
+    end = _Shutdown()
+    if not copy_refusal(config, runtime):
+        code = await _serve(end, config, runtime, read_config, files)
+        if code != EXIT_REMOVED or end.code.done() or not copy_refusal(config, runtime):
+            return code
+    await _wait_as_copy(config, runtime)
+    return EXIT_REMOVED
+
+
+async def _wait_as_copy(config: AgentConfig, runtime: Runtime) -> None:
+    """Run until a signal. If a refused copy exited, the doctor could not know that it exists."""
+    loop = asyncio.get_running_loop()
+    reporting = loop.create_task(run_refused_copy(config, runtime))
+    for number in (signal.SIGINT, signal.SIGTERM):
+        loop.add_signal_handler(number, reporting.cancel)
+    log.error("agent stays out of the cluster", reason=copy_refusal(config, runtime))
+    _write_pid(config, runtime)
+    Notifier(runtime.clock).ready()
+    try:
+        with suppress(asyncio.CancelledError):
+            await reporting
+    finally:
+        _finish(config, runtime)
+
+
 async def _serve(
+    end: _Shutdown,
     config: AgentConfig,
     runtime: Runtime,
     read_config: Callable[[], AgentConfig] | None,
     files: ConfigFiles,
 ) -> int:
     loop = asyncio.get_running_loop()
-    end = _Shutdown()
     stays = {
         signal.SIGINT: config.skip_leave_on_interrupt,
         signal.SIGTERM: not config.leave_on_terminate,
@@ -213,8 +247,12 @@ async def _serve(
             write_stdout(line)
         notifier.ready()
         removed = agent.credentials.removed
-        ends: tuple[asyncio.Future[Any], ...] = (end.code, agent.failed, removed)
+        ends: tuple[asyncio.Future[Any], ...] = (end.code, agent.failed, agent.copy.found, removed)
         await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
+        if agent.copy.found.done():
+            log.error("agent stopped: it is a copy", reason=agent.copy.found.result())
+            await agent.announce_removal()
+            return EXIT_REMOVED
         notifier.stopping()
         if agent.failed.done():
             log.error("server stopped on a fatal error", error=fatal_reason(agent.failed.result()))
@@ -235,9 +273,13 @@ async def _serve(
             task.cancel()
         collector.stop()
         await agent.close()
-        _ignore_supervisor_signals(loop)
-        if config.pid_file:
-            runtime.disk.remove(Path(config.pid_file))
+        _finish(config, runtime)
+
+
+def _finish(config: AgentConfig, runtime: Runtime) -> None:
+    _ignore_supervisor_signals(asyncio.get_running_loop())
+    if config.pid_file:
+        runtime.disk.remove(Path(config.pid_file))
 
 
 def _ignore_supervisor_signals(loop: asyncio.AbstractEventLoop) -> None:

@@ -185,8 +185,7 @@ async def test_a_second_copy_is_refused_while_the_first_runs(cluster, world, tmp
     assert not await connects(cluster, "copy", "s0")
     assert await connects(cluster, "c", "s0")
     assert managed.state().nodes.rows["c"].address == world.host("c").address
-    cluster.crash("c")  # now the host has moved
-    await eventually(lambda: connects(cluster, "copy", "s0"), interval=2)
+    assert cluster.agents["copy"].copy.found.done()
 
 
 @pytest.mark.parametrize("agent", ["s0", "d"])
