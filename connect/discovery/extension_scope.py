@@ -1,6 +1,6 @@
 """Which proxies and which traffic an Envoy extension is for. Pure.
 
-Arguments are not validated when they are written, so an unknown value stands for all known ones.
+Stored arguments may be invalid, so an unknown value stands for all known ones.
 """
 
 from __future__ import annotations

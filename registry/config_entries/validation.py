@@ -13,6 +13,7 @@ import msgspec
 
 from lictor import phrases
 from lictor.connect.discovery.config_entries import INTENTIONS, AnyEntry
+from lictor.connect.discovery.extension_arguments import argument_problems
 from lictor.connect.discovery.gateway_entries import AnyRoute, AnyWithStatus
 from lictor.connect.discovery.traffic_entries import ServiceSplitter
 from lictor.error_codes import ErrorCode
@@ -89,6 +90,17 @@ def read_entry(kind: str, document: Mapping[str, Any]) -> AnyConfigEntry:
         if len(name.encode(errors="replace")) > MAX_DESTINATION or "\0" in name:
             raise Refused(f"the service {name[:40]!r} cannot be named in a TLS handshake")
     return checked
+
+
+def read_new_entry(kind: str, document: Mapping[str, Any]) -> AnyConfigEntry:
+    """:func:`read_entry` for a user's write. It also refuses an extension that would deny everyone.
+
+    An entry that is imported, or that an agent starts with, keeps such an extension.
+    """
+    entry = read_entry(kind, document)
+    if problems := list(argument_problems(entry, restricting=True)):
+        raise Refused(problem_list(problems))
+    return entry
 
 
 def _destinations(entry: AnyConfigEntry) -> Iterable[str]:

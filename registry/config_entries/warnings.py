@@ -23,6 +23,7 @@ from lictor.connect.discovery.config_entries import (
     TerminatingGateway,
 )
 from lictor.connect.discovery.exposure import exposures
+from lictor.connect.discovery.extension_arguments import argument_problems
 from lictor.connect.discovery.gateway_binding import faults
 from lictor.connect.discovery.gateway_entries import AnyRoute, AnyWithStatus, APIGateway, HTTPRoute
 from lictor.connect.discovery.route_order import shadowed_rules
@@ -65,6 +66,8 @@ def after_write(entry: Any, before: Any) -> Reading[list[str]]:
     others += yield from _long_timeouts(entry)
     others += shadowed_rules(entry)
     others += _missing_port(entry)
+    others += _unexposed_headers(entry)
+    others += (f"{each}; it is skipped" for each in argument_problems(entry, restricting=False))
     if isinstance(entry, ProxyDefaults):
         others += (*support.interruptions(before, entry), *tracing_warnings(entry.tracing))
     # without a chain, as when the mesh is disabled, no proxy reads the entry
@@ -83,6 +86,15 @@ def _missing_port(entry: object) -> list[str]:
     if isinstance(entry, IngressGateway) and not all(each.port for each in entry.listeners or ()):
         return ["a listener has no Port, so each gateway opens it on its registered port; set Port"]
     return []
+
+
+def _unexposed_headers(entry: object) -> Iterator[str]:
+    for at, rule in enumerate(entry.rules if isinstance(entry, HTTPRoute) else ()):
+        if (cors := rule.filters.cors) and cors.allow_credentials and "*" in cors.expose_headers:
+            yield (
+                f'Rules[{at}].Filters.CORS: browsers ignore "*" in ExposeHeaders for a request with'
+                " credentials; name the headers"
+            )
 
 
 def _statuses(entry: object) -> Reading[list[str]]:

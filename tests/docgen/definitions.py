@@ -8,9 +8,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from functools import cache
 
+from lictor.connect.discovery import extension_arguments
 from lictor.connect.discovery.config_entries import EnvoyExtension
 from lictor.connect.records import go_name
-from lictor.connect.xds.resources import extensions
 from lictor.registry.acl.authorizer import Grant, compile_rights
 from lictor.registry.config.definitions import CHECK, SERVICE
 from lictor.registry.config.schema import Shape
@@ -136,8 +136,8 @@ def extensions_page() -> str:
     return filled(
         _EXTENSIONS,
         fields=own,
-        lua=paragraphs(*_tables(extensions.LuaArguments, _EXTENSIONS)),
-        authz=paragraphs(*_tables(extensions.AuthzArguments, _EXTENSIONS)),
+        lua=paragraphs(*_tables(extension_arguments.LuaArguments, _EXTENSIONS)),
+        authz=paragraphs(*_tables(extension_arguments.AuthzArguments, _EXTENSIONS)),
     )
 
 

@@ -164,7 +164,7 @@ def _cors(cors: CORS) -> JSON:
     return typed(
         "filters.http.cors.v3.CorsPolicy",
         allow_origin_string_match=[_origin(each) for each in cors.allow_origins],
-        allow_methods=",".join(cors.allow_methods),
+        allow_methods=",".join(cors.allow_methods).upper(),  # browsers compare case-sensitively
         allow_headers=",".join(cors.allow_headers),
         expose_headers=",".join(cors.expose_headers),
         allow_credentials=cors.allow_credentials,

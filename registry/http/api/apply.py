@@ -11,7 +11,7 @@ from lictor import phrases
 from lictor.error_codes import ErrorCode
 from lictor.raft.config import RaftConfig
 from lictor.registry.compat.encoding import pack
-from lictor.registry.config_entries.validation import kind_of, read_entry
+from lictor.registry.config_entries.validation import kind_of, read_new_entry
 from lictor.registry.errors import InvalidRequest, Refused, TooLarge
 from lictor.registry.http.routing.options import check_datacenter
 from lictor.registry.http.routing.outcomes import Reply
@@ -138,7 +138,7 @@ def _question(request: Request, format_version: int) -> tuple[TryWrites, list[Wr
 
 
 def _write(kind: str, document: dict[str, Any], format_version: int) -> EntryWrite:
-    entry = read_entry(kind, as_entry(document))
+    entry = read_new_entry(kind, as_entry(document))
     if (size := len(pack(entry))) > MAX_ENTRY_BYTES:
         raise TooLarge(f"it has {size} bytes, and a write may have {MAX_ENTRY_BYTES}")
     try:

@@ -26,7 +26,7 @@ from lictor.registry.compat.url import BadNumber, parse_uint, quoted
 from lictor.registry.config_entries.kinds import KINDS
 from lictor.registry.config_entries.mesh import check_permissive
 from lictor.registry.config_entries.problems import Nameless
-from lictor.registry.config_entries.validation import kind_of, read_entry
+from lictor.registry.config_entries.validation import kind_of, read_new_entry
 from lictor.registry.errors import InvalidRequest, NotFound, Refused
 from lictor.registry.filter import ENTRY_FIELDS
 from lictor.registry.http.api.lists import caseless
@@ -115,7 +115,7 @@ def _write_command(request: Request) -> AnyCommand:
     with decoding_entries():
         kind, document = kind_of(as_entry(json_decode.decode_any(request.body)))
         try:
-            entry = read_entry(kind, document)
+            entry = read_new_entry(kind, document)
         except Refused as error:  # decode errors precede the namespace check; rule errors follow
             if kind != INTENTIONS:
                 refuse_namespace(request.query, request.headers)
