@@ -8,6 +8,7 @@ from functools import partial
 from lictor.connect.discovery.config_entries import RequestNormalization
 from lictor.connect.discovery.request_normalization import Headers, filter_headers, without_identity
 from lictor.connect.intentions.flows import Flows
+from lictor.connect.intentions.overrides import without_overrides
 from lictor.connect.intentions.permissions import Request, as_text
 from lictor.connect.proxy.http.parser import MAX_HEAD, RequestHead
 from lictor.connect.proxy.policy.rbac import Admission
@@ -34,6 +35,11 @@ class RequestAuthorizer:
     def kept(self, headers: Headers) -> Headers:
         """``headers`` without a forged identity and those that the ``mesh`` entry drops."""
         return filter_headers(self._normalization(), without_identity(headers))
+
+    def without_overrides(self, source: str, headers: Headers) -> Headers:
+        """``headers`` without those that override what the permissions for ``source`` match on."""
+        names = self._state.rbac.inspection(source).overrides
+        return without_overrides(headers, names) if names else headers
 
     def decide(self, received: Received) -> Decision:
         """Authorize a request without counting it."""
@@ -92,6 +98,7 @@ class RequestAuthorizer:
     def _admit_at_gate(
         self, source: str, method: str, target: str, headers: Headers
     ) -> Admitted | Refusal:
+        headers = self.without_overrides(source, headers)
         received = self.received(source, method, target, as_text(headers))
         if not (admission := self.admit(received).admission).allowed:
             return refusal(admission)

@@ -13,10 +13,12 @@ from lictor.connect.discovery.request_normalization import (
     without_identity,
 )
 from lictor.connect.intentions import paths
+from lictor.connect.intentions.overrides import without_overrides
 from lictor.connect.intentions.permissions import (
     AMBIGUOUS,
     AMBIGUOUS_FIELD,
     AMBIGUOUS_VALUE,
+    OVERRIDDEN,
     Request,
 )
 from lictor.connect.proxy.http.inbound import DENIED, OVER_LIMIT
@@ -78,6 +80,8 @@ def decide(rbac: RBACFilter, settings: RequestNormalization | None, received: Re
     inspection = rbac.inspection(source)
     if not dropped.isdisjoint(inspection.fields):
         return _denied(AMBIGUOUS_FIELD)
+    if inspection.overrides and without_overrides(given, inspection.overrides) != given:
+        return _denied(OVERRIDDEN)  # whoever can drop them has done so
     hosts = [value for name, value in filtered if name.lower() == "host"]
     if sent.authority and "host" in inspection.compared and hosts != [sent.authority]:
         return _denied(AMBIGUOUS_VALUE)

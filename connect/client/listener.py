@@ -139,8 +139,9 @@ class MeshListener:
         its query is read only for a JWT, whose claims the result has. If permissions match on
         paths, an ambiguous path is denied, and so is one whose segments are changed by
         normalization, because the framework routes by the raw path. Ambiguous headers are denied
-        likewise, and so are those that permissions match on but :meth:`kept_headers` drops. An
-        allowed request counts against the service's rate limits.
+        likewise, and so are those that permissions match on but :meth:`kept_headers` drops, and
+        those that override a path or method that permissions match on. An allowed request counts
+        against the service's rate limits.
 
         A request that is not allowed should be answered with the ``status`` of the result.
 
@@ -154,6 +155,7 @@ class MeshListener:
         self, stream: object, method: str, target: str, headers: Headers
     ) -> None:
         """Before :meth:`authorizing`: wait briefly if the request's JWT may have a new key."""
+        headers = self._requests.without_overrides(_peer(stream).service, headers)
         await self._requests.wait_for_keys(self._received(stream, method, target, headers))
 
     @contextmanager
@@ -165,6 +167,7 @@ class MeshListener:
         The block handles the request, with the headers of the decision. If new intentions deny the
         request meanwhile, the connection is revoked.
         """
+        headers = self._requests.without_overrides(_peer(stream).service, headers)
         received = self._received(stream, method, target, self._requests.kept(headers))
         connection, key = authorized(stream), object()
         decision = self._decide(connection, received)

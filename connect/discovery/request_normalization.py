@@ -11,6 +11,7 @@ from typing import Final, NamedTuple, TypeAlias
 
 from msgspec.structs import replace
 
+from lictor.connect.intentions.overrides import OVERRIDES
 from lictor.connect.intentions.paths import Target, read
 
 from .config_entries import RequestNormalization
@@ -31,7 +32,7 @@ HOP_BY_HOP: Final = frozenset({
 PROTECTED: Final = frozenset({"host", "content-length", "authorization", "cookie", XFCC})
 """Never dropped because ``Connection`` lists them: applications and framing depend on them."""
 
-NOT_TRAILERS: Final = HOP_BY_HOP | PROTECTED | {"trailer"}
+NOT_TRAILERS: Final = HOP_BY_HOP | PROTECTED | OVERRIDES | {"trailer"}
 """Dropped from trailers, since some applications merge those into the headers."""
 
 _ESCAPED_SLASH: Final = re.compile("%2F|%5C", re.IGNORECASE)

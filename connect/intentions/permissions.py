@@ -15,6 +15,7 @@ import msgspec
 from lictor.connect.records import Record
 
 from .jwt_config import JWTRequirement
+from .overrides import overrides_of
 from .paths import spellings
 
 Headers: TypeAlias = tuple[tuple[str, str], ...]
@@ -33,6 +34,8 @@ Equals the highest ``MaxRequestHeadersKB``, so that a long path cannot bypass a 
 """
 
 AMBIGUOUS: Final = "the path is ambiguous, and permissions match on it"
+
+OVERRIDDEN: Final = "a header overrides the path or the method, and permissions match on that"
 
 AMBIGUOUS_FIELD: Final = "a header name is ambiguous, and permissions match on it"
 
@@ -255,6 +258,8 @@ class Inspection(NamedTuple):
     """As in :func:`fields_of`."""
     compared: frozenset[str]
     """The lower-case names of those whose values count."""
+    overrides: frozenset[str]
+    """The override headers to drop. One that a permission matches on is left to the permissions."""
 
     @classmethod
     def of(cls, permissions: tuple[Permission, ...]) -> Inspection:
@@ -262,7 +267,10 @@ class Inspection(NamedTuple):
         conditions = (each for one in permissions if one.http for each in one.http.header)
         names = (each.name.lower() for each in conditions if not each.present)
         compared = frozenset("host" if name == ":authority" else name for name in names)
-        return cls(fields_of(permissions), compared)
+        fields = fields_of(permissions)
+        by_method = ":method" in fields or any(one.http and one.http.methods for one in permissions)
+        overrides = overrides_of(path=match_on_path(permissions), method=by_method)
+        return cls(fields, compared, overrides.difference(fields))
 
     def joined(self, headers: Headers) -> Headers:
         """``headers`` with one line for each of the compared ``JOINED_HEADERS``."""

@@ -20,6 +20,7 @@ from lictor.connect.discovery.request_normalization import (
 from lictor.connect.discovery.route_header import ROUTE_HEADER
 from lictor.connect.discovery.route_rules import header_problem
 from lictor.connect.discovery.traffic_entries import HeaderModifiers
+from lictor.connect.intentions.overrides import without_overrides
 
 from .parser import CHUNKED, Framing, Headers, RequestHead, ResponseHead, tokens
 
@@ -93,14 +94,16 @@ def forwarded(
     client: str | None = None,
     edits: HeaderEdits | None = None,
     route: str = "",
+    overrides: frozenset[str] = frozenset(),
 ) -> RequestHead:
     """The request to forward to ``target``, with ``client`` as its XFCC value.
 
     ``client`` is ``None`` for outbound requests; an existing XFCC header is still dropped.
-    ``route`` likewise replaces the value of the route header.
+    ``route`` likewise replaces the value of the route header. ``overrides`` are dropped.
     """
     filtered = end_to_end(head.headers)
-    edited = filtered if edits is None else edits.apply(filtered)
+    kept = without_overrides(filtered, overrides) if overrides else filtered
+    edited = kept if edits is None else edits.apply(kept)
     headers = [it for it in edited if it[0].lower().replace("_", "-") not in SET_BY_PROXIES]
     if route:
         headers.append((ROUTE_HEADER, route))

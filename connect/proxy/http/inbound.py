@@ -136,8 +136,14 @@ class InboundRequests:
                 return Refused(400, AMBIGUOUS, "malformed", AMBIGUOUS)
             path = target.text  # the application must get the path that is authorized
         client = None if mesh.sanitize_x_forwarded_client_cert else self._client()
-        out = forwarded(head, target=path, authority=target.authority, client=client)
         jwt, inspection = state.rbac.jwt, state.rbac.inspection(self._source)
+        out = forwarded(
+            head,
+            target=path,
+            authority=target.authority,
+            client=client,
+            overrides=inspection.overrides,
+        )
         tokens = jwt.tokens(target.text, out.headers, now=state.io.wall()) if jwt else None
         seen = out.headers
         if inspection.fields:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
+from lictor.connect.intentions.overrides import PATH_OVERRIDES
 from lictor.connect.intentions.paths import Target
 from lictor.connect.intentions.permissions import Request
 from lictor.connect.proxy.stats import RETRIES
@@ -44,7 +45,8 @@ class PlaintextRequests:
         text = target.as_written
         if self._path and text.partition("?")[0] != self._path:  # as written: only one reading
             return Refused(404, "not found", "denied", "the path is not exposed")
-        out = forwarded(head, target=text, authority=target.authority)
+        overrides = PATH_OVERRIDES if self._path else frozenset()
+        out = forwarded(head, target=text, authority=target.authority, overrides=overrides)
         if (jwt := state.rbac.jwt) is not None:
             headers = jwt.tokens("", (), now=0.0).forwarded(out.headers)
             out = msgspec.structs.replace(out, headers=headers)

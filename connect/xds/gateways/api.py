@@ -25,6 +25,7 @@ from lictor.connect.discovery.gateway_entries import (
     TCPRoute,
 )
 from lictor.connect.intentions.jwt_config import JWTProvider
+from lictor.connect.intentions.overrides import METHOD_OVERRIDES
 from lictor.connect.proxycfg.agent_api import Question
 from lictor.connect.proxycfg.snapshot import TCP, Address, Upstream
 from lictor.connect.proxycfg.spec import UpstreamSpec
@@ -194,7 +195,7 @@ def _port(
             ]
             elsewhere = [each.entry for each in sharing if each not in group]
             hosts = virtual_hosts(bound, siblings, upstreams, providers, elsewhere)
-            yield edge.host_routes(name, hosts)
+            yield edge.host_routes(name, hosts, METHOD_OVERRIDES)
             limit = max(each.entry.max_request_headers_kb or 0 for each in group)
             limited = replace(context, max_request_headers_kb=limit) if limit else context
             peers = peers_of(own.entry.trusted_proxies)
@@ -219,6 +220,7 @@ def _http_chain(context: Context, name: str, peers: Peers, added: Filters) -> JS
             discovered_filter(peers.filter_name(name), normalization.MESSAGE),
             api_readings.FILTER,
         ],
+        untrusted=METHOD_OVERRIDES,  # the filter of the peers handles those of the path
         local_reply_config=api_filters.LOCAL_REPLIES,
         xff_num_trusted_hops=peers.hops,
     )

@@ -12,6 +12,7 @@ from typing import Final
 from urllib.parse import unquote, unquote_plus
 
 from lictor.connect.discovery.gateway_entries import NamedMatch, RuleMatch
+from lictor.connect.intentions.overrides import METHOD_OVERRIDES
 from lictor.connect.intentions.permissions import MAX_ITEMS
 from lictor.connect.xds.resource import JSON
 from lictor.connect.xds.resources.base import envoy_name, extension, regex, typed
@@ -21,8 +22,6 @@ from lictor.connect.xds.resources.normalization_script import VALUES
 NAME: Final = "lictor.readings"
 
 _SCRIPT: Final = r"""
-local OVERRIDES = {["x-http-method-override"] = 1, ["x-http-method"] = 1, ["x-method-override"] = 1}
-
 local function unescaped(text)
   local function byte(digits) return string.char(tonumber(digits, 16)) end
   return (text:gsub("%+", " "):gsub("%%(%x%x)", byte))
@@ -63,7 +62,7 @@ end
 local function read_headers(headers, names, notes)
   for name, value in pairs(headers) do
     local plain = hyphenated(name)
-    if OVERRIDES[plain] then notes["method override"] = true end
+    if S.overrides[plain] then notes["method override"] = true end
     for _, own in ipairs(names) do
       local key = "header " .. own
       if own == name then
@@ -91,7 +90,13 @@ function envoy_on_request(handle)
   if not ok then handle:respond({[":status"] = "500"}, why) end  -- Envoy would pass it on
 end
 """
-_SETTINGS: Final = lua_literal({"notes": NAME, "max_items": MAX_ITEMS})
+_SETTINGS: Final = lua_literal(
+    {
+        "notes": NAME,
+        "max_items": MAX_ITEMS,
+        "overrides": dict.fromkeys(sorted(METHOD_OVERRIDES), True),
+    }
+)
 
 FILTER: Final = extension(
     NAME, MESSAGE, source_codes={NAME: {"inline_string": f"local S = {_SETTINGS}{VALUES}{_SCRIPT}"}}

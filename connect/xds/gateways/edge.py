@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from lictor.connect.discovery.config_entries import WILDCARD, DirectionalTLS
+from lictor.connect.intentions.overrides import OVERRIDES
 from lictor.connect.proxycfg.snapshot import TCP, Upstream
 from lictor.connect.xds.resource import JSON, ROUTES, Definition
 from lictor.connect.xds.resources import normalization, tcp_upstream, tls
@@ -48,13 +49,18 @@ def http_chain(
     added: Filters,
     *,
     first: Sequence[JSON] = (),
+    untrusted: frozenset[str] = OVERRIDES,
     **members: Any,
 ) -> JSON:
     """A chain for the RDS resource ``name``, whose routes are named after their services.
 
-    The filters ``first`` run before a route is chosen. ``members`` are further settings.
+    The filters ``first`` run before a route is chosen. ``untrusted`` are the override headers that
+    a client can get past them. ``members`` are further settings.
     """
-    normalizing = normalization.gateway_filter(context.mesh.http.incoming.request_normalization)
+    normalizing = normalization.gateway_filter(
+        context.mesh.http.incoming.request_normalization,
+        normalization.overrides_for(added.http) & untrusted,
+    )
     manager = http_connection_manager(
         context,
         name,
@@ -74,10 +80,13 @@ def http_chain(
     return {"filters": [manager]}
 
 
-def host_routes(name: str, virtual_hosts: list[JSON]) -> Definition:
+def host_routes(
+    name: str, virtual_hosts: list[JSON], untrusted: frozenset[str] = OVERRIDES
+) -> Definition:
     """The RDS resource ``name``; the port in a request's ``Host`` does not count."""
     hosts = [{"request_body_buffer_limit": RETRY_BUFFER} | each for each in virtual_hosts]
-    config = route_configuration(name, list(map(normalization.with_paths, hosts))).config
+    hosts = [normalization.with_metadata(each, untrusted) for each in hosts]
+    config = route_configuration(name, hosts).config
     config["response_headers_to_remove"] += INTERNAL_HEADERS
     return Definition(ROUTES, config | {"ignore_port_in_host_matching": True})
 

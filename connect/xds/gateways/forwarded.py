@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from lictor.connect.discovery.gateway_entries import TrustedProxies
+from lictor.connect.intentions.overrides import PATH_OVERRIDES
 from lictor.connect.xds.resource import EXTENSION, JSON, Definition
 from lictor.connect.xds.resources.base import extension
 from lictor.connect.xds.resources.normalization import MESSAGE, lua_literal
@@ -21,15 +22,14 @@ PROTO: Final = "x-forwarded-proto"
 SIBLINGS: Final = (
     "forwarded", "forwarded-for", "x-forwarded", "x-original-forwarded-for", "x-real-ip",
     "x-client-ip", "x-cluster-client-ip", "client-ip", "true-client-ip", "cf-connecting-ip",
-    "fastly-client-ip", "x-original-host", "x-original-url", "x-rewrite-url", "x-url-scheme",
+    "fastly-client-ip", "x-original-host", "x-host", "x-url-scheme",
     "front-end-https", "x-scheme", "x-real-scheme", "x-arr-ssl", "cf-visitor", "fastly-ssl",
     "cloudfront-forwarded-proto", "wl-proxy-ssl", "x-original-proto", "x-original-for",
-    "x-original-uri", "x-original-prefix", "x-script-name", "script-name", "x-host",
     "cf-connecting-ipv6", "cf-pseudo-ipv4", "cloudfront-viewer-address", "fly-client-ip",
     "x-azure-clientip", "x-appengine-remote-addr", "x-appengine-user-ip", "proxy-client-ip",
     "wl-proxy-client-ip", "x-originating-ip", "x-remote-ip", "x-remote-addr",
 )  # fmt: skip
-"""Besides ``x-forwarded-*``: where frameworks look for a client's address, host, path or scheme."""
+"""Besides ``x-forwarded-*``: where frameworks look for a client's address, host or scheme."""
 CLIENT_KEY: Final[JSON] = {"key": "lictor.forwarded", "path": [{"key": "client"}]}
 """The metadata with what counts as one client: an IPv4 address, or an IPv6 /64."""
 
@@ -48,7 +48,8 @@ local function remove_forged(fields, kept)
   local forged = {}
   for name in pairs(fields) do
     local plain = name:gsub("_", "-")
-    if not kept[name] and (S.dropped[plain] or plain:find("^x%-forwarded%-")) then
+    local is_listed = S.dropped[plain] or S.dropped[name:gsub("%W", "-")]
+    if not kept[name] and (is_listed or name:find("^x%Wforwarded%W")) then
       forged[#forged + 1] = name
     end
   end
@@ -90,8 +91,10 @@ function envoy_on_request(handle)
   client = client_of((hops[first] or ""):lower()) or client_of(info:downstreamRemoteAddress())
   info:dynamicMetadata():set(S.notes, "client", client or "")
 
+  -- of the proxy that named the client; the list is shorter if some proxies did not append to it
   local schemes = items(headers:get("x-forwarded-proto"))
-  local scheme = (schemes[#schemes] or ""):lower()
+  local proxies = math.max(#hops - first, 1)
+  local scheme = (schemes[math.max(#schemes - proxies + 1, 1)] or ""):lower()
   if scheme ~= "http" and scheme ~= "https" then
     scheme = info:downstreamSslConnection() and "https" or "http"
   end
@@ -123,7 +126,7 @@ class Peers:
         values = {
             "hops": self.hops,
             "notes": CLIENT_KEY["key"],
-            "dropped": dict.fromkeys(sorted({*SIBLINGS, *vouched}), True),
+            "dropped": dict.fromkeys(sorted({*SIBLINGS, *PATH_OVERRIDES, *vouched}), True),
             "kept": {each: True for each in sorted(kept) if each.replace("_", "-") not in vouched},
         }
         source = {"inline_string": f"local S = {lua_literal(values)}\n{_SCRIPT}"}

@@ -139,7 +139,13 @@ def parts(inputs: Inputs) -> list[Part] | None:
         )
         gateway.notes.extend(_notes(snapshot, snapshot.public, link))
         gateway.notes.extend(support.warnings(support.behind_gateway(name, balancer)))
-        found += authorization_parts(gateway.context, destination, policy, snapshot.roots_pem)
+        found += authorization_parts(
+            gateway.context,
+            destination,
+            policy,
+            snapshot.roots_pem,
+            gateway.added.http + added.http,
+        )
         found.append(Part(f"leaf {name}", tls.leaf_secret, (snapshot.leaf, destination.leaf)))
         found.append(Part(f"files {name}", _file_secrets, (link,)))
         members = _cluster_members(link, snapshot.public.protocol, resolver)

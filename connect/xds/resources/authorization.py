@@ -22,6 +22,7 @@ from .extensions import Filters
 from .identities import ANY_DOMAIN
 from .listeners import (
     CONNECTION_MANAGER,
+    DEFAULT_SCHEME,
     MAX_FORWARDED_HEADERS,
     discovered_filter,
     http_connection_manager,
@@ -50,16 +51,25 @@ class _Authorization:
     context: Context
     destination: Destination
     policy: Policy
+    overrides: frozenset[str]
+    """The override headers to drop for every caller."""
 
     def decisions(self) -> rbac.Decisions:
         return rbac.Decisions.of(self.policy, self.destination.service)
 
 
 def authorization_parts(
-    context: Context, destination: Destination, policy: Policy, roots_pem: tuple[str, ...]
+    context: Context,
+    destination: Destination,
+    policy: Policy,
+    roots_pem: tuple[str, ...],
+    added: Iterable[JSON] = (),
 ) -> Iterator[Part]:
-    """The parts that change with the intentions; :func:`mesh_filter_chain` refers to them."""
-    given = _Authorization(context, destination, policy)
+    """The parts that change with the intentions; :func:`mesh_filter_chain` refers to them.
+
+    ``added`` are the HTTP filters of the extensions.
+    """
+    given = _Authorization(context, destination, policy, normalization.overrides_for(added))
     yield Part(destination.resource("peers"), _allowed_peers, (given, roots_pem))
     yield Part(destination.resource("filters"), _http_filters, (given,), _transitional_filters)
     if context.client.has_runtime:
@@ -123,7 +133,9 @@ def _transitional_filters(old: _Authorization, new: _Authorization) -> Built:
 def _filters_before_rbac(given: _Authorization, decisions: rbac.Decisions) -> Built:
     name, mesh = given.destination.resource, given.context.mesh
     settings = mesh.http.incoming.request_normalization or RequestNormalization()
-    normalizing = normalization.inbound_filter(name("normalization"), decisions, settings)
+    normalizing = normalization.inbound_filter(
+        name("normalization"), decisions, settings, given.overrides
+    )
     yield Definition(EXTENSION, normalizing)
     inspected = fields_of(decisions.permissions).values()
     yield from jwt.resources(name("jwt"), decisions.providers, inspected)
@@ -185,6 +197,7 @@ def mesh_filter_chain(
         ),
         set_current_client_cert_details={"uri": True},
         local_reply_config=_mark_unreached() if context.client.has_lease else None,
+        early_header_mutation_extensions=[DEFAULT_SCHEME],
         merge_slashes=settings.merge_slashes,
         path_with_escaped_slashes_action=settings.path_with_escaped_slashes_action or None,
         common_http_protocol_options={

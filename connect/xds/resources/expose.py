@@ -30,7 +30,7 @@ def exposed_paths(
 
     Only loopback and ``agent_address`` may request the path of a health check.
     """
-    filters = [plaintext_filter(providers, raw_paths=True)]
+    filters = [plaintext_filter(providers, exposed=True)]
     for each in paths:
         protocol, path = each.protocol.lower() or "http", each.path.partition("?")[0] or "/"
         name = f"exposed_path_{re.sub('[^A-Za-z0-9]', '', path)}_{each.listener_port}"

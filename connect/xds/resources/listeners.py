@@ -48,6 +48,19 @@ _DROP_PROXY_HEADERS: Final = extension(
     "http.early_header_mutation.header_mutation.v3.HeaderMutation",
     mutations=[{"remove": each} for each in _PROXY_HEADERS],
 )
+DEFAULT_SCHEME: Final = extension(
+    "envoy.http.early_header_mutation.header_mutation",
+    "http.early_header_mutation.header_mutation.v3.HeaderMutation",
+    mutations=[
+        {
+            "append": {
+                "header": {"key": "x-forwarded-proto", "value": "http"},
+                "append_action": "ADD_IF_ABSENT",
+            }
+        }
+    ],
+)
+"""For a mesh listener. Envoy would report the mesh's TLS, which the calling program did not use."""
 _PLAIN_REQUEST_IDS: Final = typed(
     "request_id.uuid.v3.UuidRequestIdConfig",
     pack_trace_reason=False,

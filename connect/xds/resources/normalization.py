@@ -4,6 +4,8 @@ Envoy's own ``normalize_path`` decodes and escapes other characters than the bui
 one intention would give two verdicts. This is :func:`lictor.connect.intentions.paths.read` in Lua.
 Routes match the normalized path. A gateway forwards it if the written one could be another route's;
 a sidecar does if the caller's permissions match on paths.
+
+The filter also drops override headers. Its ``overrides`` are those to drop from every request.
 """
 
 from __future__ import annotations
@@ -15,6 +17,7 @@ from lictor.connect.discovery.config_entries import RequestNormalization
 from lictor.connect.discovery.request_normalization import NOT_TRAILERS, XFCC
 from lictor.connect.intentions.jwt_authn import credential_headers, payload_headers
 from lictor.connect.intentions.jwt_config import DEFAULT_LOCATIONS, JWTProvider
+from lictor.connect.intentions.overrides import OVERRIDES, PATH_OVERRIDES, overrides_of
 from lictor.connect.intentions.paths import BAD_REWRITE
 from lictor.connect.intentions.permissions import (
     AMBIGUOUS,
@@ -36,20 +39,20 @@ MESSAGE: Final = "filters.http.lua.v3.Lua"
 NAME: Final = "lictor.normalization"
 
 
-def outbound_filter() -> JSON:
+def outbound_filter(overrides: Iterable[str]) -> JSON:
     """The filter of a sidecar's listener that only routes."""
-    return _filter(NAME, {"bad_rewrite": BAD_REWRITE}, ROUTING)
+    return _filter(NAME, {"bad_rewrite": BAD_REWRITE} | _dropping(overrides), ROUTING)
 
 
-def gateway_filter(settings: RequestNormalization | None) -> JSON:
-    """The filter of a gateway's listener, whose virtual hosts come from :func:`with_paths`."""
+def gateway_filter(settings: RequestNormalization | None, overrides: Iterable[str]) -> JSON:
+    """The filter of a gateway's listener, whose virtual hosts come from :func:`with_metadata`."""
     values = {
         "bad_rewrite": BAD_REWRITE,
         "gateway": True,
         "ambiguous_path": "the path is ambiguous",
         "keep_slashes": _keeps_slashes(settings),
     }
-    return _filter(NAME, values, ROUTING)
+    return _filter(NAME, values | _dropping(overrides), ROUTING)
 
 
 def around(own: JSON, others: Sequence[JSON]) -> list[JSON]:
@@ -62,32 +65,54 @@ def around(own: JSON, others: Sequence[JSON]) -> list[JSON]:
     return [own, *others, *([own] if reroutes else ())]
 
 
+def overrides_for(filters: Iterable[JSON]) -> frozenset[str]:
+    """The headers to drop before ``filters``. An authorization service may decide by anything."""
+    asks = any(each["name"].startswith("envoy.filters.http.ext_authz") for each in filters)
+    return OVERRIDES if asks else frozenset()
+
+
 def strict_paths() -> JSON:
     """The ``typed_per_filter_config`` with which a gateway refuses every ambiguous path."""
     return {NAME: typed("filters.http.lua.v3.LuaPerRoute", filter_context={"paths": True})}
 
 
-def with_paths(virtual_host: JSON) -> JSON:
-    """A gateway's ``virtual_host`` with the beginnings of the paths that its routes tell apart.
+def with_metadata(virtual_host: JSON, untrusted: frozenset[str]) -> JSON:
+    """A gateway's ``virtual_host`` with what the filter must know about its routes.
+
+    Of the ``untrusted`` override headers, it drops those that would get a request past the routes.
+    """
+    routes = virtual_host["routes"]
+    paths = _routed_paths(routes)
+    matched = {each["name"] for route in routes for each in route["match"].get("headers") or ()}
+    # a rewrite can confine clients to a part of the service
+    rewrites = any(each.get("route", {}).get("prefix_rewrite") for each in routes)
+    overrides = overrides_of(path=paths != ["/"] or rewrites, method=":method" in matched)
+    values = ({"paths": paths} if paths else {}) | _dropping((overrides & untrusted) - matched)
+    return virtual_host | {"metadata": {"filter_metadata": {NAME: values}}}
+
+
+def _routed_paths(routes: Iterable[JSON]) -> list[str]:
+    """The beginnings of the paths that ``routes`` tell apart.
 
     A host with a regular expression lists none, so that every ambiguous path is refused.
     """
     paths = {"/"}
-    for match in (route["match"] for route in virtual_host["routes"]):
+    for match in (route["match"] for route in routes):
         whole = match.get("path") or match.get("path_separated_prefix")
         by_header = any(each["name"] == ":path" for each in match.get("headers") or ())
         if by_header or not (whole or "prefix" in match):
-            return virtual_host
+            return []
         paths.add(f"{whole}/".lower() if whole else match["prefix"].lower())
-    return virtual_host | {"metadata": {"filter_metadata": {NAME: {"paths": sorted(paths)}}}}
+    return sorted(paths)
 
 
-def plaintext_filter(providers: tuple[JWTProvider, ...], *, raw_paths: bool = False) -> JSON:
+def plaintext_filter(providers: tuple[JWTProvider, ...], *, exposed: bool = False) -> JSON:
     """The filter for callers without an identity; it drops what the proxy vouches for.
 
-    With ``raw_paths``, routes match the path as it was written.
+    For an ``exposed`` path, routes match the path as it was written, and no header overrides it.
     """
-    return _filter(NAME, _vouched(providers) | {"raw_paths": raw_paths}, INBOUND)
+    values = {"raw_paths": exposed} | _dropping(PATH_OVERRIDES if exposed else ())
+    return _filter(NAME, _vouched(providers) | values, INBOUND)
 
 
 def token_filter(name: str, providers: Sequence[JWTProvider]) -> JSON:
@@ -96,7 +121,9 @@ def token_filter(name: str, providers: Sequence[JWTProvider]) -> JSON:
     return _filter(name, values, INBOUND) if providers else extension(name, MESSAGE)
 
 
-def inbound_filter(name: str, decisions: Decisions, settings: RequestNormalization) -> JSON:
+def inbound_filter(
+    name: str, decisions: Decisions, settings: RequestNormalization, overrides: Iterable[str]
+) -> JSON:
     """The filter of a mesh listener.
 
     It also refuses what is ambiguous to the caller's permissions, and drops the caller's own
@@ -111,7 +138,7 @@ def inbound_filter(name: str, decisions: Decisions, settings: RequestNormalizati
         "ambiguous_header": AMBIGUOUS_FIELD,
         "ambiguous_value": AMBIGUOUS_VALUE,
     }
-    values |= _tokens(decisions.providers)
+    values |= _tokens(decisions.providers) | _dropping(overrides)
     if decisions.permissions:
         values["sources"] = {segment(one): _checks(rule) for one, rule in decisions.named.items()}
         values["others"] = _checks(decisions.others)
@@ -159,7 +186,13 @@ def _checks(rule: Rule) -> JSON:
         "paths": match_on_path(permissions),
         "headers": inspection.fields or False,
         "compared": _set(map(envoy_name, inspection.compared)),
+        **_dropping(inspection.overrides),
     }
+
+
+def _dropping(overrides: Iterable[str]) -> JSON:
+    names = _set(overrides)
+    return {"overrides": names} if names else {}
 
 
 def _set(names: Iterable[str]) -> dict[str, bool]:

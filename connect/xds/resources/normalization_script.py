@@ -1,7 +1,7 @@
 """The Lua source of the filters in :mod:`.normalization`, which defines the table ``S`` for it.
 
-It mirrors ``paths``, ``permissions`` and ``jwt_authn`` of :mod:`lictor.connect.intentions`.
-Every pattern takes linear time.
+It mirrors ``paths``, ``overrides``, ``permissions`` and ``jwt_authn`` of
+:mod:`lictor.connect.intentions`. Every pattern takes linear time.
 """
 
 from __future__ import annotations
@@ -155,14 +155,6 @@ end
 """Functions for the names and values of headers."""
 
 _HEADERS: Final = r"""
-local function remove(fields, is_unwanted)
-  local names = {}
-  for name in pairs(fields) do
-    if is_unwanted(name) then names[#names + 1] = name end
-  end
-  for _, name in ipairs(names) do fields:remove(name) end
-end
-
 local function is_forged(name) return S.vouched[hyphenated(name)] and name ~= S.xfcc end
 
 -- leaves something for RBAC to match on
@@ -241,6 +233,25 @@ end
 """
 
 _REQUEST: Final = r"""
+local function remove(fields, is_unwanted)
+  local names = {}
+  for name in pairs(fields) do
+    if is_unwanted(name) then names[#names + 1] = name end
+  end
+  for _, name in ipairs(names) do fields:remove(name) end
+end
+
+-- S.overrides go from every request; others by the caller's permissions or the host's routes
+local function remove_overrides(handle, headers, checks)
+  local own = checks.overrides or S.gateway and handle:virtualHost():metadata():get("overrides")
+  if not own and not S.overrides then return end
+  remove(headers, function(name)
+    name = name:gsub("%W", "-")
+    if checks.headers and checks.headers[name] then return false end
+    return own and own[name] or S.overrides and S.overrides[name]
+  end)
+end
+
 local function refusal(handle, checks)
   local headers = handle:headers()
   if (headers:get(":method") or ""):find("%l") then return "the method must be in upper case" end
@@ -248,7 +259,9 @@ local function refusal(handle, checks)
     return "the host is ambiguous"
   end
   local why = check_path(handle, headers, checks)
-  if why or not S.vouched then return why end
+  if why then return why end
+  remove_overrides(handle, headers, checks)
+  if not S.vouched then return end
   remove(headers, is_forged)
   if S.locations then check_tokens(handle, headers) end
   return checks.headers and check_headers(handle, headers, checks)

@@ -48,7 +48,8 @@ def _stat_prefix(upstream: Upstream) -> str:
 def http_filters(added: Filters, *, closed: bool) -> list[JSON]:
     """The HTTP filters of outbound requests."""
     own = [rbac.deny_requests("envoy.filters.http.rbac")] if closed else added.http
-    return [*normalization.around(normalization.outbound_filter(), own), FAULT_FILTER]
+    normalizing = normalization.outbound_filter(normalization.overrides_for(own))
+    return [*normalization.around(normalizing, own), FAULT_FILTER]
 
 
 def upstream_route_configuration(context: Context, upstream: Upstream) -> Built:

@@ -14,6 +14,7 @@ ASGI = "built-in>asgi"
 AUTHORIZATION = {
     "the_target_arrives_as_it_was_written",
     "path_permissions_match_the_normalized_path",
+    "no_header_overrides_what_permissions_match_on",
     "the_mesh_entry_normalizes_requests",
     "the_callers_identity_is_forwarded_unless_sanitized",
     "a_rate_limit_holds_for_the_whole_instance",

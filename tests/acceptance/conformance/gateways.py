@@ -27,6 +27,7 @@ class IngressGateway(WithGateways):
     """``web`` is an ingress gateway. A listener has its service's protocol, so ``api`` has one."""
 
     has_tcp_port = False
+    is_edge = True
 
     def add_caller(self):
         limits = {"PassiveHealthCheck": {"EnforcingConsecutive5xx": 0, "MaxFailures": 10_000}}
@@ -46,6 +47,7 @@ class ApiGateway(WithGateways):
     """``web`` is an API gateway. Routers do not apply to it, so routes become an ``http-route``."""
 
     has_routers = False
+    is_edge = True
 
     def add_caller(self):
         ports = {"api": self.port, "api-tcp": self.tcp_port, "db": self.db_port}

@@ -136,9 +136,10 @@ def test_an_exposed_path_is_served_in_plaintext_and_nothing_else(mesh, proxy_fie
     with mesh.load():
         proxy_fields("v1", Expose={"Paths": paths})
         mesh.until("it is exposed", lambda: mesh.ask("/stats", port=port).status == 200)
-    seen = mesh.ask("/stats?a=1", {"X-Forwarded-Client-Cert": "URI=mine"}, port=port).seen
+    forged = {"X-Forwarded-Client-Cert": "URI=mine", "SCRIPT_NAME": "/stats"}
+    seen = mesh.ask("/stats?a=1", forged, port=port).seen
     assert seen.target == "/stats?a=1"
-    assert "x-forwarded-client-cert" not in seen.headers
+    assert not {"x-forwarded-client-cert", "script_name"} & seen.headers.keys()
     for path in ("/", "/stats/more", "/stats/../admin"):
         assert mesh.ask(path, port=port).status == 404
 

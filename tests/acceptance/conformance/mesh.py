@@ -122,6 +122,8 @@ class Mesh:
     """The longest of its Envoys, in seconds."""
     has_routers = True
     has_tcp_port = True
+    is_edge = False
+    """Whether ``web`` is a gateway for clients outside the mesh."""
     upstream_fields: dict = {}  # noqa: RUF012
 
     def __init__(self, site: ProcessSite, caller: str, callee: str) -> None:

@@ -34,6 +34,33 @@ def test_the_target_arrives_as_it_was_written(mesh):
         assert mesh.ask(target).seen.target == target
 
 
+def test_the_application_is_not_told_that_its_caller_used_https(mesh):
+    for subset in SUBSETS:
+        mesh.route(ServiceSubset=subset)
+        assert mesh.ask().seen.headers.get("x-forwarded-proto", ["http"]) == ["http"]
+
+
+def test_no_header_overrides_what_permissions_match_on(mesh):
+    of_path = {"SCRIPT_NAME", "Script-Name", "X-Forwarded-Prefix", "x.original.url"}
+    of_method = {"X-HTTP-Method-Override", "x_http_method"}
+
+    def arriving():
+        sent = dict.fromkeys(of_path | of_method, "/public")
+        seen = mesh.ask("/public/admin", sent).seen.headers
+        return {name for name in sent if name.lower() in seen}
+
+    by_path, by_method = {"PathPrefix": "/"}, {"Methods": ["GET"]}
+    passing = set() if mesh.is_edge else of_path  # the table's routes match on paths
+    for http, kept in ((by_path, of_method), (by_method, passing), (by_path | by_method, set())):
+        permit(mesh, {"Action": "allow", "HTTP": http})
+        mesh.until("the others are dropped", lambda kept=kept: arriving() == kept)
+    mesh.reset()
+    mesh.until("they arrive again", lambda: arriving() == passing | of_method)
+    if mesh.is_edge:
+        mesh.route(match({}, Methods=["DELETE"]))
+        assert arriving() == set()
+
+
 def test_path_permissions_match_the_normalized_path(mesh):
     deny = {"Action": "deny", "HTTP": {"PathPrefix": "/admin"}}
     permit(mesh, deny, {"Action": "allow", "HTTP": {"PathPrefix": "/"}})

@@ -216,7 +216,10 @@ def test_lua_and_external_authorization_run_on_inbound_requests(mesh):
     }
     extend(mesh, "builtin/ext-authz", Config={"HttpService": service})
     wait_for_status(mesh.api, 403, headers={"x-refuse": "1"})
-    assert get(mesh.api).status == 200
+    overrides = {"script_name": "/a", "x-http-method-override": "DELETE"}
+    allowed = get(mesh.api, headers=overrides)
+    assert allowed.status == 200
+    assert not overrides.keys() & allowed.json()["headers"].keys()
 
 
 def test_a_required_extension_that_is_not_built_denies_everything(mesh):

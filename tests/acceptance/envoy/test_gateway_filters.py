@@ -28,7 +28,7 @@ BALANCER, STRANGER = "127.0.0.9", "127.0.0.8"
 WEB = [{"Name": "web"}]
 CORS = {
     "AllowOrigins": ["https://app.test", "https://*.shop.test"],
-    "AllowMethods": ["POST"],
+    "AllowMethods": ["post"],
     "AllowHeaders": ["authorization"],
     "AllowCredentials": True,
     "MaxAge": 600,
@@ -271,6 +271,15 @@ def test_a_redirect_to_https_believes_only_the_load_balancer(edge):
     assert send(edge.plain, "secure.test/", ended).status == 302
 
 
+@pytest.mark.parametrize(
+    ("schemes", "scheme"),
+    [("https, http", "https"), ("http, https", "http"), ("https, http, https", "http")],
+)
+def test_the_scheme_is_that_of_the_hop_that_names_the_client(edge, schemes, scheme):
+    sent = {"x-forwarded-for": "192.0.2.1, 192.0.2.2", "x-forwarded-proto": schemes}
+    assert send(edge.hops, "paths.test/", sent).json()["headers"]["x-forwarded-proto"] == scheme
+
+
 FORWARDED = {
     "x-forwarded-for": "192.0.2.1, 192.0.2.2, 192.0.2.3",
     "x-forwarded-proto": "https",
@@ -425,6 +434,7 @@ def test_a_preflight_needs_no_token_and_a_refusal_can_be_read(edge, origin, allo
     admitted = send(edge.plain, "tokens.test/cors", asking | bearer(STAFF), "POST")
     assert (admitted.status, admitted.headers["vary"]) == (200, "Origin")
     assert not allowed or preflight.headers["access-control-max-age"] == "600"
+    assert not allowed or preflight.headers["access-control-allow-methods"] == "POST"
     for each in (preflight, refusal, admitted):
         assert each.headers.get("access-control-allow-origin") == (origin if allowed else None)
 

@@ -638,6 +638,28 @@ async def test_a_server_that_calls_permit_is_not_disturbed(authority):
         await scene.client.aclose()
 
 
+async def test_the_gate_drops_an_override_and_permit_denies_it(authority):
+    override, seen = {"script_name": "/a"}, []
+
+    async def handle(reader, writer):
+        head, stream = await reader.readuntil(b"\r\n\r\n"), writer.get_extra_info("ssl_object")
+        seen.extend(
+            (b"script_name" in head, scene.api.permit(stream, "GET", "/a/admin", override).allowed)
+        )
+        writer.write(b"HTTP/1.1 204 X\r\n\r\n")
+        writer.close()
+
+    async with two_services(authority, NO_ADMIN) as scene:
+
+        def protocol():
+            return asyncio.StreamReaderProtocol(asyncio.StreamReader(), handle)
+
+        scene.announce((await scene.api.listen(protocol, "127.0.0.1", 0, requests=True)).address)
+        assert (await scene.client.get("/a/admin", headers=override)).status_code == 204
+        assert seen == [False, False]
+        await scene.client.aclose()
+
+
 # -- the httpx transport --------------------------------------------------------------------------
 
 

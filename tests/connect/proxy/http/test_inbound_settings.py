@@ -67,6 +67,37 @@ def denying(**header):
     return Rule(source="web", destination="db", permissions=permissions)
 
 
+def on_header(name, **condition):
+    return HTTPPermission(header=(HeaderPermission(name=name, **condition),))
+
+
+@pytest.mark.parametrize(
+    ("denied", "header", "arrives"),
+    [
+        (HTTPPermission(path_prefix="/admin"), "SCRIPT_NAME", False),
+        (HTTPPermission(path_regex="/admin"), "X.Rewrite_url", False),
+        (on_header(":path", exact="/admin"), "Path-Info", False),
+        (HTTPPermission(methods=("DELETE",)), "X-HTTP-Method-Override", False),
+        (on_header(":method", exact="DELETE"), "X-Method-Override", False),
+        (HTTPPermission(path_prefix="/admin"), "X-HTTP-Method-Override", True),
+        (HTTPPermission(methods=("DELETE",)), "SCRIPT_NAME", True),
+        (
+            replace(on_header("X-Forwarded-Prefix", exact="/a", invert=True), path_prefix="/"),
+            "X-Forwarded-Prefix",
+            True,
+        ),
+    ],
+)
+def test_an_override_is_dropped_if_permissions_depend_on_it(denied, header, arrives):
+    rest = Permission(action="allow", http=on_header("host", present=True))
+    permissions = (Permission(action="deny", http=denied), rest)
+    world = serving(Rule(source="web", destination="db", permissions=permissions))
+    world.web().send(get("/a/admin", f"{header}: /a"))
+    request = forwarded_request(world)
+    assert request.startswith(b"GET /a/admin ")
+    assert (header.encode() in request) == arrives
+
+
 def test_trailers_cannot_carry_forbidden_headers():
     world = serving(denying(present=True))
     trailers = b"0\r\nX_Role: admin\r\nX-Forwarded-Client-Cert: x\r\nHost: y\r\nSum: 1\r\n\r\n"
