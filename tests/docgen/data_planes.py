@@ -26,6 +26,14 @@ listeners, the proxy's upstreams have no endpoints either.
 
 
 TAIL = """
+## Refused uploads
+
+An application may answer, for example with 413, before it has read a large body. The caller's built-in proxy then
+discards the rest of the body for a short time. Envoy closes the connection, so a client that reads only after it has
+sent everything, such as Python's `http.client`, gets a reset. A client that reads while it sends, such as curl, gets
+the response from both. If the application resets its connection at once, its own Envoy may lose the response and
+answer 503.
+
 ## Native services
 
 A [Python service under `serve_asgi`](../guides/python-mesh.md) is a further column of the conformance tests,

@@ -148,7 +148,7 @@ class Channel:
 
     def _ready(self, events: int) -> None:
         if events & BROKEN:
-            self._break(f"the connection was reset: {self._io.failure(self.stream.socket)}")
+            self._lost(f"the connection was reset: {self._io.failure(self.stream.socket)}")
             return
         if events & WRITE:
             self._push()
@@ -211,7 +211,7 @@ class Channel:
                 waiting, self._queue = b"".join(self._queue), []
                 self.stream.write(memoryview(waiting))
         except OSError as error:
-            self._break(error_text(error))
+            self._lost(error_text(error))
             return
         if not self.congested:
             if self._ending:
@@ -242,7 +242,21 @@ class Channel:
     def _fail(self, error: OSError) -> None:
         self._failed = True
         why = error_text(error)
-        self._io.at(self._io.now, partial(self._break, why))  # C2
+        self._io.at(self._io.now, partial(self._lost, why))  # C2
+
+    def _lost(self, why: str) -> None:
+        """Break, after delivering what came first: a server may refuse an upload and then reset."""
+        self._failed = self._pulling = True
+        while self._reading and not self.closed:
+            try:
+                count = self.stream.read(_PLAIN)
+            except OSError:  # ``why`` has the first error
+                break
+            if not count:
+                break
+            self.received_bytes += count
+            self.handler.received(bytes(_PLAIN[:count]))
+        self._break(why)
 
     def _break(self, why: str) -> None:
         if self.closed:

@@ -483,6 +483,14 @@ def test_unsolicited_upstream_data_reaches_no_request(world):
     assert len(world.applications) == 3
 
 
+def test_a_response_that_precedes_a_reset_reaches_the_caller(world):
+    peer = world.web().send(get("/", "Content-Length: 9", method="PUT", body=b"abc"))
+    world.applications[0].send(b"HTTP/1.1 413 Too Large\r\nContent-Length: 2\r\n\r\nno")
+    world.applications[0].reset()
+    response = received_by(peer)
+    assert (response[:12], response[-2:]) == (b"HTTP/1.1 413", b"no")
+
+
 def test_a_downstream_disconnect_cancels_its_request(world):
     peer = world.web().send(get("/", "Content-Length: 9", method="PUT", body=b"abc"))
     peer.end.reset()
