@@ -260,6 +260,7 @@ async def _serve(
         if removed.done():
             log.error("agent stopped: it is no longer a member", reason=removed.result())
             await agent.announce_removal()
+            echo_error(f"==> {removed.result()}")  # again, below the warnings that followed it
             return EXIT_REMOVED
         code = end.code.result()
         log.info("requesting shutdown", leaving=code == EXIT_LEFT)
