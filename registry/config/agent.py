@@ -140,11 +140,15 @@ class AgentConfig(Section, frozen=True):
     file_relative_paths: Annotated[
         bool,
         Key(
-            "In this file, `data_dir`, `consul_data_dir`, `log_file`, `pid_file` and the paths "
-            "under `tls` are relative to its directory, not to the working directory."
+            "In this file, `data_dir`, `consul_data_dir`, `log_file`, `pid_file`, `enroll_file` "
+            "and the paths under `tls` are relative to its directory, not to the working directory."
         ),
     ] = False
     pid_file: Annotated[str, Key("Write the process id here.")] = ""
+    enroll_file: Annotated[
+        str,
+        Key("A file with an invitation. It is read to enroll, and if a restore loses this host."),
+    ] = ""
     disable_host_node_id: Annotated[
         bool, ignored("A node ID is never derived from the host.", unless=(True,))
     ] = True

@@ -22,7 +22,7 @@ from .schema import Kind, ListOf, MapOf, Shape, shape_of
 FORMATS: Final = ("hcl", "json")
 
 _PATHS: Final = (
-    *("data_dir", "consul_data_dir", "log_file", "pid_file"),
+    *("data_dir", "consul_data_dir", "log_file", "pid_file", "enroll_file"),
     *(
         f"tls.{interface}.{name}"
         for interface in ("defaults", "internal_rpc", "https", "grpc")

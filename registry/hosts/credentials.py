@@ -44,6 +44,8 @@ class Credentials(Message, frozen=True, kw_only=True):
     """``None`` for an adopted host, which has its settings in files."""
     adopted_key_id: str = ""
     """The key in those files."""
+    is_removed: bool = False
+    """Whether the cluster has said so. A restore can make the cluster forget it."""
 
     @property
     def chain(self) -> str:

@@ -55,6 +55,8 @@ class CredentialRequest(Message, frozen=True, kw_only=True):
     generation: int = 0
     certificate_expires_at: int = 0
     """0 while the host has more to do for ``generation``; the request then confirms nothing."""
+    enrolled_at: int = 0
+    """That of its last grant."""
 
 
 class Proof(Message, frozen=True, kw_only=True):
@@ -115,6 +117,8 @@ class Grant(Message, frozen=True, kw_only=True, tag="grant"):
     """Whether the primary datacenter's leader has no other generation."""
     is_confirmed: bool = False
     """Whether the cluster has recorded what the request confirmed."""
+    enrolled_at: int = 0
+    """When the cluster recorded the host; 0 from an older server."""
 
 
 class AskLeader(Message, frozen=True, kw_only=True, tag="ask-leader"):

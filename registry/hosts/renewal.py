@@ -69,6 +69,7 @@ def accept(held: Credentials, grant: Grant, *, wall: float, spread: float) -> Cr
         placement=_merged(before.placement, grant.placement),
         tokens=before.tokens | grant.tokens,
         replaced_tokens=tuple(dict.fromkeys((*before.replaced_tokens, *grant.replaced_tokens))),
+        enrolled_at=grant.enrolled_at or before.enrolled_at,
         # These describe one exchange; without them, most grants change nothing on disk.
         issued_at=0.0,
         is_from_leader=False,

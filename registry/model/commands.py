@@ -481,6 +481,9 @@ class CompleteRestore(Command, frozen=True, tag="restore-complete"):
 
     id: str
     parts: int
+    recovers_hosts: bool = False
+    """Whether rebuilt servers take the snapshot's hosts also after their adoption, and record
+    which enrollments they have lost."""
 
 
 class AbandonRestore(Command, frozen=True, tag="restore-abandon"):

@@ -151,6 +151,9 @@ ADDITIONS: Final[dict[int, Additions]] = {
             "SetManualVirtualIPs": ("assigns",),
         },
     ),
+    11: Additions(
+        optional_fields={"CompleteRestore": ("recovers_hosts",), "HostTrust": ("lost_periods",)},
+    ),
 }
 """By format version. Versions 1 and 2 have the same commands."""
 

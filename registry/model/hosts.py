@@ -237,6 +237,12 @@ class HostTrust(Record, frozen=True, kw_only=True):
     """The root of that snapshot, until the leader has cross-signed the signing root with it."""
     create_index: int = 0
     modify_index: int = 0
+    lost_periods: tuple[tuple[int, int], ...] = ()
+    """For each rebuild of the servers, the time of the snapshot's last write and of the rebuild."""
+
+    def has_forgotten(self, enrolled_at: int) -> bool:
+        """Whether a restore has lost the records of this time. Other unknown hosts were removed."""
+        return any(start < enrolled_at < end for start, end in self.lost_periods)
 
 
 class HostSecrets(Record, frozen=True, kw_only=True):

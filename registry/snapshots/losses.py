@@ -18,7 +18,7 @@ from lictor.registry.errors import Refused
 LeftOut: TypeAlias = dict[str, int]
 """The number of losses, by their kind in words."""
 
-FORMER_HOSTS: Final = "of its hosts (a restore admits none; see docs/guides/hosts.md)"
+FORMER_HOSTS: Final = "of its hosts (they stay refused; for the remedy see docs/guides/hosts.md)"
 """The kind for a snapshot's hosts that a managed cluster does not have."""
 
 ACCEPT_LOSS: Final = "accept-loss"

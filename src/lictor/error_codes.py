@@ -287,6 +287,11 @@ class ErrorCode(StrEnum):
         "Without this server, the others would have no quorum.",
         "First add a server, or start or remove those that are down.",
     )
+    HOST_FORGOTTEN = (
+        "host-forgotten",
+        "The servers were restored from a snapshot that is older than this host.",
+        "Start the agent with a valid invitation in `-enroll-file`.",
+    )
     HOST_REMOVED = (
         "host-removed",
         "The cluster has no host with this key, or the agent is a refused copy of a host.",

@@ -66,7 +66,7 @@ async def start_enrolled(cluster, name, text=None, **settings):
     placed = {
         key: it for key, it in defaults.items() if not key.startswith(("ports.", "addresses."))
     }
-    placed["client_addr"] = host.address
+    placed |= {"client_addr": host.address, "enroll_file": "/invitation"}
     return await cluster.start(name, **{"bootstrap_expect": None} | placed | settings)
 
 

@@ -44,7 +44,7 @@ def _run(args: tuple[str, ...], **values: Any) -> int:
         raise Failure("==> -dev is a cluster of its own, and cannot take -enroll-file")
 
     paths = [Path(path) for path in values[PATHS]]
-    defaults = HostDefaults(values["enroll_file"] or "")
+    defaults = HostDefaults(may_enroll=not values["dev"])
 
     def read() -> Loaded:
         loaded = load_on_host(

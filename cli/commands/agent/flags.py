@@ -80,6 +80,7 @@ SETTINGS: Final = (
     ("node-id", "node_id", "text", "The node's UUID; by default generated and stored."),
     ("node-meta", "node_meta", "pairs", "Node metadata, as key:value."),
     ("non-voting-server", "read_replica", "switch", "An older name of -read-replica."),
+    ("enroll-file", "enroll_file", "text", "A file with an invitation, to enroll this host."),
     ("pid-file", "pid_file", "text", "Write the process ID to this file."),
     ("primary-gateway", "primary_gateways", "list", "Refused: gateway federation is not built."),
     ("protocol", "protocol", "number", "No effect: the gossip protocol is negotiated."),
@@ -162,11 +163,6 @@ def flags() -> list[Flag]:
             "config-format", text_named("string"), "Parse every file as this format: hcl or json."
         ),
         Flag("hcl", VALUE, "A configuration fragment in HCL. May be repeated.", multiple=True),
-        Flag(
-            "enroll-file",
-            VALUE,
-            "A file with an invitation. It is read only until this host has enrolled.",
-        ),
         Flag("dev", BOOL, "Development mode: one in-memory server with all features enabled."),
     ]
     for name, _, kind, text in SETTINGS:

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from lictor.error_codes import ErrorCode
 from lictor.registry.errors import Refused, Unavailable
+from lictor.registry.hosts.admission import key_tag
 from lictor.registry.hosts.certificate_names import valid_addresses
 from lictor.registry.hosts.identity import key_id
 from lictor.registry.hosts.invitation_text import hash_secret
@@ -71,6 +72,8 @@ def with_name_checked(
         name = chosen_name(invitation, application).lower()
         present = (each for each in members if each.status is not MemberStatus.LEFT)
         namesakes = [each for each in present if each.name.lower() == name]
+        if namesakes and all(_is_applicant(state, each, request) for each in namesakes):
+            return replace(request, application=replace(application, name_in_use=False))
         was_host = any(HOST_KEY in each.tags for each in namesakes)
         if was_host and not invitation.used_by and host_named(state, datacenter, name) is None:
             raise Unavailable(f'an earlier agent named "{name}" is still in the gossip pool')
@@ -78,6 +81,22 @@ def with_name_checked(
         replaces_consul = invitation.name.lower() == name and owner_of(state, name) == "consul"
         in_use = (name in state.nodes.rows and not replaces_consul) or bool(namesakes)
     return replace(request, application=replace(application, name_in_use=in_use))
+
+
+def _is_applicant(state: State, member: Member, request: CredentialRequest) -> bool:
+    """Whether ``member`` is the applicant itself, still running after a restore has lost it.
+
+    The servers register every member until they are adopted, so it may have a catalog node.
+    Gossip proves no key, so that node must be empty.
+    """
+    name = member.name.lower()
+    node = state.nodes.rows.get(name)
+    return (
+        require_managed(state).has_forgotten(request.enrolled_at)
+        and member.tags.get(HOST_KEY) == key_tag(key_id(request.public_key))
+        and (node is None or node.id == member.tags.get("id"))
+        and not state.services.count("node", name)
+    )
 
 
 def enrollment(state: State, request: CredentialRequest, *, now: float) -> EnrollHost:

@@ -74,6 +74,7 @@ def grant(
         tokens=secrets_of(state, host) if is_new_key else {},
         replaced_tokens=tuple(token.secret_id for token in former),
         bootstrap_expect=_bootstrap_expect(state, host) if request.application else 0,
+        enrolled_at=host.enrolled_at,
     )
 
 

@@ -158,7 +158,13 @@ class Issuer:
         key = key_id(request.public_key)
         if request.application is not None and self._host(request.public_key) is None:
             await self._enroll(request, primary)
-        if self._host(request.public_key) is None and self._predates_records(request):
+        is_unknown = self._host(request.public_key) is None
+        if is_unknown and self._trust().has_forgotten(request.enrolled_at):
+            raise Refused(
+                "the servers were restored from a snapshot that is older than this host",
+                code=ErrorCode.HOST_FORGOTTEN,
+            )
+        if is_unknown and self._predates_records(request):
             raise Unavailable(
                 "the cluster has no host with this key, and none as old: the host was removed, or "
                 "the servers were rebuilt without their snapshot (docs/guides/hosts.md)"

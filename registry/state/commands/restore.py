@@ -17,6 +17,7 @@ from lictor.registry.state.declarations import Audit, command
 from lictor.registry.state.permissions.check import management
 from lictor.registry.state.store import Staged, Transaction
 
+from .hosts.rebuild import recover_hosts
 from .hosts.restore import keep_membership
 from .migration.restore import keep_migration
 
@@ -50,7 +51,8 @@ def complete(tx: Transaction, command: CompleteRestore) -> bool:
     """Swap in the staged state.
 
     Raises:
-        Refused: parts are missing, or a migration from Consul forbids it. The state is unchanged.
+        Refused: parts are missing, a migration from Consul forbids it, or the snapshot's cluster
+            had given up these servers' keys. The state is unchanged.
     """
     staged = _staged_restore(tx, command.id, command.parts)
     tx.state.staged = None
@@ -60,7 +62,10 @@ def complete(tx: Transaction, command: CompleteRestore) -> bool:
         raise Refused(f"the snapshot was not restored: {error}") from error
     keep_migration(tx.state, restored, time=tx.time)
     keep_promotion(tx.state, restored)
-    keep_membership(tx.state, restored)
+    if command.recovers_hosts:
+        recover_hosts(tx, restored)
+    else:
+        keep_membership(tx.state, restored)
     tx.state.replace(restored, index=tx.index)
     return True
 

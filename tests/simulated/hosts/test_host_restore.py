@@ -1,13 +1,15 @@
 """Snapshot restores in a cluster that manages its hosts, and on its rebuilt servers."""
 
 import asyncio
+from pathlib import Path
 
 import pytest
-from support.managed import Managed, enrollment
+from support.managed import ADOPT, Managed, adoption, enrollment, start_enrolled
 from support.polling import eventually
 from support.simulated_cluster import simulated
 
 from lictor.cli.commands.init import grants
+from lictor.cli.daemon.agent.hosts.local_host import LocalHost
 from lictor.registry.model.commands import RemoveHost
 from lictor.registry.state.commands.hosts.lookup import trust_of
 
@@ -36,51 +38,158 @@ async def test_a_restore_changes_no_membership(cluster, tmp_path, at):
     await eventually(lambda: cluster.writes("new", token=site.token))
 
 
-@pytest.mark.parametrize("folder", ["same", "new"])
-@simulated()
-async def test_the_old_hosts_rejoin_rebuilt_servers(cluster, tmp_path, folder):
-    site = await Managed(cluster, tmp_path / "same").form(secondary=["t0"])
-    await site.enroll("web")
+async def save(site):
     await site.until_confirmed()
-    archive = await cluster.snapshot("s0", token=site.token)
+    archive = await site.cluster.snapshot("s0", token=site.token)
+    await asyncio.sleep(2)
+    return archive
+
+
+async def new_server(site, directory=None):
+    """Replace the only server, with a new `lictor init` in ``directory`` if that is given."""
+    cluster = site.cluster
     cluster.wipe("s0")
-    if folder == "new":
-        site = Managed(cluster, tmp_path / "new")
+    await asyncio.sleep(2)
+    if directory:
+        site = Managed(cluster, directory)
         site.folders.add(servers=["s0"])
     await site.start("s0")
     await eventually(lambda: cluster.writes("s0", token=site.token))
+    return site
+
+
+async def rebuild(site, archive, first, directory=None):
+    """Restore and finish on a new server, with time between the two for hosts to call."""
+    site = await new_server(site, directory)
+    if first == "finish":
+        await site.create_tokens()
+        await site.adopt()
+        await asyncio.sleep(70)
     await site.call("PUT", "/v1/snapshot", archive)
-    await eventually(lambda: cluster.writes("s0", token=site.token))
-    for body in grants.tokens(site.folders.inventory) if folder == "new" else ():
-        await site.call("PUT", "/v1/acl/token", body)
-    await site.adopt()
+    await eventually(lambda: site.cluster.writes("s0", token=site.token))
+    if first == "restore":
+        await asyncio.sleep(70)
+        for body in grants.tokens(site.folders.inventory) if directory else ():
+            await site.call("PUT", "/v1/acl/token", body)
+        await site.call("PUT", ADOPT, adoption(site.folders))
+    return site
+
+
+async def until_back(site, *names):
+    """Wait until these agents reach the servers with valid tokens of their own."""
+
+    async def is_back(name):
+        token = site.cluster.agents[name].tokens.agent
+        is_valid = any(each.secret_id == token for each in site.state().tokens.rows.values())
+        return is_valid and await site.cluster.writes(name, token=site.token)
+
+    for name in names:
+        await eventually(lambda name=name: is_back(name), within=300, interval=2)
+
+
+either_order = pytest.mark.parametrize("first", ["restore", "finish"])
+
+
+@either_order
+@pytest.mark.parametrize("folder", ["same", "new"])
+@simulated()
+async def test_the_old_hosts_rejoin_rebuilt_servers(cluster, tmp_path, folder, first):
+    site = await Managed(cluster, tmp_path / "same").form(clients=["c0"], secondary=["t0"])
+    group = await site.invite(NamePrefix="web-")
+    await start_enrolled(cluster, "web-saved", group)
+    archive = await save(site)
+    await start_enrolled(cluster, "web-late", group)
+    await site.until_confirmed()
+    site = await rebuild(site, archive, first, tmp_path / "new" if folder == "new" else None)
 
     await eventually(lambda: trust_of(site.state()).rotation is None, within=600)
     await site.until_confirmed(within=300)
-    await eventually(lambda: cluster.writes("web", token=site.token), within=120)
+    await until_back(site, "s0", "c0", "web-saved", "web-late")
     await until_replicated(site, "later")
     assert len(trust_of(site.state("t0")).roots) == 1
 
 
+@either_order
 @simulated()
-async def test_a_rebuild_in_the_wrong_order_is_reported_and_stops_no_host(cluster, tmp_path):
+async def test_no_removed_host_returns_with_its_groups_invitation(cluster, tmp_path, first):
+    site = await Managed(cluster, tmp_path).form(clients=["c0"])
+    group = await site.invite(NamePrefix="web-")
+
+    async def remove_while_off(name):
+        cluster.crash(name)
+        await cluster.apply(RemoveHost("dc1", name))
+
+    for name in ("web-before", "web-after", "web-saved"):
+        await start_enrolled(cluster, name, group)
+    await remove_while_off("web-before")
+    await remove_while_off("c0")
+    archive = await save(site)
+    for name in ("web-between", "web-again"):
+        await start_enrolled(cluster, name, group)
+    for name in ("web-between", "web-saved"):
+        await cluster.apply(RemoveHost("dc1", name))
+        await eventually(cluster.agents[name].credentials.removed.done, within=120)
+        cluster.crash(name)
+    cluster.crash("web-after")
+    await rebuild(site, archive, first)
+    await cluster.apply(RemoveHost("dc1", "web-after"))
+    await until_back(site, "web-again")
+    await remove_while_off("web-again")
+    await site.call("PUT", "/v1/snapshot", archive)
+
+    for name in ("c0", "web-before", "web-after", "web-between", "web-again", "web-saved"):
+        agent = await cluster.restart(name)
+        await eventually(agent.credentials.removed.done, within=120)
+        cluster.crash(name)
+    assert set(await site.hosts()) == {"s0", "web-saved"}
+    assert site.folders.inventory.hosts[1].agent.accessor not in site.state().tokens.rows
+
+
+@simulated()
+async def test_a_forgotten_host_returns_with_a_new_invitation(cluster, tmp_path, monkeypatch):
     site = await Managed(cluster, tmp_path).form()
+    archive = await save(site)
     web = await site.enroll("web")
-    await site.until_confirmed()
-    archive = await cluster.snapshot("s0", token=site.token)
-    cluster.wipe("s0")
-    await asyncio.sleep(10)
-    await site.start("s0")
+    await rebuild(site, archive, "restore")
+    await eventually(web.credentials.removed.done, within=120)
+    cluster.world.host("web").disk.write_atomic(Path("/invitation"), (await site.invite()).encode())
+
+    async def disk_full(*_):
+        raise OSError("no space left")
+
+    with monkeypatch.context() as patch:  # so the first reply is lost
+        patch.setattr(LocalHost, "set_gossip_keys", disk_full)
+        await cluster.restart("web")
+        await eventually(lambda: ("dc1", "web") in site.state().hosts.rows, within=120)
+        await asyncio.sleep(2)
+    await until_back(site, "web")
+
+
+@simulated()
+async def test_a_restore_keeps_the_hosts_that_rebuilt_servers_have_enrolled(cluster, tmp_path):
+    site = await Managed(cluster, tmp_path).form()
+    await site.enroll("old")
+    archive = await save(site)
+    await new_server(site)
     await site.create_tokens()
     await site.adopt()
+    await site.enroll("new")
     restored = await site.response("PUT", "/v1/snapshot", archive)
-    await asyncio.sleep(200)
-    assert not web.credentials.removed.done()
-    assert restored.headers["x-lictor-left-out"].startswith("1 ")
+    assert "x-lictor-left-out" not in restored.headers
+    await until_back(site, "old", "new")
 
-    cluster.wipe("s0")
-    await site.start("s0")
-    await eventually(lambda: cluster.writes("s0", token=site.token))
-    await site.call("PUT", "/v1/snapshot", archive)
+
+@simulated()
+async def test_a_restore_on_adopted_servers_with_a_retired_ca_changes_nothing(cluster, tmp_path):
+    site = await Managed(cluster, tmp_path).form()
+    await site.call("PUT", "/v1/lictor/rotation", {"Secret": "agent-ca"})
+    await eventually(lambda: trust_of(site.state()).rotation is None, within=400)
+    archive = await save(site)
+    await new_server(site)
+    await site.create_tokens()
     await site.adopt()
-    await eventually(lambda: cluster.writes("web", token=site.token), within=300)
+    before = trust_of(site.state())
+    refused = await site.response("PUT", "/v1/snapshot", archive)
+    assert refused.status >= 400
+    assert b"lictor init" in refused.body
+    assert trust_of(site.state()) == before

@@ -24,15 +24,17 @@ from lictor.runtime.system import SystemDisk, system_runtime
 class HostDefaults:
     """Those of one process. A reload gets the same, so new servers do not call for a restart."""
 
-    def __init__(self, enroll_file: str = "") -> None:
-        self._enroll_file = enroll_file
+    def __init__(self, *, may_enroll: bool = False) -> None:
+        self._may_enroll = may_enroll
         self._held: Credentials | None = None
         self._route = cache(source_address)
 
     def below(self, given: Mapping[str, Any], *, interfaces: Interfaces) -> dict[str, object]:
         """The settings below the ``given`` ones. Raises InvalidConfig."""
+        enroll_file = given.get("enroll_file", "") if self._may_enroll else ""
+        self._may_enroll = False  # a reload cannot
         if not given.get("data_dir"):
-            if self._enroll_file:
+            if enroll_file:
                 raise InvalidConfig("-enroll-file needs -data-dir, which keeps the host's key")
             return {}
         consul_data_dir = given.get("consul_data_dir", "")
@@ -40,10 +42,10 @@ class HostDefaults:
             raise InvalidConfig(problem)  # before enrolling writes there
         try:
             self._held = self._held or read_credentials(given["data_dir"], Path.read_bytes)
-            if self._held is None and self._enroll_file:
-                self._held = asyncio.run(_enroll(Path(self._enroll_file), given, interfaces))
+            if self._held is None and enroll_file:
+                self._held = asyncio.run(_enroll(Path(enroll_file), given, interfaces))
         except (OSError, ValueError) as error:  # the latter for an impossible path
-            if self._enroll_file:
+            if enroll_file:
                 raise InvalidConfig(f"Cannot enroll: {error}") from error
             return {}  # `lictor validate` may run as another user; a start fails with the reason
         return enrolled_defaults(self._held, given, interfaces, self._route)

@@ -52,7 +52,7 @@ async def enroll(
         InvalidConfig: the invitation is unusable or was refused, or no server answered.
         OSError: the data directory cannot be written.
     """
-    invitation = _read_invitation(file, runtime.disk)
+    invitation = read_invitation(file, runtime.disk)
     if given.get("acl", {}).get("tokens", {}).get("agent"):
         raise InvalidConfig(
             "Cannot enroll: acl.tokens.agent would override the token that the cluster issues. "
@@ -89,7 +89,8 @@ async def enroll(
     return held
 
 
-def _read_invitation(file: Path, disk: Disk) -> InvitationText:
+def read_invitation(file: Path, disk: Disk) -> InvitationText:
+    """The invitation in ``file``. Raises InvalidConfig."""
     try:
         content, encoding = split_encoding(disk.read_start(file, MAX_FILE_BYTES))
         return invitation_text.decode(content.decode(encoding, "replace"))

@@ -19,7 +19,7 @@ from lictor.registry.errors import InvalidConfig
 from lictor.registry.hosts import agent_ca, renewal
 from lictor.registry.hosts.configured_files import IssuedFiles, from_files
 from lictor.registry.hosts.credentials import Credentials
-from lictor.registry.hosts.messages import CredentialRequest, Grant, Placement
+from lictor.registry.hosts.messages import Application, CredentialRequest, Grant, Placement
 from lictor.registry.membership.addresses import parse_address
 from lictor.registry.membership.errors import MembershipError
 from lictor.registry.membership.events import Member
@@ -30,6 +30,7 @@ from lictor.registry.server.server import Server
 from lictor.runtime.admission import AdmittedConnection
 from lictor.runtime.interfaces import Runtime
 
+from .enroll import read_invitation
 from .interfaces import AgentParts
 from .store import save
 
@@ -156,6 +157,19 @@ class LocalHost:
             public_key=agent_ca.public_key_of(held.key),
             addresses=tuple(dict.fromkeys(each for each in addresses if not is_any(each))),
             generation=held.grant.generation,
+            enrolled_at=held.grant.enrolled_at,
+        )
+
+    def application(self) -> Application:
+        """The request to be admitted again, under the same name. Raises InvalidConfig."""
+        config = self._agent.config
+        if not config.enroll_file:
+            raise InvalidConfig("the agent has no -enroll-file")
+        return Application(
+            secret=read_invitation(Path(config.enroll_file), self._runtime.disk).secret,
+            name=config.node_name,
+            datacenter=config.datacenter,
+            server=config.server,
         )
 
     async def ask_primary(self, request: CredentialRequest) -> Grant:

@@ -14,7 +14,7 @@ import structlog
 from msgspec.structs import replace
 
 from lictor.error_codes import ErrorCode
-from lictor.registry.errors import Refused, RegistryError, Unavailable
+from lictor.registry.errors import InvalidConfig, Refused, RegistryError, Unavailable
 from lictor.registry.hosts import agent_ca, renewal
 from lictor.registry.hosts.credentials import Credentials
 from lictor.registry.hosts.messages import CredentialRequest, Grant
@@ -86,10 +86,7 @@ class Refresher:
                 elif clock.now() < self._not_before:
                     until = min(until, self._not_before)
                 elif refusal := await self._attempt():
-                    return (
-                        f"{refusal}. To add it again, empty its data directory and enroll it with "
-                        "a new invitation."
-                    )
+                    return refusal
                 else:
                     continue
                 await clock.wait(self._woken, until=until)
@@ -127,6 +124,12 @@ class Refresher:
             await self._refresh(is_retry=pause > FIRST_RETRY)
         except Exception as error:  # noqa: BLE001 - it is logged; renewals must go on
             if self._means_removal(error):
+                await self._remember_removal()
+                return (
+                    f"{error}. To add it again, empty its data directory and enroll it with a new "
+                    "invitation."
+                )
+            if _is_forgotten(error):
                 return str(error)
             self._is_wanted = True
             self._report(error)
@@ -142,6 +145,13 @@ class Refresher:
         code = error.code if isinstance(error, Refused) else None
         was_member = self._host.held is not None
         return code is ErrorCode.HOST_REMOVED or (code is ErrorCode.NOT_FOUND and was_member)
+
+    async def _remember_removal(self) -> None:
+        if (held := self._host.held) is not None:
+            try:
+                await self._host.store(replace(held, is_removed=True))
+            except OSError as error:
+                log.warning("removal not recorded in the data directory", error=str(error))
 
     def _report(self, error: Exception) -> None:
         self._failures += 1
@@ -181,16 +191,38 @@ class Refresher:
             self._host.request(held), generation=generation, certificate_expires_at=expiry
         )
         try:
-            return held, await self._ask(held, request)
+            grant = await self._ask(held, request)
         except Refused as error:
-            if held.enrollment is not None or not self._means_removal(error):
+            is_forgotten = _is_forgotten(error)
+            if is_forgotten and held.enrollment is not None:
+                return await self._enroll_again(held)
+            if held.enrollment is not None or not (is_forgotten or self._means_removal(error)):
                 raise
             configured = self._host.configured()  # `lictor init` may have added the host again
             if configured.adopted_key_id == held.adopted_key_id:
                 raise
-        return configured, await self._ask(configured, self._host.request(configured))
+            return configured, await self._ask(configured, self._host.request(configured))
+        if held.enrollment is not None and 0 < held.grant.enrolled_at < grant.enrolled_at:
+            return await self._enroll_again(held)  # the reply with the new tokens was lost
+        return held, grant
+
+    async def _enroll_again(self, held: Credentials) -> tuple[Credentials, Grant]:
+        """:meth:`_fetch` for a host that a restore has forgotten. It keeps its key."""
+        try:
+            request = replace(self._host.request(held), application=self._host.application())
+            grant = await self._ask(held, request)
+        except (InvalidConfig, Refused) as error:
+            raise Refused(
+                "the servers were restored from a snapshot that is older than this host, and it "
+                f"cannot enroll again: {error}. Start it with a valid invitation.",
+                code=ErrorCode.HOST_FORGOTTEN,
+            ) from error
+        log.info("enrolled again after a restore")
+        return replace(held, next_key="", key_root_id=grant.signing_key_id), grant
 
     async def _ask(self, held: Credentials, request: CredentialRequest) -> Grant:
+        if held.is_removed:
+            raise Refused("this host was removed from the cluster", code=ErrorCode.HOST_REMOVED)
         addresses = await self._host.server_addresses(held)
         return await self._host.channel(held).ask(addresses, request, local=self._own_server)
 
@@ -233,6 +265,10 @@ class Refresher:
         await self._accept(new, grant)
         log.info("host key and tokens replaced")
         await self._clock.sleep(KEY_OVERLAP)
+
+
+def _is_forgotten(error: Exception) -> bool:
+    return isinstance(error, Refused) and error.code is ErrorCode.HOST_FORGOTTEN
 
 
 def _confirmation(held: Credentials) -> tuple[int, int]:

@@ -2,6 +2,7 @@
 
 A cluster that manages its hosts keeps its own records. In any other cluster the snapshot's are
 dormant, since they might lock out its servers. Its adoption, which names those, revives them.
+``rebuild.py`` handles the other order.
 """
 
 from __future__ import annotations
@@ -49,7 +50,13 @@ def keep_membership(state: State, restored: State) -> None:
             _keep_tokens(state, restored)
         for name in _KEPT:
             setattr(restored, name, getattr(state, name))
-    elif (saved := trust_of(restored)) is not None:
+    else:
+        make_dormant(restored)
+
+
+def make_dormant(restored: State) -> None:
+    """Suspend the snapshot's records of hosts, if it has any."""
+    if (saved := trust_of(restored)) is not None:
         restored.host_trust.delete(ONLY, index=restored.index)
         restored.host_trust.put(replace(saved, is_dormant=True), index=restored.index)
 
@@ -60,12 +67,12 @@ def _keep_tokens(state: State, restored: State) -> None:
     accessors.update(*(removed.accessors for removed in state.removed_keys.rows.values()))
     for accessor in sorted(map(str, accessors)):
         if (token := state.tokens.rows.get(accessor)) is not None:
-            restored.tokens.put(_relinked(token, state, restored), index=restored.index)
+            restored.tokens.put(relinked(token, state, restored), index=restored.index)
         else:
             restored.tokens.delete(accessor, index=restored.index)
 
 
-def _relinked(token: ACLToken, state: State, restored: State) -> ACLToken:
+def relinked(token: ACLToken, state: State, restored: State) -> ACLToken:
     """The snapshot may lack the policy of replication tokens, or have it under another ID."""
     own = next(iter(state.policies.by("name", REPLICATION_POLICY)), None)
     if own is None or all(link.id != own.id for link in token.policies):
@@ -76,10 +83,10 @@ def _relinked(token: ACLToken, state: State, restored: State) -> ACLToken:
     return replace(token, policies=tuple(links))
 
 
-def revive(tx: Transaction, write: AdoptHosts) -> tuple[HostTrust, HostSecrets]:
+def revive(tx: Transaction, write: AdoptHosts, live: State) -> tuple[HostTrust, HostSecrets]:
     """End the dormancy, and make room for the adopted hosts. Return the agent CA to store.
 
-    With another CA than the snapshot's, a rotation to it begins.
+    With another CA than the snapshot's, a rotation to it begins. ``live`` has the running servers.
 
     Raises:
         Refused: the servers run with a CA or a key that the snapshot's cluster had given up.
@@ -93,10 +100,10 @@ def revive(tx: Transaction, write: AdoptHosts) -> tuple[HostTrust, HostSecrets]:
     if not is_same_ca and signing in saved.adopted_key_ids:
         raise _given_up("this agent CA was retired")
     for host in write.hosts:
-        is_running = _is_running_server(state, host)
+        is_running = _is_running_server(live, host)
         if is_running and host.key_id in state.removed_keys.rows:
             raise _given_up(f'the server "{host.name}" was removed')
-        if is_running or not is_same_ca:
+        if is_running or host.invitation_id or not is_same_ca:
             _drop_namesake(tx, host)
     if is_same_ca:
         return saved, secrets
@@ -112,6 +119,7 @@ def revive(tx: Transaction, write: AdoptHosts) -> tuple[HostTrust, HostSecrets]:
         roots=(*saved.roots, *write.trust.roots),
         cross_signed=saved.cross_signed,
         adopted_key_ids=saved.adopted_key_ids,
+        lost_periods=saved.lost_periods,
         restored_key_id=saved.signing_key_id,
         rotation=Rotation(
             secret="agent-ca",  # noqa: S106 - its name

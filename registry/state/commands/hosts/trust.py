@@ -24,9 +24,14 @@ def adopt(tx: Transaction, write: AdoptHosts) -> list[str]:
     Raises:
         Refused: the cluster has another agent CA.
     """
+    return adopt_into(tx, write, tx.state)
+
+
+def adopt_into(tx: Transaction, write: AdoptHosts, live: State) -> list[str]:
+    """:func:`adopt`, also in a restored state that has yet to replace ``live``."""
     state = tx.state
     if (trust := trust_of(state)) is None:
-        _begin(tx, write)
+        _begin(tx, write, live)
     elif trust.signing_key_id != write.trust.signing_key_id:
         raise Refused(
             "the cluster has another agent CA than this one; add hosts with `lictor host invite`",
@@ -41,9 +46,9 @@ def adopt(tx: Transaction, write: AdoptHosts) -> list[str]:
     return [host.name for host in hosts if not _admit(tx, host)]
 
 
-def _begin(tx: Transaction, write: AdoptHosts) -> None:
+def _begin(tx: Transaction, write: AdoptHosts, live: State) -> None:
     is_restored = DORMANT in tx.state.host_trust.rows
-    trust, secrets = revive(tx, write) if is_restored else (write.trust, write.secrets)
+    trust, secrets = revive(tx, write, live) if is_restored else (write.trust, write.secrets)
     adopted = sorted({*trust.adopted_key_ids, write.trust.signing_key_id})
     _store(tx, replace(trust, adopted_key_ids=tuple(adopted)), secrets)
 
@@ -62,7 +67,7 @@ def _admit(tx: Transaction, host: Host) -> bool:
         return not host.key_id or host.key_id in existing.key_ids
     if not _is_new_key(tx.state, host.key_id):
         return False
-    tx.put(tx.state.hosts, replace(host, enrolled_at=tx.time // NANOSECONDS))
+    tx.put(tx.state.hosts, replace(host, enrolled_at=host.enrolled_at or tx.time // NANOSECONDS))
     return True
 
 
