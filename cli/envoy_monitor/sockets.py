@@ -16,8 +16,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+PIDFD_OPEN: Final = 434
 PIDFD_GETFD: Final = 438
-"""The number of the system call, on x86-64 and on ARM."""
+"""The numbers of the system calls, on x86-64 and ARM. Conda's Python has no ``os.pidfd_open``."""
 
 
 def shut_down(pid: int, matches: Callable[[socket.socket], bool]) -> int:
@@ -32,9 +33,11 @@ def shut_down(pid: int, matches: Callable[[socket.socket], bool]) -> int:
 
 
 def _sockets(pid: int) -> Iterator[socket.socket]:
-    if sys.platform != "linux" or not hasattr(os, "pidfd_open"):
+    if sys.platform != "linux":
         raise OSError(errno.ENOSYS, os.strerror(errno.ENOSYS))
-    libc, process = ctypes.CDLL(None, use_errno=True), os.pidfd_open(pid)
+    libc = ctypes.CDLL(None, use_errno=True)
+    if (process := libc.syscall(PIDFD_OPEN, pid, 0)) < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
     try:
         for entry in Path(f"/proc/{pid}/fd").iterdir():
             descriptor = libc.syscall(PIDFD_GETFD, process, int(entry.name), 0)

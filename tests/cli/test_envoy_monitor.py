@@ -1,11 +1,16 @@
 """The decisions of Envoy's parent."""
 
 import json
+import os
+import socket
+import sys
 from functools import partial
+from pathlib import Path
 
 import pytest
 
-from lictor.cli.envoy_monitor import files
+from lictor.cli.daemon.proxy.envoy import unnamed_file
+from lictor.cli.envoy_monitor import files, sockets
 from lictor.cli.envoy_monitor.handshakes import CONNECTED, Handshakes
 from lictor.connect.xds.bootstrap import token_secret
 
@@ -43,3 +48,25 @@ def test_only_repeated_handshake_failures_are_a_rejection(connected, failures, s
     for now, (state, count) in enumerate(zip(connected, failures, strict=True)):
         found = handshakes.rejected_since(f"{CONNECTED}: {state}\nerrors: {count}\n", now=now)
     assert found == since
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs pidfd_getfd")
+def test_a_connection_is_closed_without_os_pidfd_open(monkeypatch):
+    try:
+        sockets.shut_down(os.getpid(), lambda _: False)
+    except OSError as error:
+        pytest.skip(f"this host lends no descriptors: {error}")
+    monkeypatch.delattr("os.pidfd_open", raising=False)
+    near, far = socket.socketpair()
+    with near, far:
+        sockets.shut_down(os.getpid(), lambda it: os.path.sameopenfile(it.fileno(), near.fileno()))
+        assert far.recv(1, socket.MSG_DONTWAIT) == b""
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs memfd_create")
+def test_the_bootstrap_stays_in_memory_without_os_memfd_create(monkeypatch):
+    monkeypatch.delattr("os.memfd_create", raising=False)
+    path = Path(unnamed_file("bootstrap", b"token"))
+    target, content = path.readlink(), path.read_bytes()
+    os.close(int(path.name))
+    assert (target.name.startswith("memfd:"), content) == (True, b"token")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import json
 import os
 import re
@@ -14,12 +15,13 @@ import tempfile
 from collections.abc import Sequence
 from importlib import metadata
 from pathlib import Path
-from typing import Final, NoReturn
+from typing import IO, Final, NoReturn
 
 import lictor
 from lictor.cli.console.errors import Failure
 from lictor.cli.envoy_monitor.monitor import Settings
 from lictor.connect.proxycfg.snapshot import GATEWAY_CONNECTION_AGE
+from lictor.runtime.linux.memfd import memory_file
 from lictor.runtime.os_text import os_reason
 
 from . import envoy_parent
@@ -138,14 +140,20 @@ def exec_envoy(
 
 def unnamed_file(label: str, content: bytes) -> str:
     """The path at which child processes can open a private file with ``content``."""
-    with (
-        os.fdopen(os.memfd_create(label), "w+b")
-        if hasattr(os, "memfd_create")
-        else tempfile.TemporaryFile()
-    ) as file:
+    with _private_file(label) as file:
         os.fchmod(file.fileno(), 0o600)
         file.write(content)
         file.seek(0)
         kept = os.dup(file.fileno())
     os.set_inheritable(kept, True)
     return f"/dev/fd/{kept}"
+
+
+def _private_file(label: str) -> IO[bytes]:
+    """A file without a name: in memory, unless the system has no such files."""
+    try:
+        return os.fdopen(memory_file(label), "w+b")
+    except OSError as error:
+        if error.errno != errno.ENOSYS:
+            raise
+        return tempfile.TemporaryFile()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ctypes
 import errno
 import os
 from typing import Final
@@ -20,6 +19,8 @@ def memory_file(name: str) -> int:
     """
     if hasattr(os, "memfd_create"):
         return os.memfd_create(name, MFD_CLOEXEC)
+    import ctypes  # it is large, and some Pythons lack it
+
     create = getattr(ctypes.CDLL(None, use_errno=True), "memfd_create", None)
     if create is None:
         raise OSError(errno.ENOSYS, "in-memory files (memfd_create) need Linux")
