@@ -6,7 +6,7 @@ Streams of equal clients, such as both Envoys of a hot restart, share a feed.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Set
+from collections.abc import Callable, Iterable, Mapping, Set
 from typing import Final
 
 import structlog
@@ -17,13 +17,15 @@ from lictor.registry.acl.authorizer import Authorizer
 from lictor.registry.errors import NoToken, RegistryError
 
 from . import lease
-from .client import Client, Source
+from .client import RUNTIME_LAYER, Client, Source
 from .compiler import CompiledPart, Compiler
 from .kinds import KINDS, SourceFactory
 from .local_agent import LocalAgent
 from .proxyless import MAX_SERVICES, ProxylessSource
-from .resource import Part, Resources
+from .resource import EXTENSION, RUNTIME, Part, Resources
+from .resources.authorization import Destination
 from .shares import PER_TOKEN, Budget, TokenShare
+from .stream import Stream
 from .traffic.denied_callers import DeniedCallers
 from .traffic.observer import Observer
 from .traffic.tap_sender import TapSender
@@ -114,7 +116,11 @@ class Feed:
         )
         self.taps: TapSender = former.taps if former else TapSender(agent, self.observer.tap)
         self.taps.token = client.token
-        self.callers = DeniedCallers()
+        self.callers = DeniedCallers(client.node_id)
+        self.streams: list[Stream] = []
+        """Those that deliver ``resources``, oldest first."""
+        self._held: dict[str, Mapping[str, str]] = {}
+        """By type, the versions that a reconnected Envoy has listed, until they are compared."""
         self.error: StreamError | None = None
         """Why the feed has ended."""
         self.listeners: set[Callable[[], None]] = set()
@@ -138,6 +144,25 @@ class Feed:
         self._names = listeners
         if self._source is not None:
             self._source.subscribe(listeners)
+
+    def note_held(self, type_url: str, versions: Mapping[str, str]) -> None:
+        """Note the resources that the client has from an earlier stream."""
+        if versions and type_url in {EXTENSION, RUNTIME} and not self.client.proxyless:
+            self._held[type_url] = versions
+            self._compare_held()
+
+    def _compare_held(self) -> None:
+        """Enforce all denies anew if Envoy had other intentions, or was still enforcing one."""
+        if self.resources is None or not self._held:
+            return
+        held, self._held = self._held, {}
+        filters = (Destination(each.service, "").resource("rbac") for each in self.callers.tables)
+        for type_url, name in ((RUNTIME, RUNTIME_LAYER), *((EXTENSION, each) for each in filters)):
+            current = self.resources[type_url].get(name)
+            if current and held.get(type_url, {}).get(name) not in {None, current.version}:
+                self.callers.assume_deny(now=self._agent.runtime.clock.now())
+                self._changed.set()
+                return
 
     def close(self) -> None:
         """Stop watching, when the last stream has ended."""
@@ -215,7 +240,7 @@ class Feed:
                 latest = [*parts, *lease.parts(self.client)]
                 self.observer.follow(self.kind, self.service, latest)
                 self.callers.follow(latest, now=clock.now())
-            if not self.callers.check(now=clock.now()) and parts is None:
+            if not self._check_callers() and parts is None:
                 continue
             compiler.update(self.callers.applied(latest))
             for text in compiler.unsupported:
@@ -224,7 +249,12 @@ class Feed:
             self.certificate_expiry, self.trust = compiler.certificate_expiry, compiler.trust
             self.resources, self._unsupported = compiler.resources, compiler.unsupported
             self.staged = compiler.staged
+            self._compare_held()
             self._notify()
+
+    def _check_callers(self) -> bool:
+        since = self.streams[-1].waiting_since() if self.streams else None  # older ones may be dead
+        return self.callers.check(now=self._agent.runtime.clock.now(), waiting_since=since)
 
     async def _prepared(self, compiler: Compiler, parts: Iterable[Part]) -> list[Part]:
         """``parts``, compiled over several turns: the client decides how many there are."""

@@ -33,7 +33,8 @@ from .resource import LISTENER, SERVICES
 from .session import Session, response_message
 from .shares import Budget
 from .status import TESTED_ENVOY_VERSIONS
-from .traffic.access_log_service import AccessLogService
+from .traffic.access_log_service import AccessLogService, identify
+from .traffic.denied_callers import ANY_SERVICE
 from .traffic.reports import report_proxy
 
 log = structlog.get_logger("xds")
@@ -53,6 +54,8 @@ RECONNECT_TIMEOUT: Final = 10.0
 """Seconds for which an Envoy's counts and taps wait for its next stream, as with a new token."""
 LISTING_TIMEOUT: Final = 0.2
 """Seconds between the requests with which an Envoy lists its resources, all at once."""
+REFUSAL_INTERVAL: Final = 0.5
+"""Seconds between the refused connections that feeds learn of. Envoy retries every second."""
 MAX_CLOSED: Final = 64
 """Streams that the agent closed, kept for the status until their proxy connects again."""
 CLOSED_RETENTION: Final = 120.0
@@ -105,6 +108,7 @@ class XDSServer:
         """By node ID, the feed of a proxy that was last updated. It stays briefly after its end."""
         self._open = 0
         self._rejecting = 0
+        self._next_refusal_at = 0.0
         self._proxyless = 0
         self._metrics.streams.set_function(lambda: self._open)
         self._metrics.rejecting.set_function(
@@ -158,6 +162,13 @@ class XDSServer:
         """Reject all streams. Each Envoy reconnects, and then loses its listeners at once."""
         self._agent.removal = reason
 
+    def note_refused_connection(self) -> None:
+        """Note that a gRPC port was full. The connection may have had any proxy's access log."""
+        if (now := self._clock.now()) >= self._next_refusal_at:
+            self._next_refusal_at = now + REFUSAL_INTERVAL
+            for feed in self._feeds.values():
+                feed.callers.note_loss(ANY_SERVICE, "a gRPC port has refused a connection")
+
     async def close(self) -> None:
         """End the streams and their watches. Stop the gRPC server first."""
         await cancel_and_wait(*self._tasks)
@@ -201,7 +212,9 @@ class XDSServer:
         raise StreamError("DEADLINE_EXCEEDED", f"no request within {timeout:g} s")
 
     async def _receive_logs(self, first: bytes, token: str, context: Any) -> bytes:
-        def feed_of(node: Any, authorizer: Authorizer) -> Feed | None:
+        node, traffic = identify(first)
+
+        def feed_of(authorizer: Authorizer) -> Feed | None:
             # around a rotation, this stream and the proxy's ADS stream have different tokens
             feed = self._feeds.get(client_of(node, token))
             if feed is None or feed.resources is None:
@@ -213,8 +226,16 @@ class XDSServer:
             self._on_worker_connection(context.peer())
             return feed
 
-        with self._counted(checked_token(token), "access log streams"):
-            await self._access_logs.receive(first, token, context, feed_of)
+        ending = "an access log stream has ended"
+        try:
+            with self._counted(checked_token(token), "access log streams"):
+                await self._access_logs.receive(first, traffic, token, context, feed_of)
+        except StreamError as error:
+            ending = f"an access log stream was refused: {error}"
+            raise
+        finally:
+            if traffic.direction == "inbound" and (feed := self._serving.get(node.id)):
+                feed.callers.note_loss(traffic.service, ending)
         return b""
 
     @contextmanager

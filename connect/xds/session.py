@@ -59,6 +59,7 @@ class Session:
     async def run(self, feed: Feed, first: Any, context: Any) -> None:
         """Serve the stream until the client closes it. Raises StreamError."""
         self._feed = feed
+        feed.streams.append(self._stream)
         outbox: asyncio.Queue[Response] = asyncio.Queue()
         tasks = [
             asyncio.create_task(self._read(feed, first, context)),
@@ -72,6 +73,7 @@ class Session:
                 deadline = self._step(feed, outbox)
                 await self._clock.wait(self._wake, until=deadline)
         finally:
+            feed.streams.remove(self._stream)
             for task in tasks:
                 task.cancel()
             results = await asyncio.gather(*tasks, return_exceptions=True)
@@ -120,10 +122,13 @@ class Session:
     async def _read(self, feed: Feed, message: Any, context: Any) -> None:
         while message is not grpc.aio.EOF:
             request = self._request(message)
+            is_first = request.type_url not in self._stream.subscriptions
             try:
                 self._receive(request)
             except TooManyNames as error:
                 raise StreamError("RESOURCE_EXHAUSTED", str(error)) from error
+            if is_first:
+                feed.note_held(request.type_url, request.held)
             if request.type_url == LISTENER:
                 feed.subscribe(frozenset(self._stream.subscriptions[LISTENER].names))
             self.wake()

@@ -177,6 +177,7 @@ class GRPCPorts:
             proxy_reported=host.proxy_reported,
         )
         self._xds = XDSServer(agent, self._metrics, on_worker_connection=self._relay.exempt)
+        self._relay.on_refused = self._xds.note_refused_connection
         self._grpc.add_generic_rpc_handlers(self._xds.handlers())
         secure = partial(self._relay.secure, tls, config.limits.https_handshake_timeout)
         await self._listen("gRPC TLS", config.listeners.grpc_tls, secure)

@@ -129,6 +129,8 @@ class GRPCRelay:
         self._numbers = itertools.count()
         self._by_peer: dict[str, AdmittedConnection] = {}
         self._opening = TaskSet()
+        self.on_refused: Callable[[], None] = lambda: None
+        """Called for each connection for which there is no room."""
 
     def plain(self, *, is_unix: bool) -> asyncio.Protocol:
         """The protocol of a new plaintext connection."""
@@ -161,6 +163,7 @@ class GRPCRelay:
     ) -> None:
         admitted = (self._unix if is_unix else self.tcp).admit(transport)
         if admitted is None:
+            self.on_refused()
             return
         client, name = _End(), str(next(self._numbers))
         self._by_peer[name] = admitted
@@ -199,6 +202,7 @@ class GRPCRelay:
                     _require_free_descriptors()
         except OSError as error:
             admitted.reject(Reason.CROWDED, str(error))
+            self.on_refused()
         except asyncio.CancelledError:
             transport.abort()
             raise

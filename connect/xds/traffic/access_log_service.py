@@ -9,10 +9,10 @@ from typing import Any, Final
 
 import grpc
 import structlog
-from envoy.service.accesslog.v3.als_pb2 import StreamAccessLogsMessage
 from google.protobuf.message import DecodeError
 
 from lictor import phrases
+from lictor.connect.intentions.flows import TCP
 from lictor.connect.proxycfg.watches import TERMINATING
 from lictor.connect.xds.feed import Feed, StreamError, authorize
 from lictor.connect.xds.local_agent import LocalAgent
@@ -21,7 +21,9 @@ from lictor.registry.acl.authorizer import Authorizer
 from lictor.registry.errors import RegistryError, Unavailable
 from lictor.registry.rpc.timeouts import within
 
+from . import messages
 from .backlog import Backlog
+from .denied_callers import DeniedCallers
 from .entries import Traffic
 from .observer import Observer
 
@@ -31,6 +33,7 @@ INTERVAL: Final = 2.0
 """Seconds between reports to the servers."""
 LAST_READ_TIMEOUT: Final = 0.1
 BATCH: Final = 1000
+MALFORMED: Final = "malformed access log message"
 LOOP_SHARE: Final = 0.2
 """The share of the agent's time that entries may take. Envoy drops what is not read."""
 
@@ -48,30 +51,29 @@ class AccessLogService:
     async def receive(
         self,
         first: bytes,
+        traffic: Traffic,
         token: str,
         context: Any,
-        feed_of: Callable[[Any, Authorizer], Feed | None],
+        feed_of: Callable[[Authorizer], Feed | None],
     ) -> None:
-        """Count the entries of one stream until it ends. ``feed_of`` finds a node's feed.
+        """Count the entries of one stream until it ends. ``feed_of`` finds its proxy's feed.
 
         Raises:
             StreamError: the stream is malformed or not authorized.
         """
-        data, message, backlog = first, _decoded(first), Backlog()
-        node = message.identifier.node
-        try:
-            traffic = Traffic(message.identifier.log_name)
-        except ValueError as error:
-            raise StreamError("INVALID_ARGUMENT", "the log name is not one of ours") from error
+        data, backlog = first, Backlog()
         authorizer = await self._authorize(token, traffic)
         ended = asyncio.Event()
         reporting = asyncio.create_task(self._report(traffic, token, ended))
         observer, is_counted = Observer(), False
         try:
             while True:
-                began, feed = self._clock.now(), feed_of(node, authorizer)
-                observer, wall = _observer(feed, traffic, message, authorizer), self._clock.wall()
+                began, wall, feed = self._clock.now(), self._clock.wall(), feed_of(authorizer)
+                callers, observer = _receivers(feed, traffic, authorizer)
+                message = _decoded(data, feed)
+                traffic.track(message, callers, now=began, wall=wall)
                 if backlog.may_have_dropped(message, len(data), wall=wall):
+                    callers.note_loss(traffic.service, "Envoy may have dropped access log entries")
                     observer.note_loss(traffic.direction)
                     self._metrics.late_access_logs.inc()
                 count = traffic.add(message, observer, now=began, wall=int(wall))
@@ -86,7 +88,6 @@ class AccessLogService:
                 if (data := await context.read()) is grpc.aio.EOF:
                     break
                 is_counted = False
-                message = _decoded(data)
                 if traffic.by_sni:  # the token may have gained or lost a linked service
                     authorizer = await self._authorize(token, traffic)
         except StreamError:
@@ -136,31 +137,46 @@ class AccessLogService:
                     break
 
 
-def _observer(
-    feed: Feed | None, traffic: Traffic, message: Any, authorizer: Authorizer
-) -> Observer:
-    """Where ``message`` counts, after ``feed`` has noted its connections.
+def identify(first: bytes) -> tuple[Any, Traffic]:
+    """The node and the log that a stream's first message names. Raises StreamError."""
+    try:
+        identifier = messages.identifier(first)
+        return identifier.node, Traffic(identifier.log_name)
+    except DecodeError as error:
+        raise StreamError("INVALID_ARGUMENT", MALFORMED) from error
+    except ValueError as error:
+        raise StreamError("INVALID_ARGUMENT", "the log name is not one of ours") from error
+
+
+def _receivers(
+    feed: Feed | None, traffic: Traffic, authorizer: Authorizer
+) -> tuple[DeniedCallers, Observer]:
+    """Where the next message's open connections are noted, and where its entries count.
 
     Figures travel in the proxy's report, which speaks only for its own service, or for the linked
     ones of a terminating gateway. Those of others go to an observer that nobody reads.
     """
     if feed is None:
-        return Observer()
-    is_own = feed.service == traffic.service or feed.kind == TERMINATING
-    if traffic.direction == "inbound" and not is_own:
-        return Observer()
+        return DeniedCallers(), Observer()
+    if traffic.direction != "inbound":
+        return DeniedCallers(), feed.observer
+    if feed.service != traffic.service and feed.kind != TERMINATING:
+        return DeniedCallers(), Observer()
     if traffic.by_sni:
         traffic.link(feed.callers.tables, partial(_may_write, authorizer))
-    traffic.track(message, feed.callers)
-    return feed.observer
+    if traffic.protocol == TCP and not feed.client.has_lease:
+        feed.callers.note_loss(traffic.service, "Envoy's bootstrap is too old to list connections")
+    return feed.callers, feed.observer
 
 
 def _may_write(authorizer: Authorizer, service: str) -> bool:
     return authorizer.allows("service", service, "write")
 
 
-def _decoded(data: bytes) -> Any:
+def _decoded(data: bytes, feed: Feed | None) -> Any:
     try:
-        return StreamAccessLogsMessage.FromString(data)
+        return messages.decode(data)
     except DecodeError as error:
-        raise StreamError("INVALID_ARGUMENT", "malformed access log message") from error
+        if feed is not None:
+            log.warning("access log is unreadable", proxy=feed.client.node_id, error=str(error))
+        raise StreamError("INVALID_ARGUMENT", MALFORMED) from error

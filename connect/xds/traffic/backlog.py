@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from lictor.connect.xds.resources.access_logs import BUFFER_BYTES
 
-from .fields import seconds
+from .fields import logged_at
 
 MAX_UNREAD: Final = 8
 """Messages that may have been waiting when a buffer filled up."""
@@ -26,7 +26,6 @@ class Backlog:
         """Note that ``message`` was read at the Unix time ``wall``."""
         entries, found = message.http_logs.log_entry or message.tcp_logs.log_entry, False
         if entries and size_bytes >= BUFFER_BYTES and len(self._read_at) == MAX_UNREAD:
-            last = entries[-1].common_properties
-            found = seconds(last.start_time) + seconds(last.duration) < self._read_at[0]
+            found = logged_at(entries[-1].common_properties) < self._read_at[0]
         self._read_at.append(wall)
         return found

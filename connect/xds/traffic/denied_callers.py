@@ -1,15 +1,14 @@
-"""Follows the open connections and HTTP streams of callers that intentions deny. Sans-IO.
+"""Decides how the open connections and HTTP streams of denied callers are closed. Sans-IO.
 
-:mod:`..resources.revocation` closes a connection when its caller sends. For an HTTP service it must
-first learn which denied callers have a stream, so Envoy lists its streams after each change of the
-denied. If a denied caller stays silent, Envoy's parent closes its socket. Where that does not
-happen, Envoy's only way to close is to replace the filter chain.
+A deny drains its service, unless the access log shows in time that no denied caller is left. For
+that, Envoy lists what is open (the *probe*). :mod:`..resources.revocation` closes a connection when
+its caller sends, and Envoy's parent closes the socket of a silent one.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from math import inf
 from typing import Final, cast
 
@@ -25,30 +24,53 @@ GRACE: Final = 4.0
 MARKED: Final = 0.5
 """Seconds for which a chain is replaced. It then returns to what a restarted agent would build."""
 PROBE_TIME: Final = 5.0
-"""Seconds for which Envoy lists its open connections and HTTP streams."""
+"""Seconds after a deny for which Envoy lists its open connections and HTTP streams."""
 PROBE_INTERVAL: Final = 0.25
+MAX_DELAY: Final = 4.0
+"""Seconds that a log entry may take to arrive. A later one could miss the end of the probe."""
+MAX_ACK_DELAY: Final = 1.0
+"""Seconds without an acknowledgement after which Envoy may not have received the probe."""
 MAX_CONNECTIONS: Final = 10_000
+ANY_SERVICE: Final = "*"
+
+
+@dataclass(slots=True)
+class _Probe:
+    """The state of a service's access log since one deny."""
+
+    former: revocation.Table
+    """The service's table before the deny."""
+    until: float
+    has_entries: bool = False
+    loss: str = ""
+    """Why entries may be missing."""
 
 
 class DeniedCallers:
     """The open inbound connections and streams of one proxy, and the drains that they cause."""
 
-    def __init__(self) -> None:
+    def __init__(self, proxy: str = "") -> None:
+        self._proxy = proxy
         self._open: dict[tuple[str, str], str] = {}
         """The caller, by service and connection. Of HTTP streams, only those of denied callers."""
+        self._unanswered: dict[tuple[str, str], float] = {}
+        """When each denied request without a response was last listed. It may become a stream."""
         self._denied_since: dict[tuple[str, str], float] = {}
         """Infinite once the connection's filter chain has been drained."""
         self._tables: dict[str, revocation.Table] = {}
         self._streaming: frozenset[tuple[str, str]] = frozenset()
         self._peers: frozenset[str] = frozenset()
-        self._probe_until: float | None = None
+        self._probes: list[_Probe] = []
+        self._is_probing = False
+        self._overflowed: set[str] = set()
+        """The services of which a denied caller's connection had to be forgotten."""
         self._marked: set[str] = set()
         self._marked_at = 0.0
 
     @property
     def follows_streams(self) -> bool:
-        """Whether log entries of HTTP requests can matter."""
-        return self._probe_until is not None or bool(self._streaming)
+        """Whether the end of an HTTP request can matter."""
+        return bool(self._open or self._unanswered)
 
     @property
     def tables(self) -> Iterable[revocation.Table]:
@@ -57,20 +79,46 @@ class DeniedCallers:
 
     def opened(self, service: str, connection: str, caller: str) -> None:
         """Note a connection or a stream; the oldest is forgotten if there are too many."""
+        self._unanswered.pop((service, connection), None)
         table = self._tables.get(service)
         if table is not None and table.is_http and not table.closes(caller):
             return
         self._open[service, connection] = caller
         if len(self._open) > MAX_CONNECTIONS:
-            del self._open[next(iter(self._open))]
+            oldest = next(iter(self._open))
+            if self._is_denied(oldest[0], self._open.pop(oldest)):
+                self._overflowed.add(oldest[0])
+
+    def unanswered(self, service: str, stream: str, caller: str, *, now: float) -> None:
+        """Note a request that awaits its response. The probe lasts while a denied one does."""
+        if not self._is_denied(service, caller):
+            self._unanswered.pop((service, stream), None)
+        elif len(self._unanswered) < MAX_CONNECTIONS:
+            self._unanswered[service, stream] = now
+        else:
+            self._overflowed.add(service)
 
     def closed(self, service: str, connection: str) -> None:
         """Note the end of a connection or a stream."""
         self._open.pop((service, connection), None)
+        self._unanswered.pop((service, connection), None)
+
+    def note_entries(self, service: str, *, delay: float) -> None:
+        """Note that the log of ``service`` has delivered entries, ``delay`` seconds old."""
+        if delay > MAX_DELAY:
+            self.note_loss(service, f"the access log is {delay:.0f} s late")
+        for probe in self._probes:
+            probe.has_entries |= probe.former.service == service
+
+    def note_loss(self, service: str, reason: str) -> None:
+        """Note that entries of ``service``, or of :data:`ANY_SERVICE`, may never be read."""
+        for probe in self._probes:
+            if service in {probe.former.service, ANY_SERVICE}:
+                probe.loss = probe.loss or reason
 
     def next_check(self, *, now: float, latest: float) -> float:
         """When :meth:`check` is due, if that is before ``latest``."""
-        is_busy = self._marked or self._peers or self._probe_until is not None
+        is_busy = self._is_probing or self._probes
         return min(now + PROBE_INTERVAL, latest) if is_busy else latest
 
     def follow(self, parts: Iterable[Part], *, now: float) -> None:
@@ -84,18 +132,29 @@ class DeniedCallers:
             # the end of a connection goes unnoticed while its service is not linked
             self._open = {key: each for key, each in self._open.items() if key[0] not in relinked}
         for name, table in self._tables.items():
-            # a deny may have been written while Envoy had no stream
-            unknown = revocation.Table(name, others_stay=True, exceptions=frozenset())
-            if table.closes_more_than(before.get(name, unknown)):
-                self._probe_until = now + PROBE_TIME
+            former = before.get(name, table)
+            # a change of the protocol replaces the filter chain anyway
+            if table.is_http == former.is_http and table.closes_more_than(former):
+                self._probes.append(_Probe(former, now + PROBE_TIME))
 
-    def check(self, *, now: float) -> bool:
-        """Whether the result of :meth:`applied` has changed."""
-        before = (self._streaming, self._peers, self._probe_until, self._marked)
+    def assume_deny(self, *, now: float) -> None:
+        """Treat every deny as new, for an Envoy that may have missed one while it had no stream."""
+        for name, table in self._tables.items():
+            unknown = revocation.Table(name, others_stay=True, exceptions=frozenset())
+            if table.closes_more_than(unknown):
+                self._probes.append(_Probe(unknown, now + PROBE_TIME))
+
+    def check(self, *, now: float, waiting_since: float | None = None) -> bool:
+        """Whether the result of :meth:`applied` has changed.
+
+        ``waiting_since`` is the time of the oldest update that Envoy has not acknowledged. Later
+        ones queue behind it, so a probe or a mark that ended meanwhile would never be sent.
+        """
+        before = (self._streaming, self._peers, self._is_probing, self._marked)
         self._denied_since = {
             key: self._denied_since.get(key, now)
             for key, caller in self._open.items()
-            if (table := self._tables.get(key[0])) and table.closes(caller)
+            if self._is_denied(key[0], caller)
         }
         http = {name for name, table in self._tables.items() if table.is_http}
         for key in [key for key in self._open.keys() - self._denied_since if key[0] in http]:
@@ -103,30 +162,63 @@ class DeniedCallers:
         self._streaming = frozenset(
             (key[0], caller) for key, caller in self._open.items() if key[0] in http
         )
-        if self._probe_until is not None and now >= self._probe_until:
-            self._probe_until = None
+        if waiting_since is not None and now - waiting_since > MAX_ACK_DELAY:
+            for probe in self._probes:
+                probe.until = now + PROBE_TIME
         if not self._marked:
             self._drain(now)
-        elif now >= self._marked_at + MARKED:
+        elif now >= self._marked_at + MARKED and waiting_since is None:
             self._marked = set()
         self._peers = frozenset(
             key[1].partition("/")[0] for key, since in self._denied_since.items() if since < inf
         )
-        return (self._streaming, self._peers, self._probe_until, self._marked) != before
+        # until all is closed, so that a restarted agent sees in Envoy's runtime that work is left
+        self._is_probing = bool(self._probes or self._unanswered or self._peers or self._marked)
+        return (self._streaming, self._peers, self._is_probing, self._marked) != before
+
+    def _is_denied(self, service: str, caller: str) -> bool:
+        return service in self._tables and self._tables[service].closes(caller)
+
+    def _drain_reasons(self, now: float) -> Iterator[tuple[str, str]]:
+        """The services that must be drained now, each with a reason."""
+        for (service, _), since in self._denied_since.items():
+            if now - since >= GRACE:
+                yield service, "a connection is still open"
+        for (service, _), listed_at in self._unanswered.items():
+            if now - listed_at >= PROBE_TIME:
+                yield service, "the access log has stopped listing an open request"
+        for service in self._overflowed:
+            yield service, f"over {MAX_CONNECTIONS} connections are open"
+        for probe in self._probes:
+            if now < probe.until or (probe.has_entries and not probe.loss):
+                continue
+            table = self._tables.get(probe.former.service)
+            if table is not None and table.closes_more_than(probe.former):
+                silent = "no access log has arrived: the service is idle, or its log is lost"
+                yield table.service, probe.loss or silent
 
     def _drain(self, now: float) -> None:
-        due = {key[0] for key, since in self._denied_since.items() if now - since >= GRACE}
-        if due:
-            log.warning("draining to close a denied caller's connection", services=sorted(due))
-            self._marked, self._marked_at = due, now
-            self._denied_since |= {key: inf for key in self._denied_since if key[0] in due}
+        due = dict(self._drain_reasons(now))
+        for service, reason in sorted(due.items()):
+            log.warning(
+                "draining to close a denied caller's connection",
+                proxy=self._proxy,
+                services=[service],
+                reason=reason,
+            )
+        self._marked, self._marked_at, self._overflowed = set(due), now, set()
+        self._denied_since |= {key: inf for key in self._denied_since if key[0] in due}
+        self._unanswered = {key: at for key, at in self._unanswered.items() if key[0] not in due}
+        self._probes = [
+            each for each in self._probes if now < each.until and each.former.service not in due
+        ]
 
     def applied(self, parts: Iterable[Part]) -> Iterator[Part]:
         """``parts``, with the streaming callers, and a mark on the chains of drained services."""
         drains = set(map(revocation.filter_name, self._marked))
         for part in parts:
             if part.build is revocation.runtime:
-                state = (self._streaming, self._probe_until is not None, self._peers)
+                state = (self._streaming, self._is_probing, self._peers)
                 yield Part(part.key, part.build, (*part.arguments, *state))
             elif drains and not part.transition:
                 yield Part(part.key, _marked, (part, drains))

@@ -89,27 +89,38 @@ class Traffic:
                 self._outbound_connection(entry.common_properties, observer, now)
         return len(message.http_logs.log_entry) + len(message.tcp_logs.log_entry)
 
-    def track(self, message: Any, callers: DeniedCallers) -> None:
+    def track(self, message: Any, callers: DeniedCallers, *, now: float, wall: float) -> None:
         """Notify ``callers`` of inbound TCP connections and HTTP streams, open or ended."""
         if self.direction != "inbound":
             return
+        if entries := message.http_logs.log_entry or message.tcp_logs.log_entry:
+            delay = wall - fields.logged_at(entries[-1].common_properties)
+            for service in self._linked.values() if self.by_sni else (self.service,):
+                callers.note_entries(service, delay=delay)
         for entry in message.tcp_logs.log_entry:
             common = entry.common_properties
             if not (service := self._destination(common)):
                 continue
             if common.access_log_type not in {TcpUpstreamConnected, TcpPeriodic}:
                 callers.closed(service, fields.connection(common))
-            elif caller := fields.peer(common):
+            elif caller := fields.peer(common, fields.MAX_URI):
                 callers.opened(service, fields.connection(common), caller)
-        for entry in message.http_logs.log_entry if callers.follows_streams else ():
+        self._track_requests(message.http_logs.log_entry, callers, now)
+
+    def _track_requests(self, entries: Iterable[Any], callers: DeniedCallers, now: float) -> None:
+        for entry in entries:
             common = entry.common_properties
-            stream = f"{fields.connection(common)}/{common.stream_id[:64]}"
-            # an HTTP/1.1 request that waits for its response is no stream, and may finish
-            streams = self.protocol != "http" or entry.response.response_code.value
-            if common.access_log_type != DownstreamPeriodic:
+            is_open = common.access_log_type == DownstreamPeriodic
+            if not is_open and not callers.follows_streams:
+                continue
+            stream = f"{fields.connection(common)}/{fields.stream(common)}"
+            if not is_open:
                 callers.closed(self.service, stream)
-            elif streams and (caller := fields.peer(common)):
-                callers.opened(self.service, stream, caller)
+            elif caller := fields.peer(common, fields.MAX_URI):
+                if self.protocol != "http" or entry.response.response_code.value:
+                    callers.opened(self.service, stream, caller)
+                else:  # an HTTP/1.1 request that waits for its response may finish
+                    callers.unanswered(self.service, stream, caller, now=now)
 
     def _inbound_request(self, entry: Any, observer: Observer, wall: int) -> None:
         common = entry.common_properties

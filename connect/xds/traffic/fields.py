@@ -15,6 +15,7 @@ from lictor.connect.xds.resources import route_labels
 from lictor.connect.xds.resources.access_logs import GRPC_STATUS, LABEL_TAG
 
 MAX_DETAILS: Final = 1024
+MAX_URI: Final = 2048
 _GRPC_UNKNOWN: Final = 2
 _LAST_TIME: Final = 2**33
 _REFUSED_PEER: Final = re.compile(r"SAN.matcher.*?(spiffe://[^\]\s]+)")
@@ -55,6 +56,11 @@ def start_time(common: Any) -> str:
     return timestamp(seconds(common.start_time))
 
 
+def logged_at(common: Any) -> float:
+    """When Envoy made the entry, as Unix time."""
+    return seconds(common.start_time) + seconds(common.duration)
+
+
 def is_aborted(common: Any) -> bool:
     """Whether the upstream or a timeout ended the request."""
     flags = common.response_flags
@@ -90,8 +96,8 @@ def was_routed(common: Any) -> bool:
 
 
 def connection(common: Any) -> str:
-    """Identifies the downstream connection."""
-    remote = common.downstream_remote_address.socket_address
+    """Identifies the downstream connection, by its socket: ``X-Forwarded-For`` has no effect."""
+    remote = common.downstream_direct_remote_address.socket_address
     local = common.downstream_local_address.socket_address
     return f"{remote.address[:64]}:{remote.port_value}>{local.port_value}"
 
@@ -102,24 +108,24 @@ def stream(common: Any) -> int:
     return hash((start.seconds, start.nanos, port, common.stream_id))
 
 
-def peer(common: Any) -> str:
-    """The service in the caller's certificate."""
+def peer(common: Any, max_length: int = MAX_NAME) -> str:
+    """The service in the caller's certificate; by default, only one that a flow can hold."""
     names = common.tls_properties.peer_certificate_properties.subject_alt_name
-    return _service(names[0].uri[:2048]) if names else ""
+    return _service(names[0].uri[:MAX_URI], max_length) if names else ""
 
 
 def refused_peer(common: Any) -> str:
     """The service whose handshake intentions refused."""
     found = _REFUSED_PEER.search(common.downstream_transport_failure_reason[:4096])
-    return _service(found[1]) if found else ""
+    return _service(found[1], MAX_NAME) if found else ""
 
 
 @lru_cache(maxsize=4096)
-def _service(uri: str) -> str:
-    """The service in a SPIFFE ID; empty if there is none that a flow can hold."""
+def _service(uri: str, max_length: int) -> str:
+    """The service in a SPIFFE ID; empty if there is none, or its name is too long."""
     try:
         identity = parse(uri)
     except NotAnIdentity:
         return ""
     service = identity.service if isinstance(identity, ServiceIdentity) else ""
-    return service if len(service) <= MAX_NAME else ""
+    return service if len(service) <= max_length else ""

@@ -17,6 +17,8 @@ CALLERS = ("web", "a-caller-whose-name-is-longer-than-32-bytes-by-13")
 
 
 UPGRADE = b"Connection: upgrade\r\nUpgrade: websocket\r\n\r\n"
+LOGGED = b"X-Request-Id: caf\xe9\r\nX-Forwarded-For: 192.0.2.1\r\n"
+"""Envoy copies these into its access log: one is not UTF-8, and one is not the peer's address."""
 
 
 def websocket(connection):
@@ -114,7 +116,7 @@ def test_only_a_denied_callers_connection_is_closed(mesh, service, deny):
 def upgrade(connection):
     """The status with which a WebSocket is answered; ``None`` if the connection is closed."""
     with suppress(ConnectionError, ssl.SSLError, IndexError):
-        connection.sendall(b"GET / HTTP/1.1\r\nHost: chat\r\n" + UPGRADE)
+        connection.sendall(b"GET / HTTP/1.1\r\nHost: chat\r\n" + LOGGED + UPGRADE)
         return int(connection.recv(4096).split()[1])
     return None
 

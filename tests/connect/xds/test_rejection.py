@@ -4,9 +4,7 @@ import pytest
 
 from lictor.connect.xds.client import LEASE_LAYER, STATUS_LAYER, Client
 from lictor.connect.xds.rejection import RejectedStream
-from lictor.connect.xds.resource import CLUSTER, LISTENER, RUNTIME, Definition, Part
-from lictor.connect.xds.resources import revocation
-from lictor.connect.xds.traffic.denied_callers import GRACE, DeniedCallers
+from lictor.connect.xds.resource import CLUSTER, LISTENER, RUNTIME
 
 LISTENERS = {"public_listener:0.0.0.0:21000": "1", "db:127.0.0.1:9191": "1"}
 
@@ -58,20 +56,3 @@ def test_a_clock_that_is_set_back_restarts_the_grace(held):
     for now in (100_000, 0, 30):
         reconnect(held, "PERMISSION_DENIED", now)
     assert not held[LISTENER]
-
-
-@pytest.mark.parametrize("is_closed", [True, False])
-def test_a_service_is_drained_only_if_a_denied_connection_stays_open(is_closed):
-    table = revocation.Table("db", others_stay=True, exceptions=frozenset({"web"}))
-    chains = [{"filters": revocation.network_filters(table)}]
-    listener = Definition(LISTENER, {"name": "public", "filter_chains": chains})
-    parts = [Part("table", revocation.runtime, ((table,),)), Part("public", list, ([listener],))]
-    callers = DeniedCallers()
-    callers.follow(parts, now=0)
-    callers.opened("db", "127.0.0.1:5000>21000", "web")
-    callers.check(now=0)
-    if is_closed:
-        callers.closed("db", "127.0.0.1:5000>21000")
-    callers.check(now=GRACE)
-    _, public = callers.applied(parts)
-    assert (list(public.build(*public.arguments)) == [listener]) == is_closed

@@ -14,13 +14,13 @@ from support.xds_client import DeltaClient
 
 from lictor.cli.daemon.agent import grpc_ports, grpc_relay
 from lictor.connect.telemetry import trust_digest
-from lictor.connect.xds.resource import CLUSTER, ENDPOINTS, LISTENER, SECRET
+from lictor.connect.xds.resource import CLUSTER, ENDPOINTS, EXTENSION, LISTENER, RUNTIME, SECRET
 from lictor.testing import running_agent
 
 pytestmark = pytest.mark.acceptance
 
 from lictor.connect.xds import feed, server, session, shares  # noqa: E402
-from lictor.connect.xds.traffic import backlog, reports  # noqa: E402
+from lictor.connect.xds.traffic import backlog, denied_callers, reports  # noqa: E402
 
 ROOT = "00000000-0000-0000-0000-000000000001"
 PROXY = "web-sidecar-proxy"
@@ -370,6 +370,94 @@ async def test_access_logs_that_a_deleted_token_leaves_unread_mark_a_tap_as_inco
         assert await call.code() is grpc.StatusCode.UNAUTHENTICATED
         while b"Incomplete" not in await tap.content.readline():
             pass
+
+
+async def deny(agent, caller):
+    """Make ``web`` an HTTP service that denies only ``caller``."""
+    sources = [{"Name": caller, "Action": "deny"}, {"Name": "*", "Action": "allow"}]
+    for entry in (
+        {"Kind": "service-defaults", "Protocol": "http"},
+        {"Kind": "service-intentions", "Sources": sources},
+    ):
+        await agent.ask("PUT", "/v1/config", {"Name": "web", **entry})
+
+
+async def logging_proxy(agent, held=None):
+    """A client that has the versions ``held``, and the versions that it is then sent."""
+    metadata = {"lictor-runtime": "true", "lictor_access_log_service": "true"}
+    proxy, versions = DeltaClient(agent.channel, PROXY, ROOT, **metadata), {}
+    await proxy.warm_up()
+    for type_url, name in ((EXTENSION, "lictor.rbac.web"), (RUNTIME, "lictor")):
+        if held is None:
+            versions[name] = (await proxy.fetch(type_url, name)).resources[0].version
+        else:
+            has = {name: held[name]}
+            await proxy.send(
+                type_url, resource_names_subscribe=[name], initial_resource_versions=has
+            )
+    return proxy, versions
+
+
+async def is_drained(proxy):
+    """Whether a listener is replaced before the probe that is under way has ended."""
+    has_begun = False
+    async with asyncio.timeout(30):
+        while (response := await proxy.accept()).type_url != LISTENER:
+            for each in response.resources if response.type_url == RUNTIME else ():
+                if b"lictor.probe" in each.resource.value:
+                    has_begun = True
+                elif has_begun:
+                    return False
+    return True
+
+
+@pytest.mark.parametrize("fault", ["", "unreadable", "refused", "ended", "dropped", "port full"])
+async def test_a_deny_drains_if_the_log_of_one_worker_fails(fault, monkeypatch):
+    from envoy.service.accesslog.v3.als_pb2 import StreamAccessLogsMessage
+
+    def message():
+        identifier = {"node": {"id": PROXY}, "log_name": "inbound:http:web"}
+        logged = StreamAccessLogsMessage(identifier=identifier)
+        logged.http_logs.log_entry.add().common_properties.start_time.GetCurrentTime()
+        return logged.SerializeToString()
+
+    async def workers():
+        for _ in range(600):
+            yield message()
+            await asyncio.sleep(0.05)
+            if fault == "port full":
+                socket.create_connection(("127.0.0.1", agent.port)).close()
+            elif fault in {"unreadable", "refused", "ended"}:
+                data = message() + (b"\x12\x01\xff" if fault == "unreadable" else b"")
+                await send(iter([data]), metadata=[] if fault == "refused" else token).code()
+
+    monkeypatch.setattr(denied_callers, "PROBE_TIME", 1.5)
+    monkeypatch.setattr(backlog.Backlog, "may_have_dropped", lambda *_, **__: fault == "dropped")
+    async with serving(**{"limits.grpc_max_conns_per_client": 1}) as agent:
+        method = "/envoy.service.accesslog.v3.AccessLogService/StreamAccessLogs"
+        send, token = agent.channel.stream_unary(method), [("x-consul-token", ROOT)]
+        await deny(agent, "other")
+        proxy, _ = await logging_proxy(agent)
+        await send(iter([message()]), metadata=token)  # its connection then stops counting
+        with socket.create_connection(("127.0.0.1", agent.port)):
+            call = send(workers(), metadata=token)
+            await deny(agent, "caller")
+            assert await is_drained(proxy) == bool(fault)
+            call.cancel()
+
+
+async def test_a_deny_that_envoy_missed_is_enforced_without_any_log(agent, monkeypatch):
+    async def is_gone():
+        return not await agent.streams()
+
+    monkeypatch.setattr(denied_callers, "PROBE_TIME", 0.1)
+    await deny(agent, "other")
+    proxy, held = await logging_proxy(agent)
+    proxy.call.cancel()
+    await eventually(is_gone, interval=0.02)
+    await deny(agent, "caller")
+    proxy, _ = await logging_proxy(agent, held)
+    assert await is_drained(proxy)
 
 
 async def test_the_ports_are_advertised_as_nomad_reads_them(agent):
