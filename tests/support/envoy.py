@@ -85,6 +85,10 @@ class Envoy(Sidecar):
         found = json.loads(self.ask(f"/stats?format=json&filter={pattern}"))["stats"]
         return sum(each.get("value", 0) for each in found)
 
+    def is_probing(self):
+        """Whether the agent is still enforcing a deny, which ends in a drain if it is idle."""
+        return "lictor.probe" in json.loads(self.ask("/runtime"))["entries"]
+
     def is_draining(self):
         """Whether it still has a listener or a filter chain that was replaced."""
         return self.stat("^listener_manager.total_.*_draining") > 0

@@ -131,6 +131,11 @@ class DeniedCallers:
         if before and (relinked := before.keys() ^ self._tables.keys()):
             # the end of a connection goes unnoticed while its service is not linked
             self._open = {key: each for key, each in self._open.items() if key[0] not in relinked}
+        self._probes = [  # without those whose deny was taken back
+            each
+            for each in self._probes
+            if self._tables.get(each.former.service, each.former).closes_more_than(each.former)
+        ]
         for name, table in self._tables.items():
             former = before.get(name, table)
             # a change of the protocol replaces the filter chain anyway
@@ -190,12 +195,9 @@ class DeniedCallers:
         for service in self._overflowed:
             yield service, f"over {MAX_CONNECTIONS} connections are open"
         for probe in self._probes:
-            if now < probe.until or (probe.has_entries and not probe.loss):
-                continue
-            table = self._tables.get(probe.former.service)
-            if table is not None and table.closes_more_than(probe.former):
+            if now >= probe.until and (probe.loss or not probe.has_entries):
                 silent = "no access log has arrived: the service is idle, or its log is lost"
-                yield table.service, probe.loss or silent
+                yield probe.former.service, probe.loss or silent
 
     def _drain(self, now: float) -> None:
         due = dict(self._drain_reasons(now))

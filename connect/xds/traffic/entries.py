@@ -94,7 +94,7 @@ class Traffic:
         if self.direction != "inbound":
             return
         if entries := message.http_logs.log_entry or message.tcp_logs.log_entry:
-            delay = wall - fields.logged_at(entries[-1].common_properties)
+            delay = wall - (fields.logged_at(entries) or wall)
             for service in self._linked.values() if self.by_sni else (self.service,):
                 callers.note_entries(service, delay=delay)
         for entry in message.tcp_logs.log_entry:

@@ -56,9 +56,12 @@ def start_time(common: Any) -> str:
     return timestamp(seconds(common.start_time))
 
 
-def logged_at(common: Any) -> float:
-    """When Envoy made the entry, as Unix time."""
-    return seconds(common.start_time) + seconds(common.duration)
+def logged_at(entries: Any) -> float | None:
+    """The Unix time of the last of ``entries`` that has one. Those of open streams have none."""
+    for entry in reversed(entries):
+        if (common := entry.common_properties).HasField("duration"):
+            return seconds(common.start_time) + seconds(common.duration)
+    return None
 
 
 def is_aborted(common: Any) -> bool:

@@ -375,8 +375,12 @@ class Mesh:
 
     def end_row(self) -> None:
         """Undo a row's entries and wait out their drains, which would cut the next row's calls."""
+        may_deny = any(kind == "service-intentions" for kind, _ in self._written)
         self.reset()
         envoys = [each for each in self.proxies.values() if isinstance(each, Envoy)]
+        if may_deny and any(map(Envoy.is_probing, envoys)):
+            wait_for("the end of the probes", lambda: not any(map(Envoy.is_probing, envoys)))
+            self._may_drain = True
         if self._may_drain and envoys:
             self.until_the_proxies_follow()
             self.reset()

@@ -5,8 +5,10 @@ from envoy.service.accesslog.v3.als_pb2 import StreamAccessLogsMessage
 
 from lictor.connect.xds.resource import LISTENER, Definition, Part
 from lictor.connect.xds.resources import revocation
+from lictor.connect.xds.resources.access_logs import BUFFER_BYTES
 from lictor.connect.xds.runtime_keys import DENIED_PEERS
 from lictor.connect.xds.traffic import denied_callers
+from lictor.connect.xds.traffic.backlog import MAX_UNREAD, Backlog
 from lictor.connect.xds.traffic.denied_callers import GRACE, MARKED, PROBE_TIME, DeniedCallers
 from lictor.connect.xds.traffic.entries import Traffic
 
@@ -43,7 +45,7 @@ class Sidecar:
         names = [{"uri": f"spiffe://{DOMAIN}/ns/default/dc/dc1/svc/{caller}"}]
         common = {
             "start_time": {"nanos": stream},
-            "duration": {"seconds": at},
+            "duration": None if is_open else {"seconds": at + 60},
             "stream_id": "chosen by the caller",
             "downstream_remote_address": address("192.0.2.1", 0),
             "downstream_direct_remote_address": address("127.0.0.1", 5000),
@@ -59,7 +61,7 @@ class Sidecar:
             response = {"response_code": {"value": status}}
             message.http_logs.log_entry.add(common_properties=common, response=response)
         now = at + delay
-        Traffic(f"inbound:{self.protocol}:api").track(message, self.callers, now=now, wall=now)
+        Traffic(f"inbound:{self.protocol}:api").track(message, self.callers, now=now, wall=now + 60)
         self.callers.check(now=now)
 
     def runtime(self):
@@ -93,7 +95,7 @@ def test_an_absent_log_causes_one_drain(sidecar):
 
 @pytest.mark.parametrize(("delay", "drains"), [(1, False), (4.5, True)])
 def test_a_late_log_causes_a_drain(sidecar, delay, drains):
-    sidecar.log(0, "allowed", delay=delay)
+    sidecar.log(0, "allowed", is_open=False, delay=delay)
     assert sidecar.drains(PROBE_TIME) == drains
 
 
@@ -102,6 +104,18 @@ def test_a_loss_causes_a_drain_of_its_service(sidecar, service, drains):
     sidecar.callers.note_loss(service, "lost")
     sidecar.log(2, "allowed")
     assert sidecar.drains(PROBE_TIME) == drains
+
+
+def test_an_old_stream_is_not_a_late_entry(sidecar):
+    sidecar.log(1, "allowed")
+    assert not sidecar.drains(PROBE_TIME)
+
+
+@pytest.mark.parametrize(("buffers", "is_suspect"), [(2, False), (MAX_UNREAD + 1, True)])
+def test_only_a_very_long_list_of_open_streams_may_have_lost_entries(buffers, is_suspect):
+    backlog, message = Backlog(), StreamAccessLogsMessage(http_logs={"log_entry": [{}]})
+    sizes = [*[BUFFER_BYTES] * buffers, 100] * 5
+    assert any(backlog.may_have_dropped(message, each, wall=60) for each in sizes) == is_suspect
 
 
 def test_a_further_deny_does_not_postpone_the_drain(sidecar):

@@ -172,7 +172,9 @@ def test_an_intention_that_contradicts_the_verdict_is_not_named():
 def test_drops_are_suspected_only_behind_a_backlog(lag, size, expected):
     backlog = Backlog()
     found = [
-        backlog.may_have_dropped(request(start_time={"seconds": at}), size, wall=at + lag)
+        backlog.may_have_dropped(
+            request(start_time={"seconds": at}, duration={}), size, wall=at + lag
+        )
         for at in range(2 * MAX_UNREAD)
     ]
     assert any(found) == expected
