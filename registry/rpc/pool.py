@@ -11,7 +11,7 @@ import structlog
 
 from lictor.raft.transport.handshake import Handshake
 from lictor.registry.compat import error_text
-from lictor.registry.hosts.admission import REFUSED_KEY
+from lictor.registry.hosts.admission import ALREADY_RUNNING, REFUSED_KEY
 from lictor.runtime.interfaces import Clock, Network
 from lictor.runtime.logs.throttle import LogThrottle
 from lictor.runtime.rejections import Reason, Rejections
@@ -38,6 +38,10 @@ REFUTATION_TIME: Final = 3.0
 
 UNREACHABLE_LOG_PERIOD: Final = 15.0
 """Seconds between two lines for one server and cause. The doctor reports the third line."""
+
+
+class RunningElsewhere(ConnectionRefusedError):
+    """The server knows this host as alive at another address."""
 
 
 class _HandshakeTimeout(ConnectionRefusedError):
@@ -188,6 +192,8 @@ class ConnectionPool:
                 self._on_other_cluster()
             if REFUSED_KEY in detail:
                 self._on_refused_key()
+            if ALREADY_RUNNING in detail:  # a handshake's refusal has no error code
+                raise RunningElsewhere(detail)
             raise ConnectionRefusedError(detail) if refusal else _HandshakeTimeout(detail)
         self._refusals.forget(address)
         earlier = (*self._retired, self._callers.get(address))

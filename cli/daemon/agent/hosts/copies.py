@@ -17,10 +17,10 @@ import structlog
 
 from lictor.cli.daemon.agent.rpc_port import RPCPort
 from lictor.registry.config import AgentConfig, Listen
-from lictor.registry.hosts.admission import ALREADY_RUNNING
 from lictor.registry.hosts.credentials import Credentials
 from lictor.registry.membership.errors import MembershipError
 from lictor.registry.membership.events import Event, NameConflict
+from lictor.registry.rpc.pool import RunningElsewhere
 from lictor.runtime.interfaces import Runtime
 from lictor.runtime.tasks import cancel_and_wait
 
@@ -124,7 +124,7 @@ async def is_refused(config: AgentConfig, port: RPCPort, servers: Iterable[str])
         try:
             await pool.connected(address)
         except OSError as error:
-            return 1 if ALREADY_RUNNING in str(error) else 0
+            return 1 if isinstance(error, RunningElsewhere) else 0
         return -1
 
     try:
