@@ -327,7 +327,7 @@ class ServerConnection:
         try:
             await self.attached()
         except RegistryError as error:
-            if count := self._outage_log.due(type(error), self._clock.now()):
+            if count := self._outage_log.due(error.code, self._clock.now()):
                 log.warning("no server reached", error=str(error), count=count)
 
     async def _monitor(self) -> None:
