@@ -21,6 +21,8 @@ stay valid until they expire, or until the mesh root is rotated. So if its agent
 is stopped or cut off, run `lictor operator rotate mesh-root`.
 """
 
+OPEN_CONNECTIONS: Final = "Open connections can outlast a rotation; a firewall rule ends them."
+
 CLIENT_ADVICE: Final = """\
 It knew the gossip key, and the tokens of the programs that used its agent.{invitation}
 If the host or its disk may be in other hands, replace those tokens, and run:
@@ -86,6 +88,7 @@ def remove(
             "If it stops early, run `lictor operator rotate mesh-root`.",
         )
         mesh_root.rotate_mesh_root(agent, report=report)
+        report(OPEN_CONNECTIONS)
 
 
 def _describe(removal: HostRemoval, *, is_rotating: bool) -> None:
@@ -100,3 +103,4 @@ def _describe(removal: HostRemoval, *, is_rotating: bool) -> None:
     echo(*commands)
     if not is_rotating:
         echo_block(MESH_NOTE, end="")
+        echo(OPEN_CONNECTIONS)

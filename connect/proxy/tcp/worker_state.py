@@ -44,7 +44,7 @@ class Connection(Protocol):
         """Reset the connection."""
 
     def drain(self) -> None:
-        """Close as soon as nothing is in flight, because the proxy is shutting down."""
+        """Close as soon as nothing is in flight, as for a shutdown."""
 
 
 class InboundConnection(Connection, Protocol):

@@ -153,6 +153,8 @@ class Worker:
         if before is None or _access(before) != _access(snapshot):
             for one in tuple(state.inbound):
                 self._faults.guard(one.reauthorize)
+        if before is not None and not set(before.roots_pem) <= set(snapshot.roots_pem):
+            self._require_new_handshakes()
         if snapshot.policy.is_revoked:
             self._end_outbound(snapshot.policy.closed)
         self._application.refresh()
@@ -160,6 +162,11 @@ class Worker:
         state.admitted.update(limit, state.shared, PUBLIC)
         self._serve(snapshot, exposed, renewed=state.contexts is not contexts_before)
         self._report_listeners(snapshot)
+
+    def _require_new_handshakes(self) -> None:
+        """Drain the inbound HTTP connections, which would outlast their caller's retired root."""
+        for one in tuple(self.state.inbound):
+            self._faults.guard(one.drain)
 
     def _end_outbound(self, why: str) -> None:
         """Reset the outbound connections that use the service's identity."""

@@ -22,7 +22,7 @@ from support.mesh.http_callee import (
     received_by,
     serving,
 )
-from support.mesh.worker import APP, PUBLIC, Peer, client_context
+from support.mesh.worker import APP, PUBLIC, Peer, another_root, client_context
 
 from lictor.connect.intentions.permissions import HeaderPermission, HTTPPermission, Permission
 from lictor.connect.proxy.http.interfaces import REQUEST_TIMEOUT
@@ -594,6 +594,15 @@ def test_draining_finishes_the_request_in_flight(world):
     assert b"Connection: close" in got
     assert got.endswith(b"ok")
     assert busy.closed
+
+
+def test_a_keep_alive_connection_survives_a_new_root_but_not_a_retired_one(world):
+    peer, new = world.web(), another_root()
+    world.change(leaf=new.leaf(uri("db")), roots_pem=(authority().pem, new.pem))
+    assert b"Connection: close" not in answered(world, peer.send(get()))
+    world.change(roots_pem=(new.pem,))
+    assert answered(world, peer.send(get())).endswith(b"ok")
+    assert peer.closed
 
 
 def test_draining_answers_a_request_that_was_on_its_way(world):
