@@ -10,7 +10,7 @@ from support.polling import eventually
 from support.simulated_cluster import simulated
 
 from lictor.cli.daemon.agent.assemble import run_refused_copy
-from lictor.cli.daemon.agent.hosts.copies import FILE, REPORT_INTERVAL
+from lictor.cli.daemon.agent.hosts.copies import FILE, MIN_PATIENCE, REPORT_INTERVAL
 from lictor.registry.errors import InvalidConfig
 
 pytestmark = pytest.mark.slow
@@ -79,4 +79,23 @@ async def test_a_quick_reboot_at_a_new_address_is_no_copy(cluster, tmp_path, is_
     moved = await start_copy(cluster)
 
     await until_db_is_at(site, "copy")
+    await asyncio.sleep(2 * MIN_PATIENCE)
     assert not moved.copy.found.done()
+
+
+@pytest.mark.parametrize("server", [False, True])
+@simulated()
+async def test_a_lasting_refusal_marks_a_copy_that_cannot_reach_the_original(
+    cluster, world, tmp_path, server
+):
+    await cloned(cluster, tmp_path, server=server)
+    link = (world.host("copy").address, world.host("db").address)
+    world.wire.cut.update([link, link[::-1]])
+
+    copy = await start_copy(cluster)
+
+    await eventually(copy.copy.found.done, within=MIN_PATIENCE + 60, interval=1)
+    assert not cluster.agents["db"].copy.found.done()
+    cluster.crash("copy", "db")
+    with pytest.raises(InvalidConfig, match=FILE):
+        await start_copy(cluster)

@@ -2,7 +2,8 @@
 
 A refusal by the servers does not prove a copy: a host that reboots at a new address is refused too,
 until gossip finds its old address failed. The proof is that an agent of the same name answers
-there. The copy records that in its own data directory, so it holds whatever happens to the others.
+there, or that the refusal lasts far longer than gossip needs. The copy records that in its own data
+directory, so it holds whatever happens to the others.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterable
 from functools import partial
+from math import inf
 from pathlib import Path
 from typing import Final
 
@@ -20,6 +22,7 @@ from lictor.registry.config import AgentConfig, Listen
 from lictor.registry.hosts.credentials import Credentials
 from lictor.registry.membership.errors import MembershipError
 from lictor.registry.membership.events import Event, NameConflict
+from lictor.registry.membership.swim import suspicion
 from lictor.registry.rpc.pool import RunningElsewhere
 from lictor.runtime.interfaces import Runtime
 from lictor.runtime.tasks import cancel_and_wait
@@ -32,8 +35,13 @@ FILE: Final = "host/refused-copy"
 """Exists until an operator deletes it. It has a sentence with both addresses."""
 
 CHECKS: Final = 5
+"""Checks without a refusal after which a name conflict is dismissed."""
 CHECK_INTERVAL: Final = 2.0
 """Seconds between the checks that follow one name conflict."""
+LASTING_REFUSAL: Final = 30
+"""In minimum suspicion timeouts: five times the maximum."""
+MIN_PATIENCE: Final = 120.0
+"""Seconds; the servers may have slower gossip settings than this agent."""
 REPORT_INTERVAL: Final = 15.0
 """Seconds between a copy's handshakes, which keep it in the servers' logs and the doctor."""
 
@@ -79,13 +87,26 @@ class CopyDetector:
         await cancel_and_wait(self._task)
 
     async def _check(self, other: Listen, held: Credentials) -> None:
-        agent = self._agent
-        for _ in range(CHECKS):
+        agent, clock = self._agent, self._runtime.clock
+        admissions, refused_since = 0, inf
+        while admissions < CHECKS:
             servers = [*(it.rpc_address for it in agent.servers()), *held.grant.placement.servers]
-            if await self._runs_at(other) and await is_refused(agent.config, agent.port, servers):
+            is_proved = clock.now() - refused_since > self._patience() or await self._runs_at(other)
+            if not await is_refused(agent.config, agent.port, servers):
+                admissions, refused_since = admissions + 1, inf
+            elif is_proved:
                 await self._record(other)
                 return
-            await self._runtime.clock.sleep(CHECK_INTERVAL)
+            else:
+                refused_since = min(refused_since, clock.now())
+            await clock.sleep(CHECK_INTERVAL)
+
+    def _patience(self) -> float:
+        """Seconds after which the servers would long have found a former address failed."""
+        assert self._agent.cluster is not None
+        gossip, size = self._agent.config.gossip_lan, len(self._agent.cluster.pool.members())
+        timeout = suspicion.shortest(gossip.suspicion_mult, size, gossip.probe_interval)
+        return max(MIN_PATIENCE, LASTING_REFUSAL * timeout)
 
     async def _runs_at(self, other: Listen) -> bool:
         """Another host that has taken over the address would list itself there too."""
