@@ -114,8 +114,10 @@ async def serve_app(mesh: Mesh, app: web.Application, host: str, port: int) -> L
             response: web.StreamResponse = await handler(request)
             return response
 
-    async def close_if_draining(_: web.Request, response: web.StreamResponse) -> None:
-        if mesh.drain.has_begun and response.status != HTTPStatus.SWITCHING_PROTOCOLS:
+    async def close_if_draining(request: web.Request, response: web.StreamResponse) -> None:
+        stream = request.get_extra_info("ssl_object")  # none if the connection has ended
+        is_draining = mesh.drain.has_begun or (stream is not None and stream.is_draining)
+        if is_draining and response.status != HTTPStatus.SWITCHING_PROTOCOLS:
             response.force_close()
             response.headers["Connection"] = "close"
 

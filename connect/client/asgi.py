@@ -23,7 +23,7 @@ from .http_requests import Decision, Refusal, refusal
 from .listener import Accept
 from .mesh import Mesh
 from .shared_socket import accept_from, bind
-from .tls import Unwelcome, authorized
+from .tls import AuthorizedStream, Unwelcome, authorized
 
 Scope: TypeAlias = MutableMapping[str, Any]
 Receive: TypeAlias = Callable[[], Awaitable[Any]]
@@ -182,8 +182,8 @@ def _authorizing(mesh: Mesh, app: Application) -> Application:
         if scope["type"] == "lifespan":
             await app(scope, receive, send)
             return
-        send = partial(_send, mesh, send)
         stream = authorized(scope["state"].pop(STREAM))
+        send = partial(_send, mesh, stream, send)
         headers = tuple((_text(name).lower(), _text(value)) for name, value in scope["headers"])
         if {"content-length", "transfer-encoding"} <= {name for name, _ in headers}:
             await _refuse(scope, send, _TWO_LENGTHS)
@@ -201,9 +201,11 @@ def _authorizing(mesh: Mesh, app: Application) -> Application:
     return authorize
 
 
-def _send(mesh: Mesh, send: Send, message: dict[str, Any]) -> Awaitable[None]:
-    """``send``, which ends a connection with its response once the service stops."""
-    if mesh.drain.has_begun and message["type"] == "http.response.start":
+def _send(
+    mesh: Mesh, stream: AuthorizedStream, send: Send, message: dict[str, Any]
+) -> Awaitable[None]:
+    """``send``, which closes the connection after its response if that or the service drains."""
+    if (mesh.drain.has_begun or stream.is_draining) and message["type"] == "http.response.start":
         kept = [each for each in message.get("headers", ()) if each[0].lower() != b"connection"]
         message = {**message, "headers": [*kept, (b"connection", b"close")]}
     return send(message)

@@ -64,6 +64,9 @@ class HTTP1Gate:
         self._is_tunnel = False
         self._is_ending = False
         self._refusals = 0
+        self.is_draining = False
+        """Whether the next request is the last."""
+        self._has_last = False
 
     @property
     def open_requests(self) -> list[Received]:
@@ -116,6 +119,9 @@ class HTTP1Gate:
         if self._input.startswith(b"\r\n"):  # RFC 9112, section 2.2
             del self._input[:2]
             return b""
+        if self._has_last:
+            self._is_ending = True
+            return b""
         try:
             if (raw := _take_head(self._input, self._max_head_bytes)) is None:
                 return b""
@@ -135,6 +141,10 @@ class HTTP1Gate:
         headers = tuple(
             one for one in outcome.headers if head.upgrade or one[0].lower() != "upgrade"
         )
+        self._has_last = self.is_draining
+        if self._has_last and not head.upgrade:  # the server repeats it; RFC 9112, section 9.6
+            kept = (one for one in headers if one[0].lower() != "connection")
+            headers = (*kept, ("Connection", "close"))
         written = parser.request_bytes(replace(head, headers=headers))
         return written.replace(b" HTTP/1.1\r\n", f" HTTP/{head.version}\r\n".encode(), 1)
 

@@ -8,6 +8,7 @@ which would use a flow-control window that the application keeps.
 from __future__ import annotations
 
 from collections.abc import Callable, Container
+from math import inf
 from random import Random
 from typing import Final
 
@@ -32,6 +33,9 @@ MIN_WINDOW_UPDATE: Final = 4096
 """Bytes of dropped bodies that are given back at once, so that tiny frames cause no output."""
 REFUSALS_PER_PING: Final = 128
 """The answer to a ping shows that the caller has read the refusals before it."""
+GOAWAY_GRACE: Final = 5.0
+"""Seconds for the requests that a caller sent before it read the GOAWAY of a drain."""
+_GOAWAY: Final = frames.MAX_STREAM.to_bytes(4) + frames.NO_ERROR
 
 
 class HTTP2Gate:
@@ -80,6 +84,9 @@ class HTTP2Gate:
         self._ping_answer: Frame | None = None
         self._refusals_before_ping = 0
         self._dropped_bytes = 0
+        self.is_draining = False
+        """Whether the next request causes a GOAWAY."""
+        self._admits_until = inf
 
     @property
     def open_requests(self) -> list[Received]:
@@ -189,6 +196,12 @@ class HTTP2Gate:
         if isinstance(outcome := self._authorize(method, target, headers + implied), Refusal):
             self._refuse(head, outcome)
             return b""
+        if self.is_draining and self._admits_until == inf:
+            self._admits_until = outcome.request.time + GOAWAY_GRACE
+            self._queue(frames.GOAWAY, 0, _GOAWAY)
+        if outcome.request.time > self._admits_until:
+            self._refuse(head, Refusal(503, {}, "the connection is closing"))
+            return b""
         self._open[head.stream] = outcome.request
         if not head.ends_stream:
             self._guarded[head.stream] = outcome.guarded
@@ -222,7 +235,7 @@ class HTTP2Gate:
             self._ping_answer = Frame(frames.PING, frames.ACK, 0, payload)
             self._refusals_before_ping = self._unread_refusals
         if self._unread_refusals == MAX_REFUSALS:
-            self._queue(frames.GOAWAY, 0, frames.MAX_STREAM.to_bytes(4) + frames.NO_ERROR)
+            self._queue(frames.GOAWAY, 0, _GOAWAY)
         elif self._unread_refusals > 2 * MAX_REFUSALS:
             raise Malformed("too many refused requests on one connection")
 

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
 from typing import Final, TypeAlias
-from weakref import WeakKeyDictionary, proxy, ref
+from weakref import WeakKeyDictionary, WeakSet, proxy, ref
 
 from prometheus_client.registry import CollectorRegistry
 
@@ -16,7 +16,7 @@ from lictor.connect.ca.spiffe import ServiceIdentity
 from lictor.connect.discovery.request_normalization import Headers
 from lictor.connect.intentions.flows import TCP, Flows
 from lictor.connect.proxy.policy.rbac import Admission
-from lictor.connect.proxycfg.snapshot import HTTP
+from lictor.connect.proxycfg.snapshot import EPOCH_GRACE, HTTP, Snapshot
 from lictor.runtime.admission import AdmissionControl
 from lictor.runtime.interfaces import Listener
 from lictor.runtime.logs.library_log import LibraryLog
@@ -63,6 +63,7 @@ class MeshListener:
         )
         self.drain = Drain(clock, self._arrivals)
         state.on_policy = self._reauthorize
+        state.on_change = self._follow_roots
 
     async def serve(self, handler: Handler, host: str, port: int) -> Listener:
         """Run ``handler`` for each authorized connection.
@@ -276,6 +277,24 @@ class MeshListener:
             admission = self._requests.decide(received).admission
             if not (admission.allowed or stream.revoked) and admission.status == 403:
                 self._revoke(stream, admission.reason)
+
+    def _follow_roots(self, before: Snapshot, snapshot: Snapshot) -> None:
+        """End the connections that would outlast their caller's retired root."""
+        if snapshot.retires_root_of(before):
+            for stream in self._authorized:
+                stream.drain()
+        if snapshot.connection_epoch != before.connection_epoch:
+            self._end_epoch()
+
+    def _end_epoch(self) -> None:
+        """Give the connections that are open now a moment to end, and revoke the rest."""
+        present = WeakSet(self._authorized)
+
+        def revoke() -> None:
+            for stream in list(present):
+                self._revoke(stream, "a rotation of the mesh root closes all connections")
+
+        asyncio.get_running_loop().call_later(EPOCH_GRACE, revoke)
 
     def _revoke(self, stream: AuthorizedStream, reason: str) -> None:
         log.info("connection revoked", source=_peer(stream).service, reason=reason)

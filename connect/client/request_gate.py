@@ -24,6 +24,7 @@ class RequestGate:
         self._new_http2 = http2
         self._chosen: HTTP1Gate | HTTP2Gate | None = None
         self._start = b""
+        self._is_draining = False
         self._readable = bytearray()
 
     @property
@@ -40,6 +41,10 @@ class RequestGate:
     def open_requests(self) -> list[Received]:
         """The allowed requests whose response has not ended."""
         return self._chosen.open_requests if self._chosen else []
+
+    def drain(self) -> None:
+        """Answer the next request, and have the caller send later ones on a new connection."""
+        self._is_draining = True
 
     def write(self, content: bytes) -> None:
         """Send what the application wrote."""
@@ -59,5 +64,6 @@ class RequestGate:
                     continue
                 else:
                     self._chosen = self._http1
+            self._chosen.is_draining = self._is_draining
             self._readable += self._chosen.receive(content)
         return Counted(size).take(self._readable)

@@ -77,6 +77,7 @@ class MeshState:
         self.rbac = RBACFilter(Policy(), service)
         self.limiter = RateLimiter(InstanceRateLimits())
         self.on_policy: Callable[[], None] = lambda: None
+        self.on_change: Callable[[Snapshot, Snapshot], None] = lambda _before, _after: None
         self._followed: OrderedDict[Name, float] = OrderedDict()
         """Per upstream, the time until which missing endpoints may still arrive."""
         self._selectors: dict[Name, dict[tuple[str, ...], EndpointSelector]] = {}
@@ -258,6 +259,8 @@ class MeshState:
         if before is None or snapshot.policy != before.policy:
             self.rbac = RBACFilter(snapshot.policy, self.service)
             self.on_policy()
+        if before is not None:
+            self.on_change(before, snapshot)
         while snapshot.policy.is_revoked and self._dialed:
             self._dialed.pop().revoke(snapshot.policy.closed)
         if snapshot.native_rate_limits != self.limiter.limits:

@@ -57,6 +57,8 @@ class AuthorizedStream(ssl.SSLObject):
     """Set if the application is to read only the requests that were authorized."""
     protocols: tuple[str, ...] = ()
     """What this side offers or accepts in ALPN."""
+    is_draining: bool = False
+    """Whether its next HTTP response must close it."""
 
     @override
     def do_handshake(self) -> None:
@@ -71,6 +73,12 @@ class AuthorizedStream(ssl.SSLObject):
         self.context.set_alpn_protocols(self.protocols)  # other streams share the context
         super().do_handshake()
         self.peer = self.verify(self)
+
+    def drain(self) -> None:
+        """Make an HTTP caller move to a new connection, without failing a request."""
+        self.is_draining = True
+        if self.gate is not None:
+            self.gate.drain()
 
     def revoke(self, why: str) -> None:
         """Fail all further reads and writes."""

@@ -95,6 +95,8 @@ class CARoot(Record, frozen=True, kw_only=True):
     """A CA root."""
 
     root_cert: str
+    external_trust_domain: str = ""
+    connection_epoch: int = 0
 
 
 class CARoots(Record, frozen=True, kw_only=True):
@@ -105,6 +107,13 @@ class CARoots(Record, frozen=True, kw_only=True):
     other_trust_domains: tuple[str, ...] = ()
     first_trust_domain: str = ""
     migrated_from_consul: bool = False
+
+    @property
+    def connection_epoch(self) -> int:
+        """The lowest of the trust domain's roots, which rises only as older ones are retired."""
+        domain = self.trust_domain.removesuffix(".consul")
+        own = (each for each in self.roots or () if each.external_trust_domain == domain)
+        return min((each.connection_epoch for each in own), default=0)
 
 
 class LeafCert(Record, frozen=True, kw_only=True):

@@ -60,6 +60,7 @@ def assemble(
         first_trust_domain=roots.first_trust_domain,
         # without cross-signed intermediates: peers present those in their chains
         roots_pem=tuple(root.root_cert for root in roots.roots or ()),
+        connection_epoch=roots.connection_epoch,
         leaf=leaf_of(leaf),
         policy=Policy(
             rules=tuple(_rule(each) for each in responses.rules),

@@ -33,6 +33,8 @@ HTTP2: Final = frozenset({"http2", "grpc"})
 """Protocols that are proxied as TCP; their L7 features need Envoy."""
 ATTEMPTS: Final = 3
 """Endpoints tried for one connection, and by default for one request."""
+EPOCH_GRACE: Final = 5.0
+"""Seconds that the inbound connections of a former ``connection_epoch`` get to end. As in Envoy."""
 GATEWAY_CONNECTION_AGE: Final = 8.0
 """Seconds. A mesh gateway chooses the instance for a whole connection, and cannot end one between
 two requests. So callers replace theirs, within the 10 s for which a gateway drains by default.
@@ -344,6 +346,12 @@ class Snapshot(Part, frozen=True):
     withheld: dict[str, str] = msgspec.field(default_factory=dict)
     """The addresses at which the built-in proxy must not listen, and why; empty while it asks."""
     tracing: Tracing | None = None
+    connection_epoch: int = 0
+    """When it changes, all inbound connections close: the operator has asked for that."""
+
+    def retires_root_of(self, before: Snapshot) -> bool:
+        """Whether it lacks a root that ``before`` has."""
+        return not set(before.roots_pem) <= set(self.roots_pem)
 
     def exposed_address(self, port: int) -> Address:
         """Where the built-in proxy serves an exposed path: at the host of the public listener."""

@@ -83,6 +83,7 @@ def context_of(
         client=client,
         trust_domains=snapshot.trust_domains,
         first_trust_domain=snapshot.first_trust_domain,
+        connection_epoch=snapshot.connection_epoch,
         mesh=snapshot.mesh,
         max_request_headers_kb=min(snapshot.max_request_headers_kb, MAX_HEADERS_KB),
     )

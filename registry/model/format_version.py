@@ -152,7 +152,11 @@ ADDITIONS: Final[dict[int, Additions]] = {
         },
     ),
     11: Additions(
-        optional_fields={"CompleteRestore": ("recovers_hosts",), "HostTrust": ("lost_periods",)},
+        optional_fields={
+            "CARoot": ("connection_epoch",),
+            "CompleteRestore": ("recovers_hosts",),
+            "HostTrust": ("lost_periods",),
+        },
     ),
 }
 """By format version. Versions 1 and 2 have the same commands."""

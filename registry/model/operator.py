@@ -547,6 +547,7 @@ class RotateMeshRoot(OperatorRequest, frozen=True, tag="RotateMeshRoot"):
 
     root: str
     origin: Origin
+    closes_connections: bool = False
 
 
 class RetireMeshRoots(OperatorRequest, frozen=True, tag="RetireMeshRoots"):

@@ -527,6 +527,8 @@ class CARoot(Record, frozen=True, kw_only=True):
     modify_index: int
     replaces: tuple[str, ...] = ()
     """After ``lictor operator rotate mesh-root``, the IDs of the roots that it retires."""
+    connection_epoch: int = 0
+    """Raised by a rotation that closes connections; they close when no root has a lower one."""
 
 
 class CASigner(Record, frozen=True, kw_only=True):

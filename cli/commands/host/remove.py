@@ -15,13 +15,11 @@ from lictor.cli.console.terminal import echo, echo_block, echo_data
 from lictor.client.http.blocking import HTTPClient
 from lictor.registry.model.operator import HostRemoval
 
-MESH_NOTE: Final = """
+MESH_NOTE: Final = f"""
 Its proxies close when its agent learns of the removal. But its mesh certificates
 stay valid until they expire, or until the mesh root is rotated. So if its agent
-is stopped or cut off, run `lictor operator rotate mesh-root`.
+is stopped or cut off, run `{mesh_root.CLOSING_COMMAND}`.
 """
-
-OPEN_CONNECTIONS: Final = "Open connections can outlast a rotation; a firewall rule ends them."
 
 CLIENT_ADVICE: Final = """\
 It knew the gossip key, and the tokens of the programs that used its agent.{invitation}
@@ -45,9 +43,7 @@ If the host or its disk may be in other hands:
 @command("remove", http=Http.CLIENT, usage="[options] NAME", summary="Remove a host, and refuse it")
 @flag("-datacenter", TEXT, "The host's datacenter; by default the agent's.", default="")
 @flag("-force", BOOL, "Remove a server even if its datacenter does not answer.")
-@flag(
-    "-rotate-mesh-root", BOOL, "Then rotate the mesh root, which ends the host's mesh certificates."
-)
+@flag("-rotate-mesh-root", BOOL, "Then rotate the mesh root, and close all open mesh connections.")
 @format_flag
 def remove(
     agent: HTTPClient,
@@ -85,10 +81,10 @@ def remove(
         report(
             "",
             "Rotating the mesh root. The host's mesh certificates are valid until that ends.",
-            "If it stops early, run `lictor operator rotate mesh-root`.",
+            "All open mesh connections then close, since the host's cannot be told from others.",
+            f"If it stops early, run `{mesh_root.CLOSING_COMMAND}`.",
         )
-        mesh_root.rotate_mesh_root(agent, report=report)
-        report(OPEN_CONNECTIONS)
+        mesh_root.rotate_mesh_root(agent, closes=True, report=report)
 
 
 def _describe(removal: HostRemoval, *, is_rotating: bool) -> None:
@@ -103,4 +99,3 @@ def _describe(removal: HostRemoval, *, is_rotating: bool) -> None:
     echo(*commands)
     if not is_rotating:
         echo_block(MESH_NOTE, end="")
-        echo(OPEN_CONNECTIONS)

@@ -18,6 +18,7 @@ from lictor.error_codes import ErrorCode
 from lictor.registry.model.federation import FederationStatus
 from lictor.registry.model.host_api import HostInfo
 from lictor.registry.model.mesh_rotation import MeshRotation
+from lictor.registry.model.responses import CARoots
 
 from .deadline import Deadline
 from .federation import FEDERATION
@@ -32,11 +33,18 @@ FOLLOW_TIMEOUT: Final = 90.0
 DOWN_POLLS: Final = 15
 """How often to look again when only hosts that are down remain: they may be restarting."""
 
+CLOSING_COMMAND: Final = "lictor operator rotate mesh-root -close-connections"
+CLOSED: Final = "All open mesh connections close in about 5 seconds, also those of allowed callers."
+KEPT: Final = "TCP connections and streams stay open, unless a rotation has -close-connections."
+
 
 @command("mesh-root", http=Http.CLIENT, summary="Replace the root of the service mesh")
+@flag("-close-connections", BOOL, "Then close all mesh connections, to end a removed host's too.")
 @flag("-force", BOOL, "Retire the old root although hosts are down, and at the timeout.")
 @flag("-timeout", DURATION, "How long to wait for new leaves.", default=TIMEOUT)
-def mesh_root(agent: HTTPClient, args: tuple[str, ...], force: bool, timeout: float) -> None:
+def mesh_root(
+    agent: HTTPClient, args: tuple[str, ...], close_connections: bool, force: bool, timeout: float
+) -> None:
     """Creates a new root with the current settings, and retires the old one.
 
     It first waits until every datacenter, agent and proxy has moved to the new
@@ -47,11 +55,16 @@ def mesh_root(agent: HTTPClient, args: tuple[str, ...], force: bool, timeout: fl
     $ lictor operator rotate mesh-root
     """
     limit_arguments(args, 0)
-    rotate_mesh_root(agent, timeout=timeout, force=force)
+    rotate_mesh_root(agent, timeout=timeout, force=force, closes=close_connections)
 
 
 def rotate_mesh_root(
-    agent: HTTPClient, *, timeout: float = TIMEOUT, force: bool = False, report: Report = echo
+    agent: HTTPClient,
+    *,
+    timeout: float = TIMEOUT,
+    force: bool = False,
+    closes: bool = False,
+    report: Report = echo,
 ) -> None:
     """Rotate, and do so once more if a removed host may have leaves of the new root."""
     with error_prefix("Error rotating the mesh root"):
@@ -59,11 +72,23 @@ def rotate_mesh_root(
         if not any(it.name == "ca" and it.state == "not-federated" for it in status.streams):
             agent = HTTPClient(replace(agent.settings, datacenter=status.primary_datacenter))
         hosts = _hosts(agent, timeout)
-        was_running = _Rotation(agent, timeout, report, force=force).run()
+        epoch = _connection_epoch(agent, timeout) if closes else 0
+        was_running = _Rotation(agent, timeout, report, force=force).run(closes=closes)
         # A removed client leaves no record, so any earlier rotation may have included one.
-        if hosts and (was_running or hosts - _hosts(agent, timeout)):
+        if (was_running and (hosts or closes)) or (hosts and hosts - _hosts(agent, timeout)):
             report("Rotating again, in case a removed host has leaves of the new root.")
-            _Rotation(agent, timeout, report, force=force).run()
+            _Rotation(agent, timeout, report, force=force).run(closes=closes)
+        if closes and _connection_epoch(agent, timeout) == epoch:
+            raise Failure(
+                "Error: the root is rotated, but TCP connections and streams are still open",
+                f"Upgrade any server of an older release, and run `{CLOSING_COMMAND}`.",
+            )
+    report(CLOSED if closes else KEPT)
+
+
+def _connection_epoch(agent: HTTPClient, timeout: float) -> int:
+    answer = Deadline(timeout).retry(lambda: agent.get("/v1/connect/ca/roots"))
+    return max((it.connection_epoch for it in answer.decode(CARoots).roots or ()), default=0)
 
 
 def _hosts(agent: HTTPClient, timeout: float) -> set[tuple[str, str, int]]:
@@ -85,13 +110,14 @@ class _Rotation:
         self._force = force
         self._shown: set[str] = set()
 
-    def run(self) -> bool:
+    def run(self, *, closes: bool) -> bool:
         """Start or continue a rotation, and finish it; return whether one was running."""
         found = self._request("GET")
         if found.retiring:
             self._report(f"Continuing the rotation to the root {found.root_id}")
         else:
-            created = self._request("PUT", "/rotate", root=found.root_id)
+            query = {"close-connections": "true"} if closes else {}
+            created = self._request("PUT", "/rotate", root=found.root_id, **query)
             self._report(f"Created the root {created.root_id}")
         self._await_leaves()
         self._retire()
@@ -139,5 +165,5 @@ def _unfinished(found: MeshRotation) -> Failure:
         "Error: the new root is in use, but the old one is still trusted",
         *(f"  {each}" for each in (*found.down, *found.waiting)),
         "Start or remove the hosts that are down, and run `lictor operator rotate mesh-root`.",
-        "With -force, that command goes on without them.",
+        "With -force, that command goes on without them. After a removal, add -close-connections.",
     )

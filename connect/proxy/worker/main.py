@@ -28,6 +28,7 @@ from lictor.connect.proxy.tls.alpn import preferred
 from lictor.connect.proxy.tls.contexts import BadCredentials, Sessions, contexts, tls_inputs
 from lictor.connect.proxy.tracing import Span
 from lictor.connect.proxycfg.snapshot import (
+    EPOCH_GRACE,
     HTTP,
     OUTBOUND_PORT,
     TRANSPARENT,
@@ -153,8 +154,8 @@ class Worker:
         if before is None or _access(before) != _access(snapshot):
             for one in tuple(state.inbound):
                 self._faults.guard(one.reauthorize)
-        if before is not None and not set(before.roots_pem) <= set(snapshot.roots_pem):
-            self._require_new_handshakes()
+        if before is not None:
+            self._follow_roots(before, snapshot)
         if snapshot.policy.is_revoked:
             self._end_outbound(snapshot.policy.closed)
         self._application.refresh()
@@ -163,10 +164,13 @@ class Worker:
         self._serve(snapshot, exposed, renewed=state.contexts is not contexts_before)
         self._report_listeners(snapshot)
 
-    def _require_new_handshakes(self) -> None:
-        """Drain the inbound HTTP connections, which would outlast their caller's retired root."""
-        for one in tuple(self.state.inbound):
-            self._faults.guard(one.drain)
+    def _follow_roots(self, before: Snapshot, snapshot: Snapshot) -> None:
+        """End the inbound connections that would outlast their caller's retired root."""
+        if snapshot.retires_root_of(before):
+            for one in tuple(self.state.inbound):
+                self._faults.guard(one.drain)
+        if snapshot.connection_epoch != before.connection_epoch:
+            self._drainer.reset_inbound_after(EPOCH_GRACE)
 
     def _end_outbound(self, why: str) -> None:
         """Reset the outbound connections that use the service's identity."""

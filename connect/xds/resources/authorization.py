@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
-from typing import Any, cast
+from typing import Any, Final, cast
 
 from msgspec.structs import replace
 
@@ -28,6 +28,12 @@ from .listeners import (
     http_connection_manager,
     tcp_proxy,
 )
+
+MAX_CONNECTION_AGE: Final = "60s"
+"""Of inbound HTTP connections, since only a handshake finds that a caller's root is retired.
+
+Envoy then sends GOAWAY, or ``Connection: close`` in the next response. Open streams go on.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -203,7 +209,9 @@ def mesh_filter_chain(
         common_http_protocol_options={
             "headers_with_underscores_action": settings.headers_with_underscores_action or None,
             "max_headers_count": MAX_FORWARDED_HEADERS,
+            "max_connection_duration": MAX_CONNECTION_AGE,
         },
+        http1_safe_max_connection_duration=True,
         **members,
     )
     socket = _socket(context, destination, protocol)

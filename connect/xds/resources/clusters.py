@@ -325,6 +325,8 @@ def _pool_version(context: Context) -> JSON:
     """
     settings = (context.tracing, context.access_logs, context.mesh.tls, context.mesh.http)
     version = version_of(msgspec.json.encode(settings, order="sorted"))
+    if context.connection_epoch:
+        version += f".{context.connection_epoch}"
     return {"filter_metadata": {"lictor": {"pool_version": version}}}
 
 

@@ -18,6 +18,7 @@ class Context:
     """Those whose services are accepted: one, except while the datacenter changes it."""
     first_trust_domain: str = ""
     """The datacenter's original one, if it has another now."""
+    connection_epoch: int = 0
     mesh: MeshSettings = field(default_factory=MeshSettings)
     access_logs: AccessLogs = field(default_factory=AccessLogs)
     max_request_headers_kb: int = 0

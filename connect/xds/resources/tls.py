@@ -96,7 +96,8 @@ def downstream_socket(context: Context, *, protocol: str, peers: str, leaf: str 
     if protocol in HTTP_PROTOCOLS:
         common["alpn_protocols"] = ["h2", "http/1.1"] if protocol in HTTP2 else ["http/1.1"]
     return extension(
-        "tls",
+        # Envoy goes by the type. Another name changes the filter chain, which drains it.
+        f"tls.{context.connection_epoch}" if context.connection_epoch else "tls",
         "transport_sockets.tls.v3.DownstreamTlsContext",
         common_tls_context=common,
         require_client_certificate=True,

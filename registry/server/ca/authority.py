@@ -294,12 +294,12 @@ class CAManager:
                 await self._own.configure(desired, current, origin)
             self._recheck.set()
 
-    async def rotate(self, expected: str, origin: Origin) -> None:
+    async def rotate(self, expected: str, origin: Origin, *, closes_connections: bool) -> None:
         """Create a new root with the current settings; see :meth:`OwnCA.rotate`."""
         await self._await_initialization()
         async with self._store.changing:
             self._require_own_roots()
-            await self._own.rotate(expected, origin)
+            await self._own.rotate(expected, origin, closes_connections=closes_connections)
             self._recheck.set()
 
     async def retire(self, roots: Iterable[str], origin: Origin) -> None:

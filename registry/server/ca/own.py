@@ -111,7 +111,7 @@ class OwnCA:
         if command.root is not None and (before is None or before[0].id != command.root.id):
             log.info("root rotated", root=command.root.id, provider=desired.provider)
 
-    async def rotate(self, expected: str, origin: Origin) -> None:
+    async def rotate(self, expected: str, origin: Origin, *, closes_connections: bool) -> None:
         """Replace the root with the ID ``expected``, if it is active, and mark all for retirement.
 
         The caller holds ``store.changing``.
@@ -135,7 +135,8 @@ class OwnCA:
         replaces = tuple(dict.fromkeys([*trusted, *old.replaces[:MAX_INHERITED]]))
         command = await self._rotation(desired, read(desired.config), current.modify_index)
         assert command.root is not None
-        root = msgspec.structs.replace(command.root, replaces=replaces)
+        epoch = old.connection_epoch + int(closes_connections)
+        root = msgspec.structs.replace(command.root, replaces=replaces, connection_epoch=epoch)
         if not await self._store.submit(msgspec.structs.replace(command, root=root), origin):
             raise Refused("CA configuration was changed meanwhile; try again")
         log.info("root rotated", root=root.id, provider=current.provider)

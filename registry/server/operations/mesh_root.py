@@ -116,7 +116,9 @@ class MeshRootEndpoint:
         if found.retiring:
             return found
         origin = replace(request.origin, accessor=sender.accessor or "")
-        await self._leader.require_ca().rotate(request.root or found.root_id, origin)
+        await self._leader.require_ca().rotate(
+            request.root or found.root_id, origin, closes_connections=request.closes_connections
+        )
         return await self._progress(sender)
 
     @operation(acl=_may_rotate, at="leader")

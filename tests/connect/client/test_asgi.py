@@ -21,7 +21,15 @@ import uvicorn
 from aiohttp import web as aiohttp_web
 from support.jwt_issuer import Issuer
 from support.mesh.agent import MATCH
-from support.mesh.native_services import Authority, agent_of, health_path, instance, leaf_path, rule
+from support.mesh.native_services import (
+    ROOTS,
+    Authority,
+    agent_of,
+    health_path,
+    instance,
+    leaf_path,
+    rule,
+)
 from support.polling import eventually
 
 from lictor.connect.client import (
@@ -705,3 +713,25 @@ async def test_the_transport_connects_to_other_hosts_as_usual(authority):
     async with server, two_services(authority) as scene:
         url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}/"
         assert (await scene.client.get(url)).status_code == 204
+
+
+@asynccontextmanager
+async def empty_aiohttp(authority, *rules):
+    async with two_services(authority, *rules) as scene:
+        app = aiohttp_web.Application()
+        scene.announce((await serve_app(scene.api, app, "127.0.0.1", 0)).address)
+        yield scene
+
+
+@pytest.mark.parametrize("serve", [served, plain_uvicorn, empty_aiohttp])
+async def test_a_retired_root_closes_a_connection_with_its_next_response(authority, serve):
+    async with serve(authority, ALLOWED) as scene:
+        first, new = await scene.client.get("/"), Authority().roots
+        for roots, header in (([*authority.roots, *new], None), (new, "close")):
+            scene.agent.set(ROOTS, authority.trusted(roots))
+            assert await scene.api._state._next(scene.api.runtime.clock.now() + 10)
+            response = await scene.client.get("/")
+            assert response.status_code == first.status_code
+            assert response.headers.get("connection") == header
+        with pytest.raises(httpx.TransportError):
+            await scene.client.get("/")

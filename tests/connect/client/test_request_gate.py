@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from lictor.connect.client.http1_gate import MAX_PIPELINED, MAX_REFUSALS, Admitted, HTTP1Gate
-from lictor.connect.client.http2_frames import Frame
+from lictor.connect.client.http2_frames import GOAWAY, HEADERS, SETTINGS, Frame, take_frames
 from lictor.connect.client.http2_gate import PREFACE, HTTP2Gate
 from lictor.connect.client.http_requests import Received, Refusal
 from lictor.connect.client.request_gate import RequestGate
@@ -58,7 +58,9 @@ def connection(size=MAX_HEAD, *, may_send_anything=False):
         for each in pieces(content):
             gate.write(each)
 
-    return SimpleNamespace(read=read, write=write, sent=sent, checked=checked, http1=http1)
+    return SimpleNamespace(
+        read=read, write=write, sent=sent, checked=checked, http1=http1, drain=gate.drain
+    )
 
 
 @given(st.lists(st.booleans(), max_size=5), st.integers(1, 300))
@@ -253,3 +255,27 @@ def test_an_http2_header_is_checked_without_the_whitespace_around_it():
     readable = own.read(PREFACE + bytes(Frame(1, 5, 1, GET_ROOT + b"\x00\x01a\x05\tb c ")))
     assert own.checked == [("GET", "/", (("a", "b c"),))]
     assert readable.endswith(b"\x03b c")
+
+
+def test_a_draining_http1_connection_carries_one_more_request():
+    own = connection()
+    own.drain()
+    last = request("/", "Content-Length: 1", "Connection: close", body=b"a")
+    assert own.read(request("/", "Content-Length: 1", body=b"a") + request("/")) == last
+    own.write(OK)
+    assert (own.sent, own.http1.has_ended) == (OK, True)
+
+
+def test_a_draining_http2_connection_admits_requests_only_shortly_after_its_goaway():
+    def admit(method, target, headers):
+        return Admitted(Received("web", method, target, (), int(target[1:])), headers, ())
+
+    caller, sent = HTTP2Pair(), bytearray()
+    gate = HTTP2Gate(admit, sent.extend, MAX_HEAD, lambda: True, Random(0))
+    gate.write(bytes(Frame(SETTINGS, 0, 0, b"")))
+    gate.is_draining = True
+    for second in (100, 104, 106):
+        caller.post(f"/{second}")
+    gate.receive(caller.client.data_to_send())
+    assert [each.time for each in gate.open_requests] == [100, 104]
+    assert [each.kind for each in take_frames(sent)][:3] == [SETTINGS, GOAWAY, HEADERS]

@@ -8,7 +8,7 @@ from lictor.connect.xds.client import Client
 from lictor.connect.xds.gateways import terminating
 from lictor.connect.xds.resource import Part
 from lictor.connect.xds.resources import revocation
-from lictor.connect.xds.resources.authorization import Destination
+from lictor.connect.xds.resources.authorization import Destination, mesh_filter_chain
 from lictor.connect.xds.resources.context import Context
 from lictor.connect.xds.resources.extensions import Filters
 from lictor.connect.xds.traffic.denied_callers import DeniedCallers
@@ -35,6 +35,23 @@ def without_chains(*, has_lease=True, **protocols):
 
 def test_links_change_only_filter_chains():
     assert without_chains(a="http") == without_chains(a="http", b="tcp") == without_chains(c="tcp")
+
+
+def chain_of(protocol, epoch=0):
+    context = Context(client=Client(node_id="out"), trust_domains=(DOMAIN,), connection_epoch=epoch)
+    destination = Destination("a", protocol)
+    return mesh_filter_chain(context, destination, Policy(), name="a", cluster="a", added=Filters())
+
+
+@pytest.mark.parametrize("protocol", ["tcp", "http"])
+def test_a_new_epoch_replaces_the_filter_chain(protocol):
+    assert chain_of(protocol) != chain_of(protocol, 1) != chain_of(protocol, 2)
+
+
+def test_http_callers_are_asked_for_a_new_handshake_every_minute():
+    manager = chain_of("http")["filters"][-1]["typed_config"]
+    assert manager["common_http_protocol_options"]["max_connection_duration"] == "60s"
+    assert manager["http1_safe_max_connection_duration"]
 
 
 def test_an_older_envoy_keeps_a_log_for_each_service():

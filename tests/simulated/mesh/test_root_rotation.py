@@ -2,6 +2,7 @@
 
 import asyncio
 
+import msgspec
 import pytest
 from support.managed import Managed
 from support.mesh.trust import LEAF, ROOTS, accepts, mutual_trust
@@ -12,6 +13,7 @@ from support.simulated_cluster import simulated
 
 from lictor.cli.commands.operator import deadline
 from lictor.connect.ca import certificates
+from lictor.connect.proxycfg.agent_responses import CARoots
 from lictor.registry.model.agent_health import AgentHealth
 from lictor.registry.model.operator import AgentReport
 from lictor.registry.server.operations.mesh_root import lagging_agents
@@ -159,3 +161,26 @@ async def test_it_ends_the_leaves_of_a_removed_host_that_is_out_of_reach(
 
     assert done.code == 0, done.text
     assert not accepts(await site.call("GET", ROOTS), leaf)
+    assert bool(epoch_of(await site.call("GET", ROOTS))) == (rotation != "running")
+
+
+def epoch_of(roots):
+    return msgspec.convert(roots, CARoots).connection_epoch
+
+
+@simulated(1, **PRIMARY)
+async def test_connections_close_only_on_request_and_only_with_the_retirement(cluster, rotate):
+    async def epochs():
+        return {epoch_of(await cluster.get(name, ROOTS)) for name in ("c", "far")}
+
+    await add_agents(cluster)
+    await cluster.call("s0", "PUT", f"{MESH_ROOT}/rotate?close-connections")
+    await asyncio.sleep(60)
+    assert await epochs() == {0}
+    for flags, epoch in (((), 1), ((), 1), (("-close-connections",), 2)):
+        assert (await rotate(cluster, *flags)).code == 0
+        assert await epochs() == {epoch}
+    change = {"Provider": "consul", "Config": {"PrivateKeyBits": 384}}
+    await cluster.call("s0", "PUT", "/v1/connect/ca/configuration", change)
+    await asyncio.sleep(60)
+    assert await epochs() == {2}

@@ -22,6 +22,7 @@ route = RouteTable(
     "lictor",
     {
         "root": ("string", "Rotate only if the active root has this ID."),
+        "close-connections": ("flag", "Close all mesh connections when the old root is retired."),
         "force": ("flag", "Retire the roots although leaves may still need them."),
     },
     since="lictor",
@@ -36,10 +37,13 @@ async def read_mesh_rotation(request: Request) -> Reply[MeshRotation]:
     return await _operate(request, ReadMeshRotation())
 
 
-@route("PUT", "/v1/lictor/mesh-root/rotate", acl=ACL, query=("root",))
+@route("PUT", "/v1/lictor/mesh-root/rotate", acl=ACL, query=("root", "close-connections"))
 async def rotate_mesh_root(request: Request) -> Reply[MeshRotation]:
     """Create a new root with the current settings, unless a rotation is running."""
-    return await _operate(request, RotateMeshRoot(request.query.get("root"), request.origin))
+    closes = request.is_on("close-connections")
+    return await _operate(
+        request, RotateMeshRoot(request.query.get("root"), request.origin, closes)
+    )
 
 
 @route("PUT", "/v1/lictor/mesh-root/retire", acl=ACL, query=("force",))

@@ -73,6 +73,8 @@ def set_authority(tx: Transaction, command: SetAuthority) -> bool:
     tx.put(state.ca_config, command.config)
     if command.root is None or command.signer is None:
         return True
+    inherited = next((it.connection_epoch for it in state.ca_roots.rows.values() if it.active), 0)
+    epoch = command.root.connection_epoch or inherited
     for root in list(state.ca_roots.rows.values()):
         if root.active and root.id != command.root.id:
             tx.put(state.ca_roots, msgspec.structs.replace(root, active=False))
@@ -80,7 +82,7 @@ def set_authority(tx: Transaction, command: SetAuthority) -> bool:
         if not signer.rotated_out_at and signer.root != command.root.id:
             retired = msgspec.structs.replace(signer, private_key="", rotated_out_at=tx.time)
             tx.put(state.ca_signers, retired)
-    tx.put(state.ca_roots, command.root)
+    tx.put(state.ca_roots, msgspec.structs.replace(command.root, connection_epoch=epoch))
     tx.put(state.ca_signers, command.signer)
     return True
 

@@ -519,6 +519,17 @@ def test_the_drain_timeout_resets_connections(world):
     assert world.worker.done
 
 
+def test_a_new_epoch_resets_only_the_earlier_connections(world):
+    earlier = world.web()
+    world.change(connection_epoch=1)
+    later = world.web()
+    world.pass_time(4)
+    assert not earlier.pump().cut_off
+    world.pass_time(2)
+    assert earlier.pump().cut_off
+    assert not later.pump().cut_off
+
+
 def test_a_worker_without_a_parent_ends(world):
     world.orphan()
     assert world.worker.done
