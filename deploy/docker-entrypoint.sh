@@ -18,12 +18,16 @@ run_agent() {
     unread=$local_config previous=
     for word; do
         shift && set -- "$@" "$word"
-        case "$previous ${word%/}" in
-        *-config-dir[=\ ]"${config_dir%/}")
-            [ -w "$config_dir" ] || set -- "$@" ${unread:+"-config-file=$unread"}
-            unread=
+        flag=$previous path=$word
+        case $word in -*=*) flag=${word%%=*} path=${word#*=} ;; esac
+        case $flag in
+        *-config-dir)
+            if [ "$path" -ef "$config_dir" ]; then
+                [ -w "$config_dir" ] || set -- "$@" ${unread:+"-config-file=$unread"}
+                unread=
+            fi
             ;;
-        *-config-file[=\ ]"$local_config") unread= ;;
+        *-config-file) [ ! "$path" -ef "$local_config" ] || unread= ;;
         esac
         previous=$word
     done

@@ -162,6 +162,7 @@ def test_other_commands_of_the_image(image, words, variables, code, expected):
         "agent",
         "agent -config-dir {}",
         "consul agent -dev -config-dir={}/",
+        "consul agent --config-dir={}/../config",
         "/bin/consul agent -config-dir {}",
         "lictor agent -dev",
         "consul agent -config-file={}/local.json",
