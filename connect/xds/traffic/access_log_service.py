@@ -38,6 +38,29 @@ LOOP_SHARE: Final = 0.2
 """The share of the agent's time that entries may take. Envoy drops what is not read."""
 
 
+class _Silence:
+    """Reports a stream that is open with nothing to read: its service is idle, and not cut off."""
+
+    def __init__(self, traffic: Traffic, find_callers: Callable[[], DeniedCallers]) -> None:
+        self._traffic = traffic
+        self._find_callers = find_callers
+        self._callers = DeniedCallers()
+        self.since: float | None = None
+        """When the last message was read; ``None`` unless the agent waits for the next."""
+
+    def report(self) -> None:
+        if self.since is not None and self._traffic.direction == "inbound":
+            self._callers = self._find_callers()
+            for service in self._traffic.services:
+                self._callers.note_entries(service, delay=0.0)
+
+    def end(self, *, now: float) -> None:
+        since, self.since = self.since, None
+        if since is not None:
+            for service in self._traffic.services:
+                self._callers.note_end(service, read_at=since, now=now)
+
+
 class AccessLogService:
     """Receives the access log streams of one agent."""
 
@@ -64,7 +87,8 @@ class AccessLogService:
         data, backlog = first, Backlog()
         authorizer = await self._authorize(token, traffic)
         ended = asyncio.Event()
-        reporting = asyncio.create_task(self._report(traffic, token, ended))
+        silence = _Silence(traffic, lambda: _receivers(feed_of(authorizer), traffic, authorizer)[0])
+        reporting = asyncio.create_task(self._report(traffic, token, ended, silence.report))
         observer, is_counted = Observer(), False
         try:
             while True:
@@ -85,9 +109,10 @@ class AccessLogService:
                 # a running feed checks its own token
                 if feed is None or feed.task.done() or feed.client.token != token:
                     authorizer = await self._authorize(token, traffic)
+                silence.since = began
                 if (data := await context.read()) is grpc.aio.EOF:
                     break
-                is_counted = False
+                is_counted, silence.since = False, None
                 if traffic.by_sni:  # the token may have gained or lost a linked service
                     authorizer = await self._authorize(token, traffic)
         except StreamError:
@@ -95,6 +120,7 @@ class AccessLogService:
                 observer.note_loss(traffic.direction)
             raise
         finally:
+            silence.end(now=self._clock.now())
             ended.set()
             await reporting
 
@@ -120,11 +146,14 @@ class AccessLogService:
         self._free_at = max(self._free_at, began) + (now - began) / LOOP_SHARE
         await self._clock.sleep(max(self._free_at - now, 0.0))
 
-    async def _report(self, traffic: Traffic, token: str, ended: asyncio.Event) -> None:
+    async def _report(
+        self, traffic: Traffic, token: str, ended: asyncio.Event, tick: Callable[[], None]
+    ) -> None:
         """Report until ``ended``, and once more. Raises StreamError if the token is revoked."""
         last = False
         while not last:
             last = await self._clock.wait(ended, until=self._clock.now() + INTERVAL)
+            tick()
             while flows := traffic.flows.drain(BATCH):
                 authorizer = await self._authorize(token, traffic)
                 flows = tuple(each for each in flows if _may_write(authorizer, each.destination))

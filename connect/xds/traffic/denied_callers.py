@@ -30,6 +30,8 @@ MAX_DELAY: Final = 4.0
 """Seconds that a log entry may take to arrive. A later one could miss the end of the probe."""
 MAX_ACK_DELAY: Final = 1.0
 """Seconds without an acknowledgement after which Envoy may not have received the probe."""
+DEAD_LOG_TIME: Final = 120.0
+"""Seconds within which gRPC's keepalive ends a log stream whose connection is dead."""
 MAX_CONNECTIONS: Final = 10_000
 ANY_SERVICE: Final = "*"
 
@@ -61,6 +63,8 @@ class DeniedCallers:
         self._streaming: frozenset[tuple[str, str]] = frozenset()
         self._peers: frozenset[str] = frozenset()
         self._probes: list[_Probe] = []
+        self._passed: dict[str, _Probe] = {}
+        """By service, the last probe, if it has ended without a drain."""
         self._is_probing = False
         self._overflowed: set[str] = set()
         """The services of which a denied caller's connection had to be forgotten."""
@@ -104,7 +108,7 @@ class DeniedCallers:
         self._unanswered.pop((service, connection), None)
 
     def note_entries(self, service: str, *, delay: float) -> None:
-        """Note that the log of ``service`` has delivered entries, ``delay`` seconds old."""
+        """Note that the log of ``service`` works, and is ``delay`` seconds behind."""
         if delay > MAX_DELAY:
             self.note_loss(service, f"the access log is {delay:.0f} s late")
         for probe in self._probes:
@@ -115,6 +119,12 @@ class DeniedCallers:
         for probe in self._probes:
             if service in {probe.former.service, ANY_SERVICE}:
                 probe.loss = probe.loss or reason
+
+    def note_end(self, service: str, *, read_at: float, now: float) -> None:
+        """Note the end of a log stream. If its silence has let a probe pass, that is repeated."""
+        probe = self._passed.get(service)
+        if probe and read_at < probe.until - PROBE_TIME and now < probe.until + DEAD_LOG_TIME:
+            self._probes.append(_Probe(self._passed.pop(service).former, now + PROBE_TIME))
 
     def next_check(self, *, now: float, latest: float) -> float:
         """When :meth:`check` is due, if that is before ``latest``."""
@@ -196,8 +206,7 @@ class DeniedCallers:
             yield service, f"over {MAX_CONNECTIONS} connections are open"
         for probe in self._probes:
             if now >= probe.until and (probe.loss or not probe.has_entries):
-                silent = "no access log has arrived: the service is idle, or its log is lost"
-                yield probe.former.service, probe.loss or silent
+                yield probe.former.service, probe.loss or "Envoy has no access log stream"
 
     def _drain(self, now: float) -> None:
         due = dict(self._drain_reasons(now))
@@ -211,6 +220,8 @@ class DeniedCallers:
         self._marked, self._marked_at, self._overflowed = set(due), now, set()
         self._denied_since |= {key: inf for key in self._denied_since if key[0] in due}
         self._unanswered = {key: at for key, at in self._unanswered.items() if key[0] not in due}
+        ended = self._passed | {it.former.service: it for it in self._probes if now >= it.until}
+        self._passed = {name: ended[name] for name in ended.keys() - due if name in self._tables}
         self._probes = [
             each for each in self._probes if now < each.until and each.former.service not in due
         ]

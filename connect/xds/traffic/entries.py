@@ -54,6 +54,11 @@ class Traffic:
         self._linked: dict[str, str] = {}
         """The service for each name in lower case; empty if its entries do not count."""
 
+    @property
+    def services(self) -> Iterable[str]:
+        """Those whose traffic the log has."""
+        return self._linked.values() if self.by_sni else (self.service,)
+
     def link(self, tables: Iterable[Table], may_write: Callable[[str], bool]) -> None:
         """Set the services of a terminating gateway, to which entries are assigned by SNI."""
         self._linked = {
@@ -95,7 +100,7 @@ class Traffic:
             return
         if entries := message.http_logs.log_entry or message.tcp_logs.log_entry:
             delay = wall - (fields.logged_at(entries) or wall)
-            for service in self._linked.values() if self.by_sni else (self.service,):
+            for service in self.services:
                 callers.note_entries(service, delay=delay)
         for entry in message.tcp_logs.log_entry:
             common = entry.common_properties

@@ -106,6 +106,16 @@ def test_a_loss_causes_a_drain_of_its_service(sidecar, service, drains):
     assert sidecar.drains(PROBE_TIME) == drains
 
 
+@pytest.mark.parametrize(
+    ("read_at", "ends_at", "drains"), [(-1, 50, True), (20, 50, False), (-1, 1000, False)]
+)
+def test_a_silent_log_that_turns_out_to_be_dead_causes_a_drain(sidecar, read_at, ends_at, drains):
+    sidecar.callers.note_entries("api", delay=0)
+    assert not sidecar.drains(PROBE_TIME)
+    sidecar.callers.note_end("api", read_at=read_at, now=ends_at)
+    assert sidecar.drains(ends_at + PROBE_TIME) == drains
+
+
 def test_an_old_stream_is_not_a_late_entry(sidecar):
     sidecar.log(1, "allowed")
     assert not sidecar.drains(PROBE_TIME)

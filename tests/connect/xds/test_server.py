@@ -411,7 +411,9 @@ async def is_drained(proxy):
     return True
 
 
-@pytest.mark.parametrize("fault", ["", "unreadable", "refused", "ended", "dropped", "port full"])
+@pytest.mark.parametrize(
+    "fault", ["", "idle", "unreadable", "refused", "ended", "dropped", "port full"]
+)
 async def test_a_deny_drains_if_the_log_of_one_worker_fails(fault, monkeypatch):
     from envoy.service.accesslog.v3.als_pb2 import StreamAccessLogsMessage
 
@@ -424,7 +426,7 @@ async def test_a_deny_drains_if_the_log_of_one_worker_fails(fault, monkeypatch):
     async def workers():
         for _ in range(600):
             yield message()
-            await asyncio.sleep(0.05)
+            await asyncio.sleep(60 if fault == "idle" else 0.05)
             if fault == "port full":
                 socket.create_connection(("127.0.0.1", agent.port)).close()
             elif fault in {"unreadable", "refused", "ended"}:
@@ -432,6 +434,7 @@ async def test_a_deny_drains_if_the_log_of_one_worker_fails(fault, monkeypatch):
                 await send(iter([data]), metadata=[] if fault == "refused" else token).code()
 
     monkeypatch.setattr(denied_callers, "PROBE_TIME", 1.5)
+    monkeypatch.setattr("lictor.connect.xds.traffic.access_log_service.INTERVAL", 0.1)
     monkeypatch.setattr(backlog.Backlog, "may_have_dropped", lambda *_, **__: fault == "dropped")
     async with serving(**{"limits.grpc_max_conns_per_client": 1}) as agent:
         method = "/envoy.service.accesslog.v3.AccessLogService/StreamAccessLogs"
@@ -442,7 +445,7 @@ async def test_a_deny_drains_if_the_log_of_one_worker_fails(fault, monkeypatch):
         with socket.create_connection(("127.0.0.1", agent.port)):
             call = send(workers(), metadata=token)
             await deny(agent, "caller")
-            assert await is_drained(proxy) == bool(fault)
+            assert await is_drained(proxy) == (fault not in {"", "idle"})
             call.cancel()
 
 
