@@ -12,6 +12,7 @@ from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.flags import BOOL, TEXT, flag
 from lictor.cli.console.formats import format_flag, to_json, wants_json
 from lictor.cli.console.terminal import echo, echo_block, echo_data
+from lictor.client.errors import NotFound
 from lictor.client.http.blocking import HTTPClient
 from lictor.registry.model.operator import HostRemoval
 
@@ -70,7 +71,16 @@ def remove(
     if force:
         query["force"] = ""
     with error_prefix("Error removing the host"):
-        answer = agent.delete(f"/v1/lictor/host/{args[0]}", query)
+        try:
+            answer = agent.delete(f"/v1/lictor/host/{args[0]}", query)
+        except NotFound as error:
+            if not rotate_mesh_root:
+                raise
+            raise Failure(  # a mistyped name must not close every connection
+                f"Error removing the host: {error}",
+                "The mesh root was not rotated. If you have already removed this host, run",
+                f"`{mesh_root.CLOSING_COMMAND}`.",
+            ) from error
         removal = answer.decode(HostRemoval)
     if as_json:
         echo_data(to_json(answer.value()))
@@ -92,7 +102,10 @@ def _describe(removal: HostRemoval, *, is_rotating: bool) -> None:
     echo(f"Removed the {host}" if removal.removed else f"The {host} was already removed")
     echo("")
     commands = [f"    lictor host withdraw {each}" for each in removal.invitations]
-    commands += [f"    lictor operator rotate {each}" for each in removal.known_secrets]
+    for name in removal.known_secrets:
+        is_root = name == "mesh-root"
+        line = mesh_root.CLOSING_COMMAND if is_root else f"lictor operator rotate {name}"
+        commands.append(f"    {line}")
     advice = SERVER_ADVICE if removal.server else CLIENT_ADVICE
     note = GROUP_NOTE if removal.invitations else ""
     echo_block(advice.format(invitation=note))

@@ -162,6 +162,12 @@ async def test_it_ends_the_leaves_of_a_removed_host_that_is_out_of_reach(
     assert done.code == 0, done.text
     assert not accepts(await site.call("GET", ROOTS), leaf)
     assert bool(epoch_of(await site.call("GET", ROOTS))) == (rotation != "running")
+    again = await rotate(
+        cluster,
+        command=("host", "remove", "-rotate-mesh-root", "without-a-record"),
+        token=site.token,
+    )
+    assert (again.code, "-close-connections" in again.text) == (1, True)
 
 
 def epoch_of(roots):
