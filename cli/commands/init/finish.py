@@ -65,6 +65,8 @@ def finish(
     except AgentError as error:
         details = explain(inventory, {host: error})
         raise Failure("Error: the tokens could not be created", *details, AGAIN) from error
+    if run.was_managed:  # hosts with a rotated gossip key can join only after the adoption
+        run.adopt_if_new(host)
     pending = [each for each in run.pending() if each not in errors]
     errors |= run.activate_hosts(pending)
     if host in inventory.leaving:  # it cannot confirm its own removal
@@ -80,8 +82,7 @@ def finish(
     if errors:
         names = ", ".join(each.name for each in errors)
         raise Failure(f"Error: not finished: {names}", *explain(inventory, errors), AGAIN)
-    with error_prefix("Error adopting the cluster; run this command again"):
-        retry(partial(run.adopt_if_new, host), monotonic() + timeout)
+    run.adopt_if_new(host)
     return others
 
 
@@ -241,17 +242,25 @@ class _Run:
             CannotAdopt, AgentError: they stay dormant.
         """
         server = self._access.client(host, self._management)
-        if self._progress.is_new or self._records(server) is not None:
+        if self._records(server) is not None:
             return
         saved = {it for each in adoption.listed_hosts(server) for it in each.tokens.values()}
         if saved and (self._progress.is_managed or saved & self._accessors()):
             adoption.adopt(server, adoption.proposal_of(self._directory, self._inventory))
             echo("The cluster manages the hosts of the restored snapshot.")
 
-    def adopt_if_new(self, host: Host, _timeout: float) -> None:
-        """Let a cluster that this command has started manage its hosts. Raises AgentError."""
-        if not self._progress.is_new:
-            return
+    @property
+    def was_managed(self) -> bool:
+        """Whether the cluster has managed its hosts, even if its servers were rebuilt since."""
+        return self._progress.is_managed
+
+    def adopt_if_new(self, host: Host) -> None:
+        """Let a cluster that this command has started manage its hosts. Raises Failure."""
+        if self._progress.is_new:
+            with error_prefix("Error adopting the cluster; run this command again"):
+                retry(partial(self._adopt, host), monotonic() + self._timeout)
+
+    def _adopt(self, host: Host, _timeout: float) -> None:
         proposal = adoption.proposal_of(self._directory, self._inventory)
         reasons: Sequence[str] = () if proposal.root_key else [f"  {CA_KEY} is missing"]
         if not reasons:
@@ -352,7 +361,8 @@ class _Run:
             self._record(tokens=tokens, is_new=False, is_managed=True)
         elif cluster != self._progress.cluster and present.isdisjoint(self._progress.tokens):
             is_new = present.isdisjoint(self._accessors())  # or rebuilt; else this copy is old
-            self._record(tokens=self._progress.missing, hosts=(), is_new=is_new, is_managed=False)
+            managed = is_new and self.was_managed
+            self._record(tokens=self._progress.missing, hosts=(), is_new=is_new, is_managed=managed)
 
     def _accessors(self) -> set[str]:
         return {body["AccessorID"] for body in grants.tokens(self._inventory)}

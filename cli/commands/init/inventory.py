@@ -99,6 +99,7 @@ class Progress(msgspec.Struct, frozen=True):
     is_new: bool = False
     """Set from the first run on a cluster until its adoption. Others need ``host adopt``."""
     is_managed: bool = False
+    """Together with ``is_new``: the servers of a managed cluster were rebuilt."""
 
 
 class Inventory(msgspec.Struct, frozen=True, kw_only=True):

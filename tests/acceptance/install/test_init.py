@@ -218,6 +218,24 @@ def test_an_old_copy_brings_back_no_host_also_on_rebuilt_servers():
         assert "app" not in shell.check("lictor host list && lictor acl token list")
 
 
+def test_finish_before_the_restore_brings_back_hosts_with_a_rotated_gossip_key():
+    with hosts({}) as shell:
+        shell.check("lictor init c -server s1=127.0.0.1 -client app=127.0.0.2")
+        start(shell, "app")
+        shell.check("lictor agent -config-dir c/s1 &> s1.log & server=$!")
+        shell.check("lictor init -finish c && . c/operator.env")
+        shell.check("lictor host invite -name=db > invitation")
+        shell.check("lictor agent -enroll-file=invitation -data-dir=db -bind=127.0.0.3 &> db.log &")
+        until(shell, "lictor host list | grep -c 'alive.*current'", "3")
+        shell.check("lictor operator rotate gossip-key && lictor snapshot save backup.snap")
+        shell.check("kill -9 $server && mv c/s1/data lost")
+        start(shell, "s1")
+        shell.check("lictor init -finish c")
+        shell.check("lictor snapshot restore backup.snap")
+        until(shell, "lictor host list | grep -c 'alive.*current'", "3")
+        shell.check("lictor init -finish c")
+
+
 def test_finish_tells_the_causes_apart():
     def fails(directory, *expected):
         text = f"! lictor init -finish {directory} -timeout 2s"
