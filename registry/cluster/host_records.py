@@ -19,6 +19,7 @@ from lictor.registry.rpc.timeouts import within
 from lictor.registry.server.server import Server
 from lictor.registry.state.commands.hosts.lookup import host_named, host_with_key, trust_of
 from lictor.runtime.interfaces import Clock
+from lictor.runtime.lru import LRUMap
 
 if TYPE_CHECKING:
     from lictor.registry.server.federation.stream import StreamFollower
@@ -27,6 +28,11 @@ log = structlog.get_logger("cluster")
 
 COPY_LOG_INTERVAL: Final = 10.0
 """Minimum seconds between two warnings about copies, for all hosts together."""
+
+MOVE_GRACE: Final = 30.0
+"""Seconds for which a refused host may just have moved: gossip must find its old address failed."""
+
+MAX_REFUSALS: Final = 1_024
 
 CATCH_UP_TIMEOUT: Final = 1.0
 """Seconds that a connection waits for the records. Its caller gives up after two."""
@@ -49,6 +55,8 @@ class ServerHostRecords:
         """Whether the records may lack the keys of a quorum, without which they cannot change."""
         self._led_at = clock.now()
         self._copy_logged_at = -inf
+        self._refusals: LRUMap[tuple[str, str], tuple[float, float]] = LRUMap(MAX_REFUSALS)
+        """The times of the first and the latest refusal, by host name and refused address."""
 
     @property
     def is_managed(self) -> bool:
@@ -136,8 +144,13 @@ class ServerHostRecords:
         return "" if claimed == ip_address(member.address) else member.address
 
     def log_copy(self, host: Host, *, original: str, copy: str) -> None:
-        """Warn of a refused copy. ``lictor doctor`` shows the warning while it repeats."""
-        if (now := self._clock.now()) >= self._copy_logged_at + COPY_LOG_INTERVAL:
+        """Warn of a lasting refusal. ``lictor doctor`` shows the warning while it repeats."""
+        now, key = self._clock.now(), (host.name, copy)
+        first, latest = self._refusals.get(key, (now, now))
+        if now > latest + 2 * MOVE_GRACE:  # the earlier refusals have ended
+            first = now
+        self._refusals.put(key, (first, now))
+        if now >= first + MOVE_GRACE and now >= self._copy_logged_at + COPY_LOG_INTERVAL:
             self._copy_logged_at = now
             log.warning(
                 "second address of a host refused",

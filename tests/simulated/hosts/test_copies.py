@@ -11,6 +11,7 @@ from support.simulated_cluster import simulated
 
 from lictor.cli.daemon.agent.assemble import run_refused_copy
 from lictor.cli.daemon.agent.hosts.copies import FILE, MIN_PATIENCE, REPORT_INTERVAL
+from lictor.registry.cluster.host_records import MOVE_GRACE
 from lictor.registry.errors import InvalidConfig
 
 pytestmark = pytest.mark.slow
@@ -56,6 +57,7 @@ async def test_a_copy_stays_out_until_an_operator_decides(cluster, world, tmp_pa
 
     await start_enrolled(cluster, "db")
     await until_db_is_at(site, "db")
+    await asyncio.sleep(MOVE_GRACE)
     with capture_logs() as lines:  # the doctor shows the reason of a warning that repeats
         await asyncio.sleep(REPORT_INTERVAL + 1)
     reasons = [line.get("reason", "") for line in lines if line.get("member") == "db"]
@@ -76,9 +78,12 @@ async def test_a_quick_reboot_at_a_new_address_is_no_copy(cluster, tmp_path, is_
     if is_reused:  # another host gets the old address
         await site.enroll("db", Name="other")
 
-    moved = await start_copy(cluster)
+    with capture_logs() as lines:
+        moved = await start_copy(cluster)
+        await until_db_is_at(site, "copy")
 
-    await until_db_is_at(site, "copy")
+    warnings = [it for it in lines if it["log_level"] == "warning" and it.get("member") == "db"]
+    assert not [it for it in warnings if "reason" in it]
     await asyncio.sleep(2 * MIN_PATIENCE)
     assert not moved.copy.found.done()
 
