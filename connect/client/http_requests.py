@@ -81,7 +81,7 @@ def decide(rbac: RBACFilter, settings: RequestNormalization | None, received: Re
     if not dropped.isdisjoint(inspection.fields):
         return _denied(AMBIGUOUS_FIELD)
     if inspection.overrides and without_overrides(given, inspection.overrides) != given:
-        return _denied(OVERRIDDEN)  # whoever can drop them has done so
+        return _denied(OVERRIDDEN)  # an adapter that can drop them has done so
     hosts = [value for name, value in filtered if name.lower() == "host"]
     if sent.authority and "host" in inspection.compared and hosts != [sent.authority]:
         return _denied(AMBIGUOUS_VALUE)
