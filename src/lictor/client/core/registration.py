@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final, Protocol
 
@@ -187,6 +188,10 @@ class KeptRegistration:
             if not (self._retry and error.is_transient):
                 raise
             log("warning", "registration of %s failed, and is retried: %s", self._id, error)
+        else:
+            # Now, since a later process's checks would look stale too. The heartbeat retries it.
+            with suppress(ClientError):
+                yield from self._remove_stale_checks()
         if self._follow is None:
             yield Spawn(self._maintain())
         else:
