@@ -214,6 +214,7 @@ NEWER_GROUPS = ("limits.request_limits", "locality", "peering", "raft_logstore",
 OURS = (
     "api_compatibility",
     "consul_data_dir",
+    "enroll_file",
     "file_relative_paths",
     "limits.http_max_conns_per_local_client",
     "limits.state_max_bytes",

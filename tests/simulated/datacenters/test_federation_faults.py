@@ -54,8 +54,8 @@ class Federation:
         self._starting = primary
         initialize = FSM.__init__
 
-        def observed(machine, *arguments):
-            initialize(machine, *arguments)
+        def observed(machine, *arguments, **options):
+            initialize(machine, *arguments, **options)
             is_primary = self._starting is primary
             machine.listen(lambda _: self.observe(machine.state, is_primary))
 
