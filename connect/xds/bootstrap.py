@@ -153,6 +153,13 @@ def bootstrap(options: Options) -> JSON:
         },
         "stats_sinks": [*_stats_sinks(options), *_extra(config, "envoy_extra_stats_sinks_json")],
         "stats_config": _stats_config(options),
+        "cluster_manager": {
+            "load_stats_config": {
+                "api_type": "GRPC",
+                "transport_api_version": "V3",
+                "grpc_services": [agent],
+            }
+        },
         "dynamic_resources": {
             "lds_config": blocking_ads,
             "cds_config": blocking_ads,

@@ -24,7 +24,7 @@ from lictor.runtime.tasks import TaskSet, cancel_and_wait
 
 from . import protos
 from .client import TOKEN_HEADER, Client
-from .feed import Feed, StreamError, authorize_proxy, take
+from .feed import Feed, StreamError, authorize, authorize_proxy, take
 from .local_agent import LocalAgent
 from .metrics import XDSMetrics
 from .node import checked_token, client_of, version_of
@@ -33,6 +33,7 @@ from .resource import LISTENER, SERVICES
 from .session import Session, response_message
 from .shares import Budget
 from .status import TESTED_ENVOY_VERSIONS
+from .traffic import load_reports
 from .traffic.access_log_service import AccessLogService, identify
 from .traffic.denied_callers import ANY_SERVICE
 from .traffic.reports import report_proxy
@@ -148,6 +149,7 @@ class XDSServer:
             grpc.method_handlers_generic_handler(
                 "envoy.service.accesslog.v3.AccessLogService", {"StreamAccessLogs": logs}
             ),
+            load_reports.handler(partial(self._serve, self._receive_load_reports)),
         ]
 
     def streams(self) -> list[StreamStatus]:
@@ -237,6 +239,15 @@ class XDSServer:
             if traffic.direction == "inbound" and (feed := self._serving.get(node.id)):
                 feed.callers.note_loss(traffic.service, ending)
         return b""
+
+    async def _receive_load_reports(self, first: Any, token: str, context: Any) -> None:
+        with self._counted(checked_token(token), "access log streams"):
+            await authorize_proxy(self._agent, client_of(first.node, token))
+            await load_reports.subscribe(context)
+            while (report := await context.read()) is not grpc.aio.EOF:
+                if load_reports.has_failures(report) and (feed := self._serving.get(first.node.id)):
+                    await authorize(self._agent, token, feed.service)
+                    feed.callers.note_failed_request(now=self._clock.now())
 
     @contextmanager
     def _counted(self, token: str, budget: Budget) -> Iterator[None]:

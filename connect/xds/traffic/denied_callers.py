@@ -32,6 +32,8 @@ MAX_ACK_DELAY: Final = 1.0
 """Seconds without an acknowledgement after which Envoy may not have received the probe."""
 DEAD_LOG_TIME: Final = 120.0
 """Seconds within which gRPC's keepalive ends a log stream whose connection is dead."""
+MAX_REPORT_DELAY: Final = 15.0
+"""Seconds until Envoy reports a failed request, if its stream for that must first reconnect."""
 MAX_CONNECTIONS: Final = 10_000
 ANY_SERVICE: Final = "*"
 
@@ -125,6 +127,12 @@ class DeniedCallers:
         probe = self._passed.get(service)
         if probe and read_at < probe.until - PROBE_TIME and now < probe.until + DEAD_LOG_TIME:
             self._probes.append(_Probe(self._passed.pop(service).former, now + PROBE_TIME))
+
+    def note_failed_request(self, *, now: float) -> None:
+        """Note that Envoy could not reach the agent, so that any worker's log may be missing."""
+        self.note_loss(ANY_SERVICE, "a worker of Envoy cannot send its access log")
+        for service in list(self._passed):
+            self.note_end(service, read_at=now - MAX_REPORT_DELAY, now=now)
 
     def next_check(self, *, now: float, latest: float) -> float:
         """When :meth:`check` is due, if that is before ``latest``."""

@@ -412,10 +412,11 @@ async def is_drained(proxy):
 
 
 @pytest.mark.parametrize(
-    "fault", ["", "idle", "unreadable", "refused", "ended", "dropped", "port full"]
+    "fault", ["", "idle", "unreadable", "refused", "ended", "dropped", "port full", "cut off"]
 )
 async def test_a_deny_drains_if_the_log_of_one_worker_fails(fault, monkeypatch):
     from envoy.service.accesslog.v3.als_pb2 import StreamAccessLogsMessage
+    from envoy.service.load_stats.v3.lrs_pb2 import LoadStatsRequest
 
     def message():
         identifier = {"node": {"id": PROXY}, "log_name": "inbound:http:web"}
@@ -433,6 +434,13 @@ async def test_a_deny_drains_if_the_log_of_one_worker_fails(fault, monkeypatch):
                 data = message() + (b"\x12\x01\xff" if fault == "unreadable" else b"")
                 await send(iter([data]), metadata=[] if fault == "refused" else token).code()
 
+    async def load_reports():
+        for index in range(600):
+            failed = int(index == 1 or fault == "cut off")  # the first report is about the past
+            stats = {"upstream_locality_stats": [{"total_error_requests": failed}]}
+            yield LoadStatsRequest(node={"id": PROXY}, cluster_stats=[stats]).SerializeToString()
+            await asyncio.sleep(0.2)
+
     monkeypatch.setattr(denied_callers, "PROBE_TIME", 1.5)
     monkeypatch.setattr("lictor.connect.xds.traffic.access_log_service.INTERVAL", 0.1)
     monkeypatch.setattr(backlog.Backlog, "may_have_dropped", lambda *_, **__: fault == "dropped")
@@ -444,9 +452,12 @@ async def test_a_deny_drains_if_the_log_of_one_worker_fails(fault, monkeypatch):
         await send(iter([message()]), metadata=token)  # its connection then stops counting
         with socket.create_connection(("127.0.0.1", agent.port)):
             call = send(workers(), metadata=token)
+            method = "/envoy.service.load_stats.v3.LoadReportingService/StreamLoadStats"
+            reporting = agent.channel.stream_stream(method)(load_reports(), metadata=token)
             await deny(agent, "caller")
             assert await is_drained(proxy) == (fault not in {"", "idle"})
             call.cancel()
+            reporting.cancel()
 
 
 async def test_a_deny_that_envoy_missed_is_enforced_without_any_log(agent, monkeypatch):
