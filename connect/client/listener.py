@@ -26,7 +26,7 @@ from .authorizer import RequestAuthorizer
 from .dialer import READ_LIMIT
 from .drain import Drain
 from .http_requests import Decision, Received
-from .state import MeshState
+from .state import EPOCH_ENDED, MeshState
 from .streams import Incoming
 from .tls import AuthorizedStream, Unwelcome, authorized, authorizing_context
 
@@ -292,7 +292,7 @@ class MeshListener:
 
         def revoke() -> None:
             for stream in list(present):
-                self._revoke(stream, "a rotation of the mesh root closes all connections")
+                self._revoke(stream, EPOCH_ENDED)
 
         asyncio.get_running_loop().call_later(EPOCH_GRACE, revoke)
 

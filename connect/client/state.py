@@ -1,7 +1,7 @@
 """The current configuration snapshot of a Connect-native service, and what is derived from it.
 
-A new leaf or new roots apply to new connections and close none. New intentions replace the RBAC
-filter and trigger a callback.
+A new leaf or new roots apply to new connections and close none, unless the connection epoch
+changes. New intentions replace the RBAC filter and trigger a callback.
 """
 
 from __future__ import annotations
@@ -30,7 +30,14 @@ from lictor.connect.proxy.tls.contexts import (
     tls_inputs,
 )
 from lictor.connect.proxycfg.agent_api import Agent, AgentFailure, AgentRefusal
-from lictor.connect.proxycfg.snapshot import Address, Bounds, Policy, Snapshot, Upstream
+from lictor.connect.proxycfg.snapshot import (
+    EPOCH_GRACE,
+    Address,
+    Bounds,
+    Policy,
+    Snapshot,
+    Upstream,
+)
 from lictor.connect.proxycfg.spec import ProxySpec, UpstreamSpec
 from lictor.connect.proxycfg.watcher import ConfigWatcher, Status
 from lictor.registry.acl.auth.provider_keys import load_key_set
@@ -55,6 +62,7 @@ MAX_WATCHED: Final = 64
 Each needs two or more connections to the agent, which accepts 200 per address.
 """
 _LEAF: Final = "/v1/agent/connect/ca/leaf/"
+EPOCH_ENDED: Final = "a rotation of the mesh root closes all connections"
 NO_ADDRESS: Final = Address(host="", port=0)
 
 
@@ -261,8 +269,7 @@ class MeshState:
             self.on_policy()
         if before is not None:
             self.on_change(before, snapshot)
-        while snapshot.policy.is_revoked and self._dialed:
-            self._dialed.pop().revoke(snapshot.policy.closed)
+            self._end_dialed(before, snapshot)
         if snapshot.native_rate_limits != self.limiter.limits:
             self.limiter = RateLimiter(snapshot.native_rate_limits)
         for upstream in snapshot.upstreams:
@@ -273,6 +280,14 @@ class MeshState:
                 way.update(msgspec.structs.replace(upstream, order=order))
         self._wake()
 
+    def _end_dialed(self, before: Snapshot, snapshot: Snapshot) -> None:
+        """End the open outbound streams if our credential is revoked, or their epoch is over."""
+        if snapshot.policy.is_revoked:
+            _revoke(self._dialed, snapshot.policy.closed)
+        elif snapshot.connection_epoch != before.connection_epoch:
+            present = self._dialed.copy()
+            asyncio.get_running_loop().call_later(EPOCH_GRACE, _revoke, present, EPOCH_ENDED)
+
     def _on_watch(self, what: str, failure: AgentFailure | None) -> None:
         _log_watch(what, failure)
         if what.startswith(_LEAF) and isinstance(failure, AgentRefusal) and failure.status == 403:
@@ -282,6 +297,11 @@ class MeshState:
     def _wake(self) -> None:
         changed, self._changed = self._changed, asyncio.Event()
         changed.set()
+
+
+def _revoke(streams: WeakSet[AuthorizedStream], why: str) -> None:
+    while streams:
+        streams.pop().revoke(why)
 
 
 def _any_endpoint(upstream: Upstream) -> bool:

@@ -34,7 +34,7 @@ HTTP2: Final = frozenset({"http2", "grpc"})
 ATTEMPTS: Final = 3
 """Endpoints tried for one connection, and by default for one request."""
 EPOCH_GRACE: Final = 5.0
-"""Seconds that the inbound connections of a former ``connection_epoch`` get to end. As in Envoy."""
+"""Seconds that the connections of a former ``connection_epoch`` get to end. As in Envoy."""
 GATEWAY_CONNECTION_AGE: Final = 8.0
 """Seconds. A mesh gateway chooses the instance for a whole connection, and cannot end one between
 two requests. So callers replace theirs, within the 10 s for which a gateway drains by default.
@@ -347,7 +347,7 @@ class Snapshot(Part, frozen=True):
     """The addresses at which the built-in proxy must not listen, and why; empty while it asks."""
     tracing: Tracing | None = None
     connection_epoch: int = 0
-    """When it changes, all inbound connections close: the operator has asked for that."""
+    """When it changes, all mesh connections close: the operator has asked for that."""
 
     def retires_root_of(self, before: Snapshot) -> bool:
         """Whether it lacks a root that ``before`` has."""

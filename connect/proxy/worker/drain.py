@@ -44,10 +44,12 @@ class Drainer:
         self._io.at(self._io.now + state.bounds.drain_timeout, partial(self._reset, state.inbound))
         self._advance()
 
-    def reset_inbound_after(self, seconds: float) -> None:
-        """Limit the inbound connections that are open now, and go on accepting others."""
-        state, present = self._state, set(self._state.inbound)
-        self._io.at(self._io.now + seconds, lambda: self._reset(present & state.inbound))
+    def end_within(self, seconds: float, connections: set[Connection]) -> None:
+        """Drain ``connections``, and reset those that remain. Others are still accepted."""
+        state, deadline = self._state, self._io.now + seconds
+        for one in connections:
+            self._faults.guard(one.drain)
+        self._io.at(deadline, lambda: self._reset(connections & (state.inbound | state.outbound)))
 
     def drain(self, timeout: float | None) -> None:
         """End all connections within ``timeout`` seconds; by default, the drain timeout."""

@@ -23,7 +23,7 @@ from lictor.connect.proxy.policy.rbac import RBACFilter
 from lictor.connect.proxy.policy.transparent import Destinations, Requested, only
 from lictor.connect.proxy.policy.upstream import EndpointSelector, Key
 from lictor.connect.proxy.stats import CERTIFICATE_EXPIRY, ENDPOINTS, SPANS
-from lictor.connect.proxy.tcp.worker_state import WorkerState
+from lictor.connect.proxy.tcp.worker_state import Connection, WorkerState
 from lictor.connect.proxy.tls.alpn import preferred
 from lictor.connect.proxy.tls.contexts import BadCredentials, Sessions, contexts, tls_inputs
 from lictor.connect.proxy.tracing import Span
@@ -165,18 +165,20 @@ class Worker:
         self._report_listeners(snapshot)
 
     def _follow_roots(self, before: Snapshot, snapshot: Snapshot) -> None:
-        """End the inbound connections that would outlast their caller's retired root."""
+        """End the connections that would outlast their peer's retired root."""
         if snapshot.retires_root_of(before):
             for one in tuple(self.state.inbound):
                 self._faults.guard(one.drain)
         if snapshot.connection_epoch != before.connection_epoch:
-            self._drainer.reset_inbound_after(EPOCH_GRACE)
+            self._drainer.end_within(EPOCH_GRACE, {*self.state.inbound, *self._mesh_outbound()})
 
     def _end_outbound(self, why: str) -> None:
-        """Reset the outbound connections that use the service's identity."""
-        for one in tuple(self.state.outbound):
-            if not isinstance(one, Plaintext):
-                self._faults.abort(one, why, "denied")
+        for one in self._mesh_outbound():
+            self._faults.abort(one, why, "denied")
+
+    def _mesh_outbound(self) -> list[Connection]:
+        """The outbound connections that use the service's identity."""
+        return [one for one in self.state.outbound if not isinstance(one, Plaintext)]
 
     def _apply_again(self, snapshot: Snapshot) -> None:
         if self._newest is snapshot and not self._drainer.is_exiting:

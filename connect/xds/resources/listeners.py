@@ -11,7 +11,7 @@ from lictor.connect.proxycfg.spec import ANY_ADDRESS
 from lictor.connect.xds.resource import JSON, TYPE_PREFIX
 
 from .access_logs import listener_logs, operator_logs
-from .base import ADS, HTTP2, address, duration, extension, socket_address, typed
+from .base import ADS, HTTP2, BadSetting, address, duration, extension, socket_address, typed
 from .context import Context
 from .route_labels import COPY_HEADER, READ_HEADER
 
@@ -88,11 +88,24 @@ def listener(
         "address": address(bind),
         "additional_addresses": [{"address": socket_address(ipv6, bind.port)}] if ipv6 else None,
         "traffic_direction": "INBOUND" if inbound else "OUTBOUND",
-        "filter_chains": [_with_handshake_timeout(each) for each in filter_chains],
+        "filter_chains": [with_epoch(context, _with_handshake_timeout(it)) for it in filter_chains],
         "listener_filters_timeout": HANDSHAKE_TIMEOUT,
         "access_log": listener_logs(context.access_logs),
         "connection_balance_config": {"exact_balance": {}} if balance == "exact_balance" else None,
     }
+
+
+def with_epoch(context: Context, config: JSON) -> JSON:
+    """A listener or filter chain that changes with the connection epoch, so Envoy drains it."""
+    if not context.connection_epoch:
+        return config
+    metadata = config.get("metadata") or {}
+    try:
+        key = "filterMetadata" if "filterMetadata" in metadata else "filter_metadata"
+        marked = (metadata.get(key) or {}) | {"lictor": {"epoch": context.connection_epoch}}
+    except (AttributeError, TypeError) as error:
+        raise BadSetting("the listener's metadata is not an object") from error
+    return config | {"metadata": metadata | {key: marked}}
 
 
 def without_overlaps(binds: Iterable[Address]) -> list[Address]:

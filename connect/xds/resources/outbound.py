@@ -11,7 +11,7 @@ from .base import HTTP_PROTOCOLS, BadSetting, parse_json
 from .clusters import upstream_id
 from .context import Context
 from .extensions import Filters
-from .listeners import http_connection_manager, listener
+from .listeners import http_connection_manager, listener, with_epoch
 from .routes import FAULT_FILTER, route_configuration, upstream_routes, virtual_host
 
 
@@ -81,7 +81,8 @@ def upstream_listener(context: Context, upstream: Upstream, added: Filters) -> B
             if upstream.chain is not None and not upstream.chain.is_default:
                 message = "envoy_listener_json is ignored, since config entries route the service"
                 raise BadSetting(message)
-            config = parse_json("envoy_listener_json", given) | {"name": config["name"]}
+            own = parse_json("envoy_listener_json", given) | {"name": config["name"]}
+            config = with_epoch(context, own)
         except BadSetting as error:
             yield Unsupported(f"upstream {upstream_id(upstream)}: {error}")
     yield Definition(LISTENER, config, generated(closed=True) if added.required else None)

@@ -239,13 +239,14 @@ def test_new_leaves_and_roots_count_for_new_connections_and_drop_none():
     play(authority, story)
 
 
-def test_a_new_epoch_closes_only_the_earlier_connections(authority):
+@pytest.mark.parametrize("informed", ["db_agent", "web_agent"])
+def test_a_new_epoch_closes_only_the_earlier_connections(authority, informed):
     async def story(services):
         async with services.open() as (_, web):
             earlier, roots = await services.dial(web), authority.trusted()
             assert await echoed(*earlier) == b"hello"
             roots["Roots"][0] |= {"ExternalTrustDomain": authority.cluster, "ConnectionEpoch": 1}
-            services.db_agent.set(ROOTS, roots)
+            getattr(services, informed).set(ROOTS, roots)
             await asyncio.sleep(1)
             later = await services.dial(web)
             await asyncio.sleep(5)

@@ -60,6 +60,21 @@ def test_a_server_first_protocol_works(world):
     assert app.read() == b"220 hello"
 
 
+def test_a_new_epoch_resets_only_the_earlier_connections(world):
+    callers = cache(world)
+    earlier = world.call()
+    callers[0].pump()
+    world.change(connection_epoch=1)
+    later = world.call()
+    callers[1].pump()
+    world.pass_time(4)
+    assert not earlier.was_reset
+    world.pass_time(2)
+    assert earlier.was_reset
+    assert callers[0].pump().cut_off
+    assert not later.was_reset
+
+
 IMPOSTORS = {
     "another service": (lambda: authority().leaf(uri("other")), "other service"),
     "another datacenter": (
