@@ -28,7 +28,7 @@ BATCH: Final = 512
 """Rows per log entry."""
 
 SWEEP: Final = 3600.0
-"""Seconds between two checks for expired flows while none are reported."""
+"""Maximum seconds between two checks for expired flows while none are reported."""
 
 
 class Retention:
@@ -92,8 +92,9 @@ class FlowBatcher:
         return self._routine.end()
 
     async def _write_flows(self) -> None:
+        sweep = min(SWEEP, self._retention.max_age / 10)
         while True:
-            await self._clock.wait(self._pending_event, until=self._clock.now() + SWEEP)
+            await self._clock.wait(self._pending_event, until=self._clock.now() + sweep)
             self._pending_event.clear()
             flows = self._flows.drain(BATCH)
             command = RecordFlows(

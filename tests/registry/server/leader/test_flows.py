@@ -147,12 +147,22 @@ def test_a_failed_write_is_retried():
 
 def test_old_flows_go_although_nothing_is_reported():
     async def story(keeper, clock, machine):
-        old = flow(last=int(clock.wall()) - 10)
+        old = flow(last=int(clock.wall() - 10 * SWEEP))
         machine.state.flows.put(old, index=1)
         await clock.sleep(2 * SWEEP)
 
-    ((when, command),) = play(story, Retention(max_age=SWEEP))[:1]
+    ((when, command),) = play(story, Retention(max_age=10 * SWEEP))[:1]
     assert (when, command.flows) == (SWEEP, ())
+
+
+@pytest.mark.parametrize("max_age", [120, 600])
+def test_a_short_max_age_applies_on_time(max_age):
+    async def story(keeper, clock, machine):
+        machine.state.flows.put(flow(last=int(clock.wall())), index=1)
+        await clock.sleep(2 * SWEEP)
+
+    when, _ = play(story, Retention(max_age=max_age))[0]
+    assert max_age <= when <= 1.2 * max_age
 
 
 def test_a_retention_of_zero_stores_nothing():
