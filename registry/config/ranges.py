@@ -51,6 +51,7 @@ _POSITIVE: Final = (
 
 _MAX_INT32: Final = 2**31 - 1
 _BOUNDS: Final = {
+    "acl.token_ttl": (1, inf),
     "default_query_time": (0, 600),
     "max_query_time": (0, 600),
     "dns_config.udp_answer_limit": (1, 8),

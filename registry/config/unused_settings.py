@@ -39,7 +39,7 @@ _SERVERS_ONLY: Final = (
 def unused_settings(config: AgentConfig, given: Mapping[str, Any]) -> Iterator[str]:
     """One warning for each of the ``given`` settings that is not the default, and is not used."""
     rules = [*_by_role(config), *_by_feature(config), *_by_value(config)]
-    rules += [*_by_listener(config), *_by_tls(config)]
+    rules += [*_by_listener(config), *_by_tls(config), *_by_dns(config)]
     for path, _, default, key in table(AgentConfig):
         is_given = key.support == "implemented" and lookup(given, path) is not None
         if is_given and attrgetter(path)(config) != default:
@@ -78,8 +78,10 @@ def _by_feature(config: AgentConfig) -> Iterator[Unused]:
         yield "snapshot_agent.snapshot.", "It needs `snapshot_agent.local_storage.path`."
     if not config.history.enabled:
         yield ("history.max_", "history.audit_", "history.warn_"), "It needs `history.enabled`."
-    if not config.dns_config.use_cache:
-        yield "dns_config.cache_max_age", "It needs `dns_config.use_cache`."
+    if not config.acl.enabled:
+        yield "acl.token_ttl", "It needs `acl.enabled`."
+    if not config.connect.flows.max_count:
+        yield "connect.flows.max_age", "`connect.flows.max_count` is 0, so no flows are stored."
     if limits.rpc_rate <= 0:
         yield "limits.rpc_max_burst", "It needs `limits.rpc_rate`."
     if limits.request_limits.mode in {"", "disabled"}:
@@ -112,6 +114,18 @@ def _by_listener(config: AgentConfig) -> Iterator[Unused]:
         yield "limits.https_handshake_timeout", why
         if not config.server:
             yield "tls.defaults.verify_incoming", why
+
+
+def _by_dns(config: AgentConfig) -> Iterator[Unused]:
+    dns = config.dns_config
+    if not config.recursors:
+        yield "dns_config.recursor_", "It needs `recursors`."
+    if not dns.use_cache:
+        yield "dns_config.cache_max_age", "It needs `dns_config.use_cache`."
+    if not (dns.allow_stale or dns.use_cache):
+        yield "dns_config.max_stale", "It needs `dns_config.allow_stale`."
+    if dns.cache_max_age > dns.max_stale:
+        yield "dns_config.cache_max_age", "`dns_config.max_stale` is less, and applies."
 
 
 def _by_tls(config: AgentConfig) -> Iterator[Unused]:

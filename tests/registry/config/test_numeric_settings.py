@@ -18,6 +18,7 @@ from lictor.registry.config.keys import table
 from lictor.registry.config.ranges import NUMERIC
 from lictor.registry.membership.config import lan, wan
 from lictor.registry.queries.blocking import MAX_WAIT
+from lictor.registry.server.acl.primary_tokens import MIN_TTL
 
 from ..config_builders import config, loaded, warned
 
@@ -28,6 +29,7 @@ data_dir = "/d" log_file = "/l" primary_datacenter = "other" ports { https = 1 }
 dns_config { use_cache = true } snapshot_agent { local_storage { path = "/s" } }
 limits { rpc_rate = 1 kv_max_value_size = 1 request_limits { mode = "enforcing" } }
 gossip_lan { probe_interval = "1m" } gossip_wan { probe_interval = "1m" }
+acl { enabled = true } recursors = ["127.0.0.1"]
 """
 FOR_CLIENTS = {"advertise_reconnect_timeout", "limits.rpc_rate", "limits.rpc_max_burst"}
 LARGE = {"cache.max_bytes": 2**20, "ports.sidecar_max_port": 30000, "ports.expose_max_port": 30000}
@@ -129,6 +131,12 @@ def test_raft_has_the_reported_timing(dev):
         assert raft.election_timeout * raft.lease_fraction == pytest.approx(lease) == 0.45
         assert durations.parse(shown["RPCHoldTimeout"]) > 2 * timeout
         assert len(found.warnings) == (multiplier < 5)
+
+
+def test_a_token_ttl_below_the_minimum_is_named():
+    found = loaded(ALL_FEATURES, server=True, **{"acl.token_ttl": "500ms"})
+    assert found.config.acl.token_ttl == MIN_TTL
+    assert "acl.token_ttl" in str(found.warnings)
 
 
 def test_a_hold_that_is_shorter_than_an_election_is_kept_with_a_warning():
