@@ -73,6 +73,8 @@ def grpc_server(
             ("grpc.max_receive_message_length", MAX_REQUEST_BYTES),
             ("grpc.keepalive_time_ms", int(keepalive_interval * 1000)),
             ("grpc.keepalive_timeout_ms", int(keepalive_timeout * 1000)),
+            # without this one, gRPC waits a minute for the answer to any ping
+            ("grpc.http2.ping_timeout_ms", int(keepalive_timeout * 1000)),
             ("grpc.http2.min_ping_interval_without_data_ms", 5000),
             ("grpc.http2.max_pings_without_data", 0),
             ("grpc.max_connection_idle_ms", 60_000),

@@ -8,6 +8,7 @@ import aiohttp
 import grpc
 import pytest
 import trustme
+from h2.connection import H2Connection
 from support.polling import eventually
 from support.processes import free_port
 from support.xds_client import DeltaClient
@@ -304,6 +305,20 @@ async def test_a_handshake_that_stalls_is_ended(tmp_path, monkeypatch):
                 held.append(stack.enter_context(socket.create_connection(("127.0.0.1", port))))
                 held[-1].sendall(sent)
             await eventually(lambda: count_open(held) == 0, interval=0.02, within=5)
+
+
+async def test_a_connection_that_does_not_answer_a_ping_is_closed():
+    path = "/envoy.service.discovery.v3.AggregatedDiscoveryService/DeltaAggregatedResources"
+    headers = {":method": "POST", ":scheme": "http", ":authority": "agent", ":path": path}
+    headers |= {"content-type": "application/grpc", "te": "trailers"}
+    client = H2Connection()
+    client.initiate_connection()
+    client.send_headers(1, list(headers.items()))  # without a stream there are no pings
+    settings = {f"performance.grpc_keepalive_{name}": "200ms" for name in ("interval", "timeout")}
+    async with serving(**settings) as agent:
+        with socket.create_connection(("127.0.0.1", agent.port)) as silent:
+            silent.sendall(client.data_to_send())
+            await eventually(lambda: count_open([silent]) == 0, interval=0.02, within=5)
 
 
 async def test_the_access_log_connections_of_a_proxy_are_not_counted():
