@@ -347,7 +347,7 @@ class Telemetry(Section, frozen=True):
     metrics_prefix: Annotated[str, Key("Prefix of Consul's metric names.")] = "consul"
     prefix_filter: Annotated[tuple[str, ...], Key("`+keep` and `-drop` rules.", reload=True)] = ()
     prometheus_retention_time: Annotated[
-        Duration, Key("Any value above 0 enables Prometheus; metrics do not expire.")
+        Duration, Key("Only a switch: above 0, the Prometheus format is on. Metrics never expire.")
     ] = 0.0
     statsd_address: Annotated[str, Key("A statsd, host:port.")] = ""
     statsite_address: Annotated[str, Key("A statsite, host:port.")] = ""
