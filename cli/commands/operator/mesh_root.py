@@ -34,7 +34,10 @@ DOWN_POLLS: Final = 15
 """How often to look again when only hosts that are down remain: they may be restarting."""
 
 CLOSING_COMMAND: Final = "lictor operator rotate mesh-root -close-connections"
-CLOSED: Final = "All open mesh connections close in about 5 seconds, also those of allowed callers."
+CLOSED: Final = (
+    "Open mesh connections close in about 5 seconds, also those of allowed callers."
+    " Restart any proxyless gRPC client that has a stream to an unreachable host."
+)
 KEPT: Final = "TCP connections and streams stay open, unless a rotation has -close-connections."
 
 
