@@ -15,10 +15,11 @@ from typing import Final
 
 import click
 
+from lictor.process.crashes import report, report_thread
+from lictor.process.errors import BadFlag, Failure, UnknownFlag, UsageError, error_prefix
+from lictor.process.terminal import echo, echo_block, echo_error, finish_streams, prepare_streams
+
 from .commands.base import Command, Group
-from .console.crashes import report, report_thread
-from .console.errors import BadFlag, Failure, UnknownFlag, UsageError, error_prefix
-from .console.terminal import echo, echo_block, echo_error, finish_streams, prepare_streams
 
 TASKS: Final[dict[str, dict[str, tuple[str, str]]]] = {
     "Get started": {

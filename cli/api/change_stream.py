@@ -6,10 +6,10 @@ import time
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final
 
-from lictor.cli.console.errors import Failure
 from lictor.client.core.response import decode
 from lictor.client.errors import AgentError, Refused, parsing_response
 from lictor.client.http.blocking import HTTPClient
+from lictor.process.errors import Failure
 
 STREAM: Final = "/v1/lictor/stream"
 SILENCE_TIMEOUT: Final = 30.0

@@ -6,7 +6,6 @@ from contextlib import suppress
 from types import GenericAlias
 from typing import Any, Final, TypeVar
 
-from lictor.cli.console.errors import Failure, error_prefix
 from lictor.client.http.blocking import HTTPClient
 from lictor.connect.discovery import support
 from lictor.connect.discovery.chain import Chain
@@ -17,6 +16,7 @@ from lictor.connect.proxycfg.agent_responses import (
     ServiceDefaultsEntry,
 )
 from lictor.connect.telemetry import ProxyStatus
+from lictor.process.errors import Failure, error_prefix
 from lictor.registry.config_entries.warnings import Read, after_write, before_write
 
 T = TypeVar("T")

@@ -9,7 +9,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from lictor.cli.console.errors import Failure
+from lictor.process.errors import Failure
 
 TIMEOUT: Final = 10.0
 """Seconds."""

@@ -6,13 +6,13 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.flags import TEXT, Flag
 from lictor.client.errors import Refused
 from lictor.client.http.blocking import HTTPClient
 from lictor.client.http.settings import variable
 from lictor.connect.proxycfg.snapshot import Address
 from lictor.connect.xds.bootstrap import parse_address
+from lictor.process.errors import Failure, error_prefix
 from lictor.runtime.os_text import open_error
 
 DEFAULT_PORT: Final = 8502

@@ -10,10 +10,10 @@ from typing import Final
 
 import msgspec
 
-from lictor.cli.console.errors import Failure
 from lictor.client.errors import Refused
 from lictor.client.http.blocking import HTTPClient
 from lictor.error_codes import ErrorCode
+from lictor.process.errors import Failure
 
 INTENTIONS: Final = "/v1/connect/intentions"
 EXACT: Final = f"{INTENTIONS}/exact"

@@ -10,8 +10,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from lictor.cli.console.errors import Failure
-from lictor.cli.console.terminal import echo
+from lictor.process.errors import Failure
+from lictor.process.terminal import echo
 from lictor.registry.config import sources
 from lictor.registry.config.definitions import service
 from lictor.registry.config.ignored_settings import no_effect, warn_about_ignored

@@ -8,8 +8,8 @@ from functools import partial
 from typing import Final
 
 from lictor.cli.console.flags import BOOL, VALUE, Flag, text_named
-from lictor.cli.console.terminal import echo
 from lictor.client.http.settings import ConnectionSettings, with_environment
+from lictor.process.terminal import echo
 
 FIELDS: Final = {"http_addr": "address", "tls_server_name": "server_name"} | {
     name: name

@@ -2,8 +2,8 @@
 
 import json
 
-from lictor.cli.console.terminal import echo
 from lictor.client.core.response import Response
+from lictor.process.terminal import echo
 
 
 def echo_warnings(label: str, response: Response) -> None:

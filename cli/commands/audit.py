@@ -13,13 +13,14 @@ import msgspec
 
 from lictor.cli.api.settings import Http
 from lictor.cli.console.columns import columns
-from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.flags import TEXT, UINT, flag
-from lictor.cli.console.formats import format_flag, to_json, wants_json
-from lictor.cli.console.terminal import echo, echo_block, echo_data
+from lictor.cli.console.formats import format_flag, wants_json
 from lictor.client.core.response import Response, decode
 from lictor.client.errors import Refused
 from lictor.client.http.blocking import HTTPClient
+from lictor.process.errors import Failure, error_prefix
+from lictor.process.json_output import to_json
+from lictor.process.terminal import echo, echo_block, echo_data
 from lictor.registry.model.audit import OUTCOMES, AuditMatch, BrokenChain, ExportEnd
 from lictor.registry.model.audit import verify as verify_chain
 from lictor.runtime.os_text import open_error

@@ -24,8 +24,8 @@ import click
 from typing_extensions import override
 
 from lictor.cli.api.settings import Http, settings_from
-from lictor.cli.console.errors import Failure
 from lictor.cli.console.flags import Flag, parse
+from lictor.process.errors import Failure
 
 WIDTH: Final = 80
 

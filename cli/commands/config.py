@@ -9,13 +9,14 @@ import msgspec
 from lictor import phrases
 from lictor.cli.api.settings import Http
 from lictor.cli.console.documents import as_json, parse_either
-from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.flags import BOOL, TEXT, UINT, flag
-from lictor.cli.console.formats import format_flag, read_text_file, to_json, wants_json
-from lictor.cli.console.terminal import echo, echo_data
+from lictor.cli.console.formats import format_flag, read_text_file, wants_json
 from lictor.client.errors import Refused
 from lictor.client.http.blocking import HTTPClient
 from lictor.error_codes import ErrorCode
+from lictor.process.errors import Failure, error_prefix
+from lictor.process.json_output import to_json
+from lictor.process.terminal import echo, echo_data
 
 from . import history
 from .base import Group

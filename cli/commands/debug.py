@@ -15,15 +15,15 @@ from typing import Final
 import msgspec
 
 from lictor.cli.api.settings import Http
-from lictor.cli.console.errors import Failure, error_prefix
-from lictor.cli.console.files import saving, sync_tree
 from lictor.cli.console.flags import BOOL, DURATION, TEXT, flag
-from lictor.cli.console.formats import to_json
-from lictor.cli.console.terminal import echo, echo_error
 from lictor.client.core.response import decode
 from lictor.client.errors import AgentError, Refused
 from lictor.client.http.blocking import HTTPClient
 from lictor.client.http.messages import Query
+from lictor.process.errors import Failure, error_prefix
+from lictor.process.files import saving, sync_tree
+from lictor.process.json_output import to_json
+from lictor.process.terminal import echo, echo_error
 from lictor.registry.compat import durations
 from lictor.runtime.directories import make_directory
 from lictor.runtime.os_text import os_reason

@@ -12,10 +12,8 @@ from typing import Final
 
 import click
 
-from lictor.cli.console.errors import Failure
 from lictor.cli.console.flags import BOOL, TEXT, flag
 from lictor.cli.console.platforms import require_linux
-from lictor.cli.console.terminal import echo
 from lictor.cli.demo.cluster import (
     PortTaken,
     choose_ports,
@@ -34,6 +32,8 @@ from lictor.cli.demo.plot import require_matplotlib
 from lictor.cli.demo.rollout_tour import show_rollout
 from lictor.cli.demo.topology import APPS, LOOPBACK, MEMBERS, App
 from lictor.client.http.settings import PREFIXES
+from lictor.process.errors import Failure
+from lictor.process.terminal import echo
 from lictor.runtime.system import SystemClock
 
 from .base import command, limit_arguments

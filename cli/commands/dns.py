@@ -6,11 +6,12 @@ from typing import Final
 
 from lictor.cli.api.settings import Http
 from lictor.cli.console.columns import columns
-from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.flags import BOOL, UINT, flag
-from lictor.cli.console.formats import format_flag, to_json, wants_json
-from lictor.cli.console.terminal import echo_block, echo_data
+from lictor.cli.console.formats import format_flag, wants_json
 from lictor.client.http.blocking import HTTPClient
+from lictor.process.errors import Failure, error_prefix
+from lictor.process.json_output import to_json
+from lictor.process.terminal import echo_block, echo_data
 from lictor.registry.model.dns_explanation import ConsideredInstance, DNSExplanation
 from lictor.runtime.escaping import escape
 

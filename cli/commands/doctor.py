@@ -9,11 +9,12 @@ from typing import Final
 import msgspec
 
 from lictor.cli.api.settings import Http
-from lictor.cli.console.formats import format_flag, to_json, wants_json
-from lictor.cli.console.terminal import echo, echo_data, echo_styled
+from lictor.cli.console.formats import format_flag, wants_json
 from lictor.client.errors import AgentError, RateLimited, Unreachable
 from lictor.client.http.blocking import HTTPClient
 from lictor.client.http.settings import variable
+from lictor.process.json_output import to_json
+from lictor.process.terminal import echo, echo_data, echo_styled
 
 from .base import command, limit_arguments
 

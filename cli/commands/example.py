@@ -7,16 +7,16 @@ from contextlib import suppress
 from typing import Final
 
 from lictor.cli.api.settings import Http
-from lictor.cli.console.errors import Failure
 from lictor.cli.console.flags import INT, TEXT, flag
-from lictor.cli.console.signals import until_interrupted
-from lictor.cli.console.terminal import echo
 from lictor.cli.demo.cluster import wait_until
 from lictor.cli.demo.example_service import ExampleService, Sidecar
 from lictor.cli.demo.topology import LOOPBACK
 from lictor.client.errors import AgentError, Unreachable
 from lictor.client.http.blocking import HTTPClient
 from lictor.client.http.endpoint import endpoint_from
+from lictor.process.errors import Failure
+from lictor.process.signals import until_interrupted
+from lictor.process.terminal import echo
 from lictor.runtime.os_text import os_reason
 
 from .base import command, limit_arguments

@@ -20,14 +20,14 @@ from lictor import phrases
 from lictor.cli.api.keys import Entry
 from lictor.cli.api.sessions import session
 from lictor.cli.api.settings import Http
-from lictor.cli.console.errors import Failure, Silent, UsageError, error_prefix
 from lictor.cli.console.flags import BOOL, DURATION, TEXT, flag
 from lictor.cli.console.formats import read_data
-from lictor.cli.console.signals import termination_interrupts
-from lictor.cli.console.terminal import as_text, echo, echo_block
 from lictor.cli.console.verbose import VerboseOutput
 from lictor.client.errors import AgentError, Refused, parsing_response
 from lictor.client.http.blocking import HTTPClient, Identity
+from lictor.process.errors import Failure, Silent, UsageError, error_prefix
+from lictor.process.signals import termination_interrupts
+from lictor.process.terminal import as_text, echo, echo_block
 from lictor.runtime.escaping import escape
 
 from .base import command

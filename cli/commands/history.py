@@ -12,13 +12,14 @@ from lictor.cli.api.settings import Http
 from lictor.cli.api.write_warnings import echo_warnings
 from lictor.cli.console.columns import columns
 from lictor.cli.console.diff import diff_lines, echo_diff
-from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.flags import BOOL, TEXT, UINT, flag
-from lictor.cli.console.formats import format_flag, to_json, wants_json
-from lictor.cli.console.terminal import as_text, echo, echo_block, echo_data, echo_styled
+from lictor.cli.console.formats import format_flag, wants_json
 from lictor.client.core.response import Response
 from lictor.client.errors import Refused
 from lictor.client.http.blocking import HTTPClient
+from lictor.process.errors import Failure, error_prefix
+from lictor.process.json_output import to_json
+from lictor.process.terminal import as_text, echo, echo_block, echo_data, echo_styled
 
 from .base import command, limit_arguments
 

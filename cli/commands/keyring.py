@@ -9,12 +9,13 @@ from typing import Final
 import msgspec
 
 from lictor.cli.api.settings import Http
-from lictor.cli.console.errors import Failure, UsageError, error_prefix
 from lictor.cli.console.flags import BOOL, INT, TEXT, flag
-from lictor.cli.console.formats import format_flag, to_json, wants_json
-from lictor.cli.console.terminal import echo, echo_data
+from lictor.cli.console.formats import format_flag, wants_json
 from lictor.client.errors import Refused
 from lictor.client.http.blocking import HTTPClient
+from lictor.process.errors import Failure, UsageError, error_prefix
+from lictor.process.json_output import to_json
+from lictor.process.terminal import echo, echo_data
 
 from .base import command
 

@@ -11,14 +11,15 @@ import msgspec
 from lictor import phrases
 from lictor.cli.api.keys import Entry
 from lictor.cli.api.settings import Http
-from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.flags import BOOL, TEXT, UINT, flag
-from lictor.cli.console.formats import format_flag, read_data, read_text, to_json, wants_json
+from lictor.cli.console.formats import format_flag, read_data, read_text, wants_json
 from lictor.cli.console.progress import progress
-from lictor.cli.console.terminal import as_text, echo, echo_data, is_terminal
 from lictor.client.core.response import decode
 from lictor.client.errors import AgentError, Refused
 from lictor.client.http.blocking import HTTPClient
+from lictor.process.errors import Failure, error_prefix
+from lictor.process.json_output import to_json
+from lictor.process.terminal import as_text, echo, echo_data, is_terminal
 from lictor.runtime.escaping import escape
 
 from . import history

@@ -11,11 +11,7 @@ from typing import Final
 from lictor import phrases
 from lictor.cli.api.sessions import Session, session
 from lictor.cli.api.settings import Http
-from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.flags import BOOL, DURATION, INT, TEXT, flag
-from lictor.cli.console.signals import SignalHandler, termination_interrupts
-from lictor.cli.console.subprocess_runner import CannotStart, Subprocess
-from lictor.cli.console.terminal import echo, echo_error
 from lictor.cli.console.verbose import VerboseOutput
 from lictor.client.core.lease import TIMING
 from lictor.client.core.locks import Exclusion, Lock, Semaphore
@@ -23,6 +19,10 @@ from lictor.client.core.sessions import lock_options
 from lictor.client.core.steps import limited
 from lictor.client.errors import AgentError, PermissionDenied, Unreachable
 from lictor.client.http.blocking import HTTPClient
+from lictor.process.errors import Failure, error_prefix
+from lictor.process.signals import SignalHandler, termination_interrupts
+from lictor.process.subprocess_runner import CannotStart, Subprocess
+from lictor.process.terminal import echo, echo_error
 from lictor.runtime.watchdog import now
 
 from .base import command

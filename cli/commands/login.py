@@ -5,11 +5,11 @@ from __future__ import annotations
 from pathlib import Path
 
 from lictor.cli.api.settings import Http
-from lictor.cli.console.errors import Failure, error_prefix
-from lictor.cli.console.files import saving
 from lictor.cli.console.flags import PAIR, TEXT, flag
 from lictor.client.core.login import IssuedToken, login_body
 from lictor.client.http.blocking import HTTPClient
+from lictor.process.errors import Failure, error_prefix
+from lictor.process.files import saving
 from lictor.runtime.os_text import open_error, os_reason
 from lictor.runtime.text import NotText, decode_text
 

@@ -8,12 +8,13 @@ import msgspec
 
 from lictor.cli.api.settings import Http
 from lictor.cli.console.columns import columns
-from lictor.cli.console.errors import Failure, Silent, error_prefix
 from lictor.cli.console.flags import BOOL, TEXT, flag
-from lictor.cli.console.formats import format_flag, to_json, wants_json
+from lictor.cli.console.formats import format_flag, wants_json
 from lictor.cli.console.regexps import compile_pattern
-from lictor.cli.console.terminal import echo, echo_block, echo_data
 from lictor.client.http.blocking import HTTPClient
+from lictor.process.errors import Failure, Silent, error_prefix
+from lictor.process.json_output import to_json
+from lictor.process.terminal import echo, echo_block, echo_data
 from lictor.runtime.escaping import escape
 
 from .base import command

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from lictor import phrases
 from lictor.cli.api.settings import Http
-from lictor.cli.console.errors import Failure, UsageError, error_prefix
 from lictor.cli.console.flags import BOOL, flag
-from lictor.cli.console.terminal import echo, echo_error
 from lictor.client.errors import AgentError
 from lictor.client.http.blocking import HTTPClient
+from lictor.process.errors import Failure, UsageError, error_prefix
+from lictor.process.terminal import echo, echo_error
 
 from .base import command
 

@@ -6,11 +6,11 @@ import codecs
 from typing import Final
 
 from lictor.cli.api.settings import Http
-from lictor.cli.console.errors import error_prefix
 from lictor.cli.console.flags import BOOL, TEXT, flag
-from lictor.cli.console.signals import until_interrupted
-from lictor.cli.console.terminal import echo, echo_block
 from lictor.client.http.blocking import HTTPClient
+from lictor.process.errors import error_prefix
+from lictor.process.signals import until_interrupted
+from lictor.process.terminal import echo, echo_block
 
 from .base import command
 

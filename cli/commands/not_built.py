@@ -5,7 +5,7 @@ from __future__ import annotations
 import click
 from typing_extensions import override
 
-from lictor.cli.console.errors import Failure
+from lictor.process.errors import Failure
 from lictor.registry.compat import unsupported
 
 from .base import Command

@@ -19,13 +19,14 @@ from lictor.cli.api.apply.ownership import Mode
 from lictor.cli.api.apply.writer import Stale, Writer
 from lictor.cli.api.settings import Http
 from lictor.cli.console.diff import diff_lines, echo_diff
-from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.flags import BOOL, TEXT, flag
-from lictor.cli.console.formats import format_flag, read_text, to_json, wants_json
-from lictor.cli.console.terminal import echo, echo_data, echo_styled
+from lictor.cli.console.formats import format_flag, read_text, wants_json
 from lictor.client.http.blocking import HTTPClient
 from lictor.connect.discovery.config_entries import INTENTIONS
 from lictor.plurals import counted
+from lictor.process.errors import Failure, error_prefix
+from lictor.process.json_output import to_json
+from lictor.process.terminal import echo, echo_data, echo_styled
 from lictor.registry.limits.input_limits import DRAFT_ENTRIES
 from lictor.registry.model.apply import KV
 from lictor.runtime.os_text import open_error

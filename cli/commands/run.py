@@ -12,7 +12,6 @@ from typing import Any, Final
 
 from lictor.cli.api.grpc_address import grpc_flags
 from lictor.cli.api.settings import Http
-from lictor.cli.console.errors import Failure
 from lictor.cli.console.flags import BOOL, DURATION, PAIR, TEXT, UINT, Flag, Kind, parse
 from lictor.cli.console.platforms import require_linux
 from lictor.cli.daemon.proxy import launch
@@ -21,6 +20,7 @@ from lictor.cli.daemon.run.definition import program_address, sidecar_of, upstre
 from lictor.cli.daemon.run.flags import keys_flags, keys_plan, login_flags, login_plan
 from lictor.cli.daemon.run.options import NOT_EXECUTABLE, NOT_FOUND, DataPlane, RunPlan
 from lictor.client.http.blocking import HTTPClient
+from lictor.process.errors import Failure
 
 from .base import Command
 from .connect.proxy import UPSTREAM, check_arguments, log_flags, plan_for, process_flags

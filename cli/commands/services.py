@@ -7,12 +7,13 @@ from typing import Any
 from lictor.cli.api.service_files import read_definitions
 from lictor.cli.api.settings import Http
 from lictor.cli.console.columns import columns
-from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.flags import INT, PAIR, TEXT, flag
-from lictor.cli.console.formats import format_flag, to_json, wants_json
-from lictor.cli.console.terminal import echo, echo_block, echo_data
+from lictor.cli.console.formats import format_flag, wants_json
 from lictor.client.errors import parsing_response
 from lictor.client.http.blocking import HTTPClient
+from lictor.process.errors import Failure, error_prefix
+from lictor.process.json_output import to_json
+from lictor.process.terminal import echo, echo_block, echo_data
 from lictor.registry.compat.unsupported import PEERING
 
 from .base import Group

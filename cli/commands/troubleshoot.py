@@ -10,10 +10,10 @@ from ipaddress import ip_address
 from typing import Final
 
 from lictor.cli.api.envoy_admin import EnvoyAdmin, Upstream, values_of
-from lictor.cli.console.errors import Failure
 from lictor.cli.console.flags import TEXT, flag
-from lictor.cli.console.terminal import echo
 from lictor.plurals import counted
+from lictor.process.errors import Failure
+from lictor.process.terminal import echo
 
 from .base import Group, limit_arguments
 

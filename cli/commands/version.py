@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import lictor
 from lictor import phrases
-from lictor.cli.console.errors import Failure
-from lictor.cli.console.formats import format_flag, to_json
-from lictor.cli.console.terminal import echo, echo_data
+from lictor.cli.console.formats import format_flag
+from lictor.process.errors import Failure
+from lictor.process.json_output import to_json
+from lictor.process.terminal import echo, echo_data
 from lictor.registry.model.server_tags import COMPATIBLE_VERSION
 
 from .base import command

@@ -10,17 +10,17 @@ from typing import Any, Final
 from lictor import phrases
 from lictor.cli.api.change_stream import follow_changes
 from lictor.cli.api.settings import Http
-from lictor.cli.api.watch_loop import Watcher
-from lictor.cli.api.watch_plans import AGENT_SERVICE, PLANS, Parameters, view_of
-from lictor.cli.console.errors import Failure, UsageError, error_prefix
 from lictor.cli.console.flags import BOOL, TEXT, flag
-from lictor.cli.console.formats import to_json
-from lictor.cli.console.signals import SignalHandler, termination_interrupts
-from lictor.cli.console.subprocess_runner import Subprocess
-from lictor.cli.console.terminal import echo, echo_data
 from lictor.client.errors import PermissionDenied
 from lictor.client.http.blocking import HTTPClient
+from lictor.process.errors import Failure, UsageError, error_prefix
+from lictor.process.json_output import to_json
+from lictor.process.signals import SignalHandler, termination_interrupts
+from lictor.process.subprocess_runner import Subprocess
+from lictor.process.terminal import echo, echo_data
 from lictor.runtime.os_text import parse_bool
+from lictor.watch.loop import Watcher
+from lictor.watch.plans import AGENT_SERVICE, PLANS, Parameters, view_of
 
 from .base import command
 

@@ -1,1 +1,1 @@
-"""Flags, output formats, errors, signals and child processes."""
+"""Flags, input and output formats."""

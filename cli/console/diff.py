@@ -6,7 +6,7 @@ import unicodedata
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from .terminal import echo_styled
+from lictor.process.terminal import echo_styled
 
 COLORS: Final = {"+": "green", "-": "red"}
 NO_NEWLINE: Final = " (no newline at the end)"

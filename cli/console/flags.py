@@ -14,10 +14,9 @@ from typing import Any, Final, Generic, TypeVar
 
 import click
 
+from lictor.process.errors import BadFlag, UnknownFlag
 from lictor.registry.compat import durations
 from lictor.runtime.os_text import parse_bool
-
-from .errors import BadFlag, UnknownFlag
 
 F = TypeVar("F", bound=Callable[..., Any])
 T = TypeVar("T")

@@ -1,17 +1,16 @@
-"""The ``-format`` flag, Go-compatible JSON output, and input from arguments, files or stdin."""
+"""The ``-format`` flag, and input from arguments, files or stdin."""
 
 from __future__ import annotations
 
-import json
 import sys
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, BinaryIO, Final, TypeVar
 
+from lictor.process.errors import Failure
 from lictor.runtime.os_text import open_error, os_reason
 from lictor.runtime.text import NotText, decode_text
 
-from .errors import Failure
 from .flags import TEXT, flag
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -19,10 +18,6 @@ F = TypeVar("F", bound=Callable[..., Any])
 MAX_INPUT_BYTES: Final = 256 << 20
 PRETTY: Final = "pretty"
 JSON: Final = "json"
-
-_ESCAPES: Final = str.maketrans(
-    {"<": "\\u003c", ">": "\\u003e", "&": "\\u0026", "\u2028": "\\u2028", "\u2029": "\\u2029"}
-)
 
 
 def format_flag(function: F) -> F:
@@ -35,13 +30,6 @@ def wants_json(chosen: str) -> bool:
     if chosen not in {PRETTY, JSON}:
         raise Failure(f"Error: -format takes {PRETTY} or {JSON}")
     return chosen == JSON
-
-
-def to_json(value: object, *, indent: int | str | None = 4) -> str:
-    """``value`` as Go's encoder writes it: ``<``, ``>`` and ``&`` escaped, other text as it is."""
-    separators = (",", ":") if indent is None else None
-    text = json.dumps(value, indent=indent, ensure_ascii=False, separators=separators)
-    return text.translate(_ESCAPES)
 
 
 def read_data(argument: str, *, failing: str = "Error reading the input") -> bytes:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import select
 
-from .errors import Failure
+from lictor.process.errors import Failure
 
 
 def require_linux(what: str, instead: str = "") -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from .terminal import echo
+from lictor.process.terminal import echo
 
 
 @dataclass(frozen=True)

@@ -10,12 +10,13 @@ from typing import Any
 
 from typing_extensions import override
 
-from lictor.cli.console.errors import Failure
-from lictor.cli.console.signals import until_interrupted
-from lictor.cli.console.terminal import echo
 from lictor.client import Client, ClientError
 from lictor.client.http.settings import ConnectionSettings
 from lictor.client.options import Options as ClientOptions
+from lictor.process.errors import Failure
+from lictor.process.log_output import LOGS
+from lictor.process.signals import until_interrupted
+from lictor.process.terminal import echo
 from lictor.registry.compat.error_text import host_port
 from lictor.sync.api import connect
 from lictor.sync.dry_run import dry_run as preview
@@ -24,8 +25,6 @@ from lictor.sync.health import Health
 from lictor.sync.options import Options
 from lictor.sync.term import log
 from lictor.sync.worker import run_sync
-
-from .logs.output import LOGS
 
 
 class _ClientLog(logging.Handler):

@@ -16,7 +16,7 @@ from typing import Final
 
 import msgspec
 
-from lictor.cli.console.errors import Failure
+from lictor.process.errors import Failure
 from lictor.runtime.supervision import Supervision
 from lictor.runtime.system import SystemClock
 

@@ -8,9 +8,9 @@ from typing import Final
 
 import msgspec
 
-from lictor.cli.console.errors import Failure
-from lictor.cli.console.terminal import echo, echo_styled
 from lictor.client.errors import AgentError, Refused
+from lictor.process.errors import Failure
+from lictor.process.terminal import echo, echo_styled
 from lictor.registry.model.history import HistoryStatus
 from lictor.runtime.system import SystemClock
 

@@ -16,10 +16,10 @@ from typing import Final
 
 import msgspec
 
-from lictor.cli.console.errors import Failure
 from lictor.client.errors import AgentError
 from lictor.client.http.blocking import HTTPClient
 from lictor.client.http.settings import ConnectionSettings
+from lictor.process.errors import Failure
 
 from .cluster import DemoCluster, wait_until
 from .example_service import ExampleService, Sidecar

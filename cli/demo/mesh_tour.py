@@ -14,8 +14,8 @@ from typing import Final
 
 import msgspec
 
-from lictor.cli.console.errors import Failure
 from lictor.plurals import counted
+from lictor.process.errors import Failure
 from lictor.runtime.system import SystemClock
 
 from .context import HEALTH_TIMEOUT, DemoContext

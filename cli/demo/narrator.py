@@ -6,8 +6,8 @@ from collections.abc import Callable
 from itertools import count
 from typing import Final
 
-from lictor.cli.console.errors import Failure
-from lictor.cli.console.terminal import echo, echo_block, echo_styled
+from lictor.process.errors import Failure
+from lictor.process.terminal import echo, echo_block, echo_styled
 from lictor.runtime.escaping import escape
 
 from .cluster import wait_until

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from lictor.cli.console.errors import Failure
+from lictor.process.errors import Failure
 
 from .load import Request, tally_of
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from lictor.cli.console.errors import Failure
 from lictor.client.errors import NotFound
+from lictor.process.errors import Failure
 
 from .load import loading
 from .mesh_tour import MeshTour

@@ -19,7 +19,7 @@ command = ("sh", "-c", sys.argv[1])
 """
 OWNERS = {
     "lock and watch": """
-from lictor.cli.console.subprocess_runner import Subprocess
+from lictor.process.subprocess_runner import Subprocess
 Subprocess(command, shell=False, variables={}).wait()
 """,
     "script check": """

@@ -9,8 +9,8 @@ from typing import Any
 
 import msgspec
 
-from lictor.cli.console.formats import to_json
 from lictor.connect.discovery.config_entries import INTENTIONS
+from lictor.process.json_output import to_json
 from lictor.registry.config_entries.as_written import meaning_of
 from lictor.registry.config_entries.validation import kind_of, read_entry
 from lictor.registry.model.apply import KV

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace
 
-from lictor.cli.console.errors import Failure
 from lictor.client.http.blocking import HTTPClient
+from lictor.process.errors import Failure
 from lictor.registry.model.apply import WriteProblem
 
 from .changes import Change, changes_between

@@ -7,8 +7,8 @@ from collections.abc import Callable, Collection, Iterable, Iterator
 from pathlib import Path
 from typing import Final
 
-from lictor.cli.console.errors import Failure
 from lictor.cli.console.formats import read_text
+from lictor.process.errors import Failure
 from lictor.runtime.os_text import open_error
 
 from .gitignore import Patterns

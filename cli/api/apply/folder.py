@@ -9,8 +9,8 @@ from typing import Final
 
 from lictor.cli.console.diff import invisible_in
 from lictor.cli.console.documents import parse_entries
-from lictor.cli.console.errors import Failure
 from lictor.cli.console.formats import read_file, read_text
+from lictor.process.errors import Failure
 from lictor.registry.errors import RegistryError
 from lictor.registry.model.apply import INVENTORY_PREFIX, KV
 

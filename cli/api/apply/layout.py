@@ -7,7 +7,7 @@ from typing import Final
 import msgspec
 
 from lictor.cli.console.documents import as_json, as_struct, parse_either
-from lictor.cli.console.errors import Failure
+from lictor.process.errors import Failure
 
 SETTINGS_FILE: Final = ".lictor.hcl"
 

@@ -10,10 +10,10 @@ from typing import Any, Final
 import msgspec
 
 from lictor.cli.api.keys import Entry
-from lictor.cli.console.errors import Failure, error_prefix
-from lictor.cli.console.formats import to_json
 from lictor.client.errors import Refused
 from lictor.client.http.blocking import HTTPClient
+from lictor.process.errors import Failure, error_prefix
+from lictor.process.json_output import to_json
 from lictor.registry.errors import RegistryError
 from lictor.registry.limits import input_limits
 from lictor.registry.model.apply import INVENTORY_PREFIX, KV, decode_inventory

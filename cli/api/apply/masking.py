@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
-from lictor.cli.console.formats import to_json
+from lictor.process.json_output import to_json
 from lictor.registry.config_entries.validation import kind_of, read_entry
 from lictor.registry.model.apply import KV
 

@@ -16,7 +16,7 @@ from zlib import crc32
 
 from typing_extensions import override
 
-from lictor.cli.console.errors import Failure
+from lictor.process.errors import Failure
 from lictor.registry.model.apply import ADOPTED, PENDING
 
 from .changes import Change, Item, changes_between

@@ -12,10 +12,10 @@ from typing import Final
 
 import msgspec
 
-from lictor.cli.console.errors import Failure, error_prefix
 from lictor.client.errors import AgentError, Refused
 from lictor.client.http.blocking import HTTPClient
 from lictor.error_codes import ErrorCode
+from lictor.process.errors import Failure, error_prefix
 from lictor.registry.config_entries.kinds import KINDS
 from lictor.registry.config_entries.validation import kind_of, read_entry
 from lictor.registry.errors import RegistryError

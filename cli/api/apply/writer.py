@@ -15,10 +15,10 @@ from http import HTTPStatus
 import msgspec
 
 from lictor.cli.api.write_warnings import echo_warnings
-from lictor.cli.console.errors import Failure, error_prefix
 from lictor.client.errors import Refused
 from lictor.client.http.blocking import HTTPClient
 from lictor.error_codes import DENIALS
+from lictor.process.errors import Failure, error_prefix
 from lictor.registry.model.apply import INVENTORY_PREFIX, KV, WriteStep
 
 from .changes import Change, Item, entry_item

@@ -8,13 +8,13 @@ from typing import Any, Final
 from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import Group
 from lictor.cli.console.documents import parse_json
-from lictor.cli.console.errors import Failure, UsageError, error_prefix
 from lictor.cli.console.flags import BOOL, DURATION, TEXT, flag
 from lictor.cli.console.formats import read_text
-from lictor.cli.console.terminal import echo
 from lictor.client.core.response import Response
 from lictor.client.errors import parsing_response
 from lictor.client.http.blocking import HTTPClient
+from lictor.process.errors import Failure, UsageError, error_prefix
+from lictor.process.terminal import echo
 from lictor.registry.compat import durations
 
 from . import output

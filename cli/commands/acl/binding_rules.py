@@ -7,11 +7,11 @@ from typing import Any, Final
 
 from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import Group
-from lictor.cli.console.errors import Failure, UsageError, error_prefix
 from lictor.cli.console.flags import BOOL, TEXT, VALUE, flag
-from lictor.cli.console.terminal import echo
 from lictor.client.core.response import Response
 from lictor.client.http.blocking import HTTPClient
+from lictor.process.errors import Failure, UsageError, error_prefix
+from lictor.process.terminal import echo
 
 from . import output
 from .grants import print_flags

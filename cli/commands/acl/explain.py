@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from lictor.cli.api.settings import Http
-from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.flags import TEXT, flag
-from lictor.cli.console.formats import format_flag, to_json, wants_json
-from lictor.cli.console.terminal import echo, echo_data
+from lictor.cli.console.formats import format_flag, wants_json
 from lictor.client.errors import parsing_response
 from lictor.client.http.blocking import HTTPClient
+from lictor.process.errors import Failure, error_prefix
+from lictor.process.json_output import to_json
+from lictor.process.terminal import echo, echo_data
 
 from .group import acl
 from .lookup import find_token

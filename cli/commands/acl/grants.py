@@ -6,10 +6,10 @@ from collections.abc import Callable
 from functools import wraps
 from typing import Any, TypeVar, cast
 
-from lictor.cli.console.errors import Failure
 from lictor.cli.console.flags import BOOL, TEXT, VALUE, flag
 from lictor.cli.console.formats import format_flag, wants_json
 from lictor.client.http.blocking import HTTPClient
+from lictor.process.errors import Failure
 
 from .lookup import POLICY, ROLE, merged, node_identities, service_identities
 from .output import Object

@@ -5,10 +5,10 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from lictor.cli.console.errors import Failure, error_prefix
 from lictor.client.core.response import Response
 from lictor.client.errors import AgentError, Refused, parsing_response
 from lictor.client.http.blocking import HTTPClient
+from lictor.process.errors import Failure, error_prefix
 
 from .output import Object
 

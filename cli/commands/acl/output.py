@@ -9,10 +9,11 @@ from base64 import b64decode
 from collections.abc import Callable, Iterable
 from typing import Any, Final, TypeAlias
 
-from lictor.cli.console.formats import to_json, wants_json
-from lictor.cli.console.terminal import echo_block, echo_data
+from lictor.cli.console.formats import wants_json
 from lictor.client.core.response import Response
 from lictor.client.errors import parsing_response
+from lictor.process.json_output import to_json
+from lictor.process.terminal import echo_block, echo_data
 from lictor.runtime.escaping import escape
 
 Object: TypeAlias = dict[str, Any]

@@ -5,12 +5,12 @@ from __future__ import annotations
 import msgspec
 
 from lictor.cli.api.settings import Http
-from lictor.cli.console.errors import Failure
 from lictor.cli.console.flags import BOOL, flag
 from lictor.cli.console.formats import read_text
-from lictor.cli.console.terminal import echo_data
 from lictor.client.errors import AgentError
 from lictor.client.http.blocking import HTTPClient
+from lictor.process.errors import Failure
+from lictor.process.terminal import echo_data
 from lictor.registry.errors import Refused
 
 from .group import acl

@@ -7,10 +7,10 @@ from typing import Final
 
 from lictor import phrases
 from lictor.cli.api.settings import Http
-from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.formats import format_flag, wants_json
-from lictor.cli.console.terminal import echo
 from lictor.client.http.blocking import HTTPClient
+from lictor.process.errors import Failure, error_prefix
+from lictor.process.terminal import echo
 
 from . import output
 from .group import acl

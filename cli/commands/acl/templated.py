@@ -9,10 +9,10 @@ from typing import Final
 from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import Group
 from lictor.cli.console.documents import parse_either
-from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.flags import BOOL, TEXT, VALUE, flag
 from lictor.cli.console.formats import format_flag, read_text_file
 from lictor.client.http.blocking import HTTPClient
+from lictor.process.errors import Failure, error_prefix
 
 from . import output
 from .group import acl

@@ -6,9 +6,9 @@ from pathlib import Path
 from typing import Any, Final
 
 from lictor.cli.commands.base import Command
-from lictor.cli.console.errors import Failure
-from lictor.cli.console.signals import reloads_blocked
-from lictor.cli.console.terminal import echo
+from lictor.process.errors import Failure
+from lictor.process.signals import reloads_blocked
+from lictor.process.terminal import echo
 
 from .flags import PATHS, flags, settings
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from pathlib import Path
 
 from lictor.cli.commands.base import command
-from lictor.cli.console.errors import Failure
 from lictor.cli.console.flags import BOOL, TEXT, flag
-from lictor.cli.console.terminal import echo
+from lictor.process.errors import Failure
+from lictor.process.terminal import echo
 
 
 @command("validate", usage="[options] FILE_OR_DIRECTORY...")

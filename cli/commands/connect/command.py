@@ -9,12 +9,13 @@ from lictor.cli.api.intentions import all_intentions, between, find, refuse_dupl
 from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import Group
 from lictor.cli.console.documents import as_json, parse_either
-from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.flags import BOOL, INT, TEXT, flag
-from lictor.cli.console.formats import format_flag, read_text_file, to_json, wants_json
-from lictor.cli.console.terminal import echo, echo_data
+from lictor.cli.console.formats import format_flag, read_text_file, wants_json
 from lictor.client.errors import Refused, parsing_response
 from lictor.client.http.blocking import HTTPClient
+from lictor.process.errors import Failure, error_prefix
+from lictor.process.json_output import to_json
+from lictor.process.terminal import echo, echo_data
 
 from .envoy import envoy
 from .grpc_bootstrap import grpc_bootstrap

@@ -15,10 +15,8 @@ from typing import Any, Final
 from lictor.cli.api.grpc_address import GRPCAddress, grpc_address, grpc_flags
 from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import Command
-from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.flags import BOOL, DURATION, INT, PAIR, TEXT, Flag
 from lictor.cli.console.formats import read_file
-from lictor.cli.console.terminal import echo, echo_data
 from lictor.cli.daemon.proxy.envoy import (
     exec_envoy,
     find_binary,
@@ -44,6 +42,8 @@ from lictor.connect.xds.bootstrap_tls import PEMFile, Store, TLSFiles, can_poll
 from lictor.connect.xds.client import MIN_LEASE
 from lictor.connect.xds.resources.base import BadSetting
 from lictor.connect.xds.status import TESTED_ENVOY_VERSIONS
+from lictor.process.errors import Failure, error_prefix
+from lictor.process.terminal import echo, echo_data
 
 from .proxy import HIDDEN_BY_ACLS, registered_proxy_id, start_timeout_flag, wait_for_registration
 

@@ -13,16 +13,16 @@ from typing import Any, Final
 from lictor.cli.api.grpc_address import GRPCAddress, grpc_address, grpc_flags
 from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import Command, limit_arguments
-from lictor.cli.console.errors import Failure, error_prefix
-from lictor.cli.console.files import saving
 from lictor.cli.console.flags import BOOL, TEXT, Flag
-from lictor.cli.console.terminal import echo, echo_data
 from lictor.client.errors import AgentError, Refused
 from lictor.client.http.blocking import HTTPClient
 from lictor.connect.proxycfg.agent_responses import CARoots, LeafCert
 from lictor.connect.proxycfg.snapshot import Address
 from lictor.connect.xds.client import CERTIFICATE_PROVIDER, IDENTITY_KEY, PROXYLESS_KEY, TOKEN_KEY
 from lictor.connect.xds.resources.base import BadSetting
+from lictor.process.errors import Failure, error_prefix
+from lictor.process.files import saving
+from lictor.process.terminal import echo, echo_data
 from lictor.runtime.credentials import RejectionBackoff
 from lictor.runtime.os_text import open_error
 

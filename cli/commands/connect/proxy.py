@@ -11,11 +11,8 @@ from msgspec.structs import replace
 
 from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import Command
-from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.flags import BOOL, DURATION, TEXT, UINT, Flag, Kind
 from lictor.cli.console.platforms import require_linux
-from lictor.cli.console.terminal import echo
-from lictor.cli.daemon.logs.output import LEVELS
 from lictor.cli.daemon.proxy import launch as proxy_launch
 from lictor.cli.daemon.proxy.options import LINGER_TIMEOUT, Plan, Registration
 from lictor.client.errors import AgentError
@@ -23,6 +20,9 @@ from lictor.client.http.blocking import HTTPClient
 from lictor.connect.proxycfg.credential_grace import CREDENTIAL_GRACE
 from lictor.connect.proxycfg.snapshot import Address
 from lictor.connect.proxycfg.spec import ANY_ADDRESS, LOOPBACK, QUERY, ProxySpec, UpstreamSpec
+from lictor.process.errors import Failure, error_prefix
+from lictor.process.log_output import LEVELS
+from lictor.process.terminal import echo
 from lictor.runtime.watchdog import now
 
 SERVICE: Final = "service"

@@ -10,14 +10,15 @@ import msgspec
 from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import command, limit_arguments
 from lictor.cli.console.columns import columns
-from lictor.cli.console.errors import Failure, error_prefix
-from lictor.cli.console.formats import format_flag, to_json, wants_json
-from lictor.cli.console.terminal import echo, echo_block, echo_data
+from lictor.cli.console.formats import format_flag, wants_json
 from lictor.client.errors import AgentError, NotFound
 from lictor.client.http.blocking import HTTPClient
 from lictor.connect.telemetry import ProxyStatus, StreamStatus
 from lictor.connect.xds.resource import SERVICES
 from lictor.connect.xds.status import CLOSED, REJECTED, SYNCED
+from lictor.process.errors import Failure, error_prefix
+from lictor.process.json_output import to_json
+from lictor.process.terminal import echo, echo_block, echo_data
 
 FILTERED = "without agent:read, a token sees only the proxies of the services that it may write"
 COLUMNS = sorted(SERVICES.values(), key=lambda name: name == "RTDS")

@@ -11,15 +11,15 @@ import msgspec
 
 from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import Command
-from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.flags import TEXT, Flag, Kind
 from lictor.cli.console.platforms import require_linux
-from lictor.cli.console.terminal import echo
 from lictor.client.http.blocking import HTTPClient
 from lictor.connect.proxycfg import agent_responses as api
 from lictor.connect.proxycfg.redirect_rules import HOOKS, Redirection, restore_input
 from lictor.connect.proxycfg.settings import merged, number, of_proxy, text
 from lictor.connect.proxycfg.snapshot import OUTBOUND_PORT
+from lictor.process.errors import Failure, error_prefix
+from lictor.process.terminal import echo
 
 MAX_PORT: Final = 65535
 TIMEOUT: Final = 30.0

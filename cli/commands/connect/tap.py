@@ -13,16 +13,17 @@ import msgspec
 
 from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import command, limit_arguments
-from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.flags import DURATION, TEXT, UINT, flag
-from lictor.cli.console.formats import format_flag, to_json, wants_json
-from lictor.cli.console.signals import until_interrupted
-from lictor.cli.console.terminal import echo, echo_styled
+from lictor.cli.console.formats import format_flag, wants_json
 from lictor.client.core.response import decode
 from lictor.client.errors import AgentError, NotFound
 from lictor.client.http.blocking import HTTPClient
 from lictor.connect.tap import DEFAULT_RATE, MAX_RATE, TappedRequest
 from lictor.plurals import counted
+from lictor.process.errors import Failure, error_prefix
+from lictor.process.json_output import to_json
+from lictor.process.signals import until_interrupted
+from lictor.process.terminal import echo, echo_styled
 from lictor.registry.compat import durations
 from lictor.registry.compat.strconv import quoted
 from lictor.registry.model.tap import TAP_ROUTE, TapInstance, TapUpdate

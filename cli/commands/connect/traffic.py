@@ -12,15 +12,16 @@ import msgspec
 from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import command, limit_arguments
 from lictor.cli.console.columns import columns
-from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.flags import TEXT, flag
-from lictor.cli.console.formats import format_flag, to_json, wants_json
-from lictor.cli.console.terminal import echo, echo_block, echo_data, is_terminal
+from lictor.cli.console.formats import format_flag, wants_json
 from lictor.client.errors import NotFound
 from lictor.client.http.blocking import HTTPClient
 from lictor.connect.breakdown import Breakdown, BreakdownRow
 from lictor.connect.latency import Range, summed
 from lictor.connect.telemetry import Edge, success_rate, with_percentiles
+from lictor.process.errors import Failure, error_prefix
+from lictor.process.json_output import to_json
+from lictor.process.terminal import echo, echo_block, echo_data, is_terminal
 from lictor.runtime.escaping import escape
 
 if TYPE_CHECKING:

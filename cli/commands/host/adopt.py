@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING
 
 from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import command, limit_arguments
-from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.flags import BOOL, DURATION, flag
-from lictor.cli.console.terminal import echo
 from lictor.client.http.blocking import HTTPClient
+from lictor.process.errors import Failure, error_prefix
+from lictor.process.terminal import echo
 
 if TYPE_CHECKING:
     from lictor.cli.commands.init.adoption import Proposal

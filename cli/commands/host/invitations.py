@@ -11,11 +11,12 @@ import msgspec
 from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import command, limit_arguments
 from lictor.cli.console.columns import columns
-from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.flags import BOOL, INT, TEXT, flag, text_named
-from lictor.cli.console.formats import format_flag, read_text, to_json, wants_json
-from lictor.cli.console.terminal import echo, echo_block, echo_data
+from lictor.cli.console.formats import format_flag, read_text, wants_json
 from lictor.client.http.blocking import HTTPClient
+from lictor.process.errors import Failure, error_prefix
+from lictor.process.json_output import to_json
+from lictor.process.terminal import echo, echo_block, echo_data
 from lictor.registry.compat.timestamps import rfc3339
 from lictor.registry.hosts import invitation_text
 from lictor.registry.model.host_api import InvitationInfo, InvitationRequest, NewInvitation

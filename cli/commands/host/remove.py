@@ -8,12 +8,13 @@ from typing import Final
 from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import command, limit_arguments
 from lictor.cli.commands.operator import mesh_root
-from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.flags import BOOL, TEXT, flag
-from lictor.cli.console.formats import format_flag, to_json, wants_json
-from lictor.cli.console.terminal import echo, echo_block, echo_data
+from lictor.cli.console.formats import format_flag, wants_json
 from lictor.client.errors import NotFound
 from lictor.client.http.blocking import HTTPClient
+from lictor.process.errors import Failure, error_prefix
+from lictor.process.json_output import to_json
+from lictor.process.terminal import echo, echo_block, echo_data
 from lictor.registry.model.operator import HostRemoval
 
 MESH_NOTE: Final = f"""

@@ -11,11 +11,11 @@ from typing import Final, TypeVar
 
 import msgspec
 
-from lictor.cli.console.errors import Failure, error_prefix
-from lictor.cli.console.terminal import echo
 from lictor.client.errors import AgentError, BadConnectionSettings, PermissionDenied
 from lictor.client.http.blocking import HTTPClient
 from lictor.client.http.settings import ConnectionSettings, with_environment
+from lictor.process.errors import Failure, error_prefix
+from lictor.process.terminal import echo
 
 from .directory import Directory
 from .inventory import Host, Inventory, Token

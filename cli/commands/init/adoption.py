@@ -17,13 +17,13 @@ from typing import Final, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from lictor.cli.console.errors import Failure
 from lictor.client.core.response import Response
 from lictor.client.errors import NotFound, Refused, Unreachable
 from lictor.client.http.blocking import HTTPClient
 from lictor.client.http.endpoint import endpoint_from
 from lictor.client.http.settings import ConnectionSettings
 from lictor.error_codes import ErrorCode
+from lictor.process.errors import Failure
 from lictor.registry.hosts import agent_ca
 from lictor.registry.model.host_api import AdoptedHost, Adoption, AdoptionResult, AgentCA, HostInfo
 from lictor.registry.model.hosts import host_key

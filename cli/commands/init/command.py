@@ -13,9 +13,9 @@ from msgspec.structs import replace
 
 from lictor.cli.commands.base import command, limit_arguments
 from lictor.cli.commands.keyring import new_key
-from lictor.cli.console.errors import Failure, UsageError
 from lictor.cli.console.flags import BOOL, DURATION, TEXT, flag, text_named
-from lictor.cli.console.terminal import echo
+from lictor.process.errors import Failure, UsageError
+from lictor.process.terminal import echo
 
 from .inventory import Host, Inventory, new_inventory, parse_host, with_hosts, without_hosts
 

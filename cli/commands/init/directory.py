@@ -10,8 +10,8 @@ from pathlib import Path
 
 import msgspec
 
-from lictor.cli.console.errors import Failure
-from lictor.cli.console.files import saving
+from lictor.process.errors import Failure
+from lictor.process.files import saving
 
 from .inventory import Inventory
 from .plan import INVENTORY, File

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import msgspec
 
-from lictor.cli.console.errors import Failure
-from lictor.cli.console.terminal import echo
 from lictor.client.http.blocking import HTTPClient
+from lictor.process.errors import Failure
+from lictor.process.terminal import echo
 
 from . import grants
 from .access import TokenInfo, is_primary_server

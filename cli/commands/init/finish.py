@@ -14,10 +14,10 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from lictor.cli.commands.doctor import DOCTOR, Diagnosis
-from lictor.cli.console.errors import Failure, error_prefix
-from lictor.cli.console.terminal import echo
 from lictor.client.errors import AgentError, NotFound, PermissionDenied
 from lictor.client.http.blocking import HTTPClient
+from lictor.process.errors import Failure, error_prefix
+from lictor.process.terminal import echo
 from lictor.registry.model.acl import ANONYMOUS_ID
 
 from . import admission, adoption, grants, management

@@ -16,7 +16,7 @@ import msgspec
 from msgspec.structs import replace
 from typing_extensions import override
 
-from lictor.cli.console.errors import Failure
+from lictor.process.errors import Failure
 from lictor.runtime.interfaces import uuid4
 
 DOMAIN: Final = "consul"

@@ -13,7 +13,7 @@ from random import SystemRandom
 
 from msgspec.structs import replace
 
-from lictor.cli.console.terminal import echo
+from lictor.process.terminal import echo
 
 from . import templates
 from .directory import Directory

@@ -23,8 +23,8 @@ from typing import Final
 
 import msgspec
 
-from lictor.cli.console.errors import Failure
-from lictor.cli.console.files import GITIGNORE, IGNORE_ALL
+from lictor.process.errors import Failure
+from lictor.process.files import GITIGNORE, IGNORE_ALL
 from lictor.registry.hosts import certificates as tls_certs
 
 from . import templates

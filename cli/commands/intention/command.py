@@ -21,12 +21,13 @@ from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import Group
 from lictor.cli.console.columns import columns
 from lictor.cli.console.documents import as_struct, parse_json
-from lictor.cli.console.errors import Failure, Silent, error_prefix
 from lictor.cli.console.flags import BOOL, PAIR, TEXT, flag
-from lictor.cli.console.formats import format_flag, read_text_file, to_json, wants_json
-from lictor.cli.console.terminal import echo, echo_block, echo_data
+from lictor.cli.console.formats import format_flag, read_text_file, wants_json
 from lictor.client.errors import AgentError, parsing_response
 from lictor.client.http.blocking import HTTPClient
+from lictor.process.errors import Failure, Silent, error_prefix
+from lictor.process.json_output import to_json
+from lictor.process.terminal import echo, echo_block, echo_data
 
 from .plan import plan
 

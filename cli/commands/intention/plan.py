@@ -10,12 +10,13 @@ import msgspec
 from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import command
 from lictor.cli.console.documents import parse_entries
-from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.flags import TEXT, flag
-from lictor.cli.console.formats import format_flag, read_text_file, to_json, wants_json
-from lictor.cli.console.terminal import echo, echo_data
+from lictor.cli.console.formats import format_flag, read_text_file, wants_json
 from lictor.client.http.blocking import HTTPClient
 from lictor.plurals import counted
+from lictor.process.errors import Failure, error_prefix
+from lictor.process.json_output import to_json
+from lictor.process.terminal import echo, echo_data
 from lictor.registry.compat.timestamps import rfc3339
 
 PLAN: Final = "/v1/lictor/intentions/plan"

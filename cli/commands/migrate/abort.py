@@ -6,10 +6,10 @@ from typing import Unpack
 
 from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import command, limit_arguments
-from lictor.cli.console.errors import error_prefix
 from lictor.cli.console.flags import BOOL, flag
-from lictor.cli.console.terminal import echo
 from lictor.client.http.blocking import HTTPClient
+from lictor.process.errors import error_prefix
+from lictor.process.terminal import echo
 
 from .client import ConsulFlags, MigrationClient, access_of, consul_flags, timeout_flag
 

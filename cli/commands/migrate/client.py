@@ -9,13 +9,13 @@ from typing import Any, Final, TypedDict, TypeVar
 from msgspec.structs import replace
 
 from lictor.cli.commands.operator.deadline import Deadline
-from lictor.cli.console.errors import Failure
 from lictor.cli.console.flags import DURATION, TEXT, flag
 from lictor.cli.console.formats import read_text_file
-from lictor.cli.console.terminal import echo
 from lictor.client.core.response import Response
 from lictor.client.errors import PermissionDenied
 from lictor.client.http.blocking import HTTPClient
+from lictor.process.errors import Failure
+from lictor.process.terminal import echo
 from lictor.registry.model.migration.api import MigrationStatus
 from lictor.registry.model.migration.record import ConsulAccess
 

@@ -8,10 +8,11 @@ from typing import TYPE_CHECKING
 
 from lictor.cli.commands.base import command, limit_arguments
 from lictor.cli.console.columns import columns
-from lictor.cli.console.errors import Failure
 from lictor.cli.console.flags import TEXT, flag
-from lictor.cli.console.formats import format_flag, to_json, wants_json
-from lictor.cli.console.terminal import echo, echo_block, echo_data
+from lictor.cli.console.formats import format_flag, wants_json
+from lictor.process.errors import Failure
+from lictor.process.json_output import to_json
+from lictor.process.terminal import echo, echo_block, echo_data
 from lictor.registry.errors import InvalidConfig
 
 if TYPE_CHECKING:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from lictor.cli.console.columns import columns
-from lictor.cli.console.terminal import echo, echo_block
+from lictor.process.terminal import echo, echo_block
 from lictor.registry.compat import durations
 from lictor.registry.compat.timestamps import rfc3339
 from lictor.registry.model.migration.api import MigratingHost, MigrationStatus

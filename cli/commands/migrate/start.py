@@ -9,13 +9,14 @@ import msgspec
 
 from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import command, limit_arguments
-from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.flags import BOOL, DURATION, flag
-from lictor.cli.console.formats import format_flag, to_json, wants_json
-from lictor.cli.console.terminal import echo, echo_data
+from lictor.cli.console.formats import format_flag, wants_json
 from lictor.client.core.response import Response
 from lictor.client.errors import PermissionDenied, Refused
 from lictor.client.http.blocking import HTTPClient
+from lictor.process.errors import Failure, error_prefix
+from lictor.process.json_output import to_json
+from lictor.process.terminal import echo, echo_data
 from lictor.registry.compat import durations
 from lictor.registry.model.migration.api import MigrationPlan
 from lictor.registry.model.migration.record import ConsulAccess

@@ -6,11 +6,12 @@ from typing import Unpack
 
 from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import command, limit_arguments
-from lictor.cli.console.errors import error_prefix
-from lictor.cli.console.formats import format_flag, to_json, wants_json
-from lictor.cli.console.terminal import echo, echo_data
+from lictor.cli.console.formats import format_flag, wants_json
 from lictor.client.http.blocking import HTTPClient
 from lictor.plurals import counted
+from lictor.process.errors import error_prefix
+from lictor.process.json_output import to_json
+from lictor.process.terminal import echo, echo_data
 from lictor.registry.compat.timestamps import rfc3339
 from lictor.registry.model.migration.api import MigrationPart, MigrationStatus
 

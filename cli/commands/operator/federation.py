@@ -16,12 +16,13 @@ from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import Group, limit_arguments
 from lictor.cli.console.columns import columns
 from lictor.cli.console.diff import diff_lines, echo_diff
-from lictor.cli.console.errors import Failure, error_prefix
-from lictor.cli.console.files import GITIGNORE, IGNORE_ALL, saving
 from lictor.cli.console.flags import BOOL, TEXT, flag
-from lictor.cli.console.formats import format_flag, read_text_file, to_json, wants_json
-from lictor.cli.console.terminal import echo, echo_block, echo_data, echo_styled
+from lictor.cli.console.formats import format_flag, read_text_file, wants_json
 from lictor.client.http.blocking import HTTPClient
+from lictor.process.errors import Failure, error_prefix
+from lictor.process.files import GITIGNORE, IGNORE_ALL, saving
+from lictor.process.json_output import to_json
+from lictor.process.terminal import echo, echo_block, echo_data, echo_styled
 from lictor.registry.model.federation import FederationStatus
 from lictor.registry.model.join import Difference, Effect
 from lictor.runtime.os_text import open_error

@@ -16,13 +16,13 @@ from msgspec.structs import replace
 
 from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import command, limit_arguments
-from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.flags import BOOL, DURATION, TEXT, flag
-from lictor.cli.console.terminal import echo
 from lictor.client.errors import NotFound, PermissionDenied
 from lictor.client.http.blocking import HTTPClient
 from lictor.client.http.settings import ConnectionSettings
 from lictor.error_codes import ErrorCode
+from lictor.process.errors import Failure, error_prefix
+from lictor.process.terminal import echo
 from lictor.registry.model.acl import MANAGEMENT_ID
 from lictor.runtime.os_text import open_error
 

@@ -9,12 +9,12 @@ from msgspec.structs import replace
 
 from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import command, limit_arguments
-from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.flags import BOOL, DURATION, flag
-from lictor.cli.console.terminal import echo
 from lictor.client.errors import Refused
 from lictor.client.http.blocking import HTTPClient
 from lictor.error_codes import ErrorCode
+from lictor.process.errors import Failure, error_prefix
+from lictor.process.terminal import echo
 from lictor.registry.model.federation import FederationStatus
 from lictor.registry.model.host_api import HostInfo
 from lictor.registry.model.mesh_rotation import MeshRotation

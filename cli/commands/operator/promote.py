@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import command, limit_arguments
-from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.flags import BOOL, flag
-from lictor.cli.console.terminal import echo
 from lictor.client.errors import Refused
 from lictor.client.http.blocking import HTTPClient
 from lictor.error_codes import ErrorCode
+from lictor.process.errors import Failure, error_prefix
+from lictor.process.terminal import echo
 from lictor.registry.model.promotion import PromotionResult
 
 from .federation import FEDERATION

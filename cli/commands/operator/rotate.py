@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import Group, limit_arguments
-from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.flags import BOOL, DURATION, flag
-from lictor.cli.console.terminal import echo
 from lictor.client.http.blocking import HTTPClient
+from lictor.process.errors import Failure, error_prefix
+from lictor.process.terminal import echo
 from lictor.registry.model.host_api import AgentCA
 
 from .rotate_hosts import read_progress, rotate_hosts

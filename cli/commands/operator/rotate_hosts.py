@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from lictor.cli.console.errors import Failure
-from lictor.cli.console.terminal import echo
 from lictor.client.errors import Refused
 from lictor.error_codes import ErrorCode
+from lictor.process.errors import Failure
+from lictor.process.terminal import echo
 from lictor.registry.model.hosts import RotatedSecret
 from lictor.registry.model.rotation import RotationProgress, WaitingFor
 

@@ -9,8 +9,8 @@ from __future__ import annotations
 from typing import Final
 
 from lictor.cli.commands.keyring import Keyring, new_key
-from lictor.cli.console.errors import Failure
-from lictor.cli.console.terminal import echo
+from lictor.process.errors import Failure
+from lictor.process.terminal import echo
 
 from .rotate_requests import RetryingAgent
 

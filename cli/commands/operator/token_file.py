@@ -15,8 +15,8 @@ from lictor.cli.commands.init import management, templates
 from lictor.cli.commands.init.directory import Directory
 from lictor.cli.commands.init.inventory import Token
 from lictor.cli.commands.init.plan import INVENTORY, SECRET, File, encode
-from lictor.cli.console.errors import Failure
-from lictor.cli.console.files import saving
+from lictor.process.errors import Failure
+from lictor.process.files import saving
 
 _ASSIGNMENT: Final = re.compile(r"(?m)^([ \t]*(?:export +)?(?:LICTOR|CONSUL)_HTTP_TOKEN=)(.*)$")
 

@@ -10,14 +10,14 @@ from msgspec.structs import replace
 
 from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import command, limit_arguments
-from lictor.cli.console.errors import Failure, UsageError
 from lictor.cli.console.flags import BOOL, DECIMAL, DURATION, TEXT, Kind, flag, parse_uint
 from lictor.cli.console.formats import format_flag, wants_json
-from lictor.cli.console.signals import termination_interrupts
-from lictor.cli.console.terminal import echo
 from lictor.client.http.blocking import HTTPClient
 from lictor.connect.discovery.rollout_state import MAX_STEPS, Settings, with_state
 from lictor.connect.telemetry import REPORT_INTERVAL
+from lictor.process.errors import Failure, UsageError
+from lictor.process.signals import termination_interrupts
+from lictor.process.terminal import echo
 
 from . import preflight, weights
 from .analysis import MIN_BAD

@@ -16,11 +16,11 @@ from typing import Final
 from msgspec.structs import replace
 
 from lictor.cli.commands.operator.deadline import POLL_INTERVAL, Deadline
-from lictor.cli.console.errors import Failure
-from lictor.cli.console.signals import SignalHandler
 from lictor.client.errors import ClientError, OutcomeUnknown
 from lictor.connect.discovery.rollout_state import META_KEY, RolloutState
 from lictor.connect.discovery.traffic_entries import ServiceResolver, ServiceSplitter
+from lictor.process.errors import Failure
+from lictor.process.signals import SignalHandler
 
 from . import weights
 from .analysis import Decision

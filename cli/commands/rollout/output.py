@@ -7,11 +7,11 @@ from math import inf
 from typing import Final, Literal, NamedTuple
 
 from lictor.cli.console.columns import columns
-from lictor.cli.console.errors import Failure
-from lictor.cli.console.formats import to_json
-from lictor.cli.console.terminal import echo, echo_block, echo_data
 from lictor.connect.discovery.rollout_state import RolloutState, Summary
 from lictor.plurals import counted
+from lictor.process.errors import Failure
+from lictor.process.json_output import to_json
+from lictor.process.terminal import echo, echo_block, echo_data
 
 from .analysis import Decision
 from .step import Step

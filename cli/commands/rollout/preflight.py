@@ -6,7 +6,6 @@ from collections.abc import Iterator
 
 import msgspec
 
-from lictor.cli.console.errors import Failure
 from lictor.client.errors import NotFound
 from lictor.connect.breakdown import Breakdown
 from lictor.connect.discovery.chain import Chain
@@ -19,6 +18,7 @@ from lictor.connect.discovery.traffic_entries import (
     ServiceSplitter,
 )
 from lictor.plurals import counted
+from lictor.process.errors import Failure
 
 from . import weights
 from .service_api import ServiceAPI

@@ -10,9 +10,9 @@ from collections.abc import Mapping
 
 from msgspec.structs import replace
 
-from lictor.cli.console.errors import Failure
 from lictor.connect.discovery.rollout_state import RolloutState, with_state
 from lictor.connect.discovery.traffic_entries import ServiceResolver, ServiceSplitter, Split
+from lictor.process.errors import Failure
 
 
 def plan(

@@ -9,14 +9,14 @@ from pathlib import Path
 from typing import Final
 
 from lictor.cli.api.sessions import Session, session
-from lictor.cli.console.errors import Failure
-from lictor.cli.console.signals import until_interrupted
-from lictor.cli.console.terminal import echo, echo_error
 from lictor.client.core.lease import TIMING
 from lictor.client.core.locks import Lock
 from lictor.client.core.sessions import lock_options
 from lictor.client.errors import AgentError
 from lictor.client.http.blocking import HTTPClient
+from lictor.process.errors import Failure
+from lictor.process.signals import until_interrupted
+from lictor.process.terminal import echo, echo_error
 from lictor.registry.snapshots.archive import PROBE_BYTES, Meta, peek_meta
 from lictor.registry.snapshots.ownership import expired, newest_of_others
 from lictor.registry.snapshots.schedule import Schedule, file_name, oldest_first

@@ -13,15 +13,16 @@ from lictor import phrases
 from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import Group, limit_arguments
 from lictor.cli.console.columns import columns
-from lictor.cli.console.errors import Failure, error_prefix
-from lictor.cli.console.files import saving
 from lictor.cli.console.flags import BOOL, DURATION, INT, TEXT, UINT, flag
-from lictor.cli.console.formats import format_flag, to_json, wants_json
+from lictor.cli.console.formats import format_flag, wants_json
 from lictor.cli.console.progress import progress
-from lictor.cli.console.terminal import echo, echo_block, echo_data
 from lictor.client.core.response import KNOWN_LEADER, Response
 from lictor.client.errors import AgentError, Refused, Unreachable
 from lictor.client.http.blocking import HTTPClient, Upload
+from lictor.process.errors import Failure, error_prefix
+from lictor.process.files import saving
+from lictor.process.json_output import to_json
+from lictor.process.terminal import echo, echo_block, echo_data
 from lictor.registry.snapshots.archive import Damaged, Meta, is_consul_archive, verify
 from lictor.runtime.os_text import open_error, os_reason
 

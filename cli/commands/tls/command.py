@@ -11,10 +11,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from lictor.cli.commands.base import Group
-from lictor.cli.console.errors import Failure
-from lictor.cli.console.files import saving
 from lictor.cli.console.flags import BOOL, INT, TEXT, VALUE, flag
-from lictor.cli.console.terminal import echo, echo_block
+from lictor.process.errors import Failure
+from lictor.process.files import saving
+from lictor.process.terminal import echo, echo_block
 from lictor.runtime.os_text import open_error, os_reason
 
 if TYPE_CHECKING:

@@ -15,7 +15,7 @@ from pathlib import Path
 from types import FrameType
 from typing import Any, Final
 
-from lictor.cli.daemon.logs.output import LOGS
+from lictor.process.log_output import LOGS
 from lictor.runtime.interfaces import Clock
 
 from .heap_profile import heap_profile

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Final
 
 import structlog
 
-from lictor.cli.daemon.logs.output import LOGS
 from lictor.dns.server import DNSServer
+from lictor.process.log_output import LOGS
 from lictor.raft.storage.interfaces import Storage
 from lictor.registry.agent.acl.tokens import AgentTokens
 from lictor.registry.agent.facade import AgentFacade

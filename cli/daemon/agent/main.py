@@ -16,12 +16,13 @@ import structlog
 import uvloop
 
 from lictor import __version__, phrases
-from lictor.cli.console.signals import unblock_reloads
-from lictor.cli.console.terminal import echo_error
 from lictor.cli.daemon.logs.audit_file import AuditFile
 from lictor.cli.daemon.logs.log_file import LogFile
-from lictor.cli.daemon.logs.output import LOGS, write_stdout
 from lictor.cli.daemon.logs.syslog import Syslog
+from lictor.process.log_output import LOGS, write_stdout
+from lictor.process.signals import unblock_reloads
+from lictor.process.systemd import Notifier
+from lictor.process.terminal import echo_error
 from lictor.raft.errors import StorageError
 from lictor.registry.config import AgentConfig
 from lictor.registry.config.consul_directory import refuse_consul_server_data
@@ -44,7 +45,6 @@ from .heap_trim import run_heap_trim
 from .hosts.copies import copy_refusal
 from .last_seen import check_absence, record_presence
 from .lifecycle import RunningAgent
-from .systemd import Notifier
 
 log = structlog.get_logger("agent")
 

@@ -26,14 +26,12 @@ import msgspec
 import structlog
 from typing_extensions import override
 
-from lictor.cli.api.watch_loop import Watcher, pause
-from lictor.cli.api.watch_plans import View, view_of
-from lictor.cli.console.errors import Failure
-from lictor.cli.console.formats import to_json
 from lictor.client.http.blocking import HTTPClient
 from lictor.client.http.credentials import Credentials
 from lictor.client.http.proxy import is_loopback
 from lictor.client.http.settings import ConnectionSettings
+from lictor.process.errors import Failure
+from lictor.process.json_output import to_json
 from lictor.registry.agent.checks.result import Tail
 from lictor.registry.compat import durations
 from lictor.registry.config import AgentConfig, InvalidConfig, Listen
@@ -42,6 +40,8 @@ from lictor.runtime.credentials import POLL_INTERVAL
 from lictor.runtime.os_text import os_reason
 from lictor.runtime.supervision import Supervision
 from lictor.runtime.tls_context import client_context
+from lictor.watch.loop import Watcher, pause
+from lictor.watch.plans import View, view_of
 
 SHOWN_BYTES: Final = 4096
 """The maximum handler output that is logged."""

@@ -14,7 +14,7 @@ from collections.abc import Callable
 from itertools import product
 from typing import Final
 
-from lictor.cli.console.terminal import echo_error
+from lictor.process.terminal import echo_error
 
 DAEMONS: Final = ("/dev/log", "/var/run/syslog", "/var/run/log")
 """The daemon's socket on Linux, macOS and the BSDs."""

@@ -10,11 +10,11 @@ from typing import BinaryIO, Final
 
 import structlog
 
-from lictor.cli.console.terminal import as_text
 from lictor.connect.discovery.config_entries import AccessLogs
 from lictor.connect.proxy.access_log import Access, line
 from lictor.connect.proxy.parent.access_format import AccessFormat
 from lictor.connect.proxy.tcp.worker_state import OK, SILENT
+from lictor.process.terminal import as_text
 from lictor.runtime.escaping import escape_block
 from lictor.runtime.interfaces import Clock
 from lictor.runtime.logs.throttle import LogThrottle

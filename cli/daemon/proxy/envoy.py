@@ -18,9 +18,9 @@ from pathlib import Path
 from typing import IO, Final, NoReturn
 
 import lictor
-from lictor.cli.console.errors import Failure
 from lictor.cli.envoy_monitor.monitor import Settings
 from lictor.connect.proxycfg.snapshot import GATEWAY_CONNECTION_AGE
+from lictor.process.errors import Failure
 from lictor.runtime.linux.memfd import memory_file
 from lictor.runtime.os_text import os_reason
 

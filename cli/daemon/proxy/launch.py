@@ -10,9 +10,9 @@ from typing import Final, NoReturn
 
 import msgspec
 
-from lictor.cli.console.terminal import finish_streams
 from lictor.client.http.blocking import HTTPClient
 from lictor.client.http.credentials import TOKEN_HEADER
+from lictor.process.terminal import finish_streams
 from lictor.runtime.linux.memfd import memory_file
 
 from .options import AgentAddress, NodePlan, Plan

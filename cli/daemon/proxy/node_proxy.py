@@ -15,14 +15,14 @@ import msgspec
 import structlog
 
 from lictor import __version__, phrases
-from lictor.cli.console.terminal import echo
-from lictor.cli.daemon.logs.output import LOGS, write_stdout
 from lictor.connect.proxycfg.agent_api import NOT_FOUND, POLL_INTERVAL, AgentFailure, AgentRefusal
 from lictor.connect.proxycfg.credential_monitor import MAX_RETRY_DELAY
 from lictor.connect.proxycfg.registrations import PATH, Registrations
 from lictor.connect.proxycfg.rejections import is_rejection
 from lictor.connect.proxycfg.shared_agent import ProxyAgent, SharedAgent
 from lictor.connect.telemetry import NODE_PROXY, ProxyReport, denied_watches
+from lictor.process.log_output import LOGS, write_stdout
+from lictor.process.terminal import echo
 from lictor.runtime.credentials import RejectionBackoff
 from lictor.runtime.interfaces import Runtime
 from lictor.runtime.system import system_runtime

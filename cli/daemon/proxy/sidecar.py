@@ -20,8 +20,6 @@ import structlog
 from typing_extensions import override
 
 from lictor import __version__, phrases
-from lictor.cli.console.terminal import echo, finish_streams, prepare_streams
-from lictor.cli.daemon.logs.output import LOGS, write_stdout
 from lictor.client.errors import BadConnectionSettings
 from lictor.connect.proxy.parent.flow_reporter import report_flows, report_once
 from lictor.connect.proxy.parent.listener_gate import ListenerGate
@@ -40,6 +38,8 @@ from lictor.connect.proxycfg.watcher import ConfigWatcher
 from lictor.connect.tap_forwarder import TapForwarder
 from lictor.connect.telemetry import ProxyReport, denied_watches, trust_digest
 from lictor.error_codes import ErrorCode
+from lictor.process.log_output import LOGS, write_stdout
+from lictor.process.terminal import echo, finish_streams, prepare_streams
 from lictor.registry.acl.auth.provider_keys import load_key_set
 from lictor.runtime.credentials import POLL_INTERVAL
 from lictor.runtime.interfaces import Clock, Runtime

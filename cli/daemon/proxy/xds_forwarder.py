@@ -16,9 +16,9 @@ from typing import Any, Final
 import grpc
 
 from lictor.cli.api.grpc_address import GRPCAddress
-from lictor.cli.console.errors import Failure
 from lictor.client.http.blocking import HTTPClient
 from lictor.connect.xds.client import TOKEN_HEADER
+from lictor.process.errors import Failure
 from lictor.runtime.credentials import POLL_INTERVAL, FollowedFiles, RejectionBackoff
 
 SERVICE: Final = "envoy.service.discovery.v3.AggregatedDiscoveryService"

@@ -6,8 +6,8 @@ import re
 from collections.abc import Mapping
 from typing import Any, Final
 
-from lictor.cli.console.errors import Failure
 from lictor.cli.console.flags import BOOL, DURATION, PAIR, TEXT, Flag, Kind
+from lictor.process.errors import Failure
 
 from .options import KeysPlan, LoginPlan
 

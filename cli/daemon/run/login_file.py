@@ -11,11 +11,11 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
-from lictor.cli.console.files import saving
 from lictor.cli.daemon.proxy.options import AgentAddress
 from lictor.client.core.steps import Steps
 from lictor.client.errors import Refused
 from lictor.error_codes import ErrorCode
+from lictor.process.files import saving
 from lictor.runtime.interfaces import Clock
 
 from .agent import AgentLink

@@ -19,14 +19,14 @@ import msgspec
 import structlog
 from typing_extensions import override
 
-from lictor.cli.console.subprocess_runner import has_terminal
-from lictor.cli.console.terminal import echo, finish_streams, prepare_streams
-from lictor.cli.daemon.logs.output import LOGS
 from lictor.cli.daemon.proxy.access_log import AccessLogFailed
 from lictor.cli.daemon.proxy.admin import AdminFailed
 from lictor.cli.daemon.proxy.options import AgentAddress
 from lictor.cli.daemon.proxy.sidecar import wait_for_network_loss
 from lictor.client.errors import ClientError, PermissionDenied
+from lictor.process.log_output import LOGS
+from lictor.process.subprocess_runner import has_terminal
+from lictor.process.terminal import echo, finish_streams, prepare_streams
 from lictor.runtime.interfaces import Runtime
 from lictor.runtime.system import system_runtime
 from lictor.runtime.tasks import cancel_and_wait

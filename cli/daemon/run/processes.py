@@ -17,8 +17,8 @@ from typing import Final, NoReturn
 
 import structlog
 
-from lictor.cli.console.errors import Failure
-from lictor.cli.console.subprocess_runner import CannotStart, Subprocess
+from lictor.process.errors import Failure
+from lictor.process.subprocess_runner import CannotStart, Subprocess
 from lictor.runtime.interfaces import Clock
 
 from .options import NOT_EXECUTABLE, NOT_FOUND, RunFailed

@@ -16,7 +16,7 @@ from typing import Any, Final
 
 import structlog
 
-from lictor.cli.daemon.logs.output import LOGS
+from lictor.process.log_output import LOGS
 from lictor.runtime.conditions import COLLECTOR
 from lictor.runtime.interfaces import Clock
 

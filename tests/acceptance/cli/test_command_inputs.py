@@ -29,10 +29,11 @@ from support.processes import MESH
 from support.soak import SOAK, sample
 
 from lictor.cli import main
-from lictor.cli.api import sessions, watch_loop
+from lictor.cli.api import sessions
 from lictor.cli.commands import debug
 from lictor.client.core import locks
 from lictor.client.http.endpoint import Endpoint
+from lictor.watch import loop as watch_loop
 
 pytestmark = pytest.mark.slow
 

@@ -12,7 +12,7 @@ from lictor.cli.api.apply.folder import Folder
 from lictor.cli.api.apply.layout import Layout
 from lictor.cli.api.apply.masking import mask_for, masked
 from lictor.cli.console.diff import diff_lines
-from lictor.cli.console.errors import Failure
+from lictor.process.errors import Failure
 
 GIT2CONSUL = {"keys_only": True, "expand": True}
 YAML = """\

@@ -8,12 +8,12 @@ import trustme
 from support.mentions import Mentions
 
 from lictor.cli.api.settings import settings_from
-from lictor.cli.console.errors import Failure, error_prefix
 from lictor.client.errors import AgentError, Refused, Unreachable
 from lictor.client.http import base as client_module
 from lictor.client.http.blocking import HTTPClient
 from lictor.client.http.messages import Message
 from lictor.client.http.settings import ConnectionSettings
+from lictor.process.errors import Failure, error_prefix
 
 
 def client(address, **more):

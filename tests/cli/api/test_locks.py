@@ -6,13 +6,13 @@ import pytest
 from support.mentions import Mentions
 
 from lictor.cli.api.sessions import Session
-from lictor.cli.console.errors import Failure
 from lictor.client.core import locks
 from lictor.client.core.locks import LOCK_FLAGS, SEMAPHORE_FLAGS, Lock, Semaphore
 from lictor.client.errors import LockConflict, Unreachable
 from lictor.client.http.blocking import HTTPClient
 from lictor.client.http.settings import ConnectionSettings
 from lictor.client.threads import ThreadGroup
+from lictor.process.errors import Failure
 
 SELF = {"Config": {}}
 

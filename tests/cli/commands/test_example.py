@@ -11,9 +11,9 @@ import urllib.request
 import pytest
 
 from lictor.cli.commands.example import address_towards
-from lictor.cli.console.errors import Failure
 from lictor.client.http.blocking import HTTPClient
 from lictor.client.http.settings import ConnectionSettings
+from lictor.process.errors import Failure
 
 pytestmark = pytest.mark.acceptance
 

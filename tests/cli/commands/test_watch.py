@@ -3,7 +3,7 @@ import json
 import pytest
 from support.mentions import Mentions
 
-from lictor.cli.api import watch_loop
+from lictor.watch import loop as watch_loop
 
 
 @pytest.fixture(autouse=True)

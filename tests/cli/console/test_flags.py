@@ -1,7 +1,6 @@
 import pytest
 from support.mentions import Mentions
 
-from lictor.cli.console.errors import BadFlag
 from lictor.cli.console.flags import (
     BOOL,
     DURATION,
@@ -12,6 +11,7 @@ from lictor.cli.console.flags import (
     Flag,
     parse,
 )
+from lictor.process.errors import BadFlag
 
 FLAGS = [
     Flag("-name", TEXT, "A name."),

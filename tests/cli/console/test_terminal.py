@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 
 from lictor.cli.commands import version
-from lictor.cli.console import terminal
-from lictor.cli.console.terminal import echo_error
+from lictor.process import terminal
+from lictor.process.terminal import echo_error
 from lictor.runtime.escaping import escape, escape_block
 
 VALUE = {"Key": "k\n", "Value": "G1sySgr/"}

@@ -8,7 +8,7 @@ import msgspec
 import pytest
 import structlog
 
-from lictor.cli.daemon.logs.output import Logs
+from lictor.process.log_output import Logs
 
 
 @pytest.fixture

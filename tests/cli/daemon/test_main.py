@@ -4,7 +4,7 @@ import asyncio
 from types import SimpleNamespace
 
 from lictor.cli.daemon.agent.main import Reloads
-from lictor.cli.daemon.agent.systemd import Notifier
+from lictor.process.systemd import Notifier
 from lictor.runtime.system import SystemClock
 
 

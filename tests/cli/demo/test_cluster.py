@@ -10,7 +10,6 @@ from pathlib import Path
 import pytest
 from support.polling import attempts, wait_for
 
-from lictor.cli.console.errors import Failure
 from lictor.cli.demo.cluster import (
     DEFAULT_HTTP,
     DemoProcess,
@@ -23,6 +22,7 @@ from lictor.cli.demo.cluster import (
     wait_until,
 )
 from lictor.cli.demo.topology import APPS, MEMBERS, SERVERS
+from lictor.process.errors import Failure
 
 pytestmark = pytest.mark.acceptance
 

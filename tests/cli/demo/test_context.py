@@ -5,11 +5,11 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from lictor.cli.console.errors import Failure
 from lictor.cli.demo.cluster import DemoCluster, choose_ports
 from lictor.cli.demo.context import DemoContext
 from lictor.cli.demo.topology import MEMBERS
 from lictor.cli.main import run
+from lictor.process.errors import Failure
 
 
 @pytest.fixture

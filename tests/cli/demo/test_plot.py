@@ -6,9 +6,9 @@ import sys
 
 import pytest
 
-from lictor.cli.console.errors import Failure
 from lictor.cli.demo.load import Request
 from lictor.cli.demo.plot import draw, require_matplotlib
+from lictor.process.errors import Failure
 
 MEASURED = {
     policy: [Request(at=0.1 * n, took=0.01 * n, answer=f"hello from api-{n % 2}") for n in range(9)]

@@ -12,8 +12,8 @@ from support.catalog import SECOND, Log, check, node, service
 from support.simulated_acl import ROOT, policy
 
 from lictor.cli.commands import audit as command_line
-from lictor.cli.console.errors import Failure
 from lictor.cli.main import run
+from lictor.process.errors import Failure
 from lictor.registry.fsm.apply import apply
 from lictor.registry.model import commands as c
 from lictor.registry.model import questions as q

@@ -9,7 +9,7 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
-from lictor.cli.console.terminal import echo
+from lictor.process.terminal import echo
 from lictor.registry.config.consul_directory import refuse_consul_server_data, shared_directory
 from lictor.registry.config.enrolled import enrolled_defaults
 from lictor.registry.config.sections import Ports

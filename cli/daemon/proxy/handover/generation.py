@@ -10,10 +10,10 @@ from typing import Final
 
 import structlog
 
-from lictor.cli.daemon.agent.systemd import Notifier
 from lictor.cli.daemon.proxy.admin import AdminServer, Get
 from lictor.cli.daemon.proxy.options import Plan
 from lictor.connect.proxy.handover import ADMIN, Borrow
+from lictor.process.systemd import Notifier
 from lictor.runtime.interfaces import Clock
 from lictor.runtime.tasks import cancel_and_wait
 

@@ -4,7 +4,7 @@ import pytest
 from support.mentions import Mentions
 
 from lictor.cli.commands.acl.lookup import merged, node_identities, service_identities
-from lictor.cli.console.errors import Failure
+from lictor.process.errors import Failure
 
 ACCESSOR = "6a253114-3a2e-4bd0-9a52-7e6f4d8a1c00"
 TOKEN = {

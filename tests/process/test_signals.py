@@ -4,7 +4,7 @@ import time
 
 import pytest
 
-from lictor.cli.console.signals import termination_interrupts, until_interrupted
+from lictor.process.signals import termination_interrupts, until_interrupted
 
 pytestmark = pytest.mark.acceptance
 

@@ -16,7 +16,7 @@ from lictor.client.threads import ThreadGroup
 from lictor.runtime.credentials import POLL_INTERVAL
 from lictor.runtime.watchdog import now
 
-from .watch_plans import View
+from .plans import View
 
 RETRY: Final = 5.0
 MAX_RETRY: Final = 180.0

@@ -12,8 +12,8 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
-from lictor.cli.console.errors import Failure
 from lictor.client.http.messages import Query
+from lictor.process.errors import Failure
 from lictor.runtime.decoding import compiled
 
 Parameters: TypeAlias = Mapping[str, Any]

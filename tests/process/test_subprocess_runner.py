@@ -12,7 +12,7 @@ pytestmark = pytest.mark.acceptance
 AT_A_TERMINAL = """
 import fcntl, signal, sys, termios
 fcntl.ioctl(0, termios.TIOCSCTTY, 0)
-from lictor.cli.console.subprocess_runner import Subprocess
+from lictor.process.subprocess_runner import Subprocess
 child = Subprocess([sys.argv[1]], shell=True, variables={})
 if len(sys.argv) > 2:
     sys.stdin.readline()
@@ -62,8 +62,8 @@ def test_descendants_end_with_the_child(start):
 
 SIGNAL_IN_OTHER_THREAD = """
 import signal, threading
-from lictor.cli.console.subprocess_runner import Subprocess
-from lictor.cli.console.signals import until_interrupted
+from lictor.process.subprocess_runner import Subprocess
+from lictor.process.signals import until_interrupted
 child = Subprocess(["sleep", "20"], shell=False, variables={})
 with until_interrupted():
     threading.Timer(0.2, signal.raise_signal, [signal.SIGTERM]).start()

@@ -2,7 +2,7 @@ import os
 
 import pytest
 
-from lictor.cli.console.files import saving
+from lictor.process.files import saving
 
 
 def test_the_file_is_synced_before_it_is_named_and_the_directory_after(tmp_path, monkeypatch):

@@ -1,0 +1,1 @@
+"""Watches, as ``lictor watch`` and an agent's ``watches`` run them."""
