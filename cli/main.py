@@ -31,7 +31,7 @@ TASKS: Final[dict[str, dict[str, tuple[str, str]]]] = {
         "version": ("version", "Print the version"),
     },
     "Discover services": {
-        "run": ("run", "Run a program as a service, with its health check and sidecar"),
+        "run": ("run.command", "Run a program as a service, with its health check and sidecar"),
         "catalog": ("catalog", "List the datacenters, nodes and services in the catalog"),
         "services": ("services", "Register and deregister services with the agent"),
         "dns": ("dns", "Explain the response to a DNS query"),

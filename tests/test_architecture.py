@@ -51,7 +51,9 @@ Proxy workers have their own I/O interface: see docs/design/proxy-design.md. The
 yields steps, which its transports and drivers carry out.
 """
 
-ENTRY_POINTS = re.compile(r"cli/.*|src/lictor/(process|watch)/.*|src/lictor/testing/settings\.py")
+ENTRY_POINTS = re.compile(
+    r"cli/.*|connect/(envoy|sidecar)/.*|src/lictor/(daemon|process|run|watch)/.*|src/lictor/testing/settings\.py"
+)
 """What starts a process may touch the machine to do so; decisions live below."""
 
 STORAGE = {

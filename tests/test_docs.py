@@ -37,8 +37,8 @@ from support.processes import MESH, Agent, free_port, lictor_command, new_agent
 from support.shell_path import path_with_programs
 
 from lictor import __version__
-from lictor.cli.daemon.agent.host_env import load_on_host
 from lictor.cli.main import run
+from lictor.daemon.host_env import load_on_host
 from lictor.registry.model.format_version import FORMAT_VERSION
 
 MKDOCS = ROOT / "mkdocs.yml"

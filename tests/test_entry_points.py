@@ -12,7 +12,7 @@ import pytest
     [
         ("lictor.cli.main", {"asyncio", "aiohttp", "cryptography"}),
         ("lictor.connect.proxy.worker.__main__", {"asyncio", "aiohttp", "cryptography"}),
-        ("lictor.cli.daemon.agent.main", {"aiohttp", "cryptography", "rich", "yaml"}),
+        ("lictor.daemon.main", {"aiohttp", "cryptography", "rich", "yaml"}),
     ],
 )
 def test_an_entry_point_does_not_load_libraries_it_may_not_need(module, unwanted):

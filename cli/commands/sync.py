@@ -84,7 +84,7 @@ def kubernetes(agent: HTTPClient, args: tuple[str, ...], **flags: Any) -> None:
     $ lictor sync kubernetes -kubeconfig=cluster.yaml -deny-k8s-namespace=kube-system
     """
     limit_arguments(args, 0)
-    from lictor.cli.daemon.sync import run_kubernetes_sync
+    from lictor.sync.main import run_kubernetes_sync
 
     flags["critical_after"] = flags["critical_after"] or 0.0
     run_kubernetes_sync(agent.settings, **flags)

@@ -6,7 +6,7 @@ from importlib.util import find_spec
 
 import msgspec
 
-from lictor.cli.daemon.proxy.envoy import packaged_binary
+from lictor.connect.envoy.launch import packaged_binary
 
 from .context import DemoContext
 from .example_service import LOCAL_OPENER

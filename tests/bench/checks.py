@@ -19,7 +19,7 @@ import msgspec
 import structlog
 import uvloop
 
-from lictor.cli.daemon.agent.assemble import start_agent
+from lictor.daemon.assemble import start_agent
 from lictor.registry.model.definitions import CheckDefinition
 from lictor.runtime.system import system_runtime
 from lictor.testing import dev_config

@@ -22,8 +22,8 @@ import uvloop
 from support import processes
 from support.processes import Agent
 
-from lictor.cli.daemon.agent.assemble import start_agent
-from lictor.cli.daemon.agent.lifecycle import RunningAgent
+from lictor.daemon.assemble import start_agent
+from lictor.daemon.lifecycle import RunningAgent
 from lictor.registry.config import Listen, load
 from lictor.registry.model.definitions import ServiceDefinition
 from lictor.runtime.system import system_runtime

@@ -21,7 +21,7 @@ import msgspec
 from support import processes
 from support.processes import Agent
 
-from lictor.cli.daemon.agent.main import raise_file_limit
+from lictor.daemon.main import raise_file_limit
 
 WITHIN = 1.5
 """Seconds in which all of 10,000 watchers should be answered on two cores."""

@@ -20,7 +20,7 @@ from pathlib import Path
 
 import msgspec.inspect as types
 
-from lictor.cli.daemon.agent.rpc_port import RAFT, RPC
+from lictor.daemon.rpc_port import RAFT, RPC
 from lictor.raft.transport.frames import encode_control
 from lictor.raft.transport.handshake import RAFT_VERSIONS
 from lictor.registry.rpc import codec as rpc_codec

@@ -26,7 +26,7 @@ from formats.samples import (
 )
 from formats.values import describe, differences
 from formats.wire_types import FORMATS, handshake_peer
-from lictor.cli.daemon.agent.rpc_port import RAFT, RPC
+from lictor.daemon.rpc_port import RAFT, RPC
 from lictor.raft.messages import Message
 from lictor.raft.transport.frames import CONTROL, decode_control, encode_control
 from lictor.raft.transport.handshake import (

@@ -78,7 +78,7 @@ def test_memory_is_bounded_and_a_recurring_message_survives():
 
 
 def test_every_listed_message_is_one_that_is_logged():
-    packages = ("cli/daemon", "connect/xds", "dns", "registry")
+    packages = ("src/lictor/daemon", "connect/xds", "dns", "registry")
     files = (path for each in packages for path in (ROOT / each).rglob("*.py"))
     source = "".join(path.read_text() for path in files if path.parent.name != "doctor")
     listed = (each.removesuffix(" blocked by ACLs") for each in (*PROVOKED, *CHECKED_ELSEWHERE))

@@ -28,7 +28,7 @@ from lictor.registry.agent.checks.probers import RealScripts
 asyncio.run(RealScripts(SystemClock()).run(command, timeout=100, keep=1))
 """,
     "watch handler": """
-from lictor.cli.daemon.agent.watch_handlers import _script
+from lictor.daemon.watch_handlers import _script
 _script(command, "", "")("1", b"")
 """,
     "demo": """

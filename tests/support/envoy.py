@@ -16,7 +16,7 @@ from http.server import BaseHTTPRequestHandler
 from importlib.util import find_spec
 from pathlib import Path
 
-from lictor.cli.daemon.proxy.envoy import packaged_binary
+from lictor.connect.envoy.launch import packaged_binary
 from support import processes
 from support.polling import wait_for
 from support.processes import MESH, Agent, free_port

@@ -6,7 +6,7 @@ from pathlib import Path
 from random import Random
 
 from lictor.cli.commands.init import grants
-from lictor.cli.daemon.agent.hosts.enroll import enroll
+from lictor.daemon.hosts.enroll import enroll
 from lictor.registry.config import sources
 from lictor.registry.config.enrolled import enrolled_defaults
 from lictor.registry.hosts import agent_ca, invitation_text

@@ -9,7 +9,7 @@ import json
 
 from aiohttp import ClientSession
 
-from lictor.cli.daemon.agent.assemble import start_agent
+from lictor.daemon.assemble import start_agent
 from lictor.raft.simulation.world import World
 from lictor.registry.config import load
 from support.network_client import Exchange, fetch, resolve

@@ -26,15 +26,15 @@ def _run(args: tuple[str, ...], **values: Any) -> int:
     $ lictor agent -enroll-file invitation.txt -data-dir /var/lib/lictor
     """
     # Imported lazily, to keep `lictor agent -h` fast.
-    from lictor.cli.daemon.agent.gc_tuning import paused
+    from lictor.daemon.gc_tuning import paused
 
     with paused():
         import structlog
 
-        from lictor.cli.daemon.agent.config_files import ConfigFiles
-        from lictor.cli.daemon.agent.host_env import load_on_host
-        from lictor.cli.daemon.agent.hosts.defaults import HostDefaults
-        from lictor.cli.daemon.agent.preflight import check_settings, startup_warnings
+        from lictor.daemon.config_files import ConfigFiles
+        from lictor.daemon.host_env import load_on_host
+        from lictor.daemon.hosts.defaults import HostDefaults
+        from lictor.daemon.preflight import check_settings, startup_warnings
         from lictor.registry.config import AgentConfig, Loaded
         from lictor.registry.errors import InvalidConfig
 
@@ -74,7 +74,7 @@ def _run(args: tuple[str, ...], **values: Any) -> int:
         for warning in loaded.warnings:
             echo(f"==> {warning}", err=True)
         with paused():
-            from lictor.cli.daemon.agent.main import run_agent
+            from lictor.daemon.main import run_agent
 
         return run_agent(loaded.config, loaded.warnings, reread, files)
 

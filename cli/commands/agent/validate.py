@@ -25,8 +25,8 @@ def validate(
     $ lictor validate /etc/lictor.d
     """
     # Imported lazily: it takes 100 ms, which -h does not need.
-    from lictor.cli.daemon.agent.host_env import load_on_host
-    from lictor.cli.daemon.agent.preflight import (
+    from lictor.daemon.host_env import load_on_host
+    from lictor.daemon.preflight import (
         check_consul_directory,
         check_host,
         check_settings,

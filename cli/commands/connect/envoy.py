@@ -17,17 +17,11 @@ from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import Command
 from lictor.cli.console.flags import BOOL, DURATION, INT, PAIR, TEXT, Flag
 from lictor.cli.console.formats import read_file
-from lictor.cli.daemon.proxy.envoy import (
-    exec_envoy,
-    find_binary,
-    has_ipv6,
-    unnamed_file,
-    version_of,
-)
-from lictor.cli.envoy_monitor.application import runtime_layer
-from lictor.cli.envoy_monitor.monitor import Settings
 from lictor.client.errors import Refused
 from lictor.client.http.blocking import HTTPClient
+from lictor.connect.envoy.application import runtime_layer
+from lictor.connect.envoy.launch import exec_envoy, find_binary, has_ipv6, unnamed_file, version_of
+from lictor.connect.envoy.monitor import Settings
 from lictor.connect.proxycfg.credential_grace import CREDENTIAL_GRACE, FAIL_CLOSED_AFTER
 from lictor.connect.proxycfg.snapshot import Address
 from lictor.connect.xds.bootstrap import (
@@ -263,7 +257,7 @@ def _gateway_kind(values: Mapping[str, Any]) -> str:
 
 def _expanded(what: str, template: str) -> str:
     # imported here: the agent's configuration would double the start-up time of every Envoy
-    from lictor.cli.daemon.agent.host_env import interface_addresses
+    from lictor.daemon.host_env import interface_addresses
     from lictor.registry.config.templates import InvalidAddress, fill
 
     try:

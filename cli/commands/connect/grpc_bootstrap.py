@@ -69,9 +69,9 @@ def _run(agent: HTTPClient, args: tuple[str, ...], **values: Any) -> None:
     if not (directory and values["watch"]):
         _write_bootstrap(agent, values, grpc, directory)
     elif _can_forward(agent, path := directory / SOCKET_FILE):
-        from lictor.cli.daemon.proxy.xds_forwarder import Forwarder  # gRPC is optional
+        from lictor.connect.sidecar.xds_forwarder import Forwarder  # gRPC is optional
 
-        with closing(Forwarder(agent, grpc, path)) as forwarder:
+        with closing(Forwarder(agent, grpc.target, grpc.ca_files, path)) as forwarder:
             local = GRPCAddress(Address(host="", port=0, path=str(path)), ())
             _watch(agent, values, local, directory, forwarder.end_outdated_streams)
     else:

@@ -10,11 +10,11 @@ from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import Command
 from lictor.cli.console.flags import TEXT, UINT, Flag
 from lictor.cli.console.platforms import require_linux
-from lictor.cli.daemon.proxy import launch as proxy_launch
-from lictor.cli.daemon.proxy.options import NodePlan
 from lictor.client.http.blocking import HTTPClient
 from lictor.connect.proxycfg.registrations import PATH
 from lictor.connect.proxycfg.shared_agent import MIN_CONNECTIONS
+from lictor.connect.sidecar import launch as proxy_launch
+from lictor.connect.sidecar.options import NodePlan
 from lictor.process.errors import Failure, error_prefix
 from lictor.process.terminal import echo
 

@@ -13,13 +13,13 @@ from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import Command
 from lictor.cli.console.flags import BOOL, DURATION, TEXT, UINT, Flag, Kind
 from lictor.cli.console.platforms import require_linux
-from lictor.cli.daemon.proxy import launch as proxy_launch
-from lictor.cli.daemon.proxy.options import LINGER_TIMEOUT, Plan, Registration
 from lictor.client.errors import AgentError
 from lictor.client.http.blocking import HTTPClient
 from lictor.connect.proxycfg.credential_grace import CREDENTIAL_GRACE
 from lictor.connect.proxycfg.snapshot import Address
 from lictor.connect.proxycfg.spec import ANY_ADDRESS, LOOPBACK, QUERY, ProxySpec, UpstreamSpec
+from lictor.connect.sidecar import launch as proxy_launch
+from lictor.connect.sidecar.options import LINGER_TIMEOUT, Plan, Registration
 from lictor.process.errors import Failure, error_prefix
 from lictor.process.log_output import LEVELS
 from lictor.process.terminal import echo

@@ -50,7 +50,7 @@ async def running_agent(
 
     It logs warnings and worse, on stderr, unless the program has set up structlog by itself.
     """
-    from lictor.cli.daemon.agent.assemble import start_agent
+    from lictor.daemon.assemble import start_agent
     from lictor.runtime.system import SystemDisk, system_runtime
 
     from .logs import AgentLog
@@ -73,7 +73,7 @@ async def running_agent(
 @contextmanager
 def background_agent(settings: Mapping[str, object] | None = None) -> Iterator[TestAgent]:
     """An agent on a loop in a thread of its own, until the block ends."""
-    import_module("lictor.cli.daemon.agent.assemble")  # slow on a busy host, so it is not timed
+    import_module("lictor.daemon.assemble")  # slow on a busy host, so it is not timed
     started: Future[TestAgent] = Future()
     stop: Future[None] = Future()
 

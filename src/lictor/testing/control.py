@@ -9,8 +9,8 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
-from lictor.cli.daemon.agent.lifecycle import RunningAgent
-from lictor.cli.daemon.agent.options import history_retention
+from lictor.daemon.lifecycle import RunningAgent
+from lictor.daemon.options import history_retention
 from lictor.registry.cluster.bootstrap import BootstrapPeers
 from lictor.registry.membership.errors import MembershipError
 from lictor.registry.membership.events import MemberStatus

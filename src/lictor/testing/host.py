@@ -17,8 +17,8 @@ from functools import partial
 from inspect import CORO_CREATED, getcoroutinestate
 from typing import Any, Final, TypeVar, cast
 
-from lictor.cli.daemon.agent.assemble import start_agent
-from lictor.cli.daemon.agent.lifecycle import RunningAgent
+from lictor.daemon.assemble import start_agent
+from lictor.daemon.lifecycle import RunningAgent
 from lictor.raft.storage.memory import MemoryStorage
 from lictor.registry.config import AgentConfig
 from lictor.registry.server.server import Server

@@ -9,7 +9,7 @@ import urllib.request
 import pytest
 from support import consul_server
 
-from lictor.cli.daemon.agent.host_env import load_on_host
+from lictor.daemon.host_env import load_on_host
 from lictor.registry.config import InvalidConfig, debug_config
 from lictor.registry.config.agent import AgentConfig
 from lictor.registry.config.keys import table

@@ -51,7 +51,7 @@ def test_a_durable_server_a_client_agent_and_the_cli(tmp_path):
 def test_the_test_agent_and_interface_templates():
     program = """
 import os, urllib.request, lictor.testing
-from lictor.cli.daemon.agent.host_env import interface_addresses
+from lictor.daemon.host_env import interface_addresses
 assert not os.path.exists("/proc/self") and not hasattr(os, "fdatasync")
 own = next(one for one in interface_addresses() if one.address == "127.0.0.1")
 assert own.interface.startswith("lo") and own.size == 8 and "loopback" in own.flags, own

@@ -25,7 +25,7 @@ from support.polling import wait_for
 from support.processes import free_port, lictor_command
 from support.sidecars import application, echo, ends, intend, register
 
-from lictor.cli.daemon.proxy.envoy import packaged_binary
+from lictor.connect.envoy.launch import packaged_binary
 
 pytestmark = [pytest.mark.slow, pytest.mark.needs_envoy]
 

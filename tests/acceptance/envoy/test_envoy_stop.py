@@ -15,7 +15,7 @@ from support.polling import wait_for
 from support.processes import free_port
 from support.sidecars import BANNER, TIMEOUT, application, dial, register, send_banner
 
-from lictor.cli.daemon.proxy import envoy_parent
+from lictor.connect.envoy import parent as envoy_parent
 
 pytestmark = [pytest.mark.slow, pytest.mark.needs_envoy]
 

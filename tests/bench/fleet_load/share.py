@@ -23,7 +23,7 @@ from bench.fleet_load.client import connecting
 from bench.fleet_load.sides import OURS, Plan, Side, cpu_time, idle_shares, line, running
 from bench.fleet_load.stand_ins import StandIn, Tally, no_lists
 from bench.report import Line
-from lictor.cli.daemon.agent.main import raise_file_limit
+from lictor.daemon.main import raise_file_limit
 from lictor.runtime.tasks import cancel_and_wait
 
 NODES = 10_000

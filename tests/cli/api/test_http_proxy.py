@@ -8,12 +8,12 @@ from contextlib import closing
 import pytest
 import trustme
 
-from lictor.cli.daemon.proxy.agent_client import HttpAgent
-from lictor.cli.daemon.proxy.launch import agent_address
 from lictor.client.errors import BadConnectionSettings, Unreachable
 from lictor.client.http.blocking import HTTPClient
 from lictor.client.http.proxy import HTTPProxy, proxy_for
 from lictor.client.http.settings import ConnectionSettings
+from lictor.connect.sidecar.agent_client import HttpAgent
+from lictor.connect.sidecar.launch import agent_address
 
 OURS = {"http_proxy": "http://me:s%40fe@proxy:3128", "HTTPS_PROXY": "proxy"}
 

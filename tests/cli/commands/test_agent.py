@@ -15,14 +15,14 @@ from lictor.registry.config.keys import table
 def started(monkeypatch):
     """What the agent was started with: one (config, warnings) for each start."""
     starts = []
-    module = ModuleType("lictor.cli.daemon.agent.main")
+    module = ModuleType("lictor.daemon.main")
 
     def run_agent(config, warnings, read_config, paths):
         starts.append((config, warnings))
         return 7
 
     module.run_agent = run_agent
-    monkeypatch.setitem(sys.modules, "lictor.cli.daemon.agent.main", module)
+    monkeypatch.setitem(sys.modules, "lictor.daemon.main", module)
     return starts
 
 

@@ -8,7 +8,7 @@ import trustme
 from support.mentions import Mentions
 from support.processes import lictor_command
 
-from lictor.cli.daemon.proxy.envoy import packaged_binary
+from lictor.connect.envoy.launch import packaged_binary
 
 PROXY = "_nomad-task-1-group-web-web-9001-sidecar-proxy"
 NOMAD = (

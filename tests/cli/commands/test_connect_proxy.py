@@ -6,13 +6,13 @@ from structlog.testing import capture_logs
 from support.mentions import Mentions
 from support.mesh.agent import LoopClock, in_virtual_time
 
-from lictor.cli.daemon.proxy import launch as proxy_launch
-from lictor.cli.daemon.proxy import sidecar as proxy
-from lictor.cli.daemon.proxy.access_log import AccessLogger
-from lictor.cli.daemon.proxy.options import Registration
 from lictor.connect.proxy.access_log import Access
 from lictor.connect.proxycfg.snapshot import Address
 from lictor.connect.proxycfg.spec import ProxySpec, UpstreamSpec
+from lictor.connect.sidecar import launch as proxy_launch
+from lictor.connect.sidecar import sidecar as proxy
+from lictor.connect.sidecar.access_log import AccessLogger
+from lictor.connect.sidecar.options import Registration
 from lictor.runtime.system import SystemClock
 
 

@@ -18,9 +18,9 @@ from lictor.cli.commands.doctor import Check, Diagnosis, Finding
 from lictor.cli.commands.init.directory import Directory
 from lictor.cli.commands.init.plan import plan
 from lictor.cli.commands.init.problems import Cause, Problem, explain, faults
-from lictor.cli.daemon.agent.host_env import load_on_host
 from lictor.cli.main import run
 from lictor.client.errors import Unreachable
+from lictor.daemon.host_env import load_on_host
 
 HOSTS = (
     *("-server", "s1=10.0.0.1", "-server", "s2=10.0.0.2", "-server", "s3=10.0.0.3"),

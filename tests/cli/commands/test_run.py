@@ -2,9 +2,9 @@
 
 import pytest
 
-from lictor.cli.daemon.proxy import launch
-from lictor.cli.daemon.run.definition import Definition
 from lictor.connect.proxycfg.registrations import OWN_PROXY
+from lictor.connect.sidecar import launch
+from lictor.run.definition import Definition
 
 pytestmark = pytest.mark.needs_linux
 

@@ -13,7 +13,6 @@ from pathlib import Path
 import pytest
 import yaml
 
-from lictor.cli.daemon.agent.host_env import load_on_host
 from lictor.cli.demo.topology import (
     APPS,
     GATEWAY,
@@ -28,6 +27,7 @@ from lictor.cli.demo.topology import (
     envoy_on_loopback,
     gateway_entries,
 )
+from lictor.daemon.host_env import load_on_host
 
 ROOT = Path(__file__).resolve().parents[3]
 

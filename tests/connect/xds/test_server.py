@@ -13,9 +13,9 @@ from support.polling import eventually
 from support.processes import free_port
 from support.xds_client import DeltaClient
 
-from lictor.cli.daemon.agent import grpc_ports, grpc_relay
 from lictor.connect.telemetry import trust_digest
 from lictor.connect.xds.resource import CLUSTER, ENDPOINTS, EXTENSION, LISTENER, RUNTIME, SECRET
+from lictor.daemon import grpc_ports, grpc_relay
 from lictor.testing import running_agent
 
 pytestmark = pytest.mark.acceptance

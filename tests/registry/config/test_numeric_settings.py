@@ -7,7 +7,7 @@ from operator import attrgetter
 import pytest
 from support.markdown import ROOT
 
-from lictor.cli.daemon.agent import options
+from lictor.daemon import options
 from lictor.dns.truncation import MAX_UDP_ANSWERS
 from lictor.registry.agent.identity import configured_identity
 from lictor.registry.cluster.autopilot import settings_of
@@ -64,7 +64,7 @@ def subsystem_options(found):
 @cache
 def read_directly():
     """The settings that the agent's code takes from the configuration, without options."""
-    files = [*ROOT.glob("cli/daemon/agent/*.py"), *ROOT.glob("registry/cluster/*.py")]
+    files = [*ROOT.glob("src/lictor/daemon/*.py"), *ROOT.glob("registry/cluster/*.py")]
     text = "".join(each.read_text("utf-8") for each in files if each.name != "options.py")
     return {*re.findall(r"config\.([\w.]+)", text), *re.findall(r"=(acl\.\w+)", text)}
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from lictor.cli.daemon.agent.host_env import load_on_host
+from lictor.daemon.host_env import load_on_host
 from lictor.registry.errors import InvalidConfig
 
 KEY = 'encrypt = "3lg9DxVfKNzI8O+IQ5Ek+Q=="'

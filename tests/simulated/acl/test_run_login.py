@@ -10,9 +10,9 @@ from support.simulated_acl import MANAGED
 from support.simulated_client import SimulatedTransport
 from support.simulated_cluster import CALLER, simulated
 
-from lictor.cli.daemon.run.login import Login, read_bearer_token
-from lictor.cli.daemon.run.options import LoginPlan
 from lictor.client.errors import BadConnectionSettings, Unreachable
+from lictor.run.login import Login, read_bearer_token
+from lictor.run.options import LoginPlan
 from lictor.runtime.tasks import cancel_and_wait
 
 

@@ -6,7 +6,7 @@ from itertools import compress
 import pytest
 from support.simulated_cluster import simulate, simulated
 
-from lictor.cli.daemon.agent.watch_handlers import Watches
+from lictor.daemon.watch_handlers import Watches
 from lictor.registry.agent.facade import AgentFacade
 from lictor.registry.errors import RegistryError
 

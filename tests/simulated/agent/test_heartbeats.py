@@ -8,8 +8,8 @@ from support.polling import eventually
 from support.simulated_client import SimulatedTransport
 from support.simulated_cluster import simulated
 
-from lictor.cli.daemon.run.definition import Definition
 from lictor.client.core.registration import KeptRegistration
+from lictor.run.definition import Definition
 
 PASS = "/v1/agent/check/pass/beat"
 

@@ -11,9 +11,9 @@ from support.simulated_acl import MANAGED, ROOT
 from support.simulated_client import SimulatedTransport
 from support.simulated_cluster import CALLER, simulated
 
-from lictor.cli.daemon.run.keys import ANONYMOUS_ID, read_variables
-from lictor.cli.daemon.run.rollout import Rollout
 from lictor.client.errors import PermissionDenied
+from lictor.run.keys import ANONYMOUS_ID, read_variables
+from lictor.run.rollout import Rollout
 from lictor.runtime.tasks import cancel_and_wait
 
 READ = 'key_prefix "web/" { policy = "read" }\n'

@@ -7,7 +7,7 @@ from structlog.testing import capture_logs
 from support.polling import eventually
 from support.simulated_cluster import FEW, simulated
 
-from lictor.cli.daemon.agent.last_seen import check_absence, record_presence
+from lictor.daemon.last_seen import check_absence, record_presence
 from lictor.registry.config import InvalidConfig
 
 CALLER = "spiffe://11111111-2222-3333-4444-555555555555.consul/ns/default/dc/dc1/svc/web"

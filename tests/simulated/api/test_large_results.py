@@ -234,7 +234,7 @@ def test_a_received_result_is_freed_after_a_thread_has_encoded_it():
 
 @simulated(1)
 async def test_an_older_agent_gets_one_message_up_to_its_limit(cluster, monkeypatch):
-    monkeypatch.setattr("lictor.cli.daemon.agent.rpc_port.VERSIONS", Versions(1, 11))
+    monkeypatch.setattr("lictor.daemon.rpc_port.VERSIONS", Versions(1, 11))
     monkeypatch.delattr(result_sender, "ResultOffer")
     await start_client(cluster)
     values, fewer = await fill(cluster), await fill(cluster, "a/", KEYS // 4)

@@ -9,8 +9,8 @@ from support.managed import Managed, start_enrolled
 from support.polling import eventually
 from support.simulated_cluster import simulated
 
-from lictor.cli.daemon.agent.assemble import run_refused_copy
-from lictor.cli.daemon.agent.hosts.copies import FILE, MIN_PATIENCE, REPORT_INTERVAL
+from lictor.daemon.assemble import run_refused_copy
+from lictor.daemon.hosts.copies import FILE, MIN_PATIENCE, REPORT_INTERVAL
 from lictor.registry.cluster.host_records import MOVE_GRACE
 from lictor.registry.errors import InvalidConfig
 

@@ -10,8 +10,8 @@ from support.managed import Managed, enroll_host, start_enrolled
 from support.polling import eventually
 from support.simulated_cluster import FEW, simulated
 
-from lictor.cli.daemon.agent.hosts.enroll import enroll
-from lictor.cli.daemon.agent.hosts.store import PENDING_KEY, save
+from lictor.daemon.hosts.enroll import enroll
+from lictor.daemon.hosts.store import PENDING_KEY, save
 from lictor.error_codes import ErrorCode
 from lictor.registry.errors import InvalidConfig
 from lictor.registry.hosts import agent_ca, invitation_text

@@ -9,7 +9,7 @@ from support.polling import eventually
 from support.simulated_cluster import simulated
 
 from lictor.cli.commands.init import grants
-from lictor.cli.daemon.agent.hosts.local_host import LocalHost
+from lictor.daemon.hosts.local_host import LocalHost
 from lictor.registry.model.commands import RemoveHost
 from lictor.registry.state.commands.hosts.lookup import trust_of
 

@@ -8,7 +8,7 @@ from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 from support.memory_server import MemoryAgent
 
-from lictor.cli.daemon.agent import options
+from lictor.daemon import options
 from lictor.registry.errors import InvalidConfig
 from lictor.registry.http.routing import metrics_proxy
 

@@ -1,0 +1,1 @@
+"""``lictor run``: its flags, and the options that it passes to its process."""

@@ -1,1 +1,0 @@
-"""The ``lictor agent`` process."""

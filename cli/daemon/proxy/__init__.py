@@ -1,1 +1,0 @@
-"""The proxy processes: the built-in sidecar, the node proxy and the parent of an Envoy."""

@@ -1,1 +1,0 @@
-"""The ``lictor run`` process: a program, its registration and its sidecar."""

@@ -1,0 +1,1 @@
+"""The log files, syslog and audit file of an agent."""

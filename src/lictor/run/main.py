@@ -1,0 +1,217 @@
+"""The ``lictor run`` process: the order of starting and stopping, signals, and the exit status.
+
+Whatever starts is put on one stack, so it stops in the reverse order however the run ends: the
+program, the sidecar, the registration. What this module imports is in the memory of every instance.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import signal
+import sys
+from collections.abc import Coroutine
+from contextlib import AsyncExitStack, aclosing
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+import structlog
+from typing_extensions import override
+
+from lictor.client.errors import ClientError, PermissionDenied
+from lictor.connect.sidecar.access_log import AccessLogFailed
+from lictor.connect.sidecar.admin import AdminFailed
+from lictor.connect.sidecar.options import AgentAddress
+from lictor.connect.sidecar.sidecar import wait_for_network_loss
+from lictor.process.log_output import LOGS
+from lictor.process.subprocess_runner import has_terminal
+from lictor.process.terminal import echo, finish_streams, prepare_streams
+from lictor.runtime.interfaces import Runtime
+from lictor.runtime.system import system_runtime
+from lictor.runtime.tasks import cancel_and_wait
+
+from .agent import AgentLink
+from .instance import Instance
+from .options import RunFailed, RunPlan
+from .processes import adopt_orphans, exit_as, reap_orphans, receive_terminal_signals
+from .registration import define, register_again, registered, wait_for_agent
+from .sidecars import SIDECARS, Sidecar
+from .waiting import Deadline
+
+if TYPE_CHECKING:
+    from .environment import Environment
+    from .login import Login
+
+STOPPING: Final = frozenset({signal.SIGTERM, signal.SIGINT})
+FORWARDED: Final = frozenset(
+    {signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2, signal.SIGWINCH, signal.SIGALRM}
+    | {signal.SIGABRT, signal.SIGPWR, *range(signal.SIGRTMIN, signal.SIGRTMAX + 1)}
+)
+JOB_CONTROL: Final = frozenset({signal.SIGTTIN, signal.SIGTTOU})
+"""Forwarded only without a terminal. With one they must stop us, so that the shell notices."""
+ERROR_PREFIXES: Final[dict[type[Exception], str]] = {
+    PermissionDenied: "the agent refused the token: ",
+    AdminFailed: "cannot listen on -admin-addr: ",
+    AccessLogFailed: "cannot write the access log: ",
+}
+
+log = structlog.get_logger("run")
+
+
+class Run:
+    """One run, from the first request to the agent until nothing is left."""
+
+    def __init__(self, address: AgentAddress, plan: RunPlan, runtime: Runtime) -> None:
+        self._address = address
+        self._plan = plan
+        self._runtime = runtime
+        self._stack = AsyncExitStack()
+        self._owned: set[int] = set()
+        self._instance: Instance | None = None
+        self._ending = asyncio.Event()
+        self._error: BaseException | None = None
+        self._signal = 0
+
+    async def run(self) -> int:
+        """Return the program's exit code, negative for a signal. Raises what ended the run."""
+        for number in STOPPING | FORWARDED | (frozenset() if has_terminal() else JOB_CONTROL):
+            if number != signal.SIGHUP or signal.getsignal(number) != signal.SIG_IGN:  # nohup
+                asyncio.get_running_loop().add_signal_handler(number, self._on_signal, number)
+        signal.pthread_sigmask(signal.SIG_SETMASK, ())
+        if has_terminal():
+            receive_terminal_signals(self._on_signal)
+        async with self._stack:
+            serving = self._essential(self._serve())
+            await self._ending.wait()
+            await cancel_and_wait(serving)
+        if self._error is not None:
+            raise self._error
+        if self._instance is not None and self._instance.program is not None:
+            return self._instance.program.exited.result()
+        return -self._signal if self._plan.command else 0
+
+    async def _serve(self) -> None:
+        """Start everything, and return when the program has exited."""
+        plan, clock, stack = self._plan, self._runtime.clock, self._stack
+        deadline = Deadline(clock, plan.start_timeout)
+        adopt_orphans()
+        self._background(reap_orphans(clock, self._owned))
+        self._background(self._watch_network())
+        login = await self._log_in(deadline)
+        agent = await stack.enter_async_context(aclosing(AgentLink(self._address)))
+        await wait_for_agent(agent, deadline)
+        definition = await define(agent, plan)
+        environment = await self._check_keys(agent, definition.id, deadline)
+        kept = await stack.enter_async_context(registered(agent, clock, plan, definition, deadline))
+        if login is not None:
+            self._background(login.keep_renewed(lambda: register_again(agent, kept)))
+        instance = self._instance = Instance(agent, clock, plan, definition, self._owned, kept=kept)
+        if definition.program is not None:
+            self._background(instance.health.run_reports())
+        if plan.data_plane:
+            sidecar = SIDECARS[plan.data_plane](agent, self._runtime, plan, definition, self._owned)
+            self._start_sidecar(sidecar)
+            await sidecar.wait_until_ready(deadline)
+            log.info("sidecar ready")
+        stack.push_async_callback(instance.stop)
+        instance.start(await environment.load(deadline) if environment else {})
+        if environment is not None and environment.restarts:
+            self._background(environment.follow(instance))
+        await instance.ended.wait()
+
+    async def _log_in(self, deadline: Deadline) -> Login | None:
+        if self._plan.login is None:
+            return None
+        from .login_file import logged_in
+
+        held = logged_in(self._address, self._runtime.clock, self._plan.login, deadline)
+        login, self._address = await self._stack.enter_async_context(held)
+        return login
+
+    async def _check_keys(
+        self, agent: AgentLink, instance: str, deadline: Deadline
+    ) -> Environment | None:
+        plan, clock = self._plan, self._runtime.clock
+        if plan.keys is None:
+            return None
+        from .environment import Environment
+
+        environment = Environment(agent, clock, plan.keys, service=plan.name, instance=instance)
+        await environment.check(deadline)
+        return environment
+
+    def _start_sidecar(self, sidecar: Sidecar) -> None:
+        stopping = asyncio.Event()
+        running = self._essential(sidecar.run(stopping))
+
+        @self._stack.push_async_callback
+        async def drain() -> None:
+            stopping.set()
+            await asyncio.wait([running])
+
+    async def _watch_network(self) -> None:
+        await wait_for_network_loss(self._runtime.clock, self._address.host)
+        raise RunFailed("the network of this container is gone")
+
+    def _background(self, work: Coroutine[object, None, None]) -> None:
+        """Run essential ``work`` until what was started after it has stopped."""
+        self._stack.push_async_callback(cancel_and_wait, self._essential(work))
+
+    def _essential(self, work: Coroutine[object, None, None]) -> asyncio.Task[None]:
+        """A task whose end, or error, is that of the run."""
+
+        def ended(task: asyncio.Task[None]) -> None:
+            error = None if task.cancelled() else task.exception()
+            self._error = self._error or error
+            self._ending.set()
+
+        task = asyncio.ensure_future(work)
+        task.add_done_callback(ended)
+        return task
+
+    def _on_signal(self, number: int, from_terminal: bool = False) -> None:  # noqa: FBT001, FBT002
+        instance = self._instance
+        program = instance.program if instance and instance.is_running else None
+        if program and from_terminal:
+            return
+        if program and number in FORWARDED | JOB_CONTROL:
+            program.send(number)
+        elif number in STOPPING or number == signal.SIGQUIT:
+            log.info("stopping", signal=signal.Signals(number).name)
+            if instance and self._signal:
+                instance.hurry.set()
+            self._signal = number
+            self._ending.set()
+
+
+class _ClientLog(logging.Handler):
+    """Writes the messages of the Python client to our log."""
+
+    @override
+    def emit(self, record: logging.LogRecord) -> None:
+        log.log(record.levelno, record.getMessage())
+
+
+def main() -> None:
+    """Run with the options in the descriptor that the first argument names, and exit."""
+    prepare_streams()
+    sys.stdout = sys.stderr  # descriptor 1 is the program's alone
+    with os.fdopen(int(sys.argv[1]), "rb") as file:
+        address, plan = msgspec.json.decode(file.read(), type=tuple[AgentAddress, RunPlan])
+    runtime = system_runtime(batched_udp=False)
+    LOGS.configure(plan.proxy.log_level, json=plan.proxy.log_json, wall=runtime.clock.wall)
+    client_log = logging.getLogger("lictor.client")
+    client_log.setLevel(logging.INFO)
+    client_log.addHandler(_ClientLog())
+    try:
+        code = asyncio.run(Run(address, plan, runtime).run())
+    except (RunFailed, ClientError, AdminFailed, AccessLogFailed) as error:
+        echo(f"Error: {ERROR_PREFIXES.get(type(error), '')}{error}", err=True)
+        code = error.code if isinstance(error, RunFailed) else 1
+    finish_streams()
+    exit_as(code)
+
+
+if __name__ == "__main__":
+    main()

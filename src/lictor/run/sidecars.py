@@ -1,0 +1,195 @@
+"""The three kinds of sidecar: the built-in proxy in this process, Envoy, and the node proxy."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import sys
+from contextlib import closing, suppress
+from typing import Final
+
+from msgspec.structs import replace
+from typing_extensions import override
+
+from lictor.connect.proxy.parent.supervisor import Process
+from lictor.connect.proxycfg.watcher import ConfigWatcher
+from lictor.connect.sidecar.access_log import AccessLogger
+from lictor.connect.sidecar.admin import serve_admin
+from lictor.connect.sidecar.sidecar import KILL_AFTER, Proxy, log_agent_status
+from lictor.connect.sidecar.workers import Workers
+from lictor.runtime.interfaces import Runtime
+from lictor.runtime.tasks import TaskSet, cancel_and_wait
+
+from .agent import AgentLink
+from .credentials import agent_variables
+from .definition import Definition
+from .options import RunFailed, RunPlan
+from .processes import Child
+from .sockets import is_listening
+from .upstreams import Upstreams
+from .waiting import Deadline
+
+SETTLE_TIME: Final = 1.0
+"""Seconds for other proxies to learn of an instance or an intention that we have just seen."""
+LICTOR: Final = (sys.executable, "-P", "-m", "lictor.cli.main")
+
+
+class Sidecar:
+    """A sidecar in another process. As it is, this is the node proxy, which needs no start."""
+
+    label = "the node proxy"
+
+    def __init__(
+        self,
+        agent: AgentLink,
+        runtime: Runtime,
+        plan: RunPlan,
+        definition: Definition,
+        owned: set[int],
+    ) -> None:
+        """``owned`` gets the pids of its processes."""
+        self._agent = agent
+        self._runtime = runtime
+        self._plan = plan
+        self._definition = definition
+        self._owned = owned
+
+    async def run(self, stopping: asyncio.Event) -> None:
+        """Serve until ``stopping`` is set, then drain. Raises RunFailed."""
+        await stopping.wait()
+
+    async def wait_until_ready(self, deadline: Deadline) -> None:
+        """Wait for the listeners and the upstreams. Raises RunFailed."""
+        # it sees what the other process sees
+        feed = ConfigWatcher(
+            self._agent.http,
+            self._runtime.clock,
+            self._runtime.rng,
+            self._definition.proxy_id,
+            lambda _: None,
+            built_in=self._plan.data_plane != "envoy",
+        )
+        watching = asyncio.ensure_future(feed.run())
+        try:
+            await self._wait_for(feed, deadline)
+        finally:
+            await cancel_and_wait(watching)
+
+    async def _wait_for(self, feed: ConfigWatcher, deadline: Deadline) -> None:
+        upstreams = Upstreams(self._agent, self._plan.name, is_job=not self._definition.program)
+
+        async def configuration() -> str:
+            status = feed.status()
+            if feed.snapshot is not None and (feed.settled or status.failing):
+                return ""
+            for path, why in status.denials.items():
+                raise RunFailed(f"the token is too weak for the sidecar: {path}: {why}")
+            return ": ".join(["the sidecar's configuration", *sorted({*status.failing.values()})])
+
+        async def calls() -> str:
+            assert feed.snapshot is not None
+            return await upstreams.obstacle(feed.snapshot)
+
+        await deadline.wait(configuration)
+        if self._plan.wait_for_upstreams and await deadline.wait(calls):
+            await self._runtime.clock.sleep(SETTLE_TIME)
+        await deadline.wait(self._listeners)
+
+    async def _listeners(self) -> str:
+        addresses = filter(None, (self._definition.public, *self._definition.upstreams))
+        closed = ", ".join(str(each) for each in addresses if not is_listening(each))
+        return closed and f"{self.label} to listen on {closed}"
+
+
+class EnvoySidecar(Sidecar):
+    """``lictor connect envoy``, as a child."""
+
+    label = "Envoy"
+
+    @override
+    async def run(self, stopping: asyncio.Event) -> None:
+        proxy_id, plan = self._definition.proxy_id, self._plan
+        envoy = Child(
+            [*LICTOR, "connect", "envoy", f"-proxy-id={proxy_id}", *plan.envoy_flags],
+            agent_variables(self._agent.address.settings),
+            self._owned,
+            grace=plan.proxy.drain_timeout + KILL_AFTER,
+            is_program=False,
+        )
+        envoy.exited.add_done_callback(lambda _: stopping.set())
+        try:
+            await stopping.wait()
+            if envoy.exited.done():
+                raise RunFailed(f"Envoy ended with status {envoy.exited.result()}")
+        finally:
+            await envoy.stop()
+
+    @override
+    async def _listeners(self) -> str:
+        closed = await super()._listeners()
+        return closed and f"{closed} (it must reach the agent at -grpc-addr, with https:// for TLS)"
+
+
+class BuiltinSidecar(Sidecar):
+    """The built-in proxy. This process is the parent of its workers."""
+
+    label = "the sidecar"
+    _proxy: Proxy | None = None
+
+    @override
+    async def run(self, stopping: asyncio.Event) -> None:
+        plan = replace(self._plan.proxy, proxy=self._definition.proxy_id)
+        workers, exits = Workers(plan.workers, grace=plan.drain_timeout + 1.0), TaskSet()
+
+        async def start(
+            talk: asyncio.Protocol, *, number: int
+        ) -> tuple[Process, asyncio.WriteTransport]:
+            process, link = await workers.start(talk, number=number)
+            with suppress(ProcessLookupError):  # the supervisor replaces it
+                os.setpgid(process.pid, 0)  # out of the reach of Ctrl-C
+            exits.start(self._own(process))
+            return process, link
+
+        with closing(AccessLogger(self._runtime.clock, plan.access_log)) as logger:
+            proxy = Proxy(
+                self._agent.http, self._runtime, plan, start, logger, on_status=log_agent_status
+            )
+            admin = None
+            if plan.admin:
+                admin = await serve_admin(plan.admin, proxy.feed, proxy.supervisor)
+            self._proxy = proxy
+            try:
+                await proxy.run(stopping)
+            finally:
+                if admin is not None:
+                    admin.close()
+
+    async def _own(self, process: Process) -> None:
+        self._owned.add(process.pid)
+        await process.wait()
+        self._owned.discard(process.pid)
+
+    @override
+    async def wait_until_ready(self, deadline: Deadline) -> None:
+        async def started() -> str:
+            return "" if self._proxy else self.label
+
+        await deadline.wait(started)
+        assert self._proxy is not None
+        await self._wait_for(self._proxy.feed, deadline)
+
+    @override
+    async def _listeners(self) -> str:
+        assert self._proxy is not None
+        supervisor, version = self._proxy.supervisor, self._proxy.feed.status().version
+        workers = supervisor.configured.values()
+        if supervisor.ready and all(each.version >= version for each in workers):
+            return await super()._listeners()
+        return ": ".join([self.label, *sorted({it for w in workers for it in w.failing.values()})])
+
+
+SIDECARS: Final[dict[str, type[Sidecar]]] = {
+    "builtin": BuiltinSidecar,
+    "envoy": EnvoySidecar,
+    "node-proxy": Sidecar,
+}

@@ -1,0 +1,97 @@
+"""The sockets of this network namespace: which ports are free, and who is connected to them."""
+
+from __future__ import annotations
+
+import errno
+import socket
+import struct
+from collections.abc import Iterator
+from contextlib import suppress
+from ipaddress import ip_address
+from pathlib import Path
+from typing import Final
+
+from lictor.connect.proxy.io.sockets import bound
+from lictor.connect.proxycfg.snapshot import Address
+
+LISTENING: Final = frozenset({"0A"})
+CONNECTED: Final = frozenset({"01", "03", "08"})
+"""Established, being accepted, or half-closed by the peer. Source: Linux, ``tcp_states.h``."""
+
+
+def is_listening(address: Address) -> bool:
+    """Whether a socket has ``address``. A port gets no connection, which a proxy would forward."""
+    if address.path:
+        with socket.socket(socket.AF_UNIX) as probe:
+            probe.setblocking(False)  # noqa: FBT003
+            return probe.connect_ex(address.path) in {0, errno.EAGAIN}
+    try:
+        with bound(address, shared=False) as probe:
+            probe.close()
+    except PermissionError:  # a privileged port
+        return any(_local_hosts(address.port, LISTENING))
+    except OSError as error:
+        return error.errno == errno.EADDRINUSE
+    return False
+
+
+def connection_count(port: int) -> int:
+    """The number of open connections to ``port``."""
+    return sum(1 for _ in _local_hosts(port, CONNECTED))
+
+
+def exposed_hosts(port: int) -> list[str]:
+    """The addresses other than loopback at which something listens on ``port``."""
+    return sorted({it for it in _local_hosts(port, LISTENING) if not ip_address(it).is_loopback})
+
+
+def _local_hosts(port: int, states: frozenset[str]) -> Iterator[str]:
+    ending = f":{port:04X}"
+    for name, family in (("tcp", socket.AF_INET), ("tcp6", socket.AF_INET6)):
+        with suppress(FileNotFoundError), Path("/proc/net", name).open() as table:  # no IPv6
+            for line in table:
+                _, local, _, state, _ = line.split(maxsplit=4)
+                if local.endswith(ending) and state in states:
+                    words = struct.iter_unpack("!I", bytes.fromhex(local.removesuffix(ending)))
+                    packed = b"".join(struct.pack("=I", *word) for word in words)
+                    yield socket.inet_ntop(family, packed).removeprefix("::ffff:")
+
+
+def address_towards(host: str, port: int) -> str:
+    """Our address on the route to ``host``; empty if that is this host. Raises OSError."""
+    found = socket.getaddrinfo(host, port, type=socket.SOCK_DGRAM)
+    family, kind, _, _, target = min(found, key=lambda each: each[0] != socket.AF_INET)
+    with socket.socket(family, kind) as probe:
+        probe.connect(target)  # sends nothing
+        own: str = probe.getsockname()[0]
+    return "" if own == target[0] or ip_address(own).is_loopback else own
+
+
+class Reservations:
+    """Keeps copies of ``lictor run`` that start together from both finding one port free.
+
+    A reservation is an abstract Unix socket, which ends with this process.
+    """
+
+    def __init__(self) -> None:
+        self._held: list[socket.socket] = []
+
+    def take(self, address: Address) -> bool:
+        """Reserve ``address``; return False if it is in use or reserved."""
+        if is_listening(address):
+            return False
+        if address.path:
+            return True
+        marker = socket.socket(socket.AF_UNIX)
+        try:
+            marker.bind(f"\0lictor-run/{address}")
+        except OSError as error:
+            marker.close()
+            return error.errno != errno.EADDRINUSE
+        self._held.append(marker)
+        return True
+
+    def close(self) -> None:
+        """Give up all reservations."""
+        while self._held:
+            self._held.pop().close()

@@ -1,0 +1,152 @@
+"""Configured watches: handlers, and validation errors in Consul's wording."""
+
+from __future__ import annotations
+
+import json
+
+import msgspec
+import pytest
+from structlog.testing import capture_logs
+from support.mentions import Mentions
+
+from lictor.cli.demo.example_service import ExampleService, serving
+from lictor.client.http.settings import ConnectionSettings
+from lictor.daemon.watch_handlers import watches_of
+from lictor.registry.config import InvalidConfig, Listen
+from lictor.registry.config.agent import AgentConfig
+from lictor.registry.config.security import TLSHTTPS, TLSConfig
+from lictor.runtime.conditions import Conditions
+
+pytestmark = pytest.mark.acceptance
+
+RUN = {"args": ["cat"]}
+
+
+HTTP = Listen("0.0.0.0", 8500)
+
+
+def watches(*fields, http=(HTTP,), https=(), **more):
+    return watches_of(msgspec.structs.replace(AgentConfig(), watches=fields, **more), http, https)
+
+
+@pytest.mark.parametrize(
+    ("fields", "complaint"),
+    [
+        (RUN, '"type" is required'),
+        ({"type": "bogus", **RUN}, 'type "bogus"'),
+        ({"type": "connect_roots", **RUN},
+         "type connect_roots"),
+        ({"type": "connect_leaf", **RUN}, "type connect_leaf"),
+        ({"type": "key", **RUN}, 'needs "key"'),
+        ({"type": "key", "key": 5, **RUN}, '"key" ... string'),
+        ({"type": "nodes", "datacenter": 5, **RUN}, '"datacenter" ... string'),
+        ({"type": "nodes", "stale": "x", **RUN}, '"stale" ... boolean'),
+        ({"type": "nodes", "bogus": "a", **RUN}, "not take: bogus"),
+        ({"type": "service", "service": "a", "tag": 5, **RUN},
+         '"tag" ... strings'),
+        ({"type": "service", "service": "a", "passingonly": "x", **RUN},
+         '"passingonly" ... boolean'),
+        ({"type": "nodes"}, 'needs "args"'),
+        ({"type": "nodes", "handler": 5}, '"handler" ... shell command'),
+        ({"type": "nodes", "args": [1]}, '"args" ... strings'),
+        ({"type": "nodes", "handler": "cat", **RUN}, '"args" and "handler"'),
+        ({"type": "nodes", "handler_type": "x"}, 'handler_type is "x"'),
+        ({"type": "nodes", "handler_type": "http"},
+         "needs ... http_handler_config"),
+        ({"type": "nodes", "handler_type": "http", "http_handler_config": {}},
+         'http_handler_config ... "path" is required'),
+        ({"type": "nodes", "handler_type": "http",
+          "http_handler_config": {"path": "http://x", "timeout": "zz"}},
+         '"timeout" ... duration'),
+    ],
+    ids=str,
+)  # fmt: skip
+def test_an_invalid_watch_is_rejected(fields, complaint):
+    with pytest.raises(InvalidConfig) as refused:
+        watches(fields)
+    assert str(refused.value) == Mentions(complaint)
+
+
+def test_every_type_sends_the_same_request_as_the_command():
+    found = watches(
+        {"type": "service", "service": "web", "tag": ["a", "b"], "passingonly": True, **RUN},
+        {"type": "agent_service", "service_id": "w1", **RUN},
+        {"type": "key", "key": "/a", "datacenter": "dc2", "token": "t", "stale": True, **RUN},
+    )
+    asked = [(one.view.path, dict(one.view.query)) for one in found]
+    assert asked == [
+        ("/v1/health/service/web", {"tag": ["a", "b"], "passing": "1"}),
+        ("/v1/agent/service/w1", {}),
+        ("/v1/kv/a", {}),
+    ]
+    asking = found[2].agent
+    assert (asking.datacenter, asking.token, asking.stale) == ("dc2", "t", True)
+
+
+def test_an_agent_queries_itself_with_its_certificate_over_https():
+    tls = TLSConfig(https=TLSHTTPS(cert_file="a.pem", key_file="a-key.pem"))
+    nodes = {"type": "nodes", **RUN}
+    (plain,) = watches(nodes, https=[Listen("::", 8501)], tls=tls)
+    assert plain.agent == ConnectionSettings(address="127.0.0.1:8500", verify=False)
+    (secured,) = watches(nodes, http=(), https=[Listen("::", 8501)], tls=tls)
+    assert secured.agent == ConnectionSettings(
+        address="[::1]:8501", ssl=True, verify=False, client_cert="a.pem", client_key="a-key.pem"
+    )
+    with pytest.raises(InvalidConfig, match=r"ports.http"):
+        watches(nodes, http=())
+
+
+def test_a_loopback_handler_bypasses_the_proxy(monkeypatch):
+    for name in ("HTTP_PROXY", "NO_PROXY", "no_proxy"):
+        monkeypatch.delenv(name, raising=False)
+    monkeypatch.setenv("http_proxy", "http://127.0.0.1:1")  # for the rest of the world
+    with serving(ExampleService("web", "web-1")) as service:
+        fields = {"path": f"http://127.0.0.1:{service.port}/break", "method": "POST"}
+        http = {"handler_type": "http", "http_handler_config": fields}
+        (watch,) = watches({"type": "nodes", **http})
+        watch.handle("1", b"[]")
+        assert not service.healthy
+
+
+def test_services_and_checks_are_shown_as_consuls_handlers_know_them():
+    (watch,) = watches({"type": "service", "service": "web", **RUN})
+    proxy = {"Upstreams": [{"DestinationType": "", "DestinationName": "db"}]}
+    service = {"ID": "w", "Address": "", "Meta": {}, "CreateIndex": 1, "New": 5, "Proxy": proxy}
+    answer = [{"Node": {}, "Service": service, "Checks": [{"CheckID": "c", "Definition": {}}]}]
+    (shown,) = watch.view.shape(json.dumps(answer).encode())
+    assert list(shown["Service"]) == [
+        "ID",
+        "Meta",
+        "Address",
+        "CreateIndex",
+        "Proxy",
+        "New",
+    ]
+    assert shown["Service"]["Proxy"] == {"Upstreams": [{"DestinationName": "db"}]}
+    assert shown["Checks"][0]["Definition"]["Interval"] == "0s"
+
+
+def test_credentials_in_a_handlers_url_are_sent_and_not_logged():
+    def handler(target):
+        path = f"http://user:s%40cret@127.0.0.1:{service.port}{target}"
+        http = {"handler_type": "http", "http_handler_config": {"path": path}}
+        return watches({"type": "nodes", **http})[0].handle
+
+    with serving(ExampleService("web", "web-1")) as service:
+        assert handler("/").headers["Authorization"] == "Basic dXNlcjpzQGNyZXQ="
+        handler("/break")("1", b"[]")
+        assert not service.healthy
+    with capture_logs() as logs:
+        handler("/?key=hidden")("2", b"[]")
+    assert logs
+    assert not any(secret in str(logs) for secret in ("cret", "hidden"))
+
+
+def test_the_condition_of_a_failing_handler_names_its_watch():
+    (watch,) = watches({"type": "key", "key": "shop/flags", "args": ["false"]})
+    with capture_logs() as lines:
+        watch.handle("1", b"")
+    now, conditions = 0, Conditions(lambda: now)
+    for now in (0, 5, 10):  # noqa: B007 - the clock reads it
+        conditions.note(lines[0]["event"], lines[0], is_error=True)
+    assert "key shop/flags" in conditions.active()[0].detail
