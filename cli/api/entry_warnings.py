@@ -15,7 +15,7 @@ from lictor.connect.proxycfg.agent_responses import (
     ProxyDefaultsEntry,
     ServiceDefaultsEntry,
 )
-from lictor.connect.telemetry import ProxyStatus
+from lictor.connect.traffic.telemetry import ProxyStatus
 from lictor.process.errors import Failure, error_prefix
 from lictor.registry.config_entries.warnings import Read, after_write, before_write
 

@@ -14,7 +14,7 @@ from string import punctuation
 from typing import Final
 from urllib.parse import quote
 
-from lictor.connect.telemetry import DEFAULT_ROUTE, MAX_ROUTE_LABEL
+from lictor.connect.traffic.telemetry import DEFAULT_ROUTE, MAX_ROUTE_LABEL
 
 from .gateway_entries import SEGMENT_PREFIX, HTTPRoute, RuleMatch
 from .traffic_entries import HTTPMatch, Route

@@ -11,8 +11,8 @@ from typing import Final
 
 import msgspec
 
-from lictor.connect.results import Result
-from lictor.connect.tap import TappedRequest
+from lictor.connect.traffic.results import Result
+from lictor.connect.traffic.tap import TappedRequest
 
 MAX_TEXT: Final = 256
 """Characters per field; longer text is truncated with an ellipsis."""

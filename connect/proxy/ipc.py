@@ -12,7 +12,7 @@ import msgspec
 from lictor.connect.errors import ConnectError
 from lictor.connect.intentions.flows import Flow
 from lictor.connect.proxycfg.snapshot import MAX_BYTES, Address, Endpoint, Snapshot
-from lictor.connect.tap import Tap, TapBatch
+from lictor.connect.traffic.tap import Tap, TapBatch
 from lictor.runtime.projection import Edit
 
 from .access_log import Access

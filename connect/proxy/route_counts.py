@@ -12,9 +12,9 @@ from typing import Final, NamedTuple, TypeAlias
 
 import msgspec
 
-from lictor.connect.latency import FINE_BOUNDS, trimmed
-from lictor.connect.results import Result
-from lictor.connect.telemetry import MAX_NAME, MAX_ROUTES, RouteCount
+from lictor.connect.traffic.latency import FINE_BOUNDS, trimmed
+from lictor.connect.traffic.results import Result
+from lictor.connect.traffic.telemetry import MAX_NAME, MAX_ROUTES, RouteCount
 
 
 class Backend(NamedTuple):

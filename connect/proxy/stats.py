@@ -16,7 +16,7 @@ from typing import Final
 
 import msgspec
 
-from lictor.connect.latency import FINE_BOUNDS, LATENCY_BOUNDS
+from lictor.connect.traffic.latency import FINE_BOUNDS, LATENCY_BOUNDS
 from lictor.runtime.histogram import Buckets
 
 MAX_SERIES: Final = 256

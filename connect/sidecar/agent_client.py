@@ -19,7 +19,7 @@ from lictor.connect.proxycfg.agent_api import (
     Credential,
     Reply,
 )
-from lictor.connect.tap import TAPPED_HEADER
+from lictor.connect.traffic.tap import TAPPED_HEADER
 from lictor.error_classifier import code_of_response
 
 from .options import AgentAddress

@@ -20,7 +20,7 @@ from lictor.connect.proxycfg.credential_monitor import MAX_RETRY_DELAY
 from lictor.connect.proxycfg.registrations import PATH, Registrations
 from lictor.connect.proxycfg.rejections import is_rejection
 from lictor.connect.proxycfg.shared_agent import ProxyAgent, SharedAgent
-from lictor.connect.telemetry import NODE_PROXY, ProxyReport, denied_watches
+from lictor.connect.traffic.telemetry import NODE_PROXY, ProxyReport, denied_watches
 from lictor.process.log_output import LOGS, write_stdout
 from lictor.process.terminal import echo
 from lictor.runtime.credentials import RejectionBackoff

@@ -35,8 +35,8 @@ from lictor.connect.proxycfg.agent_api import (
 )
 from lictor.connect.proxycfg.snapshot import HTTP, Bounds, Snapshot
 from lictor.connect.proxycfg.watcher import ConfigWatcher
-from lictor.connect.tap_forwarder import TapForwarder
-from lictor.connect.telemetry import ProxyReport, denied_watches, trust_digest
+from lictor.connect.traffic.tap_forwarder import TapForwarder
+from lictor.connect.traffic.telemetry import ProxyReport, denied_watches, trust_digest
 from lictor.error_codes import ErrorCode
 from lictor.process.log_output import LOGS, write_stdout
 from lictor.process.terminal import echo, finish_streams, prepare_streams

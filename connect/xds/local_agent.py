@@ -13,7 +13,7 @@ from typing import NamedTuple
 from weakref import WeakValueDictionary
 
 from lictor.connect.proxycfg.agent_api import FILTERED, AgentRefusal, AgentUnreachable, Query, Reply
-from lictor.connect.telemetry import ProxyReport
+from lictor.connect.traffic.telemetry import ProxyReport
 from lictor.registry.acl.authorizer import MANAGEMENT, Authorizer
 from lictor.registry.agent.acl.cache import DENY_ALL, ACLCache
 from lictor.registry.agent.acl.tokens import AgentTokens

@@ -49,7 +49,7 @@ class Definition:
     expires: int = 0
     """For a certificate: its end, in seconds since the Unix epoch."""
     trust: str = ""
-    """For the roots: their :func:`~lictor.connect.telemetry.trust_digest`."""
+    """For the roots: their :func:`~lictor.connect.traffic.telemetry.trust_digest`."""
     endpoints: tuple[Endpoint, ...] | None = None
     """For EDS: its content, which :mod:`.assignments` encodes. ``config`` has only the name."""
 

@@ -15,7 +15,7 @@ import structlog
 from envoy.service.discovery.v3 import discovery_pb2
 from prometheus_client import CollectorRegistry
 
-from lictor.connect.telemetry import StreamStatus
+from lictor.connect.traffic.telemetry import StreamStatus
 from lictor.registry.acl.authorizer import Authorizer
 from lictor.registry.errors import Unavailable
 from lictor.registry.rpc.timeouts import within

@@ -10,7 +10,7 @@ import grpc
 import structlog
 from envoy.service.discovery.v3 import discovery_pb2
 
-from lictor.connect.telemetry import RejectedResource, StreamStatus, TypeStatus
+from lictor.connect.traffic.telemetry import RejectedResource, StreamStatus, TypeStatus
 from lictor.runtime.interfaces import Clock
 
 from . import lease, status

@@ -11,7 +11,7 @@ import structlog
 from typing_extensions import override
 
 from lictor.connect.records import READY_CHECK
-from lictor.connect.telemetry import ProxyReport, StreamStatus
+from lictor.connect.traffic.telemetry import ProxyReport, StreamStatus
 from lictor.registry.backend.membership import wildcard_rules
 from lictor.registry.backend.own_token import OwnTokenBackend
 from lictor.registry.client.client import RemoteServers

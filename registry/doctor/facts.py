@@ -8,7 +8,7 @@ from typing import Literal, TypeAlias, TypeVar
 
 from lictor.connect.intentions.match import Rule
 from lictor.connect.records import Record
-from lictor.connect.telemetry import ProxyStatus
+from lictor.connect.traffic.telemetry import ProxyStatus
 from lictor.registry.acl.authorizer import Authorizer
 from lictor.registry.model.federation import StreamReport
 from lictor.registry.model.history import HistoryStatus

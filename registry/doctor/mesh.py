@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from lictor.connect.discovery.compiler import protocol_of
-from lictor.connect.telemetry import NODE_PROXY, ROUTER_IGNORED, TOKEN_DENIED, ProxyStatus
+from lictor.connect.traffic.telemetry import NODE_PROXY, ROUTER_IGNORED, TOKEN_DENIED, ProxyStatus
 from lictor.registry.limits.budget import metered
 from lictor.registry.model.records import (
     CRITICAL,

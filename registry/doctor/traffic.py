@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from lictor.connect.telemetry import Edge
+from lictor.connect.traffic.telemetry import Edge
 from lictor.registry.limits.budget import metered
 
 from .facts import Facts, Finding, Skipped, error, known, warning

@@ -13,9 +13,9 @@ from typing import Any, ClassVar, Final, Literal, TypeAlias, get_args
 import msgspec
 from typing_extensions import override
 
-from lictor.connect.breakdown import BreakdownRow, Dimension
-from lictor.connect.tap import TapAssignment, TapReport
-from lictor.connect.telemetry import Edge, ProxyReport, ProxyStatus
+from lictor.connect.traffic.breakdown import BreakdownRow, Dimension
+from lictor.connect.traffic.tap import TapAssignment, TapReport
+from lictor.connect.traffic.telemetry import Edge, ProxyReport, ProxyStatus
 
 from .acl import ACLToken
 from .agent_health import AgentHealth

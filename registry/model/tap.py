@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final, Literal, TypeAlias
 
 from lictor.connect.records import Record
-from lictor.connect.tap import DEFAULT_RATE, MAX_RATE, MAX_TEXT, TapFilter, TappedRequest
+from lictor.connect.traffic.tap import DEFAULT_RATE, MAX_RATE, MAX_TEXT, TapFilter, TappedRequest
 
 TAP_ROUTE: Final = "/v1/lictor/tap/{service}"
 

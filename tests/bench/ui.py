@@ -27,7 +27,7 @@ from support.browser import WIDE, chromium
 from support.processes import Agent
 from support.programs import CHROMIUM
 
-from lictor.connect.latency import LATENCY_BOUNDS
+from lictor.connect.traffic.latency import LATENCY_BOUNDS
 
 TARGET = 2.0
 GIVE_UP = 20.0

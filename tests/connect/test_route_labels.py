@@ -8,8 +8,8 @@ from hypothesis import strategies as st
 from lictor.connect.discovery.gateway_entries import HTTPRoute
 from lictor.connect.discovery.route_labels import gateway_labels, is_gateway_label, router_labels
 from lictor.connect.discovery.traffic_entries import Route
-from lictor.connect.results import classify
-from lictor.connect.telemetry import MAX_ROUTE_LABEL
+from lictor.connect.traffic.results import classify
+from lictor.connect.traffic.telemetry import MAX_ROUTE_LABEL
 
 
 def labels(*matches):

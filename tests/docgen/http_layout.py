@@ -9,7 +9,7 @@ from typing import Any
 
 from lictor.connect.discovery.config_entries import AnyEntry
 from lictor.connect.listener_claims import ListenerClaim
-from lictor.connect.telemetry import ProxyReport
+from lictor.connect.traffic.telemetry import ProxyReport
 from lictor.registry.http.api.table import GROUPS
 from lictor.registry.http.api.txn import StepBody
 from lictor.registry.http.routing.routes import Route, Router

@@ -4,7 +4,7 @@ import re
 
 from support.markdown import ROOT
 
-from lictor.connect import tap
+from lictor.connect.traffic import tap
 from lictor.dns import aliases, server, truncation
 from lictor.dns.codec import wire
 from lictor.registry.hosts import invitation_rules
@@ -13,7 +13,7 @@ from lictor.registry.limits.input_limits import KIB, MIB, Limit
 from lictor.registry.migration.forwarding import slots
 from lictor.registry.model import hosts
 from lictor.registry.model.migration import cutover, record
-from lictor.registry.server.leader import tap_targets, taps
+from lictor.registry.server.traffic import tap_targets, taps
 
 DNS = {
     "DNS: EDNS options": f"{wire.MAX_OPTIONS}",

@@ -11,8 +11,8 @@ from lictor.cli.commands.operator import deadline
 from lictor.cli.commands.rollout import driver
 from lictor.client.core.response import Response
 from lictor.client.errors import refusal
-from lictor.connect.latency import FINE_BOUNDS, summed, trimmed
-from lictor.connect.telemetry import REPORT_INTERVAL, RouteCount
+from lictor.connect.traffic.latency import FINE_BOUNDS, summed, trimmed
+from lictor.connect.traffic.telemetry import REPORT_INTERVAL, RouteCount
 
 SUBSETS = {name: {"Filter": f"Service.Meta.version == {name}"} for name in ("v1", "v2", "v3")}
 RESOLVER = {"Kind": "service-resolver", "Name": "api", "DefaultSubset": "v1", "Subsets": SUBSETS}

@@ -26,7 +26,7 @@ from lictor.registry.model.questions import Mode, Question
 from lictor.registry.model.records import SERF_HEALTH, Session
 from lictor.registry.queries.answer import Answer
 from lictor.registry.rpc.protocol import Area
-from lictor.registry.server.leader.flows import FlowBatcher, Retention
+from lictor.registry.server.traffic.flows import FlowBatcher, Retention
 from lictor.runtime.interfaces import Runtime
 from lictor.runtime.system import system_runtime
 from support.catalog import Log, check, node, service

@@ -10,9 +10,15 @@ from contextlib import suppress
 import msgspec
 
 from lictor.connect.proxy.parent.status_reporter import PATH
-from lictor.connect.tap import FEED_PATH, TAPPED_HEADER, TapAssignment, TapBuffer, TappedRequest
-from lictor.connect.tap_forwarder import SEND_TIMEOUT, TapForwarder
-from lictor.connect.telemetry import REPORT_INTERVAL, ProxyReport
+from lictor.connect.traffic.tap import (
+    FEED_PATH,
+    TAPPED_HEADER,
+    TapAssignment,
+    TapBuffer,
+    TappedRequest,
+)
+from lictor.connect.traffic.tap_forwarder import SEND_TIMEOUT, TapForwarder
+from lictor.connect.traffic.telemetry import REPORT_INTERVAL, ProxyReport
 from support.network_client import Exchange
 from support.polling import eventually
 

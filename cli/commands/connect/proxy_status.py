@@ -13,7 +13,7 @@ from lictor.cli.console.columns import columns
 from lictor.cli.console.formats import format_flag, wants_json
 from lictor.client.errors import AgentError, NotFound
 from lictor.client.http.blocking import HTTPClient
-from lictor.connect.telemetry import ProxyStatus, StreamStatus
+from lictor.connect.traffic.telemetry import ProxyStatus, StreamStatus
 from lictor.connect.xds.resource import SERVICES
 from lictor.connect.xds.status import CLOSED, REJECTED, SYNCED
 from lictor.process.errors import Failure, error_prefix

@@ -18,7 +18,7 @@ from lictor.cli.console.formats import format_flag, wants_json
 from lictor.client.core.response import decode
 from lictor.client.errors import AgentError, NotFound
 from lictor.client.http.blocking import HTTPClient
-from lictor.connect.tap import DEFAULT_RATE, MAX_RATE, TappedRequest
+from lictor.connect.traffic.tap import DEFAULT_RATE, MAX_RATE, TappedRequest
 from lictor.plurals import counted
 from lictor.process.errors import Failure, error_prefix
 from lictor.process.json_output import to_json

@@ -16,9 +16,9 @@ from lictor.cli.console.flags import TEXT, flag
 from lictor.cli.console.formats import format_flag, wants_json
 from lictor.client.errors import NotFound
 from lictor.client.http.blocking import HTTPClient
-from lictor.connect.breakdown import Breakdown, BreakdownRow
-from lictor.connect.latency import Range, summed
-from lictor.connect.telemetry import Edge, success_rate, with_percentiles
+from lictor.connect.traffic.breakdown import Breakdown, BreakdownRow
+from lictor.connect.traffic.latency import Range, summed
+from lictor.connect.traffic.telemetry import Edge, success_rate, with_percentiles
 from lictor.process.errors import Failure, error_prefix
 from lictor.process.json_output import to_json
 from lictor.process.terminal import echo, echo_block, echo_data, is_terminal

@@ -19,7 +19,7 @@ from math import hypot, sqrt
 from typing import Final, Literal, NamedTuple
 
 from lictor.connect.discovery.rollout_state import Settings, Summary
-from lictor.connect.latency import FINE_BOUNDS, coarse, estimate, trimmed
+from lictor.connect.traffic.latency import FINE_BOUNDS, coarse, estimate, trimmed
 
 Z: Final = 3.5
 """One test errs about once in 4,000 times, for a version that is exactly at the tolerance."""

@@ -14,7 +14,7 @@ from lictor.cli.console.flags import BOOL, DECIMAL, DURATION, TEXT, Kind, flag, 
 from lictor.cli.console.formats import format_flag, wants_json
 from lictor.client.http.blocking import HTTPClient
 from lictor.connect.discovery.rollout_state import MAX_STEPS, Settings, with_state
-from lictor.connect.telemetry import REPORT_INTERVAL
+from lictor.connect.traffic.telemetry import REPORT_INTERVAL
 from lictor.process.errors import Failure, UsageError
 from lictor.process.signals import termination_interrupts
 from lictor.process.terminal import echo

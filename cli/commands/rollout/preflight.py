@@ -7,7 +7,6 @@ from collections.abc import Iterator
 import msgspec
 
 from lictor.client.errors import NotFound
-from lictor.connect.breakdown import Breakdown
 from lictor.connect.discovery.chain import Chain
 from lictor.connect.discovery.compiler import HTTP_LIKE
 from lictor.connect.discovery.rollout_state import META_KEY, RolloutState, state_of
@@ -17,6 +16,7 @@ from lictor.connect.discovery.traffic_entries import (
     ServiceResolver,
     ServiceSplitter,
 )
+from lictor.connect.traffic.breakdown import Breakdown
 from lictor.plurals import counted
 from lictor.process.errors import Failure
 

@@ -11,9 +11,9 @@ from lictor.cli.commands.operator.deadline import Deadline
 from lictor.client.core.response import Response
 from lictor.client.errors import NotFound, parsing_response
 from lictor.client.http.blocking import HTTPClient
-from lictor.connect.breakdown import Breakdown
 from lictor.connect.discovery.chain import Chain
 from lictor.connect.discovery.traffic_entries import ServiceResolver, ServiceSplitter, Subset
+from lictor.connect.traffic.breakdown import Breakdown
 
 EntryT = TypeVar("EntryT", ServiceResolver, ServiceSplitter)
 

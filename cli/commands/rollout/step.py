@@ -13,10 +13,10 @@ from __future__ import annotations
 from collections import Counter, deque
 from typing import Final
 
-from lictor.connect.breakdown import Breakdown, BreakdownRow
 from lictor.connect.discovery.rollout_state import RolloutState, Settings, Summary
-from lictor.connect.latency import FineLatencies
-from lictor.connect.telemetry import REPORT_INTERVAL
+from lictor.connect.traffic.breakdown import Breakdown, BreakdownRow
+from lictor.connect.traffic.latency import FineLatencies
+from lictor.connect.traffic.telemetry import REPORT_INTERVAL
 
 from .analysis import Decision, Sample, analyze
 

@@ -34,7 +34,7 @@ from lictor.connect.intentions.permissions import HeaderPermission, HTTPPermissi
 from lictor.connect.proxy.policy.retries import RetryPolicy, retry_policy
 from lictor.connect.proxy.policy.route_budget import RouteBudgets
 from lictor.connect.proxycfg.snapshot import Upstream
-from lictor.connect.telemetry import DEFAULT_ROUTE
+from lictor.connect.traffic.telemetry import DEFAULT_ROUTE
 from lictor.registry.compat import durations
 
 from .attributes import parameters, with_pseudo_headers

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from lictor.connect.proxy.access_log import MAX_TEXT, Access
 from lictor.connect.proxy.tracing import Span, SpanContext
-from lictor.connect.tap import redacted_path
+from lictor.connect.traffic.tap import redacted_path
 
 
 def span_of(context: SpanContext, access: Access, *, start: float, failed: bool) -> Span:

@@ -8,7 +8,7 @@ from lictor.connect.proxy.policy.rbac import Admission
 from lictor.connect.proxy.route_counts import RouteKey
 from lictor.connect.proxy.stats import FAILURES, REQUEST_SECONDS, REQUESTS, STREAM_CORRECTION
 from lictor.connect.proxy.tcp.worker_state import OK, WorkerState
-from lictor.connect.results import LONG_STREAM, classify
+from lictor.connect.traffic.results import LONG_STREAM, classify
 
 from .interfaces import Served
 from .spans import span_of

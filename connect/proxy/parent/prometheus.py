@@ -10,8 +10,8 @@ from prometheus_client.metrics_core import Metric as Family
 from prometheus_client.registry import Collector
 from typing_extensions import override
 
-from lictor.connect.latency import coarse
 from lictor.connect.proxy.stats import METRICS, Labels, Metric, Report, Series
+from lictor.connect.traffic.latency import coarse
 from lictor.runtime.histogram import cumulated
 
 

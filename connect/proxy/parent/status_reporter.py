@@ -14,14 +14,20 @@ from typing import Final, Literal, NamedTuple, cast
 import msgspec
 from msgspec.structs import replace
 
-from lictor.connect.latency import coarse, trimmed
 from lictor.connect.proxy import stats
 from lictor.connect.proxy.route_counts import RouteCounts, WorkerRoutes
 from lictor.connect.proxy.tcp.worker_state import NOT_CONNECTED
 from lictor.connect.proxycfg.agent_api import GRACE, NOT_FOUND, Agent, AgentFailure, AgentRefusal
-from lictor.connect.tap import FEED_PATH, TapAssignment, TapReport
-from lictor.connect.tap_forwarder import SEND_TIMEOUT
-from lictor.connect.telemetry import MAX_EDGES, REPORT_INTERVAL, Direction, EdgeCount, ProxyReport
+from lictor.connect.traffic.latency import coarse, trimmed
+from lictor.connect.traffic.tap import FEED_PATH, TapAssignment, TapReport
+from lictor.connect.traffic.tap_forwarder import SEND_TIMEOUT
+from lictor.connect.traffic.telemetry import (
+    MAX_EDGES,
+    REPORT_INTERVAL,
+    Direction,
+    EdgeCount,
+    ProxyReport,
+)
 from lictor.runtime.interfaces import Clock
 
 PATH: Final = "/v1/lictor/proxies"

@@ -17,7 +17,7 @@ from lictor.connect.proxy.endpoint_updates import update_between
 from lictor.connect.proxy.route_counts import WorkerRoutes
 from lictor.connect.proxy.stats import Aggregator, Report, Tally, merge
 from lictor.connect.proxycfg.snapshot import Snapshot
-from lictor.connect.tap import Tap, TapBatch
+from lictor.connect.traffic.tap import Tap, TapBatch
 from lictor.runtime.backoff import backoff_delay
 from lictor.runtime.interfaces import Clock
 

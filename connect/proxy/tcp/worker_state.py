@@ -18,7 +18,7 @@ from lictor.connect.proxy.stats import BYTES, CONNECT_SECONDS, CONNECTIONS, EJEC
 from lictor.connect.proxy.tls.contexts import Contexts, Sessions
 from lictor.connect.proxy.tracing import Tracer
 from lictor.connect.proxycfg.snapshot import PERMISSIVE, TCP, Bounds, Policy, Public, Snapshot
-from lictor.connect.tap import TapBuffer
+from lictor.connect.traffic.tap import TapBuffer
 
 from .batch_relay import BatchRelay
 

@@ -17,7 +17,7 @@ from lictor.connect.proxy.tcp.relay import Relay
 from lictor.connect.proxy.tcp.streams import TRUNCATED, PlainStream, SecureStream
 from lictor.connect.proxy.tcp.worker_state import NOT_CONNECTED, OK, ConnectionStats, WorkerState
 from lictor.connect.proxycfg.snapshot import ATTEMPTS, Address, Endpoint
-from lictor.connect.results import Result
+from lictor.connect.traffic.results import Result
 
 DIRECTION: Final = "outbound"
 GRACE: Final = 0.05

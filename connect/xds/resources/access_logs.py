@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from lictor.connect.discovery.config_entries import AccessLogs
 from lictor.connect.discovery.envoy_operators import EXPRESSIONS, format_problems
-from lictor.connect.telemetry import Direction
+from lictor.connect.traffic.telemetry import Direction
 from lictor.connect.xds.client import AGENT_CLUSTER, LOG_LAYER, TOKEN_HEADER, Client
 from lictor.connect.xds.resource import JSON, RUNTIME, Built, Definition
 

@@ -6,7 +6,7 @@ from typing import Final
 
 from lictor.connect.discovery.route_header import ROUTE_HEADER, encoded
 from lictor.connect.discovery.route_rules import MAX_HEADERS
-from lictor.connect.telemetry import MAX_ROUTE_LABEL
+from lictor.connect.traffic.telemetry import MAX_ROUTE_LABEL
 from lictor.connect.xds.resource import JSON
 
 from .base import extension

@@ -29,7 +29,7 @@ from lictor.connect.intentions.paths import normalized
 from lictor.connect.proxy.policy.retries import MAX_RETRIES, UNREACHED
 from lictor.connect.proxycfg.settings import seconds
 from lictor.connect.proxycfg.snapshot import Upstream
-from lictor.connect.telemetry import DEFAULT_ROUTE
+from lictor.connect.traffic.telemetry import DEFAULT_ROUTE
 from lictor.connect.xds.resource import JSON, ROUTES, Definition
 
 from .base import duration, extension, header_match, method_match, regex, string_match, typed

@@ -12,7 +12,7 @@ from lictor.connect.discovery.config_entries import DirectionalTLS
 from lictor.connect.discovery.hosts import canonical_host, is_ip
 from lictor.connect.proxycfg.snapshot import Leaf
 from lictor.connect.proxycfg.trust_domains import in_each
-from lictor.connect.telemetry import trust_digest
+from lictor.connect.traffic.telemetry import trust_digest
 from lictor.connect.xds.resource import JSON, SECRET, Built, Definition
 from lictor.registry.compat.cipher_suites import SUITES
 

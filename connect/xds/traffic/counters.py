@@ -8,8 +8,8 @@ from collections.abc import Hashable
 from operator import add
 from typing import Final, NamedTuple, TypeAlias
 
-from lictor.connect.latency import FINE_BOUNDS, coarse, trimmed
-from lictor.connect.telemetry import (
+from lictor.connect.traffic.latency import FINE_BOUNDS, coarse, trimmed
+from lictor.connect.traffic.telemetry import (
     MAX_EDGES,
     MAX_ROUTES,
     Direction,

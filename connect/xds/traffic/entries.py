@@ -13,9 +13,9 @@ from envoy.data.accesslog.v3.accesslog_pb2 import (
 )
 
 from lictor.connect.intentions.flows import MAX_NAME, OTHER_METHOD, PROTOCOLS, TCP, Flows
-from lictor.connect.results import LONG_STREAM, classify
-from lictor.connect.tap import TappedRequest
-from lictor.connect.telemetry import DEFAULT_ROUTE, Direction
+from lictor.connect.traffic.results import LONG_STREAM, classify
+from lictor.connect.traffic.tap import TappedRequest
+from lictor.connect.traffic.telemetry import DEFAULT_ROUTE, Direction
 from lictor.connect.xds.resources.access_logs import DETAILS_TAG, MAY_BE_LISTED
 from lictor.connect.xds.resources.revocation import Table
 

@@ -10,7 +10,7 @@ from lictor.connect.ca.spiffe import NotAnIdentity, ServiceIdentity, parse
 from lictor.connect.discovery.route_header import decoded
 from lictor.connect.intentions.flows import MAX_NAME
 from lictor.connect.proxy.access_log import timestamp
-from lictor.connect.telemetry import MAX_ROUTE_LABEL
+from lictor.connect.traffic.telemetry import MAX_ROUTE_LABEL
 from lictor.connect.xds.resources import route_labels
 from lictor.connect.xds.resources.access_logs import GRPC_STATUS, LABEL_TAG
 

@@ -9,8 +9,8 @@ from msgspec.structs import replace
 
 from lictor.connect.proxy.policy.rbac import RBACFilter
 from lictor.connect.proxycfg.snapshot import Policy, Upstream
-from lictor.connect.tap import TapBuffer
-from lictor.connect.telemetry import MAX_NAME
+from lictor.connect.traffic.tap import TapBuffer
+from lictor.connect.traffic.telemetry import MAX_NAME
 from lictor.connect.xds.resource import Part
 from lictor.connect.xds.resources import authorization, clusters, failover
 

@@ -8,7 +8,7 @@ from typing import Final
 
 import structlog
 
-from lictor.connect.telemetry import (
+from lictor.connect.traffic.telemetry import (
     MAX_PROBLEM_LENGTH,
     MAX_PROBLEMS,
     REPORT_INTERVAL,

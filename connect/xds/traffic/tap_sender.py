@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import structlog
 
-from lictor.connect.tap import Tap, TapAssignment, TapBatch, TapBuffer, TapReport
-from lictor.connect.tap_forwarder import SEND_TIMEOUT, TapForwarder
+from lictor.connect.traffic.tap import Tap, TapAssignment, TapBatch, TapBuffer, TapReport
+from lictor.connect.traffic.tap_forwarder import SEND_TIMEOUT, TapForwarder
 from lictor.connect.xds.local_agent import LocalAgent
 from lictor.registry.errors import RegistryError
 from lictor.registry.model.operator import FeedTaps

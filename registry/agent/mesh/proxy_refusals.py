@@ -12,7 +12,7 @@ from typing import Final
 
 import structlog
 
-from lictor.connect.telemetry import REPORT_INTERVAL
+from lictor.connect.traffic.telemetry import REPORT_INTERVAL
 from lictor.runtime.interfaces import Clock
 
 log = structlog.get_logger("agent")

@@ -14,8 +14,8 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 from prometheus_client.registry import Collector
 from typing_extensions import override
 
-from lictor.connect.latency import FINE_BOUNDS, LATENCY_BOUNDS
-from lictor.connect.telemetry import PROXY_TTL, REPORT_INTERVAL, ProxyReport, RouteCount
+from lictor.connect.traffic.latency import FINE_BOUNDS, LATENCY_BOUNDS
+from lictor.connect.traffic.telemetry import PROXY_TTL, REPORT_INTERVAL, ProxyReport, RouteCount
 from lictor.registry.limits.shared_table import SharedGauges, SharedTable
 from lictor.registry.limits.shares import Owner
 from lictor.runtime.histogram import Buckets

@@ -13,7 +13,7 @@ import msgspec
 import structlog
 from msgspec.structs import replace
 
-from lictor.connect.tap import LEASE, MAX_RATE, TappedRequest
+from lictor.connect.traffic.tap import LEASE, MAX_RATE, TappedRequest
 from lictor.registry.backend.interface import Backend
 from lictor.registry.errors import NoLeader, Overloaded, RegistryError, Unavailable
 from lictor.registry.model.operator import CloseTap, ReadTap

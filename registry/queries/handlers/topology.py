@@ -2,7 +2,7 @@
 
 A proxy calls its upstreams and an ingress gateway its linked services; both end at the discovery
 chain's targets. A transparent proxy may also call whatever intentions allow. Other datacenters and
-prepared queries are omitted. For observed traffic, see ``registry/server/leader/flows.py``.
+prepared queries are omitted. For observed traffic, see ``registry/server/traffic/flows.py``.
 
 Invariant
     If B is registered, it is an upstream of A exactly when A is a downstream of B.

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from lictor import phrases
 from lictor.connect.ca.spiffe import trust_domain
-from lictor.connect.telemetry import REPORT_INTERVAL, trust_digest
+from lictor.connect.traffic.telemetry import REPORT_INTERVAL, trust_digest
 from lictor.error_codes import ErrorCode
 from lictor.registry.errors import Refused, RegistryError
 from lictor.registry.model.commands import SERVER, Origin, SetTrustDomains

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from lictor.connect.telemetry import PROXY_TTL
+from lictor.connect.traffic.telemetry import PROXY_TTL
 from lictor.registry.errors import Refused, RegistryError
 from lictor.registry.membership.events import Member, MemberStatus
 from lictor.registry.model.format_version import Since
@@ -15,7 +15,7 @@ from lictor.registry.model.responses import CARoots
 from lictor.registry.model.server_tags import FORMAT
 
 if TYPE_CHECKING:
-    from lictor.connect.telemetry import ProxyStatus
+    from lictor.connect.traffic.telemetry import ProxyStatus
     from lictor.registry.backend.membership import MembershipView
     from lictor.registry.server.datacenters import RemoteDatacenters
     from lictor.registry.state.store import State

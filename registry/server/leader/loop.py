@@ -25,6 +25,8 @@ from lictor.registry.rpc.protocol import (
 from lictor.registry.server.hosts.cleanup import HostCleanup
 from lictor.registry.server.reconcile import Member, registrations
 from lictor.registry.server.replica import Replica
+from lictor.registry.server.traffic.flows import FlowBatcher, Retention
+from lictor.registry.server.traffic.proxy_reports import ProxyReports
 from lictor.registry.snapshots.schedule import Schedule, SnapshotScheduler
 from lictor.registry.snapshots.service import Snapshots
 from lictor.registry.state.consul_owned import SESSIONS, consul_owns, refusal
@@ -35,9 +37,7 @@ from lictor.runtime.tasks import TaskSet, cancel_and_wait
 from .bootstrap_entries import BootstrapEntries
 from .coordinates import CoordinateBatcher, CoordinateLimits
 from .features import FeatureRoutine
-from .flows import FlowBatcher, Retention
 from .history import HistoryRoutine
-from .proxy_reports import ProxyReports
 from .session_ttl import SessionExpiry
 from .stopped_syncs import StoppedSyncs
 from .tombstones import TombstoneReaper

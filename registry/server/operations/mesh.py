@@ -7,8 +7,8 @@ from collections.abc import Iterable, Iterator
 
 from msgspec.structs import replace
 
-from lictor.connect.breakdown import BreakdownRow
 from lictor.connect.discovery.route_labels import is_gateway_label
+from lictor.connect.traffic.breakdown import BreakdownRow
 from lictor.registry.acl.agent_health import hidden_share
 from lictor.registry.acl.authorizer import Authorizer
 from lictor.registry.limits.budget import metered
@@ -21,9 +21,9 @@ from lictor.registry.model.operator import (
     Traffic,
     TrafficRows,
 )
-from lictor.registry.server.leader.permitted_calls import IntentionIndex, PermittedCalls
-from lictor.registry.server.leader.proxy_reports import ProxyReports
 from lictor.registry.server.replica import Replica
+from lictor.registry.server.traffic.permitted_calls import IntentionIndex, PermittedCalls
+from lictor.registry.server.traffic.proxy_reports import ProxyReports
 from lictor.registry.state.permissions.check import PermissionCheck
 
 from .declarations import Sender, operation, public

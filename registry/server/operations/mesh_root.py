@@ -12,7 +12,7 @@ from typing import Final, cast
 
 from msgspec.structs import replace
 
-from lictor.connect.telemetry import TOKEN_DENIED, ProxyStatus, trust_digest
+from lictor.connect.traffic.telemetry import TOKEN_DENIED, ProxyStatus, trust_digest
 from lictor.error_codes import ErrorCode
 from lictor.registry.acl.permissions import denial
 from lictor.registry.errors import InvalidRequest, RegistryError

@@ -10,16 +10,16 @@ from typing import Final
 from msgspec.structs import replace
 
 from lictor.connect.discovery.gateway_entries import API_GATEWAY
-from lictor.connect.tap import LEASE, TapAssignment
-from lictor.connect.telemetry import ProxyReport
+from lictor.connect.traffic.tap import LEASE, TapAssignment
+from lictor.connect.traffic.telemetry import ProxyReport
 from lictor.registry.acl.authorizer import Access, Authorizer
 from lictor.registry.acl.permissions import denial
 from lictor.registry.errors import InvalidRequest, Overloaded
 from lictor.registry.model.operator import AuditedRequest, CloseTap, FeedTaps, ReadTap
 from lictor.registry.model.tap import TAP_ROUTE, TapPage
 from lictor.registry.server.leader.history import HistoryRoutine
-from lictor.registry.server.leader.tap_targets import ProxyName, find_targets
-from lictor.registry.server.leader.taps import TapTable
+from lictor.registry.server.traffic.tap_targets import ProxyName, find_targets
+from lictor.registry.server.traffic.taps import TapTable
 from lictor.registry.state.mesh_config import INGRESS, TERMINATING
 from lictor.registry.state.permissions.check import PermissionCheck
 from lictor.registry.state.store import State

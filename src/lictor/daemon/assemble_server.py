@@ -34,7 +34,6 @@ from lictor.registry.server.hosts.invitations import InvitationEndpoint
 from lictor.registry.server.hosts.rotation_survey import RotationSurvey
 from lictor.registry.server.hosts.rotator import Rotator
 from lictor.registry.server.leader.coordinates import CoordinateLimits
-from lictor.registry.server.leader.flows import Retention
 from lictor.registry.server.leader.loop import LeaderLoop
 from lictor.registry.server.operations.audit import AuditEndpoint
 from lictor.registry.server.operations.federation import FederationEndpoint
@@ -48,6 +47,7 @@ from lictor.registry.server.operations.tokens import TokenEndpoint
 from lictor.registry.server.reconcile import Member
 from lictor.registry.server.replica import Replica
 from lictor.registry.server.server import Server
+from lictor.registry.server.traffic.flows import Retention
 from lictor.registry.snapshots.service import Snapshots
 from lictor.registry.telemetry.server_metrics import ServerMetrics
 from lictor.runtime.interfaces import Runtime

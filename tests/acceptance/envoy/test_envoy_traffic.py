@@ -23,8 +23,8 @@ from support.sidecars import application, register
 from support.soak import sample
 
 from lictor.connect.discovery.route_header import ROUTE_HEADER
-from lictor.connect.tap import Tap, TapBuffer, redacted
-from lictor.connect.telemetry import report_error
+from lictor.connect.traffic.tap import Tap, TapBuffer, redacted
+from lictor.connect.traffic.telemetry import report_error
 from lictor.connect.xds import node
 from lictor.connect.xds.traffic import observer, reports
 from lictor.registry.errors import NoLeader

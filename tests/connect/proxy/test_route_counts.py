@@ -14,13 +14,13 @@ from support.mesh.worker import WorkerHarness, snapshot, upstream
 from lictor.connect.discovery.chain import ChainFailover, ChainRoute, ChainSplit, Node
 from lictor.connect.discovery.route_header import ROUTE_HEADER
 from lictor.connect.discovery.traffic_entries import Route
-from lictor.connect.latency import FINE_BOUNDS
 from lictor.connect.proxy.http.stats import CANCEL_AFTER
 from lictor.connect.proxy.ipc import StatsRequest
 from lictor.connect.proxy.parent.status_reporter import edges_between
 from lictor.connect.proxy.route_counts import Backend, RouteCounters, RouteCounts
 from lictor.connect.proxy.stats import Report
-from lictor.connect.telemetry import MAX_ROUTES
+from lictor.connect.traffic.latency import FINE_BOUNDS
+from lictor.connect.traffic.telemetry import MAX_ROUTES
 
 CHUNKED = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n"
 UPGRADE = ("Connection: upgrade", "Upgrade: websocket")

@@ -11,7 +11,7 @@ from lictor.connect.proxy import stats
 from lictor.connect.proxy.parent.status_reporter import FLUSH_ATTEMPTS, StatusReporter
 from lictor.connect.proxy.route_counts import Backend, RouteCounters, WorkerRoutes
 from lictor.connect.proxycfg.agent_api import AgentRefusal, AgentUnreachable, Reply
-from lictor.connect.telemetry import ProxyReport
+from lictor.connect.traffic.telemetry import ProxyReport
 
 
 class SlowAgent:

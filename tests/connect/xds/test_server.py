@@ -13,7 +13,7 @@ from support.polling import eventually
 from support.processes import free_port
 from support.xds_client import DeltaClient
 
-from lictor.connect.telemetry import trust_digest
+from lictor.connect.traffic.telemetry import trust_digest
 from lictor.connect.xds.resource import CLUSTER, ENDPOINTS, EXTENSION, LISTENER, RUNTIME, SECRET
 from lictor.daemon import grpc_ports, grpc_relay
 from lictor.testing import running_agent

@@ -3,10 +3,10 @@
 import pytest
 from envoy.service.accesslog.v3.als_pb2 import StreamAccessLogsMessage
 
-from lictor.connect.latency import FINE_BOUNDS
 from lictor.connect.proxycfg.snapshot import Address, Cluster, Policy, Rule, Upstream
-from lictor.connect.tap import Tap
-from lictor.connect.telemetry import MAX_EDGES, MAX_ROUTES, ProxyReport, report_error
+from lictor.connect.traffic.latency import FINE_BOUNDS
+from lictor.connect.traffic.tap import Tap
+from lictor.connect.traffic.telemetry import MAX_EDGES, MAX_ROUTES, ProxyReport, report_error
 from lictor.connect.xds.client import Client
 from lictor.connect.xds.resources import authorization, clusters, outbound, tcp_upstream
 from lictor.connect.xds.resources.access_logs import BUFFER_BYTES, DETAILS_TAG

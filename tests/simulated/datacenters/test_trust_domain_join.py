@@ -13,7 +13,7 @@ from support.polling import eventually
 from support.simulated_cluster import SimulatedCluster, simulated
 
 from lictor.connect.ca import certificates
-from lictor.connect.telemetry import trust_digest
+from lictor.connect.traffic.telemetry import trust_digest
 from lictor.registry.cluster import tags
 from lictor.registry.errors import Refused, RegistryError
 from lictor.registry.model.commands import SERVER

@@ -18,7 +18,7 @@ from support.polling import eventually
 from support.simulated_acl import READER, WRITER, with_tokens
 from support.simulated_cluster import simulated
 
-from lictor.connect.telemetry import denied_watches
+from lictor.connect.traffic.telemetry import denied_watches
 from lictor.registry.cluster import tags
 from lictor.registry.doctor.checks import CHECKS
 

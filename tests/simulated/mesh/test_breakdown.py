@@ -13,7 +13,7 @@ from support.simulated_acl import ROOT, form_with_acls, grant
 from support.simulated_cluster import simulated
 
 from lictor.cli.commands.init.grants import METRICS_POLICY, POLICIES
-from lictor.connect.latency import FINE_BOUNDS
+from lictor.connect.traffic.latency import FINE_BOUNDS
 from lictor.registry.limits.budget import is_offloaded
 
 TEAM = "aaaaaaaa-0000-0000-0000-00000000000e"
@@ -217,7 +217,7 @@ async def test_missing_callers_and_lost_counts_are_stated_for_a_minute(cluster):
 
 @simulated()
 async def test_a_full_table_costs_the_caller_that_filled_it(cluster, monkeypatch):
-    monkeypatch.setattr("lictor.registry.server.leader.breakdown.MAX_ROWS", 10)
+    monkeypatch.setattr("lictor.registry.server.traffic.breakdown.MAX_ROWS", 10)
     await form_with_acls(cluster, 1)
     await grant(cluster, TEAM, 'service "noisy" { policy = "write" }')
     await intend(cluster, "api", web="allow", token=ROOT)

@@ -13,7 +13,7 @@ from support.simulated_cluster import CALLER, simulated
 from lictor.client.http.blocking import HTTPClient
 from lictor.client.http.settings import ConnectionSettings
 from lictor.connect.discovery.rollout_state import META_KEY
-from lictor.connect.telemetry import REPORT_INTERVAL
+from lictor.connect.traffic.telemetry import REPORT_INTERVAL
 
 pytestmark = pytest.mark.slow
 

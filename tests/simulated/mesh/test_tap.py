@@ -11,9 +11,9 @@ from support.simulated_acl import READER, accessor, grant, with_tokens
 from support.simulated_cluster import simulated
 from support.simulated_taps import Proxy, Reader
 
-from lictor.connect.tap import FEED_PATH, LEASE
+from lictor.connect.traffic.tap import FEED_PATH, LEASE
 from lictor.registry.model.commands import DeleteToken
-from lictor.registry.server.leader.taps import MAX_OWNER_TAPS
+from lictor.registry.server.traffic.taps import MAX_OWNER_TAPS
 
 ADMIN, TEAM, OTHER, WHOLE, PART = (f"aaaaaaaa-0000-0000-0000-0000000000a{n}" for n in range(1, 6))
 SIDECAR = {"Connect": {"SidecarService": {}}}

@@ -9,7 +9,7 @@ import pytest
 from support.simulated_acl import READER, WRITER, form_with_tokens, grant, with_tokens
 from support.simulated_cluster import simulated
 
-from lictor.connect.latency import LATENCY_BOUNDS
+from lictor.connect.traffic.latency import LATENCY_BOUNDS
 from lictor.registry.model.operator import ListProxies, ReadTraffic
 
 WEB_ONLY = "aaaaaaaa-0000-0000-0000-00000000000e"
@@ -118,8 +118,8 @@ async def test_a_token_reports_and_reads_only_its_services(cluster):
 @pytest.mark.parametrize("flood", ["one service", "many services", "one shared token"])
 @simulated()
 async def test_a_full_table_costs_the_owner_that_filled_it(cluster, flood, monkeypatch):
-    monkeypatch.setattr("lictor.registry.server.leader.traffic.MAX_SERIES", 10)
-    monkeypatch.setattr("lictor.registry.server.leader.proxy_reports.MAX_PROXIES", 10)
+    monkeypatch.setattr("lictor.registry.server.traffic.table.MAX_SERIES", 10)
+    monkeypatch.setattr("lictor.registry.server.traffic.proxy_reports.MAX_PROXIES", 10)
     await form_with_tokens(cluster, 1)
     await grant(cluster, WEB_ONLY, 'service_prefix "web" { policy = "write" }')
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from lictor.connect.breakdown import Breakdown, Dimension
+from lictor.connect.traffic.breakdown import Breakdown, Dimension
 from lictor.registry.http.routing.options import check_datacenter
 from lictor.registry.http.routing.outcomes import Reply
 from lictor.registry.http.routing.request import Request

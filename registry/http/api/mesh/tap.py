@@ -7,7 +7,7 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
-from lictor.connect.tap import DEFAULT_RATE, FEED_PATH, TapAssignment, TapFilter, TapReport
+from lictor.connect.traffic.tap import DEFAULT_RATE, FEED_PATH, TapAssignment, TapFilter, TapReport
 from lictor.registry.agent.mesh.tap_reader import TapReader
 from lictor.registry.compat import durations
 from lictor.registry.errors import NotFound, PermissionDenied

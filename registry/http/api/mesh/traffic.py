@@ -8,8 +8,8 @@ from typing import Any, Final, TypedDict
 import msgspec
 from msgspec.structs import replace
 
-from lictor.connect.tap import TAPPED_HEADER
-from lictor.connect.telemetry import Edge, ProxyReport, ProxyStatus, report_error
+from lictor.connect.traffic.tap import TAPPED_HEADER
+from lictor.connect.traffic.telemetry import Edge, ProxyReport, ProxyStatus, report_error
 from lictor.registry.errors import PermissionDenied
 from lictor.registry.http.routing.errors import bad_request
 from lictor.registry.http.routing.options import check_datacenter

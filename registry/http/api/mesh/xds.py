@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from lictor.connect.telemetry import StreamStatus
+from lictor.connect.traffic.telemetry import StreamStatus
 from lictor.registry.agent.facade import AgentFacade
 from lictor.registry.http.routing.outcomes import Reply
 from lictor.registry.http.routing.request import Request

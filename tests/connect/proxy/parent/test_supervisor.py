@@ -43,8 +43,8 @@ from lictor.connect.proxy.parent.supervisor import (
 from lictor.connect.proxy.route_counts import RouteCounts
 from lictor.connect.proxy.stats import Report, Series
 from lictor.connect.proxycfg.snapshot import MAX_BYTES, Policy, Rule
-from lictor.connect.tap import TapBatch
-from lictor.connect.telemetry import RouteCount
+from lictor.connect.traffic.tap import TapBatch
+from lictor.connect.traffic.telemetry import RouteCount
 
 SNAPSHOT = snapshot(authority().leaf(uri("db")))
 CONNECTIONS = "lictor_proxy_connections_total"

@@ -8,7 +8,7 @@ from support.mesh.worker import WorkerHarness
 from lictor.connect.discovery.route_header import ROUTE_HEADER
 from lictor.connect.proxy.ipc import CollectTaps, TapRecords
 from lictor.connect.proxycfg.snapshot import Policy, Rule
-from lictor.connect.tap import Tap, TapFilter
+from lictor.connect.traffic.tap import Tap, TapFilter
 
 ALL = Tap(id="all", service="db")
 

@@ -1,7 +1,7 @@
 """What proxies report about themselves, and the traffic figures that are computed from it.
 
 Pure. An *edge* is the traffic from one service to another. The proxies at both ends count it; see
-``registry/server/leader/traffic.py`` for how the two counts are combined.
+``registry/server/traffic/table.py`` for how the two counts are combined.
 """
 
 from __future__ import annotations
@@ -13,9 +13,9 @@ from typing import Final, Literal, TypeAlias
 import msgspec
 
 from lictor import phrases
+from lictor.connect.records import Record
 
 from .latency import FINE_BOUNDS, LATENCY_BOUNDS, FineLatencies, Range, estimate
-from .records import Record
 
 REPORT_INTERVAL: Final = 5.0
 """Seconds between two reports of a proxy."""

@@ -12,7 +12,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from .records import Record
+from lictor.connect.records import Record
 
 MAX_TEXT: Final = 256
 """Characters per field; longer text is truncated with an ellipsis."""

@@ -12,7 +12,7 @@ from lictor.registry.model.commands import RecordFlows
 from lictor.registry.model.questions import Filtered, ListFlows
 from lictor.registry.rpc import codec as rpc_codec
 from lictor.registry.rpc import protocol as rpc_protocol
-from lictor.registry.server.leader.flows import BATCH, SWEEP, FlowBatcher, Retention
+from lictor.registry.server.traffic.flows import BATCH, SWEEP, FlowBatcher, Retention
 from lictor.registry.state.store import State
 
 

@@ -7,13 +7,13 @@ import msgspec
 import pytest
 
 from lictor.cli.commands.connect.traffic import by_destination
-from lictor.connect.latency import FINE_BOUNDS, LATENCY_BOUNDS, FineLatencies
 from lictor.connect.proxy import stats
 from lictor.connect.proxy.parent.prometheus import render
 from lictor.connect.proxy.parent.status_reporter import edges_between
-from lictor.connect.telemetry import ProxyReport, report_error
+from lictor.connect.traffic.latency import FINE_BOUNDS, LATENCY_BOUNDS, FineLatencies
+from lictor.connect.traffic.telemetry import ProxyReport, report_error
 from lictor.connect.xds.traffic.counters import Counters
-from lictor.registry.server.leader.traffic import TrafficWindow, summarize
+from lictor.registry.server.traffic.table import TrafficWindow, summarize
 
 
 def envoy(durations, source="web"):

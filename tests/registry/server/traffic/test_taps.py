@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from lictor.connect.tap import LEASE, MAX_PROXY_TAPS, MAX_RATE
+from lictor.connect.traffic.tap import LEASE, MAX_PROXY_TAPS, MAX_RATE
 from lictor.registry.errors import Overloaded, Refused
 from lictor.registry.model.tap import TapSpec
-from lictor.registry.server.leader.tap_targets import ProxyName, Target
-from lictor.registry.server.leader.taps import MAX_OWNER_TAPS, MAX_TAPS, TOTAL_RATE, TapTable
+from lictor.registry.server.traffic.tap_targets import ProxyName, Target
+from lictor.registry.server.traffic.taps import MAX_OWNER_TAPS, MAX_TAPS, TOTAL_RATE, TapTable
 
 GATEWAY = ProxyName("node", "out", "out")
 

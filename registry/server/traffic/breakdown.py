@@ -14,16 +14,16 @@ from typing import Final, Literal, NamedTuple, TypeAlias
 
 import msgspec
 
-from lictor.connect.breakdown import BreakdownRow, Dimension, Totals
-from lictor.connect.latency import FINE_BOUNDS, coarse, estimate, trimmed
-from lictor.connect.telemetry import ProxyReport, RouteCount, success_rate
+from lictor.connect.traffic.breakdown import BreakdownRow, Dimension, Totals
+from lictor.connect.traffic.latency import FINE_BOUNDS, coarse, estimate, trimmed
+from lictor.connect.traffic.telemetry import ProxyReport, RouteCount, success_rate
 from lictor.registry.limits.budget import metered, ordered, spend
 from lictor.registry.limits.shared_table import SharedGauges, SharedTable
 from lictor.registry.limits.shares import Owner
 from lictor.registry.model.operator import TrafficRows
 
 from .permitted_calls import PermittedCalls
-from .traffic import MAX_GAUGES, SLOT, WINDOW, per_second
+from .table import MAX_GAUGES, SLOT, WINDOW, per_second
 
 MAX_ROWS: Final = 20_000
 """A row is in the share of the caller that reported it first."""

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from typing import Literal, TypeAlias
 
+from lictor.connect.records import Record
+
 from .latency import FineLatencies
-from .records import Record
 
 Dimension: TypeAlias = Literal["subset", "route"]
 

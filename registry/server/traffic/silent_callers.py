@@ -10,12 +10,12 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final, NamedTuple, TypeAlias
 
-from lictor.connect.telemetry import REPORT_INTERVAL, ProxyReport
+from lictor.connect.traffic.telemetry import REPORT_INTERVAL, ProxyReport
 from lictor.registry.limits.budget import metered
 from lictor.registry.limits.shared_table import SharedTable
 from lictor.registry.limits.shares import Owner
 
-from .traffic import WINDOW, Series, SeriesKey, recent_rate
+from .table import WINDOW, Series, SeriesKey, recent_rate
 
 OVERDUE: Final = 2.5 * REPORT_INTERVAL
 FORGET_AFTER: Final = 3600.0

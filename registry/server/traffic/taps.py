@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from lictor.connect.tap import (
+from lictor.connect.traffic.tap import (
     LEASE,
     MAX_PROXY_TAPS,
     Tap,
@@ -22,7 +22,7 @@ from lictor.connect.tap import (
     TapReport,
     redacted,
 )
-from lictor.connect.telemetry import REPORT_INTERVAL
+from lictor.connect.traffic.telemetry import REPORT_INTERVAL
 from lictor.registry.errors import Overloaded, Refused
 from lictor.registry.limits.rate_limits import Limit, TokenBucket
 from lictor.registry.limits.shares import Owner, Shares

@@ -12,7 +12,7 @@ from itertools import pairwise
 from math import ceil, log, sqrt
 from typing import Final, NamedTuple, TypeAlias
 
-from .records import Record
+from lictor.connect.records import Record
 
 LATENCY_BOUNDS: Final = (
     0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0,

@@ -13,8 +13,8 @@ from typing import Final, TypeAlias
 
 from msgspec.structs import replace
 
-from lictor.connect.breakdown import Dimension
-from lictor.connect.telemetry import (
+from lictor.connect.traffic.breakdown import Dimension
+from lictor.connect.traffic.telemetry import (
     MAX_PROBLEM_LENGTH,
     MAX_PROBLEMS,
     PROXY_TTL,
@@ -40,7 +40,7 @@ from lictor.runtime.interfaces import Clock
 from .breakdown import BreakdownTable, summarize_rows
 from .permitted_calls import PermittedCalls
 from .silent_callers import SilentCallers, short_of_reports
-from .traffic import (
+from .table import (
     MAX_GAUGES,
     SLOT,
     WINDOW,

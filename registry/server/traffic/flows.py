@@ -18,9 +18,8 @@ from lictor.connect.intentions.flows import DEFAULT_BOUNDS, Flow, Flows, Malform
 from lictor.registry.errors import Refused, RegistryError
 from lictor.registry.fsm.fsm import FSM
 from lictor.registry.model.commands import AnyCommand, RecordFlows
+from lictor.registry.server.leader.routine import LeaderRoutine
 from lictor.runtime.interfaces import Clock
-
-from .routine import LeaderRoutine
 
 log = structlog.get_logger("leader")
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from lictor.connect.tap import MAX_TEXT, Tap, TapBuffer, TapFilter, TappedRequest, redacted
+from lictor.connect.traffic.tap import MAX_TEXT, Tap, TapBuffer, TapFilter, TappedRequest, redacted
 
 
 def request(**fields):

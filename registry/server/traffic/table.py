@@ -15,8 +15,8 @@ from typing import Final, NamedTuple, TypeAlias
 
 import msgspec
 
-from lictor.connect.latency import LATENCY_BOUNDS, FineLatencies, summed
-from lictor.connect.telemetry import (
+from lictor.connect.traffic.latency import LATENCY_BOUNDS, FineLatencies, summed
+from lictor.connect.traffic.telemetry import (
     REPORT_INTERVAL,
     Edge,
     EdgeCount,

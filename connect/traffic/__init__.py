@@ -1,0 +1,1 @@
+"""The figures and taps that proxies report about their traffic."""
