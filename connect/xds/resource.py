@@ -80,7 +80,7 @@ class Part:
     transition: Callable[..., Built] | None = None
     """For resources that depend on each other: builds those that suit two versions of the part.
 
-    It is called with the old arguments, then the new ones. See :mod:`.rollout`.
+    It is called with the old arguments, then the new ones. See :mod:`.staged_update`.
     """
 
 

@@ -19,7 +19,7 @@ from .feed import Feed, StreamError
 from .host import Host
 from .metrics import XDSMetrics
 from .resource import LISTENER, RUNTIME, SERVICES
-from .rollout import Rollout
+from .staged_update import StagedUpdate
 from .stream import Request, Response, Stream, Subscription, TooManyNames
 
 log = structlog.get_logger("xds")
@@ -41,7 +41,7 @@ class Session:
         self._clock = clock
         self._metrics = metrics
         self._stream = Stream(delta=delta, has_runtime=client.has_runtime)
-        self._rollout = Rollout(self._stream)
+        self._staged_update = StagedUpdate(self._stream)
         self._host = Host(self._stream, is_envoy=not client.proxyless)
         self._feed: Feed | None = None
         self._connected_at = datetime.fromtimestamp(clock.wall(), UTC)
@@ -92,7 +92,7 @@ class Session:
             raise StreamError("DEADLINE_EXCEEDED", message)
         if outbox.empty():  # also if it guesses nonces unread
             if feed.resources is not None:
-                self._rollout.update(self._host.adapt(feed.resources, now), feed.staged)
+                self._staged_update.update(self._host.adapt(feed.resources, now), feed.staged)
             self._renew_lease(outbox, now)
             for response in self._stream.responses(now=now):
                 outbox.put_nowait(response)

@@ -1,4 +1,4 @@
-"""Starts the program with the variables of ``-env-prefix``, and restarts it for a rollout."""
+"""Starts the program with the variables of ``-env-prefix``, and restarts it in turn."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from .agent import AgentLink
 from .instance import Instance
 from .keys import read_variables
 from .options import KeysPlan, RunFailed
-from .rollout import Rollout
+from .rolling_restart import RollingRestart
 from .variables import Variables
 from .waiting import Deadline
 
@@ -31,7 +31,7 @@ class Environment:
         self._plan = plan
         self.restarts = plan.restart
         self._variables = Variables({}, {})
-        self._rollout = Rollout(
+        self._rolling_restart = RollingRestart(
             agent.driver,
             clock,
             service=service,
@@ -46,7 +46,7 @@ class Environment:
         async def attempt() -> str:
             await self._read()
             if self.restarts:
-                await self._rollout.check_permissions()
+                await self._rolling_restart.check_permissions()
             return ""
 
         await deadline.wait(attempt)
@@ -57,7 +57,7 @@ class Environment:
         async def attempt() -> str:
             self._variables = await self._read()
             if self.restarts:
-                await self._rollout.prepare(self._variables)
+                await self._rolling_restart.prepare(self._variables)
             return ""
 
         await deadline.wait(attempt)
@@ -67,7 +67,9 @@ class Environment:
 
     async def follow(self, instance: Instance) -> None:
         """Take part in rolling restarts until cancelled."""
-        await self._rollout.run(_Program(instance, self._variables.values, self._plan.timeout))
+        await self._rolling_restart.run(
+            _Program(instance, self._variables.values, self._plan.timeout)
+        )
 
     async def _read(self) -> Variables:
         try:

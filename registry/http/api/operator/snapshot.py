@@ -24,7 +24,7 @@ from lictor.registry.snapshots.losses import (
     Report,
     listed,
 )
-from lictor.registry.snapshots.migration import Restore
+from lictor.registry.snapshots.restore_request import Restore
 
 LEFT_OUT: Final = "X-Lictor-Left-Out"
 """The header that counts the losses of a Consul snapshot by kind. The body names them."""

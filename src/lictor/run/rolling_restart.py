@@ -2,7 +2,7 @@
 
 The holder of the service's lock writes a :class:`Trial`, restarts its program, and deletes the
 trial once the program is healthy. The trial belongs to no session, so it outlives an instance that
-is killed. ``tests/simulated/agent/test_run_rollout.py`` has the cases.
+is killed. ``tests/simulated/agent/test_rolling_restart.py`` has the cases.
 
 Invariants
     I1  A program is stopped only for valid keys, which were read while the lock was held.
@@ -51,7 +51,7 @@ SETTLE: Final = 1.0
 
 
 class Program(Protocol):
-    """What a rollout needs of the instance."""
+    """What a rolling restart needs of the instance."""
 
     async def becomes_healthy(self) -> bool:
         """Wait until the program has been healthy for a while; return False if it exits."""
@@ -78,7 +78,7 @@ class Trial(msgspec.Struct, frozen=True, rename="pascal"):
         return any(revision.get(prefix, tried) != tried for prefix, tried in self.revision.items())
 
 
-class Rollout:
+class RollingRestart:
     """One instance's part in the rolling restarts of ``service``."""
 
     def __init__(

@@ -13,7 +13,7 @@ from support.simulated_cluster import CALLER, simulated
 
 from lictor.client.errors import PermissionDenied
 from lictor.run.keys import ANONYMOUS_ID, read_variables
-from lictor.run.rollout import Rollout
+from lictor.run.rolling_restart import RollingRestart
 from lictor.runtime.tasks import cancel_and_wait
 
 READ = 'key_prefix "web/" { policy = "read" }\n'
@@ -39,7 +39,9 @@ class Instance:
     async def start(self, prefixes):
         driver, clock = self.transport.driver, self.fleet.cluster.world.host(CALLER).runtime.clock
         variables = await driver.run(read_variables(prefixes, ()))
-        rollout = Rollout(driver, clock, service="web", instance="w", prefixes=prefixes, allowed=())
+        rollout = RollingRestart(
+            driver, clock, service="web", instance="w", prefixes=prefixes, allowed=()
+        )
         await rollout.check_permissions()
         await rollout.prepare(variables)
         self.values = variables.values

@@ -16,7 +16,7 @@ from lictor.connect.xds.compiler import Compiler
 from lictor.connect.xds.resource import CLUSTER, EXTENSION
 from lictor.connect.xds.resources.authorization import Destination, authorization_parts
 from lictor.connect.xds.resources.context import Context
-from lictor.connect.xds.rollout import Rollout
+from lictor.connect.xds.staged_update import StagedUpdate
 from lictor.connect.xds.stream import Request, Stream
 
 CONTEXT = Context(client=Client(node_id="api"), trust_domains=("a.consul",))
@@ -47,7 +47,7 @@ class Envoy:
 
     def __init__(self, first, *, delta=True, filters=FILTERS):
         self.compiler, self.stream = Compiler(), Stream(delta=delta)
-        self.rollout = Rollout(self.stream)
+        self.staged_update = StagedUpdate(self.stream)
         self.names = {CLUSTER: (), EXTENSION: filters}
         self.held, self.unanswered = {}, []
         for type_url, names in self.names.items():
@@ -60,7 +60,7 @@ class Envoy:
 
     def read(self):
         """The short names of the resources that arrive with a new version."""
-        self.rollout.update(self.compiler.resources, self.compiler.staged)
+        self.staged_update.update(self.compiler.resources, self.compiler.staged)
         responses = self.stream.responses(now=0.0)
         self.unanswered += responses
         sent = [each for response in responses for each in response.resources]
@@ -118,7 +118,7 @@ def test_both_providers_are_verified_while_one_replaces_the_other():
     assert b"jwt_payload_staff" not in envoy.held["jwt"]
 
 
-def test_changes_during_a_rollout_wait_and_only_the_latest_is_sent():
+def test_changes_during_a_staged_update_wait_and_only_the_latest_is_sent():
     envoy = Envoy(DENY)
     envoy.change(PUBLIC_ONLY)
     assert envoy.read() == ["normalization"]

@@ -31,7 +31,7 @@ class _Progress:
     """Those that are not acknowledged yet. The last step, ``target`` itself, is not among them."""
 
 
-class Rollout:
+class StagedUpdate:
     """Decides which version of the resources a stream should have now."""
 
     def __init__(self, stream: Stream) -> None:
