@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-PASSES = ("quick", "simulated", "real-time", "alone")
-"""``make test`` runs the first, and ``make test-long`` the others."""
+PASSES = ("quick", "simulated", "real-time", "alone", "release", "release-alone")
+"""``make test`` runs the first, ``make release-check`` the last two, ``test-long`` the rest."""
 
 
 def is_in(folder, path, config):
@@ -20,6 +20,8 @@ def is_in(folder, path, config):
 
 def pass_of(item):
     markers = {marker.name for marker in item.iter_markers()} - {"needs_linux"}
+    if "release" in markers:
+        return "release-alone" if "alone" in markers else "release"
     if "alone" in markers:
         return "alone"
     if "acceptance" in markers or any(name.startswith("needs_") for name in markers):
