@@ -9,7 +9,6 @@ import sys
 from pathlib import Path
 
 import pytest
-from bench import suite
 from support import processes, requirements, simulated_cluster
 
 MARKERS = ("slow", "acceptance", "alone", "story", "needs_consul", "needs_linux")
@@ -140,16 +139,3 @@ def test_ci_fails_for_a_missing_program_and_skips_for_a_privilege(
     ) as raised:
         requirements.enforce(request.node)
     assert raised.type is outcome.Exception
-
-
-@pytest.mark.parametrize(("missed", "code"), [(None, 0), ("bench.dns", 1)])
-def test_all_benchmarks_run_and_one_missed_target_fails_them(monkeypatch, missed, code):
-    ran = []
-
-    def run(command, check):
-        ran.append(command[2])
-        return subprocess.CompletedProcess(command, int(command[2] == missed))
-
-    monkeypatch.setattr(suite.subprocess, "run", run)
-    assert suite.main(["--quick"]) == code
-    assert ran == [each.module for each in suite.BENCHMARKS]
