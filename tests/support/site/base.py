@@ -206,14 +206,16 @@ class Site(ABC):
             self.folders.add(clients=[name])
         return self.folders.settings(name)
 
-    async def build(self):
-        """All steps, from empty data directories to a busy site."""
+    async def build(self, *, workloads=True):
+        """All steps, from empty data directories to a site that is busy if it has ``workloads``."""
         await self.form()
         await self.secure()
         await self.share()
-        await self.start_workloads()
+        if workloads:
+            await self.start_workloads()
         await self.age()
-        await self.load.start()
+        if workloads:
+            await self.load.start()
 
     async def form(self):
         """Start all agents, and wait until every server votes."""

@@ -47,10 +47,13 @@ class ProcessSite(Site):
     that it names; to upgrade one, set ``agents[name].command`` and restart it. Such a site does
     not manage its hosts, which earlier releases cannot. Nor must one with certificates of its own.
 
+    With ``workloads=False`` the two teams' services are only registered: their applications, their
+    proxies, the gateway and the load do not start.
+
     Proxies reach their agents over HTTPS and gRPC with TLS. :meth:`api` uses the plain HTTP port.
     """
 
-    def __init__(self, directory, *, commands=None, managed=True, **names):
+    def __init__(self, directory, *, commands=None, managed=True, workloads=True, **names):
         super().__init__(SystemNetwork(), SystemRandom(), managed=managed and not commands, **names)
         self.directory = directory
         cluster = ProcessCluster(directory, len(self.servers), clients=len(self.clients))
@@ -60,6 +63,7 @@ class ProcessSite(Site):
         """The ``Sidecar`` or ``Envoy`` of each workload, and of the gateway."""
         for name, command in (commands or {}).items():
             self.agents[name].command = command
+        self._has_workloads = workloads
         self._ports = defaultdict(processes.free_port)
         self._loop = asyncio.new_event_loop()
         self._cleanup = ExitStack()
@@ -72,7 +76,7 @@ class ProcessSite(Site):
         self._cleanup.callback(thread.join)
         self._cleanup.callback(self._loop.call_soon_threadsafe, self._loop.stop)
         try:
-            self.run(self.build())
+            self.run(self.build(workloads=self._has_workloads))
         except BaseException as error:
             error.add_note(self.logs())
             self.__exit__()
