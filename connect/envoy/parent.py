@@ -179,7 +179,7 @@ def _become(command: list[str], lifeline: int) -> None:
 def monitor(envoy: Envoy, packages: str, settings: list[Any]) -> None:
     """Return once Envoy has exited, or a signal asks to stop."""
     sys.path.append(packages)
-    from .monitor import Monitor, Settings
+    from lictor.connect.envoy.monitor import Monitor, Settings
 
     running = Monitor(Settings(*settings), envoy, _log)
     while envoy.wait(MONITOR_INTERVAL):
