@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 from lictor.registry.errors import NoLeader, RegistryError
-from lictor.registry.model.questions import Question
+from lictor.registry.model.questions.base import Question
 from lictor.registry.queries.answer import Answer
 from lictor.runtime.interfaces import Clock
 

@@ -7,7 +7,9 @@ from typing import Final, Protocol
 
 from lictor.registry.backend.interface import Datacenters, LocalReader
 from lictor.registry.errors import NoLeader, NoServers, Refused
-from lictor.registry.model.questions import ExecuteQuery, Question, ReadNode, ServiceHealth
+from lictor.registry.model.questions.base import Question
+from lictor.registry.model.questions.catalog import ReadNode, ServiceHealth
+from lictor.registry.model.questions.prepared_queries import ExecuteQuery
 from lictor.registry.queries.answer import Answer
 from lictor.runtime.interfaces import Runtime
 

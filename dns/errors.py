@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from lictor.registry.model.questions import Question
+from lictor.registry.model.questions.base import Question
 from lictor.registry.queries.answer import Answer
 
 

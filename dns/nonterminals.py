@@ -8,7 +8,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final
 
-from lictor.registry.model import questions as q
+from lictor.registry.model.questions.base import Question
+from lictor.registry.model.questions.catalog import ListNodes, NameServices
+from lictor.registry.model.questions.prepared_queries import ListQueries
 from lictor.registry.queries.answer import Answer
 
 
@@ -20,10 +22,10 @@ def parents(names: Iterable[str]) -> Iterator[str]:
             yield rest
 
 
-_NAMES: Final[dict[type[q.Question], Callable[[Any], Iterable[str]]]] = {
-    q.ListNodes: lambda nodes: parents(node.name for node in nodes),
-    q.ListQueries: lambda queries: parents(query.name for query in queries),
-    q.NameServices: lambda names: (f"_{tag.lower()}" for tags in names.values() for tag in tags),
+_NAMES: Final[dict[type[Question], Callable[[Any], Iterable[str]]]] = {
+    ListNodes: lambda nodes: parents(node.name for node in nodes),
+    ListQueries: lambda queries: parents(query.name for query in queries),
+    NameServices: lambda names: (f"_{tag.lower()}" for tags in names.values() for tag in tags),
 }
 """For each listing, the subjects that it makes non-terminals. A tag is one in RFC 2782 names."""
 
@@ -32,9 +34,9 @@ class NonTerminals:
     """Indexes the last answer to each listing, so that a missing name costs no scan."""
 
     def __init__(self) -> None:
-        self._indexes: dict[type[q.Question], tuple[Answer, frozenset[str]]] = {}
+        self._indexes: dict[type[Question], tuple[Answer, frozenset[str]]] = {}
 
-    def of(self, question: q.Question, answer: Answer) -> frozenset[str]:
+    def of(self, question: Question, answer: Answer) -> frozenset[str]:
         """The non-terminals in ``answer``, the answer to the listing ``question``."""
         kind = type(question)
         known = self._indexes.get(kind)

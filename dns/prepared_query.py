@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from lictor.registry.errors import RegistryError
-from lictor.registry.model.questions import FindAddress, Question
+from lictor.registry.model.questions.base import Question
+from lictor.registry.model.questions.catalog import FindAddress
 from lictor.registry.queries.answer import Answer
 from lictor.registry.queries.prepared.execute import (
     Caller,

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 import msgspec
 
-from lictor.registry.model.questions import Question
+from lictor.registry.model.questions.base import Question
 from lictor.registry.queries.answer import Answer
 
 from .codec.names import Name

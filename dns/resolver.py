@@ -12,7 +12,17 @@ from typing import Any, Final
 
 import msgspec
 
-from lictor.registry.model import questions as q
+from lictor.registry.model.questions.base import Question
+from lictor.registry.model.questions.catalog import (
+    AddressOwner,
+    FindAddress,
+    ListNodes,
+    NameServices,
+    ReadNode,
+    ReadVirtualAddress,
+    ServiceHealth,
+)
+from lictor.registry.model.questions.prepared_queries import ListQueries
 from lictor.registry.model.records import CheckServiceNode, Node
 from lictor.registry.queries.answer import Answer
 from lictor.registry.queries.prepared.execute import Caller
@@ -60,8 +70,8 @@ NO_TYPE: Final = "the name has no record of this type"
 NO_INSTANCE_OF_TYPE: Final = "no instance has a record of this type"
 NAMES_BELOW: Final = "the name only has names below it"
 
-_SERVICES: Final = q.NameServices()
-_NODES: Final = q.ListNodes()
+_SERVICES: Final = NameServices()
+_NODES: Final = ListNodes()
 
 _CLASSES: Final = (b"\0\1", b"\0\xff")
 """IN and ANY, as the last bytes of a question."""
@@ -160,7 +170,7 @@ class Resolver:
         if question.qtype != NS:
             self._add_soa(reply.answers, reply, context)
         servers = reply.authority if question.qtype == SOA else reply.answers
-        answer = context.ask(q.ServiceHealth(SERVER_SERVICE))
+        answer = context.ask(ServiceHealth(SERVER_SERVICE))
         reply.depends_on.append(answer)
         found = healthy(answer.value, context.trace, only_passing=self._options.only_passing)
         reply.orders = len(found)
@@ -177,7 +187,7 @@ class Resolver:
         self, lookup: zones.EmptyLookup, _: DNSQuestion, context: Context, reply: Reply
     ) -> None:
         """A name that only has names below it, if there is a route to its datacenter."""
-        probe = q.ServiceHealth(SERVER_SERVICE)
+        probe = ServiceHealth(SERVER_SERVICE)
         if self._is_local(lookup.datacenter) or self._ask(probe, lookup.datacenter, context, reply):
             self._no_data(reply, context, NAMES_BELOW)
 
@@ -193,7 +203,7 @@ class Resolver:
             self._deny(reply, context, "the name of the service is empty")
             return
         tags = (lookup.tag,) if lookup.tag else ()
-        question = q.ServiceHealth(lookup.name, tags=tags, connect=lookup.connect)
+        question = ServiceHealth(lookup.name, tags=tags, connect=lookup.connect)
         answer = self._ask(question, lookup.datacenter, context, reply)
         if answer is not None and not answer.value and "." in lookup.tag:
             context.trace.note(f"nothing has the tag {lookup.tag}: its labels are tags")
@@ -217,7 +227,7 @@ class Resolver:
         self, lookup: zones.IngressLookup, dns_question: DNSQuestion, context: Context, reply: Reply
     ) -> None:
         """The healthy ingress gateways of a service."""
-        question = q.ServiceHealth(lookup.name, ingress=True)
+        question = ServiceHealth(lookup.name, ingress=True)
         answer = self._ask(question, lookup.datacenter, context, reply)
         if answer is not None:
             self._services(answer.value, lookup, dns_question, context, reply, if_empty=NO_GATEWAY)
@@ -226,7 +236,7 @@ class Resolver:
         self, lookup: zones.VirtualLookup, question: DNSQuestion, context: Context, reply: Reply
     ) -> None:
         """The virtual IP of a service for transparent proxying."""
-        answer = context.ask(q.ReadVirtualAddress(lookup.name))
+        answer = context.ask(ReadVirtualAddress(lookup.name))
         reply.depends_on.append(answer)
         if answer.value:
             self._one_address(IPv4Address(answer.value), question, context, reply)
@@ -238,7 +248,7 @@ class Resolver:
     ) -> None:
         """The result of a prepared query, which applies its own health filter."""
 
-        def ask(question: q.Question) -> Answer | None:
+        def ask(question: Question) -> Answer | None:
             return self._ask(question, lookup.datacenter, context, reply)
 
         caller = Caller(
@@ -257,7 +267,7 @@ class Resolver:
             return
         criteria = found.query.service
         if context.trace.enabled:
-            everybody = ask(q.ServiceHealth(criteria.service, connect=criteria.connect))
+            everybody = ask(ServiceHealth(criteria.service, connect=criteria.connect))
             trace_filtered(everybody.value if everybody else (), criteria, context.trace)
         if found.distances:
             reply.uncacheable = True  # coordinate changes are not reported
@@ -272,7 +282,7 @@ class Resolver:
     ) -> None:
         """A node's address and metadata."""
         qtype = question.qtype
-        answer = self._ask(q.ReadNode(lookup.name), lookup.datacenter, context, reply)
+        answer = self._ask(ReadNode(lookup.name), lookup.datacenter, context, reply)
         if answer is None:
             return
         node: Node | None = answer.value
@@ -308,9 +318,9 @@ class Resolver:
 
         Negative answers have no SOA: resolvers reject one from outside the zone that they forward.
         """
-        found: q.AddressOwner | None = None
+        found: AddressOwner | None = None
         if lookup.address:
-            answer = context.ask(q.FindAddress(lookup.address))
+            answer = context.ask(FindAddress(lookup.address))
             reply.depends_on.append(answer)
             found = answer.value
         target: Name | None = None
@@ -344,7 +354,7 @@ class Resolver:
 
     def _is_parent(
         self,
-        listing: q.Question,
+        listing: Question,
         lookup: zones.NodeLookup | zones.QueryLookup | zones.ServiceLookup,
         context: Context,
         reply: Reply,
@@ -358,14 +368,14 @@ class Resolver:
         rest, _, last = lookup.name.rpartition(".")
         if last.startswith("_"):
             lookup = msgspec.structs.replace(lookup, name=rest)
-        return not lookup.name or self._is_parent(q.ListQueries(), lookup, context, reply)
+        return not lookup.name or self._is_parent(ListQueries(), lookup, context, reply)
 
     def _has_tags_below(self, lookup: zones.ServiceLookup, context: Context, reply: Reply) -> bool:
         """Whether the name ends a tag with dots, or is the second label of an RFC 2782 name."""
         if lookup.connect:
             return False
         if lookup.tag:
-            answer = self._ask(q.ServiceHealth(lookup.name), lookup.datacenter, context, reply)
+            answer = self._ask(ServiceHealth(lookup.name), lookup.datacenter, context, reply)
             found = answer.value if answer is not None else ()
             return lookup.tag in parents(tag for it in found for tag in it.service.tags or ())
         return lookup.name.startswith("_") and (
@@ -429,7 +439,7 @@ class Resolver:
     # -- names, times and the rest -----------------------------------------------------------------
 
     def _ask(
-        self, question: q.Question, datacenter: str, context: Context, reply: Reply
+        self, question: Question, datacenter: str, context: Context, reply: Reply
     ) -> Answer | None:
         """Read from ``datacenter``. Without a route, set NXDOMAIN and return ``None``.
 

@@ -13,7 +13,7 @@ import structlog
 
 from lictor.registry.errors import RegistryError
 from lictor.registry.model.dns_explanation import DNSExplanation
-from lictor.registry.model.questions import Question
+from lictor.registry.model.questions.base import Question
 from lictor.runtime.interfaces import Runtime
 
 from .async_query import AsyncQuery

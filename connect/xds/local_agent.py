@@ -22,7 +22,7 @@ from lictor.registry.agent.mesh.proxy_refusals import ProxyRefusals
 from lictor.registry.backend.interface import Backend
 from lictor.registry.http.routing.response import Wire
 from lictor.registry.http.server.local_calls import LocalCalls
-from lictor.registry.model.questions import ReadRights
+from lictor.registry.model.questions.acl import ReadRights
 from lictor.registry.model.records import NodeService
 from lictor.runtime.interfaces import Clock, Runtime
 

@@ -16,7 +16,8 @@ from typing import Any, Final
 
 from lictor.dns.codec.wire import NAME_OFFSET
 from lictor.dns.nonterminals import parents
-from lictor.registry.model import questions as q
+from lictor.registry.model.questions.base import Question
+from lictor.registry.model.questions.catalog import ListNodes, NameServices
 from lictor.registry.queries.answer import Answer
 
 MIN_MISSES: Final = 100
@@ -28,9 +29,9 @@ MAX_TEMPLATE_BYTES: Final = 1024
 _LABEL_AT: Final = NAME_OFFSET + 1
 _PLAIN: Final = b"abcdefghijklmnopqrstuvwxyz0123456789-_"
 
-_EXISTING: Final[dict[q.Question, Callable[[Any], Iterable[str]]]] = {
-    q.NameServices(): list,
-    q.ListNodes(): lambda nodes: [
+_EXISTING: Final[dict[Question, Callable[[Any], Iterable[str]]]] = {
+    NameServices(): list,
+    ListNodes(): lambda nodes: [
         *(node.name for node in nodes),
         *parents(node.name for node in nodes),
     ],
@@ -41,7 +42,7 @@ _EXISTING: Final[dict[q.Question, Callable[[Any], Iterable[str]]]] = {
 class Listing:
     """The names of one kind that exist, once they are worth reading."""
 
-    def __init__(self, question: q.Question) -> None:
+    def __init__(self, question: Question) -> None:
         self.question = question
         self.answer: Answer | None = None
         self.names: frozenset[bytes] = frozenset()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from lictor.registry.model.operator import AgentReport
+from lictor.registry.model.operator.agents import AgentReport
 
 from .authorizer import Authorizer
 from .policy import Resource

@@ -12,7 +12,12 @@ from typing import Any, Final, TypeVar
 
 from lictor.registry.errors import PermissionDenied
 from lictor.registry.limits.budget import metered
-from lictor.registry.model.commands import KeyOperation, NodeOperation, Operation, ServiceOperation
+from lictor.registry.model.commands.txn import (
+    KeyOperation,
+    NodeOperation,
+    Operation,
+    ServiceOperation,
+)
 from lictor.registry.model.responses import OperationFailed, Settled
 
 from .authorizer import Access, Authorizer

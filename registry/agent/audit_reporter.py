@@ -9,7 +9,7 @@ import structlog
 
 from lictor.registry.backend.interface import Backend
 from lictor.registry.errors import PermissionDenied, RegistryError
-from lictor.registry.model.operator import AuditedRequest, ReportAudit
+from lictor.registry.model.operator.audit import AuditedRequest, ReportAudit
 from lictor.runtime.interfaces import Clock
 from lictor.runtime.tasks import cancel_and_wait
 

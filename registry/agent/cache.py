@@ -20,7 +20,9 @@ import structlog
 from lictor import phrases
 from lictor.registry.backend.interface import StatusReader
 from lictor.registry.errors import PermissionDenied, RegistryError, Unavailable
-from lictor.registry.model.questions import Filtered, Question, ServiceHealth, WithToken, length_of
+from lictor.registry.model.questions.base import Question, length_of
+from lictor.registry.model.questions.catalog import ServiceHealth
+from lictor.registry.model.questions.wrappers import Filtered, WithToken
 from lictor.registry.queries.answer import Answer, RowAnswer
 from lictor.registry.queries.answer_cache import AnswerCache
 from lictor.registry.queries.blocking import DEFAULT_WAIT, MAX_WAIT, is_invalidated

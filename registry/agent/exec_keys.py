@@ -7,10 +7,10 @@ from typing import Protocol
 from lictor.error_codes import ErrorCode
 from lictor.registry.backend.interface import Operator, Registry
 from lictor.registry.errors import Refused
-from lictor.registry.model.commands import LockKey
+from lictor.registry.model.commands.kv import LockKey
 from lictor.registry.model.migration.forwarding import KEY, ForwardedRequest, ForwardedResponse
-from lictor.registry.model.operator import ForwardToConsul
-from lictor.registry.model.questions import ReadKey
+from lictor.registry.model.operator.migration import ForwardToConsul
+from lictor.registry.model.questions.kv import ReadKey
 
 
 class KeyStore(Registry, Operator, Protocol):

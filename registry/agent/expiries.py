@@ -19,7 +19,7 @@ from lictor.registry.config.tls_files import (
 )
 from lictor.registry.errors import RegistryError
 from lictor.registry.model.acl import ACLToken
-from lictor.registry.model.questions import ReadOwnToken
+from lictor.registry.model.questions.acl import ReadOwnToken
 from lictor.registry.rpc.tls import Security
 from lictor.runtime.interfaces import Clock
 

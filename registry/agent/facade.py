@@ -29,8 +29,9 @@ from lictor.registry.membership.coordinates import Coordinate
 from lictor.registry.membership.errors import MembershipError
 from lictor.registry.membership.events import UserEvent as GossipedEvent
 from lictor.registry.membership.pool import Pool
-from lictor.registry.model.operator import ChangeKeyrings, KeyringResponse, ListKeyrings, SelfCheck
-from lictor.registry.model.questions import ReadRights
+from lictor.registry.model.operator.agents import SelfCheck
+from lictor.registry.model.operator.cluster import ChangeKeyrings, KeyringResponse, ListKeyrings
+from lictor.registry.model.questions.acl import ReadRights
 from lictor.registry.model.records import CRITICAL
 from lictor.registry.model.server_tags import FAILED_CHECKS, RESTARTING
 from lictor.registry.server.server import Server

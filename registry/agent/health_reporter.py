@@ -26,8 +26,8 @@ from lictor.registry.model.agent_health import (
     report_interval,
     token_mark,
 )
-from lictor.registry.model.operator import ReportAgent, SelfCheck
-from lictor.registry.model.questions import ReadRights
+from lictor.registry.model.operator.agents import ReportAgent, SelfCheck
+from lictor.registry.model.questions.acl import ReadRights
 from lictor.registry.queries.token_resolver import Granted
 from lictor.runtime.conditions import Conditions
 from lictor.runtime.interfaces import Clock

@@ -23,7 +23,7 @@ import structlog
 
 from lictor.registry.compat.durations import NANOSECONDS
 from lictor.registry.errors import RegistryError
-from lictor.registry.model.commands import LockKey
+from lictor.registry.model.commands.kv import LockKey
 from lictor.runtime.interfaces import Clock
 from lictor.runtime.tasks import TaskSet, cancel_and_wait
 

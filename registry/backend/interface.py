@@ -14,9 +14,10 @@ from typing_extensions import override
 
 from lictor.connect.intentions.flows import Flow
 from lictor.registry.acl.authorizer import Authorizer
-from lictor.registry.model.commands import SERVER, AnyCommand, Origin
-from lictor.registry.model.operator import AnyOperatorRequest
-from lictor.registry.model.questions import Mode, Question
+from lictor.registry.model.commands.base import SERVER, Origin
+from lictor.registry.model.commands.log_entry import AnyCommand
+from lictor.registry.model.operator.union import AnyOperatorRequest
+from lictor.registry.model.questions.base import Mode, Question
 from lictor.registry.model.records import CAConfiguration, NodeCoordinate, Session
 from lictor.registry.model.responses import IssuedLeaf
 from lictor.registry.queries.answer import Answer

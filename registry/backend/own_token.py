@@ -10,7 +10,7 @@ from typing_extensions import override
 
 from lictor.registry.errors import PermissionDenied
 from lictor.registry.model.acl_settings import ACLSettings
-from lictor.registry.model.questions import Mode, Question
+from lictor.registry.model.questions.base import Mode, Question
 from lictor.registry.queries.answer import Answer
 from lictor.registry.rpc.protocol import AuthenticatableCall
 

@@ -9,7 +9,8 @@ from typing import Any, Protocol
 from typing_extensions import override
 
 from lictor.registry.model.acl_settings import ACLSettings
-from lictor.registry.model.commands import AnyCommand, Origin
+from lictor.registry.model.commands.base import Origin
+from lictor.registry.model.commands.log_entry import AnyCommand
 from lictor.registry.rpc.protocol import AuthenticatedCall
 from lictor.registry.snapshots.losses import LeftOut
 from lictor.registry.snapshots.save import ArchiveReader

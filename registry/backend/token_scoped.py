@@ -10,8 +10,10 @@ from typing_extensions import override
 
 from lictor.registry.acl.authorizer import Authorizer
 from lictor.registry.model.acl_settings import ACLSettings
-from lictor.registry.model.commands import AnyCommand, Origin
-from lictor.registry.model.questions import Mode, Question, WithToken
+from lictor.registry.model.commands.base import Origin
+from lictor.registry.model.commands.log_entry import AnyCommand
+from lictor.registry.model.questions.base import Mode, Question
+from lictor.registry.model.questions.wrappers import WithToken
 from lictor.registry.queries.answer import Answer
 from lictor.registry.rpc.protocol import Area, AuthenticatableCall, AuthenticatedCall, SignLeaf
 from lictor.registry.snapshots.losses import LeftOut

@@ -7,8 +7,9 @@ from collections.abc import Sequence
 from typing import Any
 
 from lictor.connect.intentions.flows import Flow
-from lictor.registry.model.commands import SERVER, AnyCommand, Origin
-from lictor.registry.model.operator import RESULTS, AnyOperatorRequest
+from lictor.registry.model.commands.base import SERVER, Origin
+from lictor.registry.model.commands.log_entry import AnyCommand
+from lictor.registry.model.operator.union import RESULTS, AnyOperatorRequest
 from lictor.registry.model.records import CAConfiguration, NodeCoordinate, Session
 from lictor.registry.model.responses import IssuedLeaf
 from lictor.registry.rpc.protocol import (

@@ -30,10 +30,17 @@ from lictor.registry.errors import (
     Unavailable,
 )
 from lictor.registry.limits.rate_limits import RateLimiter
-from lictor.registry.model import questions as q
 from lictor.registry.model.acl_settings import ACLSettings
-from lictor.registry.model.commands import AnyCommand, Origin
+from lictor.registry.model.commands.base import Origin
+from lictor.registry.model.commands.log_entry import AnyCommand
 from lictor.registry.model.format_version import FORMAT_VERSION
+from lictor.registry.model.questions.acl import ReadOwnToken
+from lictor.registry.model.questions.base import Mode, Question, length_of
+from lictor.registry.model.questions.catalog import NodeChecks, NodeServices
+from lictor.registry.model.questions.cluster import ReadReplicated
+from lictor.registry.model.questions.history import PlanRollback, ReadChanges
+from lictor.registry.model.questions.txn import FindClaims, TryWrites
+from lictor.registry.model.questions.wrappers import At, WithToken, plain_question
 from lictor.registry.model.server_tags import ServerInfo
 from lictor.registry.queries.answer import Answer
 from lictor.registry.queries.blocking import BlockingQueries, effective_wait
@@ -74,12 +81,12 @@ MAX_CACHED_LENGTH: Final = 4096
 """Length in characters above which a question gets no subscription."""
 
 
-def _is_read_once(question: q.Question) -> bool:
+def _is_read_once(question: Question) -> bool:
     """Whether a subscription to ``question`` would only be woken by eviction, or never reused."""
-    inner = question.question if isinstance(question, q.WithToken) else question
-    if isinstance(inner, q.FindClaims | q.TryWrites):
+    inner = question.question if isinstance(question, WithToken) else question
+    if isinstance(inner, FindClaims | TryWrites):
         return True
-    return isinstance(inner, q.At | q.ReadChanges | q.PlanRollback | q.ReadReplicated)
+    return isinstance(inner, At | ReadChanges | PlanRollback | ReadReplicated)
 
 
 class RemoteServers(WriteAPI):
@@ -108,7 +115,7 @@ class RemoteServers(WriteAPI):
         node: str = "",
         may_be_rebuilt: bool = False,
     ) -> None:
-        self._synced = (q.NodeServices(node), q.NodeChecks(node))
+        self._synced = (NodeServices(node), NodeChecks(node))
         """Anti-entropy's reads. A subscription would resend them whole after each of its writes."""
         self._limiter = limiter or RateLimiter(runtime.clock)
         self._blocking = BlockingQueries(runtime)
@@ -134,7 +141,7 @@ class RemoteServers(WriteAPI):
             runtime.clock, callers, rotation, servers, self.uplink, self._limiter, hold=hold
         )
         self._recent = RecentReads(runtime.clock.now)
-        self._reading: dict[tuple[q.Question, q.Mode], asyncio.Task[Answer]] = {}
+        self._reading: dict[tuple[Question, Mode], asyncio.Task[Answer]] = {}
         """Reads about to be sent, shared by all callers that want them."""
         self._status = ServerStatus(0, (), ())
 
@@ -191,7 +198,7 @@ class RemoteServers(WriteAPI):
         """See :class:`~.interface.Backend`."""
         return leaders_result(cast(Outcome, proposed.result()))
 
-    def ask(self, question: q.Question) -> Answer:
+    def ask(self, question: Question) -> Answer:
         """Always raise ``NoLeader``: no copy is known to be fresh without an RPC."""
         raise NoLeader(phrases.NO_LEADER)
 
@@ -203,7 +210,7 @@ class RemoteServers(WriteAPI):
         """Whether a server has recently confirmed the age of the copies."""
         return self.uplink.is_responsive
 
-    async def confirm(self, mode: q.Mode = "default") -> None:
+    async def confirm(self, mode: Mode = "default") -> None:
         """See :class:`~.interface.Backend`; concurrent callers share one RPC."""
         await self.uplink.confirm(mode)
 
@@ -211,7 +218,7 @@ class RemoteServers(WriteAPI):
         """Never known: tokens are resolved by the servers."""
 
     def try_read(
-        self, question: q.Question, mode: q.Mode = "default"
+        self, question: Question, mode: Mode = "default"
     ) -> asyncio.Future[Answer | None] | None:
         """Send a one-off read to a connected server; see :class:`~.interface.Backend`."""
         if self._limiter.enabled or self._is_hot(question):
@@ -230,8 +237,8 @@ class RemoteServers(WriteAPI):
 
     def _arrived(
         self,
-        question: q.Question,
-        mode: q.Mode,
+        question: Question,
+        mode: Mode,
         address: str,
         sent_at: float,
         done: asyncio.Future[Answer | None],
@@ -256,14 +263,14 @@ class RemoteServers(WriteAPI):
         done.set_result(None)
 
     async def read(
-        self, question: q.Question, *, mode: q.Mode = "default", index: int = 0, wait: float = 0.0
+        self, question: Question, *, mode: Mode = "default", index: int = 0, wait: float = 0.0
     ) -> Answer:
         """See :class:`~.interface.Backend`. The answer is ``live`` if it has a subscription."""
         if self._limiter.enabled:
             self._limiter.admit(operation_of_question(question))
         if question not in self.copies and not can_ask(question):
             return await self._read_nothing(question, index=index, wait=wait)
-        if q.length_of(question) > MAX_CACHED_LENGTH or _is_read_once(question):
+        if length_of(question) > MAX_CACHED_LENGTH or _is_read_once(question):
             return await self._read_once(question, mode=mode, index=index, wait=wait)
         if not index and not self._is_hot(question):
             self._recent.add(question)
@@ -279,35 +286,35 @@ class RemoteServers(WriteAPI):
             )
 
     async def read_once(
-        self, question: q.Question, *, mode: q.Mode = "default", index: int = 0, wait: float = 0.0
+        self, question: Question, *, mode: Mode = "default", index: int = 0, wait: float = 0.0
     ) -> Answer:
         """:meth:`read` without a subscription, however often it is repeated."""
         if not can_ask(question):
             return await self._read_nothing(question, index=index, wait=wait)
         return await self._read_once(question, mode=mode, index=index, wait=wait)
 
-    async def _read_nothing(self, question: q.Question, *, index: int, wait: float) -> Answer:
+    async def _read_nothing(self, question: Question, *, index: int, wait: float) -> Answer:
         """The answer to a question that no record can match."""
 
         async def current() -> Answer:
             try:
                 return self.copies.owner.get(question)
             except NoToken:  # only a server knows the token, and none can be asked this
-                if type(question) is q.WithToken and can_ask(q.ReadOwnToken(question.secret)):
+                if type(question) is WithToken and can_ask(ReadOwnToken(question.secret)):
                     raise InvalidRequest("names must be valid UTF-8") from None
                 raise
 
         return await self._blocking.run(await current(), index, wait, current)
 
-    def _is_hot(self, question: q.Question) -> bool:
+    def _is_hot(self, question: Question) -> bool:
         """Whether ``question`` has a subscription or should get one."""
         copies = self.uplink.copies
         if question in copies:
             return True
         is_repeated = self._recent.is_repeated(question, subscriptions=len(copies))
-        return is_repeated and q.plain_question(question) not in self._synced
+        return is_repeated and plain_question(question) not in self._synced
 
-    async def _current(self, question: q.Question, mode: q.Mode, *, blocks: bool) -> Answer:
+    async def _current(self, question: Question, mode: Mode, *, blocks: bool) -> Answer:
         """The cached answer if it is as fresh as ``mode`` requires, else one from a server."""
         copies, uplink = self.copies, self.uplink
         until = self._clock.now() + self._hold
@@ -330,7 +337,7 @@ class RemoteServers(WriteAPI):
             return found
         return await self._read_together(question, mode)
 
-    async def _read_together(self, question: q.Question, mode: q.Mode) -> Answer:
+    async def _read_together(self, question: Question, mode: Mode) -> Answer:
         """Read from a server; callers in the same loop iteration share one RPC."""
         reading = self._reading.get((question, mode))
         if reading is None:
@@ -340,24 +347,24 @@ class RemoteServers(WriteAPI):
             self._reading[question, mode] = reading
         return await asyncio.shield(reading)
 
-    async def _read_for_all(self, question: q.Question, mode: q.Mode) -> Answer:
+    async def _read_for_all(self, question: Question, mode: Mode) -> Answer:
         del self._reading[question, mode]  # a later caller must not get an older result
         return await self._read_once(question, mode=mode)
 
     async def _read_once(
-        self, question: q.Question, *, mode: q.Mode, index: int = 0, wait: float = 0.0
+        self, question: Question, *, mode: Mode, index: int = 0, wait: float = 0.0
     ) -> Answer:
         """Read from a server, without caching."""
         call = reading_call(question, mode=mode, index=index, wait=wait)
         at = self._clock.now()
         # a deny must reach a secondary sooner than a ping finds a server that hangs
-        is_urgent = index and type(q.plain_question(question)) is q.ReadReplicated
+        is_urgent = index and type(plain_question(question)) is ReadReplicated
         failover = self._failover
         address, outcome = await (failover.call_two(call) if is_urgent else failover.call(call))
         return self._answer_of(question, mode, address, outcome, at)
 
     def _answer_of(
-        self, question: q.Question, mode: q.Mode, address: str, outcome: Returned, at: float
+        self, question: Question, mode: Mode, address: str, outcome: Returned, at: float
     ) -> Answer:
         """The result of a one-off read that was sent to ``address`` at the instant ``at``."""
         reading: Reading = result_of(outcome, Reading)

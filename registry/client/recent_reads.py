@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from lictor.registry.model.questions import Question
+from lictor.registry.model.questions.base import Question
 
 REPEAT_WINDOW: Final = 10.0
 """A read that is repeated within this many seconds gets a subscription."""

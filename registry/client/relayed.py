@@ -14,8 +14,9 @@ from lictor.registry.backend.servers import RemoteDatacenter
 from lictor.registry.backend.token_scoped import TokenScopedBackend
 from lictor.registry.backend.writes import WriteAPI
 from lictor.registry.errors import NoLeader, Refused
-from lictor.registry.model import questions as q
-from lictor.registry.model.commands import AnyCommand, Origin
+from lictor.registry.model.commands.base import Origin
+from lictor.registry.model.commands.log_entry import AnyCommand
+from lictor.registry.model.questions.base import Mode, Question
 from lictor.registry.queries.answer import Answer
 from lictor.registry.queries.answer_cache import AnswerCache
 from lictor.registry.rpc.codec import answer_of, can_ask, reading_call, result_of
@@ -104,7 +105,7 @@ class RelayedServers(WriteAPI):
 
     # -- reads -------------------------------------------------------------------------------------
 
-    def ask(self, question: q.Question) -> Answer:
+    def ask(self, question: Question) -> Answer:
         """Always raise ``NoLeader``: every read needs an RPC."""
         raise NoLeader(phrases.NO_LEADER)
 
@@ -119,15 +120,15 @@ class RelayedServers(WriteAPI):
         """Never: nothing is cached."""
         return False
 
-    async def confirm(self, mode: q.Mode = "default") -> None:
+    async def confirm(self, mode: Mode = "default") -> None:
         """Always raise ``NoLeader``: there are no copies to confirm."""
         raise NoLeader(phrases.NO_LEADER)
 
-    def try_read(self, question: q.Question, mode: q.Mode = "default") -> None:
+    def try_read(self, question: Question, mode: Mode = "default") -> None:
         """There is no shortcut to another datacenter."""
 
     async def read(
-        self, question: q.Question, *, mode: q.Mode = "default", index: int = 0, wait: float = 0.0
+        self, question: Question, *, mode: Mode = "default", index: int = 0, wait: float = 0.0
     ) -> Answer:
         """See :class:`~.interface.Backend`. The answer is never ``live``."""
         if not can_ask(question):

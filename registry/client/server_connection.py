@@ -16,7 +16,7 @@ from lictor import phrases
 from lictor.error_codes import ErrorCode
 from lictor.registry.compat.error_text import dial_failed
 from lictor.registry.errors import NoLeader, NoServers, Overloaded, RegistryError, Unavailable
-from lictor.registry.model.questions import Mode
+from lictor.registry.model.questions.base import Mode
 from lictor.registry.rpc.codec import raised, result_of
 from lictor.registry.rpc.connection import Caller
 from lictor.registry.rpc.pool import UNREACHABLE_LOG_PERIOD, ConnectionPool

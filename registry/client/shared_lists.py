@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from typing import Final, TypeAlias
 
-from lictor.registry.model.questions import Question
+from lictor.registry.model.questions.base import Question
 from lictor.registry.queries.rows import RowList
 from lictor.registry.queries.shared_rows import SharedRows
 from lictor.registry.rpc.deltas import Diverged

@@ -28,7 +28,8 @@ from msgspec.structs import replace
 
 from lictor import phrases
 from lictor.registry.errors import NoLeader, Overloaded, RegistryError, Unavailable
-from lictor.registry.model.questions import Question, plain_question, without_token
+from lictor.registry.model.questions.base import Question
+from lictor.registry.model.questions.wrappers import plain_question, without_token
 from lictor.registry.queries.answer import Answer, RowAnswer
 from lictor.registry.queries.answer_cache import AnswerCache
 from lictor.registry.queries.materialized import ENCODED_FACTOR

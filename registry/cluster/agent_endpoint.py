@@ -12,7 +12,8 @@ from lictor.registry.acl.authorizer import Authorizer
 from lictor.registry.errors import RegistryError
 from lictor.registry.limits.budget import metered
 from lictor.registry.model.agent_health import AgentHealth
-from lictor.registry.model.operator import AgentReport, Agents, ListAgents, Peer, ReportAgent
+from lictor.registry.model.operator.agents import AgentReport, Agents, ListAgents, ReportAgent
+from lictor.registry.model.operator.cluster import Peer
 from lictor.registry.rpc.codec import result_of
 from lictor.registry.rpc.pool import ConnectionPool
 from lictor.registry.rpc.protocol import AuthenticatedCall, Operate, Returned

@@ -13,7 +13,7 @@ from lictor.registry.errors import InvalidRequest, Unavailable
 from lictor.registry.membership.events import MemberChange, MemberEvent
 from lictor.registry.model.agent_health import MAX_REPORT_BYTES, report_interval
 from lictor.registry.model.format_version import Since
-from lictor.registry.model.operator import AgentReport, ReportAgent
+from lictor.registry.model.operator.agents import AgentReport, ReportAgent
 from lictor.registry.model.server_tags import FORMAT
 from lictor.runtime.interfaces import Clock
 

@@ -14,7 +14,7 @@ import structlog
 from lictor.raft.membership import Change, ChangeKind, ChangeSet, assigning
 from lictor.registry.config import AgentConfig
 from lictor.registry.membership.errors import MembershipError
-from lictor.registry.model.commands import SetAutopilot
+from lictor.registry.model.commands.cluster import SetAutopilot
 from lictor.registry.model.format_version import Since
 from lictor.registry.model.records import AutopilotSettings
 from lictor.registry.model.server_tags import ServerInfo

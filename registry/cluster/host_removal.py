@@ -18,15 +18,11 @@ from lictor.error_codes import ErrorCode
 from lictor.raft.errors import NotLeader
 from lictor.registry.errors import NotFound, PermissionDenied, Refused, RegistryError, Unavailable
 from lictor.registry.hosts.removal import exposed_invitations, known_secrets, quorum_refusal
-from lictor.registry.model.commands import RemoveHost
+from lictor.registry.model.commands.hosts import RemoveHost
 from lictor.registry.model.hosts import Host, RemovedKey, host_key
-from lictor.registry.model.operator import (
-    AnyOperatorRequest,
-    ExpelHost,
-    ExpelVoter,
-    HostRemoval,
-    RemovePeer,
-)
+from lictor.registry.model.operator.cluster import RemovePeer
+from lictor.registry.model.operator.hosts import ExpelHost, ExpelVoter, HostRemoval
+from lictor.registry.model.operator.union import AnyOperatorRequest
 from lictor.registry.rpc.timeouts import within
 from lictor.registry.server.operations.declarations import Sender, operation
 from lictor.registry.server.server import Server

@@ -23,7 +23,12 @@ from lictor.registry.membership.errors import MembershipError
 from lictor.registry.membership.events import MemberStatus
 from lictor.registry.membership.pool import Pool
 from lictor.registry.membership.serf.keyring_queries import KeyringReport
-from lictor.registry.model.operator import ChangeKeyrings, KeyringResponse, Keyrings, ListKeyrings
+from lictor.registry.model.operator.cluster import (
+    ChangeKeyrings,
+    KeyringResponse,
+    Keyrings,
+    ListKeyrings,
+)
 
 if TYPE_CHECKING:
     from lictor.registry.backend.interface import Operator

@@ -12,8 +12,14 @@ from lictor.registry.compat import durations
 from lictor.registry.compat.timestamps import rfc3339
 from lictor.registry.compat.url import quoted
 from lictor.registry.errors import Overloaded, Refused, Unavailable
-from lictor.registry.model.operator import (
+from lictor.registry.model.operator.agents import (
     AgentCallers,
+    ReadCallers,
+    ReadServers,
+    SelfCheck,
+    ServerReport,
+)
+from lictor.registry.model.operator.cluster import (
     ChangeKeyrings,
     HealthReport,
     Keyrings,
@@ -21,14 +27,10 @@ from lictor.registry.model.operator import (
     ListPeers,
     Peer,
     Peers,
-    ReadCallers,
     ReadHealth,
-    ReadServers,
     ReadState,
     RemovePeer,
-    SelfCheck,
     ServerHealth,
-    ServerReport,
     ServerState,
     StateReport,
     TransferLeader,

@@ -14,7 +14,7 @@ from lictor.registry.errors import InvalidRequest, Refused, RegistryError
 from lictor.registry.membership.events import Member as PoolMember
 from lictor.registry.membership.events import MemberChange, MemberEvent, MemberStatus
 from lictor.registry.membership.pool import Pool
-from lictor.registry.model.commands import DeregisterEntity
+from lictor.registry.model.commands.catalog import DeregisterEntity
 from lictor.registry.model.records import CRITICAL
 from lictor.registry.model.server_tags import FAILED_CHECKS, RESTART_GRACE, RESTARTING, server_info
 from lictor.registry.server.reconcile import (

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from lictor.raft.storage.interfaces import DIVERGED
-from lictor.registry.model.operator import IN_USE, SelfCheck
+from lictor.registry.model.operator.agents import IN_USE, SelfCheck
 from lictor.runtime.interfaces import Disk
 
 from .agent import AgentConfig

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any, TypeAlias
 
 from lictor.registry.errors import InvalidConfig, RegistryError
-from lictor.registry.model.commands import SetConfigEntry, SetServiceIntentions
+from lictor.registry.model.commands.mesh import SetConfigEntry, SetServiceIntentions
 from lictor.registry.model.records import ServiceIntentions
 
 from .validation import kind_of, read_entry

@@ -16,7 +16,7 @@ from lictor.connect.discovery.gateway_entries import (
 from lictor.registry.compat.timestamps import rfc3339
 from lictor.registry.config.tls_files import EXPIRY_WARNING
 from lictor.registry.limits.budget import metered, spend
-from lictor.registry.model.operator import IN_USE
+from lictor.registry.model.operator.agents import IN_USE
 
 from .cluster import self_checks
 from .facts import Facts, Finding, Skipped, Unknown, error, known, warning

@@ -8,7 +8,7 @@ from functools import partial
 from typing import Final
 
 from lictor.registry.model.format_version import FORMAT_VERSION
-from lictor.registry.model.operator import SelfCheck
+from lictor.registry.model.operator.agents import SelfCheck
 from lictor.registry.model.server_tags import CONSUL_SERVER
 
 from .facts import Facts, Finding, Skipped, Unknown, error, known, warning

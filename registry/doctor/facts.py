@@ -14,7 +14,8 @@ from lictor.registry.model.federation import StreamReport
 from lictor.registry.model.history import HistoryStatus
 from lictor.registry.model.host_api import AgentCA, HostInfo
 from lictor.registry.model.migration.api import MigrationStatus
-from lictor.registry.model.operator import AgentReport, SelfCheck, ServerReport, Traffic
+from lictor.registry.model.operator.agents import AgentReport, SelfCheck, ServerReport
+from lictor.registry.model.operator.mesh import Traffic
 from lictor.registry.model.quota import QuotaStatus
 from lictor.registry.model.records import (
     CRITICAL,

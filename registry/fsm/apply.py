@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import get_args
 
 import structlog
 
 from lictor import phrases
 from lictor.error_codes import ErrorCode
 from lictor.registry.errors import RegistryError
-from lictor.registry.model import commands
+from lictor.registry.model.commands import log_entry
 from lictor.registry.state.consul_owned import refuse_owned
 from lictor.registry.state.declarations import COMMANDS
 from lictor.registry.state.history import audit_log
@@ -25,8 +26,8 @@ log = structlog.get_logger("registry")
 
 import_submodules("lictor.registry.state.commands")
 
-if _undeclared := set(commands.Command.__subclasses__()) - COMMANDS.keys():
-    raise TypeError(f"no handler is declared with @command for {_undeclared}")
+if _undeclared := set(get_args(log_entry.AnyCommand)) ^ COMMANDS.keys():
+    raise TypeError(f"{_undeclared} must be in AnyCommand, and have a handler with @command")
 
 
 def apply(
@@ -57,7 +58,7 @@ def apply_in_order(
     results: list[object] = []
     unrecorded: list[Applied] = []
     for index, data in entries:
-        entry = commands.decode(data)
+        entry = log_entry.decode(data)
         command = entry.command
         declared = COMMANDS[type(command)]
         if not declared.tables_only:

@@ -6,8 +6,10 @@ from collections.abc import Iterable
 from typing import Final
 
 from lictor.registry.limits.budget import metered
-from lictor.registry.model import commands as c
 from lictor.registry.model.audit import MAX_OBJECTS, MAX_TEXT, Action, AuditEvent
+from lictor.registry.model.commands.catalog import RegisterEntity
+from lictor.registry.model.commands.history import RecordAudit
+from lictor.registry.model.commands.txn import ApplyOperations
 from lictor.registry.state.declarations import COMMANDS, Audit, command
 from lictor.registry.state.history.applied import Applied, Change
 from lictor.registry.state.history.audit_log import TOPIC
@@ -67,7 +69,7 @@ def describe(batch: Iterable[Applied], *, protecting: bool) -> list[Action]:
 
 
 def _is_traffic(applied: Applied) -> bool:
-    if type(applied.entry.command) in {c.ApplyOperations, c.RegisterEntity}:
+    if type(applied.entry.command) in {ApplyOperations, RegisterEntity}:
         return True
     changes = applied.changes
     return bool(changes) and all(change[0].name in TRAFFIC for change in metered(changes))
@@ -87,7 +89,7 @@ def _former_name(change: Change) -> str:
 
 
 @command(acl=management, audit=None)
-def record_events(tx: Transaction, command: c.RecordAudit) -> bool:
+def record_events(tx: Transaction, command: RecordAudit) -> bool:
     """Record requests that have no command of their own."""
     state = tx.state
     if state.retention.audit_max_bytes:

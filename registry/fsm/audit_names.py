@@ -11,8 +11,63 @@ from typing import Any, Final
 
 from lictor.connect.discovery.config_entries import INTENTIONS, KIND_OF
 from lictor.registry.limits.budget import metered
-from lictor.registry.model import commands as c
 from lictor.registry.model.audit import MAX_OBJECTS, MAX_TEXT, shortened
+from lictor.registry.model.commands.acl import (
+    BootstrapACL,
+    DeleteAuthMethod,
+    DeleteBindingRule,
+    DeletePolicy,
+    DeleteRole,
+    DeleteToken,
+    SetAuthMethod,
+    SetBindingRule,
+    SetPolicy,
+    SetRole,
+    SetToken,
+)
+from lictor.registry.model.commands.base import Command
+from lictor.registry.model.commands.ca import SetAuthority
+from lictor.registry.model.commands.catalog import DeregisterEntity, RegisterEntity
+from lictor.registry.model.commands.cluster import SetAutopilot
+from lictor.registry.model.commands.history import PurgeEntry, PurgeHistory, RollBackKeys
+from lictor.registry.model.commands.hosts import (
+    AdoptHosts,
+    ConfirmHostKey,
+    DeleteInvitations,
+    EnrollHost,
+    RemoveHost,
+    ReplaceHostKey,
+    SetHostTrust,
+    SetInvitation,
+)
+from lictor.registry.model.commands.kv import (
+    CompareAndDeleteKey,
+    CompareAndSetKey,
+    DeleteKey,
+    DeleteKeys,
+    DeleteTree,
+    LockKey,
+    SetKey,
+    UnlockKey,
+)
+from lictor.registry.model.commands.mesh import (
+    DeleteConfigEntry,
+    DeleteIntention,
+    ReplaceIntention,
+    SetConfigEntry,
+    SetIntention,
+    SetManualVirtualIPs,
+    SetServiceIntentions,
+)
+from lictor.registry.model.commands.prepared_queries import DeleteQuery, SetQuery
+from lictor.registry.model.commands.sessions import CreateSession, DestroySession
+from lictor.registry.model.commands.txn import (
+    ApplyOperations,
+    KeyOperation,
+    NodeOperation,
+    Operation,
+    ServiceOperation,
+)
 from lictor.registry.model.hosts import host_key
 from lictor.registry.model.records import destination_key
 from lictor.registry.state.commands.purge import audited_entry
@@ -29,24 +84,24 @@ def key_text(key: Hashable) -> str:
     return "/".join(map(str, key)) if isinstance(key, tuple) else str(key)
 
 
-def targets(write: c.Command) -> list[str]:
+def targets(write: Command) -> list[str]:
     """What ``write`` is aimed at, whatever it changed; empty if that is not known."""
     names = _TARGETS.get(type(write))
     return list(map(shortened, dict.fromkeys(names(write)))) if names else []
 
 
-def objects(write: c.Command, changes: list[Change]) -> list[str]:
+def objects(write: Command, changes: list[Change]) -> list[str]:
     """The records that ``write`` changed, or else its targets. Nothing is left out unmarked."""
-    if type(write) is c.ApplyOperations:
+    if type(write) is ApplyOperations:
         steps = write.operations
         keys = {
             f"kv/{step.key}": None
             for step in steps
-            if type(step) is c.KeyOperation and step.verb == "set" and len(step.key) < MAX_TEXT
+            if type(step) is KeyOperation and step.verb == "set" and len(step.key) < MAX_TEXT
         }
         if len(keys) == len(steps):  # the usual case, quickly
             return list(keys)
-        is_of_keys = set(map(type, steps)) == {c.KeyOperation}
+        is_of_keys = set(map(type, steps)) == {KeyOperation}
         return _with_changes(targets(write), [] if is_of_keys else _cascades(changes))
     if not changes:
         return targets(write)
@@ -88,17 +143,17 @@ def _catalog(node: str, service: str = "", check: str = "") -> str:
     return f"nodes/{node.lower()}"
 
 
-def _operation(step: c.Operation) -> str:
-    if isinstance(step, c.KeyOperation):
+def _operation(step: Operation) -> str:
+    if isinstance(step, KeyOperation):
         return f"kv/{step.key}*" if step.verb.endswith("-tree") else f"kv/{step.key}"
-    if isinstance(step, c.NodeOperation):
+    if isinstance(step, NodeOperation):
         return _catalog(step.node.name or step.node.id)
-    if isinstance(step, c.ServiceOperation):
+    if isinstance(step, ServiceOperation):
         return _catalog(step.node, service=step.service.id)
     return _catalog(step.check.node, check=step.check.check_id)
 
 
-def _registration(write: c.RegisterEntity) -> list[str]:
+def _registration(write: RegisterEntity) -> list[str]:
     node = write.node.name
     service = [_catalog(node, service=write.service.id)] if write.service else []
     return [_catalog(node), *service, *(_catalog(node, check=one.check_id) for one in write.checks)]
@@ -108,7 +163,7 @@ def _entry(kind: str, name: str) -> list[str]:
     return [audited_entry(kind, name)]
 
 
-def _replaced_intention(write: c.ReplaceIntention) -> list[str]:
+def _replaced_intention(write: ReplaceIntention) -> list[str]:
     ends = [(write.destination, write.destination_ns)] if write.source else []
     ends += [(write.old.destination, write.old.destination_ns)] if write.old else []
     keys = [key_text(destination_key(*each)) for each in ends] or [write.old_id]
@@ -123,42 +178,42 @@ def _host(write: Any) -> list[str]:
     return [_name("hosts", host_key(write.datacenter, write.name))]
 
 
-_TARGETS: Final[dict[type[c.Command], Callable[[Any], Iterable[str]]]] = {
-    **dict.fromkeys((c.SetKey, c.CompareAndSetKey, c.LockKey, c.UnlockKey, c.DeleteKey), _keys),
-    **dict.fromkeys((c.CompareAndDeleteKey, c.RollBackKeys, c.PurgeHistory), _keys),
-    **dict.fromkeys((c.DeleteTree, c.DeleteKeys), lambda write: [f"kv/{write.prefix}*"]),
-    c.ApplyOperations: lambda write: map(_operation, write.operations),
-    c.RegisterEntity: lambda write: _with_count(_registration(write), "checks"),
-    c.DeregisterEntity: lambda write: [_catalog(write.node, write.service_id, write.check_id)],
-    c.CreateSession: lambda write: [_name("sessions", write.session.id)],
-    c.DestroySession: lambda write: [_name("sessions", write.id)],
-    c.SetQuery: lambda write: [_name("queries", write.query.id)],
-    c.DeleteQuery: lambda write: [_name("queries", write.id)],
-    c.SetIntention: lambda write: _entry(INTENTIONS, write.destination),
-    c.DeleteIntention: lambda write: _entry(INTENTIONS, write.destination),
-    c.ReplaceIntention: _replaced_intention,
-    c.SetServiceIntentions: lambda write: _entry(INTENTIONS, write.entry.name),
-    c.SetConfigEntry: lambda write: _entry(KIND_OF[type(write.entry)], write.entry.name),
-    c.DeleteConfigEntry: lambda write: _entry(write.kind, write.name),
-    c.PurgeEntry: lambda write: _entry(write.kind, write.name),
-    c.SetAutopilot: lambda _: ["autopilot/settings"],
-    c.SetManualVirtualIPs: lambda write: [f"virtual-addresses/{write.service}"],
-    c.SetAuthority: lambda _: ["ca-config/"],
-    c.BootstrapACL: lambda _: ["acl-bootstrap/"],
-    c.SetToken: lambda write: [f"acl-tokens/{write.token.accessor_id}"],
-    c.DeleteToken: lambda write: [f"acl-tokens/{write.accessor[:ID_SHOWN]}*"],  # may be a secret
-    c.SetPolicy: lambda write: [f"acl-policies/{write.policy.id}"],
-    c.DeletePolicy: lambda write: [f"acl-policies/{write.id}"],
-    c.SetRole: lambda write: [f"acl-roles/{write.role.id}"],
-    c.DeleteRole: lambda write: [f"acl-roles/{write.id}"],
-    c.SetAuthMethod: lambda write: [f"acl-auth-methods/{write.method.name.lower()}"],
-    c.DeleteAuthMethod: lambda write: [f"acl-auth-methods/{write.name.lower()}"],
-    c.SetBindingRule: lambda write: [f"acl-binding-rules/{write.rule.id}"],
-    c.DeleteBindingRule: lambda write: [f"acl-binding-rules/{write.id}"],
-    **dict.fromkeys((c.EnrollHost, c.ReplaceHostKey, c.ConfirmHostKey, c.RemoveHost), _host),
-    **dict.fromkeys((c.AdoptHosts, c.SetHostTrust), lambda _: ["host-trust/"]),
-    c.SetInvitation: lambda write: [f"invitations/{write.invitation.id}"],
-    c.DeleteInvitations: lambda write: [f"invitations/{id_}" for id_ in write.ids[:MAX_OBJECTS]],
+_TARGETS: Final[dict[type[Command], Callable[[Any], Iterable[str]]]] = {
+    **dict.fromkeys((SetKey, CompareAndSetKey, LockKey, UnlockKey, DeleteKey), _keys),
+    **dict.fromkeys((CompareAndDeleteKey, RollBackKeys, PurgeHistory), _keys),
+    **dict.fromkeys((DeleteTree, DeleteKeys), lambda write: [f"kv/{write.prefix}*"]),
+    ApplyOperations: lambda write: map(_operation, write.operations),
+    RegisterEntity: lambda write: _with_count(_registration(write), "checks"),
+    DeregisterEntity: lambda write: [_catalog(write.node, write.service_id, write.check_id)],
+    CreateSession: lambda write: [_name("sessions", write.session.id)],
+    DestroySession: lambda write: [_name("sessions", write.id)],
+    SetQuery: lambda write: [_name("queries", write.query.id)],
+    DeleteQuery: lambda write: [_name("queries", write.id)],
+    SetIntention: lambda write: _entry(INTENTIONS, write.destination),
+    DeleteIntention: lambda write: _entry(INTENTIONS, write.destination),
+    ReplaceIntention: _replaced_intention,
+    SetServiceIntentions: lambda write: _entry(INTENTIONS, write.entry.name),
+    SetConfigEntry: lambda write: _entry(KIND_OF[type(write.entry)], write.entry.name),
+    DeleteConfigEntry: lambda write: _entry(write.kind, write.name),
+    PurgeEntry: lambda write: _entry(write.kind, write.name),
+    SetAutopilot: lambda _: ["autopilot/settings"],
+    SetManualVirtualIPs: lambda write: [f"virtual-addresses/{write.service}"],
+    SetAuthority: lambda _: ["ca-config/"],
+    BootstrapACL: lambda _: ["acl-bootstrap/"],
+    SetToken: lambda write: [f"acl-tokens/{write.token.accessor_id}"],
+    DeleteToken: lambda write: [f"acl-tokens/{write.accessor[:ID_SHOWN]}*"],  # may be a secret
+    SetPolicy: lambda write: [f"acl-policies/{write.policy.id}"],
+    DeletePolicy: lambda write: [f"acl-policies/{write.id}"],
+    SetRole: lambda write: [f"acl-roles/{write.role.id}"],
+    DeleteRole: lambda write: [f"acl-roles/{write.id}"],
+    SetAuthMethod: lambda write: [f"acl-auth-methods/{write.method.name.lower()}"],
+    DeleteAuthMethod: lambda write: [f"acl-auth-methods/{write.name.lower()}"],
+    SetBindingRule: lambda write: [f"acl-binding-rules/{write.rule.id}"],
+    DeleteBindingRule: lambda write: [f"acl-binding-rules/{write.id}"],
+    **dict.fromkeys((EnrollHost, ReplaceHostKey, ConfirmHostKey, RemoveHost), _host),
+    **dict.fromkeys((AdoptHosts, SetHostTrust), lambda _: ["host-trust/"]),
+    SetInvitation: lambda write: [f"invitations/{write.invitation.id}"],
+    DeleteInvitations: lambda write: [f"invitations/{id_}" for id_ in write.ids[:MAX_OBJECTS]],
 }
 
 

@@ -15,7 +15,8 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
 from typing import Final
 
-from lictor.registry.model.commands import AnyCommand, DeleteKeys, DeleteTree
+from lictor.registry.model.commands.kv import DeleteKeys, DeleteTree
+from lictor.registry.model.commands.log_entry import AnyCommand
 from lictor.registry.state.history.changes import sifted_budget
 from lictor.registry.state.history.records import VERSION_COST
 from lictor.registry.state.history.thinning import prefixes_over_share

@@ -7,7 +7,7 @@ from typing import Final, get_args
 
 from lictor.connect.records import recast
 from lictor.registry.errors import InvalidRequest
-from lictor.registry.model.commands import AdoptHosts
+from lictor.registry.model.commands.hosts import AdoptHosts
 from lictor.registry.model.host_api import AdoptedHost, Adoption
 from lictor.registry.model.hosts import (
     AgentRoot,

@@ -6,9 +6,10 @@ from collections.abc import Iterator
 
 from lictor.error_codes import ErrorCode
 from lictor.registry.errors import Refused
-from lictor.registry.model.commands import Origin, SetMigrationPhase
+from lictor.registry.model.commands.base import Origin
+from lictor.registry.model.commands.migration import SetMigrationPhase
 from lictor.registry.model.migration.record import ACTIVE
-from lictor.registry.model.operator import AbortMigration
+from lictor.registry.model.operator.migration import AbortMigration
 from lictor.registry.state.commands.migration.restore import external_nodes
 
 from .context import Context

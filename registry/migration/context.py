@@ -13,7 +13,8 @@ from lictor.raft.errors import HandingOver, NotLeader
 from lictor.registry.config import AgentConfig
 from lictor.registry.errors import NoLeader, Refused
 from lictor.registry.membership.pool import Pool
-from lictor.registry.model.commands import SERVER, AnyCommand, Origin
+from lictor.registry.model.commands.base import SERVER, Origin
+from lictor.registry.model.commands.log_entry import AnyCommand
 from lictor.registry.model.migration.record import Migration
 from lictor.registry.rpc.protocol import Write
 from lictor.registry.server.server import Server

@@ -22,7 +22,8 @@ import msgspec
 from lictor.client.http.messages import OK
 from lictor.registry.errors import RegistryError
 from lictor.registry.model.acl import ANONYMOUS_ID
-from lictor.registry.model.commands import AnyCommand, HaltMigration
+from lictor.registry.model.commands.log_entry import AnyCommand
+from lictor.registry.model.commands.migration import HaltMigration
 from lictor.registry.model.migration.record import (
     ACTIVE,
     HALTED,

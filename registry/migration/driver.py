@@ -10,7 +10,7 @@ import structlog
 
 from lictor.raft.errors import NotLeader, RaftError
 from lictor.registry.errors import RegistryError
-from lictor.registry.model.commands import SetMigrationPhase
+from lictor.registry.model.commands.migration import SetMigrationPhase
 from lictor.registry.model.migration.forwarding import Copy
 from lictor.registry.model.migration.record import ACTIVE, Phase
 from lictor.registry.state.commands.migration.lifecycle import require_phase

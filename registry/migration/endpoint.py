@@ -17,7 +17,7 @@ from lictor.registry.membership.pool import Pool
 from lictor.registry.model.migration.api import MigrationPlan, MigrationStatus
 from lictor.registry.model.migration.forwarding import ForwardedResponse
 from lictor.registry.model.migration.record import ACTIVE, ConsulAccess, Migration
-from lictor.registry.model.operator import (
+from lictor.registry.model.operator.migration import (
     AbortMigration,
     FinishMigration,
     ForwardToConsul,

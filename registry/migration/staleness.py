@@ -13,7 +13,8 @@ import structlog
 from lictor.raft.errors import RaftError
 from lictor.registry.compat.durations import NANOSECONDS
 from lictor.registry.errors import RegistryError
-from lictor.registry.model.commands import SERVER, SetMigrationStale
+from lictor.registry.model.commands.base import SERVER
+from lictor.registry.model.commands.migration import SetMigrationStale
 from lictor.registry.model.migration.record import ACTIVE, Migration
 from lictor.registry.rpc.protocol import Write
 from lictor.registry.server.server import Server

@@ -12,7 +12,7 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-from .commands import DeleteConfigEntry, SetConfigEntry, SetServiceIntentions
+from .commands.mesh import DeleteConfigEntry, SetConfigEntry, SetServiceIntentions
 from .records import AnyConfigEntry, Record, ServiceIntentions
 
 KV: Final = "kv"

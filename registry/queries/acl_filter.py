@@ -20,7 +20,7 @@ from lictor.registry.errors import PermissionDenied
 from lictor.registry.limits.budget import metered
 from lictor.registry.model.acl import ANONYMOUS_ID
 from lictor.registry.model.acl_settings import ACLSettings
-from lictor.registry.model.questions import Question
+from lictor.registry.model.questions.base import Question
 from lictor.registry.state.consul_owned import TOO_STALE
 from lictor.registry.state.view import View
 

@@ -11,7 +11,7 @@ from typing_extensions import override
 from lictor.registry.compat.encoding import encode_json, pack, units_of, unpack
 from lictor.registry.compat.streaming import packed_size
 from lictor.registry.limits.budget import LOOP_BUDGET, spend
-from lictor.registry.model.questions import Question, length_of
+from lictor.registry.model.questions.base import Question, length_of
 from lictor.registry.state.store import State
 from lictor.registry.state.table import Topic
 

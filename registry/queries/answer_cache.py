@@ -17,7 +17,8 @@ from contextlib import contextmanager
 from typing import Any, Final
 
 from lictor.registry.limits.budget import is_offloaded, metered, spend, spent
-from lictor.registry.model.questions import Question, WithToken
+from lictor.registry.model.questions.base import Question
+from lictor.registry.model.questions.wrappers import WithToken
 from lictor.registry.state.consul_owned import refuse_owned
 from lictor.registry.state.store import State
 from lictor.registry.state.table import Topic

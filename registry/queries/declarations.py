@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import Any, Final, TypeAlias, TypeVar, get_type_hints
 
 from lictor.registry.filter import Fields
-from lictor.registry.model.questions import Question
+from lictor.registry.model.questions.base import Question
 from lictor.registry.state.view import View
 
 from .acl_filter import ACLFilter, Caller, public

@@ -15,8 +15,12 @@ from lictor.connect.discovery.gateway_entries import AnyWithStatus, EntryStatus
 from lictor.registry.errors import PermissionDenied
 from lictor.registry.filter import compile_filter
 from lictor.registry.limits.budget import ordered
-from lictor.registry.model import questions as q
 from lictor.registry.model.history import Retention
+from lictor.registry.model.questions.base import Question
+from lictor.registry.model.questions.catalog import DumpNodes
+from lictor.registry.model.questions.history import PlanRollback, ReadChanges
+from lictor.registry.model.questions.mesh import ListIntentions
+from lictor.registry.model.questions.wrappers import At, Filtered, Near, WithToken, plain_question
 from lictor.registry.model.responses import NodeServiceList, NodeWithServices
 from lictor.registry.state.commands.purge import refuse_purged
 from lictor.registry.state.commands.rollback import resolve as resolve_past
@@ -47,40 +51,40 @@ RESULTS: Final = {kind: each.result for kind, each in QUERIES.items()}
 """The type of each answer. A wrapper has the type of the question that it wraps."""
 
 
-def _near(view: View, question: q.Near) -> object:
+def _near(view: View, question: Near) -> object:
     value: Any = ask(view, question.question)
     distance = distance_from(view, question.node)
-    node_of = NEAR[type(q.plain_question(question))]
+    node_of = NEAR[type(plain_question(question))]
     return ordered(value, key=lambda row: distance(node_of(row))) if value else value
 
 
-def _compiled(question: q.Filtered) -> Callable[[Any], bool]:
-    return compile_filter(question.expression, FILTERS[type(q.plain_question(question))])
+def _compiled(question: Filtered) -> Callable[[Any], bool]:
+    return compile_filter(question.expression, FILTERS[type(plain_question(question))])
 
 
-def _filters_itself(question: q.Question) -> bool:
+def _filters_itself(question: Question) -> bool:
     declared = QUERIES.get(type(question))
     return declared is not None and isinstance(declared.acl, During)
 
 
-def _filtered(view: View, question: q.Filtered) -> object:
+def _filtered(view: View, question: Filtered) -> object:
     inner, matches = question.question, _compiled(question)
     if _filters_itself(inner):
         return QUERIES[type(inner)].evaluate(view, inner, matches)
     return _matching(ask(view, inner), matches)
 
 
-def split_filter(question: q.Question) -> tuple[q.Question, Callable[[Any], object]] | None:
+def split_filter(question: Question) -> tuple[Question, Callable[[Any], object]] | None:
     """If ``question`` only filters the answer to another: that one, and the filter.
 
     Raises:
         Refused: the expression is invalid.
     """
-    filtered = question.question if type(question) is q.WithToken else question
-    if not isinstance(filtered, q.Filtered) or _filters_itself(filtered.question):
+    filtered = question.question if type(question) is WithToken else question
+    if not isinstance(filtered, Filtered) or _filters_itself(filtered.question):
         return None
     whole, matches = filtered.question, _compiled(filtered)
-    if type(question) is q.WithToken:
+    if type(question) is WithToken:
         whole = replace(question, question=whole)
     return whole, partial(_matching, matches=matches)
 
@@ -95,9 +99,9 @@ def _matching(value: Any, matches: Callable[[Any], bool]) -> object:
     return [row for row in value if matches(row)] if value is not None else None
 
 
-def _at(view: View, question: q.At) -> object:
+def _at(view: View, question: At) -> object:
     live, inner = view.state, question.question
-    plain = q.plain_question(inner)
+    plain = plain_question(inner)
     subject = subject_of(live, plain)
     index = resolve_past(live, question.index, question.time, one_record=subject is not None)
     coverage, alone = Coverage(live, index, _concerns(view, inner)), Coverage(live, index)
@@ -126,61 +130,61 @@ def _at(view: View, question: q.At) -> object:
     return value
 
 
-def _concerns(view: View, question: q.Question) -> Concerns:
+def _concerns(view: View, question: Question) -> Concerns:
     """The keys that the token of ``question`` may read."""
-    while isinstance(question, q.Filtered | q.Near):
+    while isinstance(question, Filtered | Near):
         question = question.question
-    if not isinstance(question, q.WithToken):
+    if not isinstance(question, WithToken):
         return everything
     return readable_by(Caller(View(view.state), question.secret, question.manner))
 
 
-def _with_token(view: View, question: q.WithToken) -> object:
+def _with_token(view: View, question: WithToken) -> object:
     inner = question.question
     matches = None
-    if isinstance(inner, q.Filtered) and _filters_itself(inner.question):
+    if isinstance(inner, Filtered) and _filters_itself(inner.question):
         matches = _compiled(inner)
         inner = inner.question
-    elif isinstance(inner, q.Filtered | q.Near | q.At):  # unreadable records must not affect these
+    elif isinstance(inner, Filtered | Near | At):  # unreadable records must not affect these
         return ask(view, replace(inner, question=replace(question, question=inner.question)))
     caller = Caller(view, question.secret, question.manner)
     return QUERIES[type(inner)].evaluate_as(view, caller, inner, matches)
 
 
-ASK: Final[dict[type[q.Question], Callable[[View, Any], object]]] = {
+ASK: Final[dict[type[Question], Callable[[View, Any], object]]] = {
     **{kind: each.evaluate for kind, each in QUERIES.items()},
-    q.At: _at,
-    q.WithToken: _with_token,
-    q.Near: _near,
-    q.Filtered: _filtered,
+    At: _at,
+    WithToken: _with_token,
+    Near: _near,
+    Filtered: _filtered,
 }
 
-if _undeclared := set(q.Question.__subclasses__()) - ASK.keys():
+if _undeclared := set(Question.__subclasses__()) - ASK.keys():
     raise TypeError(f"no handler is declared with @query for {_undeclared}")
 
 _EMPTY: Final = State()
 _EMPTY.retention = Retention(max_bytes=1)
 
 
-def authorize(state: State, question: q.Question) -> None:
+def authorize(state: State, question: Question) -> None:
     """Refuse a caller who would be refused whatever the answer is, without evaluating it.
 
     Raises:
         PermissionDenied: the token is unknown, or may not ask that.
     """
-    if not isinstance(question, q.WithToken):
+    if not isinstance(question, WithToken):
         return
-    plain = q.plain_question(question)
+    plain = plain_question(question)
     caller = Caller(View(state), question.secret, question.manner)
-    if isinstance(plain, q.DumpNodes | q.ListIntentions):
+    if isinstance(plain, DumpNodes | ListIntentions):
         caller.granted  # noqa: B018 - these resolve the token at their first row
-    elif isinstance(plain, q.ReadChanges):  # an empty state lacks its index
+    elif isinstance(plain, ReadChanges):  # an empty state lacks its index
         plain = replace(plain, after=None)
-    elif isinstance(plain, q.PlanRollback):
+    elif isinstance(plain, PlanRollback):
         plain = replace(plain, index=0, time=0)
     QUERIES[type(plain)].evaluate_as(View(_EMPTY), caller, plain, None)
 
 
-def ask(view: View, question: q.Question) -> object:
+def ask(view: View, question: Question) -> object:
     """Evaluate ``question``; ``view`` records the dependencies."""
     return ASK[type(question)](view, question)

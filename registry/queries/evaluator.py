@@ -23,7 +23,7 @@ from lictor.registry.errors import Overloaded, ReadElsewhere, RegistryError
 from lictor.registry.limits.budget import LOOP_BUDGET, OverBudget
 from lictor.registry.limits.callers import Callers
 from lictor.registry.limits.workers import Workers
-from lictor.registry.model.questions import Question
+from lictor.registry.model.questions.base import Question
 from lictor.registry.state.store import State
 from lictor.runtime.interfaces import Runtime
 from lictor.runtime.lru import LRUMap

@@ -14,7 +14,9 @@ from msgspec import Raw
 from lictor.registry.compat.encoding import array_header
 from lictor.registry.compat.streaming import LazyList, can_split, unpack_lazily
 from lictor.registry.limits.budget import spend
-from lictor.registry.model.questions import ListKeys, ReadOperations, plain_question
+from lictor.registry.model.questions.kv import ListKeys
+from lictor.registry.model.questions.txn import ReadOperations
+from lictor.registry.model.questions.wrappers import plain_question
 
 from .answer import Answer, PackedAnswer
 from .evaluate import RESULTS

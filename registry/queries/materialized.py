@@ -22,7 +22,7 @@ from typing_extensions import override
 
 from lictor.registry.compat.encoding import units_of
 from lictor.registry.limits.budget import spend, spent
-from lictor.registry.model.questions import Question
+from lictor.registry.model.questions.base import Question
 from lictor.registry.state.store import State
 from lictor.registry.state.table import Topic
 from lictor.registry.state.view import View

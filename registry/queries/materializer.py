@@ -22,7 +22,9 @@ from lictor.registry.acl.authorizer import Authorizer, Resource
 from lictor.registry.filter import compile_filter
 from lictor.registry.limits.budget import LOOP_BUDGET, Budget, OverBudget, remaining, spend
 from lictor.registry.limits.workers import CHEAP_UNITS
-from lictor.registry.model import questions as q
+from lictor.registry.model.questions.base import Question
+from lictor.registry.model.questions.kv import ListKeys, NameKeys
+from lictor.registry.model.questions.wrappers import Filtered, WithToken
 from lictor.registry.state.store import State
 from lictor.registry.state.table import Topic
 from lictor.registry.state.view import View
@@ -72,12 +74,12 @@ class Plan(NamedTuple):
     """A question that is a list of rows, taken apart."""
 
     source: type[RowSource]
-    plain: q.Question
-    filtered: q.Filtered | None
-    token: q.WithToken | None
+    plain: Question
+    filtered: Filtered | None
+    token: WithToken | None
 
     @property
-    def whole(self) -> q.Question:
+    def whole(self) -> Question:
         """The question of its :class:`Result`."""
         return self.filtered if self.filtered and self.source.applies_filter else self.plain
 
@@ -88,12 +90,12 @@ class Plan(NamedTuple):
         return compile_filter(self.filtered.expression, FILTERS[type(self.plain)])
 
 
-def plan_of(question: q.Question) -> Plan | None:
+def plan_of(question: Question) -> Plan | None:
     """The parts of ``question``, if it can be materialized."""
     token = filtered = None
-    if type(question) is q.WithToken:
+    if type(question) is WithToken:
         token, question = question, question.question
-    if type(question) is q.Filtered:
+    if type(question) is Filtered:
         filtered, question = question, question.question
     declared = QUERIES.get(type(question))
     source = declared.rows if declared else None
@@ -117,16 +119,16 @@ class Materializer:
         budget: CacheBudget,
     ) -> None:
         self._budget = budget
-        self._long_key_lists: dict[q.Question, int] = {}
+        self._long_key_lists: dict[Question, int] = {}
         """The results that began with more than ``MANY_KEYS`` keys, and with how many."""
         self._residents = residents
         self._invalidate = invalidate
         self._is_repeat = is_repeat
-        self._results: dict[q.Question, Result] = {}
+        self._results: dict[Question, Result] = {}
         self._by_range: TopicIndex[Result] = TopicIndex()
         self._by_topic: TopicIndex[Result] = TopicIndex()
         self._topics: dict[Result, set[Topic]] = {}
-        self._declined: LRUMap[q.Question, int] = LRUMap(256)
+        self._declined: LRUMap[Question, int] = LRUMap(256)
         """Until which index of the state."""
         self._index = 0
         """Of the state, at the last read or change."""
@@ -192,7 +194,7 @@ class Materializer:
         view.topics.update(each.topic for each in chain)
         return chain
 
-    def _keep(self, chain: list[Materialized], awaited_by: q.Question | None) -> None:
+    def _keep(self, chain: list[Materialized], awaited_by: Question | None) -> None:
         chain[-1].awaited_by = awaited_by
         for each in chain:
             each.note_read(is_finished=awaited_by is None)
@@ -218,7 +220,7 @@ class Materializer:
         count = sum(count_in(view.state, each) for each in ranges)
         if not self._is_worth_it(plan, count, watched=watched):
             return None
-        has_many_keys = count > MANY_KEYS and isinstance(plan.plain, q.ListKeys | q.NameKeys)
+        has_many_keys = count > MANY_KEYS and isinstance(plan.plain, ListKeys | NameKeys)
         if has_many_keys and not self._has_room_for_keys(count):
             return None
         if count > MANY_RECORDS:  # listing them cannot be done in slices, so it needs a turn
@@ -376,7 +378,7 @@ class Materializer:
         self._invalidate(dropped.topic)
 
 
-def _declinable(plan: Plan, chain: list[Materialized]) -> q.Question:
+def _declinable(plan: Plan, chain: list[Materialized]) -> Question:
     """The question to evaluate whole if the last of ``chain`` cannot be finished."""
     return plan.filtered if plan.filtered and len(chain) > 1 else plan.whole
 

@@ -8,7 +8,8 @@ from typing import Any, cast
 from typing_extensions import override
 
 from lictor.connect.discovery.config_entries import AnyEntry
-from lictor.registry.model import questions as q
+from lictor.registry.model.questions.base import Question
+from lictor.registry.model.questions.wrappers import Filtered, Near, WithToken
 from lictor.registry.model.records import ServiceIntentions
 from lictor.registry.state.store import State
 from lictor.registry.state.table import Table
@@ -26,11 +27,11 @@ def shown_entry(caller: Caller, live: State, entry: Any) -> Any:
     return entry if entry is current else past_entry(entry, current, caller.authorizer)
 
 
-def hide_secrets(view: View, live: State, question: q.Question) -> None:
+def hide_secrets(view: View, live: State, question: Question) -> None:
     """Make the past state of ``view`` show what the token in ``question``, if any, may see."""
-    while isinstance(question, q.Filtered | q.Near):
+    while isinstance(question, Filtered | Near):
         question = question.question
-    if isinstance(question, q.WithToken):
+    if isinstance(question, WithToken):
         caller = Caller(view, question.secret, question.manner)
         shown = _ShownTable(view.state.config_entries, lambda row: shown_entry(caller, live, row))
         view.state.config_entries = cast("Table[AnyEntry]", shown)

@@ -7,8 +7,10 @@ from typing import Final
 
 from lictor.registry.errors import Overloaded
 from lictor.registry.limits.rate_limits import Operation, RateLimiter
-from lictor.registry.model.operator import BootstrapToken, LogIn, LogOut
-from lictor.registry.model.questions import Question, ReadRights, ResolveToken, WithToken
+from lictor.registry.model.operator.tokens import BootstrapToken, LogIn, LogOut
+from lictor.registry.model.questions.acl import ReadRights, ResolveToken
+from lictor.registry.model.questions.base import Question
+from lictor.registry.model.questions.wrappers import WithToken
 
 from .callee import Begin, Reply
 from .codec import failed

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import Counter
 from typing import Final
 
-from lictor.registry.model.questions import Question, length_of
+from lictor.registry.model.questions.base import Question, length_of
 from lictor.registry.queries.rows import RowList
 from lictor.runtime.lru import SizedLRU
 

@@ -25,7 +25,9 @@ from lictor.raft.transport.frames import CONTROL, Control, decode_control, encod
 from lictor.registry import errors
 from lictor.registry.compat.encoding import WHOLE_BYTES
 from lictor.registry.errors import RegistryError, TooLarge, Unavailable
-from lictor.registry.model import questions as q
+from lictor.registry.model.questions.base import Mode, Question
+from lictor.registry.model.questions.kv import ReadKey
+from lictor.registry.model.questions.wrappers import At, Filtered, Near, WithToken, plain_question
 from lictor.registry.queries import large
 from lictor.registry.queries.answer import Answer, PackedAnswer
 from lictor.registry.queries.answer_cache import AnswerCache
@@ -190,27 +192,27 @@ def decode_outcome(payload: bytes) -> Response:
         raise MalformedFrame(str(error)) from error
 
 
-def reading_call(question: q.Question, *, mode: q.Mode, index: int, wait: float) -> Read:
+def reading_call(question: Question, *, mode: Mode, index: int, wait: float) -> Read:
     """The :class:`Read` call for ``question``."""
     inner, expression, near, secret, at = _parts(question)
     return Read(inner, expression, mode, index, wait, near, secret, at)
 
 
-def watch_call(question: q.Question, *, index: int, as_of: int) -> Watch:
+def watch_call(question: Question, *, index: int, as_of: int) -> Watch:
     """The :class:`Watch` call for ``question``."""
     inner, expression, near, secret, at = _parts(question)
     return Watch(inner, expression, index, as_of, near, secret, at)
 
 
 def subscribe_call(
-    question: q.Question, *, index: int, as_of: int, digest: int | None = None, buckets: bytes = b""
+    question: Question, *, index: int, as_of: int, digest: int | None = None, buckets: bytes = b""
 ) -> Subscribe:
     """The :class:`Subscribe` call for ``question``."""
     inner, expression, near, secret, at = _parts(question)
     return Subscribe(inner, expression, index, as_of, near, secret, at, digest, buckets)
 
 
-def can_ask(question: q.Question) -> bool:
+def can_ask(question: Question) -> bool:
     """Whether ``question`` can be encoded; invalid UTF-8 cannot, and matches no record."""
     try:
         _encoder.encode(_parts(question))
@@ -219,50 +221,50 @@ def can_ask(question: q.Question) -> bool:
     return True
 
 
-def _parts(question: q.Question) -> tuple[q.Question, str, str, str, tuple[int, int] | None]:
+def _parts(question: Question) -> tuple[Question, str, str, str, tuple[int, int] | None]:
     """Unwrap a query into the plain query, its filter, ``near`` node, token and past moment."""
     near = expression = secret = ""
-    if type(question) is q.WithToken:
+    if type(question) is WithToken:
         secret = question.secret
         question = question.question
     at = None
-    if type(question) is q.At:
+    if type(question) is At:
         at = (question.index, question.time)
         question = question.question
-    if type(question) is q.Near:
+    if type(question) is Near:
         near = question.node
         question = question.question
-    if type(question) is q.Filtered:
+    if type(question) is Filtered:
         expression = question.expression
         question = question.question
     return question, expression, near, secret, at
 
 
-def question_of(call: Read | Watch) -> q.Question:
+def question_of(call: Read | Watch) -> Question:
     """The query in ``call``, without its token."""
-    inner: q.Question = call.question
+    inner: Question = call.question
     if call.expression:
-        inner = q.Filtered(inner, call.expression)
+        inner = Filtered(inner, call.expression)
     if call.near:
-        inner = q.Near(inner, call.near)
-    return inner if call.at is None else q.At(inner, *call.at)
+        inner = Near(inner, call.near)
+    return inner if call.at is None else At(inner, *call.at)
 
 
-def value_of(question: q.Question, reading: Reading) -> Any:
+def value_of(question: Question, reading: Reading) -> Any:
     """The answer's value, typed as the question promises."""
-    return _result_decoder(type(q.plain_question(question))).decode(reading.value)
+    return _result_decoder(type(plain_question(question))).decode(reading.value)
 
 
 @cache
-def _result_decoder(question_type: type[q.Question]) -> msgspec.msgpack.Decoder[Any]:
+def _result_decoder(question_type: type[Question]) -> msgspec.msgpack.Decoder[Any]:
     return msgspec.msgpack.Decoder(compiled(RESULTS[question_type]))
 
 
-def answer_of(question: q.Question, reading: Reading, owner: AnswerCache) -> Answer:
+def answer_of(question: Question, reading: Reading, owner: AnswerCache) -> Answer:
     """The result in ``reading``. A long list is decoded lazily."""
     answer: Answer
     is_long = len(reading.value) > WHOLE_BYTES
-    if is_long and (question_type := type(q.plain_question(question))) is not q.ReadKey:
+    if is_long and (question_type := type(plain_question(question))) is not ReadKey:
         # only its length, buffer and equality are used, so a large one needs no copy
         is_large = len(reading.value) > large.MAX_WHOLE_VALUES
         packed = cast(bytes, reading.value) if is_large else bytes(reading.value)

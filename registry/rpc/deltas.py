@@ -21,7 +21,7 @@ import msgspec
 
 from lictor.registry.compat.encoding import units_of
 from lictor.registry.limits.budget import spend
-from lictor.registry.model.questions import Question
+from lictor.registry.model.questions.base import Question
 from lictor.registry.queries.evaluate import RESULTS
 from lictor.registry.queries.rows import DIGEST_MASK, Key, Row, RowList
 from lictor.registry.queries.shared_rows import SharedRows

@@ -10,8 +10,8 @@ from typing import Final
 import msgspec
 
 from lictor.registry.errors import TooLarge
-from lictor.registry.model.commands import ApplyOperations
-from lictor.registry.model.questions import ReadOperations
+from lictor.registry.model.commands.txn import ApplyOperations
+from lictor.registry.model.questions.txn import ReadOperations
 from lictor.runtime.work_queue import Steps
 
 from .protocol import Call, Read, Report, Watch, Write, plain_call

@@ -11,9 +11,12 @@ import msgspec
 from typing_extensions import override
 
 from lictor.connect.intentions.flows import Flow
-from lictor.registry.model import questions as q
-from lictor.registry.model.commands import AnyCommand, Origin
-from lictor.registry.model.operator import AnyOperatorRequest, ForwardToConsul, SelfCheck
+from lictor.registry.model.commands.base import Origin
+from lictor.registry.model.commands.log_entry import AnyCommand
+from lictor.registry.model.operator.agents import SelfCheck
+from lictor.registry.model.operator.migration import ForwardToConsul
+from lictor.registry.model.operator.union import AnyOperatorRequest
+from lictor.registry.model.questions.base import Mode
 from lictor.registry.model.records import CAConfiguration, NodeCoordinate
 from lictor.registry.queries.evaluate import RESULTS
 
@@ -82,7 +85,7 @@ class Read(msgspec.Struct, frozen=True, array_like=True, tag=4):
     expression: str
     """A filter over the answer; empty for none."""
 
-    mode: q.Mode
+    mode: Mode
     index: int
     wait: float
     near: str = ""
@@ -203,7 +206,7 @@ class Fence(msgspec.Struct, frozen=True, array_like=True, tag=7):
     Every change up to an instant after this call, in consistency ``mode``, precedes the response.
     """
 
-    mode: q.Mode
+    mode: Mode
     is_ping: bool = False
     """Whether a stale fence may be answered at once as pending. Since version 7."""
 

@@ -6,7 +6,7 @@ from typing import Final
 
 from lictor.registry.limits.callers import Source
 from lictor.registry.limits.workers import write_weight
-from lictor.registry.model.commands import CompareAndSetKey, LockKey, SetKey, UnlockKey
+from lictor.registry.model.commands.kv import CompareAndSetKey, LockKey, SetKey, UnlockKey
 
 from .protocol import AuthenticatedCall, Call, Forward, Operate, Read, Watch, Write, plain_call
 

@@ -25,7 +25,8 @@ import msgspec
 from lictor.registry.errors import Overloaded, RegistryError
 from lictor.registry.limits.budget import OverBudget
 from lictor.registry.limits.callers import SOURCE
-from lictor.registry.model.questions import Mode, Question, length_of, without_token
+from lictor.registry.model.questions.base import Mode, Question, length_of
+from lictor.registry.model.questions.wrappers import without_token
 from lictor.registry.queries import large
 from lictor.registry.queries.answer import Answer
 from lictor.registry.queries.evaluator import Evaluator

@@ -8,10 +8,17 @@ from msgspec.structs import replace
 
 from lictor.connect.discovery.gateway_entries import HTTP_ROUTE
 from lictor.raft.transport.handshake import Versions
-from lictor.registry.model import questions as q
-from lictor.registry.model.commands import CopyPolicies, CopyRoles, CopyTokens, ReplaceIntention
+from lictor.registry.model.commands.federation import CopyPolicies, CopyRoles, CopyTokens
+from lictor.registry.model.commands.mesh import ReplaceIntention
 from lictor.registry.model.format_version import NeedsUpgrade, for_version
-from lictor.registry.model.operator import AnyOperatorRequest
+from lictor.registry.model.operator.union import AnyOperatorRequest
+from lictor.registry.model.questions.catalog import (
+    ListNodeServices,
+    ServiceHealth,
+    ServiceInstances,
+)
+from lictor.registry.model.questions.kv import NameKeys
+from lictor.registry.model.questions.mesh import ListConfigEntries, ReadConfigEntry
 from lictor.registry.queries.declarations import QUERIES
 
 from .protocol import (
@@ -80,7 +87,7 @@ def as_meant(call: Call, version: int) -> Call:
     if version >= GATEWAY_FILTERS or not isinstance(call, Read | Watch):
         return call
     question = call.question
-    if not isinstance(question, q.ReadConfigEntry | q.ListConfigEntries):
+    if not isinstance(question, ReadConfigEntry | ListConfigEntries):
         return call
     if question.kind not in {"", HTTP_ROUTE}:
         return call
@@ -106,8 +113,8 @@ def _read_since(call: Read | Watch) -> int:
     since = SINCE.get(type(question), 1)
     if call.at is not None:
         return max(since, 5)
-    if call.expression and type(question) is q.NameKeys:
+    if call.expression and type(question) is NameKeys:
         return 4
-    if isinstance(question, q.ServiceInstances | q.ServiceHealth | q.ListNodeServices):
+    if isinstance(question, ServiceInstances | ServiceHealth | ListNodeServices):
         return 3 if question.merged else since
     return since

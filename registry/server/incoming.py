@@ -24,7 +24,7 @@ from lictor.registry.backend.servers import Servers
 from lictor.registry.client.client import RemoteServers
 from lictor.registry.errors import Refused, RegistryError
 from lictor.registry.model.format_version import Since
-from lictor.registry.model.operator import SelfCheck
+from lictor.registry.model.operator.agents import SelfCheck
 from lictor.registry.model.responses import Settled
 from lictor.registry.queries import Mode, Question
 from lictor.registry.queries.answer import Answer

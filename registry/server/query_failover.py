@@ -5,8 +5,10 @@ from __future__ import annotations
 import structlog
 
 from lictor.registry.errors import NoToken, RegistryError
-from lictor.registry.model import questions as q
 from lictor.registry.model.prepared_query import PreparedQuery
+from lictor.registry.model.questions.base import Mode
+from lictor.registry.model.questions.prepared_queries import ExplainQuery, FailOverQuery
+from lictor.registry.model.questions.wrappers import WithToken
 from lictor.registry.queries.answer import Answer
 from lictor.registry.queries.prepared.execute import failover_targets, instances_question
 from lictor.registry.queries.token_lookup import NOT_FOUND
@@ -18,8 +20,8 @@ log = structlog.get_logger("server")
 
 
 async def fail_over(
-    asked: q.WithToken,
-    mode: q.Mode,
+    asked: WithToken,
+    mode: Mode,
     *,
     replica: Replica,
     datacenters: RemoteDatacenters,
@@ -33,9 +35,9 @@ async def fail_over(
         NoToken: the query has no token that is valid there.
     """
     question = asked.question
-    assert isinstance(question, q.FailOverQuery)
+    assert isinstance(question, FailOverQuery)
     query: PreparedQuery | None
-    query = (await replica.evaluator.read(q.ExplainQuery(question.name), watched=False)).value
+    query = (await replica.evaluator.read(ExplainQuery(question.name), watched=False)).value
     secret = datacenters.outbound_token(query.token) if query else ""
     if query is None or not secret:
         raise NoToken(NOT_FOUND)
@@ -46,7 +48,7 @@ async def fail_over(
     if is_target and (servers := datacenters.get(question.datacenter)) is not None:
         sought = instances_question(query.service, connect=question.connect)
         try:
-            found = await servers.read_once(q.WithToken(sought, secret), mode=mode)
+            found = await servers.read_once(WithToken(sought, secret), mode=mode)
         except NoToken:
             raise
         except RegistryError as error:

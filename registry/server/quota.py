@@ -19,7 +19,7 @@ from lictor.error_codes import ErrorCode
 from lictor.registry.errors import Refused
 from lictor.registry.fsm.fsm import FSM
 from lictor.registry.limits.budget import offloaded
-from lictor.registry.model.commands import AnyCommand
+from lictor.registry.model.commands.log_entry import AnyCommand
 from lictor.registry.model.quota import (
     WARN_SHARE,
     QuotaStatus,

@@ -8,7 +8,7 @@ import msgspec
 
 from lictor import phrases
 from lictor.registry.model import failed_checks
-from lictor.registry.model.commands import RegisterEntity
+from lictor.registry.model.commands.catalog import RegisterEntity
 from lictor.registry.model.records import (
     CRITICAL,
     DEFAULT_WEIGHTS,

@@ -23,9 +23,11 @@ from lictor.registry.errors import (
 from lictor.registry.fsm.chunking import steps, takes_steps
 from lictor.registry.fsm.fsm import FSM
 from lictor.registry.limits.workers import CHEAP_RECORDS
-from lictor.registry.model.commands import AnyCommand, ApplyOperations, Entry, Origin, encode
+from lictor.registry.model.commands.base import Origin
+from lictor.registry.model.commands.log_entry import AnyCommand, Entry, encode
+from lictor.registry.model.commands.txn import ApplyOperations
 from lictor.registry.model.format_version import FORMAT_VERSION, NeedsUpgrade, for_version
-from lictor.registry.model.questions import Mode, Question
+from lictor.registry.model.questions.base import Mode, Question
 from lictor.registry.queries.answer import Answer
 from lictor.registry.queries.blocking import BlockingQueries
 from lictor.registry.queries.evaluator import Evaluator

@@ -30,9 +30,12 @@ from lictor.registry.backend.writes import WriteAPI
 from lictor.registry.errors import NoLeader, Overloaded, ReadElsewhere, RegistryError
 from lictor.registry.limits.workers import CHEAP_RECORDS
 from lictor.registry.model.acl_settings import ACLSettings
-from lictor.registry.model.commands import AnyCommand, Origin, SetTokenVersion
-from lictor.registry.model.operator import SelfCheck
-from lictor.registry.model.questions import FailOverQuery, ReadOwnToken
+from lictor.registry.model.commands.base import Origin
+from lictor.registry.model.commands.federation import SetTokenVersion
+from lictor.registry.model.commands.log_entry import AnyCommand
+from lictor.registry.model.operator.agents import SelfCheck
+from lictor.registry.model.questions.acl import ReadOwnToken
+from lictor.registry.model.questions.prepared_queries import FailOverQuery
 from lictor.registry.queries import Mode, Question, WithToken
 from lictor.registry.queries.answer import Answer
 from lictor.registry.queries.answer_cache import AnswerCache

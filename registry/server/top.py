@@ -7,7 +7,8 @@ import asyncio
 from lictor.raft.node.node import Node
 from lictor.registry.errors import RegistryError
 from lictor.registry.limits.callers import Callers
-from lictor.registry.model.operator import AgentCallers, CallerCost, Peer, ReadCallers
+from lictor.registry.model.operator.agents import AgentCallers, CallerCost, ReadCallers
+from lictor.registry.model.operator.cluster import Peer
 from lictor.registry.rpc.codec import raised, result_of
 from lictor.registry.rpc.pool import ConnectionPool
 from lictor.registry.rpc.protocol import AuthenticatedCall, Failed, Operate, Returned

@@ -7,29 +7,65 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final
 
-from lictor.registry.model import commands as c
+from lictor.registry.model.commands.acl import (
+    BootstrapACL,
+    DeleteAuthMethod,
+    DeleteBindingRule,
+    DeletePolicy,
+    DeleteRole,
+    DeleteToken,
+    SetAuthMethod,
+    SetBindingRule,
+    SetPolicy,
+    SetRole,
+    SetToken,
+)
+from lictor.registry.model.commands.base import Command
+from lictor.registry.model.commands.catalog import DeregisterEntity, RegisterEntity
+from lictor.registry.model.commands.history import RollBackKeys
+from lictor.registry.model.commands.kv import (
+    CompareAndDeleteKey,
+    CompareAndSetKey,
+    DeleteKey,
+    DeleteKeys,
+    DeleteTree,
+    LockKey,
+    SetKey,
+    UnlockKey,
+)
+from lictor.registry.model.commands.mesh import (
+    DeleteConfigEntry,
+    DeleteIntention,
+    ReplaceIntention,
+    SetConfigEntry,
+    SetIntention,
+    SetServiceIntentions,
+)
+from lictor.registry.model.commands.prepared_queries import DeleteQuery, SetQuery
+from lictor.registry.model.commands.sessions import CreateSession, DestroySession
+from lictor.registry.model.commands.txn import ApplyOperations
 from lictor.runtime.histogram import Buckets
 
-KINDS: Final[dict[str, tuple[type[c.Command], ...]]] = {
+KINDS: Final[dict[str, tuple[type[Command], ...]]] = {
     "kv": (
-        c.SetKey, c.CompareAndSetKey, c.LockKey, c.UnlockKey, c.DeleteKey, c.CompareAndDeleteKey,
-        c.DeleteTree, c.DeleteKeys, c.RollBackKeys,
+        SetKey, CompareAndSetKey, LockKey, UnlockKey, DeleteKey, CompareAndDeleteKey,
+        DeleteTree, DeleteKeys, RollBackKeys,
     ),
-    "txn": (c.ApplyOperations,),
-    "register": (c.RegisterEntity,),
-    "deregister": (c.DeregisterEntity,),
-    "session": (c.CreateSession, c.DestroySession),
-    "query": (c.SetQuery, c.DeleteQuery),
-    "intention": (c.SetIntention, c.DeleteIntention, c.ReplaceIntention, c.SetServiceIntentions),
-    "entry-set": (c.SetConfigEntry,),
-    "entry-delete": (c.DeleteConfigEntry,),
-    "token-set": (c.SetToken,),
-    "token-delete": (c.DeleteToken,),
-    "policy-set": (c.SetPolicy,),
-    "policy-delete": (c.DeletePolicy,),
+    "txn": (ApplyOperations,),
+    "register": (RegisterEntity,),
+    "deregister": (DeregisterEntity,),
+    "session": (CreateSession, DestroySession),
+    "query": (SetQuery, DeleteQuery),
+    "intention": (SetIntention, DeleteIntention, ReplaceIntention, SetServiceIntentions),
+    "entry-set": (SetConfigEntry,),
+    "entry-delete": (DeleteConfigEntry,),
+    "token-set": (SetToken,),
+    "token-delete": (DeleteToken,),
+    "policy-set": (SetPolicy,),
+    "policy-delete": (DeletePolicy,),
     "acl-other": (
-        c.BootstrapACL, c.SetRole, c.DeleteRole, c.SetAuthMethod, c.DeleteAuthMethod,
-        c.SetBindingRule, c.DeleteBindingRule,
+        BootstrapACL, SetRole, DeleteRole, SetAuthMethod, DeleteAuthMethod,
+        SetBindingRule, DeleteBindingRule,
     ),
 }  # fmt: skip
 """The commands of each value of the label ``kind``. The others are not timed."""
@@ -45,7 +81,7 @@ class WriteTimings:
         self._pending: deque[tuple[asyncio.Future[object], Buckets, float]] = deque()
         """Only the first has a callback, which also takes those that are done behind it."""
 
-    def start(self, command: c.Command, applied: asyncio.Future[object], began: float) -> None:
+    def start(self, command: Command, applied: asyncio.Future[object], began: float) -> None:
         """Time ``command`` until ``applied`` is done."""
         if (seconds := self._by_type.get(type(command))) is not None:
             if not self._pending:

@@ -8,7 +8,7 @@ from typing import Any, Protocol
 
 from lictor import phrases
 from lictor.registry.errors import RegistryError, Unavailable
-from lictor.registry.model.commands import Origin
+from lictor.registry.model.commands.base import Origin
 from lictor.registry.rpc.codec import KINDS, result_of
 from lictor.registry.rpc.protocol import (
     AbortTransfer,

@@ -19,14 +19,14 @@ from lictor.raft.errors import NotLeader
 from lictor.raft.node.node import Node
 from lictor.registry.errors import NotFound, Overloaded, Refused, RegistryError
 from lictor.registry.fsm.fsm import FSM
-from lictor.registry.model.commands import (
+from lictor.registry.model.commands.base import Origin
+from lictor.registry.model.commands.cluster import (
     AbandonRestore,
-    AnyCommand,
     BeginRestore,
     CompleteRestore,
-    Origin,
     StageRestore,
 )
+from lictor.registry.model.commands.log_entry import AnyCommand
 from lictor.registry.rpc.protocol import (
     AbortTransfer,
     FinishRestore,

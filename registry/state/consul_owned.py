@@ -10,11 +10,77 @@ from typing import Final
 
 from lictor.error_codes import ErrorCode
 from lictor.registry.errors import Refused
-from lictor.registry.model import commands as c
-from lictor.registry.model import operator as o
-from lictor.registry.model import questions as q
 from lictor.registry.model.apply import KV
+from lictor.registry.model.commands.acl import (
+    BootstrapACL,
+    DeleteAuthMethod,
+    DeleteBindingRule,
+    DeletePolicy,
+    DeleteRole,
+    DeleteToken,
+    InitializeACL,
+    SetAuthMethod,
+    SetBindingRule,
+    SetPolicy,
+    SetRole,
+    SetToken,
+)
+from lictor.registry.model.commands.ca import (
+    InstallIntermediate,
+    PruneRoot,
+    SetAuthority,
+    SetTrustDomains,
+    TrustRoots,
+)
+from lictor.registry.model.commands.federation import (
+    ApplyChanges,
+    CopyPolicies,
+    CopyRoles,
+    CopyTokens,
+    ImportRecords,
+    InitializeIdentity,
+    PrepareACLs,
+    SetPrimary,
+    StopReplication,
+)
+from lictor.registry.model.commands.history import RollBackKeys
+from lictor.registry.model.commands.hosts import AdoptHosts
+from lictor.registry.model.commands.kv import (
+    CompareAndDeleteKey,
+    CompareAndSetKey,
+    DeleteKey,
+    DeleteKeys,
+    DeleteTree,
+    LockKey,
+    SetKey,
+    UnlockKey,
+)
+from lictor.registry.model.commands.mesh import (
+    DeleteConfigEntry,
+    DeleteIntention,
+    ReplaceIntention,
+    SetConfigEntry,
+    SetIntention,
+    SetServiceIntentions,
+)
+from lictor.registry.model.commands.prepared_queries import DeleteQuery, SetQuery
+from lictor.registry.model.commands.sessions import CreateSession, DestroySession
+from lictor.registry.model.commands.txn import ApplyOperations, KeyOperation
 from lictor.registry.model.migration.record import WITHDRAWN
+from lictor.registry.model.operator.federation import JoinPrimary, Promote, SignIntermediate
+from lictor.registry.model.operator.mesh import RetireMeshRoots, RotateMeshRoot
+from lictor.registry.model.operator.tokens import BootstrapToken, LogIn, LogOut
+from lictor.registry.model.questions.base import Question
+from lictor.registry.model.questions.history import (
+    ListKeyEvents,
+    ListRevisions,
+    PlanRollback,
+    ReadChanges,
+)
+from lictor.registry.model.questions.kv import ListKeys, NameKeys, ReadKey, SearchKeys
+from lictor.registry.model.questions.sessions import ListSessions, NodeSessions, ReadSession
+from lictor.registry.model.questions.txn import FindClaims, ReadOperations
+from lictor.registry.model.questions.wrappers import plain_question
 
 from .store import ONLY, State
 from .table import Topic
@@ -30,31 +96,31 @@ CA: Final = "the mesh CA"
 
 _REQUESTS: Final[dict[str, tuple[type, ...]]] = {
     KEYS: (
-        c.SetKey, c.CompareAndSetKey, c.LockKey, c.UnlockKey, c.DeleteKey, c.CompareAndDeleteKey,
-        c.DeleteTree, c.DeleteKeys, c.RollBackKeys,
-        q.ReadKey, q.ListKeys, q.NameKeys, q.SearchKeys, q.ListKeyEvents, q.PlanRollback,
-        q.FindClaims,
+        SetKey, CompareAndSetKey, LockKey, UnlockKey, DeleteKey, CompareAndDeleteKey,
+        DeleteTree, DeleteKeys, RollBackKeys,
+        ReadKey, ListKeys, NameKeys, SearchKeys, ListKeyEvents, PlanRollback,
+        FindClaims,
     ),
-    SESSIONS: (c.CreateSession, c.DestroySession, q.ReadSession, q.NodeSessions, q.ListSessions),
+    SESSIONS: (CreateSession, DestroySession, ReadSession, NodeSessions, ListSessions),
     "the ACLs": (
-        c.InitializeACL, c.BootstrapACL, c.SetToken, c.DeleteToken, c.SetPolicy, c.DeletePolicy,
-        c.SetRole, c.DeleteRole, c.SetAuthMethod, c.DeleteAuthMethod, c.SetBindingRule,
-        c.DeleteBindingRule, c.AdoptHosts,
-        o.BootstrapToken, o.LogIn, o.LogOut,
+        InitializeACL, BootstrapACL, SetToken, DeleteToken, SetPolicy, DeletePolicy,
+        SetRole, DeleteRole, SetAuthMethod, DeleteAuthMethod, SetBindingRule,
+        DeleteBindingRule, AdoptHosts,
+        BootstrapToken, LogIn, LogOut,
     ),
     "the intentions": (
-        c.SetIntention, c.DeleteIntention, c.ReplaceIntention, c.SetServiceIntentions,
+        SetIntention, DeleteIntention, ReplaceIntention, SetServiceIntentions,
     ),
-    "the config entries": (c.SetConfigEntry, c.DeleteConfigEntry),
-    "the prepared queries": (c.SetQuery, c.DeleteQuery),
+    "the config entries": (SetConfigEntry, DeleteConfigEntry),
+    "the prepared queries": (SetQuery, DeleteQuery),
     CA: (
-        c.SetAuthority, c.TrustRoots, c.InstallIntermediate, c.SetTrustDomains, c.PruneRoot,
-        o.RotateMeshRoot, o.RetireMeshRoots, o.SignIntermediate,
+        SetAuthority, TrustRoots, InstallIntermediate, SetTrustDomains, PruneRoot,
+        RotateMeshRoot, RetireMeshRoots, SignIntermediate,
     ),
     "the records that federated datacenters share": (
-        c.InitializeIdentity, c.ImportRecords, c.PrepareACLs, c.SetPrimary, c.ApplyChanges,
-        c.StopReplication, c.CopyPolicies, c.CopyRoles, c.CopyTokens,
-        o.JoinPrimary, o.Promote,
+        InitializeIdentity, ImportRecords, PrepareACLs, SetPrimary, ApplyChanges,
+        StopReplication, CopyPolicies, CopyRoles, CopyTokens,
+        JoinPrimary, Promote,
     ),
 }  # fmt: skip
 
@@ -72,11 +138,11 @@ def refuse_owned(state: State, request: object) -> None:
     """Raise ``Refused`` for a command, question or operator request that needs Consul's records."""
     if not consul_owns(state):
         return
-    if isinstance(request, q.Question):
-        request = q.plain_question(request)
+    if isinstance(request, Question):
+        request = plain_question(request)
     if type(request) in OWNED:
         raise refusal(state, OWNED[type(request)])
-    if isinstance(request, c.ApplyOperations | q.ReadOperations):
+    if isinstance(request, ApplyOperations | ReadOperations):
         _refuse_operations(state, request.operations)
     elif _reads_key_history(request):
         raise refusal(state, KEYS)
@@ -109,14 +175,14 @@ def refusal(state: State, records: str) -> Refused:
 
 
 def _reads_key_history(request: object) -> bool:
-    if isinstance(request, q.ListRevisions):
+    if isinstance(request, ListRevisions):
         return request.kind == KV
-    return isinstance(request, q.ReadChanges) and bool(request.prefixes)
+    return isinstance(request, ReadChanges) and bool(request.prefixes)
 
 
 def _refuse_operations(state: State, operations: Collection[object]) -> None:
     kinds = set(map(type, operations))
-    if kinds == {c.KeyOperation}:
+    if kinds == {KeyOperation}:
         raise refusal(state, KEYS)
-    if c.KeyOperation in kinds:  # neither side could apply it atomically
+    if KeyOperation in kinds:  # neither side could apply it atomically
         raise Refused(f"{refusal(state, KEYS)}, so no transaction can use keys and the catalog")

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Any, Final, TypeVar, get_args, get_type_hints
 
-from lictor.registry.model.commands import Command
+from lictor.registry.model.commands.base import Command
 
 from .permissions.check import Requirement
 from .permissions.in_flight import Claim, InFlight

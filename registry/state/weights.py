@@ -10,7 +10,16 @@ from collections.abc import Iterable
 from typing import Final
 
 from lictor.registry.errors import TooLarge
-from lictor.registry.model import commands
+from lictor.registry.model.commands.catalog import DeregisterEntity, RegisterEntity
+from lictor.registry.model.commands.log_entry import AnyCommand
+from lictor.registry.model.commands.sessions import DestroySession
+from lictor.registry.model.commands.txn import (
+    ApplyOperations,
+    KeyOperation,
+    NodeOperation,
+    Operation,
+    ServiceOperation,
+)
 from lictor.registry.model.records import CRITICAL, HealthCheck, Node, Session
 
 from .store import State
@@ -26,13 +35,13 @@ MAX_REPEATED_KEYS: Final = 100_000
 """Keys that the ``get-tree`` operations of a transaction may return beyond the number stored."""
 
 
-def reads_trees(command: commands.AnyCommand) -> bool:
+def reads_trees(command: AnyCommand) -> bool:
     """Whether the result of ``command`` can be as large as the KV store."""
-    return type(command) is commands.ApplyOperations and bool(_trees(command.operations))
+    return type(command) is ApplyOperations and bool(_trees(command.operations))
 
 
 def _trees(operations: Iterable[object]) -> list[str]:
-    keys = (step for step in operations if type(step) is commands.KeyOperation)
+    keys = (step for step in operations if type(step) is KeyOperation)
     return [step.key for step in keys if step.verb == "get-tree"]
 
 
@@ -87,14 +96,14 @@ def _failed(state: State, node: str, checks: Iterable[HealthCheck]) -> int:
     return sum(_check(state, node, it.check_id) for it in checks if it.status == CRITICAL)
 
 
-def of_registration(state: State, command: commands.RegisterEntity) -> int:
+def of_registration(state: State, command: RegisterEntity) -> int:
     """A registration can rename a node, and end sessions by a critical check."""
     node = command.node
     renamed = _renamed(state, node) if node.id else 0
     return renamed + _failed(state, node.name, command.checks) if state.sessions.rows else renamed
 
 
-def of_deregistration(state: State, command: commands.DeregisterEntity) -> int:
+def of_deregistration(state: State, command: DeregisterEntity) -> int:
     """The checks, instances and sessions that go with it."""
     if command.service_id:
         return _service(state, command.node, command.service_id)
@@ -108,24 +117,24 @@ def of_nodes(state: State, names: Iterable[str]) -> int:
     return sum(_node(state, name) for name in names)
 
 
-def of_session(state: State, command: commands.DestroySession) -> int:
+def of_session(state: State, command: DestroySession) -> int:
     """The locks and queries of the session."""
     session = state.sessions.rows.get(command.id)
     return _sessions(state, [session] if session else [])
 
 
-def _operation(state: State, step: commands.Operation) -> int:
-    if isinstance(step, commands.KeyOperation):
+def _operation(state: State, step: Operation) -> int:
+    if isinstance(step, KeyOperation):
         return state.kv.count_prefix(step.key) if step.verb.endswith("-tree") else 0
     removes = step.verb.startswith("delete")
-    if isinstance(step, commands.NodeOperation):
+    if isinstance(step, NodeOperation):
         return _node(state, step.node.name) if removes else _renamed(state, step.node)
-    if isinstance(step, commands.ServiceOperation):
+    if isinstance(step, ServiceOperation):
         return _service(state, step.node, step.service.id) if removes else 0
     ends_sessions = removes or step.check.status == CRITICAL
     return _check(state, step.check.node, step.check.check_id) if ends_sessions else 0
 
 
-def of_operations(state: State, command: commands.ApplyOperations) -> int:
+def of_operations(state: State, command: ApplyOperations) -> int:
     """The sum over a transaction's operations."""
     return sum(_operation(state, step) for step in command.operations)

@@ -39,8 +39,9 @@ from lictor.registry.membership.messages import Compressed, MemberState, Ping, P
 from lictor.registry.membership.serf import messages as serf_messages
 from lictor.registry.membership.serf.core import VSN
 from lictor.registry.membership.serf.queries import MAX_TAG_FILTERS, encode_filters
-from lictor.registry.model.commands import SERVER, SetConfigEntry
-from lictor.registry.model.questions import ServiceHealth
+from lictor.registry.model.commands.base import SERVER
+from lictor.registry.model.commands.mesh import SetConfigEntry
+from lictor.registry.model.questions.catalog import ServiceHealth
 from lictor.registry.rpc import codec as rpc_codec
 from lictor.registry.rpc import limits
 from lictor.registry.rpc import protocol as rpc

@@ -11,7 +11,7 @@ from lictor.dns.backend import DNSBackend
 from lictor.dns.options import DNSOptions
 from lictor.registry.errors import NoLeader, NoServers, Refused
 from lictor.registry.model.prepared_query import QueryFailover
-from lictor.registry.model.questions import FindAddress, ListNodes, ReadNode, ServiceHealth
+from lictor.registry.model.questions.catalog import FindAddress, ListNodes, ReadNode, ServiceHealth
 
 NOERROR, SERVFAIL, NXDOMAIN = 0, 2, 3
 

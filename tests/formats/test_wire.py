@@ -38,9 +38,10 @@ from lictor.raft.transport.handshake import (
 )
 from lictor.registry.errors import PermissionDenied
 from lictor.registry.model import format_version
-from lictor.registry.model.commands import Command
-from lictor.registry.model.operator import OperatorRequest
-from lictor.registry.model.questions import At, Filtered, Near, Question, WithToken
+from lictor.registry.model.commands.base import Command
+from lictor.registry.model.operator.base import OperatorRequest
+from lictor.registry.model.questions.base import Question
+from lictor.registry.model.questions.wrappers import At, Filtered, Near, WithToken
 from lictor.registry.rpc import codec as rpc_codec
 from lictor.registry.rpc import protocol as rpc_protocol
 from lictor.registry.rpc import versions as rpc_versions

@@ -24,7 +24,9 @@ from lictor.registry.cluster.affiliation import Affiliation
 from lictor.registry.compat.encoding import encode_json
 from lictor.registry.hosts import messages as host_messages
 from lictor.registry.hosts.credentials import Credentials
-from lictor.registry.model import commands, operator
+from lictor.registry.model.commands import log_entry
+from lictor.registry.model.commands.log_entry import Entry
+from lictor.registry.model.operator import union
 from lictor.registry.model.records import Session
 from lictor.registry.model.replication import ConsulChanges
 from lictor.registry.model.responses import IssuedLeaf, Settled
@@ -99,7 +101,7 @@ def tag(kind):
 
 
 FORMATS: dict[str, Format] = {
-    "log-entry": Format(commands.Entry, commands.encode, commands.decode),
+    "log-entry": Format(Entry, log_entry.encode, log_entry.decode),
     "rpc-call": rpc_frame(rpc_protocol.Call, rpc_codec.decode_call),
     "rpc-outcome": rpc_frame(rpc_protocol.Response, rpc_codec.decode_outcome),
     "raft-message": Format(
@@ -119,7 +121,7 @@ FORMATS: dict[str, Format] = {
     },
     **{f"table/{table.name}": plain(list[table.record]) for table in State().tables},
     **{f"answer/{tag(question)}": result(kind) for question, kind in RESULTS.items()},
-    **{f"order-result/{tag(order)}": result(kind) for order, kind in operator.RESULTS.items()},
+    **{f"order-result/{tag(order)}": result(kind) for order, kind in union.RESULTS.items()},
     "consul-changes": plain(ConsulChanges),
     "result/status": result(rpc_protocol.ServerStatus),
     "result/read": result(rpc_protocol.Reading),

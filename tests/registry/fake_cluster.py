@@ -9,8 +9,10 @@ from msgspec.structs import replace
 from lictor.registry.client.client import RemoteServers
 from lictor.registry.errors import NoLeader, RegistryError
 from lictor.registry.fsm.fsm import FSM
-from lictor.registry.model.commands import SERVER, Entry, SetKey, encode
-from lictor.registry.model.questions import WithToken
+from lictor.registry.model.commands.base import SERVER
+from lictor.registry.model.commands.kv import SetKey
+from lictor.registry.model.commands.log_entry import Entry, encode
+from lictor.registry.model.questions.wrappers import WithToken
 from lictor.registry.model.server_tags import ServerInfo
 from lictor.registry.queries.evaluator import Evaluator
 from lictor.registry.rpc.callee import Callee

@@ -20,8 +20,16 @@ from lictor.registry.fsm import fsm
 from lictor.registry.fsm.fsm import FSM
 from lictor.registry.limits import budget, workers
 from lictor.registry.limits.callers import SOURCE
-from lictor.registry.model import commands as c
 from lictor.registry.model.acl_settings import ACLSettings
+from lictor.registry.model.commands import log_entry
+from lictor.registry.model.commands.acl import DeleteAuthMethod
+from lictor.registry.model.commands.base import SERVER
+from lictor.registry.model.commands.catalog import DeregisterEntity
+from lictor.registry.model.commands.kv import DeleteKey, DeleteTree, SetKey
+from lictor.registry.model.commands.log_entry import Entry
+from lictor.registry.model.commands.mesh import DeleteConfigEntry
+from lictor.registry.model.commands.sessions import DestroySession
+from lictor.registry.model.commands.txn import ApplyOperations, KeyOperation
 from lictor.registry.queries import answer as answers
 from lictor.registry.queries import answer_cache, evaluator, materialized
 from lictor.registry.queries.evaluator import Evaluator
@@ -36,7 +44,7 @@ from lictor.runtime.system import system_runtime
 from .fake_cluster import FakeCluster
 
 DENY = ACLSettings(default="deny")
-TREE = c.KeyOperation("get-tree", "big/")
+TREE = KeyOperation("get-tree", "big/")
 
 
 @pytest.fixture(autouse=True)
@@ -63,7 +71,7 @@ def loaded():
 
 
 def entry(made, command):
-    return made.state.index + 1, c.encode(c.Entry(1, c.SERVER, command))
+    return made.state.index + 1, log_entry.encode(Entry(1, SERVER, command))
 
 
 def do(made, command):
@@ -121,14 +129,14 @@ LONG_QUESTIONS = [
 ]
 
 CHANGES = [
-    c.SetKey(key_of(1), b"other"),
-    c.SetKey("big/new", b""),
-    c.DeleteTree("big/0"),
-    c.DestroySession(HOLDER),
-    c.DeregisterEntity("node-1"),
-    c.DeregisterEntity(CROWDED),
-    c.DeleteAuthMethod(METHOD),
-    c.DeleteConfigEntry("service-intentions", "service-x"),
+    SetKey(key_of(1), b"other"),
+    SetKey("big/new", b""),
+    DeleteTree("big/0"),
+    DestroySession(HOLDER),
+    DeregisterEntity("node-1"),
+    DeregisterEntity(CROWDED),
+    DeleteAuthMethod(METHOD),
+    DeleteConfigEntry("service-intentions", "service-x"),
 ]
 
 
@@ -187,11 +195,11 @@ async def test_the_slices_of_another_caller_overtake_a_flood_of_filters():
 async def test_a_long_answer_is_cached_until_what_it_read_changes():
     reading, question = Reading(), q.ListKeys("big/")
     task = await reading.begin(question)
-    do(reading.machine, c.SetKey("elsewhere", b""))
+    do(reading.machine, SetKey("elsewhere", b""))
     reading.go.set()
     answer = await task
     assert reading.evaluator.find(question) is answer
-    do(reading.machine, c.SetKey("big/new", b""))
+    do(reading.machine, SetKey("big/new", b""))
     assert not answer.live
 
 
@@ -201,7 +209,7 @@ async def test_an_answer_with_very_many_topics_rests_on_whole_tables(monkeypatch
     made = loaded()
     answer = made.answers.get(q.ServiceHealth("web"))
     assert answer.topics == {("services", "name", "web"), ("nodes",), ("checks",)}
-    do(made, c.DeregisterEntity("node-5", check_id="service:web"))
+    do(made, DeregisterEntity("node-5", check_id="service:web"))
     assert not answer.live
 
 
@@ -211,7 +219,7 @@ async def test_readers_share_an_evaluation_unless_it_misses_a_write_before_their
     first = await reading.begin(question)
     second = asyncio.ensure_future(reading.evaluator.read(question))
     await asyncio.sleep(0)
-    do(reading.machine, c.SetKey("big/new", b""))
+    do(reading.machine, SetKey("big/new", b""))
     late = asyncio.ensure_future(reading.evaluator.read(question))
     await asyncio.sleep(0)
     reading.go.set()
@@ -253,7 +261,7 @@ async def test_many_blocking_queries_are_woken_over_iterations_of_the_loop():
     made, waits = FSM(), WaitWheel(system_runtime().clock)
     answer = made.answers.get(q.ReadKey("a"))
     waiting = [waits.wait(answer, until=1e9) for _ in range(3 * WAKE_AT_ONCE)]
-    do(made, c.SetKey("a", b""))
+    do(made, SetKey("a", b""))
     for iteration in (1, 2, 3):
         assert sum(wait.done() for wait in waiting) == iteration * WAKE_AT_ONCE
         await asyncio.sleep(0)
@@ -268,20 +276,20 @@ def test_a_transaction_may_not_read_the_store_many_times_over(monkeypatch):
         made.answers.get(q.ReadOperations((TREE,) * 3))
 
 
-DELETE = c.KeyOperation("delete-tree", "big/")
+DELETE = KeyOperation("delete-tree", "big/")
 
 
 @pytest.mark.parametrize(
     "command",
     [
-        c.ApplyOperations((DELETE,)),
-        c.ApplyOperations((DELETE, c.KeyOperation("get", "missing"))),
-        c.ApplyOperations((c.KeyOperation("set", "big/new"), TREE, DELETE)),
-        c.DeleteTree("big/"),
-        c.DestroySession(HOLDER),
-        c.DeregisterEntity(CROWDED),
-        c.DeregisterEntity("node-0"),
-        c.DeleteAuthMethod(METHOD),
+        ApplyOperations((DELETE,)),
+        ApplyOperations((DELETE, KeyOperation("get", "missing"))),
+        ApplyOperations((KeyOperation("set", "big/new"), TREE, DELETE)),
+        DeleteTree("big/"),
+        DestroySession(HOLDER),
+        DeregisterEntity(CROWDED),
+        DeregisterEntity("node-0"),
+        DeleteAuthMethod(METHOD),
     ],
     ids=lambda it: type(it).__name__,
 )
@@ -307,7 +315,7 @@ async def test_a_long_command_costs_the_loop_nothing_for_each_record_of_a_materi
         made.rebuild(large_states.build(keys=0, records=records).snapshot().frames())()
         questions = [q.ChecksInState("any"), q.NameServices(), q.ServiceHealth("web")]
         found = [await reading.evaluator.read(each) for each in questions]
-        publish = made.apply_some([entry(made, c.DeregisterEntity(CROWDED))])(lambda: None)
+        publish = made.apply_some([entry(made, DeregisterEntity(CROWDED))])(lambda: None)
         with counted_calls() as calls:
             publish()
         assert [each.live for each in found] == [False, False, True]
@@ -324,13 +332,13 @@ def delete_one_by_one(tx, rows, keys):
         tx.delete(rows, key)
 
 
-@pytest.mark.parametrize("last", [TREE, c.KeyOperation("get", "missing")])
+@pytest.mark.parametrize("last", [TREE, KeyOperation("get", "missing")])
 @pytest.mark.parametrize("tombstones", [3, 25, 65_536])
 def test_deleting_a_tree_in_bulk_ends_in_the_same_state(last, tombstones, monkeypatch):
     monkeypatch.setattr("lictor.registry.state.table.MAX_TOMBSTONES", tombstones)
-    command = c.ApplyOperations((c.KeyOperation("delete-tree", "big/1"), last))
-    earlier = [c.DeleteKey(key_of(3 * number)) for number in range(8)]
-    commands = [*earlier, command, c.DeleteKey(key_of(2))]
+    command = ApplyOperations((KeyOperation("delete-tree", "big/1"), last))
+    earlier = [DeleteKey(key_of(3 * number)) for number in range(8)]
+    commands = [*earlier, command, DeleteKey(key_of(2))]
     made, plain = loaded(), loaded()
     with monkeypatch.context() as patch:
         patch.setattr(Transaction, "delete_all", delete_one_by_one)
@@ -343,7 +351,7 @@ def test_deleting_a_tree_in_bulk_ends_in_the_same_state(last, tombstones, monkey
 
 def test_a_batch_ends_before_its_commands_add_up_to_a_long_one():
     made = loaded()
-    trees = [c.ApplyOperations((c.KeyOperation("get-tree", "big/0/0000/key-1"),))] * 9
+    trees = [ApplyOperations((KeyOperation("get-tree", "big/0/0000/key-1"),))] * 9
     batch = [(index, entry(made, it)[1]) for index, it in enumerate(trees, 2)]
     assert len(made.apply_some(batch)) == 96 // made.state.kv.count_prefix("big/0/0000/key-1")
 

@@ -5,7 +5,9 @@ import msgspec
 from lictor.registry.fsm.fsm import FSM
 from lictor.registry.membership.coordinates import Coordinate
 from lictor.registry.model.acl import ACLPolicy, ACLToken, AuthMethod
-from lictor.registry.model.commands import SERVER, Entry, SetRetention, encode
+from lictor.registry.model.commands.base import SERVER
+from lictor.registry.model.commands.history import SetRetention
+from lictor.registry.model.commands.log_entry import Entry, encode
 from lictor.registry.model.history import Retention
 from lictor.registry.model.records import (
     DEFAULT_WEIGHTS,

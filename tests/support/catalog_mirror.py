@@ -18,8 +18,10 @@ from lictor.registry.migration.catalog.mirror import CatalogMirror
 from lictor.registry.migration.connections import Response
 from lictor.registry.migration.consul import ConsulClient, ConsulUnreachable
 from lictor.registry.migration.context import Context
-from lictor.registry.model import commands as c
 from lictor.registry.model.acl import MANAGEMENT_ID
+from lictor.registry.model.commands.base import SERVER
+from lictor.registry.model.commands.catalog import DeregisterEntity, RegisterEntity
+from lictor.registry.model.commands.txn import ApplyOperations, CheckOperation
 from lictor.registry.model.migration.record import ConsulAccess, Migration
 from lictor.registry.model.records import HealthCheck, NodeService
 from lictor.runtime.tasks import TaskSet, cancel_and_wait
@@ -28,13 +30,13 @@ from support.catalog import Log, check, node, uid
 LATENCY = 0.01
 REAP_DELAY = 2.0
 ALIVE, LEAVING, LEFT, FAILED = 1, 2, 3, 4
-SERVER, CLIENT = {"role": "consul"}, {"role": "node", "id": uid(1)}
+SERVER_TAGS, CLIENT_TAGS = {"role": "consul"}, {"role": "node", "id": uid(1)}
 UNSTAMPED = {"CreateIndex": 0, "ModifyIndex": 0}
 
 
 class Catalog(Log):
     def register(self, name, service=None, *checks, **fields):
-        self.commit(c.RegisterEntity(node(name, **fields), service, checks))
+        self.commit(RegisterEntity(node(name, **fields), service, checks))
 
     def set_liveness(self, name, status="passing", **fields):
         self.register(name, None, check(name, "serfHealth", status=status), **fields)
@@ -89,7 +91,11 @@ class ModelConsul(Catalog):
             return 200, {"AccessorID": "a", "Policies": policies, "ModifyIndex": self.token_index}
         if path == "agent/members":
             return 200, [
-                {"Name": name, "Status": status, "Tags": SERVER if name == "server" else CLIENT}
+                {
+                    "Name": name,
+                    "Status": status,
+                    "Tags": SERVER_TAGS if name == "server" else CLIENT_TAGS,
+                }
                 for name, status in self.members.items()
             ]
         nodes = self.state.nodes.rows if self.is_management else {}
@@ -110,7 +116,7 @@ class ModelConsul(Catalog):
         if path == "catalog/register":
             return self._register(body)
         if path == "catalog/deregister":
-            self.commit(c.DeregisterEntity(body["Node"]))
+            self.commit(DeregisterEntity(body["Node"]))
         elif path == "txn":
             assert len(body) <= 64
             self.commit(*map(_command, body))
@@ -129,24 +135,24 @@ class ModelConsul(Catalog):
                 return 500
         checks = tuple(msgspec.convert(each | UNSTAMPED, HealthCheck) for each in body["Checks"])
         record = node(body["Node"], id=body["ID"], address=body["Address"], meta=body["NodeMeta"])
-        command = c.RegisterEntity(record, service, checks, body["SkipNodeUpdate"])
+        command = RegisterEntity(record, service, checks, body["SkipNodeUpdate"])
         return 500 if isinstance(self.do(command), Exception) else 200
 
     async def _reap(self, name):
         """The leader learns of a prune by gossip, and deletes the node for each of two events."""
         for delay in (REAP_DELAY, 0.2):
             await self.clock.sleep(delay)
-            self.commit(c.DeregisterEntity(name))
+            self.commit(DeregisterEntity(name))
 
 
 def _command(step):
     if operation := step.get("Service"):
-        return c.DeregisterEntity(operation["Node"], service_id=operation["Service"]["ID"])
+        return DeregisterEntity(operation["Node"], service_id=operation["Service"]["ID"])
     found = step["Check"]["Check"]
     if step["Check"]["Verb"] == "cas":
         created = check(found["Node"], found["CheckID"], status=found["Status"])
-        return c.ApplyOperations((c.CheckOperation("cas", created),))
-    return c.DeregisterEntity(found["Node"], check_id=found["CheckID"])
+        return ApplyOperations((CheckOperation("cas", created),))
+    return DeregisterEntity(found["Node"], check_id=found["CheckID"])
 
 
 class Leader(Context):
@@ -191,7 +197,7 @@ class Leader(Context):
     async def settle(self, seconds=2.0):
         await self.clock.sleep(seconds)
 
-    async def write(self, command, origin=c.SERVER):
+    async def write(self, command, origin=SERVER):
         await self.clock.sleep(LATENCY)
         return self.new.commit(command)
 

@@ -5,10 +5,27 @@ from msgspec.structs import replace
 from lictor.connect.discovery import config_entries as entries
 from lictor.connect.records import Expose, MeshGateway
 from lictor.registry.errors import RegistryError
-from lictor.registry.model import commands as c
-from lictor.registry.model import questions as q
 from lictor.registry.model.acl import Link, ServiceIdentity
 from lictor.registry.model.acl_settings import ACLSettings
+from lictor.registry.model.commands.acl import DeleteToken, InitializeACL, SetPolicy, SetToken
+from lictor.registry.model.commands.catalog import DeregisterEntity, RegisterEntity
+from lictor.registry.model.commands.cluster import BeginRestore, CompleteRestore, StageRestore
+from lictor.registry.model.commands.kv import DeleteKey, DeleteTree, SetKey
+from lictor.registry.model.commands.mesh import DeleteConfigEntry, SetConfigEntry
+from lictor.registry.model.commands.txn import ApplyOperations, KeyOperation, ServiceOperation
+from lictor.registry.model.questions.catalog import (
+    ChecksInState,
+    DumpServices,
+    KindInstances,
+    ListNodes,
+    NameServices,
+    NodeChecks,
+    ServiceChecks,
+    ServiceHealth,
+    ServiceInstances,
+)
+from lictor.registry.model.questions.kv import ListKeys, NameKeys
+from lictor.registry.model.questions.wrappers import Filtered, WithToken
 from lictor.registry.model.records import NO_CONNECT, NO_PROXY
 from lictor.registry.queries.answer_cache import AnswerCache, evaluate
 
@@ -39,7 +56,7 @@ RACK = (("rack", "1"),)
 QUESTIONS = (
     *(
         kind(name, **options)
-        for kind in (q.ServiceHealth, q.ServiceInstances)
+        for kind in (ServiceHealth, ServiceInstances)
         for name, options in (
             ("web", {}),
             ("WEB", {"tags": ("V1",)}),
@@ -48,31 +65,31 @@ QUESTIONS = (
             ("db", {"connect": True, "merged": True}),
         )
     ),
-    q.ServiceHealth("web", passing=True),
-    q.ServiceHealth("db", ingress=True),
-    q.Filtered(q.ServiceHealth("web"), "Service.Port == 1"),
-    q.ListNodes(),
-    q.ListNodes(RACK),
-    q.Filtered(q.ListNodes(), 'Address == "10.0.0.1"'),
-    q.NameServices(),
-    q.NameServices(RACK),
-    q.Filtered(q.NameServices(), "ServicePort == 1"),
-    q.NodeChecks("a2"),
-    q.ServiceChecks("web", RACK),
-    q.ChecksInState("any"),
-    q.ChecksInState("critical"),
-    q.Filtered(q.ChecksInState("any"), 'Status == "passing"'),
-    q.DumpServices(),
-    q.KindInstances("terminating-gateway"),
-    q.ListKeys(""),
-    q.ListKeys("app/"),
-    q.Filtered(q.ListKeys("app/"), "Flags == 1"),
-    q.NameKeys("app"),
+    ServiceHealth("web", passing=True),
+    ServiceHealth("db", ingress=True),
+    Filtered(ServiceHealth("web"), "Service.Port == 1"),
+    ListNodes(),
+    ListNodes(RACK),
+    Filtered(ListNodes(), 'Address == "10.0.0.1"'),
+    NameServices(),
+    NameServices(RACK),
+    Filtered(NameServices(), "ServicePort == 1"),
+    NodeChecks("a2"),
+    ServiceChecks("web", RACK),
+    ChecksInState("any"),
+    ChecksInState("critical"),
+    Filtered(ChecksInState("any"), 'Status == "passing"'),
+    DumpServices(),
+    KindInstances("terminating-gateway"),
+    ListKeys(""),
+    ListKeys("app/"),
+    Filtered(ListKeys("app/"), "Flags == 1"),
+    NameKeys("app"),
 )
 
 
 def a_question(rng):
-    return q.WithToken(rng.choice(QUESTIONS), rng.choice(SECRETS), SETTINGS)
+    return WithToken(rng.choice(QUESTIONS), rng.choice(SECRETS), SETTINGS)
 
 
 def a_service(rng):
@@ -99,28 +116,28 @@ def a_registration(rng):
     host = node(name, address=f"10.0.0.{rng.randrange(2)}", meta={"rack": rng.choice("12")})
     owners = rng.choices(("", instance.id if instance else rng.choice(IDS)), k=rng.randrange(3))
     checks = tuple(a_check(rng, name, owner) for owner in owners)
-    return c.RegisterEntity(host, instance, checks, skip_node_update=rng.random() < 0.7)
+    return RegisterEntity(host, instance, checks, skip_node_update=rng.random() < 0.7)
 
 
 def a_deregistration(rng):
     what = rng.choice(({}, {"service_id": rng.choice(IDS)}, {"check_id": rng.choice(("c", "ci"))}))
-    return c.DeregisterEntity(rng.choice(NODES), **what)
+    return DeregisterEntity(rng.choice(NODES), **what)
 
 
 def a_key_change(rng):
     key = rng.choice(KEYS)
-    written = c.SetKey(key, b"<%d>" % rng.randrange(3), flags=rng.randrange(2))
-    return rng.choice((written, written, written, c.DeleteKey(key), c.DeleteTree(key[:-1])))
+    written = SetKey(key, b"<%d>" % rng.randrange(3), flags=rng.randrange(2))
+    return rng.choice((written, written, written, DeleteKey(key), DeleteTree(key[:-1])))
 
 
 def a_transaction(rng):
     """Half of them fail at the last operation, and are rolled back."""
     operations = [
-        c.ServiceOperation(rng.choice(("set", "delete")), rng.choice(NODES), a_service(rng)),
-        c.KeyOperation(rng.choice(("set", "delete")), rng.choice(KEYS)),
-        c.KeyOperation(rng.choice(("get", "get-tree")), "missing"),
+        ServiceOperation(rng.choice(("set", "delete")), rng.choice(NODES), a_service(rng)),
+        KeyOperation(rng.choice(("set", "delete")), rng.choice(KEYS)),
+        KeyOperation(rng.choice(("get", "get-tree")), "missing"),
     ]
-    return c.ApplyOperations(tuple(operations))
+    return ApplyOperations(tuple(operations))
 
 
 def an_entry_change(rng):
@@ -136,30 +153,30 @@ def an_entry_change(rng):
         entries.ProxyDefaults(name="global", config={"a": rng.randrange(3)}, **usual),
     ))  # fmt: skip
     if rng.random() < 0.3:
-        return c.DeleteConfigEntry(entries.KIND_OF[type(entry)], entry.name)
-    return c.SetConfigEntry(entry)
+        return DeleteConfigEntry(entries.KIND_OF[type(entry)], entry.name)
+    return SetConfigEntry(entry)
 
 
 def a_policy(rng, number):
-    return c.SetPolicy(policy(number, rules="\n".join(rng.sample(RULES, rng.randrange(2, 8)))))
+    return SetPolicy(policy(number, rules="\n".join(rng.sample(RULES, rng.randrange(2, 8)))))
 
 
 def a_token(rng, number):
     identities = (ServiceIdentity(service_name=f"s{number}"),) if rng.random() < 0.3 else ()
     links = (Link(id=uid(rng.randrange(1, 4))),)
-    return c.SetToken(token(number, policies=links, service_identities=identities))
+    return SetToken(token(number, policies=links, service_identities=identities))
 
 
 def an_acl_change(rng):
     number = rng.choice(TOKENS)
     changes = (a_policy(rng, number), a_token(rng, number), a_token(rng, number))
     changes = [replace(each, exists=rng.random() < 0.7) for each in changes]
-    return rng.choice((*changes, *changes, c.DeleteToken(uid(number))))
+    return rng.choice((*changes, *changes, DeleteToken(uid(number))))
 
 
 def first_commands(rng):
     return [
-        c.InitializeACL(),
+        InitializeACL(),
         *(make(rng, number) for make in (a_policy, a_token) for number in TOKENS),
         *(make(rng) for make in (a_registration, a_key_change) for _ in range(15)),
     ]
@@ -171,7 +188,7 @@ def a_command(rng):
 
 
 def restore_commands(frames):
-    return [c.BeginRestore("r"), c.StageRestore("r", 0, frames), c.CompleteRestore("r", 1)]
+    return [BeginRestore("r"), StageRestore("r", 0, frames), CompleteRestore("r", 1)]
 
 
 def saved(state):

@@ -11,7 +11,10 @@ from lictor.registry.migration.connections import Response
 from lictor.registry.migration.consul import ConsulUnreachable
 from lictor.registry.migration.context import Context
 from lictor.registry.migration.cutover.cutover import Cutover
-from lictor.registry.model import commands as c
+from lictor.registry.model.commands.base import SERVER
+from lictor.registry.model.commands.catalog import DeregisterEntity, RegisterEntity
+from lictor.registry.model.commands.kv import LockKey
+from lictor.registry.model.commands.sessions import CreateSession
 from lictor.registry.model.migration.cutover import CutoverOptions
 from lictor.registry.model.migration.record import MIRROR_CHECK, ConsulAccess, Migration
 from lictor.registry.snapshots.archive import Meta, packed
@@ -34,7 +37,7 @@ class ModelConsul:
         self.after_snapshot = lambda: None
         self.is_down = False
         for name in ("host", "old"):
-            self.commit(c.RegisterEntity(node(name), checks=(check(name, MIRROR_CHECK),)))
+            self.commit(RegisterEntity(node(name), checks=(check(name, MIRROR_CHECK),)))
 
     def commit(self, *commands):
         self.log.time = int(self.clock.wall() * SECOND)
@@ -42,7 +45,7 @@ class ModelConsul:
 
     def lock(self, key, number, on="host", **fields):
         holder = session(uid(number), on, node_checks=(MIRROR_CHECK,), **fields)
-        assert self.commit(c.CreateSession(holder), lock(key, number))
+        assert self.commit(CreateSession(holder), lock(key, number))
 
     async def read(self, target, **_):
         return await self.request("GET", target)
@@ -102,7 +105,7 @@ class Leader(Context):
         self.is_holding, self.holds = False, 0
         self.state.offset = self.state.restored_at = HEAD_START
         self.log.with_history()
-        self.commit(c.RegisterEntity(node("host"), checks=(check("host", "serfHealth"),)))
+        self.commit(RegisterEntity(node("host"), checks=(check("host", "serfHealth"),)))
         access = ConsulAccess(addresses=("http://consul",))
         self.state.migration.extend([Migration(id=self.id, phase="mirroring", consul=access)])
         self.task = None
@@ -127,7 +130,7 @@ class Leader(Context):
         self.log.time = int(self.clock.wall() * SECOND)
         return self.log.commit(*commands)
 
-    async def write(self, command, origin=c.SERVER):
+    async def write(self, command, origin=SERVER):
         await self.clock.sleep(LATENCY)
         return self.commit(command)
 
@@ -144,13 +147,13 @@ class Leader(Context):
         await self.clock.sleep(LATENCY)
 
     async def release(self):
-        await self.write(c.DeregisterEntity("old"))
+        await self.write(DeregisterEntity("old"))
 
     async def compare(self):
         return self.differences
 
     async def begin(self, **options):
-        await self.cutover.begin(CutoverOptions(**options), c.SERVER)
+        await self.cutover.begin(CutoverOptions(**options), SERVER)
 
     async def finish(self, **options):
         """Run an attempt to its end, and return why it failed."""
@@ -163,8 +166,8 @@ class Leader(Context):
         raise AssertionError("the attempt does not end")
 
     def can_lock(self, key):
-        return self.commit(c.CreateSession(session(uid(99), "host")), lock(key, 99))
+        return self.commit(CreateSession(session(uid(99), "host")), lock(key, 99))
 
 
 def lock(key, number):
-    return c.LockKey(key=key, value=b"held", flags=7, session=uid(number))
+    return LockKey(key=key, value=b"held", flags=7, session=uid(number))

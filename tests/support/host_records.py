@@ -4,7 +4,7 @@ from hashlib import sha256
 from random import Random
 
 from lictor.registry.hosts import agent_ca
-from lictor.registry.model import commands as c
+from lictor.registry.model.commands.hosts import AdoptHosts, EnrollHost, SetInvitation
 from lictor.registry.model.hosts import (
     AgentRoot,
     Host,
@@ -34,7 +34,7 @@ def host(name, **fields):
 def adopt(*hosts, root="root"):
     roots = (AgentRoot(key_id=root, certificate="", expires_at=FAR_FUTURE),)
     trust = HostTrust(generation=1, roots=roots, signing_key_id=root)
-    return c.AdoptHosts(trust, HostSecrets(root_keys={root: f"key of {root}"}), hosts)
+    return AdoptHosts(trust, HostSecrets(root_keys={root: f"key of {root}"}), hosts)
 
 
 def adoption_body(now, *names):
@@ -46,7 +46,7 @@ def adoption_body(now, *names):
 
 def invite(secret="secret", **fields):
     hashed, defaults = digest(secret), {"datacenter": "dc1", "expires_at": FAR_FUTURE}
-    return c.SetInvitation(
+    return SetInvitation(
         Invitation(id=invitation_id(hashed), secret_hash=hashed, **defaults | fields)
     )
 
@@ -54,4 +54,4 @@ def invite(secret="secret", **fields):
 def enroll(name, secret="secret", *, key=None, datacenter="dc1", **fields):
     """The key ID is by default the name."""
     key = key or name
-    return c.EnrollHost(datacenter, name, key, digest(secret), tokens_for(key), **fields)
+    return EnrollHost(datacenter, name, key, digest(secret), tokens_for(key), **fields)

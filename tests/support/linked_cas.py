@@ -9,7 +9,7 @@ from prometheus_client import CollectorRegistry
 
 from lictor.connect.ca import certificates, spiffe
 from lictor.registry.errors import Unavailable
-from lictor.registry.model.questions import ReadCARoots
+from lictor.registry.model.questions.mesh import ReadCARoots
 from lictor.registry.server.ca.authority import CAManager
 from lictor.registry.server.ca.metrics import AuthorityMetrics
 from lictor.registry.server.federation.primary import Primary

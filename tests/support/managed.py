@@ -11,7 +11,7 @@ from lictor.registry.config import sources
 from lictor.registry.config.enrolled import enrolled_defaults
 from lictor.registry.hosts import agent_ca, invitation_text
 from lictor.registry.hosts.credentials import read_credentials
-from lictor.registry.model.commands import EnrollHost
+from lictor.registry.model.commands.hosts import EnrollHost
 from lictor.registry.model.hosts import new_tokens
 from support.polling import eventually
 from support.site.folders import Folders

@@ -19,10 +19,13 @@ from lictor.registry.http.api.table import GROUPS
 from lictor.registry.http.routing.interfaces import HTTPConfig
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.http.server.server import HTTPServer
-from lictor.registry.model.commands import SERVER, AnyCommand, Origin, RegisterEntity
+from lictor.registry.model.commands.base import SERVER, Origin
+from lictor.registry.model.commands.catalog import RegisterEntity
+from lictor.registry.model.commands.log_entry import AnyCommand
 from lictor.registry.model.format_version import FORMAT_VERSION
-from lictor.registry.model.operator import AnyOperatorRequest, ReportAudit
-from lictor.registry.model.questions import Mode, Question
+from lictor.registry.model.operator.audit import ReportAudit
+from lictor.registry.model.operator.union import AnyOperatorRequest
+from lictor.registry.model.questions.base import Mode, Question
 from lictor.registry.model.records import SERF_HEALTH, Session
 from lictor.registry.queries.answer import Answer
 from lictor.registry.rpc.protocol import Area

@@ -8,7 +8,7 @@ import asyncio
 from functools import partial
 
 from lictor.registry.model.acl import ACLPolicy, ACLToken, Link
-from lictor.registry.model.commands import SetPolicy, SetToken
+from lictor.registry.model.commands.acl import SetPolicy, SetToken
 from support.polling import eventually
 from support.simulated_cluster import simulated
 

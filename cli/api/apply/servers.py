@@ -29,7 +29,7 @@ from lictor.registry.model.apply import (
     entry_write,
     is_claimed,
 )
-from lictor.registry.model.commands import DeleteConfigEntry
+from lictor.registry.model.commands.mesh import DeleteConfigEntry
 from lictor.registry.model.records import AnyConfigEntry, ServiceIntentions
 
 from .changes import Change, Item, entry_ids

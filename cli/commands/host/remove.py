@@ -15,7 +15,7 @@ from lictor.client.http.blocking import HTTPClient
 from lictor.process.errors import Failure, error_prefix
 from lictor.process.json_output import to_json
 from lictor.process.terminal import echo, echo_block, echo_data
-from lictor.registry.model.operator import HostRemoval
+from lictor.registry.model.operator.hosts import HostRemoval
 
 MESH_NOTE: Final = f"""
 Its proxies close when its agent learns of the removal. But its mesh certificates

@@ -16,7 +16,8 @@ from lictor.process.errors import Failure, error_prefix
 from lictor.process.json_output import to_json
 from lictor.process.terminal import echo, echo_block, echo_data
 from lictor.registry.compat import durations
-from lictor.registry.model.operator import AgentCallers, Peers, ServerState, StateReport
+from lictor.registry.model.operator.agents import AgentCallers
+from lictor.registry.model.operator.cluster import Peers, ServerState, StateReport
 from lictor.registry.model.quota import QuotaStatus, mebibytes
 from lictor.registry.model.responses import AutopilotConfiguration, Usage
 from lictor.runtime.escaping import escape

@@ -20,7 +20,7 @@ from lictor.connect.xds.feed import Feed
 from lictor.connect.xds.local_agent import LocalAgent
 from lictor.connect.xds.status import PENDING, REJECTED, shortened
 from lictor.registry.errors import InvalidRequest, RegistryError, TooLarge, Unavailable
-from lictor.registry.model.operator import ReportProxy
+from lictor.registry.model.operator.mesh import ReportProxy
 
 log = structlog.get_logger("xds")
 

@@ -8,7 +8,7 @@ from lictor.connect.traffic.tap import Tap, TapAssignment, TapBatch, TapBuffer, 
 from lictor.connect.traffic.tap_forwarder import SEND_TIMEOUT, TapForwarder
 from lictor.connect.xds.local_agent import LocalAgent
 from lictor.registry.errors import RegistryError
-from lictor.registry.model.operator import FeedTaps
+from lictor.registry.model.operator.mesh import FeedTaps
 from lictor.registry.rpc.timeouts import within
 
 log = structlog.get_logger("xds")

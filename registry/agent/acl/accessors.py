@@ -7,7 +7,7 @@ from typing import Final
 
 from lictor.registry.backend.interface import Backend
 from lictor.registry.errors import RegistryError
-from lictor.registry.model.questions import ReadRights
+from lictor.registry.model.questions.acl import ReadRights
 from lictor.runtime.lru import LRUMap
 from lictor.runtime.tasks import TaskSet, cancel_and_wait
 

@@ -18,7 +18,7 @@ from lictor.registry.acl.authorizer import MANAGEMENT, Authorizer, Grant, compil
 from lictor.registry.acl.permissions import DENIED
 from lictor.registry.acl.token_cache import TokenCache
 from lictor.registry.errors import NoLeader, NoToken, PermissionDenied, RegistryError
-from lictor.registry.model.questions import ReadRights
+from lictor.registry.model.questions.acl import ReadRights
 from lictor.registry.queries.token_lookup import NOT_FOUND
 from lictor.runtime.cache_budget import CacheBudget
 from lictor.runtime.interfaces import Clock

@@ -10,7 +10,7 @@ import structlog
 from lictor.registry.backend.interface import Registry
 from lictor.registry.errors import RegistryError
 from lictor.registry.model.definitions import CheckRules
-from lictor.registry.model.questions import NodeChecks, NodeServices
+from lictor.registry.model.questions.catalog import NodeChecks, NodeServices
 from lictor.registry.model.records import CRITICAL
 from lictor.runtime.interfaces import Clock
 

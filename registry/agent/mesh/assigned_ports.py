@@ -9,7 +9,9 @@ import structlog
 
 from lictor.registry.backend.interface import Registry
 from lictor.registry.errors import Gone, InvalidRequest, NoLeader, RegistryError
-from lictor.registry.model.questions import At, NodeServices, Question
+from lictor.registry.model.questions.base import Question
+from lictor.registry.model.questions.catalog import NodeServices
+from lictor.registry.model.questions.wrappers import At
 from lictor.registry.rpc.timeouts import within
 from lictor.runtime.interfaces import Clock
 

@@ -30,7 +30,7 @@ from lictor.registry.agent.responses import Leaf
 from lictor.registry.backend.interface import LeafSigner
 from lictor.registry.errors import NoToken, PermissionDenied, Refused, RegistryError
 from lictor.registry.limits.shares import Owner, Shares
-from lictor.registry.model.questions import ReadCARoots
+from lictor.registry.model.questions.mesh import ReadCARoots
 from lictor.registry.model.responses import RENEWAL_SPREAD, CARoots, IssuedLeaf
 from lictor.runtime.interfaces import Runtime
 from lictor.runtime.tasks import cancel_and_wait

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from lictor.connect.traffic.tap import LEASE, MAX_RATE, TappedRequest
 from lictor.registry.backend.interface import Backend
 from lictor.registry.errors import NoLeader, Overloaded, RegistryError, Unavailable
-from lictor.registry.model.operator import CloseTap, ReadTap
+from lictor.registry.model.operator.mesh import CloseTap, ReadTap
 from lictor.registry.model.tap import TapInstance, TapPage, TapUpdate
 from lictor.registry.rpc.timeouts import within
 from lictor.runtime.interfaces import Clock

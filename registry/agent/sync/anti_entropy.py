@@ -32,8 +32,10 @@ from lictor.registry.errors import (
 )
 from lictor.registry.limits.rate_limits import retry_overloaded
 from lictor.registry.model.agent_health import SyncFault
-from lictor.registry.model.commands import SERVER, AnyCommand, DeregisterEntity, RegisterEntity
-from lictor.registry.model.questions import NodeChecks, NodeServices
+from lictor.registry.model.commands.base import SERVER
+from lictor.registry.model.commands.catalog import DeregisterEntity, RegisterEntity
+from lictor.registry.model.commands.log_entry import AnyCommand
+from lictor.registry.model.questions.catalog import NodeChecks, NodeServices
 from lictor.registry.model.records import SERF_HEALTH, HealthCheck, Node
 from lictor.runtime.backoff import backoff_delay
 from lictor.runtime.conditions import redacted

@@ -16,7 +16,8 @@ from lictor.registry.agent.local_state import LocalState
 from lictor.registry.backend.interface import Registry
 from lictor.registry.errors import InvalidRequest, Refused
 from lictor.registry.model import failed_checks
-from lictor.registry.model.commands import SERVER, RegisterEntity
+from lictor.registry.model.commands.base import SERVER
+from lictor.registry.model.commands.catalog import RegisterEntity
 from lictor.registry.model.records import CRITICAL, PASSING, HealthCheck
 from lictor.runtime.interfaces import Clock
 

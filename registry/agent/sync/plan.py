@@ -14,7 +14,8 @@ from typing import Final
 import msgspec
 
 from lictor.registry.agent.local_state import LocalState
-from lictor.registry.model.commands import AnyCommand, DeregisterEntity, RegisterEntity
+from lictor.registry.model.commands.catalog import DeregisterEntity, RegisterEntity
+from lictor.registry.model.commands.log_entry import AnyCommand
 from lictor.registry.model.records import PASSING, SERF_HEALTH, HealthCheck, Node, NodeService
 
 SERVER_SERVICE: Final = "consul"

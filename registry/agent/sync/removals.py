@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Final, Literal, TypeAlias
 
-from lictor.registry.model.commands import DeregisterEntity
+from lictor.registry.model.commands.catalog import DeregisterEntity
 from lictor.registry.model.records import Record
 
 Kind: TypeAlias = Literal["service", "check"]

@@ -17,7 +17,8 @@ from typing import NamedTuple
 import msgspec
 
 from lictor.registry.agent.local_state import LocalCheck, LocalState
-from lictor.registry.model.commands import AnyCommand, RegisterEntity
+from lictor.registry.model.commands.catalog import RegisterEntity
+from lictor.registry.model.commands.log_entry import AnyCommand
 from lictor.registry.model.records import HealthCheck
 
 from .removals import Entity, Kind, Removal

@@ -27,9 +27,9 @@ from lictor.registry.model.apply import (
     WriteStep,
     entry_write,
 )
-from lictor.registry.model.commands import DeleteConfigEntry
+from lictor.registry.model.commands.mesh import DeleteConfigEntry
 from lictor.registry.model.format_version import NeedsUpgrade, for_version
-from lictor.registry.model.questions import FindClaims, TryWrites
+from lictor.registry.model.questions.txn import FindClaims, TryWrites
 from lictor.registry.model.records import Record
 
 from .kv import validate_key

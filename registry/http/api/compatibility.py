@@ -44,9 +44,16 @@ from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import Handler, Route
 from lictor.registry.limits.budget import spend
 from lictor.registry.limits.input_limits import KIB
-from lictor.registry.model import questions as q
-from lictor.registry.model.commands import Command
-from lictor.registry.model.operator import HealthReport, ReadHealth
+from lictor.registry.model.commands.base import Command
+from lictor.registry.model.operator.cluster import HealthReport, ReadHealth
+from lictor.registry.model.questions.acl import (
+    ReadAuthMethod,
+    ReadBindingRule,
+    ReadPolicy,
+    ReadRole,
+    ReadToken,
+)
+from lictor.registry.model.questions.base import Question
 from lictor.registry.queries.answer import Answer
 
 from .acl.routes import stored_record
@@ -161,7 +168,7 @@ async def _read_acl(status: int, subject: str, handler: Handler, request: Reques
 
 
 async def _delete_acl(
-    what: str, question: Callable[[str], q.Question], handler: Handler, request: Request
+    what: str, question: Callable[[str], Question], handler: Handler, request: Request
 ) -> Outcome:
     """A 404 if there was no such record. It is deleted anyway: a replica may be behind."""
     existed = True
@@ -365,11 +372,11 @@ CHANGES: Final[dict[str, Change]] = {
     "GET /v1/acl/token/self": _read_token,
     "GET /v1/acl/policy/": _read_policy,
     "GET /v1/acl/policy/name/": _read_policy,
-    "DELETE /v1/acl/token/": partial(_delete_acl, "token", q.ReadToken),
-    "DELETE /v1/acl/policy/": partial(_delete_acl, "policy", q.ReadPolicy),
-    "DELETE /v1/acl/role/": partial(_delete_acl, "role", q.ReadRole),
-    "DELETE /v1/acl/binding-rule/": partial(_delete_acl, "binding rule", q.ReadBindingRule),
-    "DELETE /v1/acl/auth-method/": partial(_delete_acl, "auth method", q.ReadAuthMethod),
+    "DELETE /v1/acl/token/": partial(_delete_acl, "token", ReadToken),
+    "DELETE /v1/acl/policy/": partial(_delete_acl, "policy", ReadPolicy),
+    "DELETE /v1/acl/role/": partial(_delete_acl, "role", ReadRole),
+    "DELETE /v1/acl/binding-rule/": partial(_delete_acl, "binding rule", ReadBindingRule),
+    "DELETE /v1/acl/auth-method/": partial(_delete_acl, "auth method", ReadAuthMethod),
     "POST /v1/acl/logout": _log_out,
     "PUT /v1/config": _write_entry,
     "GET /v1/discovery-chain/": _chain,

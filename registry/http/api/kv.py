@@ -32,8 +32,7 @@ from lictor.registry.http.routing.route_options import (
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.limits import input_limits
 from lictor.registry.limits.budget import LOOP_BUDGET, metered
-from lictor.registry.model.commands import (
-    AnyCommand,
+from lictor.registry.model.commands.kv import (
     CompareAndDeleteKey,
     CompareAndSetKey,
     DeleteKey,
@@ -42,7 +41,8 @@ from lictor.registry.model.commands import (
     SetKey,
     UnlockKey,
 )
-from lictor.registry.model.questions import ListKeys, NameKeys, ReadKey, SearchKeys
+from lictor.registry.model.commands.log_entry import AnyCommand
+from lictor.registry.model.questions.kv import ListKeys, NameKeys, ReadKey, SearchKeys
 from lictor.registry.model.records import KVEntry
 from lictor.registry.model.responses import KeySearch
 from lictor.registry.queries.answer import Answer

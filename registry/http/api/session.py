@@ -24,8 +24,9 @@ from lictor.registry.http.routing.route_options import (
     VALIDATES_OPTIONS,
 )
 from lictor.registry.http.routing.routes import RouteTable
-from lictor.registry.model.commands import Command, CreateSession, DestroySession
-from lictor.registry.model.questions import ListSessions, NodeSessions, ReadSession
+from lictor.registry.model.commands.base import Command
+from lictor.registry.model.commands.sessions import CreateSession, DestroySession
+from lictor.registry.model.questions.sessions import ListSessions, NodeSessions, ReadSession
 from lictor.registry.model.records import SERF_HEALTH, Record, Session, SessionServiceCheck
 from lictor.runtime.interfaces import uuid4
 

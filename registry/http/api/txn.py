@@ -24,7 +24,7 @@ from lictor.registry.http.routing.route_options import AUDIT_DENIED, RPC
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.limits.budget import LOOP_BUDGET, metered, spend
 from lictor.registry.limits.input_limits import TXN_OPERATIONS
-from lictor.registry.model.commands import (
+from lictor.registry.model.commands.txn import (
     ApplyOperations,
     CheckOperation,
     GetCheck,
@@ -36,7 +36,7 @@ from lictor.registry.model.commands import (
     Reading,
     ServiceOperation,
 )
-from lictor.registry.model.questions import ReadOperations
+from lictor.registry.model.questions.txn import ReadOperations
 from lictor.registry.model.records import (
     DEFAULT_WEIGHTS,
     NO_CONNECT,

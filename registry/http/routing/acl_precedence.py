@@ -15,8 +15,8 @@ from lictor.registry.acl.authorizer import Access
 from lictor.registry.acl.permissions import require
 from lictor.registry.backend.interface import Reader
 from lictor.registry.errors import PermissionDenied, Refused, RegistryError
-from lictor.registry.model.commands import Command
-from lictor.registry.model.questions import ReadRights
+from lictor.registry.model.commands.base import Command
+from lictor.registry.model.questions.acl import ReadRights
 
 from .options import UnknownDatacenter
 from .outcomes import Ask, Outcome

@@ -13,8 +13,8 @@ from lictor import phrases
 from lictor.error_codes import DENIALS, ErrorCode
 from lictor.registry.fsm.audit_names import targets
 from lictor.registry.model.audit import MAX_TEXT, shortened, within_report_limit
-from lictor.registry.model.commands import CreateSession
-from lictor.registry.model.operator import AuditedRequest
+from lictor.registry.model.commands.sessions import CreateSession
+from lictor.registry.model.operator.audit import AuditedRequest
 
 from .request import Request
 from .routes import Route

@@ -11,7 +11,7 @@ from msgspec import field
 from lictor.registry.agent.facade import AgentFacade as AgentAccess
 from lictor.registry.limits import input_limits
 from lictor.registry.model.dns_explanation import DNSExplanation
-from lictor.registry.model.questions import Mode
+from lictor.registry.model.questions.base import Mode
 from lictor.registry.model.records import HealthCheck
 from lictor.registry.model.server_tags import COMPATIBLE_VERSION
 from lictor.registry.queries.blocking import DEFAULT_WAIT, MAX_WAIT

@@ -17,7 +17,7 @@ from lictor.registry.compat import durations, unsupported
 from lictor.registry.compat.url import BadNumber, Query, parse_uint
 from lictor.registry.errors import Refused
 from lictor.registry.limits import input_limits
-from lictor.registry.model.questions import Mode
+from lictor.registry.model.questions.base import Mode
 
 from .errors import StatusError, bad_request
 from .interfaces import HTTPConfig

@@ -18,8 +18,9 @@ from typing_extensions import TypeVar
 
 from lictor.error_codes import ErrorCode, code_of_status
 from lictor.registry.compat.encoding import encode_json
-from lictor.registry.model.commands import AnyCommand, Command
-from lictor.registry.model.questions import Question
+from lictor.registry.model.commands.base import Command
+from lictor.registry.model.commands.log_entry import AnyCommand
+from lictor.registry.model.questions.base import Question
 from lictor.registry.queries.answer import Answer
 
 JSON = "application/json"

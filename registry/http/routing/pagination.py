@@ -21,7 +21,7 @@ from lictor.registry.compat.encoding import encode_json, units_of
 from lictor.registry.compat.url import BadNumber, Query, parse_uint
 from lictor.registry.filter import Fields, compile_filter
 from lictor.registry.limits.budget import metered, ordered, spend
-from lictor.registry.model.questions import length_of
+from lictor.registry.model.questions.base import length_of
 from lictor.registry.queries.answer import Answer
 from lictor.runtime.cache_budget import CacheBudget
 from lictor.runtime.lru import SizedLRU

@@ -7,7 +7,8 @@ from datetime import UTC, datetime, timedelta
 from typing import Final
 
 from lictor.registry.compat.url import quoted
-from lictor.registry.model.questions import At, Question
+from lictor.registry.model.questions.base import Question
+from lictor.registry.model.questions.wrappers import At
 
 from .errors import bad_request
 from .request import Request

@@ -22,7 +22,8 @@ from lictor.registry.compat.url import BadNumber, Query, parse_bool, parse_uint
 from lictor.registry.errors import Refused, RegistryError
 from lictor.registry.limits.input_limits import KIB
 from lictor.registry.limits.workers import Workers
-from lictor.registry.model.commands import AnyCommand, Command, Origin
+from lictor.registry.model.commands.base import Command, Origin
+from lictor.registry.model.commands.log_entry import AnyCommand
 from lictor.registry.telemetry.intervals import Intervals
 from lictor.runtime.interfaces import Runtime
 from lictor.runtime.lru import LRUMap, SizedLRU

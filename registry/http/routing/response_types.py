@@ -7,8 +7,8 @@ from inspect import get_annotations
 from types import UnionType
 from typing import Union, get_args, get_origin
 
-from lictor.registry.model.commands import Command
-from lictor.registry.model.questions import Question
+from lictor.registry.model.commands.base import Command
+from lictor.registry.model.questions.base import Question
 from lictor.registry.queries.evaluate import RESULTS
 
 from .outcomes import Ask, Propose, Render, Reply, Stream

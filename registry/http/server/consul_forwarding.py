@@ -21,12 +21,12 @@ from lictor.registry.http.routing.outcomes import Render, Reply
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.response import canonical
 from lictor.registry.http.routing.routes import Route
-from lictor.registry.model.commands import (
-    CreateSession,
+from lictor.registry.model.commands.mesh import (
     DeleteConfigEntry,
     SetConfigEntry,
     SetServiceIntentions,
 )
+from lictor.registry.model.commands.sessions import CreateSession
 from lictor.registry.model.migration.forwarding import (
     FORWARDED,
     KEY,
@@ -35,7 +35,7 @@ from lictor.registry.model.migration.forwarding import (
     ForwardedResponse,
     ForwardedSession,
 )
-from lictor.registry.model.operator import ForwardToConsul
+from lictor.registry.model.operator.migration import ForwardToConsul
 from lictor.registry.model.records import Session
 from lictor.registry.state.commands.mesh.dry_run import target_of
 from lictor.runtime.backoff import Backoff

@@ -31,8 +31,8 @@ from lictor.registry.http.routing.routes import Handler, Match, Route, Router
 from lictor.registry.limits.gate import Job, Slot
 from lictor.registry.limits.rate_limits import RateLimiter
 from lictor.registry.limits.workers import CHEAP_UNITS
-from lictor.registry.model.commands import Command
-from lictor.registry.model.questions import Question
+from lictor.registry.model.commands.base import Command
+from lictor.registry.model.questions.base import Question
 from lictor.runtime.backoff import backoff_delay
 
 from . import large_bodies

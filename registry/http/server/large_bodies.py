@@ -22,7 +22,7 @@ from lictor.registry.http.routing.outcomes import Outcome
 from lictor.registry.http.routing.request import LARGE_BODY, Request
 from lictor.registry.http.routing.routes import Handler, Route
 from lictor.registry.limits.workers import write_weight
-from lictor.registry.model.questions import ReadRights
+from lictor.registry.model.questions.acl import ReadRights
 from lictor.registry.queries.token_resolver import is_migration_operator
 
 VALUE_LIMIT: Final = "kv_max_value_size"

@@ -21,7 +21,8 @@ from lictor.registry.http.routing.request import ServerContext
 from lictor.registry.http.routing.response import Wire, cache_headers
 from lictor.registry.limits.budget import LOOP_BUDGET, spend
 from lictor.registry.limits.rate_limits import RateLimiter
-from lictor.registry.model.questions import Filtered, Near, Question
+from lictor.registry.model.questions.base import Question
+from lictor.registry.model.questions.wrappers import Filtered, Near
 from lictor.registry.queries.answer import Answer
 from lictor.registry.queries.blocking import BlockingQueries, BlockingQuery
 from lictor.registry.queries.evaluate import FILTERS, LOOKUPS, NEAR

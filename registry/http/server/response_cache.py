@@ -29,7 +29,7 @@ from lictor.registry.backend.interface import LocalReader
 from lictor.registry.errors import RegistryError
 from lictor.registry.http.routing.response import Wire, contact_lines
 from lictor.registry.limits.rate_limits import RateLimiter
-from lictor.registry.model.questions import WithToken
+from lictor.registry.model.questions.wrappers import WithToken
 from lictor.registry.queries.answer import Answer
 from lictor.runtime.cache_budget import CacheBudget
 from lictor.runtime.interfaces import Clock

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 from lictor.registry.compat.catalog_txn import batches
 from lictor.registry.errors import InvalidRequest, Refused, TooLarge
 from lictor.registry.migration.context import Context
-from lictor.registry.model.commands import MirrorNode
+from lictor.registry.model.commands.migration import MirrorNode
 from lictor.registry.model.records import HealthCheck, Node, NodeService
 
 from .plan import AnyRecord, Key, Plan, key_of

@@ -15,7 +15,7 @@ import msgspec
 from lictor.raft.errors import RaftError
 from lictor.registry.errors import RegistryError, Unavailable
 from lictor.registry.migration.context import Context
-from lictor.registry.model.commands import ReleaseNodes
+from lictor.registry.model.commands.migration import ReleaseNodes
 from lictor.registry.model.migration.record import ACTIVE
 from lictor.registry.model.records import SERF_HEALTH
 from lictor.registry.state.commands.catalog import owner_of

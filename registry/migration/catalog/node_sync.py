@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from lictor.registry.limits.budget import LOOP_BUDGET, Budget, OverBudget, offloaded
 from lictor.registry.migration.consul import ConsulRefused
 from lictor.registry.migration.context import Context
-from lictor.registry.model.commands import SetNodeOwner
+from lictor.registry.model.commands.migration import SetNodeOwner
 from lictor.registry.model.migration.record import MIRROR_CHECK
 from lictor.registry.model.records import Node
 from lictor.registry.state.commands.catalog import owner_of

@@ -23,7 +23,8 @@ from lictor.registry.limits.budget import offloaded
 from lictor.registry.migration import archives
 from lictor.registry.migration.context import Context
 from lictor.registry.migration.replication.losses import new_losses
-from lictor.registry.model.commands import BeginCutover, CompleteCutover, FailCutover, Origin
+from lictor.registry.model.commands.base import Origin
+from lictor.registry.model.commands.migration import BeginCutover, CompleteCutover, FailCutover
 from lictor.registry.model.migration.cutover import MAX_HOLD, CutoverOptions
 from lictor.registry.model.migration.record import NARROW_WILDCARDS
 from lictor.registry.rpc.timeouts import within

@@ -15,7 +15,7 @@ from lictor.raft.config import RaftConfig
 from lictor.registry.compat.url import quoted
 from lictor.registry.limits.budget import metered
 from lictor.registry.migration.replication.losses import new_losses
-from lictor.registry.model.commands import StageCutover
+from lictor.registry.model.commands.migration import StageCutover
 from lictor.registry.model.migration.cutover import Baseline
 from lictor.registry.model.migration.record import MIRROR_CHECK, Migration
 from lictor.registry.model.records import SERF_HEALTH, KVEntry, Session, SessionServiceCheck

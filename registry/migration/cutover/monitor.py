@@ -14,7 +14,7 @@ from lictor.registry.errors import RegistryError
 from lictor.registry.limits.budget import offloaded
 from lictor.registry.migration import archives
 from lictor.registry.migration.context import Context
-from lictor.registry.model.commands import SetMigrationAccess, UpdateCutover
+from lictor.registry.model.commands.migration import SetMigrationAccess, UpdateCutover
 from lictor.registry.model.migration.record import ConsulAccess
 from lictor.registry.state.commands.sessions import MAX_LOCK_DELAY
 

@@ -14,7 +14,10 @@ from typing import Final
 from lictor.registry.compat.durations import NANOSECONDS
 from lictor.registry.errors import RegistryError
 from lictor.registry.migration.context import Context
-from lictor.registry.model import commands as c
+from lictor.registry.model.commands.kv import LockKey
+from lictor.registry.model.commands.log_entry import AnyCommand
+from lictor.registry.model.commands.migration import UpdateCutover
+from lictor.registry.model.commands.txn import ApplyOperations, KeyOperation
 from lictor.registry.rpc.timeouts import within
 from lictor.registry.state.commands.sessions import MAX_LOCK_DELAY
 from lictor.runtime.lru import LRUMap
@@ -35,12 +38,12 @@ class UnlistedDelays:
         self._probes = asyncio.Semaphore(MAX_PROBES)
         self._checked: LRUMap[str, bool] = LRUMap(MAX_REMEMBERED)
 
-    def unchecked(self, command: c.AnyCommand) -> Sequence[str]:
+    def unchecked(self, command: AnyCommand) -> Sequence[str]:
         """The keys that ``command`` locks, and that may have an unknown delay."""
-        if isinstance(command, c.LockKey):
+        if isinstance(command, LockKey):
             keys = [command.key]
-        elif isinstance(command, c.ApplyOperations):
-            steps = (each for each in command.operations if isinstance(each, c.KeyOperation))
+        elif isinstance(command, ApplyOperations):
+            steps = (each for each in command.operations if isinstance(each, KeyOperation))
             keys = [each.key for each in steps if each.verb == "lock"]
         else:
             return ()
@@ -57,7 +60,7 @@ class UnlistedDelays:
         except RegistryError:
             found = set(keys)
         if found:
-            await context.write(c.UpdateCutover(context.id, found_delays=tuple(sorted(found))))
+            await context.write(UpdateCutover(context.id, found_delays=tuple(sorted(found))))
         for key in keys:
             self._checked.put(key, value=True)
 

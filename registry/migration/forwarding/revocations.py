@@ -9,7 +9,7 @@ from lictor.error_codes import ErrorCode
 from lictor.registry.migration.connections import Response
 from lictor.registry.migration.context import Context
 from lictor.registry.migration.replication.copies import is_own
-from lictor.registry.model.commands import ApplyConsulChanges
+from lictor.registry.model.commands.migration import ApplyConsulChanges
 from lictor.registry.model.migration.forwarding import ForwardedRequest
 from lictor.registry.model.replication import ConsulChanges
 from lictor.registry.queries.token_lookup import stored_token

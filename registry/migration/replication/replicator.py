@@ -13,7 +13,8 @@ import structlog
 from lictor.registry.errors import RegistryError
 from lictor.registry.migration.context import Context
 from lictor.registry.migration.start.preflight import down_policy_refusals
-from lictor.registry.model.commands import ApplyConsulChanges, StageChanges
+from lictor.registry.model.commands.federation import StageChanges
+from lictor.registry.model.commands.migration import ApplyConsulChanges
 from lictor.registry.model.replication import ConsulChanges, StagedPart
 from lictor.registry.server.federation.stream import PART_BYTES
 from lictor.registry.snapshots.losses import Loss

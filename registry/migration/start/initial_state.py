@@ -7,7 +7,7 @@ from typing import Final
 
 from lictor.registry.migration import archives
 from lictor.registry.migration.consul import ConsulClient
-from lictor.registry.model.commands import Origin
+from lictor.registry.model.commands.base import Origin
 from lictor.registry.model.migration.record import Migration
 from lictor.registry.model.records import SERF_HEALTH
 from lictor.registry.server.server import Server

@@ -20,7 +20,8 @@ from lictor.registry.migration.continuity import break_between, read_fingerprint
 from lictor.registry.migration.hosts import hosts_of
 from lictor.registry.migration.replication.losses import accepted_by_import, digests
 from lictor.registry.migration.replication.replicator import Replicator
-from lictor.registry.model.commands import Origin, SetMigrationAccess
+from lictor.registry.model.commands.base import Origin
+from lictor.registry.model.commands.migration import SetMigrationAccess
 from lictor.registry.model.migration.api import MigrationPlan
 from lictor.registry.model.migration.record import (
     DEFAULT_MAX_STALE,
@@ -28,7 +29,7 @@ from lictor.registry.model.migration.record import (
     Fingerprint,
     Migration,
 )
-from lictor.registry.model.operator import StartMigration
+from lictor.registry.model.operator.migration import StartMigration
 from lictor.registry.server.server import Server
 from lictor.registry.snapshots.consul.differences import differences
 from lictor.registry.snapshots.consul.wildcards import added_links, consul_rules

@@ -14,7 +14,6 @@ from lictor.registry.acl.authorizer import Authorizer
 from lictor.registry.acl.templated_policies import services_of
 from lictor.registry.errors import NoToken, ReadElsewhere
 from lictor.registry.limits.budget import metered, ordered, spend
-from lictor.registry.model import questions as q
 from lictor.registry.model.acl import (
     ACLPolicy,
     ACLRole,
@@ -24,6 +23,21 @@ from lictor.registry.model.acl import (
     Link,
     ResolvedToken,
     secret_digest,
+)
+from lictor.registry.model.questions.acl import (
+    ListAuthMethods,
+    ListBindingRules,
+    ListPolicies,
+    ListRoles,
+    ListTokens,
+    ReadAuthMethod,
+    ReadBindingRule,
+    ReadOwnToken,
+    ReadPolicy,
+    ReadRights,
+    ReadRole,
+    ReadToken,
+    ResolveToken,
 )
 from lictor.registry.queries.acl_filter import HIDDEN, Caller, public, requires
 from lictor.registry.queries.declarations import During, Matches, query
@@ -47,14 +61,14 @@ def _require_tokens_here(caller: Caller) -> None:
         raise ReadElsewhere("global tokens are read in the primary datacenter")
 
 
-def _visible_token(caller: Caller, _: q.ReadToken, token: ACLToken | None) -> ACLToken | None:
+def _visible_token(caller: Caller, _: ReadToken, token: ACLToken | None) -> ACLToken | None:
     if token is None:
         _require_tokens_here(caller)
     caller.require("acl", "", "read")
     return None if token is None else visible_token(caller.authorizer, token)
 
 
-def _visible_tokens(view: View, caller: Caller, question: q.ListTokens, _: Matches) -> object:
+def _visible_tokens(view: View, caller: Caller, question: ListTokens, _: Matches) -> object:
     _require_tokens_here(caller)
     caller.require("acl", "", "read")
     return [visible_token(caller.authorizer, each) for each in metered(list_tokens(view, question))]
@@ -68,13 +82,13 @@ def visible_token(reader: Authorizer, token: ACLToken) -> ACLToken:
 
 
 @query(acl=_visible_token, since_rpc=2)
-def read_token(view: View, question: q.ReadToken) -> ACLToken | None:
+def read_token(view: View, question: ReadToken) -> ACLToken | None:
     """See :class:`~.questions.ReadToken`."""
     found = view.get(view.state.tokens, question.accessor)
     return None if found is None else _named(view, found)
 
 
-def _own_token(view: View, caller: Caller, question: q.ReadOwnToken, _: Matches) -> object:
+def _own_token(view: View, caller: Caller, question: ReadOwnToken, _: Matches) -> object:
     """The secret is the proof. The token is read anew, although it may be cached."""
     if question.secret and stored_token(caller.view.state, question.secret) is None:
         _require_tokens_here(caller)
@@ -82,7 +96,7 @@ def _own_token(view: View, caller: Caller, question: q.ReadOwnToken, _: Matches)
 
 
 @query(acl=During(_own_token), since_rpc=2)
-def read_own_token(view: View, question: q.ReadOwnToken) -> ACLToken | None:
+def read_own_token(view: View, question: ReadOwnToken) -> ACLToken | None:
     """See :class:`~.questions.ReadOwnToken`."""
     if (stored := token_of(view, question.secret)) is not None or not question.secret:
         return None if stored is None or has_expired(view.state, stored) else _named(view, stored)
@@ -100,7 +114,7 @@ def read_own_token(view: View, question: q.ReadOwnToken) -> ACLToken | None:
 
 
 @query(acl=public, since_rpc=10)
-def resolve_token(view: View, question: q.ResolveToken) -> ResolvedToken:
+def resolve_token(view: View, question: ResolveToken) -> ResolvedToken:
     """See :class:`~.questions.ResolveToken`."""
     state = view.state
     own = view.get(state.primary_identity, ONLY)
@@ -143,7 +157,7 @@ def token_of(view: View, secret: str) -> ACLToken | None:
 
 
 @query(acl=During(_visible_tokens), since_rpc=2)
-def list_tokens(view: View, question: q.ListTokens) -> list[ACLToken]:
+def list_tokens(view: View, question: ListTokens) -> list[ACLToken]:
     """See :class:`~.questions.ListTokens`."""
     tokens = view.state.tokens
     filters = (("policy", question.policy), ("role", question.role), ("method", question.method))
@@ -160,27 +174,27 @@ def _services(token: ACLToken) -> list[str]:
 
 
 @query(acl=requires("acl"), since_rpc=2, lookup=True)
-def read_policy(view: View, question: q.ReadPolicy) -> ACLPolicy | None:
+def read_policy(view: View, question: ReadPolicy) -> ACLPolicy | None:
     """See :class:`~.questions.ReadPolicy`."""
     found: ACLPolicy | None = _find(view, view.state.policies, question.id, question.name)
     return found
 
 
 @query(acl=requires("acl"), since_rpc=2)
-def list_policies(view: View, _: q.ListPolicies) -> list[ACLPolicy]:
+def list_policies(view: View, _: ListPolicies) -> list[ACLPolicy]:
     """See :class:`~.questions.ListPolicies`."""
     return ordered(view.all(view.state.policies), key=lambda policy: policy.name.lower())
 
 
 @query(acl=requires("acl"), since_rpc=2)
-def read_role(view: View, question: q.ReadRole) -> ACLRole | None:
+def read_role(view: View, question: ReadRole) -> ACLRole | None:
     """See :class:`~.questions.ReadRole`."""
     found = _find(view, view.state.roles, question.id, question.name)
     return None if found is None else _named(view, found)
 
 
 @query(acl=requires("acl"), since_rpc=2)
-def list_roles(view: View, question: q.ListRoles) -> list[ACLRole]:
+def list_roles(view: View, question: ListRoles) -> list[ACLRole]:
     """See :class:`~.questions.ListRoles`."""
     roles = view.state.roles
     found = view.by(roles, "policy", question.policy) if question.policy else view.all(roles)
@@ -188,32 +202,32 @@ def list_roles(view: View, question: q.ListRoles) -> list[ACLRole]:
 
 
 @query(acl=requires("acl"), since_rpc=2, lookup=True)
-def read_auth_method(view: View, question: q.ReadAuthMethod) -> AuthMethod | None:
+def read_auth_method(view: View, question: ReadAuthMethod) -> AuthMethod | None:
     """See :class:`~.questions.ReadAuthMethod`."""
     return view.get(view.state.auth_methods, question.name.lower())
 
 
 @query(acl=requires("acl"), since_rpc=2)
-def list_auth_methods(view: View, _: q.ListAuthMethods) -> list[AuthMethod]:
+def list_auth_methods(view: View, _: ListAuthMethods) -> list[AuthMethod]:
     """See :class:`~.questions.ListAuthMethods`."""
     return ordered(view.all(view.state.auth_methods), key=lambda method: method.name.lower())
 
 
 @query(acl=requires("acl"), since_rpc=2, lookup=True)
-def read_binding_rule(view: View, question: q.ReadBindingRule) -> BindingRule | None:
+def read_binding_rule(view: View, question: ReadBindingRule) -> BindingRule | None:
     """See :class:`~.questions.ReadBindingRule`."""
     return view.get(view.state.binding_rules, question.id)
 
 
 @query(acl=requires("acl"), since_rpc=2)
-def list_binding_rules(view: View, question: q.ListBindingRules) -> list[BindingRule]:
+def list_binding_rules(view: View, question: ListBindingRules) -> list[BindingRule]:
     """See :class:`~.questions.ListBindingRules`."""
     rules, method = view.state.binding_rules, question.method.lower()
     found = view.by(rules, "method", method) if method else view.all(rules)
     return ordered(found, key=lambda rule: rule.id)
 
 
-def _permissions(_view: View, caller: Caller, question: q.ReadRights, _: Matches) -> Granted:
+def _permissions(_view: View, caller: Caller, question: ReadRights, _: Matches) -> Granted:
     if not question.accessor:
         return caller.granted
     caller.require("acl", "", "read")
@@ -223,7 +237,7 @@ def _permissions(_view: View, caller: Caller, question: q.ReadRights, _: Matches
 
 
 @query(acl=During(_permissions), since_rpc=2)
-def read_permissions(_view: View, _: q.ReadRights) -> Granted:
+def read_permissions(_view: View, _: ReadRights) -> Granted:
     """A question without a token comes from a server, which may do everything."""
     return EVERYTHING
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from lictor.registry.model.questions import IsBootstrapOpen
+from lictor.registry.model.questions.acl import IsBootstrapOpen
 from lictor.registry.queries.acl_filter import public
 from lictor.registry.queries.declarations import query
 from lictor.registry.state.commands.acl.bootstrap import reset_index

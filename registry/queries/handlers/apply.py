@@ -15,7 +15,6 @@ from lictor.registry.compat.encoding import units_of
 from lictor.registry.config_entries.kinds import KINDS, require_entry_read
 from lictor.registry.errors import InvalidRequest, PermissionDenied
 from lictor.registry.limits.budget import metered, spend
-from lictor.registry.model import questions as q
 from lictor.registry.model.apply import (
     ADOPTED,
     INVENTORY_PREFIX,
@@ -28,6 +27,7 @@ from lictor.registry.model.apply import (
     decode_inventory,
     is_claimed,
 )
+from lictor.registry.model.questions.txn import FindClaims, TryWrites
 from lictor.registry.queries.acl_filter import Caller
 from lictor.registry.queries.declarations import During, Matches, query
 from lictor.registry.state.commands.mesh.dry_run import dry_run, id_of, target_of
@@ -51,17 +51,17 @@ def _require_read(authorizer: Authorizer, kind: str, name: str) -> None:
         require_entry_read(authorizer, kind, name)
 
 
-def _visible_claims(view: View, caller: Caller, question: q.FindClaims, _: Matches) -> ItemClaims:
+def _visible_claims(view: View, caller: Caller, question: FindClaims, _: Matches) -> ItemClaims:
     return _claims(view, _authorizer(caller), question)
 
 
 @query(acl=During(_visible_claims), since_rpc=10)
-def find_claims(view: View, question: q.FindClaims) -> ItemClaims:
+def find_claims(view: View, question: FindClaims) -> ItemClaims:
     """See :class:`~.questions.FindClaims`."""
     return _claims(view, MANAGEMENT, question)
 
 
-def _claims(view: View, authorizer: Authorizer, question: q.FindClaims) -> ItemClaims:
+def _claims(view: View, authorizer: Authorizer, question: FindClaims) -> ItemClaims:
     state = view.state
     existing, hidden = {}, []
     for id_ in metered(question.ids):
@@ -101,17 +101,17 @@ def _listed(
                 yield ItemClaim(id=id_, inventory=shown, created=recorded != ADOPTED)
 
 
-def _authorized_run(view: View, caller: Caller, question: q.TryWrites, _: Matches) -> DryRun:
+def _authorized_run(view: View, caller: Caller, question: TryWrites, _: Matches) -> DryRun:
     return _run(view, _authorizer(caller), question)
 
 
 @query(acl=During(_authorized_run), since_rpc=10)
-def try_writes(view: View, question: q.TryWrites) -> DryRun:
+def try_writes(view: View, question: TryWrites) -> DryRun:
     """See :class:`~.questions.TryWrites`."""
     return _run(view, MANAGEMENT, question)
 
 
-def _run(view: View, authorizer: Authorizer, question: q.TryWrites) -> DryRun:
+def _run(view: View, authorizer: Authorizer, question: TryWrites) -> DryRun:
     state = view.state
     view.watch(state.config_entries)
     view.watch(state.intentions)

@@ -9,8 +9,9 @@ import msgspec
 
 from lictor.registry.compat.encoding import units_of
 from lictor.registry.limits.budget import metered, spend
-from lictor.registry.model import questions as q
 from lictor.registry.model.audit import AuditMatch, AuditPage, mentions
+from lictor.registry.model.questions.base import Question
+from lictor.registry.model.questions.history import ReadAudit, SearchAudit
 from lictor.registry.queries.acl_filter import Caller
 from lictor.registry.queries.declarations import query
 from lictor.registry.state.history import audit_log
@@ -22,7 +23,7 @@ from .history import clamp_limit
 _decode: Final = msgspec.json.Decoder(AuditMatch).decode
 
 
-def _require_auditor(caller: Caller, _: q.Question, value: object) -> object:
+def _require_auditor(caller: Caller, _: Question, value: object) -> object:
     """The records name objects of all kinds. ``acl:read`` also shows the tokens' descriptions."""
     caller.require("acl", "", "read")
     caller.require("operator", "", "read")
@@ -30,7 +31,7 @@ def _require_auditor(caller: Caller, _: q.Question, value: object) -> object:
 
 
 @query(acl=_require_auditor, since_rpc=5)
-def read_audit(view: View, question: q.ReadAudit) -> AuditPage:
+def read_audit(view: View, question: ReadAudit) -> AuditPage:
     """See :class:`~.questions.ReadAudit`."""
     log, limit = view.state.audit, clamp_limit(question.limit)
     if question.after is None:
@@ -44,7 +45,7 @@ def read_audit(view: View, question: q.ReadAudit) -> AuditPage:
 
 
 @query(acl=_require_auditor, since_rpc=10)
-def search_audit(view: View, question: q.SearchAudit) -> list[AuditMatch]:
+def search_audit(view: View, question: SearchAudit) -> list[AuditMatch]:
     """See :class:`~.questions.SearchAudit`."""
     _watch(view)
     lines = view.state.audit.read(question.after or 0)
@@ -58,7 +59,7 @@ def search_audit(view: View, question: q.SearchAudit) -> list[AuditMatch]:
     return found[::-1] if question.after is None else found
 
 
-def _matches(view: View, question: q.SearchAudit, lines: list[AuditLine]) -> Iterator[AuditMatch]:
+def _matches(view: View, question: SearchAudit, lines: list[AuditLine]) -> Iterator[AuditMatch]:
     name, token = question.object.lower(), question.accessor.lower()
     descriptions = {"": ""}
     for each in metered(lines):
@@ -79,7 +80,7 @@ def _matches(view: View, question: q.SearchAudit, lines: list[AuditLine]) -> Ite
             yield msgspec.structs.replace(record, token_description=description)
 
 
-def _is_in_range(line: AuditLine, question: q.SearchAudit) -> bool:
+def _is_in_range(line: AuditLine, question: SearchAudit) -> bool:
     shown = -(-line.time // 1000) * 1000  # as in the record, so that its own time finds it
     return (
         question.since <= shown

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from lictor.registry.model import questions as q
+from lictor.registry.model.questions.cluster import ReadAutopilot
 from lictor.registry.model.records import AutopilotSettings
 from lictor.registry.queries.acl_filter import requires
 from lictor.registry.queries.declarations import query
@@ -11,6 +11,6 @@ from lictor.registry.state.view import View
 
 
 @query(acl=requires("operator"), lookup=True)
-def read_autopilot(view: View, _: q.ReadAutopilot) -> AutopilotSettings | None:
+def read_autopilot(view: View, _: ReadAutopilot) -> AutopilotSettings | None:
     """See :class:`~.questions.ReadAutopilot`."""
     return view.get(view.state.autopilot, KEY)

@@ -19,7 +19,26 @@ from lictor.registry.filter import (
     SERVICE_FIELDS,
 )
 from lictor.registry.limits.budget import metered, ordered
-from lictor.registry.model import questions as q
+from lictor.registry.model.questions.base import Meta
+from lictor.registry.model.questions.catalog import (
+    AddressOwner,
+    ChecksInState,
+    DumpNode,
+    DumpNodes,
+    DumpServices,
+    FindAddress,
+    KindInstances,
+    ListNodes,
+    ListNodeServices,
+    NodeChecks,
+    NodeServices,
+    ReadNode,
+    ReadUsage,
+    ReadVirtualAddress,
+    ServiceChecks,
+    ServiceHealth,
+    ServiceInstances,
+)
 from lictor.registry.model.records import (
     CRITICAL,
     PASSING,
@@ -88,7 +107,7 @@ def _instance_sort_key(row: ServiceInstance) -> Key:
     near=attrgetter("node"),
     rows=InstanceRows,
 )
-def service_instances(view: View, question: q.ServiceInstances) -> list[CatalogService]:
+def service_instances(view: View, question: ServiceInstances) -> list[CatalogService]:
     """See :class:`~.questions.ServiceInstances`."""
     return [catalog_service(node, row.service) for node, row in instances(view, question)]
 
@@ -99,7 +118,7 @@ def service_instances(view: View, question: q.ServiceInstances) -> list[CatalogS
     near=attrgetter("node.name"),
     rows=HealthRows,
 )
-def service_health(view: View, question: q.ServiceHealth) -> list[CheckServiceNode]:
+def service_health(view: View, question: ServiceHealth) -> list[CheckServiceNode]:
     """See :class:`~.questions.ServiceHealth`."""
     result: list[CheckServiceNode] = []
     all_instances = not (question.tags or question.node_meta)
@@ -120,27 +139,27 @@ def instance_health(view: View, node: Node, row: ServiceInstance) -> CheckServic
 
 
 @query(acl=acl.NODES, filter=NODE_FIELDS, near=attrgetter("name"), rows=NodeRows)
-def list_nodes(view: View, question: q.ListNodes) -> list[Node]:
+def list_nodes(view: View, question: ListNodes) -> list[Node]:
     """See :class:`~.questions.ListNodes`."""
     nodes = [n for n in view.all(view.state.nodes) if has_meta(n, question.node_meta)]
     return ordered(nodes, key=lambda node: node.name.lower())
 
 
 @query(acl=acl.one_node, lookup=True)
-def read_node(view: View, question: q.ReadNode) -> Node | None:
+def read_node(view: View, question: ReadNode) -> Node | None:
     """See :class:`~.questions.ReadNode`."""
     return view.get(view.state.nodes, question.node.lower())
 
 
 @query(acl=acl.virtual_address, since_rpc=3, lookup=True)
-def read_virtual_address(view: View, question: q.ReadVirtualAddress) -> str:
+def read_virtual_address(view: View, question: ReadVirtualAddress) -> str:
     """See :class:`~.questions.ReadVirtualAddress`."""
     found = view.get(view.state.virtual_addresses, question.service.lower())
     return found.address if found else ""
 
 
 @query(acl=requires("operator"), since_rpc=3)
-def read_usage(view: View, _: q.ReadUsage) -> Usage:
+def read_usage(view: View, _: ReadUsage) -> Usage:
     """See :class:`~.questions.ReadUsage`."""
     services = [row.service for row in view.all(view.state.services)]
     kinds = Counter("connect-native" if each.connect.native else each.kind for each in services)
@@ -175,7 +194,7 @@ def _services_of(view: View, node_name: str) -> tuple[Node | None, list[ServiceI
 
 
 @query(acl=acl.node_services, filter=SERVICE_FIELDS, nested=True)
-def node_services(view: View, question: q.NodeServices) -> NodeWithServices | None:
+def node_services(view: View, question: NodeServices) -> NodeWithServices | None:
     """See :class:`~.questions.NodeServices`."""
     node, rows = _services_of(view, question.node)
     if node is None:
@@ -186,7 +205,7 @@ def node_services(view: View, question: q.NodeServices) -> NodeWithServices | No
 
 
 @query(acl=acl.node_service_list, filter=SERVICE_FIELDS, nested=True)
-def list_node_services(view: View, question: q.ListNodeServices) -> NodeServiceList:
+def list_node_services(view: View, question: ListNodeServices) -> NodeServiceList:
     """See :class:`~.questions.ListNodeServices`."""
     node, rows = _services_of(view, question.node)
     if node is None:
@@ -198,7 +217,7 @@ def list_node_services(view: View, question: q.ListNodeServices) -> NodeServiceL
 
 
 def _listed_checks(
-    view: View, question: q.NodeChecks | q.ServiceChecks | q.ChecksInState, node_meta: q.Meta = ()
+    view: View, question: NodeChecks | ServiceChecks | ChecksInState, node_meta: Meta = ()
 ) -> list[HealthCheck]:
     table, nodes, entry = view.state.checks, view.state.nodes, check_range(question)[1:]
     view.raise_index(table.index)
@@ -209,31 +228,31 @@ def _listed_checks(
 
 
 @query(acl=acl.CHECKS, filter=CHECK_FIELDS, rows=CheckRows)
-def node_checks(view: View, question: q.NodeChecks) -> list[HealthCheck]:
+def node_checks(view: View, question: NodeChecks) -> list[HealthCheck]:
     """See :class:`~.questions.NodeChecks`."""
     return _listed_checks(view, question)
 
 
 @query(acl=acl.CHECKS, filter=CHECK_FIELDS, near=attrgetter("node"), rows=CheckRows)
-def service_checks(view: View, question: q.ServiceChecks) -> list[HealthCheck]:
+def service_checks(view: View, question: ServiceChecks) -> list[HealthCheck]:
     """See :class:`~.questions.ServiceChecks`."""
     return _listed_checks(view, question, question.node_meta)
 
 
 @query(acl=acl.CHECKS, filter=CHECK_FIELDS, near=attrgetter("node"), rows=CheckRows)
-def checks_in_state(view: View, question: q.ChecksInState) -> list[HealthCheck]:
+def checks_in_state(view: View, question: ChecksInState) -> list[HealthCheck]:
     """See :class:`~.questions.ChecksInState`."""
     return _listed_checks(view, question, question.node_meta)
 
 
 @query(acl=acl.node_dumps, filter=DUMP_FIELDS, nested=True)
-def dump_nodes(view: View, _: q.DumpNodes) -> list[NodeDump]:
+def dump_nodes(view: View, _: DumpNodes) -> list[NodeDump]:
     """See :class:`~.questions.DumpNodes`."""
-    return [_dumped(view, node) for node in list_nodes(view, q.ListNodes())]
+    return [_dumped(view, node) for node in list_nodes(view, ListNodes())]
 
 
 @query(acl=acl.node_dump, nested=True)
-def dump_node(view: View, question: q.DumpNode) -> NodeDump | None:
+def dump_node(view: View, question: DumpNode) -> NodeDump | None:
     """See :class:`~.questions.DumpNode`."""
     for table in (view.state.nodes, view.state.services, view.state.checks):
         view.raise_index(table.index)
@@ -260,7 +279,7 @@ def _dumped(view: View, node: Node) -> NodeDump:
 
 
 @query(acl=acl.INSTANCES, filter=HEALTH_FIELDS, rows=DumpRows)
-def dump_services(view: View, _: q.DumpServices) -> list[CheckServiceNode]:
+def dump_services(view: View, _: DumpServices) -> list[CheckServiceNode]:
     """See :class:`~.questions.DumpServices`."""
     view.watch(view.state.nodes)
     view.watch(view.state.checks)
@@ -268,7 +287,7 @@ def dump_services(view: View, _: q.DumpServices) -> list[CheckServiceNode]:
 
 
 @query(acl=acl.INSTANCES, since_rpc=2, rows=DumpRows)
-def kind_instances(view: View, question: q.KindInstances) -> list[CheckServiceNode]:
+def kind_instances(view: View, question: KindInstances) -> list[CheckServiceNode]:
     """See :class:`~.questions.KindInstances`."""
     return _with_checks(view, view.by(view.state.services, "kind", question.kind))
 
@@ -279,26 +298,26 @@ def _with_checks(view: View, rows: Iterable[ServiceInstance]) -> list[CheckServi
 
 
 @query(acl=acl.address_owner)
-def find_address(view: View, question: q.FindAddress) -> q.AddressOwner | None:
+def find_address(view: View, question: FindAddress) -> AddressOwner | None:
     """See :class:`~.questions.FindAddress`. A main address wins over any tagged one."""
     address = ip_address(question.address)
-    tagged: q.AddressOwner | None = None
+    tagged: AddressOwner | None = None
     state, group = view.state, address_group(str(address))
     nodes = view.find(state.nodes, "address", group)
     for node in metered(ordered(nodes, key=lambda node: node.name.lower())):
         if _is_address(node.address, address):
-            return q.AddressOwner(node.name)
+            return AddressOwner(node.name)
         others = set((node.tagged_addresses or {}).values()) - {node.address}
         if tagged is None and any(_is_address(each, address) for each in others):
-            tagged = q.AddressOwner(node.name)
+            tagged = AddressOwner(node.name)
     instances = view.find(state.services, "address", group)
     for row in metered(ordered(instances, key=state.services.created)):
         service = row.service
         if _is_address(service.address, address):
-            return q.AddressOwner(row.node, service.name)
+            return AddressOwner(row.node, service.name)
         others = {each.address for each in (service.tagged_addresses or {}).values()}
         if tagged is None and any(_is_address(one, address) for one in others - {service.address}):
-            tagged = q.AddressOwner(row.node, service.name)
+            tagged = AddressOwner(row.node, service.name)
     return tagged
 
 

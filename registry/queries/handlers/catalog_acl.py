@@ -9,7 +9,18 @@ from typing import Final
 from msgspec.structs import replace
 
 from lictor.registry.limits.budget import metered
-from lictor.registry.model import questions as q
+from lictor.registry.model.questions.catalog import (
+    AddressOwner,
+    DumpNode,
+    DumpNodes,
+    FindAddress,
+    ListNodeServices,
+    NodeServices,
+    ReadNode,
+    ReadVirtualAddress,
+    ServiceHealth,
+    ServiceInstances,
+)
 from lictor.registry.model.records import CheckServiceNode, Node, NodeService
 from lictor.registry.model.responses import NodeDump, NodeServiceList, NodeWithServices
 from lictor.registry.queries.acl_filter import ACLFilter, Caller, RowsNamed
@@ -31,7 +42,7 @@ def of_readable_service(rows: RowsNamed) -> ACLFilter:
     """The rule ``rows``, which also hides the proxies and gateways of an unreadable service."""
 
     def apply(
-        caller: Caller, question: q.ServiceInstances | q.ServiceHealth, value: Iterable[object]
+        caller: Caller, question: ServiceInstances | ServiceHealth, value: Iterable[object]
     ) -> object:
         lists_proxies = question.connect or getattr(question, "ingress", False)
         if lists_proxies and not may_read_service(caller, question.name):
@@ -65,8 +76,8 @@ def _spellings(view: View, key: str) -> Iterator[str]:
 
 
 def address_owner(
-    caller: Caller, _: q.FindAddress, owner: q.AddressOwner | None
-) -> q.AddressOwner | None:
+    caller: Caller, _: FindAddress, owner: AddressOwner | None
+) -> AddressOwner | None:
     """The owner, if its node and service are readable."""
     if owner is None or not caller.authorizer.allows("node", owner.node, "read"):
         return None
@@ -80,18 +91,18 @@ def _services(caller: Caller, services: Iterable[NodeService]) -> tuple[NodeServ
     )
 
 
-def one_node(caller: Caller, _: q.ReadNode, node: Node | None) -> Node | None:
+def one_node(caller: Caller, _: ReadNode, node: Node | None) -> Node | None:
     """The node, if it is readable."""
     return node if caller.authorizer.allows("node", node.name if node else "", "read") else None
 
 
-def virtual_address(caller: Caller, question: q.ReadVirtualAddress, address: str) -> str:
+def virtual_address(caller: Caller, question: ReadVirtualAddress, address: str) -> str:
     """The address, if its service is readable."""
     return address if caller.authorizer.allows("service", question.service.lower(), "read") else ""
 
 
 def node_services(
-    caller: Caller, _: q.NodeServices, value: NodeWithServices | None
+    caller: Caller, _: NodeServices, value: NodeWithServices | None
 ) -> NodeWithServices | None:
     """The node with its readable services; ``None`` if it is not readable itself."""
     allows = caller.authorizer.allows
@@ -104,7 +115,7 @@ def node_services(
 
 
 def node_service_list(
-    caller: Caller, _: q.ListNodeServices, value: NodeServiceList
+    caller: Caller, _: ListNodeServices, value: NodeServiceList
 ) -> NodeServiceList:
     """As :func:`node_services`, for the list form."""
     authorizer = caller.authorizer
@@ -127,12 +138,12 @@ def _dumped(caller: Caller, dump: NodeDump) -> NodeDump | None:
     )
 
 
-def node_dump(caller: Caller, _: q.DumpNode, value: NodeDump | None) -> NodeDump | None:
+def node_dump(caller: Caller, _: DumpNode, value: NodeDump | None) -> NodeDump | None:
     """The node, if it is readable, with its readable services and checks."""
     caller.granted  # noqa: B018 - rejects an unknown token
     return None if value is None else _dumped(caller, value)
 
 
-def node_dumps(caller: Caller, _: q.DumpNodes, value: list[NodeDump]) -> list[NodeDump]:
+def node_dumps(caller: Caller, _: DumpNodes, value: list[NodeDump]) -> list[NodeDump]:
     """As :func:`node_dump`, for each node."""
     return [shown for dump in metered(value) if (shown := _dumped(caller, dump)) is not None]

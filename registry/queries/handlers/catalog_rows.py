@@ -10,7 +10,15 @@ from msgspec.structs import replace
 from typing_extensions import override
 
 from lictor.connect.records import OUTBOUND_ONLY
-from lictor.registry.model import questions as q
+from lictor.registry.model.questions.base import Meta, Question
+from lictor.registry.model.questions.catalog import (
+    ChecksInState,
+    KindInstances,
+    NodeChecks,
+    ServiceChecks,
+    ServiceHealth,
+    ServiceInstances,
+)
 from lictor.registry.model.records import (
     PASSING,
     CheckServiceNode,
@@ -36,7 +44,7 @@ VIRTUAL_TAG: Final = "consul-virtual"
 _ONLY_PASSING: Final = frozenset({PASSING})
 _status: Final = attrgetter("status")
 
-InstanceQuestion = q.ServiceInstances | q.ServiceHealth
+InstanceQuestion = ServiceInstances | ServiceHealth
 
 
 def order_of(node: str, name: str) -> Key:
@@ -44,7 +52,7 @@ def order_of(node: str, name: str) -> Key:
     return node.lower(), name.lower(), name
 
 
-def has_meta(node: Node | None, required: q.Meta) -> bool:
+def has_meta(node: Node | None, required: Meta) -> bool:
     """Whether ``node`` has all of the metadata ``required``."""
     if not required:
         return True
@@ -59,7 +67,7 @@ def missing_tags(service: NodeService, wanted: frozenset[str]) -> frozenset[str]
 
 def instance_ranges(view: View, question: InstanceQuestion) -> dict[Range, str]:
     """Where the instances of ``question`` are, in order, with the kind that a gateway must have."""
-    is_ingress = isinstance(question, q.ServiceHealth) and question.ingress
+    is_ingress = isinstance(question, ServiceHealth) and question.ingress
     index = "connect" if question.connect else "name"
     found: dict[Range, str] = {} if is_ingress else {("services", index, question.name.lower()): ""}
     if is_ingress or question.connect:
@@ -205,7 +213,7 @@ class DumpRows(RowSource):
     @override
     def ranges(self, view: View) -> tuple[Range, ...]:
         within: Range = ("services",)
-        if isinstance(self.question, q.KindInstances):
+        if isinstance(self.question, KindInstances):
             within = ("services", "kind", self.question.kind)
         else:
             view.watch(view.state.nodes)
@@ -224,9 +232,9 @@ class CheckRows(RowSource):
 
     guard = acl.CHECKS
 
-    def __init__(self, question: q.Question, matches: Matches = None) -> None:
+    def __init__(self, question: Question, matches: Matches = None) -> None:
         super().__init__(question, matches)
-        self._node_meta: q.Meta = getattr(question, "node_meta", ())
+        self._node_meta: Meta = getattr(question, "node_meta", ())
         self.joins = ("own", "node") if self._node_meta else ("own",)
 
     @override
@@ -242,11 +250,11 @@ class CheckRows(RowSource):
         yield order_of(*key), check and listed_check(check)
 
 
-def check_range(question: q.NodeChecks | q.ServiceChecks | q.ChecksInState) -> Range:
+def check_range(question: NodeChecks | ServiceChecks | ChecksInState) -> Range:
     """Where the checks of ``question`` are."""
-    if isinstance(question, q.NodeChecks):
+    if isinstance(question, NodeChecks):
         return "checks", "node", question.node.lower()
-    if isinstance(question, q.ServiceChecks):
+    if isinstance(question, ServiceChecks):
         return "checks", "service", question.name.lower()
     return ("checks",) if question.state == "any" else ("checks", "state", question.state)
 

@@ -11,7 +11,6 @@ from msgspec.structs import replace
 from lictor.registry.compat.encoding import units_of
 from lictor.registry.errors import Gone
 from lictor.registry.limits.budget import metered, spend
-from lictor.registry.model import questions as q
 from lictor.registry.model.history import (
     ChangeEvent,
     ChangePage,
@@ -19,6 +18,8 @@ from lictor.registry.model.history import (
     KeyDelta,
     ServiceDelta,
 )
+from lictor.registry.model.questions.catalog import ServiceHealth
+from lictor.registry.model.questions.history import ReadChanges
 from lictor.registry.model.records import CheckServiceNode
 from lictor.registry.queries.acl_filter import Caller
 from lictor.registry.queries.declarations import During, Matches, query
@@ -39,7 +40,7 @@ MAX_BYTES: Final = 4 << 20
 """A page ends after this many events, or bytes of values."""
 
 
-def _readable(view: View, caller: Caller, question: q.ReadChanges, _: Matches) -> ChangePage:
+def _readable(view: View, caller: Caller, question: ReadChanges, _: Matches) -> ChangePage:
     allows = caller.authorizer.allows
     for prefix in question.prefixes if caller.settings.lists_keys else ():
         caller.require("key", prefix, "list")
@@ -80,10 +81,10 @@ def _permissions_changed_at(caller: Caller) -> int:
     return index if token is None or index > token.create_index else 0
 
 
-def _snapshot(view: View, question: q.ReadChanges, index: int) -> ChangeEvent:
+def _snapshot(view: View, question: ReadChanges, index: int) -> ChangeEvent:
     """All that ``question`` selects in the state of ``view``, which is that at ``index``."""
     names = sorted({name.lower() for name in question.services})
-    instances = [row for name in names for row in service_health(view, q.ServiceHealth(name))]
+    instances = [row for name in names for row in service_health(view, ServiceHealth(name))]
     keys = {e.key: e for prefix in question.prefixes for e in view.prefix(view.state.kv, prefix)}
     return ChangeEvent(
         index=index,
@@ -96,7 +97,7 @@ def _snapshot(view: View, question: q.ReadChanges, index: int) -> ChangeEvent:
 @query(acl=During(_readable), since_rpc=5)
 def read_changes(
     view: View,
-    question: q.ReadChanges,
+    question: ReadChanges,
     concerns: Concerns = everything,
     readable: tuple[str, ...] | None = None,
 ) -> ChangePage:
@@ -110,7 +111,7 @@ def read_changes(
         return ChangePage(state.index, [_snapshot(view, question, state.index)])
     services = frozenset(name.lower() for name in question.services)
     for name in services:
-        service_health(view, q.ServiceHealth(name))  # for its index and topics
+        service_health(view, ServiceHealth(name))  # for its index and topics
     for prefix in question.prefixes:
         view.watch_prefix(state.kv, prefix)
     if not state.restored_at <= after <= state.index:

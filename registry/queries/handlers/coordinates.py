@@ -7,7 +7,7 @@ from math import inf
 from operator import attrgetter
 
 from lictor.registry.limits.budget import ordered
-from lictor.registry.model import questions as q
+from lictor.registry.model.questions.catalog import ListCoordinates, ReadCoordinates
 from lictor.registry.model.records import NodeCoordinate
 from lictor.registry.queries.acl_filter import requires, rows_where
 from lictor.registry.queries.declarations import query
@@ -32,7 +32,7 @@ def distance_from(view: View, node: str) -> Callable[[str], float]:
 
 
 @query(acl=rows_where(lambda caller, row: caller.authorizer.allows("node", row.node, "read")))
-def list_coordinates(view: View, question: q.ListCoordinates) -> list[NodeCoordinate]:
+def list_coordinates(view: View, question: ListCoordinates) -> list[NodeCoordinate]:
     """The coordinates of all nodes."""
     rows = view.all(view.state.coordinates)
     selected = [row for row in rows if question.segment in {"", row.segment}]
@@ -40,7 +40,7 @@ def list_coordinates(view: View, question: q.ListCoordinates) -> list[NodeCoordi
 
 
 @query(acl=requires("node", attrgetter("node")))
-def read_coordinates(view: View, question: q.ReadCoordinates) -> list[NodeCoordinate]:
+def read_coordinates(view: View, question: ReadCoordinates) -> list[NodeCoordinate]:
     """The coordinates of one node."""
     table = view.state.coordinates
     rows = view.by(table, "node", question.node.lower())

@@ -16,7 +16,6 @@ from lictor.registry.compat.encoding import units_of
 from lictor.registry.config_entries.kinds import require_entry_read
 from lictor.registry.errors import NoToken, Refused
 from lictor.registry.limits.budget import metered, ordered, spend
-from lictor.registry.model import questions as q
 from lictor.registry.model.history import (
     HistoryStatus,
     HistoryUsage,
@@ -27,6 +26,16 @@ from lictor.registry.model.history import (
     StatusChange,
     timestamp,
 )
+from lictor.registry.model.questions.base import Question
+from lictor.registry.model.questions.history import (
+    ListKeyEvents,
+    ListRevisions,
+    PlanRollback,
+    ReadHistoryStatus,
+    ReadTimeline,
+)
+from lictor.registry.model.questions.kv import ReadKey
+from lictor.registry.model.questions.mesh import ReadConfigEntry
 from lictor.registry.model.records import AnyConfigEntry, KVEntry
 from lictor.registry.queries.acl_filter import Caller
 from lictor.registry.queries.declarations import During, Matches, query
@@ -76,17 +85,17 @@ def record_of(state: State, kind: str, name: str) -> tuple[Table[Any], Hashable]
     return (state.kv, name) if kind == KV else locate_entry(state, kind, name)
 
 
-def subject_of(state: State, question: q.Question) -> tuple[Table[Any], Hashable] | None:
+def subject_of(state: State, question: Question) -> tuple[Table[Any], Hashable] | None:
     """The table and key that ``question`` asks for, if it is about one record with revisions."""
-    if isinstance(question, q.ReadKey):
+    if isinstance(question, ReadKey):
         return state.kv, question.key
-    if isinstance(question, q.ReadConfigEntry):
+    if isinstance(question, ReadConfigEntry):
         return locate_entry(state, question.kind, question.name)
     return None
 
 
 def _status_for(
-    view: View, caller: Caller, question: q.ReadHistoryStatus, _: Matches
+    view: View, caller: Caller, question: ReadHistoryStatus, _: Matches
 ) -> HistoryStatus:
     """Anyone may ask, even with an unknown token. Only an operator learns what fills it."""
     try:
@@ -104,7 +113,7 @@ def _status_for(
 
 
 @query(acl=During(_status_for), since_rpc=5)
-def read_status(view: View, _: q.ReadHistoryStatus) -> HistoryStatus:
+def read_status(view: View, _: ReadHistoryStatus) -> HistoryStatus:
     """See :class:`~.questions.ReadHistoryStatus`."""
     return replace(_status(view), largest=_largest(view.state.history.retained()))
 
@@ -149,7 +158,7 @@ def _largest(commits: list[Commit]) -> tuple[HistoryUsage, ...]:
     )
 
 
-def _require_object(caller: Caller, question: q.ListRevisions, value: list[Revision]) -> object:
+def _require_object(caller: Caller, question: ListRevisions, value: list[Revision]) -> object:
     if question.kind == KV:
         caller.require("key", question.name, "read")
         return value
@@ -159,7 +168,7 @@ def _require_object(caller: Caller, question: q.ListRevisions, value: list[Revis
 
 
 @query(acl=_require_object, since_rpc=5)
-def list_revisions(view: View, question: q.ListRevisions) -> list[Revision]:
+def list_revisions(view: View, question: ListRevisions) -> list[Revision]:
     """See :class:`~.questions.ListRevisions`."""
     state, name = view.state, question.name
     resolve(state, state.index)
@@ -220,15 +229,13 @@ def _revision(
     )
 
 
-def _readable_changes(
-    caller: Caller, question: q.ReadTimeline, value: list[StatusChange]
-) -> object:
+def _readable_changes(caller: Caller, question: ReadTimeline, value: list[StatusChange]) -> object:
     caller.require("service", question.service, "read")
     return [row for row in value if caller.authorizer.allows("node", row.node, "read")]
 
 
 @query(acl=_readable_changes, since_rpc=5)
-def read_timeline(view: View, question: q.ReadTimeline) -> list[StatusChange]:
+def read_timeline(view: View, question: ReadTimeline) -> list[StatusChange]:
     """See :class:`~.questions.ReadTimeline`."""
     state, name = view.state, question.service.lower()
     resolve(state, state.index)
@@ -268,7 +275,7 @@ def _status_changes(view: View, key: Hashable, service: str) -> Iterator[StatusC
             )
 
 
-def _plan_for(view: View, caller: Caller, question: q.PlanRollback, _: Matches) -> RollbackPlan:
+def _plan_for(view: View, caller: Caller, question: PlanRollback, _: Matches) -> RollbackPlan:
     if not question.recurse:
         caller.require("key", question.key, "read")
         return plan_rollback(view, question)
@@ -279,7 +286,7 @@ def _plan_for(view: View, caller: Caller, question: q.PlanRollback, _: Matches) 
 
 @query(acl=During(_plan_for), since_rpc=5)
 def plan_rollback(
-    view: View, question: q.PlanRollback, concerns: Concerns = everything
+    view: View, question: PlanRollback, concerns: Concerns = everything
 ) -> RollbackPlan:
     """See :class:`~.questions.PlanRollback`."""
     state, recurse = view.state, question.recurse
@@ -293,7 +300,7 @@ def plan_rollback(
     return RollbackPlan(to=to, changes=tuple(changes))
 
 
-def _events_for(view: View, caller: Caller, question: q.ListKeyEvents, _: Matches) -> KeyEvents:
+def _events_for(view: View, caller: Caller, question: ListKeyEvents, _: Matches) -> KeyEvents:
     if not caller.authorizer.allows_any("key", "read", prefix=question.prefix):
         caller.require("key", question.prefix, "read")
     return list_key_events(view, question, key_filter(caller, question.prefix), readable_by(caller))
@@ -302,7 +309,7 @@ def _events_for(view: View, caller: Caller, question: q.ListKeyEvents, _: Matche
 @query(acl=During(_events_for), since_rpc=10)
 def list_key_events(
     view: View,
-    question: q.ListKeyEvents,
+    question: ListKeyEvents,
     sees: Callable[[str], bool] = lambda _: True,
     concerns: Concerns = everything,
 ) -> KeyEvents:
@@ -323,7 +330,7 @@ def list_key_events(
 
 
 def _key_events(
-    state: State, question: q.ListKeyEvents, sees: Callable[[str], bool]
+    state: State, question: ListKeyEvents, sees: Callable[[str], bool]
 ) -> Iterator[KeyEvent]:
     history, through = state.history, min(question.after_index or state.index, state.index)
     commits = metered(history.since(history.extent.floor, through=through, newest_first=True))

@@ -6,10 +6,10 @@ from operator import attrgetter
 
 from lictor.connect.records import recast
 from lictor.registry.limits.budget import metered
-from lictor.registry.model import questions as q
 from lictor.registry.model.acl import MANAGEMENT_ID
 from lictor.registry.model.host_api import AgentCA, HostInfo, InvitationInfo, Presence
 from lictor.registry.model.hosts import Host, HostStatus, HostTrust
+from lictor.registry.model.questions.cluster import ListHosts, ListInvitations, ReadAgentCA
 from lictor.registry.model.records import PASSING, SERF_HEALTH
 from lictor.registry.queries.acl_filter import requires
 from lictor.registry.queries.declarations import query
@@ -18,7 +18,7 @@ from lictor.registry.state.view import View
 
 
 @query(acl=requires("operator"), since_rpc=12)
-def list_hosts(view: View, question: q.ListHosts) -> list[HostInfo]:
+def list_hosts(view: View, question: ListHosts) -> list[HostInfo]:
     """See :class:`~.questions.ListHosts`."""
     view.watch(view.state.host_statuses)
     hosts = sorted(view.all(view.state.hosts), key=attrgetter("key"))
@@ -46,7 +46,7 @@ def _info(view: View, host: Host, datacenter: str) -> HostInfo:
 
 
 @query(acl=requires("operator"), since_rpc=12)
-def read_agent_ca(view: View, _: q.ReadAgentCA) -> AgentCA | None:
+def read_agent_ca(view: View, _: ReadAgentCA) -> AgentCA | None:
     """See :class:`~.questions.ReadAgentCA`."""
     state = view.state
     trust, secrets = view.get(state.host_trust, ONLY), view.get(state.host_secrets, ONLY)
@@ -81,7 +81,7 @@ def _exposed_secrets(view: View, trust: HostTrust) -> tuple[str, ...]:
 
 
 @query(acl=requires("acl"), since_rpc=12)
-def list_invitations(view: View, _: q.ListInvitations) -> list[InvitationInfo]:
+def list_invitations(view: View, _: ListInvitations) -> list[InvitationInfo]:
     """See :class:`~.questions.ListInvitations`."""
     hosts = view.state.hosts
     view.watch(hosts)

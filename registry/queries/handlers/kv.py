@@ -13,7 +13,7 @@ from typing_extensions import override
 from lictor.registry.compat.encoding import units_of
 from lictor.registry.filter import KEY_FIELDS
 from lictor.registry.limits.budget import metered, spend
-from lictor.registry.model.questions import ListKeys, NameKeys, ReadKey
+from lictor.registry.model.questions.kv import ListKeys, NameKeys, ReadKey
 from lictor.registry.model.records import KVEntry
 from lictor.registry.queries.acl_filter import Caller, RowsNamed, requires
 from lictor.registry.queries.declarations import During, Matches, query

@@ -7,7 +7,7 @@ from typing import Final
 
 from lictor.registry.compat.encoding import units_of
 from lictor.registry.limits.budget import spend
-from lictor.registry.model.questions import SearchKeys
+from lictor.registry.model.questions.kv import SearchKeys
 from lictor.registry.model.responses import KeyMatch, KeySearch
 from lictor.registry.queries.acl_filter import Caller
 from lictor.registry.queries.declarations import During, Matches, query

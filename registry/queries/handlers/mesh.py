@@ -18,7 +18,22 @@ from lictor.registry.config_entries.intentions import CONSUL
 from lictor.registry.config_entries.kinds import may_read_entry, require_entry_read
 from lictor.registry.filter import ENTRY_FIELDS, FLOW_FIELDS
 from lictor.registry.limits.budget import ordered, spend
-from lictor.registry.model import questions as q
+from lictor.registry.model.questions.catalog import ServiceHealth
+from lictor.registry.model.questions.mesh import (
+    CompileChain,
+    DumpGateway,
+    GatewayIntentions,
+    ListConfigEntries,
+    ListFlows,
+    ListGatewayServices,
+    ListIntentions,
+    MatchIntentions,
+    NameExported,
+    ReadCAConfiguration,
+    ReadCARoots,
+    ReadConfigEntry,
+    ReadIntention,
+)
 from lictor.registry.model.records import (
     AnyConfigEntry,
     CAConfiguration,
@@ -57,7 +72,7 @@ _DENY_ALL: Final = ServiceIntentions(
 
 
 def _intentions(
-    caller: Caller, _: q.ListIntentions, value: list[ServiceIntentions]
+    caller: Caller, _: ListIntentions, value: list[ServiceIntentions]
 ) -> list[ServiceIntentions]:
     """The intentions whose source or destination is readable."""
     return [
@@ -66,7 +81,7 @@ def _intentions(
 
 
 def _intention(
-    caller: Caller, _: q.ReadIntention, value: list[ServiceIntentions]
+    caller: Caller, _: ReadIntention, value: list[ServiceIntentions]
 ) -> list[ServiceIntentions]:
     require_any(caller.authorizer, "read", "intentions")
     if any(_readable_part(caller.authorizer, entry) is None for entry in value):
@@ -85,7 +100,7 @@ def _readable_part(authorizer: Authorizer, entry: ServiceIntentions) -> ServiceI
 
 
 @query(acl=_intentions, nested=True)
-def list_intentions(view: View, question: q.ListIntentions) -> list[ServiceIntentions]:
+def list_intentions(view: View, question: ListIntentions) -> list[ServiceIntentions]:
     """All intentions by destination, or those of one destination."""
     if question.only is not None:
         view.raise_index(view.state.intentions.index)
@@ -96,7 +111,7 @@ def list_intentions(view: View, question: q.ListIntentions) -> list[ServiceInten
 
 
 @query(acl=_intention, since_rpc=2)
-def read_intention(view: View, question: q.ReadIntention) -> list[ServiceIntentions]:
+def read_intention(view: View, question: ReadIntention) -> list[ServiceIntentions]:
     """The intention with this legacy ID, as an entry with that one source."""
     table = view.state.intentions
     for entry in sorted(view.find(table, "id", question.id), key=table.created):
@@ -108,7 +123,7 @@ def read_intention(view: View, question: q.ReadIntention) -> list[ServiceIntenti
 
 
 def _matching_intentions(
-    caller: Caller, question: q.MatchIntentions, value: list[ServiceIntentions]
+    caller: Caller, question: MatchIntentions, value: list[ServiceIntentions]
 ) -> list[ServiceIntentions]:
     """A destination's intentions, for callers who may read them or authorize connections."""
     if not caller.authorizer.allows("service", question.destination, "read"):
@@ -118,7 +133,7 @@ def _matching_intentions(
 
 
 @query(acl=_matching_intentions)
-def match_intentions(view: View, question: q.MatchIntentions) -> list[ServiceIntentions]:
+def match_intentions(view: View, question: MatchIntentions) -> list[ServiceIntentions]:
     """The intentions that match a source or destination."""
     view.raise_index(view.state.intentions.index)
     state = view.state
@@ -135,7 +150,7 @@ def match_intentions(view: View, question: q.MatchIntentions) -> list[ServiceInt
 
 
 def _entry(
-    caller: Caller, question: q.ReadConfigEntry, value: AnyConfigEntry | None
+    caller: Caller, question: ReadConfigEntry, value: AnyConfigEntry | None
 ) -> AnyConfigEntry | None:
     require_entry_read(caller.authorizer, question.kind, question.name)
     caller.view.is_same_for_all = True
@@ -143,7 +158,7 @@ def _entry(
 
 
 @query(acl=_entry)
-def read_config_entry(view: View, question: q.ReadConfigEntry) -> AnyConfigEntry | None:
+def read_config_entry(view: View, question: ReadConfigEntry) -> AnyConfigEntry | None:
     """One config entry, with its status."""
     entry = mesh_config.read_entry(view, question.kind, question.name)
     if entry is None or question.as_stored:
@@ -155,14 +170,14 @@ def read_config_entry(view: View, question: q.ReadConfigEntry) -> AnyConfigEntry
     acl=rows_where(lambda caller, entry: may_read_entry(caller.authorizer, entry)),
     filter=ENTRY_FIELDS,
 )
-def list_config_entries(view: View, question: q.ListConfigEntries) -> list[AnyConfigEntry]:
+def list_config_entries(view: View, question: ListConfigEntries) -> list[AnyConfigEntry]:
     """The config entries of a kind, with their statuses."""
     statuses = Statuses(view, for_older_agent=question.for_older_agent)
     return list(map(statuses.added_to, mesh_config.list_entries(view, question.kind)))
 
 
 @query(acl=requires("service", attrgetter("service")))
-def compile_chain(view: View, question: q.CompileChain) -> Chain:
+def compile_chain(view: View, question: CompileChain) -> Chain:
     """The discovery chain of a service."""
     chain = mesh_config.chain_of(
         view,
@@ -175,7 +190,7 @@ def compile_chain(view: View, question: q.CompileChain) -> Chain:
     return replace(chain, service_meta=defaults.meta) if defaults and defaults.meta else chain
 
 
-def _linked(caller: Caller, question: q.ListGatewayServices, value: list[Any]) -> list[Any]:
+def _linked(caller: Caller, question: ListGatewayServices, value: list[Any]) -> list[Any]:
     caller.require("service", question.gateway, "read")
     allows = caller.authorizer.allows
     return [row for row in value if allows("service", row.service.name, "read")]
@@ -183,13 +198,13 @@ def _linked(caller: Caller, question: q.ListGatewayServices, value: list[Any]) -
 
 @query(acl=_linked)
 def list_gateway_services(
-    view: View, question: q.ListGatewayServices
+    view: View, question: ListGatewayServices
 ) -> list[mesh_config.GatewayService]:
     """The services that are linked to a gateway."""
     return mesh_config.gateway_services(view, question.gateway)
 
 
-def _linked_instances(caller: Caller, question: q.DumpGateway, value: list[Any]) -> list[Any]:
+def _linked_instances(caller: Caller, question: DumpGateway, value: list[Any]) -> list[Any]:
     caller.require("service", question.gateway, "read")
     allows = caller.authorizer.allows
     return [
@@ -204,33 +219,33 @@ def _linked_instances(caller: Caller, question: q.DumpGateway, value: list[Any])
 
 
 @query(acl=_linked_instances, nested=True, since_rpc=2)
-def dump_gateway(view: View, question: q.DumpGateway) -> list[mesh_config.LinkedInstances]:
+def dump_gateway(view: View, question: DumpGateway) -> list[mesh_config.LinkedInstances]:
     """A gateway's linked services with their instances."""
     return [
         mesh_config.LinkedInstances(
-            link=link, instances=tuple(service_health(view, q.ServiceHealth(link.service.name)))
+            link=link, instances=tuple(service_health(view, ServiceHealth(link.service.name)))
         )
         for link in mesh_config.gateway_services(view, question.gateway)
     ]
 
 
 def _gateway_intentions(
-    caller: Caller, question: q.GatewayIntentions, value: list[ServiceIntentions]
+    caller: Caller, question: GatewayIntentions, value: list[ServiceIntentions]
 ) -> list[ServiceIntentions]:
     """Omits unreadable services, whose intentions would reveal that they are linked."""
     caller.require("service", question.gateway, "read")
     allows = caller.authorizer.allows
     seen = [each for each in value if each.name == WILDCARD or allows("service", each.name, "read")]
-    return _intentions(caller, q.ListIntentions(), seen)
+    return _intentions(caller, ListIntentions(), seen)
 
 
 @query(acl=_gateway_intentions, since_rpc=3)
-def gateway_intentions(view: View, question: q.GatewayIntentions) -> list[ServiceIntentions]:
+def gateway_intentions(view: View, question: GatewayIntentions) -> list[ServiceIntentions]:
     """The intentions that concern a gateway's linked services."""
     found = {
         (entry.ns, entry.name): entry
         for link in mesh_config.gateway_services(view, question.gateway)
-        for entry in match_intentions(view, q.MatchIntentions(link.service.name))
+        for entry in match_intentions(view, MatchIntentions(link.service.name))
     }
     return list(found.values())
 
@@ -239,13 +254,13 @@ def gateway_intentions(view: View, question: q.GatewayIntentions) -> list[Servic
     acl=rows_where(lambda caller, name: caller.authorizer.allows("service", name, "read")),
     since_rpc=3,
 )
-def name_exported(view: View, question: q.NameExported) -> list[str]:
+def name_exported(view: View, question: NameExported) -> list[str]:
     """The names of the services that are exported to a peer."""
     return mesh_config.exported(view, question.peer)
 
 
 @query(acl=public)
-def read_ca_roots(view: View, _: q.ReadCARoots) -> CARoots:
+def read_ca_roots(view: View, _: ReadCARoots) -> CARoots:
     """The CA roots and the trust domain."""
     roots = ordered(view.all(view.state.ca_roots), key=lambda root: root.id)
     active = next((root for root in roots if root.active), None)
@@ -263,7 +278,7 @@ def read_ca_roots(view: View, _: q.ReadCARoots) -> CARoots:
 
 
 @query(acl=requires("operator", access="write"))
-def read_ca_configuration(view: View, _: q.ReadCAConfiguration) -> CAConfiguration | None:
+def read_ca_configuration(view: View, _: ReadCAConfiguration) -> CAConfiguration | None:
     """The CA configuration; ``None`` before the CA is initialized."""
     return next(iter(view.all(view.state.ca_config)), None)
 
@@ -274,7 +289,7 @@ def _may_read_flow(caller: Caller, flow: Flow) -> bool:
 
 
 @query(acl=rows_where(_may_read_flow), filter=FLOW_FIELDS)
-def list_flows(view: View, question: q.ListFlows) -> list[Flow]:
+def list_flows(view: View, question: ListFlows) -> list[Flow]:
     """The recorded flows, optionally of one source or destination."""
     found = (
         row

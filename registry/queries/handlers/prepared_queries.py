@@ -10,13 +10,21 @@ from lictor.registry.acl.permissions import denial
 from lictor.registry.errors import ReadElsewhere
 from lictor.registry.filter import QUERY_FIELDS
 from lictor.registry.limits.budget import ordered
-from lictor.registry.model import questions as q
 from lictor.registry.model.prepared_query import (
     PreparedQuery,
     QueryFailover,
     QueryMatch,
     QueryService,
     is_named,
+)
+from lictor.registry.model.questions.catalog import ServiceHealth
+from lictor.registry.model.questions.prepared_queries import (
+    ExecuteQuery,
+    ExplainQuery,
+    FailOverQuery,
+    FindInstances,
+    ListQueries,
+    ReadQuery,
 )
 from lictor.registry.model.records import CheckServiceNode
 from lictor.registry.queries.acl_filter import HIDDEN, Caller
@@ -43,7 +51,7 @@ def _without_token(caller: Caller, query: PreparedQuery) -> PreparedQuery:
     return replace(query, token=HIDDEN)
 
 
-def _queries(caller: Caller, _: q.ListQueries, value: list[PreparedQuery]) -> list[PreparedQuery]:
+def _queries(caller: Caller, _: ListQueries, value: list[PreparedQuery]) -> list[PreparedQuery]:
     sees_all = caller.authorizer.allows("acl", "", "write")
     return [
         _without_token(caller, query)
@@ -52,14 +60,14 @@ def _queries(caller: Caller, _: q.ListQueries, value: list[PreparedQuery]) -> li
     ]
 
 
-def _query(caller: Caller, _: q.ReadQuery, value: list[PreparedQuery]) -> list[PreparedQuery]:
+def _query(caller: Caller, _: ReadQuery, value: list[PreparedQuery]) -> list[PreparedQuery]:
     if not all(_may_see_query(caller, query) for query in value):
         raise denial(caller.authorizer, "read", "query")
     return [_without_token(caller, query) for query in value]
 
 
 def _explained(
-    caller: Caller, _: q.ExplainQuery, query: PreparedQuery | None
+    caller: Caller, _: ExplainQuery, query: PreparedQuery | None
 ) -> PreparedQuery | None:
     if query is None:
         return None
@@ -69,7 +77,7 @@ def _explained(
 
 
 def _executed(
-    caller: Caller, question: q.ExecuteQuery, match: QueryMatch | None
+    caller: Caller, question: ExecuteQuery, match: QueryMatch | None
 ) -> QueryMatch | None:
     """Filter by the query's own token if it has one, otherwise by the caller's."""
     if match is None:
@@ -96,13 +104,13 @@ def _executed(
 
 
 @query(acl=_queries, filter=QUERY_FIELDS)
-def list_queries(view: View, _: q.ListQueries) -> list[PreparedQuery]:
+def list_queries(view: View, _: ListQueries) -> list[PreparedQuery]:
     """All prepared queries, by ID."""
     return ordered(view.all(view.state.queries), key=lambda query: query.id)
 
 
 @query(acl=_query)
-def read_query(view: View, question: q.ReadQuery) -> list[PreparedQuery]:
+def read_query(view: View, question: ReadQuery) -> list[PreparedQuery]:
     """The prepared query with this ID, in a list of at most one."""
     query = view.get(view.state.queries, question.id)
     view.raise_index(view.state.queries.index)
@@ -110,16 +118,16 @@ def read_query(view: View, question: q.ReadQuery) -> list[PreparedQuery]:
 
 
 @query(acl=_explained)
-def explain_query(view: View, question: q.ExplainQuery) -> PreparedQuery | None:
+def explain_query(view: View, question: ExplainQuery) -> PreparedQuery | None:
     """The query that a name resolves to, with its template interpolated."""
     query = prepared_queries.find_query(view, question.name)
     return None if query is None else interpolated(query, question.name)
 
 
 @query(acl=_executed)
-def execute_query(view: View, question: q.ExecuteQuery) -> QueryMatch | None:
+def execute_query(view: View, question: ExecuteQuery) -> QueryMatch | None:
     """The instances that a prepared query selects in this datacenter."""
-    query = explain_query(view, q.ExplainQuery(question.name))
+    query = explain_query(view, ExplainQuery(question.name))
     if query is None:
         return None
     nodes = tuple(_matching_instances(view, query.service, connect=question.connect))
@@ -131,25 +139,25 @@ def execute_query(view: View, question: q.ExecuteQuery) -> QueryMatch | None:
     return QueryMatch(query=query, nodes=nodes, distances=distances)
 
 
-def _failed_over(_caller: Caller, _: q.FailOverQuery, _value: object) -> object:
+def _failed_over(_caller: Caller, _: FailOverQuery, _value: object) -> object:
     """The stored token authorizes it, as in :func:`_executed`."""
     raise ReadElsewhere("a query fails over to another datacenter")
 
 
 @query(acl=_failed_over, since_rpc=10)
-def fail_over_query(_view: View, _: q.FailOverQuery) -> list[CheckServiceNode]:
+def fail_over_query(_view: View, _: FailOverQuery) -> list[CheckServiceNode]:
     """Nothing: without ACLs, agents ask the other datacenter themselves."""
     return []
 
 
-def _found(caller: Caller, question: q.FindInstances, value: list[CheckServiceNode]) -> object:
+def _found(caller: Caller, question: FindInstances, value: list[CheckServiceNode]) -> object:
     if question.connect and not may_read_service(caller, question.service):
         return []
     return INSTANCES(caller, question, value)
 
 
 @query(acl=_found)
-def find_instances(view: View, question: q.FindInstances) -> list[CheckServiceNode]:
+def find_instances(view: View, question: FindInstances) -> list[CheckServiceNode]:
     """The instances that an unnamed query selects."""
     criteria = QueryService(
         service=question.service,
@@ -170,7 +178,7 @@ def _matching_instances(
     view: View, criteria: QueryService, *, connect: bool = False
 ) -> Iterator[CheckServiceNode]:
     objection = exclusion_reasons(criteria)
-    question = q.ServiceHealth(criteria.service, connect=connect or criteria.connect)
+    question = ServiceHealth(criteria.service, connect=connect or criteria.connect)
     for node, row in instances(view, question):
         checks = tuple(checks_on(view, node, row.service.id))
         found = CheckServiceNode(node=node, service=row.service, checks=checks)

@@ -7,9 +7,9 @@ from typing import Final
 from lictor import phrases
 from lictor.error_codes import ErrorCode
 from lictor.registry.errors import Refused
-from lictor.registry.model import questions as q
 from lictor.registry.model.acl import ANONYMOUS_ID
 from lictor.registry.model.format_version import NeedsUpgrade, for_version
+from lictor.registry.model.questions.cluster import ReadReplicated
 from lictor.registry.model.replication import Batch, Changes, Cursor, HostChanges, Stream
 from lictor.registry.queries.acl_filter import Caller
 from lictor.registry.queries.declarations import During, Matches, query
@@ -22,7 +22,7 @@ MAX_ATTRIBUTED: Final = 1024
 """Changes in a batch above which their author is not looked up."""
 
 
-def _authorized(view: View, caller: Caller, question: q.ReadReplicated, _: Matches) -> Batch:
+def _authorized(view: View, caller: Caller, question: ReadReplicated, _: Matches) -> Batch:
     """All or nothing: a secondary would delete whatever was filtered out."""
     caller.require("acl", "", "read" if question.stream == "acl" else "write")
     view.is_same_for_all = True  # a secondary blocks on the cursor's index
@@ -30,7 +30,7 @@ def _authorized(view: View, caller: Caller, question: q.ReadReplicated, _: Match
 
 
 @query(acl=During(_authorized), since_rpc=10)
-def read_replicated(view: View, question: q.ReadReplicated) -> Batch:
+def read_replicated(view: View, question: ReadReplicated) -> Batch:
     """See :class:`~.questions.ReadReplicated`."""
     state, stream = view.state, question.stream
     identity = view.get(state.primary_identity, ONLY)

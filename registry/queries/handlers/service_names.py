@@ -9,7 +9,7 @@ from typing_extensions import override
 
 from lictor.registry.filter import CATALOG_SERVICE_FIELDS
 from lictor.registry.limits.budget import metered, ordered, spend
-from lictor.registry.model.questions import NameServices
+from lictor.registry.model.questions.catalog import NameServices
 from lictor.registry.model.records import ServiceInstance
 from lictor.registry.model.responses import catalog_service
 from lictor.registry.queries.acl_filter import Caller, RowsNamed

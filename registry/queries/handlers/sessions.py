@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from lictor.registry.filter import SESSION_FIELDS
 from lictor.registry.limits.budget import ordered
-from lictor.registry.model import questions as q
+from lictor.registry.model.questions.sessions import ListSessions, NodeSessions, ReadSession
 from lictor.registry.model.records import Session
 from lictor.registry.queries.acl_filter import rows_where
 from lictor.registry.queries.declarations import query
@@ -14,7 +14,7 @@ _readable = rows_where(lambda caller, row: caller.authorizer.allows("session", r
 
 
 @query(acl=_readable, lookup=True)
-def read_session(view: View, question: q.ReadSession) -> list[Session]:
+def read_session(view: View, question: ReadSession) -> list[Session]:
     """See :class:`~.questions.ReadSession`."""
     session = view.get(view.state.sessions, question.id)
     if session is None:
@@ -24,7 +24,7 @@ def read_session(view: View, question: q.ReadSession) -> list[Session]:
 
 
 @query(acl=_readable, filter=SESSION_FIELDS)
-def node_sessions(view: View, question: q.NodeSessions) -> list[Session]:
+def node_sessions(view: View, question: NodeSessions) -> list[Session]:
     """See :class:`~.questions.NodeSessions`."""
     view.raise_index(view.state.sessions.index)
     found = view.by(view.state.sessions, "node", question.node.lower())
@@ -32,6 +32,6 @@ def node_sessions(view: View, question: q.NodeSessions) -> list[Session]:
 
 
 @query(acl=_readable, filter=SESSION_FIELDS)
-def list_sessions(view: View, _: q.ListSessions) -> list[Session]:
+def list_sessions(view: View, _: ListSessions) -> list[Session]:
     """See :class:`~.questions.ListSessions`."""
     return ordered(view.all(view.state.sessions), key=lambda session: session.id)

@@ -22,7 +22,8 @@ from lictor.connect.intentions.jwt_config import JWTRequirement
 from lictor.connect.intentions.match import DEFAULT_NS, WILDCARD, Verdict, decide
 from lictor.connect.intentions.permissions import Permission
 from lictor.registry.limits.budget import metered, ordered, spend
-from lictor.registry.model.questions import ReadTopology, ServiceHealth
+from lictor.registry.model.questions.catalog import ServiceHealth
+from lictor.registry.model.questions.mesh import ReadTopology
 from lictor.registry.model.records import NodeService, ServiceIntentions, destination_key
 from lictor.registry.model.responses import Neighbour, Topology
 from lictor.registry.queries.acl_filter import Caller

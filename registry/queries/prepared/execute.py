@@ -13,13 +13,19 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
-from lictor.registry.model import questions as q
 from lictor.registry.model.prepared_query import (
     PreparedQuery,
     QueryFailover,
     QueryMatch,
     QueryService,
     QueryTarget,
+)
+from lictor.registry.model.questions.base import Question
+from lictor.registry.model.questions.catalog import AddressOwner, FindAddress
+from lictor.registry.model.questions.prepared_queries import (
+    ExecuteQuery,
+    FailOverQuery,
+    FindInstances,
 )
 from lictor.registry.model.records import CheckServiceNode
 
@@ -31,20 +37,20 @@ class QueryDatacenter(msgspec.Struct, frozen=True):
     """Query another datacenter. Send its result, or no instances if it is unreachable."""
 
     datacenter: str
-    question: q.FindInstances
+    question: FindInstances
 
 
 class QueryWithStoredToken(msgspec.Struct, frozen=True):
     """Have the servers query another datacenter. Send their result, or ``None`` if they fail."""
 
-    question: q.FailOverQuery
+    question: FailOverQuery
 
 
 class NameDatacenters(msgspec.Struct, frozen=True):
     """List the known datacenters. Send their names, nearest first; the local one is optional."""
 
 
-Step: TypeAlias = q.Question | QueryDatacenter | QueryWithStoredToken | NameDatacenters
+Step: TypeAlias = Question | QueryDatacenter | QueryWithStoredToken | NameDatacenters
 
 
 class Caller(msgspec.Struct, frozen=True, kw_only=True):
@@ -95,7 +101,7 @@ def execute(
 
     The client's ``near`` overrides the query's.
     """
-    match: QueryMatch | None = yield q.ExecuteQuery(name, connect=connect)
+    match: QueryMatch | None = yield ExecuteQuery(name, connect=connect)
     if match is None:
         return None
     criteria = match.query.service
@@ -103,7 +109,7 @@ def execute(
         node = yield from _near_node(near or criteria.near, caller)
         if node:
             # the query may be deleted between the two reads
-            match = (yield q.ExecuteQuery(name, connect=connect, near=node)) or match
+            match = (yield ExecuteQuery(name, connect=connect, near=node)) or match
         return Execution(
             query=match.query,
             nodes=match.nodes,
@@ -127,7 +133,7 @@ def execute(
             datacenter = target.datacenter
             found = None
             if match.has_token:
-                found = yield QueryWithStoredToken(q.FailOverQuery(name, datacenter, connect))
+                found = yield QueryWithStoredToken(FailOverQuery(name, datacenter, connect))
             nodes = (yield QueryDatacenter(datacenter, question)) if found is None else found
             if nodes:
                 break
@@ -159,13 +165,13 @@ def _near_node(near: str, caller: Caller) -> Generator[Step, Any, str]:
         return caller.node
     if near != CALLER:
         return near
-    owner: q.AddressOwner | None = (yield q.FindAddress(caller.address)) if caller.address else None
+    owner: AddressOwner | None = (yield FindAddress(caller.address)) if caller.address else None
     return owner.node if owner is not None and not owner.service else ""
 
 
-def instances_question(criteria: QueryService, *, connect: bool) -> q.FindInstances:
+def instances_question(criteria: QueryService, *, connect: bool) -> FindInstances:
     """The question that a failover datacenter is asked."""
-    return q.FindInstances(
+    return FindInstances(
         service=criteria.service,
         connect=connect or criteria.connect,
         only_passing=criteria.only_passing,

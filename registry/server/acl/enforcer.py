@@ -14,8 +14,10 @@ from msgspec.structs import replace
 from lictor.raft.errors import NotLeader
 from lictor.registry.errors import NoLeader, PermissionDenied, RegistryError
 from lictor.registry.model.acl_settings import ACLSettings
-from lictor.registry.model.commands import AnyCommand, ApplyOperations
-from lictor.registry.model.questions import ReadRights, WithToken
+from lictor.registry.model.commands.log_entry import AnyCommand
+from lictor.registry.model.commands.txn import ApplyOperations
+from lictor.registry.model.questions.acl import ReadRights
+from lictor.registry.model.questions.wrappers import WithToken
 from lictor.registry.model.responses import Settled
 from lictor.registry.queries.answer import Answer
 from lictor.registry.queries.evaluator import MAX_RESOLUTIONS

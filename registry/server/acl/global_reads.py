@@ -14,8 +14,10 @@ from lictor.registry.acl.authorizer import Authorizer
 from lictor.registry.acl.permissions import require
 from lictor.registry.errors import NoToken
 from lictor.registry.limits.budget import metered, ordered, spend
-from lictor.registry.model import questions as q
 from lictor.registry.model.acl import ACLToken
+from lictor.registry.model.questions.acl import ListTokens, ReadOwnToken, ReadRights, ReadToken
+from lictor.registry.model.questions.base import Mode
+from lictor.registry.model.questions.wrappers import WithToken
 from lictor.registry.queries.answer import Answer
 from lictor.registry.queries.blocking import must_block
 from lictor.registry.queries.handlers.acl import visible_token
@@ -35,17 +37,17 @@ class GlobalTokenReads:
         self._replica = replica
         self._tokens = tokens
 
-    async def read(self, asked: q.WithToken, mode: q.Mode, index: int, wait: float) -> Answer:
+    async def read(self, asked: WithToken, mode: Mode, index: int, wait: float) -> Answer:
         """As ``Backend.read``. The answer is not live."""
         question = asked.question
-        if isinstance(question, q.ReadOwnToken):
+        if isinstance(question, ReadOwnToken):
             await self._tokens.renew(question.secret)
             own = await self._replica.read(question, mode, index, wait)
             return self._answer(asked, own.value, own.index)
-        if isinstance(question, q.ListTokens):
+        if isinstance(question, ListTokens):
             return await self._list(asked, mode, index, wait)
-        if isinstance(question, q.ReadRights):
-            named = q.WithToken(q.ReadToken(question.accessor), asked.secret)
+        if isinstance(question, ReadRights):
+            named = WithToken(ReadToken(question.accessor), asked.secret)
             token = (await self._at_primary(named, mode)).value
             if token is None or token.local:
                 raise NoToken(NOT_FOUND)
@@ -55,13 +57,13 @@ class GlobalTokenReads:
         return self._answer(asked, found.value, found.index)
 
     async def _at_primary(
-        self, asked: q.WithToken, mode: q.Mode, index: int = 0, wait: float = 0.0
+        self, asked: WithToken, mode: Mode, index: int = 0, wait: float = 0.0
     ) -> Answer:
         servers = self._tokens.primary.servers()
-        sent = q.WithToken(asked.question, servers.forwarded_token(asked.secret))
+        sent = WithToken(asked.question, servers.forwarded_token(asked.secret))
         return await servers.read_once(sent, mode=mode, index=index, wait=wait)
 
-    async def _list(self, asked: q.WithToken, mode: q.Mode, index: int, wait: float) -> Answer:
+    async def _list(self, asked: WithToken, mode: Mode, index: int, wait: float) -> Answer:
         """The primary's tokens and the local ones. The index is the sum of theirs."""
         listed, reads = await self._list_now(asked, mode)
         if not must_block(listed, index):
@@ -74,11 +76,11 @@ class GlobalTokenReads:
         return (await self._list_now(asked, mode))[0]
 
     async def _list_now(
-        self, asked: q.WithToken, mode: q.Mode
+        self, asked: WithToken, mode: Mode
     ) -> tuple[Answer, list[Callable[[float], Awaitable[Answer]]]]:
         """The list, and the blocking reads that return when a part of it changes."""
         replica, question = self._replica, asked.question
-        rights = q.WithToken(q.ReadRights(), asked.secret, asked.manner)
+        rights = WithToken(ReadRights(), asked.secret, asked.manner)
         reader: Authorizer = (await replica.evaluator.read(rights)).value.authorizer
         caller = stored_token(replica.machine.state, asked.secret)
         there = None
@@ -95,7 +97,7 @@ class GlobalTokenReads:
         listed.weight = len(tokens)
         return listed, reads
 
-    def _answer(self, asked: q.WithToken, value: object, index: int) -> Answer:
+    def _answer(self, asked: WithToken, value: object, index: int) -> Answer:
         answer = Answer(asked, value, index, set(), self._replica.machine.answers)
         answer.live = False
         return answer

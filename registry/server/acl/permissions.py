@@ -16,7 +16,8 @@ from msgspec.structs import replace
 from lictor.registry.acl.authorizer import Authorizer
 from lictor.registry.acl.permissions import require_any
 from lictor.registry.acl.txn import visible_records
-from lictor.registry.model.commands import AnyCommand, RegisterEntity
+from lictor.registry.model.commands.catalog import RegisterEntity
+from lictor.registry.model.commands.log_entry import AnyCommand
 from lictor.registry.model.responses import Settled
 from lictor.registry.rpc.protocol import (
     AbortTransfer,

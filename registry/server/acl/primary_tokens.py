@@ -29,9 +29,11 @@ from lictor.registry.errors import Overloaded, Refused, RegistryError
 from lictor.registry.fsm.fsm import FSM
 from lictor.registry.limits.callers import SOURCE
 from lictor.registry.model.acl import ANONYMOUS_SECRET, ResolvedToken, secret_digest
-from lictor.registry.model.commands import DeleteToken, SetToken, SetTokenVersion
-from lictor.registry.model.operator import LogOut
-from lictor.registry.model.questions import Question, ReadOwnToken, ResolveToken
+from lictor.registry.model.commands.acl import DeleteToken, SetToken
+from lictor.registry.model.commands.federation import SetTokenVersion
+from lictor.registry.model.operator.tokens import LogOut
+from lictor.registry.model.questions.acl import ReadOwnToken, ResolveToken
+from lictor.registry.model.questions.base import Question
 from lictor.registry.model.replication import TokenVersion
 from lictor.registry.queries.answer import Answer
 from lictor.registry.queries.token_lookup import accessor_of, remote_tokens

@@ -20,21 +20,19 @@ from lictor.registry.compat.uuids import secret_uuid
 from lictor.registry.errors import NoToken, PermissionDenied, RegistryError
 from lictor.registry.fsm.fsm import FSM
 from lictor.registry.model.acl import ACLToken
-from lictor.registry.model.commands import (
-    SERVER,
-    AnyCommand,
+from lictor.registry.model.commands.acl import (
     BootstrapACL,
-    CopyPolicies,
-    CopyTokens,
     DeleteToken,
     ExpireTokens,
     InitializeACL,
-    Origin,
-    RecordSeeds,
     SetToken,
 )
-from lictor.registry.model.operator import BootstrapToken, LogIn, LogOut
-from lictor.registry.model.questions import ReadToken
+from lictor.registry.model.commands.base import SERVER, Origin
+from lictor.registry.model.commands.cluster import RecordSeeds
+from lictor.registry.model.commands.federation import CopyPolicies, CopyTokens
+from lictor.registry.model.commands.log_entry import AnyCommand
+from lictor.registry.model.operator.tokens import BootstrapToken, LogIn, LogOut
+from lictor.registry.model.questions.acl import ReadToken
 from lictor.registry.queries.token_lookup import stored_token
 from lictor.registry.server.leader.routine import LeaderRoutine
 from lictor.registry.state.commands.acl.bootstrap import is_new_secret, reset_index

@@ -25,8 +25,9 @@ from lictor.connect.discovery.config_entries import IngressGateway
 from lictor.registry.compat.timestamps import rfc3339
 from lictor.registry.errors import InvalidRequest, Refused, RegistryError
 from lictor.registry.fsm.fsm import FSM
-from lictor.registry.model.commands import SERVER, Origin, PruneRoot, SetAuthority
-from lictor.registry.model.operator import SignedIntermediate, SignIntermediate
+from lictor.registry.model.commands.base import SERVER, Origin
+from lictor.registry.model.commands.ca import PruneRoot, SetAuthority
+from lictor.registry.model.operator.federation import SignedIntermediate, SignIntermediate
 from lictor.registry.model.records import CAConfiguration, CARoot
 from lictor.registry.model.responses import IssuedLeaf
 from lictor.registry.server.federation.primary import Primary

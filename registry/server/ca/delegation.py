@@ -7,7 +7,7 @@ import structlog
 from lictor.connect.ca import authority as rules
 from lictor.connect.ca import certificates, intermediates
 from lictor.registry.errors import Refused
-from lictor.registry.model.operator import SignedIntermediate, SignIntermediate
+from lictor.registry.model.operator.federation import SignedIntermediate, SignIntermediate
 
 from .store import CAStore
 

@@ -18,9 +18,10 @@ from lictor.connect.ca import certificates, intermediates
 from lictor.error_codes import ErrorCode
 from lictor.registry.backend.interface import Backend
 from lictor.registry.errors import PermissionDenied, Refused, RegistryError
-from lictor.registry.model.commands import SERVER, InstallIntermediate, Origin, TrustRoots
-from lictor.registry.model.operator import SignedIntermediate, SignIntermediate
-from lictor.registry.model.questions import ReadCARoots
+from lictor.registry.model.commands.base import SERVER, Origin
+from lictor.registry.model.commands.ca import InstallIntermediate, TrustRoots
+from lictor.registry.model.operator.federation import SignedIntermediate, SignIntermediate
+from lictor.registry.model.questions.mesh import ReadCARoots
 from lictor.registry.model.records import CAConfiguration, CARoot, CASigner
 from lictor.registry.model.responses import CARoots
 from lictor.registry.server.federation.primary import Primary

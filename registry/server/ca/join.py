@@ -22,7 +22,8 @@ from lictor.connect.ca.spiffe import trust_domain
 from lictor.connect.traffic.telemetry import REPORT_INTERVAL, trust_digest
 from lictor.error_codes import ErrorCode
 from lictor.registry.errors import Refused, RegistryError
-from lictor.registry.model.commands import SERVER, Origin, SetTrustDomains
+from lictor.registry.model.commands.base import SERVER, Origin
+from lictor.registry.model.commands.ca import SetTrustDomains
 from lictor.registry.model.records import CADomains, CARoot
 from lictor.registry.model.responses import RENEWAL_PERIOD, CARoots
 from lictor.registry.state.commands.mesh.ca import has_own_ca

@@ -10,7 +10,7 @@ from lictor.connect.traffic.telemetry import PROXY_TTL
 from lictor.registry.errors import Refused, RegistryError
 from lictor.registry.membership.events import Member, MemberStatus
 from lictor.registry.model.format_version import Since
-from lictor.registry.model.questions import ReadCARoots
+from lictor.registry.model.questions.mesh import ReadCARoots
 from lictor.registry.model.responses import CARoots
 from lictor.registry.model.server_tags import FORMAT
 

@@ -11,7 +11,8 @@ import structlog
 from lictor.connect.ca import authority as rules
 from lictor.connect.ca import certificates
 from lictor.registry.errors import InvalidRequest, Refused
-from lictor.registry.model.commands import SERVER, Origin, SetAuthority
+from lictor.registry.model.commands.base import SERVER, Origin
+from lictor.registry.model.commands.ca import SetAuthority
 from lictor.registry.model.records import CAConfiguration
 from lictor.registry.state.store import ONLY
 from lictor.runtime.interfaces import uuid4

@@ -11,8 +11,9 @@ import structlog
 from lictor import phrases
 from lictor.error_codes import ErrorCode
 from lictor.registry.errors import InvalidRequest, Refused, RegistryError, Unavailable
-from lictor.registry.model.commands import SERVER, Origin, PruneRoot, SetAuthority
-from lictor.registry.model.questions import ReadCARoots
+from lictor.registry.model.commands.base import SERVER, Origin
+from lictor.registry.model.commands.ca import PruneRoot, SetAuthority
+from lictor.registry.model.questions.mesh import ReadCARoots
 from lictor.registry.model.records import CAConfiguration, CARoot
 from lictor.registry.model.responses import CARoots
 from lictor.registry.queries.answer import Answer

@@ -8,7 +8,9 @@ from typing import Any, Final
 
 from lictor.registry.errors import Refused
 from lictor.registry.fsm.fsm import FSM
-from lictor.registry.model.commands import SERVER, AnyCommand, Origin, TakeSerial, TrustRoots
+from lictor.registry.model.commands.base import SERVER, Origin
+from lictor.registry.model.commands.ca import TakeSerial, TrustRoots
+from lictor.registry.model.commands.log_entry import AnyCommand
 from lictor.registry.model.records import CAConfiguration, CARoot, CASigner
 from lictor.registry.state.commands.mesh.ca import active_signer
 from lictor.registry.state.store import ONLY, State

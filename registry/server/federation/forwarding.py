@@ -11,11 +11,38 @@ from lictor import phrases
 from lictor.connect.discovery.config_entries import INTENTIONS, KIND_OF
 from lictor.error_codes import ErrorCode
 from lictor.registry.errors import Refused
-from lictor.registry.model import commands as c
 from lictor.registry.model.acl import secret_digest
 from lictor.registry.model.apply import EntryWrite
+from lictor.registry.model.commands.acl import (
+    DeletePolicy,
+    DeleteRole,
+    DeleteToken,
+    SetPolicy,
+    SetRole,
+    SetToken,
+)
+from lictor.registry.model.commands.base import Command
+from lictor.registry.model.commands.hosts import (
+    AdoptHosts,
+    ConfirmHostKey,
+    DeleteInvitations,
+    EnrollHost,
+    RemoveHost,
+    ReplaceHostKey,
+    SetHostTrust,
+    SetInvitation,
+)
+from lictor.registry.model.commands.mesh import (
+    DeleteConfigEntry,
+    DeleteIntention,
+    ReplaceIntention,
+    SetConfigEntry,
+    SetIntention,
+    SetServiceIntentions,
+)
 from lictor.registry.model.format_version import Since
-from lictor.registry.model.operator import RESULTS, BootstrapToken, LogOut
+from lictor.registry.model.operator.tokens import BootstrapToken, LogOut
+from lictor.registry.model.operator.union import RESULTS
 from lictor.registry.model.replication import Cursor
 from lictor.registry.rpc.protocol import AuthenticatableCall, AuthenticatedCall, Operate, Write
 from lictor.registry.server.replica import Replica
@@ -32,13 +59,13 @@ log = structlog.get_logger("replication")
 Authority: TypeAlias = Literal["acl", "mesh", "hosts"]
 """The stream that decides where a write goes. Global tokens go where the policies do."""
 
-COMMANDS: Final[dict[type[c.Command], Authority]] = {
-    **dict.fromkeys((c.SetPolicy, c.DeletePolicy, c.SetRole, c.DeleteRole), "acl"),
-    **dict.fromkeys((c.SetToken, c.DeleteToken), "acl"),
-    **dict.fromkeys((c.SetIntention, c.DeleteIntention, c.ReplaceIntention), "mesh"),
-    **dict.fromkeys((c.SetConfigEntry, c.DeleteConfigEntry, c.SetServiceIntentions), "mesh"),
-    **dict.fromkeys((c.AdoptHosts, c.SetHostTrust, c.SetInvitation, c.DeleteInvitations), "hosts"),
-    **dict.fromkeys((c.EnrollHost, c.ReplaceHostKey, c.ConfirmHostKey, c.RemoveHost), "hosts"),
+COMMANDS: Final[dict[type[Command], Authority]] = {
+    **dict.fromkeys((SetPolicy, DeletePolicy, SetRole, DeleteRole), "acl"),
+    **dict.fromkeys((SetToken, DeleteToken), "acl"),
+    **dict.fromkeys((SetIntention, DeleteIntention, ReplaceIntention), "mesh"),
+    **dict.fromkeys((SetConfigEntry, DeleteConfigEntry, SetServiceIntentions), "mesh"),
+    **dict.fromkeys((AdoptHosts, SetHostTrust, SetInvitation, DeleteInvitations), "hosts"),
+    **dict.fromkeys((EnrollHost, ReplaceHostKey, ConfirmHostKey, RemoveHost), "hosts"),
 }
 """The commands with which users write replicated records."""
 
@@ -59,11 +86,11 @@ def is_local(state: State, call: AuthenticatableCall) -> bool:
     if isinstance(call, Operate) and isinstance(call.order, LogOut):
         return any(one.local for one in state.tokens.by("secret", secret_digest(call.order.secret)))
     command = call.command if isinstance(call, Write) else None
-    if isinstance(command, c.SetToken) and not command.exists:
+    if isinstance(command, SetToken) and not command.exists:
         return command.token.local
-    if isinstance(command, c.SetToken | c.DeleteToken):
+    if isinstance(command, SetToken | DeleteToken):
         accessor = (
-            command.accessor if isinstance(command, c.DeleteToken) else command.token.accessor_id
+            command.accessor if isinstance(command, DeleteToken) else command.token.accessor_id
         )
         return (token := state.tokens.rows.get(accessor)) is not None and token.local
     return False
@@ -91,9 +118,9 @@ def for_primary(state: State, write: EntryWrite, position: Cursor) -> EntryWrite
 
 
 def _record_of(state: State, write: EntryWrite) -> tuple[Table[Any], Any]:
-    if isinstance(write, c.SetServiceIntentions):
+    if isinstance(write, SetServiceIntentions):
         return state.intentions, write.entry.name.lower()
-    if isinstance(write, c.SetConfigEntry):
+    if isinstance(write, SetConfigEntry):
         return state.config_entries, (KIND_OF[type(write.entry)], write.entry.name.lower())
     if write.kind == INTENTIONS:
         return state.intentions, write.name.lower()

@@ -20,17 +20,17 @@ from lictor import phrases
 from lictor.error_codes import ErrorCode
 from lictor.registry.errors import InvalidRequest, PermissionDenied, Refused, RegistryError
 from lictor.registry.limits.budget import metered
-from lictor.registry.model.commands import (
+from lictor.registry.model.commands.base import Origin
+from lictor.registry.model.commands.federation import (
     CopyTokens,
     ImportRecords,
     InitializeIdentity,
-    Origin,
     StopReplication,
 )
 from lictor.registry.model.format_version import Since
 from lictor.registry.model.join import JoinPlan, Site
-from lictor.registry.model.operator import DescribeSite, JoinPrimary, PlanJoin
-from lictor.registry.model.questions import ReadCARoots
+from lictor.registry.model.operator.federation import DescribeSite, JoinPrimary, PlanJoin
+from lictor.registry.model.questions.mesh import ReadCARoots
 from lictor.registry.model.replication import Batch, Changes, Stream
 from lictor.registry.rpc.timeouts import within
 from lictor.registry.server.replica import Replica

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from lictor.registry.limits.budget import metered
 from lictor.registry.model.acl import ANONYMOUS_ID, ACLPolicy, ACLRole, ACLToken, Link
 from lictor.registry.model.acl_settings import ACLSettings
-from lictor.registry.model.commands import PrepareACLs
+from lictor.registry.model.commands.federation import PrepareACLs
 from lictor.registry.queries.acl_filter import HIDDEN
 from lictor.registry.queries.token_lookup import stored_token
 from lictor.registry.queries.token_resolver import resolve_accessor

@@ -18,7 +18,7 @@ from lictor.registry.config_entries.kinds import KINDS
 from lictor.registry.limits.budget import metered
 from lictor.registry.model.acl import ANONYMOUS_ID, ACLToken, BindingRule
 from lictor.registry.model.acl_settings import ACLSettings
-from lictor.registry.model.commands import PrepareACLs
+from lictor.registry.model.commands.federation import PrepareACLs
 from lictor.registry.model.join import JoinChoices, JoinPlan, Site
 from lictor.registry.model.replication import Changes, Stream
 from lictor.registry.queries.token_lookup import stored_token

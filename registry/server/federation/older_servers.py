@@ -13,9 +13,10 @@ import msgspec
 
 from lictor.registry.errors import PermissionDenied
 from lictor.registry.model.acl import ACLPolicy, ACLRole, ACLToken, Link
-from lictor.registry.model.commands import SERVER, CopyPolicies, CopyRoles, CopyTokens
+from lictor.registry.model.commands.base import SERVER
+from lictor.registry.model.commands.federation import CopyPolicies, CopyRoles, CopyTokens
 from lictor.registry.model.format_version import Since
-from lictor.registry.model.questions import ListPolicies, ListRoles, ListTokens
+from lictor.registry.model.questions.acl import ListPolicies, ListRoles, ListTokens
 from lictor.registry.queries.acl_filter import HIDDEN
 from lictor.registry.queries.answer import Answer
 from lictor.registry.rpc.timeouts import within

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from lictor import phrases
 from lictor.error_codes import ErrorCode
 from lictor.registry.errors import Refused
-from lictor.registry.model.operator import ReadReplication, Replication
+from lictor.registry.model.operator.federation import ReadReplication, Replication
 
 if TYPE_CHECKING:
     from lictor.registry.backend.interface import Backend

@@ -12,10 +12,11 @@ import structlog
 from lictor import phrases
 from lictor.error_codes import ErrorCode
 from lictor.registry.errors import Refused, RegistryError
-from lictor.registry.model.commands import SERVER, Origin, StopReplication
+from lictor.registry.model.commands.base import SERVER, Origin
+from lictor.registry.model.commands.federation import StopReplication
 from lictor.registry.model.federation import StreamReport
 from lictor.registry.model.format_version import Since
-from lictor.registry.model.operator import Replication
+from lictor.registry.model.operator.federation import Replication
 from lictor.registry.model.replication import Batch, Changes, Stream
 from lictor.registry.rpc.timeouts import within
 from lictor.registry.server.leader.routine import LeaderRoutine

@@ -20,16 +20,12 @@ from msgspec.structs import replace
 from lictor import phrases
 from lictor.error_codes import ErrorCode
 from lictor.registry.errors import PermissionDenied, Refused, RegistryError
-from lictor.registry.model.commands import (
-    AnyCommand,
-    ApplyChanges,
-    InitializeIdentity,
-    Origin,
-    StageChanges,
-)
+from lictor.registry.model.commands.base import Origin
+from lictor.registry.model.commands.federation import ApplyChanges, InitializeIdentity, StageChanges
+from lictor.registry.model.commands.log_entry import AnyCommand
 from lictor.registry.model.federation import StreamState
 from lictor.registry.model.format_version import Since
-from lictor.registry.model.questions import ReadReplicated
+from lictor.registry.model.questions.cluster import ReadReplicated
 from lictor.registry.model.replication import Batch, Changes, Cursor, StagedPart, Stream
 from lictor.registry.rpc.timeouts import within
 from lictor.registry.server.replica import Replica

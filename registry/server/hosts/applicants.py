@@ -15,7 +15,7 @@ from lictor.registry.hosts.identity import key_id
 from lictor.registry.hosts.invitation_text import hash_secret
 from lictor.registry.hosts.messages import Application, CredentialRequest
 from lictor.registry.membership.events import Member, MemberStatus
-from lictor.registry.model.commands import EnrollHost
+from lictor.registry.model.commands.hosts import EnrollHost
 from lictor.registry.model.hosts import MAX_NAME, Invitation, invitation_id
 from lictor.registry.model.server_tags import HOST_KEY
 from lictor.registry.state.commands.catalog import owner_of

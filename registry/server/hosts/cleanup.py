@@ -14,12 +14,8 @@ from lictor.registry.errors import RegistryError
 from lictor.registry.fsm.fsm import FSM
 from lictor.registry.hosts.absence import AbsenceCounter
 from lictor.registry.membership.events import MemberStatus
-from lictor.registry.model.commands import (
-    AnyCommand,
-    DeleteInvitations,
-    RecordAbsences,
-    RemoveHost,
-)
+from lictor.registry.model.commands.hosts import DeleteInvitations, RecordAbsences, RemoveHost
+from lictor.registry.model.commands.log_entry import AnyCommand
 from lictor.registry.model.hosts import DORMANT, Host
 from lictor.registry.model.server_tags import RAFT_ID
 from lictor.registry.server.leader.routine import StateRoutine

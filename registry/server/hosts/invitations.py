@@ -12,10 +12,10 @@ from lictor.registry.backend.membership import MembershipView
 from lictor.registry.errors import InvalidRequest, Refused
 from lictor.registry.hosts.invitation_rules import MAX_ADDRESSES, new_invitation
 from lictor.registry.hosts.invitation_text import InvitationText, encode, hash_secret
-from lictor.registry.model.commands import SetInvitation
+from lictor.registry.model.commands.hosts import SetInvitation
 from lictor.registry.model.host_api import NewInvitation
 from lictor.registry.model.hosts import Invitation
-from lictor.registry.model.operator import InviteHost
+from lictor.registry.model.operator.hosts import InviteHost
 from lictor.registry.server.operations.declarations import Sender, operation
 from lictor.registry.server.server import Server
 from lictor.registry.state.commands.hosts.lookup import require_managed

@@ -28,13 +28,9 @@ from lictor.registry.hosts import agent_ca
 from lictor.registry.hosts.identity import key_id
 from lictor.registry.hosts.messages import AskLeader, CredentialRequest, Grant, Placement
 from lictor.registry.membership.events import Member, MemberStatus
-from lictor.registry.model.commands import (
-    SERVER,
-    AnyCommand,
-    ConfirmHostKey,
-    ReplaceHostKey,
-    SetHostStatuses,
-)
+from lictor.registry.model.commands.base import SERVER
+from lictor.registry.model.commands.hosts import ConfirmHostKey, ReplaceHostKey, SetHostStatuses
+from lictor.registry.model.commands.log_entry import AnyCommand
 from lictor.registry.model.hosts import Host, HostStatus, HostTrust, new_tokens
 from lictor.registry.rpc.host_channel import Proven
 from lictor.registry.rpc.protocol import Write

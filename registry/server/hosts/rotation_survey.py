@@ -11,7 +11,7 @@ from lictor.registry.fsm.fsm import FSM
 from lictor.registry.hosts.rotation import survey, waiting_for
 from lictor.registry.membership.events import Member, MemberStatus
 from lictor.registry.model.format_version import Since
-from lictor.registry.model.operator import SurveyHosts
+from lictor.registry.model.operator.hosts import SurveyHosts
 from lictor.registry.model.rotation import WaitingFor
 from lictor.registry.model.server_tags import FORMAT, HOST_KEY
 from lictor.registry.server.datacenters import RemoteDatacenters

@@ -18,7 +18,9 @@ from lictor.registry.errors import Overloaded, Refused, RegistryError
 from lictor.registry.fsm.fsm import FSM
 from lictor.registry.hosts import rotation as steps
 from lictor.registry.hosts.rotation import Change
-from lictor.registry.model.commands import SERVER, AnyCommand, Origin, SetHostTrust
+from lictor.registry.model.commands.base import SERVER, Origin
+from lictor.registry.model.commands.hosts import SetHostTrust
+from lictor.registry.model.commands.log_entry import AnyCommand
 from lictor.registry.model.hosts import RotatedSecret
 from lictor.registry.model.rotation import WaitingFor, after_removal
 from lictor.registry.server.leader.routine import LeaderRoutine

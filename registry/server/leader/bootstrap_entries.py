@@ -12,7 +12,9 @@ from lictor.connect.discovery.config_entries import KIND_OF
 from lictor.registry.config_entries.bootstrap import EntryWrite
 from lictor.registry.errors import RegistryError
 from lictor.registry.fsm.fsm import FSM
-from lictor.registry.model.commands import AnyCommand, RecordSeeds, SetConfigEntry
+from lictor.registry.model.commands.cluster import RecordSeeds
+from lictor.registry.model.commands.log_entry import AnyCommand
+from lictor.registry.model.commands.mesh import SetConfigEntry
 from lictor.registry.state.commands.seeds import is_used
 from lictor.registry.state.consul_owned import consul_owns
 from lictor.registry.state.store import State

@@ -16,7 +16,8 @@ import structlog
 
 from lictor.registry.errors import Refused, RegistryError
 from lictor.registry.membership.coordinates import DIMENSIONS
-from lictor.registry.model.commands import AnyCommand, UpdateCoordinates
+from lictor.registry.model.commands.catalog import UpdateCoordinates
+from lictor.registry.model.commands.log_entry import AnyCommand
 from lictor.registry.model.records import NodeCoordinate
 from lictor.runtime.interfaces import Clock
 

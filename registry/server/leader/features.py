@@ -8,7 +8,7 @@ import structlog
 from typing_extensions import override
 
 from lictor.registry.errors import RegistryError
-from lictor.registry.model.commands import EnableEntryVirtualIPs
+from lictor.registry.model.commands.mesh import EnableEntryVirtualIPs
 from lictor.registry.state.commands.mesh import virtual_ips
 
 from .routine import StateRoutine

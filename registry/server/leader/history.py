@@ -13,9 +13,10 @@ from lictor.registry.fsm.fsm import FSM
 from lictor.registry.limits.rate_limits import Limit, TokenBucket
 from lictor.registry.model.acl import ANONYMOUS_ID, UNKNOWN_TOKEN
 from lictor.registry.model.audit import MAX_TEXT, AuditEvent, within_report_limit
-from lictor.registry.model.commands import AnyCommand, RecordAudit, SetFairRetention, SetRetention
+from lictor.registry.model.commands.history import RecordAudit, SetFairRetention, SetRetention
+from lictor.registry.model.commands.log_entry import AnyCommand
 from lictor.registry.model.history import Retention
-from lictor.registry.model.operator import AuditedRequest
+from lictor.registry.model.operator.audit import AuditedRequest
 from lictor.registry.queries.token_lookup import accessor_of
 from lictor.runtime.interfaces import Clock
 from lictor.runtime.lru import LRUMap

@@ -12,7 +12,7 @@ from lictor.raft.errors import NotLeader
 from lictor.registry.config_entries.bootstrap import EntryWrite
 from lictor.registry.errors import NotFound, Refused, RegistryError
 from lictor.registry.model import history as history_model
-from lictor.registry.model.commands import AnyCommand
+from lictor.registry.model.commands.log_entry import AnyCommand
 from lictor.registry.model.federation import FederationStatus
 from lictor.registry.model.records import Session
 from lictor.registry.rpc.protocol import (

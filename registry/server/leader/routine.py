@@ -10,7 +10,7 @@ from typing import Any, ClassVar
 import structlog
 
 from lictor.registry.fsm.fsm import FSM
-from lictor.registry.model.commands import AnyCommand
+from lictor.registry.model.commands.log_entry import AnyCommand
 from lictor.runtime.interfaces import Clock
 
 log = structlog.get_logger("leader")

@@ -11,7 +11,8 @@ import structlog
 from lictor.registry.compat.durations import InvalidDuration, parse
 from lictor.registry.errors import RegistryError
 from lictor.registry.fsm.fsm import FSM
-from lictor.registry.model.commands import AnyCommand, DestroySession
+from lictor.registry.model.commands.log_entry import AnyCommand
+from lictor.registry.model.commands.sessions import DestroySession
 from lictor.registry.model.records import Session
 from lictor.registry.state.table import Topic
 from lictor.runtime.interfaces import Clock

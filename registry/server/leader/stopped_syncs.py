@@ -18,7 +18,7 @@ from typing_extensions import override
 
 from lictor.registry.errors import RegistryError
 from lictor.registry.model import sync_status as sync
-from lictor.registry.model.commands import (
+from lictor.registry.model.commands.txn import (
     ApplyOperations,
     CheckOperation,
     KeyOperation,

@@ -9,7 +9,7 @@ import structlog
 from typing_extensions import override
 
 from lictor.registry.errors import RegistryError
-from lictor.registry.model.commands import ReapTombstones
+from lictor.registry.model.commands.cluster import ReapTombstones
 from lictor.registry.state.store import State
 
 from .routine import StateRoutine

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from lictor.registry.acl.permissions import require_any
 from lictor.registry.model.acl import ANONYMOUS_ID
-from lictor.registry.model.operator import AuditedRequest, ReportAudit
+from lictor.registry.model.operator.audit import AuditedRequest, ReportAudit
 from lictor.registry.queries.token_lookup import accessor_of
 from lictor.registry.server.leader.history import MAX_EVENTS, HistoryRoutine
 from lictor.registry.state.permissions.check import PermissionCheck

@@ -12,7 +12,8 @@ from typing import Any, Final, Literal, TypeAlias, TypeVar, get_type_hints
 
 from lictor.registry.acl.authorizer import Authorizer
 from lictor.registry.errors import Refused
-from lictor.registry.model.operator import AnyOperatorRequest, OperatorRequest
+from lictor.registry.model.operator.base import OperatorRequest
+from lictor.registry.model.operator.union import AnyOperatorRequest
 from lictor.registry.state.permissions.check import PermissionCheck, Requirement
 from lictor.registry.state.store import State
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from lictor.raft.errors import NotLeader
 from lictor.raft.node.node import Node
-from lictor.registry.model.operator import OperatorRequest
+from lictor.registry.model.operator.base import OperatorRequest
 
 from .declarations import DECLARATIONS, Sender, declaration_of
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from lictor.registry.model.federation import FederationStatus
 from lictor.registry.model.join import JoinPlan, Site
-from lictor.registry.model.operator import (
+from lictor.registry.model.operator.federation import (
     DescribeSite,
     JoinPrimary,
     PlanJoin,

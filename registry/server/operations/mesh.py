@@ -12,7 +12,7 @@ from lictor.connect.traffic.breakdown import BreakdownRow
 from lictor.registry.acl.agent_health import hidden_share
 from lictor.registry.acl.authorizer import Authorizer
 from lictor.registry.limits.budget import metered
-from lictor.registry.model.operator import (
+from lictor.registry.model.operator.mesh import (
     ListProxies,
     Proxies,
     ReadTraffic,

@@ -19,15 +19,9 @@ from lictor.registry.errors import InvalidRequest, RegistryError
 from lictor.registry.membership.events import MemberStatus
 from lictor.registry.model.format_version import Since
 from lictor.registry.model.mesh_rotation import MeshRotation
-from lictor.registry.model.operator import (
-    AgentReport,
-    Agents,
-    ListAgents,
-    ReadMeshRotation,
-    RetireMeshRoots,
-    RotateMeshRoot,
-)
-from lictor.registry.model.questions import ReadCARoots
+from lictor.registry.model.operator.agents import AgentReport, Agents, ListAgents
+from lictor.registry.model.operator.mesh import ReadMeshRotation, RetireMeshRoots, RotateMeshRoot
+from lictor.registry.model.questions.mesh import ReadCARoots
 from lictor.registry.model.responses import RENEWAL_PERIOD, CARoots
 from lictor.registry.rpc.timeouts import within
 from lictor.registry.server.ca.join_survey import Survey

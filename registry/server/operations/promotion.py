@@ -18,8 +18,9 @@ from lictor.error_codes import ErrorCode
 from lictor.registry.backend.membership import MembershipView
 from lictor.registry.errors import InvalidRequest, PermissionDenied, RegistryError, Unavailable
 from lictor.registry.model.acl_settings import ACLSettings
-from lictor.registry.model.commands import SERVER, SetPrimary
-from lictor.registry.model.operator import DescribeSite, Promote, ReadStanding
+from lictor.registry.model.commands.base import SERVER
+from lictor.registry.model.commands.federation import SetPrimary
+from lictor.registry.model.operator.federation import DescribeSite, Promote, ReadStanding
 from lictor.registry.model.promotion import Promotion, PromotionResult, Standing
 from lictor.registry.queries.token_resolver import resolve
 from lictor.registry.rpc.codec import result_of

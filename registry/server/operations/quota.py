@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from lictor.registry.acl.authorizer import Authorizer
-from lictor.registry.model.operator import ReadQuota
+from lictor.registry.model.operator.cluster import ReadQuota
 from lictor.registry.model.quota import QuotaStatus, StateOwner
 from lictor.registry.server.quota import StateQuota
 from lictor.registry.state.permissions.check import requires

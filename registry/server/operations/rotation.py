@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from lictor.error_codes import ErrorCode
 from lictor.registry.acl.authorizer import Authorizer
 from lictor.registry.errors import Refused
-from lictor.registry.model.operator import ReadRotation, StartRotation, SurveyHosts
+from lictor.registry.model.operator.hosts import ReadRotation, StartRotation, SurveyHosts
 from lictor.registry.model.rotation import RotationProgress, WaitingFor
 from lictor.registry.server.federation.primary import Primary
 from lictor.registry.server.hosts.rotation_survey import RotationSurvey

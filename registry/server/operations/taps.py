@@ -15,7 +15,8 @@ from lictor.connect.traffic.telemetry import ProxyReport
 from lictor.registry.acl.authorizer import Access, Authorizer
 from lictor.registry.acl.permissions import denial
 from lictor.registry.errors import InvalidRequest, Overloaded
-from lictor.registry.model.operator import AuditedRequest, CloseTap, FeedTaps, ReadTap
+from lictor.registry.model.operator.audit import AuditedRequest
+from lictor.registry.model.operator.mesh import CloseTap, FeedTaps, ReadTap
 from lictor.registry.model.tap import TAP_ROUTE, TapPage
 from lictor.registry.server.leader.history import HistoryRoutine
 from lictor.registry.server.traffic.tap_targets import ProxyName, find_targets

@@ -6,7 +6,7 @@ from lictor import phrases
 from lictor.error_codes import ErrorCode
 from lictor.registry.errors import Refused
 from lictor.registry.model.acl import ACLToken
-from lictor.registry.model.operator import BootstrapToken, LogIn, LogOut
+from lictor.registry.model.operator.tokens import BootstrapToken, LogIn, LogOut
 from lictor.registry.server.acl.token_lifecycle import TokenLifecycle
 
 from .declarations import Sender, ignores_token, operation, public

@@ -20,7 +20,7 @@ from lictor.connect.traffic.telemetry import ProxyReport, RouteCount, success_ra
 from lictor.registry.limits.budget import metered, ordered, spend
 from lictor.registry.limits.shared_table import SharedGauges, SharedTable
 from lictor.registry.limits.shares import Owner
-from lictor.registry.model.operator import TrafficRows
+from lictor.registry.model.operator.mesh import TrafficRows
 
 from .permitted_calls import PermittedCalls
 from .table import MAX_GAUGES, SLOT, WINDOW, per_second

@@ -17,7 +17,8 @@ import structlog
 from lictor.connect.intentions.flows import DEFAULT_BOUNDS, Flow, Flows, Malformed, checked
 from lictor.registry.errors import Refused, RegistryError
 from lictor.registry.fsm.fsm import FSM
-from lictor.registry.model.commands import AnyCommand, RecordFlows
+from lictor.registry.model.commands.log_entry import AnyCommand
+from lictor.registry.model.commands.mesh import RecordFlows
 from lictor.registry.server.leader.routine import LeaderRoutine
 from lictor.runtime.interfaces import Clock
 

@@ -27,7 +27,7 @@ from lictor.registry.errors import InvalidRequest, Overloaded
 from lictor.registry.limits.shared_table import SharedGauges
 from lictor.registry.limits.shares import Owner, Shares
 from lictor.registry.limits.workers import Workers
-from lictor.registry.model.operator import (
+from lictor.registry.model.operator.mesh import (
     ListProxies,
     Proxies,
     ReadTraffic,

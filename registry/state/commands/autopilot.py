@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from lictor.registry.model.commands import SetAutopilot
+from lictor.registry.model.commands.cluster import SetAutopilot
 from lictor.registry.state.declarations import command
 from lictor.registry.state.permissions.check import requires
 from lictor.registry.state.store import Transaction

@@ -10,7 +10,7 @@ import msgspec
 from lictor import phrases
 from lictor.error_codes import ErrorCode
 from lictor.registry.errors import Refused
-from lictor.registry.model.commands import DeregisterEntity, RegisterEntity
+from lictor.registry.model.commands.catalog import DeregisterEntity, RegisterEntity
 from lictor.registry.model.migration.record import Side
 from lictor.registry.model.records import (
     CRITICAL,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from lictor.registry.model.commands import UpdateCoordinates
+from lictor.registry.model.commands.catalog import UpdateCoordinates
 from lictor.registry.state.declarations import command
 from lictor.registry.state.permissions.check import management
 from lictor.registry.state.store import Transaction

@@ -11,17 +11,17 @@ from lictor.error_codes import ErrorCode
 from lictor.registry.acl.permissions import require_all
 from lictor.registry.errors import Refused
 from lictor.registry.model.audit import MAX_TEXT
-from lictor.registry.model.commands import (
+from lictor.registry.model.commands.kv import (
     CompareAndDeleteKey,
     CompareAndSetKey,
     DeleteKey,
     DeleteKeys,
     DeleteTree,
-    KeyOperation,
     LockKey,
     SetKey,
     UnlockKey,
 )
+from lictor.registry.model.commands.txn import KeyOperation
 from lictor.registry.model.records import UUID_TEXT, KVEntry
 from lictor.registry.state.declarations import Audit, command
 from lictor.registry.state.permissions.check import PermissionCheck, requires

@@ -8,7 +8,7 @@ from lictor import phrases
 from lictor.error_codes import ErrorCode
 from lictor.registry.compat.uuids import uuid_problem
 from lictor.registry.errors import Refused
-from lictor.registry.model.commands import DeleteQuery, SetQuery
+from lictor.registry.model.commands.prepared_queries import DeleteQuery, SetQuery
 from lictor.registry.model.prepared_query import PreparedQuery, is_named, is_template
 from lictor.registry.model.records import UUID_TEXT
 from lictor.registry.state.declarations import command

@@ -11,7 +11,8 @@ from typing import Any, cast
 from lictor.connect.discovery.config_entries import INTENTIONS
 from lictor.registry.errors import Gone
 from lictor.registry.limits.budget import metered
-from lictor.registry.model.commands import DeleteConfigEntry, PurgeEntry, PurgeHistory
+from lictor.registry.model.commands.history import PurgeEntry, PurgeHistory
+from lictor.registry.model.commands.mesh import DeleteConfigEntry
 from lictor.registry.state.declarations import Audit, command
 from lictor.registry.state.history import changes as history
 from lictor.registry.state.permissions.entries import require_entry_write

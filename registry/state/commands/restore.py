@@ -6,7 +6,7 @@ The parts are log commands, so every server has all of them when it applies the 
 from __future__ import annotations
 
 from lictor.registry.errors import Refused
-from lictor.registry.model.commands import (
+from lictor.registry.model.commands.cluster import (
     AbandonRestore,
     BeginRestore,
     CompleteRestore,

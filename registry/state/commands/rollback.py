@@ -6,13 +6,13 @@ from lictor.registry.acl.permissions import require_all
 from lictor.registry.errors import Refused
 from lictor.registry.limits.budget import metered
 from lictor.registry.model.audit import MAX_TEXT
-from lictor.registry.model.commands import (
+from lictor.registry.model.commands.history import (
     PurgeHistory,
     RollBackKeys,
     SetFairRetention,
-    SetKey,
     SetRetention,
 )
+from lictor.registry.model.commands.kv import SetKey
 from lictor.registry.model.history import KeyChange
 from lictor.registry.model.records import SEMAPHORE_FLAGS, KVEntry
 from lictor.registry.state.coverage import Concerns, Coverage, everything

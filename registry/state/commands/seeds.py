@@ -11,7 +11,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from lictor.registry.model.acl import MANAGEMENT_ID, ACLToken, secret_digest
-from lictor.registry.model.commands import RecordSeeds
+from lictor.registry.model.commands.cluster import RecordSeeds
 from lictor.registry.model.records import UsedSeeds
 from lictor.registry.state.declarations import command
 from lictor.registry.state.permissions.check import management

@@ -11,7 +11,7 @@ from lictor.error_codes import ErrorCode
 from lictor.registry.acl.permissions import require_any
 from lictor.registry.compat.durations import NANOSECONDS
 from lictor.registry.errors import Refused
-from lictor.registry.model.commands import CreateSession, DestroySession
+from lictor.registry.model.commands.sessions import CreateSession, DestroySession
 from lictor.registry.model.records import CRITICAL, PASSING, HealthCheck, Session
 from lictor.registry.state import weights
 from lictor.registry.state.declarations import command

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, Final
 
-from lictor.registry.model.commands import ReapTombstones
+from lictor.registry.model.commands.cluster import ReapTombstones
 from lictor.registry.state.declarations import command
 from lictor.registry.state.permissions.check import management
 from lictor.registry.state.store import State, Transaction

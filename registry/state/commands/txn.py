@@ -11,17 +11,17 @@ from lictor import phrases
 from lictor.error_codes import ErrorCode
 from lictor.registry.acl.txn import denied, require_key
 from lictor.registry.errors import Refused
-from lictor.registry.model.commands import (
+from lictor.registry.model.commands.catalog import RegisterEntity
+from lictor.registry.model.commands.kv import DeleteTree
+from lictor.registry.model.commands.txn import (
     ApplyOperations,
     CheckOperation,
-    DeleteTree,
     GetCheck,
     GetNode,
     GetService,
     KeyOperation,
     NodeOperation,
     Operation,
-    RegisterEntity,
     ServiceOperation,
 )
 from lictor.registry.model.responses import OperationFailed, Settled

@@ -13,7 +13,7 @@ import msgspec
 from lictor import phrases
 from lictor.registry.errors import Refused
 from lictor.registry.limits.budget import metered
-from lictor.registry.model.commands import GetCheck, GetNode, GetService, KeyOperation, Reading
+from lictor.registry.model.commands.txn import GetCheck, GetNode, GetService, KeyOperation, Reading
 from lictor.registry.model.records import UUID_TEXT, HealthCheck, KVEntry, Node, NodeService
 from lictor.registry.model.responses import OperationFailed, Settled
 from lictor.registry.state.view import View

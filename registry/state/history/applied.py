@@ -7,7 +7,7 @@ from typing import Any, TypeAlias
 
 import msgspec
 
-from lictor.registry.model.commands import Entry
+from lictor.registry.model.commands.log_entry import Entry
 from lictor.registry.state.table import Table
 
 Change: TypeAlias = tuple[Table[Any], Hashable, Any, int | None, int]

@@ -29,7 +29,7 @@ import msgspec
 
 from lictor.registry.errors import Gone, InvalidRequest
 from lictor.registry.limits.budget import batches, metered
-from lictor.registry.model.commands import DeleteKeys
+from lictor.registry.model.commands.kv import DeleteKeys
 from lictor.registry.model.history import Retention, timestamp
 from lictor.registry.state.table import Table, Topic
 

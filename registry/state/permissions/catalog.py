@@ -17,14 +17,9 @@ from lictor.registry.acl.permissions import denial, require_any
 from lictor.registry.acl.proxy_settings import added_setting, require_settings, without_settings
 from lictor.registry.acl.txn import require_reading
 from lictor.registry.errors import PermissionDenied, Refused
-from lictor.registry.model.commands import (
-    CheckOperation,
-    DeregisterEntity,
-    NodeOperation,
-    Origin,
-    RegisterEntity,
-    ServiceOperation,
-)
+from lictor.registry.model.commands.base import Origin
+from lictor.registry.model.commands.catalog import DeregisterEntity, RegisterEntity
+from lictor.registry.model.commands.txn import CheckOperation, NodeOperation, ServiceOperation
 from lictor.registry.model.records import (
     CRITICAL,
     NODE_MAINTENANCE,

@@ -5,7 +5,15 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from lictor.registry.model import commands as c
+from lictor.registry.model.commands.catalog import DeregisterEntity, RegisterEntity
+from lictor.registry.model.commands.txn import (
+    ApplyOperations,
+    CheckOperation,
+    KeyOperation,
+    NodeOperation,
+    Operation,
+    ServiceOperation,
+)
 from lictor.registry.model.records import HealthCheck, Node, NodeService
 from lictor.registry.state.store import State
 
@@ -15,7 +23,7 @@ SETS: Final = frozenset({"set", "cas"})
 DELETES: Final = frozenset({"delete", "delete-cas"})
 
 
-def registration(state: State, earlier: InFlight, command: c.RegisterEntity) -> Iterator[Claim]:
+def registration(state: State, earlier: InFlight, command: RegisterEntity) -> Iterator[Claim]:
     """The node, unless it is left alone, the instance and the checks."""
     name = command.node.name.lower()
     exists = name in state.nodes.rows and None not in earlier.versions("node", name)
@@ -26,7 +34,7 @@ def registration(state: State, earlier: InFlight, command: c.RegisterEntity) -> 
     yield from map(_check, command.checks)
 
 
-def deregistration(_state: State, _: InFlight, command: c.DeregisterEntity) -> Iterator[Claim]:
+def deregistration(_state: State, _: InFlight, command: DeregisterEntity) -> Iterator[Claim]:
     """The removal of an instance, a check or a node."""
     if command.service_id:
         yield ("instance", (command.node.lower(), command.service_id)), None
@@ -36,26 +44,26 @@ def deregistration(_state: State, _: InFlight, command: c.DeregisterEntity) -> I
         yield ("node", command.node.lower()), None
 
 
-def operations(state: State, earlier: InFlight, command: c.ApplyOperations) -> Iterator[Claim]:
+def operations(state: State, earlier: InFlight, command: ApplyOperations) -> Iterator[Claim]:
     """The claims of a transaction's catalog operations."""
     for step in command.operations:
-        if type(step) is not c.KeyOperation:
+        if type(step) is not KeyOperation:
             yield from _step(state, earlier, step)
 
 
-def _step(state: State, earlier: InFlight, step: c.Operation) -> Iterator[Claim]:
+def _step(state: State, earlier: InFlight, step: Operation) -> Iterator[Claim]:
     match step:
-        case c.NodeOperation() if step.verb in SETS:
+        case NodeOperation() if step.verb in SETS:
             yield from _node(state, earlier, step.node)
-        case c.NodeOperation() if step.verb in DELETES:
+        case NodeOperation() if step.verb in DELETES:
             yield ("node", step.node.name.lower()), None
-        case c.ServiceOperation() if step.verb in SETS:
+        case ServiceOperation() if step.verb in SETS:
             yield from _service(step.node.lower(), step.service)
-        case c.ServiceOperation() if step.verb in DELETES:
+        case ServiceOperation() if step.verb in DELETES:
             yield ("instance", (step.node.lower(), step.service.id)), None
-        case c.CheckOperation() if step.verb in SETS:
+        case CheckOperation() if step.verb in SETS:
             yield _check(step.check)
-        case c.CheckOperation() if step.verb in DELETES:
+        case CheckOperation() if step.verb in DELETES:
             yield ("check", (step.check.node.lower(), step.check.check_id)), None
 
 

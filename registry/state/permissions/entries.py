@@ -5,7 +5,7 @@ from __future__ import annotations
 from lictor.connect.discovery.config_entries import KIND_OF, AnyEntry, links
 from lictor.registry.acl.proxy_settings import require_settings
 from lictor.registry.config_entries.kinds import KINDS
-from lictor.registry.model.commands import DeleteConfigEntry, SetConfigEntry
+from lictor.registry.model.commands.mesh import DeleteConfigEntry, SetConfigEntry
 
 from .check import PermissionCheck
 

@@ -11,7 +11,122 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 from msgspec.structs import replace
 
-from lictor.registry.model import commands as c
+from lictor.registry.model.commands.acl import (
+    BootstrapACL,
+    DeleteAuthMethod,
+    DeleteBindingRule,
+    DeletePolicy,
+    DeleteRole,
+    DeleteToken,
+    ExpireTokens,
+    InitializeACL,
+    SetAuthMethod,
+    SetBindingRule,
+    SetPolicy,
+    SetRole,
+    SetToken,
+)
+from lictor.registry.model.commands.base import Command
+from lictor.registry.model.commands.ca import (
+    InstallIntermediate,
+    PruneRoot,
+    SetAuthority,
+    SetTrustDomains,
+    TakeSerial,
+    TrustRoots,
+)
+from lictor.registry.model.commands.catalog import (
+    DeregisterEntity,
+    RegisterEntity,
+    UpdateCoordinates,
+)
+from lictor.registry.model.commands.cluster import (
+    AbandonRestore,
+    BeginRestore,
+    CompleteRestore,
+    ReapTombstones,
+    RecordSeeds,
+    SetAutopilot,
+    StageRestore,
+)
+from lictor.registry.model.commands.federation import (
+    ApplyChanges,
+    CopyPolicies,
+    CopyRoles,
+    CopyTokens,
+    ImportRecords,
+    InitializeIdentity,
+    PrepareACLs,
+    SetPrimary,
+    SetTokenVersion,
+    StageChanges,
+    StopReplication,
+)
+from lictor.registry.model.commands.history import (
+    PurgeEntry,
+    PurgeHistory,
+    RecordAudit,
+    RollBackKeys,
+    SetFairRetention,
+    SetRetention,
+)
+from lictor.registry.model.commands.hosts import (
+    AdoptHosts,
+    ConfirmHostKey,
+    DeleteInvitations,
+    EnrollHost,
+    RecordAbsences,
+    RemoveHost,
+    ReplaceHostKey,
+    SetHostStatuses,
+    SetHostTrust,
+    SetInvitation,
+)
+from lictor.registry.model.commands.kv import (
+    CompareAndDeleteKey,
+    CompareAndSetKey,
+    DeleteKey,
+    DeleteKeys,
+    DeleteTree,
+    LockKey,
+    SetKey,
+    UnlockKey,
+)
+from lictor.registry.model.commands.mesh import (
+    DeleteConfigEntry,
+    DeleteIntention,
+    EnableEntryVirtualIPs,
+    RecordFlows,
+    ReplaceIntention,
+    SetConfigEntry,
+    SetIntention,
+    SetManualVirtualIPs,
+    SetServiceIntentions,
+)
+from lictor.registry.model.commands.migration import (
+    ApplyConsulChanges,
+    BeginCutover,
+    CompleteCutover,
+    FailCutover,
+    HaltMigration,
+    MirrorNode,
+    ReleaseNodes,
+    SetMigrationAccess,
+    SetMigrationPhase,
+    SetMigrationStale,
+    SetNodeOwner,
+    StageCutover,
+    UpdateCutover,
+)
+from lictor.registry.model.commands.prepared_queries import DeleteQuery, SetQuery
+from lictor.registry.model.commands.sessions import CreateSession, DestroySession
+from lictor.registry.model.commands.txn import (
+    ApplyOperations,
+    CheckOperation,
+    KeyOperation,
+    NodeOperation,
+    ServiceOperation,
+)
 from lictor.registry.model.hosts import invitation_id
 from lictor.registry.model.records import (
     CRITICAL,
@@ -59,7 +174,7 @@ class Growth(NamedTuple):
     """Whether it is an intention that may take access away."""
 
 
-def growth_of(state: State, command: c.Command) -> list[Growth]:
+def growth_of(state: State, command: Command) -> list[Growth]:
     """The records that ``command`` adds or enlarges; empty if the quota never refuses it."""
     if type(command) in EXEMPT:
         return []
@@ -67,21 +182,21 @@ def growth_of(state: State, command: c.Command) -> list[Growth]:
     return [growth for growth in estimate(state, command) if growth.size_bytes > 0]
 
 
-def with_short_outputs(state: State, command: c.Command) -> c.Command:
+def with_short_outputs(state: State, command: Command) -> Command:
     """``command``, with the output of each check cut to what needs no more room."""
 
     def shortened(check: HealthCheck) -> HealthCheck:
         old = state.checks.rows.get(state.checks.key_of(check))
         return replace(check, output=check.output[: _free_output(old)])
 
-    if isinstance(command, c.RegisterEntity):
+    if isinstance(command, RegisterEntity):
         return replace(command, checks=tuple(map(shortened, command.checks)))
-    if isinstance(command, c.ApplyOperations):
+    if isinstance(command, ApplyOperations):
         steps = (
-            replace(step, check=shortened(step.check)) if type(step) is c.CheckOperation else step
+            replace(step, check=shortened(step.check)) if type(step) is CheckOperation else step
             for step in command.operations
         )
-        return c.ApplyOperations(tuple(steps))
+        return ApplyOperations(tuple(steps))
     return command
 
 
@@ -93,7 +208,7 @@ def _added(table: Table[R], record: R) -> int:
     return max(0, table.size_of(new) - table.size_of(old)) + table.new_entry_bytes(new)
 
 
-def _own_size(_: State, command: c.Command) -> Iterator[Growth]:
+def _own_size(_: State, command: Command) -> Iterator[Growth]:
     yield Growth("config", size_of_record(command))
 
 
@@ -106,15 +221,15 @@ def _entry(state: State, entry: KeyValue, *, is_vital: bool = False) -> Growth:
     return Growth("keys", added, ("key", entry.key), is_vital)
 
 
-def _key(state: State, write: c.SetKey | c.CompareAndSetKey | c.KeyOperation) -> Iterator[Growth]:
+def _key(state: State, write: SetKey | CompareAndSetKey | KeyOperation) -> Iterator[Growth]:
     yield _entry(state, write, is_vital=write.flags == SEMAPHORE_FLAGS)
 
 
-def _lock(state: State, write: c.LockKey | c.UnlockKey | c.KeyOperation) -> Iterator[Growth]:
+def _lock(state: State, write: LockKey | UnlockKey | KeyOperation) -> Iterator[Growth]:
     yield _entry(state, write, is_vital=True)
 
 
-def _rollback(state: State, write: c.RollBackKeys) -> Iterator[Growth]:
+def _rollback(state: State, write: RollBackKeys) -> Iterator[Growth]:
     history, table = state.history, state.kv.name
     keys: Iterable[Any] = history.versions[table] if write.recurse else (write.key,)
     versions = (history.after(table, key, write.to) for key in keys if key.startswith(write.key))
@@ -158,7 +273,7 @@ def _check(state: State, check: HealthCheck, service: NodeService | None = None)
     return Growth("catalog", _added(state.checks, check), name, check.check_id in vital_ids)
 
 
-def _registration(state: State, write: c.RegisterEntity) -> Iterator[Growth]:
+def _registration(state: State, write: RegisterEntity) -> Iterator[Growth]:
     node = write.node
     if not write.skip_node_update or node.name.lower() not in state.nodes.rows:
         is_member = any(check.check_id == SERF_HEALTH for check in write.checks)
@@ -169,21 +284,21 @@ def _registration(state: State, write: c.RegisterEntity) -> Iterator[Growth]:
         yield _check(state, check, write.service)
 
 
-def _operations(state: State, write: c.ApplyOperations) -> Iterator[Growth]:
+def _operations(state: State, write: ApplyOperations) -> Iterator[Growth]:
     for step in write.operations:
         if step.verb not in {"set", "cas", "lock", "unlock"}:
             continue
-        if isinstance(step, c.KeyOperation):
+        if isinstance(step, KeyOperation):
             yield from _lock(state, step) if step.verb.endswith("lock") else _key(state, step)
-        elif isinstance(step, c.NodeOperation):
+        elif isinstance(step, NodeOperation):
             yield _node(state, step.node)
-        elif isinstance(step, c.ServiceOperation):
+        elif isinstance(step, ServiceOperation):
             yield _instance(state, step.node, step.service)
         else:
             yield _check(state, step.check)
 
 
-def _session(state: State, write: c.CreateSession) -> Iterator[Growth]:
+def _session(state: State, write: CreateSession) -> Iterator[Growth]:
     session = write.session
     added = _added(state.sessions, session)
     yield Growth("sessions", added, catalog_name(session.node), is_vital=True)
@@ -192,11 +307,11 @@ def _session(state: State, write: c.CreateSession) -> Iterator[Growth]:
 # -- configuration and access ---------------------------------------------------------------------
 
 
-def _query(state: State, write: c.SetQuery) -> Iterator[Growth]:
+def _query(state: State, write: SetQuery) -> Iterator[Growth]:
     yield Growth("config", _added(state.queries, write.query))
 
 
-def _config_entry(state: State, write: c.SetConfigEntry) -> Iterator[Growth]:
+def _config_entry(state: State, write: SetConfigEntry) -> Iterator[Growth]:
     yield Growth("config", _added(state.config_entries, write.entry))
 
 
@@ -212,11 +327,11 @@ def _restricts(old: SourceIntention | None, new: SourceIntention) -> bool:
     return old is None or (old.action, old.permissions) != (new.action, new.permissions)
 
 
-def _intention(state: State, write: c.SetIntention | c.ReplaceIntention) -> Iterator[Growth]:
+def _intention(state: State, write: SetIntention | ReplaceIntention) -> Iterator[Growth]:
     source = write.source
     if source is None:
         return
-    if isinstance(write, c.SetIntention):
+    if isinstance(write, SetIntention):
         destination = destination_key(write.destination)
     else:
         destination = destination_key(write.destination, write.destination_ns)
@@ -230,7 +345,7 @@ def _intention(state: State, write: c.SetIntention | c.ReplaceIntention) -> Iter
     yield Growth("config", added, may_deny=_restricts(old, source))
 
 
-def _intentions(state: State, write: c.SetServiceIntentions) -> Iterator[Growth]:
+def _intentions(state: State, write: SetServiceIntentions) -> Iterator[Growth]:
     entry = write.entry
     old = _sources(state, state.intentions.key_of(entry))
     may_deny = any(_restricts(old.get(each.name.lower()), each) for each in entry.sources)
@@ -243,79 +358,79 @@ def _new_acl_record(table: Table[R], record: R, name: Name = ("", "")) -> Iterat
         yield Growth("acl", table.size_of(record), name)
 
 
-def _token(state: State, write: c.SetToken) -> Iterator[Growth]:
+def _token(state: State, write: SetToken) -> Iterator[Growth]:
     return _new_acl_record(state.tokens, write.token, ("auth-method", write.token.auth_method))
 
 
-def _policy(state: State, write: c.SetPolicy) -> Iterator[Growth]:
+def _policy(state: State, write: SetPolicy) -> Iterator[Growth]:
     if '"deny"' not in write.policy.rules:
         yield from _new_acl_record(state.policies, write.policy)
 
 
-def _invitation(state: State, write: c.SetInvitation) -> Iterator[Growth]:
+def _invitation(state: State, write: SetInvitation) -> Iterator[Growth]:
     """A full cluster must be able to replace a server."""
     invitation = write.invitation
     yield Growth("acl", _added(state.invitations, invitation), is_vital=invitation.server)
 
 
-def _enrollment(state: State, write: c.EnrollHost) -> Iterator[Growth]:
+def _enrollment(state: State, write: EnrollHost) -> Iterator[Growth]:
     if not state.hosts.count("key-id", write.key_id):
         invitation = state.invitations.rows.get(invitation_id(write.secret_hash))
         is_server = invitation is not None and invitation.server
         yield Growth("acl", size_of_record(write) * (1 + len(write.tokens)), is_vital=is_server)
 
 
-ESTIMATES: Final[dict[type[c.Command], Callable[[State, Any], Iterable[Growth]]]] = {
-    c.SetKey: _key,
-    c.CompareAndSetKey: _key,
-    c.LockKey: _lock,
-    c.UnlockKey: _lock,
-    c.RollBackKeys: _rollback,
-    c.StageCutover: lambda state, write: (_entry(state, entry) for entry in write.keys),
-    c.ApplyOperations: _operations,
-    c.RegisterEntity: _registration,
-    c.CreateSession: _session,
-    c.SetQuery: _query,
-    c.SetConfigEntry: _config_entry,
-    c.SetManualVirtualIPs: _own_size,
-    c.SetIntention: _intention,
-    c.ReplaceIntention: _intention,
-    c.SetServiceIntentions: _intentions,
-    c.SetToken: _token,
-    c.SetPolicy: _policy,
-    c.SetRole: lambda state, write: _new_acl_record(state.roles, write.role),
-    c.SetAuthMethod: lambda state, write: _new_acl_record(state.auth_methods, write.method),
-    c.SetBindingRule: lambda state, write: _new_acl_record(state.binding_rules, write.rule),
-    c.SetInvitation: _invitation,
-    c.EnrollHost: _enrollment,
+ESTIMATES: Final[dict[type[Command], Callable[[State, Any], Iterable[Growth]]]] = {
+    SetKey: _key,
+    CompareAndSetKey: _key,
+    LockKey: _lock,
+    UnlockKey: _lock,
+    RollBackKeys: _rollback,
+    StageCutover: lambda state, write: (_entry(state, entry) for entry in write.keys),
+    ApplyOperations: _operations,
+    RegisterEntity: _registration,
+    CreateSession: _session,
+    SetQuery: _query,
+    SetConfigEntry: _config_entry,
+    SetManualVirtualIPs: _own_size,
+    SetIntention: _intention,
+    ReplaceIntention: _intention,
+    SetServiceIntentions: _intentions,
+    SetToken: _token,
+    SetPolicy: _policy,
+    SetRole: lambda state, write: _new_acl_record(state.roles, write.role),
+    SetAuthMethod: lambda state, write: _new_acl_record(state.auth_methods, write.method),
+    SetBindingRule: lambda state, write: _new_acl_record(state.binding_rules, write.rule),
+    SetInvitation: _invitation,
+    EnrollHost: _enrollment,
 }
 
-EXEMPT: Final[frozenset[type[c.Command]]] = frozenset({
+EXEMPT: Final[frozenset[type[Command]]] = frozenset({
     # deletions
-    c.DeregisterEntity, c.DeleteKey, c.CompareAndDeleteKey, c.DeleteTree, c.DeleteKeys,
-    c.DestroySession, c.DeleteIntention, c.DeleteQuery, c.DeleteConfigEntry, c.PruneRoot,
-    c.PurgeHistory, c.PurgeEntry, c.DeleteToken, c.ExpireTokens, c.DeletePolicy, c.DeleteRole,
-    c.DeleteAuthMethod, c.DeleteBindingRule, c.ReapTombstones, c.DeleteInvitations, c.RemoveHost,
+    DeregisterEntity, DeleteKey, CompareAndDeleteKey, DeleteTree, DeleteKeys,
+    DestroySession, DeleteIntention, DeleteQuery, DeleteConfigEntry, PruneRoot,
+    PurgeHistory, PurgeEntry, DeleteToken, ExpireTokens, DeletePolicy, DeleteRole,
+    DeleteAuthMethod, DeleteBindingRule, ReapTombstones, DeleteInvitations, RemoveHost,
     # the credentials of hosts that exist
-    c.AdoptHosts, c.SetHostTrust, c.ReplaceHostKey, c.ConfirmHostKey, c.SetHostStatuses,
-    c.RecordAbsences,
+    AdoptHosts, SetHostTrust, ReplaceHostKey, ConfirmHostKey, SetHostStatuses,
+    RecordAbsences,
     # bounded by limits of their own
-    c.UpdateCoordinates, c.RecordFlows, c.RecordAudit,
+    UpdateCoordinates, RecordFlows, RecordAudit,
     # the cluster's own few records
-    c.SetAutopilot, c.EnableEntryVirtualIPs, c.TakeSerial, c.SetAuthority, c.TrustRoots,
-    c.InstallIntermediate, c.SetTrustDomains, c.SetRetention, c.SetFairRetention, c.InitializeACL,
-    c.RecordSeeds, c.BootstrapACL, c.InitializeIdentity, c.SetPrimary,
-    c.BeginCutover, c.FailCutover, c.CompleteCutover, c.UpdateCutover,
+    SetAutopilot, EnableEntryVirtualIPs, TakeSerial, SetAuthority, TrustRoots,
+    InstallIntermediate, SetTrustDomains, SetRetention, SetFairRetention, InitializeACL,
+    RecordSeeds, BootstrapACL, InitializeIdentity, SetPrimary,
+    BeginCutover, FailCutover, CompleteCutover, UpdateCutover,
     # stored data opens at any size
-    c.BeginRestore, c.StageRestore, c.CompleteRestore, c.AbandonRestore,
+    BeginRestore, StageRestore, CompleteRestore, AbandonRestore,
     # what another datacenter has accepted
-    c.CopyPolicies, c.CopyRoles, c.CopyTokens, c.SetTokenVersion, c.StageChanges, c.ApplyChanges,
-    c.StopReplication, c.ImportRecords, c.PrepareACLs,
+    CopyPolicies, CopyRoles, CopyTokens, SetTokenVersion, StageChanges, ApplyChanges,
+    StopReplication, ImportRecords, PrepareACLs,
     # a migration from Consul
-    c.MirrorNode, c.SetNodeOwner, c.ReleaseNodes,
-    c.HaltMigration,
-    c.SetMigrationStale,
-    c.SetMigrationPhase, c.SetMigrationAccess,
-    c.ApplyConsulChanges,
+    MirrorNode, SetNodeOwner, ReleaseNodes,
+    HaltMigration,
+    SetMigrationStale,
+    SetMigrationPhase, SetMigrationAccess,
+    ApplyConsulChanges,
 })  # fmt: skip
 """The commands that are never refused."""

@@ -35,7 +35,7 @@ from lictor.registry.config import AgentConfig, InvalidConfig, Listen
 from lictor.registry.datadir.checksums import ChecksummedDisk
 from lictor.registry.hosts.credentials import Credentials
 from lictor.registry.http.server.server import HTTPServer
-from lictor.registry.model.questions import Question
+from lictor.registry.model.questions.base import Question
 from lictor.registry.queries.answer import Answer
 from lictor.registry.server.server import Server
 from lictor.registry.telemetry.caller_metrics import CallerMetrics

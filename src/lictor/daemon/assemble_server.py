@@ -20,7 +20,8 @@ from lictor.registry.backend.membership import MembershipView
 from lictor.registry.config import AgentConfig, Listen
 from lictor.registry.config_entries.bootstrap import bootstrap_commands
 from lictor.registry.fsm.fsm import FSM
-from lictor.registry.model.commands import SERVER, AnyCommand, Origin
+from lictor.registry.model.commands.base import SERVER, Origin
+from lictor.registry.model.commands.log_entry import AnyCommand
 from lictor.registry.model.join import Site
 from lictor.registry.server.acl.enforcer import ACLEnforcer
 from lictor.registry.server.acl.token_lifecycle import TokenLifecycle

@@ -22,7 +22,7 @@ from lictor.registry.agent.mesh.renewal import Renewal
 from lictor.registry.client.client import RemoteServers
 from lictor.registry.config import AgentConfig
 from lictor.registry.errors import InvalidConfig, NoServers, PermissionDenied, RegistryError
-from lictor.registry.model.questions import ReadCARoots
+from lictor.registry.model.questions.mesh import ReadCARoots
 from lictor.registry.model.responses import CARoots, IssuedLeaf
 from lictor.registry.rpc.protocol import AuthenticatedCall, Call, SignLeaf
 from lictor.registry.rpc.result_sender import Served

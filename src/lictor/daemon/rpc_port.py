@@ -16,7 +16,7 @@ from lictor.registry.config import AgentConfig, Listen
 from lictor.registry.config.exposure import self_check
 from lictor.registry.limits.rate_limits import RateLimiter
 from lictor.registry.membership.keyring import Keyring
-from lictor.registry.model.operator import SelfCheck
+from lictor.registry.model.operator.agents import SelfCheck
 from lictor.registry.rpc.admission import limited
 from lictor.registry.rpc.callee import Callee
 from lictor.registry.rpc.host_gate import HostGate

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from lictor.registry.agent.acl.tokens import AgentTokens
 from lictor.registry.config import AgentConfig
-from lictor.registry.model.commands import SetTokenVersion
+from lictor.registry.model.commands.federation import SetTokenVersion
 from lictor.registry.server.acl.primary_tokens import PrimaryTokens
 from lictor.registry.server.datacenters import RemoteDatacenters
 from lictor.registry.server.federation.forwarding import WriteForwarder

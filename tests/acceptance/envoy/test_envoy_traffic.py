@@ -28,7 +28,7 @@ from lictor.connect.traffic.telemetry import report_error
 from lictor.connect.xds import node
 from lictor.connect.xds.traffic import observer, reports
 from lictor.registry.errors import NoLeader
-from lictor.registry.model.operator import ReportProxy
+from lictor.registry.model.operator.mesh import ReportProxy
 from lictor.testing import running_agent
 
 pytestmark = pytest.mark.needs_envoy

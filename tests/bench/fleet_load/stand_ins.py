@@ -21,7 +21,9 @@ from support.processes import Agent, ProcessFailed
 from lictor.raft.transport.handshake import Handshake
 from lictor.registry.client.server_connection import PING_INTERVAL, PING_TIMEOUT, RETRY_INTERVAL
 from lictor.registry.errors import Unavailable
-from lictor.registry.model.questions import Question, ServiceHealth, WithToken
+from lictor.registry.model.questions.base import Question
+from lictor.registry.model.questions.catalog import ServiceHealth
+from lictor.registry.model.questions.wrappers import WithToken
 from lictor.registry.queries.rows import RowList
 from lictor.registry.queries.shared_rows import SharedRows
 from lictor.registry.rpc.codec import result_of, subscribe_call

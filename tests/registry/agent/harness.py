@@ -16,8 +16,8 @@ from lictor.registry.agent.checks.result import ProbeFailed
 from lictor.registry.agent.checks.runner import Probers
 from lictor.registry.agent.identity import AgentIdentity
 from lictor.registry.errors import NoLeader, RegistryError
-from lictor.registry.model.commands import SERVER
-from lictor.registry.model.questions import NodeChecks, NodeServices
+from lictor.registry.model.commands.base import SERVER
+from lictor.registry.model.questions.catalog import NodeChecks, NodeServices
 from lictor.runtime.interfaces import Runtime
 
 TURNS = 60

@@ -10,7 +10,7 @@ from support.mentions import Mentions
 
 from lictor.registry.compat.encoding import encode_json
 from lictor.registry.errors import InvalidRequest, NotFound, PermissionDenied, Refused, TooLarge
-from lictor.registry.model.commands import DeregisterEntity, RegisterEntity
+from lictor.registry.model.commands.catalog import DeregisterEntity, RegisterEntity
 
 from .builders import SECOND, check, service, ttl
 from .harness import AgentHarness, settle

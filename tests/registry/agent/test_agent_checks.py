@@ -14,7 +14,7 @@ from lictor.registry.agent.checks.http import HTTPResponse
 from lictor.registry.agent.checks.runner import COMMAND_SLOT_TIMEOUT, MAX_COMMANDS
 from lictor.registry.agent.checks.script import CommandResult
 from lictor.registry.errors import InvalidRequest, Refused
-from lictor.registry.model.commands import RegisterEntity
+from lictor.registry.model.commands.catalog import RegisterEntity
 
 from .builders import SECOND, answer, check, service, ttl
 from .harness import AgentHarness

@@ -9,7 +9,7 @@ import pytest
 
 from lictor.registry.agent.checks.script import CommandResult
 from lictor.registry.errors import InvalidRequest, Refused, RegistryError
-from lictor.registry.model.commands import RegisterEntity
+from lictor.registry.model.commands.catalog import RegisterEntity
 
 from .builders import SECOND, answer, check, service, ttl
 from .harness import AgentHarness, settle

@@ -10,7 +10,7 @@ import msgspec
 import pytest
 
 from lictor.registry.errors import Refused
-from lictor.registry.model.commands import DeregisterEntity, RegisterEntity
+from lictor.registry.model.commands.catalog import DeregisterEntity, RegisterEntity
 from lictor.registry.model.records import CRITICAL
 
 from .builders import SECOND, check, service

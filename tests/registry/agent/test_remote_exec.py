@@ -18,8 +18,10 @@ from lictor.registry.agent.remote_exec import (
     Output,
     RemoteExec,
 )
-from lictor.registry.model.commands import CreateSession, DestroySession, LockKey, RegisterEntity
-from lictor.registry.model.questions import ListKeys
+from lictor.registry.model.commands.catalog import RegisterEntity
+from lictor.registry.model.commands.kv import LockKey
+from lictor.registry.model.commands.sessions import CreateSession, DestroySession
+from lictor.registry.model.questions.kv import ListKeys
 
 from .harness import FakeClock, FakeRegistry, settle
 

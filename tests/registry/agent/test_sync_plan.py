@@ -12,9 +12,9 @@ from lictor.registry.agent.definitions import health_check, node_service
 from lictor.registry.agent.local_state import LocalService, LocalState
 from lictor.registry.agent.sync.anti_entropy import scale
 from lictor.registry.agent.sync.plan import CHECKS_PER_COMMAND, Catalog, Changes, note, plan
-from lictor.registry.model.commands import DeregisterEntity, RegisterEntity
+from lictor.registry.model.commands.catalog import DeregisterEntity, RegisterEntity
 from lictor.registry.model.definitions import CheckRules, ServiceDefinition
-from lictor.registry.model.questions import NodeChecks, NodeServices
+from lictor.registry.model.questions.catalog import NodeChecks, NodeServices
 
 NODE = node(
     "N1",

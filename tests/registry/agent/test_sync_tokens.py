@@ -5,7 +5,7 @@ from support.catalog import check, node, service
 from lictor.registry.agent.local_state import LocalService, LocalState
 from lictor.registry.agent.sync.removals import MAX_DENIALS, Removals
 from lictor.registry.agent.sync.tokens import SyncBatch, Tokens
-from lictor.registry.model.commands import RegisterEntity
+from lictor.registry.model.commands.catalog import RegisterEntity
 
 N1 = node("n1")
 

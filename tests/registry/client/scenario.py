@@ -5,7 +5,7 @@ from functools import partial
 from support.scenarios import run_by
 
 from lictor.raft.simulation.world import World
-from lictor.registry.model.questions import ReadKey
+from lictor.registry.model.questions.kv import ReadKey
 from lictor.registry.rpc.versions import VERSIONS
 
 from ..fake_cluster import FakeCluster

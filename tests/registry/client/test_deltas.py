@@ -11,16 +11,19 @@ from support.soak import sample
 from lictor.raft.transport.handshake import Versions
 from lictor.registry.errors import NotBootstrapped, NoToken, RegistryError
 from lictor.registry.limits import workers
-from lictor.registry.model import commands as c
-from lictor.registry.model import questions as q
 from lictor.registry.model.acl import Link, ServiceIdentity
+from lictor.registry.model.commands.acl import DeleteToken, SetPolicy, SetToken
+from lictor.registry.model.commands.catalog import DeregisterEntity, RegisterEntity
+from lictor.registry.model.questions.catalog import ServiceHealth
+from lictor.registry.model.questions.kv import ListKeys, NameKeys, ReadKey
+from lictor.registry.model.questions.wrappers import WithToken
 from lictor.registry.queries import rows
 from lictor.registry.rpc import deltas, watch_table
 from lictor.registry.rpc.callee import Callee
 
 from .scenario import play, with_client
 
-WEB = q.ServiceHealth("web")
+WEB = ServiceHealth("web")
 
 
 @pytest.fixture
@@ -36,7 +39,7 @@ def sent(monkeypatch):
 def register(cluster, number, status="passing"):
     name = f"n{number:04}"
     checks = (check(name, "c", service_id="web", status=status),)
-    cluster.apply(c.RegisterEntity(node(name), service("web"), checks))
+    cluster.apply(RegisterEntity(node(name), service("web"), checks))
 
 
 def fleet(cluster, size=400, tokens=5):
@@ -46,8 +49,8 @@ def fleet(cluster, size=400, tokens=5):
         register(cluster, number)
     for number in range(tokens):
         identity = ServiceIdentity(service_name=f"s{number}")
-        cluster.apply(c.SetToken(token(number + 10, service_identities=(identity,))))
-    return [q.WithToken(WEB, uid(110 + number)) for number in range(tokens)]
+        cluster.apply(SetToken(token(number + 10, service_identities=(identity,))))
+    return [WithToken(WEB, uid(110 + number)) for number in range(tokens)]
 
 
 async def watchers(client, questions):
@@ -85,7 +88,7 @@ async def test_another_server_resumes_with_what_has_changed(cluster, client, *, 
     for number in range(missed):
         register(cluster, 100 * number, "critical")
     if missed:
-        cluster.apply(c.DeregisterEntity("n0005"))
+        cluster.apply(DeregisterEntity("n0005"))
     sent.clear()
     first.callees[0].abort()
     await asyncio.sleep(0.5)
@@ -136,7 +139,7 @@ async def test_a_fence_covers_a_change_behind_an_update_that_is_under_way(cluste
     for number in range(40):
         cluster.put(f"a/{number:02}", b"0")
     cluster.put("x", b"0")
-    waiting = await watchers(client, [q.ListKeys("a/"), q.ReadKey("x")])
+    waiting = await watchers(client, [ListKeys("a/"), ReadKey("x")])
     [callee] = attached(cluster).callees
     watches, send = callee._subscriber, callee._subscriber._send
 
@@ -151,7 +154,7 @@ async def test_a_fence_covers_a_change_behind_an_update_that_is_under_way(cluste
     await asyncio.sleep(0.01)
     cluster.put("a/39", b"new")
     cluster.put("x", b"1")
-    reading = asyncio.ensure_future(client.read(q.ListKeys("a/")))
+    reading = asyncio.ensure_future(client.read(ListKeys("a/")))
     for _ in range(3):
         await asyncio.sleep(0.05)
         watches.resume()
@@ -168,7 +171,7 @@ async def test_lists_of_two_questions_stay_apart_with_the_same_digest(
         cluster.put(f"a/{number}", b"")
         cluster.put(f"b/{number}", b"")
     for prefix in ("a/", "b/"):
-        assert (await client.read(q.NameKeys(prefix), index=1)).value[0] == f"{prefix}0"
+        assert (await client.read(NameKeys(prefix), index=1)).value[0] == f"{prefix}0"
 
 
 @with_client()
@@ -178,9 +181,9 @@ async def test_a_changed_policy_or_a_deleted_token_takes_effect_at_once(cluster,
     ended = await watchers(client, [revoked])
     assert len((await client.read(narrowed, index=1)).value) == 30
     rules = 'node "n0001" { policy = "read" } service "web" { policy = "read" }'
-    cluster.apply(c.SetPolicy(policy(1, rules=rules)))
-    cluster.apply(c.SetToken(token(10, policies=(Link(id=uid(1)),)), exists=True))
-    cluster.apply(c.DeleteToken(uid(11)))
+    cluster.apply(SetPolicy(policy(1, rules=rules)))
+    cluster.apply(SetToken(token(10, policies=(Link(id=uid(1)),)), exists=True))
+    cluster.apply(DeleteToken(uid(11)))
     answer = await client.read(narrowed)
     assert ([row.node.name for row in answer.value], answer.filtered) == (["n0001"], True)
     with pytest.raises(NoToken):
@@ -220,7 +223,7 @@ async def test_an_older_peer_gets_whole_results(cluster, client):
 @with_client()
 async def test_more_watches_than_calls_may_be_in_flight_are_idle(cluster, client):
     cluster.put("a", b"")
-    questions = [q.ServiceHealth(f"s{number}") for number in range(4500)]
+    questions = [ServiceHealth(f"s{number}") for number in range(4500)]
     waiting = [asyncio.ensure_future(client.read(each, index=1)) for each in questions]
     await asyncio.sleep(2)
     server = attached(cluster)
@@ -228,7 +231,7 @@ async def test_more_watches_than_calls_may_be_in_flight_are_idle(cluster, client
     await asyncio.sleep(100)
     assert (server.answers.evaluations, client.uplink.fences) == before
     assert (cluster.watches, server.calls) == (4500, [])
-    cluster.apply(c.RegisterEntity(node("n"), service("s4400")))
+    cluster.apply(RegisterEntity(node("n"), service("s4400")))
     assert len((await waiting.pop(4400)).value) == 1
     assert not any(each.done() for each in waiting)
     for each in waiting:
@@ -246,7 +249,7 @@ async def test_an_agent_keeps_some_watches_when_others_have_filled_the_server(
     other = await cluster.connect("other")
     for agent, watches in ((client, 10), (other, 13)):
         for number in range(20):
-            await agent.read(q.ReadKey(str(number)), index=1)
+            await agent.read(ReadKey(str(number)), index=1)
         assert cluster.watches == watches
     await other.close()
 

@@ -11,8 +11,9 @@ from lictor.registry.agent.cache import Cache
 from lictor.registry.client import server_connection
 from lictor.registry.client.server_list import ServerList
 from lictor.registry.errors import NoLeader, Unavailable
-from lictor.registry.model.commands import SERVER, SetKey
-from lictor.registry.model.questions import ReadKey
+from lictor.registry.model.commands.base import SERVER
+from lictor.registry.model.commands.kv import SetKey
+from lictor.registry.model.questions.kv import ReadKey
 from lictor.registry.rpc.codec import encoded, returned
 from lictor.registry.rpc.protocol import Reading, Redirect, Status, Write
 

@@ -10,8 +10,9 @@ from support import catalog
 from lictor.registry.agent.cache import Cache
 from lictor.registry.client import server_connection, subscriptions
 from lictor.registry.errors import NoLeader, NoToken, RegistryError
-from lictor.registry.model.commands import DeleteToken, SetToken
-from lictor.registry.model.questions import ReadKey, WithToken
+from lictor.registry.model.commands.acl import DeleteToken, SetToken
+from lictor.registry.model.questions.kv import ReadKey
+from lictor.registry.model.questions.wrappers import WithToken
 from lictor.registry.rpc.codec import question_of
 
 from .scenario import play, value, warm, with_client

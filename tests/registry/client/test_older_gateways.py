@@ -4,18 +4,18 @@ import asyncio
 
 from lictor.raft.transport.handshake import Versions
 from lictor.registry.config_entries.validation import read_entry
-from lictor.registry.model import commands as c
-from lictor.registry.model import questions as q
+from lictor.registry.model.commands.mesh import SetConfigEntry
+from lictor.registry.model.questions.mesh import ListConfigEntries
 
 from .scenario import with_client
 
-ROUTES = q.ListConfigEntries("http-route")
+ROUTES = ListConfigEntries("http-route")
 JWT = {"JWT": {"Providers": [{"Name": "staff"}]}}
 LISTENER = {"Port": 80, "Protocol": "http"}
 
 
 def write(cluster, kind, name, **fields):
-    cluster.apply(c.SetConfigEntry(read_entry(kind, {"Name": name, **fields}), None))
+    cluster.apply(SetConfigEntry(read_entry(kind, {"Name": name, **fields}), None))
 
 
 def configure(cluster):

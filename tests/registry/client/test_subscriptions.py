@@ -8,7 +8,7 @@ import pytest
 from lictor.registry.agent.cache import ENTRY_BYTES, Cache
 from lictor.registry.client import server_connection, subscriptions
 from lictor.registry.errors import Unavailable
-from lictor.registry.model.questions import ReadKey
+from lictor.registry.model.questions.kv import ReadKey
 from lictor.registry.rpc import watch_table
 
 from .scenario import play, value, warm, with_client

@@ -7,7 +7,7 @@ import msgspec
 from lictor.registry.cluster.agent_reports import MAX_DETAILED, AgentReports
 from lictor.registry.membership.events import MemberChange, MemberEvent
 from lictor.registry.model.agent_health import AgentHealth, LoggedCondition, report_interval
-from lictor.registry.model.operator import ReportAgent, SelfCheck
+from lictor.registry.model.operator.agents import ReportAgent, SelfCheck
 from lictor.registry.model.server_tags import FORMAT
 
 AGENTS = 5000

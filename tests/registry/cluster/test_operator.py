@@ -11,7 +11,7 @@ from lictor.raft.errors import Busy, ChangeRefused, HandingOver, OutcomeUnknown
 from lictor.raft.membership import Configuration
 from lictor.registry.cluster.operator import Operator
 from lictor.registry.errors import Overloaded, Refused, Unavailable
-from lictor.registry.model.operator import RemovePeer
+from lictor.registry.model.operator.cluster import RemovePeer
 from lictor.registry.server.operations.declarations import Sender
 
 THREE = Configuration(

@@ -7,14 +7,14 @@ from lictor.connect.discovery.config_entries import links
 from lictor.registry.config_entries.bootstrap import bootstrap_commands
 from lictor.registry.config_entries.validation import kind_of, read_entry, read_intentions
 from lictor.registry.errors import InvalidConfig, Refused
-from lictor.registry.model.commands import (
+from lictor.registry.model.commands.mesh import (
     DeleteConfigEntry,
     DeleteIntention,
     SetConfigEntry,
     SetIntention,
     SetServiceIntentions,
 )
-from lictor.registry.model.questions import CompileChain, ListConfigEntries, ReadConfigEntry
+from lictor.registry.model.questions.mesh import CompileChain, ListConfigEntries, ReadConfigEntry
 from lictor.registry.state.store import State
 
 

@@ -9,9 +9,10 @@ from lictor.connect.discovery.chain import Overrides
 from lictor.connect.discovery.header_variables import for_envoy
 from lictor.registry.config_entries.validation import decode_entry, read_entry
 from lictor.registry.errors import Refused
-from lictor.registry.model import questions as q
-from lictor.registry.model.commands import SetConfigEntry
+from lictor.registry.model.commands.mesh import SetConfigEntry
 from lictor.registry.model.format_version import for_version
+from lictor.registry.model.questions.history import ListRevisions
+from lictor.registry.model.questions.mesh import CompileChain, ListConfigEntries, ReadConfigEntry
 
 DEFAULTS = "service-defaults"
 
@@ -25,7 +26,7 @@ def everything_speaks(protocol):
 
 
 def protocol(log, name="docs", limit=10):
-    return log.value(q.CompileChain(name, "dc1", Overrides(), "dc1")).protocol
+    return log.value(CompileChain(name, "dc1", Overrides(), "dc1")).protocol
 
 
 def test_an_omitted_protocol_follows_the_proxy_defaults():
@@ -53,9 +54,9 @@ def test_clients_read_an_omitted_protocol_as_they_did():
         log = Log().with_history()
         log.commit(command)
         questions = (
-            q.ReadConfigEntry(DEFAULTS, "docs"),
-            q.ListConfigEntries(""),
-            q.ListRevisions(kind=DEFAULTS, name="docs", limit=10),
+            ReadConfigEntry(DEFAULTS, "docs"),
+            ListConfigEntries(""),
+            ListRevisions(kind=DEFAULTS, name="docs", limit=10),
         )
         return [msgspec.json.encode(log.value(each)) for each in questions]
 
@@ -102,7 +103,7 @@ def test_the_status_names_the_invalid_rule_of_a_stored_route():
     log = Log()
     stored = decode_entry("http-route", {"Name": "r", "Rules": rules})
     log.commit(everything_speaks("http"), SetConfigEntry(stored))
-    (fault,) = binding.faults(log.value(q.ReadConfigEntry("http-route", "r")).status)
+    (fault,) = binding.faults(log.value(ReadConfigEntry("http-route", "r")).status)
     assert "Rules[1]" in fault
     assert "%CLIENT_IP%" in fault
     assert [len(each.services) for each in binding.served(stored).rules] == [1, 0]
@@ -115,7 +116,7 @@ def test_the_status_names_a_certificate_of_the_other_kind():
         write("file-system-certificate", "shop", Certificate="/a", PrivateKey="/b"),
         write("api-gateway", "front", Listeners=[listener]),
     )
-    faults = list(binding.faults(log.value(q.ReadConfigEntry("api-gateway", "front")).status))
+    faults = list(binding.faults(log.value(ReadConfigEntry("api-gateway", "front")).status))
     assert 'Kind = "file-system-certificate"' in faults[-1]
 
 

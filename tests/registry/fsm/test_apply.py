@@ -17,30 +17,30 @@ from lictor.registry.cluster.autopilot import settings_of
 from lictor.registry.config.sections import Autopilot
 from lictor.registry.errors import Refused
 from lictor.registry.fsm.apply import apply
-from lictor.registry.model import commands
-from lictor.registry.model import questions as q
-from lictor.registry.model.commands import (
-    SERVER,
+from lictor.registry.model.commands.base import SERVER
+from lictor.registry.model.commands.catalog import DeregisterEntity, RegisterEntity
+from lictor.registry.model.commands.cluster import SetAutopilot
+from lictor.registry.model.commands.kv import (
     CompareAndDeleteKey,
     CompareAndSetKey,
-    CreateSession,
-    DeleteIntention,
     DeleteKey,
     DeleteTree,
-    DeregisterEntity,
-    DestroySession,
-    Ends,
-    Entry,
     LockKey,
-    RegisterEntity,
-    ReplaceIntention,
-    SetAutopilot,
-    SetIntention,
     SetKey,
     UnlockKey,
-    decode,
-    encode,
 )
+from lictor.registry.model.commands.log_entry import Entry, decode, encode
+from lictor.registry.model.commands.mesh import (
+    DeleteIntention,
+    Ends,
+    ReplaceIntention,
+    SetIntention,
+)
+from lictor.registry.model.commands.sessions import CreateSession, DestroySession
+from lictor.registry.model.commands.txn import ApplyOperations, KeyOperation
+from lictor.registry.model.questions.catalog import NameServices, ServiceHealth
+from lictor.registry.model.questions.cluster import ReadAutopilot
+from lictor.registry.model.questions.kv import ListKeys, ReadKey
 from lictor.registry.model.records import NO_PROXY, SourceIntention
 from lictor.registry.queries.answer_cache import AnswerCache
 from lictor.registry.state import declarations
@@ -64,7 +64,7 @@ def test_a_command_without_an_acl_rule_does_not_load(arguments):
 @pytest.mark.parametrize(("module", "base"), [("commands", "Command"), ("questions", "Question")])
 def test_a_command_or_question_without_a_handler_does_not_load(module, base):
     code = f"""
-from lictor.registry.model.{module} import {base}
+from lictor.registry.model.{module}.base import {base}
 class Forgotten({base}, frozen=True, tag="forgotten"): pass
 import lictor.registry.fsm.fsm
 """
@@ -370,10 +370,10 @@ def test_intentions_are_distinct_by_namespace(log):
 def test_only_dependent_answers_are_invalidated(live):
     live.do(RegisterEntity(node("n1"), service=service("web")))
     live.do(RegisterEntity(node("n2"), service=service("db")))
-    web, db = (live.answers.get(q.ServiceHealth(name)) for name in ("web", "db"))
+    web, db = (live.answers.get(ServiceHealth(name)) for name in ("web", "db"))
     live.do(RegisterEntity(node("n1"), checks=(check("n1", "extra"),)))
     assert (web.live, db.live) == (False, True)
-    assert live.answers.get(q.ServiceHealth("db")) is db
+    assert live.answers.get(ServiceHealth("db")) is db
 
 
 @given(
@@ -383,7 +383,7 @@ def test_only_dependent_answers_are_invalidated(live):
 @settings(derandomize=True)
 def test_a_cached_answer_equals_a_fresh_evaluation(steps, prefix):
     log = Log()
-    questions = [q.ListKeys(prefix), q.ReadKey(prefix), q.NameServices()]
+    questions = [ListKeys(prefix), ReadKey(prefix), NameServices()]
     for kind, key in steps:
         kept = [log.answers.get(question) for question in questions]
         log.do(SetKey(key, key.encode()) if kind == "s" else DeleteKey(key))
@@ -397,7 +397,7 @@ def test_a_prefix_index_never_goes_back_on_delete(log):
     log.do(SetKey("a/2", b""))
     log.do(SetKey("z", b""))
     log.do(DeleteKey("a/2"))
-    assert log.answers.get(q.ListKeys("a/")).index == 4
+    assert log.answers.get(ListKeys("a/")).index == 4
 
 
 def test_a_snapshot_holds_the_whole_state(live):
@@ -457,16 +457,16 @@ def test_autopilot_cas_requires_the_current_index():
     assert log.do(SetAutopilot(given, index=7)) is False
     changed = msgspec.structs.replace(given, min_quorum=3)
     assert log.do(SetAutopilot(changed, index=1)) is True
-    assert log.answers.get(q.ReadAutopilot()).value == msgspec.structs.replace(
+    assert log.answers.get(ReadAutopilot()).value == msgspec.structs.replace(
         changed, create_index=1, modify_index=4
     )
     assert log.do(SetAutopilot(changed)) is True
-    assert log.answers.get(q.ReadAutopilot()).value.modify_index == 5  # a write is a write
+    assert log.answers.get(ReadAutopilot()).value.modify_index == 5  # a write is a write
 
 
 KEYS = st.sampled_from("abc")
 STEPS = st.builds(
-    commands.KeyOperation,
+    KeyOperation,
     st.sampled_from(["set", "delete", "check-not-exists"]),
     KEYS,
     st.binary(max_size=1),
@@ -476,7 +476,7 @@ STEPS = st.builds(
 @given(st.lists(st.lists(STEPS, min_size=1, max_size=3), max_size=8))
 def test_batched_apply_equals_sequential_apply(transactions):
     entries = [
-        (index, encode(Entry(index, SERVER, commands.ApplyOperations(tuple(steps)))))
+        (index, encode(Entry(index, SERVER, ApplyOperations(tuple(steps)))))
         for index, steps in enumerate(transactions, 1)
     ]
     together, apart = State(), State()

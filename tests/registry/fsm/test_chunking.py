@@ -11,18 +11,14 @@ from lictor.registry.errors import Gone
 from lictor.registry.fsm import chunking
 from lictor.registry.fsm.apply import apply
 from lictor.registry.fsm.chunking import steps, takes_steps
-from lictor.registry.model.commands import (
-    SERVER,
-    DeleteKey,
-    DeleteKeys,
-    DeleteTree,
-    Entry,
-    RollBackKeys,
-    SetKey,
-    encode,
-)
+from lictor.registry.model.commands.base import SERVER
+from lictor.registry.model.commands.history import RollBackKeys
+from lictor.registry.model.commands.kv import DeleteKey, DeleteKeys, DeleteTree, SetKey
+from lictor.registry.model.commands.log_entry import Entry, encode
 from lictor.registry.model.format_version import for_version
-from lictor.registry.model.questions import At, ListKeys, ReadChanges, ReadKey
+from lictor.registry.model.questions.history import ReadChanges
+from lictor.registry.model.questions.kv import ListKeys, ReadKey
+from lictor.registry.model.questions.wrappers import At
 from lictor.registry.state.store import State
 
 

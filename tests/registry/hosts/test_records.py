@@ -6,10 +6,21 @@ from support.catalog import SECOND, Log, node, service, token, uid
 from support.host_records import adopt, digest, enroll, host, invite, tokens_for
 
 from lictor.cli.commands.snapshot.contents import json_lines
-from lictor.registry.model import commands as c
+from lictor.registry.model.commands.acl import DeleteToken, SetToken
+from lictor.registry.model.commands.catalog import RegisterEntity
+from lictor.registry.model.commands.cluster import BeginRestore, CompleteRestore, StageRestore
+from lictor.registry.model.commands.hosts import (
+    ConfirmHostKey,
+    DeleteInvitations,
+    RemoveHost,
+    ReplaceHostKey,
+    SetHostStatuses,
+    SetHostTrust,
+)
+from lictor.registry.model.commands.kv import DeleteKey, SetKey
 from lictor.registry.model.format_version import NeedsUpgrade, for_version
 from lictor.registry.model.hosts import HostStatus
-from lictor.registry.model.questions import ListHosts
+from lictor.registry.model.questions.cluster import ListHosts
 from lictor.registry.state.commands.hosts.lookup import host_with_key, trust_of
 from lictor.registry.state.quota.growth import growth_of
 from lictor.registry.state.store import State
@@ -31,8 +42,8 @@ def accessors(label, count=2):
 
 
 def restore(log, frames):
-    parts = c.StageRestore("r", 0, b"".join(frames))
-    log.commit(c.BeginRestore("r"), parts, c.CompleteRestore("r", 1))
+    parts = StageRestore("r", 0, b"".join(frames))
+    log.commit(BeginRestore("r"), parts, CompleteRestore("r", 1))
     assert list(State.restored(log.frames()).snapshot().frames()) == log.frames()
 
 
@@ -40,7 +51,7 @@ def test_an_invitation_for_one_host_works_once_and_again_for_the_same_key(log):
     assert log.commit(invite(), enroll("a")) is True
     assert log.commit(invite(), replace(enroll("a"), tokens=tokens_for("retry"))) is False
     assert log.do(enroll("b")).code == "invitation-used"
-    log.commit(c.RemoveHost("dc1", "a"))
+    log.commit(RemoveHost("dc1", "a"))
     assert log.do(enroll("a")).code == "invitation-used"
     assert not log.state.tokens.rows
 
@@ -77,54 +88,54 @@ def test_a_refused_enrollment_changes_nothing(log, invited, command, code):
 def test_a_group_is_bounded_by_the_hosts_that_it_has_now(log):
     log.commit(invite(name_prefix="w", max_hosts=2), enroll("w1"), enroll("w2"))
     assert log.do(enroll("w3")).code == "invitation-used"
-    log.commit(c.RemoveHost("dc1", "W1"), enroll("w3"))
+    log.commit(RemoveHost("dc1", "W1"), enroll("w3"))
     assert names(log) == ["s0", "w2", "w3"]
     assert not log.state.removed_keys.rows
 
 
 def test_a_removed_key_is_never_recorded_again(log):
-    log.commit(c.RemoveHost("dc1", "s0"), invite(name_prefix="w"), enroll("w1"))
+    log.commit(RemoveHost("dc1", "s0"), invite(name_prefix="w"), enroll("w1"))
     assert log.commit(adopt(host("s0"), host("other", key_id="s0"))) == ["s0", "other"]
     assert log.do(enroll("w2", key="s0")).code == "host-removed"
-    assert log.do(c.ReplaceHostKey("dc1", "w1", "w1", "s0")).code == "host-removed"
+    assert log.do(ReplaceHostKey("dc1", "w1", "w1", "s0")).code == "host-removed"
 
 
 def test_a_shared_token_goes_with_its_last_host(log):
     shared = {"replication": uid(1000)}
-    log.commit(c.SetToken(token(1000, secret_id=uid(1001))))
-    log.commit(adopt(host("a", tokens=shared), host("b", tokens=shared)), c.RemoveHost("dc1", "a"))
+    log.commit(SetToken(token(1000, secret_id=uid(1001))))
+    log.commit(adopt(host("a", tokens=shared), host("b", tokens=shared)), RemoveHost("dc1", "a"))
     assert log.state.tokens.rows
-    log.commit(c.RemoveHost("dc1", "b"))
+    log.commit(RemoveHost("dc1", "b"))
     assert not log.state.tokens.rows
 
 
 def test_a_removal_spares_a_namesake(log):
     log.commit(adopt(host("a"), host("a", datacenter="dc2", key_id="far")))
-    log.commit(c.RegisterEntity(node("a")), c.SetHostStatuses("dc1", (HostStatus(name="a"),)))
-    log.commit(c.RemoveHost("dc2", "a"), c.RemoveHost("dc1", "a", "an earlier key"))
+    log.commit(RegisterEntity(node("a")), SetHostStatuses("dc1", (HostStatus(name="a"),)))
+    log.commit(RemoveHost("dc2", "a"), RemoveHost("dc1", "a", "an earlier key"))
     assert set(log.state.nodes.rows) == set(log.state.host_statuses.rows) == {"a"}
-    log.commit(c.RemoveHost("dc1", "a"), c.SetHostStatuses("dc1", (HostStatus(name="a"),)))
+    log.commit(RemoveHost("dc1", "a"), SetHostStatuses("dc1", (HostStatus(name="a"),)))
     assert log.state.nodes.rows == log.state.host_statuses.rows == {}
 
 
 def test_the_old_key_and_tokens_last_until_the_new_ones_are_confirmed(log):
-    log.commit(invite(), enroll("a"), c.DeleteToken(tokens_for("a")[1].accessor))
+    log.commit(invite(), enroll("a"), DeleteToken(tokens_for("a")[1].accessor))
     for key in ("lost", "new", "new"):
-        log.commit(c.ReplaceHostKey("dc1", "a", "a", key, tokens_for(key)))
+        log.commit(ReplaceHostKey("dc1", "a", "a", key, tokens_for(key)))
         assert set(log.state.tokens.rows) == accessors("a", 1) | accessors(key, 1)
-    assert log.commit(c.ConfirmHostKey("dc1", "a", "a")) is False
+    assert log.commit(ConfirmHostKey("dc1", "a", "a")) is False
     assert host_with_key(log.state, "a")
-    log.commit(c.ConfirmHostKey("dc1", "a", "new"))
+    log.commit(ConfirmHostKey("dc1", "a", "new"))
     assert set(log.state.tokens.rows) == accessors("new", 1)
     assert [key for key in ("a", "lost", "new") if host_with_key(log.state, key)] == ["new"]
 
 
 def test_the_trust_is_written_only_if_it_is_unchanged(log):
     before = trust_of(log.state)
-    log.commit(c.RemoveHost("dc1", "s0"))
-    assert log.commit(c.SetHostTrust(before, before.modify_index, None, 1)) is False
+    log.commit(RemoveHost("dc1", "s0"))
+    assert log.commit(SetHostTrust(before, before.modify_index, None, 1)) is False
     assert log.state.removed_keys.rows
-    assert log.commit(c.SetHostTrust(before, trust_of(log.state).modify_index, None, 1))
+    assert log.commit(SetHostTrust(before, trust_of(log.state).modify_index, None, 1))
     assert not log.state.removed_keys.rows
 
 
@@ -134,10 +145,10 @@ def test_the_quota_counts_only_new_hosts_and_older_servers_get_nothing(log):
     for command in (
         enroll("w1"),
         adopt(),
-        c.ReplaceHostKey("dc1", "w1", "w1", "new", tokens_for("new")),
-        c.SetHostStatuses("dc1", (HostStatus(name="w1"),)),
-        c.SetHostTrust(trust_of(log.state), 1),
-        c.RemoveHost("dc1", "w1"),
+        ReplaceHostKey("dc1", "w1", "w1", "new", tokens_for("new")),
+        SetHostStatuses("dc1", (HostStatus(name="w1"),)),
+        SetHostTrust(trust_of(log.state), 1),
+        RemoveHost("dc1", "w1"),
     ):
         assert not growth_of(log.state, command)
         with pytest.raises(NeedsUpgrade):
@@ -153,10 +164,10 @@ def test_a_decoded_snapshot_and_a_printed_command_have_no_key(log):
 
 
 def test_a_restore_keeps_the_hosts_their_tokens_and_the_invitations(log):
-    log.commit(group := invite(name_prefix="w"), enroll("w1"), c.SetKey("saved", b""))
+    log.commit(group := invite(name_prefix="w"), enroll("w1"), SetKey("saved", b""))
     frames = log.frames()
-    log.commit(c.RemoveHost("dc1", "w1"), c.DeleteInvitations((group.invitation.id,)))
-    log.commit(invite("other", server=True), enroll("s1", "other"), c.DeleteKey("saved"))
+    log.commit(RemoveHost("dc1", "w1"), DeleteInvitations((group.invitation.id,)))
+    log.commit(invite("other", server=True), enroll("s1", "other"), DeleteKey("saved"))
     restore(log, frames)
     assert (names(log), set(log.state.kv.rows)) == (["s0", "s1"], {"saved"})
     assert set(log.state.tokens.rows) == accessors("s1", 3)
@@ -167,9 +178,9 @@ def test_a_restore_keeps_the_hosts_their_tokens_and_the_invitations(log):
 
 def test_a_snapshot_from_before_the_adoption_brings_back_no_token_of_a_removed_host():
     log = Log()
-    log.commit(c.SetToken(token(1000, secret_id=uid(1001))))
+    log.commit(SetToken(token(1000, secret_id=uid(1001))))
     frames = log.frames()
-    log.commit(adopt(host("a", tokens={"agent": uid(1000)}), host("b")), c.RemoveHost("dc1", "a"))
+    log.commit(adopt(host("a", tokens={"agent": uid(1000)}), host("b")), RemoveHost("dc1", "a"))
     restore(log, frames)
     assert (names(log), log.state.tokens.rows) == (["b"], {})
 
@@ -177,7 +188,7 @@ def test_a_snapshot_from_before_the_adoption_brings_back_no_token_of_a_removed_h
 def rebuilt_from(log):
     rebuilt = Log()
     restore(rebuilt, log.frames())
-    rebuilt.commit(c.RegisterEntity(node("s0"), service("consul")))
+    rebuilt.commit(RegisterEntity(node("s0"), service("consul")))
     assert (trust_of(rebuilt.state), names(rebuilt)) == (None, names(log))
     return rebuilt
 
@@ -195,8 +206,8 @@ def test_the_adoption_of_rebuilt_servers_revives_the_restored_hosts(log, root):
 def test_an_old_folder_revives_no_removed_server_and_no_retired_root(log, given_up):
     old, new = trust_of(log.state), adopt(root="new")
     rotated = replace(old, roots=new.trust.roots, signing_key_id="new")
-    rotation = c.SetHostTrust(rotated, old.modify_index, new.secrets)
-    log.commit(c.RemoveHost("dc1", "s0") if given_up == "server" else rotation)
+    rotation = SetHostTrust(rotated, old.modify_index, new.secrets)
+    log.commit(RemoveHost("dc1", "s0") if given_up == "server" else rotation)
     rebuilt = rebuilt_from(log)
     assert rebuilt.do(adopt(host("s0", server=True))).code == "conflict"
     assert trust_of(rebuilt.state) is None

@@ -23,7 +23,7 @@ from lictor.registry.http.routing import response
 from lictor.registry.http.routing.outcomes import Ask, Empty, Reply
 from lictor.registry.http.routing.response import GzipCache
 from lictor.registry.http.routing.routes import Router, RouteTable
-from lictor.registry.model.questions import Question
+from lictor.registry.model.questions.base import Question
 from lictor.registry.telemetry.collector import MetricNames
 
 clock, runtime = manual_clock.clock, manual_clock.runtime  # fixtures

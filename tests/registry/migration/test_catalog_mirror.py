@@ -14,7 +14,15 @@ from lictor.error_codes import ErrorCode
 from lictor.registry.errors import Refused, Unavailable
 from lictor.registry.membership.events import MemberStatus
 from lictor.registry.migration.catalog.records import AGENT_KEY, MIRROR_KEY
-from lictor.registry.model import commands as c
+from lictor.registry.model.commands.catalog import DeregisterEntity, RegisterEntity
+from lictor.registry.model.commands.migration import MirrorNode, SetMigrationPhase, SetNodeOwner
+from lictor.registry.model.commands.sessions import CreateSession
+from lictor.registry.model.commands.txn import (
+    ApplyOperations,
+    CheckOperation,
+    NodeOperation,
+    ServiceOperation,
+)
 from lictor.registry.model.migration.record import MIRROR_CHECK
 from lictor.registry.state.store import ONLY
 
@@ -47,7 +55,7 @@ async def host_in_lictor(leader):
     leader.new.set_liveness("host", id=ID)
     leader.new.register("host", service("web"), id=ID)
     assert await leader.mirror.ensure_node("Host")
-    leader.old.commit(c.CreateSession(session(uid(9), "host", node_checks=(MIRROR_CHECK,))))
+    leader.old.commit(CreateSession(session(uid(9), "host", node_checks=(MIRROR_CHECK,))))
 
 
 @both_ways
@@ -70,10 +78,10 @@ async def test_what_is_gone_leaves_nothing_behind(leader, *, owner, other):
         source.register("n", service(f"s{at}", locality=Locality(region="r")))
     await leader.mirror.catch_up()
     assert len(copy.instances("n")) == 70
-    source.commit(*(c.DeregisterEntity("n", service_id=f"s{at}") for at in range(69)))
+    source.commit(*(DeregisterEntity("n", service_id=f"s{at}") for at in range(69)))
     await leader.settle()
     assert list(copy.instances("n")) == ["s69"]
-    source.commit(c.DeregisterEntity("n"))
+    source.commit(DeregisterEntity("n"))
     await leader.settle()
     assert not copy.has("n")
     assert not source.has("n")
@@ -154,7 +162,7 @@ async def test_a_token_that_lacked_its_rights_for_one_read_removes_nothing(leade
 async def test_no_late_reap_ends_the_session_of_a_host_that_left_consul(leader):
     await host_in_consul(leader)
     leader.old.members["host"] = LEFT
-    leader.old.commit(c.DeregisterEntity("host"))
+    leader.old.commit(DeregisterEntity("host"))
     await leader.settle()
     await host_in_lictor(leader)
     await leader.settle(10)
@@ -250,7 +258,7 @@ async def test_a_returned_host_whose_join_consul_has_missed_gets_its_liveness(le
     leader.old.members["host"] = ALIVE
     if case == "aborting":
         await leader.stop()
-        leader.new.commit(c.SetMigrationPhase(leader.id, "aborting"))
+        leader.new.commit(SetMigrationPhase(leader.id, "aborting"))
         await leader.mirror.remove_all()
     await leader.settle()
     assert leader.old.statuses("host") == {"serfHealth": "passing"}
@@ -322,10 +330,10 @@ async def test_an_instance_that_others_add_to_an_external_copy_stays(leader):
     leader.new.register("n", service("ours"))
     await leader.settle()
     leader.old.register("n", service("theirs"), check("n", "c", service_id="theirs"))
-    leader.old.commit(c.DeregisterEntity("n", service_id="ours"))
+    leader.old.commit(DeregisterEntity("n", service_id="ours"))
     assert len(await leader.mirror.compare()) == 1
     assert set(leader.old.instances("n")) == {"ours", "theirs"}
-    leader.new.commit(c.DeregisterEntity("n"))
+    leader.new.commit(DeregisterEntity("n"))
     await leader.settle()
     for side in (leader.old, leader.new):
         assert (*side.instances("n"), *side.statuses("n")) == ("theirs", "c")
@@ -334,11 +342,11 @@ async def test_an_instance_that_others_add_to_an_external_copy_stays(leader):
 @pytest.mark.parametrize(
     "write",
     [
-        c.RegisterEntity(node("DB"), service("other")),
-        c.DeregisterEntity("DB"),
-        c.ApplyOperations((c.NodeOperation("delete", node("db")),)),
-        c.ApplyOperations((c.ServiceOperation("set", "db", service("other")),)),
-        c.ApplyOperations((c.CheckOperation("set", check("db", "c")),)),
+        RegisterEntity(node("DB"), service("other")),
+        DeregisterEntity("DB"),
+        ApplyOperations((NodeOperation("delete", node("db")),)),
+        ApplyOperations((ServiceOperation("set", "db", service("other")),)),
+        ApplyOperations((CheckOperation("set", check("db", "c")),)),
     ],
 )
 @mirrored
@@ -357,10 +365,10 @@ async def test_an_external_node_is_consuls_until_the_finish(leader, *, write):
 @mirrored
 async def test_a_late_copy_overwrites_no_node_of_lictor(leader):
     leader.new.register("n", service("web"))
-    assert isinstance(leader.new.do(c.MirrorNode(leader.id, node("N"))), Refused)
-    leader.new.commit(c.SetNodeOwner(leader.id, "n", None, removes_copy=True))
+    assert isinstance(leader.new.do(MirrorNode(leader.id, node("N"))), Refused)
+    leader.new.commit(SetNodeOwner(leader.id, "n", None, removes_copy=True))
     assert leader.new.instances("n")
-    assert isinstance(leader.new.do(c.MirrorNode("earlier", node("other"))), Refused)
+    assert isinstance(leader.new.do(MirrorNode("earlier", node("other"))), Refused)
 
 
 @mirrored
@@ -369,7 +377,7 @@ async def test_an_abort_removes_only_the_copies_and_survives_an_outage(leader):
     leader.old.register("db", service("db"))
     await leader.settle()
     await leader.stop()
-    leader.new.commit(c.SetMigrationPhase(leader.id, "aborting"))
+    leader.new.commit(SetMigrationPhase(leader.id, "aborting"))
     leader.old.set_management(is_granted=False)
     with pytest.raises(Refused):
         await leader.mirror.remove_all()
@@ -391,10 +399,10 @@ async def test_the_sides_converge_through_outages_and_elections(leader, *, seed)
             status = expected[name][id_] = rng.choice(["passing", "critical"])
             source.register(name, service(id_), check(name, id_, service_id=id_, status=status))
         elif roll < 0.75:
-            source.commit(c.DeregisterEntity(name, service_id=id_))
+            source.commit(DeregisterEntity(name, service_id=id_))
             expected[name].pop(id_, None)
         elif roll < 0.9:
-            source.commit(c.DeregisterEntity(name))
+            source.commit(DeregisterEntity(name))
             expected[name].clear()
         else:
             await leader.elect()

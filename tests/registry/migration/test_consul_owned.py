@@ -11,10 +11,14 @@ from support.cases.single_records import Subject
 from lictor.error_codes import ErrorCode
 from lictor.registry.errors import Refused, RegistryError
 from lictor.registry.migration.endpoint import MigrationEndpoint
-from lictor.registry.model import commands as c
-from lictor.registry.model import questions as q
+from lictor.registry.model.commands.prepared_queries import SetQuery
+from lictor.registry.model.commands.txn import ApplyOperations, KeyOperation
 from lictor.registry.model.migration.record import Migration
-from lictor.registry.model.operator import OperatorRequest
+from lictor.registry.model.operator.base import OperatorRequest
+from lictor.registry.model.questions.history import ReadChanges
+from lictor.registry.model.questions.kv import ReadKey
+from lictor.registry.model.questions.sessions import ListSessions
+from lictor.registry.model.questions.wrappers import At
 from lictor.registry.queries.answer_cache import evaluate
 from lictor.registry.queries.evaluate import QUERIES
 from lictor.registry.rpc.protocol import Read, plain_call
@@ -51,7 +55,7 @@ def sample_commands():
 
 
 def subject():
-    return Subject(1, sample_commands()[c.SetQuery].query, catalog.auth_method("m"))
+    return Subject(1, sample_commands()[SetQuery].query, catalog.auth_method("m"))
 
 
 def log_in_phase(phase):
@@ -73,7 +77,7 @@ def test_every_command_and_operator_request_is_refused_or_allowed_on_purpose():
 @pytest.mark.parametrize("phase", ["starting", "mirroring", "finishing", "aborting", "aborted"])
 def test_a_command_that_reaches_the_log_is_refused_when_applied(phase):
     log, commands = log_in_phase(phase), sample_commands()
-    transaction = c.ApplyOperations((c.KeyOperation("set", "a"),))
+    transaction = ApplyOperations((KeyOperation("set", "a"),))
     for command in (transaction, *(commands[kind] for kind in COMMANDS if kind in OWNED)):
         assert log.do(command).code is ErrorCode.OWNED_BY_CONSUL, command
 
@@ -82,7 +86,7 @@ def test_every_query_of_keys_or_sessions_is_refused_until_the_finish():
     finished, mirroring = log_in_phase("finished"), log_in_phase("mirroring")
     calls = map(plain_call, samples("rpc-call"))
     questions = [call.question for call in calls if isinstance(call, Read)]
-    questions += [*subject().questions(finished.index), q.ReadChanges(("a",), (), None)]
+    questions += [*subject().questions(finished.index), ReadChanges(("a",), (), None)]
     assert set(map(type, questions)) >= QUERIES.keys()
     readers = []
     for question in questions:
@@ -90,7 +94,7 @@ def test_every_query_of_keys_or_sessions_is_refused_until_the_finish():
             topics = evaluate(finished.state, question, finished.answers).topics
             if any(topic[0] in {"kv", "sessions"} for topic in topics):
                 readers.append(question)
-    assert {q.ReadKey, q.ListSessions, q.At, q.ReadChanges} <= set(map(type, readers))
+    assert {ReadKey, ListSessions, At, ReadChanges} <= set(map(type, readers))
     for question in readers:
         with pytest.raises(Refused):
             mirroring.answers.get(question)

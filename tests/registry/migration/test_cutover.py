@@ -18,9 +18,19 @@ from lictor.registry.migration.cutover.delta import MAX_KEY_BYTES
 from lictor.registry.migration.cutover.monitor import MAX_FINDINGS, SCAN_INTERVAL
 from lictor.registry.migration.cutover.unlisted_delays import UnlistedDelays
 from lictor.registry.migration.replication.losses import digests
-from lictor.registry.model import commands as c
-from lictor.registry.model import questions as q
+from lictor.registry.model.commands.catalog import DeregisterEntity, RegisterEntity
+from lictor.registry.model.commands.history import RollBackKeys
+from lictor.registry.model.commands.kv import DeleteKey, DeleteTree, SetKey
+from lictor.registry.model.commands.migration import (
+    CompleteCutover,
+    SetMigrationPhase,
+    StageCutover,
+)
+from lictor.registry.model.commands.sessions import DestroySession
+from lictor.registry.model.commands.txn import ApplyOperations, KeyOperation
 from lictor.registry.model.migration.record import NARROW_WILDCARDS, Fingerprint
+from lictor.registry.model.questions.kv import ListKeys, ReadKey
+from lictor.registry.model.questions.sessions import ListSessions
 from lictor.registry.state.mesh_config import gateway_services
 from lictor.registry.state.quota.growth import growth_of
 from lictor.registry.state.store import State
@@ -41,7 +51,7 @@ def amend(leader, **fields):
 
 
 def start_with_a_key(leader, *, age=60, **fields):
-    leader.consul.commit(c.SetKey("from before the start", b""))
+    leader.consul.commit(SetKey("from before the start", b""))
     fingerprint = Fingerprint(key_index=leader.consul.log.index)
     started_at = int((leader.clock.wall() - age) * SECOND)
     amend(leader, fingerprint=fingerprint, started_at=started_at, **fields)
@@ -55,7 +65,7 @@ def client(name, status):
 async def test_keys_locks_and_sessions_arrive_with_their_indexes(world):
     async with Leader(world) as leader:
         consul = leader.consul
-        consul.commit(*(c.SetKey(f"k/{n}", b"v" * (n % 3), 2**64 - 1) for n in range(2100)))
+        consul.commit(*(SetKey(f"k/{n}", b"v" * (n % 3), 2**64 - 1) for n in range(2100)))
         consul.lock("job", 1, ttl="10s")
         assert not await leader.finish()
         theirs, ours = consul.log.state, State.restored(leader.log.frames())
@@ -64,7 +74,7 @@ async def test_keys_locks_and_sessions_arrive_with_their_indexes(world):
         assert not ours.staged_sessions.rows
         assert not leader.can_lock("job")
         failed = check("host", "serfHealth", status="critical")
-        leader.commit(c.RegisterEntity(node("host"), checks=(failed,)))
+        leader.commit(RegisterEntity(node("host"), checks=(failed,)))
         assert not leader.state.kv.rows["job"].session
 
 
@@ -73,29 +83,29 @@ async def test_keys_locks_and_sessions_arrive_with_their_indexes(world):
 async def test_no_index_goes_back(world, *, consul_index):
     async with Leader(world) as leader:
         leader.consul.log.index = consul_index
-        leader.consul.commit(c.SetKey("a/1", b""), c.SetKey("a/2", b""), c.DeleteKey("a/2"))
+        leader.consul.commit(SetKey("a/1", b""), SetKey("a/2", b""), DeleteKey("a/2"))
         assert not await leader.finish()
-        questions = [q.ReadKey("a/1"), q.ReadKey("a/2"), q.ListKeys("a/"), q.ListSessions()]
+        questions = [ReadKey("a/1"), ReadKey("a/2"), ListKeys("a/"), ListSessions()]
         indexes = [leader.log.answers.get(each).index for each in questions]
         assert min(indexes) > leader.consul.log.index
-        leader.commit(c.SetKey("a/1", b"new"))
+        leader.commit(SetKey("a/1", b"new"))
         assert leader.state.kv.rows["a/1"].modify_index > max(indexes)
 
 
 @in_world()
 async def test_the_history_begins_at_the_switch(world):
     async with Leader(world) as leader:
-        leader.consul.commit(c.SetKey("a", b"old"))
+        leader.consul.commit(SetKey("a", b"old"))
         before = leader.state.index
         assert not await leader.finish()
         switched = leader.state.index
-        leader.commit(c.SetKey("a", b"new"))
-        back = partial(c.RollBackKeys, key="", recurse=True, expected=leader.state.index)
+        leader.commit(SetKey("a", b"new"))
+        back = partial(RollBackKeys, key="", recurse=True, expected=leader.state.index)
         assert isinstance(leader.log.do(back(to=before)), Gone)
         leader.commit(back(to=switched))
         assert leader.state.kv.rows["a"].value == b"old"
         leader.log.time += 7200 * SECOND
-        leader.log.commit(c.SetKey("later", b""))
+        leader.log.commit(SetKey("later", b""))
         assert leader.state.history.extent.floor > switched
         with pytest.raises(Gone):
             leader.state.history.resolve(before, 0, now=leader.state.index)
@@ -113,7 +123,7 @@ async def test_a_new_leader_resumes_from_any_step_and_loses_no_write(world, *, s
                 if leader.migration.phase == "finished":
                     return
                 if not leader.is_holding:
-                    consul.commit(c.SetKey(f"k{number}", b"v"), c.DeleteKey(f"k{number - 3}"))
+                    consul.commit(SetKey(f"k{number}", b"v"), DeleteKey(f"k{number - 3}"))
                 await leader.clock.sleep(LATENCY / 2)
 
         writer = asyncio.create_task(forward_writes())
@@ -131,8 +141,8 @@ async def test_a_new_leader_resumes_from_any_step_and_loses_no_write(world, *, s
 @in_world()
 async def test_a_lock_delay_lasts_as_long_as_in_consul(world, *, behavior, ends_while_held):
     async with Leader(world) as leader:
-        consul, end = leader.consul, c.DestroySession(uid(1))
-        consul.commit(c.SetKey("free", b""), c.SetKey("/refused in a probe", b""))
+        consul, end = leader.consul, DestroySession(uid(1))
+        consul.commit(SetKey("free", b""), SetKey("/refused in a probe", b""))
         consul.lock("job", 1, behavior=behavior, lock_delay=20 * SECOND)
         if ends_while_held:
             consul.after_snapshot = lambda: leader.is_holding and consul.commit(end)
@@ -152,7 +162,7 @@ async def test_a_lock_delay_lasts_as_long_as_in_consul(world, *, behavior, ends_
 async def test_without_consul_a_lock_delay_lasts_as_long_as_one_can(world):
     async with Leader(world) as leader:
         leader.consul.lock("job", 1)
-        leader.consul.commit(c.DestroySession(uid(1)), c.SetKey("job", b"resets the lock index"))
+        leader.consul.commit(DestroySession(uid(1)), SetKey("job", b"resets the lock index"))
         assert not await leader.finish()
         leader.consul.is_down = True
         await leader.clock.sleep(59)
@@ -166,7 +176,7 @@ async def test_without_consul_a_lock_delay_lasts_as_long_as_one_can(world):
 async def test_a_session_whose_host_has_just_died_ends_with_its_lock_delay(world):
     async with Leader(world) as leader:
         leader.consul.lock("job", 1)
-        leader.commit(c.DeregisterEntity("host", check_id="serfHealth"))
+        leader.commit(DeregisterEntity("host", check_id="serfHealth"))
         assert not await leader.finish()
         assert not leader.state.sessions.rows
         assert not leader.state.kv.rows["job"].session
@@ -178,7 +188,7 @@ async def test_direct_writes_that_do_not_stop_fail_the_attempt_and_leave_no_copy
     async with Leader(world) as leader:
         consul, numbers = leader.consul, count()
         consul.lock("job", 1)
-        consul.after_snapshot = lambda: consul.commit(c.SetKey("busy", b"%d" % next(numbers)))
+        consul.after_snapshot = lambda: consul.commit(SetKey("busy", b"%d" % next(numbers)))
         assert "busy" in await leader.finish(force=True)
         await leader.clock.sleep(60)
         assert (leader.migration.phase, leader.holds) == ("mirroring", 1)
@@ -205,7 +215,7 @@ async def test_writes_are_held_until_the_outcome_of_the_switch_is_known(world, *
         write, lost = leader.write, []
 
         async def without_quorum(command, *origin):
-            if lost or isinstance(command, c.CompleteCutover):
+            if lost or isinstance(command, CompleteCutover):
                 lost.append(command)
                 raise Unavailable("unknown outcome")
             return await write(command, *origin)
@@ -226,7 +236,7 @@ async def test_writes_are_held_until_the_outcome_of_the_switch_is_known(world, *
 @in_world()
 async def test_an_abort_during_the_hold_prevents_the_switch(world):
     async with Leader(world) as leader:
-        abort = c.SetMigrationPhase(leader.id, "aborting")
+        abort = SetMigrationPhase(leader.id, "aborting")
         leader.consul.lock("job", 1)
         leader.consul.after_snapshot = lambda: leader.is_holding and leader.commit(abort)
         await leader.begin()
@@ -266,7 +276,7 @@ async def test_a_damaged_snapshot_fails_the_attempt(world):
 LEFT_BEHIND = {
     "crashed": lambda it: it.consul.members.append(client("crashed", 4)),
     "backup": lambda it: it.consul.lock("job", 1, on="old", name="backup"),
-    "exporter": lambda it: it.commit(c.RegisterEntity(node("old"), service("exporter"))),
+    "exporter": lambda it: it.commit(RegisterEntity(node("old"), service("exporter"))),
     "differs": lambda it: it.differences.append("differs"),
     "lost": lambda it: it.report("losses", "lost"),
     "huge": lambda it: it.consul.records.append(raw_key("huge", bytes(MAX_KEY_BYTES))),
@@ -291,7 +301,7 @@ async def test_what_would_be_left_behind_is_named_and_needs_force(world, *, name
 async def test_a_key_that_is_not_utf_8_displaces_no_other(world):
     async with Leader(world) as leader:
         leader.consul.records += [raw_key(b"a\x80"), raw_key(b"b\x80"), raw_key(b"b\x81", b"2nd")]
-        leader.consul.commit(c.SetKey("a\ufffd", b"valid"))
+        leader.consul.commit(SetKey("a\ufffd", b"valid"))
         assert not await leader.finish(force=True)
         values = {key: entry.value for key, entry in leader.state.kv.rows.items()}
         assert values == {"a\ufffd": b"valid", "b\ufffd": b"raw"}
@@ -300,16 +310,16 @@ async def test_a_key_that_is_not_utf_8_displaces_no_other(world):
 @in_world()
 async def test_the_copy_counts_against_the_quota_and_its_removal_does_not(world):
     leader = Leader(world)
-    leader.consul.commit(c.SetKey("a", bytes(5000)))
+    leader.consul.commit(SetKey("a", bytes(5000)))
     keys = tuple(leader.consul.log.state.kv.rows.values())
-    [growth] = growth_of(leader.state, c.StageCutover(leader.id, keys=keys))
+    [growth] = growth_of(leader.state, StageCutover(leader.id, keys=keys))
     assert growth.size_bytes > 5000
-    assert not growth_of(leader.state, c.StageCutover(leader.id, deleted_keys=("a",)))
+    assert not growth_of(leader.state, StageCutover(leader.id, deleted_keys=("a",)))
 
 
 async def finish_with_locks_and_tokens(leader):
     consul = leader.consul
-    consul.commit(c.SetKey("plain", b""))
+    consul.commit(SetKey("plain", b""))
     consul.lock("released", 1)
     consul.lock("deleted", 2, behavior="delete")
     consul.records += [record(17, {"ModifyIndex": 1, "ExpirationTime": at}) for at in (None, "t")]
@@ -323,7 +333,7 @@ async def test_what_ends_by_itself_is_not_reported_and_the_credentials_are_erase
     monkeypatch.setattr(monitor, "WATCH_TIME", 200)
     async with Leader(world) as leader:
         await finish_with_locks_and_tokens(leader)
-        leader.consul.commit(c.DestroySession(uid(1)), c.DestroySession(uid(2)))
+        leader.consul.commit(DestroySession(uid(1)), DestroySession(uid(2)))
         leader.consul.records.pop()
         await leader.clock.sleep(190)
         await leader.elect()
@@ -336,9 +346,9 @@ async def test_what_ends_by_itself_is_not_reported_and_the_credentials_are_erase
 
 
 LATE = {
-    "new": lambda it: it.commit(c.SetKey("new", b"")),
-    "plain": lambda it: it.commit(c.DeleteKey("plain")),
-    "released": lambda it: it.commit(c.DestroySession(uid(1)), c.SetKey("released", b"other")),
+    "new": lambda it: it.commit(SetKey("new", b"")),
+    "plain": lambda it: it.commit(DeleteKey("plain")),
+    "released": lambda it: it.commit(DestroySession(uid(1)), SetKey("released", b"other")),
     "session": lambda it: it.lock("job", 3),
     "token": lambda it: it.records.pop(0),
     "intention": lambda it: it.records.append(
@@ -376,7 +386,7 @@ async def test_a_session_that_is_still_renewed_in_consul_is_reported(world):
 async def test_the_findings_are_bounded(world):
     async with Leader(world) as leader:
         assert not await leader.finish()
-        leader.consul.commit(*(c.SetKey(f"k{n}", b"") for n in range(2 * MAX_FINDINGS)))
+        leader.consul.commit(*(SetKey(f"k{n}", b"") for n in range(2 * MAX_FINDINGS)))
         await leader.clock.sleep(10)
         assert len(leader.migration.cutover.findings) == MAX_FINDINGS
 
@@ -393,15 +403,15 @@ async def test_the_lock_delay_of_a_key_that_no_snapshot_names_goes_on(world, *, 
         consul = leader.consul
         start_with_a_key(leader)
         consul.lock("a/job", 1, lock_delay=20 * SECOND)
-        consul.commit(c.SetKey("old", b""), c.DestroySession(uid(1)), c.DeleteTree("a/"))
+        consul.commit(SetKey("old", b""), DestroySession(uid(1)), DeleteTree("a/"))
         consul.log.state.kv.forget(consul.log.index)
         consul.records.append(tombstone("a/"))
         assert not await leader.finish()
         assert not leader.migration.cutover.delayed
         consul.is_down = is_down
-        leader.commit(c.SetKey("a/job", b"is created before it is locked"))
-        step = c.KeyOperation(verb="lock", key="a/job")
-        assert UnlistedDelays(leader).unchecked(c.ApplyOperations((step,))) == ["a/job"]
+        leader.commit(SetKey("a/job", b"is created before it is locked"))
+        step = KeyOperation(verb="lock", key="a/job")
+        assert UnlistedDelays(leader).unchecked(ApplyOperations((step,))) == ["a/job"]
         await leader.clock.sleep(seconds - 1)
         assert [await can_lock(key) for key in ("a/job", "old", "new", "a/new")] == [
             False,
@@ -435,7 +445,7 @@ async def test_a_lock_delay_outlasts_a_delete_of_all_keys(world, *, then, is_dow
         consul = leader.consul
         start_with_a_key(leader)
         consul.lock("job", 1, lock_delay=20 * SECOND)
-        consul.commit(c.DestroySession(uid(1)), c.DeleteTree(""), c.SetKey("later", b""))
+        consul.commit(DestroySession(uid(1)), DeleteTree(""), SetKey("later", b""))
         consul.log.state.kv.forget(consul.log.index)
         if then:  # the start, or a resync, follows the delete
             start_with_a_key(leader, **then)
@@ -481,7 +491,7 @@ async def test_a_service_that_a_wildcard_would_begin_to_publish_needs_force(worl
             ("ingress-gateway", {"Name": "in", "Listeners": [listener]}),
         ):
             state.config_entries.put(read_entry(kind, fields), index=state.index)
-        leader.commit(c.RegisterEntity(node("host"), service("billing")))
+        leader.commit(RegisterEntity(node("host"), service("billing")))
         assert "billing" in await leader.finish()
         assert not gateway_services(View(leader.state), "in")
         assert not await leader.finish(force=True)

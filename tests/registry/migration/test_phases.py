@@ -10,7 +10,7 @@ import pytest
 from support import consul_snapshots as saved
 
 from lictor.registry.errors import Refused
-from lictor.registry.model.commands import (
+from lictor.registry.model.commands.migration import (
     HaltMigration,
     SetMigrationAccess,
     SetMigrationPhase,

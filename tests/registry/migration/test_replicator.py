@@ -14,8 +14,11 @@ from support.scenarios import in_world
 from lictor.registry.errors import Refused, RegistryError
 from lictor.registry.migration.connections import Response
 from lictor.registry.migration.replication import acl, losses
-from lictor.registry.model import commands
 from lictor.registry.model.acl import MANAGEMENT_ID, Link
+from lictor.registry.model.commands.acl import ExpireTokens
+from lictor.registry.model.commands.ca import TakeSerial
+from lictor.registry.model.commands.cluster import RecordSeeds
+from lictor.registry.model.commands.federation import StageChanges
 from lictor.registry.model.migration.record import ConsulAccess
 from lictor.registry.model.replication import StagedPart
 from lictor.registry.snapshots.consul.acl import DENY_ALL
@@ -113,7 +116,7 @@ async def test_many_tokens_come_from_a_snapshot_and_in_one_step(
 async def test_the_parts_of_a_former_leader_are_discarded(world):
     f = Following(world)
     part = StagedPart(stream="acl", attempt="old", number=1, content=b"x")
-    f.log.commit(commands.StageChanges(part))
+    f.log.commit(StageChanges(part))
     async with f.leading():
         assert (f.state.staged_parts.rows, list(f.state.tokens.rows)) == ({}, [OWN])
 
@@ -186,7 +189,7 @@ async def test_a_hidden_secret_is_never_stored(world):
 @in_world()
 async def test_an_unreadable_record_delays_no_revocation_and_no_deny(world):
     f = Following(world)
-    f.log.commit(commands.RecordSeeds(()))
+    f.log.commit(RecordSeeds(()))
     f.consul.token(1, Policies=[{"ID": MANAGEMENT_ID}])
     async with f.leading():
         f.consul.policy(5, ["not", "text"])
@@ -375,7 +378,7 @@ async def test_a_token_that_expired_here_first_is_not_written_again(world):
     f.consul.token(1, ExpirationTime="1970-01-01T00:00:10Z")
     async with f.leading() as replicator:
         f.log.time = 11 * 10**9
-        assert f.log.commit(commands.ExpireTokens()) == 1
+        assert f.log.commit(ExpireTokens()) == 1
         await replicator.catch_up()
         assert list(f.state.tokens.rows) == [OWN]
 
@@ -421,7 +424,7 @@ async def test_a_new_root_is_trusted_before_its_key_arrives(world):
     f = Following(world)
     async with f.leading() as replicator:
         [old] = f.state.ca_roots.rows
-        _, serial, _ = f.log.commit(commands.TakeSerial(CLUSTER_ID))
+        _, serial, _ = f.log.commit(TakeSerial(CLUSTER_ID))
         f.consul.before["snapshot"] = lambda: BROKEN
         f.consul.requests.clear()
         f.log.time = f.state.time = 5
@@ -438,7 +441,7 @@ async def test_a_new_root_is_trusted_before_its_key_arrives(world):
         f.consul.put("connect/ca/roots", old, None)
         await replicator.catch_up()
         assert list(f.state.ca_roots.rows) == list(f.state.ca_signers.rows) == [new]
-        assert f.log.commit(commands.TakeSerial(CLUSTER_ID))[1] == serial + 1 > 2**50
+        assert f.log.commit(TakeSerial(CLUSTER_ID))[1] == serial + 1 > 2**50
 
 
 @in_world()

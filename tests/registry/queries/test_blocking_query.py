@@ -3,8 +3,8 @@
 import pytest
 from support.catalog import Log
 
-from lictor.registry.model.commands import SetKey
-from lictor.registry.model.questions import ListKeys
+from lictor.registry.model.commands.kv import SetKey
+from lictor.registry.model.questions.kv import ListKeys
 from lictor.registry.queries.blocking import BlockingQuery, must_block
 
 

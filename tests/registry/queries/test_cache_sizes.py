@@ -6,10 +6,13 @@ import tracemalloc
 import pytest
 from support.catalog import Log, check, node, policy, service, token
 
-from lictor.registry.model import commands as c
-from lictor.registry.model import questions as q
 from lictor.registry.model.acl import Link, ServiceIdentity
 from lictor.registry.model.acl_settings import ACLSettings
+from lictor.registry.model.commands.acl import DeleteToken, SetPolicy, SetToken
+from lictor.registry.model.commands.catalog import DeregisterEntity, RegisterEntity
+from lictor.registry.model.commands.kv import DeleteKey, SetKey
+from lictor.registry.model.questions.catalog import ServiceHealth
+from lictor.registry.model.questions.kv import ListKeys, ReadKey
 from lictor.registry.queries.token_resolver import resolve
 from lictor.registry.state.view import View
 
@@ -31,7 +34,7 @@ def with_tokens(count, rules):
     log = Log()
     text = "".join(f'service "svc-{number}" {{ policy = "read" }}\n' for number in range(rules))
     common = policy(1, rules=text)
-    log.do(c.SetPolicy(common))
+    log.do(SetPolicy(common))
     tokens = [
         token(
             number,
@@ -41,7 +44,7 @@ def with_tokens(count, rules):
         for number in range(10, 10 + count)
     ]
     for each in tokens:
-        log.do(c.SetToken(each))
+        log.do(SetToken(each))
     return log, tokens
 
 
@@ -67,7 +70,7 @@ def test_a_resolution_goes_when_its_token_is_deleted():
     use(log, tokens)
     cache = log.state.resolved_tokens
     for deleted, each in enumerate(tokens, 1):
-        log.do(c.DeleteToken(each.accessor_id))
+        log.do(DeleteToken(each.accessor_id))
         assert len(cache.entries) == 3 - deleted
     assert (cache.size_bytes, cache.secrets) == (0, {})
 
@@ -76,14 +79,14 @@ def with_services(services, instances):
     log = Log()
     for number in range(services * instances):
         name, web = f"n{number}", service(f"web{number % services}")
-        log.do(c.RegisterEntity(node=node(name), service=web, checks=(check(name, "c"),)))
-        log.do(c.SetKey(f"web{number % services}/{number}", b"x" * 100))
+        log.do(RegisterEntity(node=node(name), service=web, checks=(check(name, "c"),)))
+        log.do(SetKey(f"web{number % services}/{number}", b"x" * 100))
     return log
 
 
 @pytest.mark.parametrize(
     ("kind", "instances"),
-    [(q.ReadKey, 1), (q.ServiceHealth, 3), (q.ServiceHealth, 30), (q.ListKeys, 30)],
+    [(ReadKey, 1), (ServiceHealth, 3), (ServiceHealth, 30), (ListKeys, 30)],
 )
 def test_answers_take_their_estimated_size(kind, instances):
     log = with_services(20, instances)
@@ -100,17 +103,17 @@ def test_answers_take_their_estimated_size(kind, instances):
 
 def test_sweeps_drop_the_lists_of_what_is_gone_and_keep_the_others():
     log = with_services(2, 30)
-    for question in (q.ServiceHealth("web0"), q.ListKeys("web0/"), q.ServiceHealth("web1")):
+    for question in (ServiceHealth("web0"), ListKeys("web0/"), ServiceHealth("web1")):
         assert log.answers.get(question).rows
-    watched = log.answers.get(q.ReadKey("watched"))
+    watched = log.answers.get(ReadKey("watched"))
     watched.watchers += 1
-    polled = log.answers.get(q.ReadKey("polled"))
+    polled = log.answers.get(ReadKey("polled"))
     for number in range(0, 60, 2):
-        log.do(c.DeregisterEntity(f"n{number}"))
-        log.do(c.DeleteKey(f"web0/{number}"))
+        log.do(DeregisterEntity(f"n{number}"))
+        log.do(DeleteKey(f"web0/{number}"))
     for _ in range(4):
         log.answers.expire()
-        assert log.answers.get(q.ReadKey("polled")) is polled
-    assert list(log.answers._results._results) == [q.ServiceHealth("web1")]
+        assert log.answers.get(ReadKey("polled")) is polled
+    assert list(log.answers._results._results) == [ServiceHealth("web1")]
     assert watched.live
     assert len(log.answers) == 2

@@ -5,27 +5,33 @@ from support.catalog import Log, node
 from support.simulated_acl import READER, RULES, WRITER, policy, token
 
 from lictor.registry.errors import PermissionDenied
-from lictor.registry.model import questions as q
 from lictor.registry.model.acl_settings import ACLSettings
-from lictor.registry.model.commands import RegisterEntity, SetKey
+from lictor.registry.model.commands.catalog import RegisterEntity
+from lictor.registry.model.commands.kv import SetKey
+from lictor.registry.model.questions.acl import ReadAuthMethod, ReadBindingRule, ReadPolicy
+from lictor.registry.model.questions.catalog import ReadNode, ReadVirtualAddress
+from lictor.registry.model.questions.cluster import ReadAutopilot
+from lictor.registry.model.questions.kv import ListKeys, ReadKey
+from lictor.registry.model.questions.sessions import ReadSession
+from lictor.registry.model.questions.wrappers import At, WithToken
 from lictor.registry.queries.acl_filter import public, requires
 from lictor.registry.queries.answer_cache import evaluate
 from lictor.registry.queries.declarations import query
 from lictor.registry.queries.evaluate import LOOKUPS
 
 SETTINGS = ACLSettings("dc1", "deny")
-KEY = q.WithToken(q.ReadKey("a/1"), READER, SETTINGS)
+KEY = WithToken(ReadKey("a/1"), READER, SETTINGS)
 SAMPLES = (
-    q.ReadKey("a/1"),
-    q.ReadKey("a/absent"),
-    q.ReadKey("b"),
-    q.ReadNode("n"),
-    q.ReadSession("absent"),
-    q.ReadVirtualAddress("web"),
-    q.ReadPolicy(id=READER),
-    q.ReadAuthMethod("absent"),
-    q.ReadBindingRule("absent"),
-    q.ReadAutopilot(),
+    ReadKey("a/1"),
+    ReadKey("a/absent"),
+    ReadKey("b"),
+    ReadNode("n"),
+    ReadSession("absent"),
+    ReadVirtualAddress("web"),
+    ReadPolicy(id=READER),
+    ReadAuthMethod("absent"),
+    ReadBindingRule("absent"),
+    ReadAutopilot(),
 )
 
 
@@ -54,14 +60,14 @@ def test_a_lookup_equals_the_general_evaluation(log, secret):
     assert set(map(type, SAMPLES)) == LOOKUPS.keys()
     answers = log.answers
     for plain in SAMPLES:
-        question = plain if secret is None else q.WithToken(plain, secret, SETTINGS)
+        question = plain if secret is None else WithToken(plain, secret, SETTINGS)
         expected = outcome(lambda asked: evaluate(answers.state, asked, answers), question)
         assert outcome(answers.look_up, question) == expected
 
 
-@pytest.mark.parametrize("question", [q.ListKeys("a/"), q.At(q.ReadKey("a/1"), 1, 0)])
+@pytest.mark.parametrize("question", [ListKeys("a/"), At(ReadKey("a/1"), 1, 0)])
 def test_a_list_and_a_read_of_the_past_are_no_lookups(log, question):
-    assert log.answers.look_up(q.WithToken(question, READER, SETTINGS)) is None
+    assert log.answers.look_up(WithToken(question, READER, SETTINGS)) is None
 
 
 def test_only_a_repeat_of_an_unchanged_record_is_cached(log):

@@ -10,14 +10,25 @@ from support.soak import sample
 from lictor.connect.discovery.config_entries import LinkedService, TerminatingGateway
 from lictor.registry.errors import NoToken, RegistryError
 from lictor.registry.limits.budget import Budget
-from lictor.registry.model import commands as c
-from lictor.registry.model import questions as q
 from lictor.registry.model.acl import Link, ServiceIdentity
+from lictor.registry.model.commands.acl import InitializeACL, SetPolicy, SetToken
+from lictor.registry.model.commands.catalog import RegisterEntity
+from lictor.registry.model.commands.kv import DeleteKey, SetKey
+from lictor.registry.model.commands.mesh import SetConfigEntry
+from lictor.registry.model.questions.catalog import (
+    ChecksInState,
+    DumpServices,
+    NameServices,
+    NodeChecks,
+    ServiceHealth,
+)
+from lictor.registry.model.questions.kv import ListKeys, ReadKey
+from lictor.registry.model.questions.wrappers import Filtered, WithToken
 from lictor.registry.queries import materialized, materializer, rows
 from lictor.registry.queries.answer_cache import AnswerCache
 from lictor.registry.queries.materializer import Unfinished
 
-WEB = q.ServiceHealth("web")
+WEB = ServiceHealth("web")
 
 
 def read_in_slices(log, question, rng, change):
@@ -101,12 +112,12 @@ def test_after_any_commands_every_result_equals_a_fresh_evaluation(seed, monkeyp
 def instance(number, status="passing", host=None):
     name = host or f"n{number:04}"
     checks = (check(name, f"c{number}", service_id=f"w{number}", status=status),)
-    return c.RegisterEntity(node(name), service("web", id=f"w{number}"), checks, True)
+    return RegisterEntity(node(name), service("web", id=f"w{number}"), checks, True)
 
 
 def fleet(size=300, host=None):
     log = Log()
-    log.commit(c.InitializeACL(), *(instance(number, host=host) for number in range(size)))
+    log.commit(InitializeACL(), *(instance(number, host=host) for number in range(size)))
     return log
 
 
@@ -114,10 +125,10 @@ def as_token(log, number, question, rules=""):
     """``question`` for a new token with these rules, or else with a service identity."""
     held = {"service_identities": (ServiceIdentity(service_name=f"s{number}"),)}
     if rules:
-        log.commit(c.SetPolicy(policy(number, rules=rules)))
+        log.commit(SetPolicy(policy(number, rules=rules)))
         held = {"policies": (Link(id=uid(number)),)}
-    log.commit(c.SetToken(token(number, **held)))
-    return q.WithToken(question, uid(100 + number), churn.SETTINGS)
+    log.commit(SetToken(token(number, **held)))
+    return WithToken(question, uid(100 + number), churn.SETTINGS)
 
 
 def work(log, question):
@@ -130,10 +141,10 @@ def work(log, question):
     "question",
     [
         WEB,
-        q.ServiceHealth("web", passing=True),
-        q.ChecksInState("any"),
-        q.Filtered(q.ChecksInState("any"), 'Status == "passing"'),
-        q.DumpServices(),
+        ServiceHealth("web", passing=True),
+        ChecksInState("any"),
+        Filtered(ChecksInState("any"), 'Status == "passing"'),
+        DumpServices(),
     ],
 )
 @pytest.mark.parametrize("host", [None, "one-node"])
@@ -149,18 +160,18 @@ def test_one_changed_check_costs_a_fraction_of_the_list(question, host):
 
 def test_one_changed_instance_costs_a_fraction_of_the_service_names():
     log = fleet()
-    first = work(log, q.NameServices())
-    log.commit(c.RegisterEntity(node("n0000"), service("web", id="w0", tags=("new",))))
-    assert work(log, q.NameServices()) < first / 10
-    assert log.value(q.NameServices()) == {"web": ["new"]}
+    first = work(log, NameServices())
+    log.commit(RegisterEntity(node("n0000"), service("web", id="w0", tags=("new",))))
+    assert work(log, NameServices()) < first / 10
+    assert log.value(NameServices()) == {"web": ["new"]}
 
 
 def test_one_changed_key_costs_a_fraction_of_its_prefix():
     log = Log()
-    log.commit(*(c.SetKey(f"app/{number}", b"x") for number in range(300)))
-    first = work(log, q.ListKeys("app/"))
-    log.commit(c.DeleteKey("app/7"), c.SetKey("app/8", b"y"), c.SetKey("other", b"y"))
-    assert work(log, q.ListKeys("app/")) < first / 10
+    log.commit(*(SetKey(f"app/{number}", b"x") for number in range(300)))
+    first = work(log, ListKeys("app/"))
+    log.commit(DeleteKey("app/7"), SetKey("app/8", b"y"), SetKey("other", b"y"))
+    assert work(log, ListKeys("app/")) < first / 10
 
 
 @pytest.mark.parametrize("nodes", ["", "n00"])
@@ -181,11 +192,11 @@ def test_tokens_that_see_the_same_rows_share_them_and_their_encoding(nodes):
 def test_a_wildcard_gateway_does_not_make_mesh_lists_depend_on_every_service():
     log, linked = fleet(3), (LinkedService(name="*"),)
     gateway = service("edge", kind="terminating-gateway")
-    log.commit(c.SetConfigEntry(TerminatingGateway(name="edge", services=linked, **NEW)))
-    log.commit(c.RegisterEntity(node("g"), gateway))
-    web, db = (log.answers.get(q.ServiceHealth(name, connect=True)) for name in ("web", "db"))
+    log.commit(SetConfigEntry(TerminatingGateway(name="edge", services=linked, **NEW)))
+    log.commit(RegisterEntity(node("g"), gateway))
+    web, db = (log.answers.get(ServiceHealth(name, connect=True)) for name in ("web", "db"))
     assert ([row.service.name for row in web.value], db.value) == (["edge"], [])
-    log.commit(c.RegisterEntity(node("h"), service("db")))
+    log.commit(RegisterEntity(node("h"), service("db")))
     assert (web.live, db.live) == (True, False)
     assert log.value(db.question) == web.value
 
@@ -193,14 +204,14 @@ def test_a_wildcard_gateway_does_not_make_mesh_lists_depend_on_every_service():
 def test_an_unknown_token_causes_no_work():
     log = fleet()
     with Budget(10), pytest.raises(NoToken):
-        log.answers.get(q.WithToken(WEB, "unknown", churn.SETTINGS))
+        log.answers.get(WithToken(WEB, "unknown", churn.SETTINGS))
 
 
 def test_a_filter_that_is_asked_once_leaves_nothing_behind():
     log = fleet()
     [result] = log.answers.get(WEB).chain
     for number in range(5):
-        question = q.Filtered(WEB, f'Service.ID == "w{number}"')
+        question = Filtered(WEB, f'Service.ID == "w{number}"')
         assert len(log.answers.compute(question, watched=False).value) == 1
     assert not result.selections
 
@@ -220,7 +231,7 @@ def test_a_list_that_changes_faster_than_it_is_built_is_evaluated_whole():
             with Budget(100):
                 log.answers.compute(WEB)
         except Unfinished:
-            log.commit(c.RegisterEntity(node("one-node", address=f"10.0.1.{number}")))
+            log.commit(RegisterEntity(node("one-node", address=f"10.0.1.{number}")))
         except materializer.OverBudget:
             break
     assert log.answers.get(WEB).rows is None
@@ -229,18 +240,18 @@ def test_a_list_that_changes_faster_than_it_is_built_is_evaluated_whole():
 @pytest.mark.parametrize("others", [1, 400])
 def test_a_list_that_outgrows_the_cache_while_it_is_built_is_still_answered(others):
     log = Log()
-    log.commit(*(c.SetKey(f"a/{number}", b"x" * 1000) for number in range(100)))
+    log.commit(*(SetKey(f"a/{number}", b"x" * 1000) for number in range(100)))
     answers, found = AnswerCache(log.state, max_bytes=20_000), None
     for turn in range(50):
         try:
             with Budget(20):
-                found = answers.compute(q.ListKeys("a/"))
+                found = answers.compute(ListKeys("a/"))
         except Unfinished:
             for number in range(others):
-                answers.get(q.ReadKey(f"{turn}-{number}"))
+                answers.get(ReadKey(f"{turn}-{number}"))
             continue
         except materializer.OverBudget:
-            found = answers.compute(q.ListKeys("a/"))
+            found = answers.compute(ListKeys("a/"))
         break
     assert len(found.value) == 100
     assert (found.rows is not None) == (others == 1)
@@ -252,23 +263,23 @@ def test_watched_results_leave_room_for_others(monkeypatch):
     answers = log.machine.answers = AnswerCache(log.state, max_answers=5)
     watched = []
     for number in range(50):
-        watched.append(answers.get(q.NodeChecks(f"n{number:04}")))
+        watched.append(answers.get(NodeChecks(f"n{number:04}")))
         watched[-1].watchers += 1
-    unwatched = [answers.get(q.ReadKey(key)) for key in "abc"]
+    unwatched = [answers.get(ReadKey(key)) for key in "abc"]
     assert all(answer.live for answer in watched + unwatched)
     assert answers.watched_bytes
     for answer in watched:
         answer.watchers -= 1
     for number in range(50):
-        answers.get(q.ReadKey(str(number)))
+        answers.get(ReadKey(str(number)))
     assert not any(answer.live for answer in watched)
     assert (answers.watched_bytes, len(answers._results)) == (0, 0)
 
 
 def test_new_filters_of_a_short_list_share_its_evaluation():
     log = Log()
-    log.do(c.RegisterEntity(node=node("a"), service=service("web")))
+    log.do(RegisterEntity(node=node("a"), service=service("web")))
     for number in range(5):
-        question = q.Filtered(question=WEB, expression=f'Service.ID != "{number}"')
+        question = Filtered(question=WEB, expression=f'Service.ID != "{number}"')
         assert len(log.answers.compute(question, watched=False).value) == 1
     assert log.answers.cached(WEB) is not None

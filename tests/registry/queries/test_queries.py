@@ -7,8 +7,22 @@ from support.catalog import Log, check, node, service
 
 from lictor.registry.compat.encoding import encode_json
 from lictor.registry.errors import Refused
-from lictor.registry.model import questions as q
-from lictor.registry.model.commands import DeregisterEntity, RegisterEntity, SetKey
+from lictor.registry.model.commands.catalog import DeregisterEntity, RegisterEntity
+from lictor.registry.model.commands.kv import SetKey
+from lictor.registry.model.questions.catalog import (
+    AddressOwner,
+    ChecksInState,
+    FindAddress,
+    ListNodes,
+    NameServices,
+    NodeChecks,
+    NodeServices,
+    ServiceChecks,
+    ServiceHealth,
+    ServiceInstances,
+)
+from lictor.registry.model.questions.kv import ListKeys, NameKeys, ReadKey
+from lictor.registry.model.questions.wrappers import Filtered, WithToken
 from lictor.registry.model.records import Connect
 from lictor.registry.queries.acl_filter import public
 from lictor.registry.queries.answer_cache import AnswerCache
@@ -39,72 +53,72 @@ def test_a_query_without_an_acl_rule_does_not_load(arguments):
 
 
 def test_a_second_handler_for_a_question_does_not_load():
-    def read_key(view: View, question: q.ReadKey) -> None: ...
+    def read_key(view: View, question: ReadKey) -> None: ...
 
     with pytest.raises(TypeError):
         query(acl=public)(read_key)
 
 
 def test_instances_come_by_node_and_id_in_any_letter_case(log):
-    rows = log.value(q.ServiceInstances("WEB"))
+    rows = log.value(ServiceInstances("WEB"))
     assert [(row.node, row.service_id) for row in rows] == [("A", "w1"), ("A", "w2"), ("b", "web")]
 
 
 def test_tags_are_compared_in_any_case_and_all_count(log):
-    assert len(log.value(q.ServiceInstances("web", tags=("v1",)))) == 2
-    assert len(log.value(q.ServiceInstances("web", tags=("v1", "X")))) == 1
-    assert log.value(q.ServiceInstances("web", tags=("",))) == []
+    assert len(log.value(ServiceInstances("web", tags=("v1",)))) == 2
+    assert len(log.value(ServiceInstances("web", tags=("v1", "X")))) == 1
+    assert log.value(ServiceInstances("web", tags=("",))) == []
 
 
 def test_node_metadata_filters(log):
-    assert len(log.value(q.ServiceInstances("web", node_meta=(("rack", "1"),)))) == 1
-    assert [n.name for n in log.value(q.ListNodes((("rack", "1"),)))] == ["b"]
-    assert list(log.value(q.NameServices((("rack", "2"),)))) == []
+    assert len(log.value(ServiceInstances("web", node_meta=(("rack", "1"),)))) == 1
+    assert [n.name for n in log.value(ListNodes((("rack", "1"),)))] == ["b"]
+    assert list(log.value(NameServices((("rack", "2"),)))) == []
 
 
 def test_each_spelling_of_a_service_is_listed_with_its_tags(log):
-    assert log.value(q.NameServices()) == {"Web": [], "web": ["V1", "x", "v1"]}
+    assert log.value(NameServices()) == {"Web": [], "web": ["V1", "x", "v1"]}
 
 
 def test_health_joins_node_checks_first_and_passing_takes_all_of_them(log):
-    health = log.value(q.ServiceHealth("web"))
+    health = log.value(ServiceHealth("web"))
     assert [[c.check_id for c in entry.checks] for entry in health] == [
         ["serfHealth", "c"],
         ["serfHealth"],
         [],
     ]
-    passing = log.value(q.ServiceHealth("web", passing=True))
+    passing = log.value(ServiceHealth("web", passing=True))
     assert [entry.service.id for entry in passing] == ["w2", "web"]
 
 
 def test_lists_show_no_tags_as_an_empty_list(log):
-    assert b'"Tags":[]' in log.answers.get(q.ServiceHealth("web")).body
-    assert b'"ServiceTags":[]' in log.answers.get(q.ServiceChecks("web")).body
+    assert b'"Tags":[]' in log.answers.get(ServiceHealth("web")).body
+    assert b'"ServiceTags":[]' in log.answers.get(ServiceChecks("web")).body
 
 
 def test_mesh_instances_are_found_by_destination_service(log):
     log.do(RegisterEntity(node("b"), service=service("own", connect=Connect(native=True))))
-    assert [r.service_id for r in log.value(q.ServiceInstances("own", connect=True))] == ["own"]
-    assert log.value(q.ServiceInstances("web", connect=True)) == []
+    assert [r.service_id for r in log.value(ServiceInstances("own", connect=True))] == ["own"]
+    assert log.value(ServiceInstances("web", connect=True)) == []
 
 
 def test_checks_by_node_service_and_state(log):
-    assert [c.check_id for c in log.value(q.NodeChecks("a"))] == ["c", "serfHealth"]
-    assert [c.check_id for c in log.value(q.ServiceChecks("web"))] == ["c"]
-    assert [c.check_id for c in log.value(q.ChecksInState("warning"))] == ["c"]
-    assert len(log.value(q.ChecksInState("any"))) == 2
+    assert [c.check_id for c in log.value(NodeChecks("a"))] == ["c", "serfHealth"]
+    assert [c.check_id for c in log.value(ServiceChecks("web"))] == ["c"]
+    assert [c.check_id for c in log.value(ChecksInState("warning"))] == ["c"]
+    assert len(log.value(ChecksInState("any"))) == 2
 
 
 def test_an_unknown_node_is_null(log):
-    assert log.answers.get(q.NodeServices("nope")).body == b"null"
+    assert log.answers.get(NodeServices("nope")).body == b"null"
 
 
 def test_key_names_are_cut_after_the_first_separator(log):
     for key in ("foo", "foo/a/x", "foo/a/y", "foobar"):
         log.do(SetKey(key, b""))
-    assert log.value(q.NameKeys("foo", "/")) == ["foo", "foo/", "foobar"]
-    assert log.value(q.NameKeys("foo/", "/")) == ["foo/a/"]
-    assert log.value(q.NameKeys("foo/")) == ["foo/a/x", "foo/a/y"]
+    assert log.value(NameKeys("foo", "/")) == ["foo", "foo/", "foobar"]
+    assert log.value(NameKeys("foo/", "/")) == ["foo/a/"]
+    assert log.value(NameKeys("foo/")) == ["foo/a/x", "foo/a/y"]
 
 
 def test_listing_names_skips_keys_but_wakes_for_any_change(log, monkeypatch):
@@ -112,22 +126,22 @@ def test_listing_names_skips_keys_but_wakes_for_any_change(log, monkeypatch):
     for number in range(10):
         log.do(SetKey(f"a/{number}", b""))
     log.do(SetKey("b", b""))
-    answer = log.answers.get(q.NameKeys("a", "/"))
+    answer = log.answers.get(NameKeys("a", "/"))
     assert (answer.value, answer.index) == (["a/"], log.state.index)
     log.do(SetKey("b", b"2"))
     assert answer.live
     log.do(SetKey("a/5", b"2"))
     assert not answer.live
-    assert log.answers.get(q.NameKeys("a", "/")).index == log.state.index
+    assert log.answers.get(NameKeys("a", "/")).index == log.state.index
 
 
 def test_addresses_are_found_nodes_first(log):
     log.do(RegisterEntity(node("c", address="10.7.7.7"), service=service("s", address="10.8.8.8")))
-    assert log.value(q.FindAddress("10.7.7.7")) == q.AddressOwner("c")
-    assert log.value(q.FindAddress("10.8.8.8")) == q.AddressOwner("c", "s")
-    assert log.value(q.FindAddress("10.250.0.1")) is None
+    assert log.value(FindAddress("10.7.7.7")) == AddressOwner("c")
+    assert log.value(FindAddress("10.8.8.8")) == AddressOwner("c", "s")
+    assert log.value(FindAddress("10.250.0.1")) is None
     log.do(RegisterEntity(node("mapped", address="::ffff:10.0.0.54")))
-    assert log.value(q.FindAddress("10.0.0.54")) == q.AddressOwner("mapped")
+    assert log.value(FindAddress("10.0.0.54")) == AddressOwner("mapped")
 
 
 def test_json_is_escaped_and_sorted_as_go_does():
@@ -138,7 +152,7 @@ def test_json_is_escaped_and_sorted_as_go_does():
 
 @pytest.mark.parametrize(
     "question",
-    [q.ServiceHealth("web"), q.NameServices(), q.NodeServices("b"), q.ServiceInstances("web")],
+    [ServiceHealth("web"), NameServices(), NodeServices("b"), ServiceInstances("web")],
 )
 async def test_a_watcher_is_woken_by_its_own_change(log, question):
     answer = log.answers.get(question)
@@ -153,23 +167,23 @@ async def test_a_watcher_is_woken_by_its_own_change(log, question):
 
 def test_a_thousand_callers_cost_one_evaluation_and_one_encoding(log):
     before = log.answers.evaluations, log.answers.encodings
-    bodies = {id(log.answers.get(q.ServiceHealth("web")).body) for _ in range(1000)}
+    bodies = {id(log.answers.get(ServiceHealth("web")).body) for _ in range(1000)}
     assert len(bodies) == 1
     assert (log.answers.evaluations, log.answers.encodings) == (before[0] + 1, before[1] + 1)
 
 
 def test_answers_are_bounded_and_watched_ones_stay(log):
     answers = AnswerCache(log.state, max_answers=10)
-    watched = answers.get(q.ReadKey("watched"))
+    watched = answers.get(ReadKey("watched"))
     watched.watchers += 1
     for number in range(100):
-        answers.get(q.ReadKey(str(number)))
+        answers.get(ReadKey(str(number)))
     assert len(answers) <= 1 + 10
     assert watched.live
 
 
 @pytest.mark.parametrize(
-    ("kind", "keys", "limit"), [(q.ReadKey, 1, 450_000), (q.ListKeys, 20, 27_000_000)]
+    ("kind", "keys", "limit"), [(ReadKey, 1, 450_000), (ListKeys, 20, 27_000_000)]
 )
 def test_big_bodies_push_out_the_oldest(log, kind, keys, limit):
     answers = AnswerCache(log.state, max_bytes=limit)
@@ -183,28 +197,28 @@ def test_a_new_answer_stays_when_watched_ones_fill_the_cache(log):
     answers = AnswerCache(log.state, max_bytes=5_000)
     for name in "abcdef":
         log.do(SetKey(name, b"x" * 1000))
-        watched = answers.get(q.ListKeys(name))
+        watched = answers.get(ListKeys(name))
         watched.watchers += 1
         assert watched.body
-    late = answers.get(q.ReadKey("late"))
+    late = answers.get(ReadKey("late"))
     assert late.live  # otherwise its watchers would never wake
 
 
 def test_a_filter_keeps_matching_rows(log):
-    kept = log.value(q.Filtered(q.ServiceHealth("web"), 'Service.ID == "w2"'))
+    kept = log.value(Filtered(ServiceHealth("web"), 'Service.ID == "w2"'))
     assert [entry.service.id for entry in kept] == ["w2"]
-    of_node = log.value(q.Filtered(q.NodeServices("A"), "Service == Web"))
+    of_node = log.value(Filtered(NodeServices("A"), "Service == Web"))
     assert list(of_node.services) == ["w1"]
-    assert log.value(q.Filtered(q.NodeServices("nope"), "Service == Web")) is None
+    assert log.value(Filtered(NodeServices("nope"), "Service == Web")) is None
     with pytest.raises(Refused, match="unknown selector"):
-        log.value(q.Filtered(q.ListNodes(), "Bogus == 1"))
+        log.value(Filtered(ListNodes(), "Bogus == 1"))
 
 
 def test_question_size_counts_against_the_cache_limit(log):
     """A caller needs neither permissions nor results to fill the cache."""
     answers = AnswerCache(log.state, max_bytes=1_000_000)
     for number in range(50):
-        answers.get(q.WithToken(q.ReadKey(f"{number}{'x' * 120_000}"), ""))
+        answers.get(WithToken(ReadKey(f"{number}{'x' * 120_000}"), ""))
     assert len(answers) < 10
 
 
@@ -218,7 +232,7 @@ def test_health_ends_with_any_change_of_an_instances_checks(first_name):
         log.do(RegisterEntity(node("n"), instance, checks))
 
     def ends(change, *arguments):
-        answer = log.answers.get(q.ServiceHealth("web"))
+        answer = log.answers.get(ServiceHealth("web"))
         change(*arguments)
         return not answer.live
 

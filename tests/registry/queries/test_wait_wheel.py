@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 from support.catalog import Log
 
-from lictor.registry.model.commands import SetKey
-from lictor.registry.model.questions import ReadKey
+from lictor.registry.model.commands.kv import SetKey
+from lictor.registry.model.questions.kv import ReadKey
 from lictor.registry.queries.wait_wheel import SLOTS_PER_SECOND, WaitWheel
 
 from ..agent.harness import FakeClock

@@ -10,14 +10,12 @@ from support.catalog import node, service
 from support.scenarios import in_world
 
 from lictor.registry.errors import TooLarge
-from lictor.registry.model.commands import (
-    SERVER,
-    ApplyOperations,
-    KeyOperation,
-    RegisterEntity,
-    SetKey,
-)
-from lictor.registry.model.questions import ReadKey, ServiceHealth
+from lictor.registry.model.commands.base import SERVER
+from lictor.registry.model.commands.catalog import RegisterEntity
+from lictor.registry.model.commands.kv import SetKey
+from lictor.registry.model.commands.txn import ApplyOperations, KeyOperation
+from lictor.registry.model.questions.catalog import ServiceHealth
+from lictor.registry.model.questions.kv import ReadKey
 from lictor.registry.rpc import callee, limits
 from lictor.registry.rpc.codec import returned
 from lictor.registry.rpc.protocol import AuthenticatedCall, Forward, Read, Status, Write

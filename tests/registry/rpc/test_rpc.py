@@ -14,9 +14,14 @@ from support.scenarios import in_world
 
 from lictor.raft.transport.handshake import Versions
 from lictor.registry.errors import NotFound, Overloaded, Refused, Unavailable
-from lictor.registry.model.commands import SERVER, ReplaceIntention, SetKey
-from lictor.registry.model.operator import ListKeyrings
-from lictor.registry.model.questions import DumpGateway, Filtered, ReadKey, ReadUsage, ServiceHealth
+from lictor.registry.model.commands.base import SERVER
+from lictor.registry.model.commands.kv import SetKey
+from lictor.registry.model.commands.mesh import ReplaceIntention
+from lictor.registry.model.operator.cluster import ListKeyrings
+from lictor.registry.model.questions.catalog import ReadUsage, ServiceHealth
+from lictor.registry.model.questions.kv import ReadKey
+from lictor.registry.model.questions.mesh import DumpGateway
+from lictor.registry.model.questions.wrappers import Filtered
 from lictor.registry.model.records import KVEntry
 from lictor.registry.rpc import connection
 from lictor.registry.rpc.codec import (

@@ -22,8 +22,35 @@ from support.catalog import (
 from lictor.connect.discovery.config_entries import ServiceDefaults
 from lictor.error_codes import ErrorCode
 from lictor.registry.errors import Refused
-from lictor.registry.model import commands as c
 from lictor.registry.model.acl import Link
+from lictor.registry.model.commands import log_entry
+from lictor.registry.model.commands.acl import DeleteToken, SetAuthMethod, SetPolicy, SetToken
+from lictor.registry.model.commands.base import Origin
+from lictor.registry.model.commands.catalog import RegisterEntity
+from lictor.registry.model.commands.federation import CopyPolicies
+from lictor.registry.model.commands.history import RollBackKeys
+from lictor.registry.model.commands.kv import (
+    CompareAndSetKey,
+    DeleteKey,
+    DeleteTree,
+    LockKey,
+    SetKey,
+    UnlockKey,
+)
+from lictor.registry.model.commands.mesh import (
+    DeleteIntention,
+    SetConfigEntry,
+    SetIntention,
+    SetServiceIntentions,
+)
+from lictor.registry.model.commands.sessions import CreateSession, DestroySession
+from lictor.registry.model.commands.txn import (
+    ApplyOperations,
+    CheckOperation,
+    KeyOperation,
+    NodeOperation,
+    ServiceOperation,
+)
 from lictor.registry.model.records import Expose, MeshGateway, ServiceIntentions
 from lictor.registry.server.leader.tombstones import overgrown_tables
 from lictor.registry.server.replica import Replica
@@ -48,8 +75,8 @@ class Leader:
     def __init__(self):
         self.log = Log().with_history()
         self.log.commit(
-            c.RegisterEntity(HOST, checks=(check("host", "serfHealth"),)),
-            c.CreateSession(session(HOLDER, "host")),
+            RegisterEntity(HOST, checks=(check("host", "serfHealth"),)),
+            CreateSession(session(HOLDER, "host")),
         )
         runtime = system_runtime(batched_udp=False)
         runtime = with_fields(runtime, offload=run_inline, memory_limit=lambda: 0)
@@ -67,12 +94,12 @@ class Leader:
 
     def propose(self, data):
         applied = asyncio.get_running_loop().create_future()
-        self.uncommitted.append((c.decode(data).command, applied))
+        self.uncommitted.append((log_entry.decode(data).command, applied))
         return applied
 
     def admits(self, command, accessor=""):
         try:
-            self.replica._propose(command, c.Origin(accessor))
+            self.replica._propose(command, Origin(accessor))
         except Refused as refusal:
             if refusal.code is not ErrorCode.QUOTA_EXCEEDED:
                 raise
@@ -99,23 +126,23 @@ class Leader:
 
     def serves_another_team(self):
         writes = (
-            c.RegisterEntity(node("other"), service("billing"), (check("other", "serfHealth"),)),
-            c.CreateSession(session(uid(888_888), "other")),
-            c.LockKey("billing/leader", b"me", uid(888_888)),
+            RegisterEntity(node("other"), service("billing"), (check("other", "serfHealth"),)),
+            CreateSession(session(uid(888_888), "other")),
+            LockKey("billing/leader", b"me", uid(888_888)),
         )
         return all(self.writes(each, "billing") for each in writes)
 
 
 def key(pattern, size=2000):
-    return lambda number: c.SetKey(pattern.format(number), bytes(size))
+    return lambda number: SetKey(pattern.format(number), bytes(size))
 
 
 def result(check_id, **fields):
-    return c.RegisterEntity(HOST, checks=(check("host", check_id, **fields),))
+    return RegisterEntity(HOST, checks=(check("host", check_id, **fields),))
 
 
 def intentions(name, *sources):
-    return c.SetServiceIntentions(ServiceIntentions(name=name, sources=sources, **NEW))
+    return SetServiceIntentions(ServiceIntentions(name=name, sources=sources, **NEW))
 
 
 TEXT = "x" * 4000
@@ -123,21 +150,21 @@ FLOODS = {
     "large values": key("team/{}", 40_000),
     "tiny keys": key("team/{}", 1),
     "new prefixes": key("{}/a"),
-    "one growing value": lambda n: c.SetKey("team/a", bytes(n * 30_000)),
-    "check-and-set": lambda n: c.CompareAndSetKey(f"team/{n}", bytes(9000), 0),
-    "small locks": lambda n: c.LockKey(f"team/{n}", bytes(2000), HOLDER),
-    "large locks": lambda n: c.LockKey(f"team/{n}", bytes(40_000), HOLDER),
-    "transactions": lambda n: c.ApplyOperations(
-        tuple(c.KeyOperation("set", f"team/{n}/{each}", bytes(900)) for each in range(30))
+    "one growing value": lambda n: SetKey("team/a", bytes(n * 30_000)),
+    "check-and-set": lambda n: CompareAndSetKey(f"team/{n}", bytes(9000), 0),
+    "small locks": lambda n: LockKey(f"team/{n}", bytes(2000), HOLDER),
+    "large locks": lambda n: LockKey(f"team/{n}", bytes(40_000), HOLDER),
+    "transactions": lambda n: ApplyOperations(
+        tuple(KeyOperation("set", f"team/{n}/{each}", bytes(900)) for each in range(30))
     ),
-    "nodes in transactions": lambda n: c.ApplyOperations(
-        (c.NodeOperation("set", node(f"n{n}", meta={"a": TEXT})),)
+    "nodes in transactions": lambda n: ApplyOperations(
+        (NodeOperation("set", node(f"n{n}", meta={"a": TEXT})),)
     ),
-    "instances": lambda n: c.RegisterEntity(HOST, service("web", id=f"w{n}", tags=(TEXT,))),
-    "services": lambda n: c.RegisterEntity(HOST, service(f"web-{n}", tags=(TEXT,))),
+    "instances": lambda n: RegisterEntity(HOST, service("web", id=f"w{n}", tags=(TEXT,))),
+    "services": lambda n: RegisterEntity(HOST, service(f"web-{n}", tags=(TEXT,))),
     "checks": lambda n: result(f"c{n}", output=TEXT),
-    "sessions": lambda n: c.CreateSession(session(uid(n), "host")),
-    "config entries": lambda n: c.SetConfigEntry(
+    "sessions": lambda n: CreateSession(session(uid(n), "host")),
+    "config entries": lambda n: SetConfigEntry(
         ServiceDefaults(
             name=f"s{n}",
             protocol="tcp",
@@ -147,20 +174,20 @@ FLOODS = {
             **NEW,
         )
     ),
-    "renames": lambda n: c.RegisterEntity(HOST, service(f"{n:01000}", id="web")),
+    "renames": lambda n: RegisterEntity(HOST, service(f"{n:01000}", id="web")),
     "invented statuses": lambda n: result("disk", status=f"{n:0200}"),
-    "deleted instances": lambda n: c.ApplyOperations(
+    "deleted instances": lambda n: ApplyOperations(
         tuple(
-            c.ServiceOperation(verb, "host", service("web", id=f"{n:01000}"))
+            ServiceOperation(verb, "host", service("web", id=f"{n:01000}"))
             for verb in ("set", "delete")
         )
     ),
-    "intentions": lambda n: c.SetIntention(f"db{n}", source_intention("web", description=TEXT)),
-    "policies": lambda n: c.SetPolicy(policy(n, description=TEXT)),
+    "intentions": lambda n: SetIntention(f"db{n}", source_intention("web", description=TEXT)),
+    "policies": lambda n: SetPolicy(policy(n, description=TEXT)),
 }
 
 
-@pytest.mark.parametrize("write", [c.SetIntention, intentions])
+@pytest.mark.parametrize("write", [SetIntention, intentions])
 async def test_denying_intentions_are_bounded_too_and_another_team_can_still_deny(write):
     leader, denied = Leader(), source_intention("web", action="deny", description=TEXT)
     await leader.flood(lambda n: write(f"db{n}", denied))
@@ -172,17 +199,17 @@ async def test_denying_intentions_are_bounded_too_and_another_team_can_still_den
 
 async def test_denying_intentions_that_come_and_go_leave_room_for_the_next():
     leader, denied = Leader(), source_intention("web", action="deny", description=TEXT)
-    leader.log.commit(c.SetKey("team/a", bytes(QUOTA)))
+    leader.log.commit(SetKey("team/a", bytes(QUOTA)))
     for _ in range(30):
-        assert leader.writes(c.SetIntention("db", denied), "billing")
-        assert leader.writes(c.DeleteIntention("db", "web"), "billing")
+        assert leader.writes(SetIntention("db", denied), "billing")
+        assert leader.writes(DeleteIntention("db", "web"), "billing")
 
 
 async def test_the_first_intention_of_a_destination_counts_with_its_entry():
     leader = Leader()
-    leader.log.commit(c.SetKey("team/a", bytes(QUOTA)))
+    leader.log.commit(SetKey("team/a", bytes(QUOTA)))
     before = leader.size
-    await leader.flood(lambda n: c.SetIntention(f"{n:01000}", source_intention("web")))
+    await leader.flood(lambda n: SetIntention(f"{n:01000}", source_intention("web")))
     assert leader.size - before <= QUOTA / 64
 
 
@@ -190,11 +217,11 @@ async def test_the_first_intention_of_a_destination_counts_with_its_entry():
 async def test_tags_that_checks_inherit_are_bounded_and_leave_room_for_others(tags, all_pass):
     leader = Leader()
     checks = tuple(check("host", f"c{n}", service_id="web") for n in range(100))
-    leader.log.commit(c.SetKey("team/a", bytes(QUOTA)))
-    leader.log.commit(c.RegisterEntity(HOST, service("web"), checks))
+    leader.log.commit(SetKey("team/a", bytes(QUOTA)))
+    leader.log.commit(RegisterEntity(HOST, service("web"), checks))
     before = leader.size
-    assert leader.writes(c.RegisterEntity(HOST, service("web", tags=tags)), "web")
-    results = [leader.writes(c.RegisterEntity(HOST, checks=(each,)), "web") for each in checks]
+    assert leader.writes(RegisterEntity(HOST, service("web", tags=tags)), "web")
+    results = [leader.writes(RegisterEntity(HOST, checks=(each,)), "web") for each in checks]
     assert all(results) is all_pass
     assert leader.size - before < QUOTA / 8
     assert leader.serves_another_team()
@@ -214,10 +241,10 @@ def test_every_command_has_an_estimate_or_is_exempt():
 
 async def test_logins_are_refused_by_their_auth_method_although_each_has_a_new_token():
     def login(number, method="ci"):
-        return c.SetToken(token(number, secret_id=uid(10_000 + number), auth_method=method))
+        return SetToken(token(number, secret_id=uid(10_000 + number), auth_method=method))
 
     leader = Leader()
-    leader.log.commit(*(c.SetAuthMethod(auth_method(name)) for name in ("ci", "people")))
+    leader.log.commit(*(SetAuthMethod(auth_method(name)) for name in ("ci", "people")))
     await leader.flood(login, uid)
     assert '"ci"' in leader.refusal
     assert leader.writes(login(9000, "people"))
@@ -225,29 +252,29 @@ async def test_logins_are_refused_by_their_auth_method_although_each_has_a_new_t
 
 async def test_the_largest_prefix_is_refused_for_any_token_and_its_neighbour_is_not():
     leader = Leader()
-    assert leader.writes(c.SetKey("teams/b/big", bytes(QUOTA // 5)))
+    assert leader.writes(SetKey("teams/b/big", bytes(QUOTA // 5)))
     await leader.flood(key("teams/a/{}/data"))
-    assert not leader.writes(c.SetKey("teams/a/new", bytes(3000)), "another")
+    assert not leader.writes(SetKey("teams/a/new", bytes(3000)), "another")
     assert '"teams/a/"' in leader.refusal
-    assert leader.writes(c.SetKey("teams/b/new", bytes(3000)))
-    assert leader.writes(c.LockKey("teams/a/leader", b"me", HOLDER))
-    assert not leader.writes(c.SetKey("teams/b/huge", bytes(100_000)))
+    assert leader.writes(SetKey("teams/b/new", bytes(3000)))
+    assert leader.writes(LockKey("teams/a/leader", b"me", HOLDER))
+    assert not leader.writes(SetKey("teams/b/huge", bytes(100_000)))
     assert "teams/a" not in leader.refusal
 
 
 async def test_keys_without_a_common_prefix_do_not_stop_an_existing_prefix():
     leader = Leader()
-    assert leader.writes(c.SetKey("billing/a", b"1"))
+    assert leader.writes(SetKey("billing/a", b"1"))
     await leader.flood(key("key-{}"), str)
     assert leader.size <= QUOTA
-    assert leader.writes(c.SetKey("billing/b", bytes(3000)))
+    assert leader.writes(SetKey("billing/b", bytes(3000)))
 
 
 async def test_a_writer_that_changes_its_prefix_and_then_its_token_leaves_room_for_locks():
     leader = Leader()
     await leader.flood(key("team/{}"))
     await leader.flood(key("second-{}/a", 1))
-    assert leader.writes(c.SetKey("billing/a", b"1"), "billing")
+    assert leader.writes(SetKey("billing/a", b"1"), "billing")
     await leader.flood(key("third-{}/a", 1), str)
     assert leader.size < 1.06 * QUOTA
     assert leader.serves_another_team()
@@ -262,7 +289,7 @@ async def test_writes_in_flight_count(size):
 
 
 async def test_writes_that_were_not_committed_count_no_longer():
-    leader, write = Leader(), c.SetKey("team/a", bytes(QUOTA * 2 // 3))
+    leader, write = Leader(), SetKey("team/a", bytes(QUOTA * 2 // 3))
     assert leader.admits(write)
     assert not leader.admits(write)
     leader.uncommitted.pop()[1].set_result(False)
@@ -272,38 +299,38 @@ async def test_writes_that_were_not_committed_count_no_longer():
 async def test_a_state_far_above_its_quota_has_a_reserve_for_records_that_come_and_go():
     leader = Leader()
     leader.log.commit(*map(key("team/{}", QUOTA), range(3)))
-    assert not leader.writes(c.SetKey("team/new", b"1"))
+    assert not leader.writes(SetKey("team/new", b"1"))
     for number in range(200):
-        assert leader.writes(c.CreateSession(session(uid(number), "host")), "billing")
-        assert leader.writes(c.DestroySession(uid(number)), "billing")
+        assert leader.writes(CreateSession(session(uid(number), "host")), "billing")
+        assert leader.writes(DestroySession(uid(number)), "billing")
     assert leader.serves_another_team()
-    assert leader.writes(c.DeleteTree("team/"))
-    assert leader.writes(c.SetKey("team/new", bytes(QUOTA // 2)))
+    assert leader.writes(DeleteTree("team/"))
+    assert leader.writes(SetKey("team/new", bytes(QUOTA // 2)))
 
 
 async def test_without_any_room_overwrites_deletions_and_revocations_go_on():
     leader, web = Leader(), source_intention("web")
-    registration = c.RegisterEntity(HOST, service("web"), (check("host", "c", service_id="web"),))
-    leader.log.commit(c.SetKey("a", b"12"), c.SetToken(token()), c.SetPolicy(policy()))
+    registration = RegisterEntity(HOST, service("web"), (check("host", "c", service_id="web"),))
+    leader.log.commit(SetKey("a", b"12"), SetToken(token()), SetPolicy(policy()))
     leader.log.commit(intentions("db", web), registration)
     leader.quota.configure(QuotaSettings(1))
     denial = 'key_prefix "" { policy = "deny" }'
     for write in (
-        c.SetKey("a", b"34"),
-        c.LockKey("a", b"5", HOLDER),
-        c.UnlockKey("a", b"", HOLDER),
-        c.ApplyOperations((c.KeyOperation("delete", "a"),)),
+        SetKey("a", b"34"),
+        LockKey("a", b"5", HOLDER),
+        UnlockKey("a", b"", HOLDER),
+        ApplyOperations((KeyOperation("delete", "a"),)),
         registration,
         intentions("db", web, source_intention("job", action="deny")),
-        c.SetIntention("cache", replace(web, action="deny")),
-        c.SetPolicy(policy(2, rules=denial)),
-        c.SetPolicy(policy(rules=denial), exists=True),
-        c.SetToken(token(policies=(Link(id=uid(2)),)), exists=True),
-        c.DeleteToken(token().accessor_id),
-        c.CopyPolicies(written=(policy(3),)),
+        SetIntention("cache", replace(web, action="deny")),
+        SetPolicy(policy(2, rules=denial)),
+        SetPolicy(policy(rules=denial), exists=True),
+        SetToken(token(policies=(Link(id=uid(2)),)), exists=True),
+        DeleteToken(token().accessor_id),
+        CopyPolicies(written=(policy(3),)),
     ):
         assert leader.writes(write), write
-    assert not leader.writes(c.SetIntention("db", source_intention("more")))
+    assert not leader.writes(SetIntention("db", source_intention("more")))
     assert not leader.writes(intentions("queue", web))
 
 
@@ -314,7 +341,7 @@ async def test_without_any_room_a_check_changes_its_status_with_less_output(in_t
     leader.quota.configure(QuotaSettings(1))
     write = result("disk", status="critical", output=TEXT)
     if in_transaction:
-        write = c.ApplyOperations((c.CheckOperation("set", write.checks[0]),))
+        write = ApplyOperations((CheckOperation("set", write.checks[0]),))
     assert leader.writes(write)
     stored = leader.log.state.checks.rows["host", "disk"]
     assert (stored.status, stored.output) == ("critical", TEXT[:FREE_OUTPUT])
@@ -322,17 +349,17 @@ async def test_without_any_room_a_check_changes_its_status_with_less_output(in_t
 
 async def test_a_rollback_is_refused_only_if_it_grows_the_state():
     leader = Leader()
-    leader.log.commit(c.SetKey("old/a", bytes(100_000)), c.DeleteKey("old/a"))
+    leader.log.commit(SetKey("old/a", bytes(100_000)), DeleteKey("old/a"))
     before = leader.log.index - 1
     await leader.flood(key("team/{}", 40_000))
-    assert not leader.writes(c.RollBackKeys("old/", True, before, leader.log.index))
-    assert leader.writes(c.RollBackKeys("team/", True, before, leader.log.index))
+    assert not leader.writes(RollBackKeys("old/", True, before, leader.log.index))
+    assert leader.writes(RollBackKeys("team/", True, before, leader.log.index))
     assert leader.size < QUOTA // 10
 
 
 def test_a_few_long_deleted_keys_are_reaped():
     log = Log()
-    log.commit(*map(key("{:0200000}"), range(6)), c.DeleteTree(""))
+    log.commit(*map(key("{:0200000}"), range(6)), DeleteTree(""))
     assert overgrown_tables(log.state, {}) == ("kv",)
 
 

@@ -11,7 +11,7 @@ from lictor.raft.simulation.world import World
 from lictor.registry.cluster.reconciler import Reconciler
 from lictor.registry.errors import Refused
 from lictor.registry.membership.events import Member, MemberChange, MemberEvent, MemberStatus
-from lictor.registry.model.commands import DeregisterEntity, RegisterEntity
+from lictor.registry.model.commands.catalog import DeregisterEntity, RegisterEntity
 from lictor.registry.server.reconcile import Member as Agent
 from lictor.registry.server.reconcile import registrations
 

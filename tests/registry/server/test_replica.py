@@ -5,7 +5,9 @@ import asyncio
 from support.scenarios import in_world
 
 from lictor.registry.fsm.fsm import FSM
-from lictor.registry.model.commands import SERVER, SetKey, decode
+from lictor.registry.model.commands.base import SERVER
+from lictor.registry.model.commands.kv import SetKey
+from lictor.registry.model.commands.log_entry import decode
 from lictor.registry.server.replica import Replica
 
 SECOND = 1_000_000_000

@@ -10,7 +10,10 @@ from support.scenarios import run_by
 from lictor.raft.simulation.world import World
 from lictor.registry.errors import Refused, RegistryError
 from lictor.registry.fsm.fsm import FSM
-from lictor.registry.model.commands import SERVER, Entry, SetIntention, SetKey, encode
+from lictor.registry.model.commands.base import SERVER
+from lictor.registry.model.commands.kv import SetKey
+from lictor.registry.model.commands.log_entry import Entry, encode
+from lictor.registry.model.commands.mesh import SetIntention
 from lictor.registry.model.records import SourceIntention
 from lictor.registry.snapshots.restore import PART_BYTES, PART_LIMIT, Upload
 from lictor.registry.snapshots.save import Cluster, Export

@@ -11,7 +11,9 @@ from support.scenarios import run_by
 
 from lictor.raft.membership import Configuration
 from lictor.raft.simulation.world import SimulatedDisk, World
-from lictor.registry.model.commands import SERVER, AbandonRestore, SetKey
+from lictor.registry.model.commands.base import SERVER
+from lictor.registry.model.commands.cluster import AbandonRestore
+from lictor.registry.model.commands.kv import SetKey
 from lictor.registry.rpc.protocol import FinishRestore, OpenRestore, OpenSnapshot, WriteChunk
 from lictor.registry.snapshots.service import IDLE_TIMEOUT, Snapshots
 

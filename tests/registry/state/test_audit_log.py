@@ -15,20 +15,30 @@ from lictor.cli.commands import audit as command_line
 from lictor.cli.main import run
 from lictor.process.errors import Failure
 from lictor.registry.fsm.apply import apply
-from lictor.registry.model import commands as c
-from lictor.registry.model import questions as q
 from lictor.registry.model.audit import AuditEvent, BrokenChain, verify
+from lictor.registry.model.commands import log_entry
+from lictor.registry.model.commands.acl import DeletePolicy
+from lictor.registry.model.commands.base import Origin
+from lictor.registry.model.commands.catalog import RegisterEntity, UpdateCoordinates
+from lictor.registry.model.commands.federation import ApplyChanges
+from lictor.registry.model.commands.history import PurgeHistory, RecordAudit, SetRetention
+from lictor.registry.model.commands.kv import DeleteKey, SetKey
+from lictor.registry.model.commands.log_entry import Entry
+from lictor.registry.model.commands.mesh import DeleteIntention
+from lictor.registry.model.commands.sessions import DestroySession
+from lictor.registry.model.commands.txn import ApplyOperations, KeyOperation, NodeOperation
 from lictor.registry.model.history import Retention, timestamp
+from lictor.registry.model.questions.history import ReadAudit, SearchAudit
 from lictor.registry.model.replication import Changes, Cursor
 from lictor.registry.state.store import State
 
-TEAM = c.Origin("team", "10.0.0.9")
+TEAM = Origin("team", "10.0.0.9")
 HOUR = 3600 * SECOND
 
 
 def audited(max_bytes=1 << 20, *, fair=True):
     log = Log()
-    log.do(c.SetRetention(Retention(HOUR, 1 << 20, max_bytes, fair=fair)))
+    log.do(SetRetention(Retention(HOUR, 1 << 20, max_bytes, fair=fair)))
     return log
 
 
@@ -46,13 +56,13 @@ def acl_change(number):
 
 
 def no_change():
-    return c.ApplyOperations(tuple(c.KeyOperation("delete", f"{n:500}") for n in range(128)))
+    return ApplyOperations(tuple(KeyOperation("delete", f"{n:500}") for n in range(128)))
 
 
 def exported(log, between_pages=lambda: None):
     def get(_path, query):
         after = int(query["after"]) if "after" in query else None
-        page = log.value(q.ReadAudit(after, min(5, int(query["limit"])), "all" in query))
+        page = log.value(ReadAudit(after, min(5, int(query["limit"])), "all" in query))
         between_pages()
         body = b"[%b]" % b",".join(page.lines)
         return SimpleNamespace(decode=lambda kind: msgspec.json.decode(body, type=kind))
@@ -68,23 +78,23 @@ def test_traffic_displaces_no_protected_record():
         for value in range(70):
             log.time += SECOND
             for command in (
-                c.SetKey("tf/state", b"%d" % value),
-                c.RegisterEntity(node("n", address=f"10.0.0.{value}"), service("web")),
-                c.PurgeHistory("tf/state", False),
-                c.RecordAudit((AuditEvent("", "", "PUT /v1/acl/token", (), denied=True),)),
+                SetKey("tf/state", b"%d" % value),
+                RegisterEntity(node("n", address=f"10.0.0.{value}"), service("web")),
+                PurgeHistory("tf/state", False),
+                RecordAudit((AuditEvent("", "", "PUT /v1/acl/token", (), denied=True),)),
             ):
                 log.do(command, TEAM)
                 assert log.state.audit.size_bytes <= limit
     kept = records(log)
     assert kept[-1]["Seq"] > 100 * len(kept)
     assert sum(each["Operation"] == "acl-policy-set" for each in kept) == changes
-    assert len(log.value(q.SearchAudit(99, object="acl-policies/"))) == changes
-    consecutive = log.value(q.ReadAudit(0, 1000)).lines
+    assert len(log.value(SearchAudit(99, object="acl-policies/"))) == changes
+    consecutive = log.value(ReadAudit(0, 1000)).lines
     assert verify(consecutive)[0].complete_from == 0
     assert len(consecutive) > 10
 
     log.time += HOUR + 1
-    log.do(c.SetKey("late", b""))
+    log.do(SetKey("late", b""))
     assert [each["Objects"] for each in records(log)] == [["kv/late"]]
 
 
@@ -94,7 +104,7 @@ def test_protected_records_use_free_memory_and_leave_a_part_to_traffic():
         log.commit(acl_change(number))
     alone = len(records(log))
     for number in range(100):
-        log.commit(c.SetKey("k", b"%d" % number))
+        log.commit(SetKey("k", b"%d" % number))
     protected = [each["Seq"] for each in records(log) if each["Operation"] != "kv-set"]
     assert 0.7 * alone <= len(protected) < alone
     assert protected == list(range(102 - len(protected), 102))
@@ -106,7 +116,7 @@ def gapped():
     for number in range(8):
         log.commit(acl_change(number))
         for value in range(number % 2 * 5):
-            log.commit(c.SetKey("k", b"%d" % value))
+            log.commit(SetKey("k", b"%d" % value))
     return exported(log)
 
 
@@ -152,7 +162,7 @@ def test_an_export_that_is_overtaken_by_eviction_fails():
 
     def write(count=8):
         for _ in range(count):
-            log.commit(c.SetKey("k", b"%d" % log.index))
+            log.commit(SetKey("k", b"%d" % log.index))
 
     write(40)
     with pytest.raises(Failure, match="evicted"):
@@ -163,9 +173,9 @@ def test_writes_that_change_nothing_are_limited_by_sender_and_counted():
     log = audited()
     for _ in range(260):
         log.do(no_change(), TEAM)
-    log.do(c.DeleteKey("absent"), c.Origin("other", "10.0.0.9"))
+    log.do(DeleteKey("absent"), Origin("other", "10.0.0.9"))
     log.time += 61 * SECOND
-    log.do(c.SetKey("k", b""), TEAM)
+    log.do(SetKey("k", b""), TEAM)
     _, first, other, summary, changed = records(log)
     assert (len(first["Objects"]), other["Accessor"]) == (128, "other")
     assert [summary[name] for name in ("Operation", "Accessor", "Objects")] == [
@@ -173,35 +183,35 @@ def test_writes_that_change_nothing_are_limited_by_sender_and_counted():
     ]  # fmt: skip
     assert changed["Outcome"] == "changed"
     log.time += HOUR
-    assert named(log, c.DeleteKey("absent")) == ["kv/absent"]
+    assert named(log, DeleteKey("absent")) == ["kv/absent"]
 
 
 def test_a_record_names_every_target_and_marks_what_it_cuts():
     log = audited()
     for number in range(200):
-        log.do(c.SetKey(f"many/{number}", b""))
-    steps = (c.KeyOperation("delete-tree", "many/"), c.KeyOperation("set", "zpay/limit"))
-    assert named(log, c.ApplyOperations(steps)) == ["kv/many/*", "kv/zpay/limit"]
-    assert named(log, c.SetKey("k" * 1000, b"")) == [f"kv/{'k' * 541}* (+459 characters)"]
+        log.do(SetKey(f"many/{number}", b""))
+    steps = (KeyOperation("delete-tree", "many/"), KeyOperation("set", "zpay/limit"))
+    assert named(log, ApplyOperations(steps)) == ["kv/many/*", "kv/zpay/limit"]
+    assert named(log, SetKey("k" * 1000, b"")) == [f"kv/{'k' * 541}* (+459 characters)"]
 
     checks = tuple(check("n", f"c{number}") for number in range(200))
-    registered = named(log, c.RegisterEntity(node("n"), checks=checks))
+    registered = named(log, RegisterEntity(node("n"), checks=checks))
     assert registered[-1] == "checks/* (+73 more)"
-    assert named(log, c.RegisterEntity(node("n"), checks=checks)) == registered
-    removed = named(log, c.ApplyOperations((c.NodeOperation("delete", node("n")), steps[1])))
+    assert named(log, RegisterEntity(node("n"), checks=checks)) == registered
+    removed = named(log, ApplyOperations((NodeOperation("delete", node("n")), steps[1])))
     assert (removed[:2], removed[-1]) == (["nodes/n", "kv/zpay/limit"], "checks/* (+74 more)")
 
-    assert named(log, c.DeletePolicy(ROOT)) == [f"acl-policies/{ROOT}"]
-    assert named(log, c.DeleteIntention("DB", "web")) == ["intentions/db"]
-    assert named(log, c.DestroySession(ROOT)) == [f"sessions/{ROOT[:8]}"]
+    assert named(log, DeletePolicy(ROOT)) == [f"acl-policies/{ROOT}"]
+    assert named(log, DeleteIntention("DB", "web")) == ["intentions/db"]
+    assert named(log, DestroySession(ROOT)) == [f"sessions/{ROOT[:8]}"]
     denied = AuditEvent("", "", "PUT /v1/session/destroy/{session}", ("agents/c", ROOT), True)
-    assert named(log, c.RecordAudit((denied,))) == ["agents/c", ROOT[:8]]
+    assert named(log, RecordAudit((denied,))) == ["agents/c", ROOT[:8]]
 
 
 def test_a_record_has_the_time_of_its_entry():
     log = audited()
     for log.time in (1, 999_999_000, 999_999_001, SECOND + 1001, 61 * SECOND):
-        log.do(c.SetKey("k", b"%d" % log.time))
+        log.do(SetKey("k", b"%d" % log.time))
         assert records(log)[-1]["Time"] == timestamp(log.time)
 
 
@@ -210,9 +220,9 @@ def test_a_replication_names_its_records_or_counts_them():
     one = acl_change(0).policy
     policies = [msgspec.structs.replace(one, id=f"p{n}", name=f"p{n}") for n in range(130)]
     content = msgspec.msgpack.encode(Changes(policies=tuple(policies)))
-    objects = named(log, c.ApplyChanges(Cursor(stream="acl"), log.index, content))
+    objects = named(log, ApplyChanges(Cursor(stream="acl"), log.index, content))
     assert objects[127:129] == ["acl-policies/p127", "acl-policies/* (+2 more)"]
-    assert len(log.value(q.SearchAudit(9, object="acl-policies/p129"))) == 1
+    assert len(log.value(SearchAudit(9, object="acl-policies/p129"))) == 1
     assert log.state.audit.read(0)[-1].is_protected
 
 
@@ -220,10 +230,10 @@ def test_records_stay_as_older_servers_write_them_until_the_limits_are_fair():
     log = audited(fair=False)
     for _ in range(3):
         log.do(no_change(), TEAM)
-    assert named(log, c.DestroySession(ROOT)) == []
+    assert named(log, DestroySession(ROOT)) == []
     assert [set(each) & {"PrevProtected"} for each in records(log)] == [set()] * 5
     assert log.state.audit.head() is None
-    log.do(c.SetRetention(Retention(HOUR, 1 << 20, 1 << 20, fair=True)))
+    log.do(SetRetention(Retention(HOUR, 1 << 20, 1 << 20, fair=True)))
     log.commit(acl_change(0))
     assert verify(exported(log))[0].last == 7
 
@@ -236,17 +246,17 @@ def test_the_log_does_not_depend_on_batches_or_snapshots(seed):
         limits = Retention(400 * SECOND, 1 << 20, rng.choice((4_000, 9_000)), fair=index > 30)
         command = rng.choice(
             [
-                *[c.SetKey("k" * rng.choice((1, 900)), b"%d" % index)] * 9,
+                *[SetKey("k" * rng.choice((1, 900)), b"%d" % index)] * 9,
                 *[acl_change(index)] * 5,
-                c.DeleteKey("absent"),
-                c.ApplyOperations(no_change().operations[:20]),
-                c.UpdateCoordinates(()),
-                c.RecordAudit((AuditEvent("", "", "PUT /v1/kv/{key}", (), denied=True),)),
+                DeleteKey("absent"),
+                ApplyOperations(no_change().operations[:20]),
+                UpdateCoordinates(()),
+                RecordAudit((AuditEvent("", "", "PUT /v1/kv/{key}", (), denied=True),)),
             ]
         )
-        command = c.SetRetention(limits) if index % 70 == 1 else command
-        origin = c.Origin(rng.choice("ab"), "10.0.0.9")
-        entries.append((index, c.encode(c.Entry(time, origin, command))))
+        command = SetRetention(limits) if index % 70 == 1 else command
+        origin = Origin(rng.choice("ab"), "10.0.0.9")
+        entries.append((index, log_entry.encode(Entry(time, origin, command))))
     together, apart = State(), State()
     for start in range(0, len(entries), 25):
         apply(together, batch := entries[start : start + 25])

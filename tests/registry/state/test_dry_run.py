@@ -9,7 +9,7 @@ from lictor.connect.intentions.match import decide
 from lictor.connect.intentions.permissions import Request
 from lictor.registry.config_entries.validation import kind_of, read_entry
 from lictor.registry.model.apply import entry_write
-from lictor.registry.model.commands import DeleteConfigEntry
+from lictor.registry.model.commands.mesh import DeleteConfigEntry
 from lictor.registry.model.records import ServiceIntentions
 from lictor.registry.state.commands.mesh.dry_run import dry_run
 from lictor.registry.state.commands.mesh.intention_order import IntentionChange, order_intentions

@@ -5,7 +5,8 @@ import weakref
 
 from support.catalog import Log, node, service
 
-from lictor.registry.model.commands import RegisterEntity, SetKey
+from lictor.registry.model.commands.catalog import RegisterEntity
+from lictor.registry.model.commands.kv import SetKey
 from lictor.registry.state.history.gc_untracked import LARGE, untrack_rows, untracked
 from lictor.registry.state.store import State
 

@@ -12,10 +12,52 @@ from support.catalog import SECOND, Log, check, node, service, session
 from lictor.registry.config_entries.validation import read_entry, read_intentions
 from lictor.registry.errors import Gone, InvalidRequest, Refused
 from lictor.registry.fsm.apply import apply
-from lictor.registry.model import commands as c
-from lictor.registry.model import questions as q
 from lictor.registry.model.audit import AuditEvent, BrokenChain, ExportEnd, verify
+from lictor.registry.model.commands import log_entry
+from lictor.registry.model.commands.base import SERVER, Origin
+from lictor.registry.model.commands.catalog import DeregisterEntity, RegisterEntity
+from lictor.registry.model.commands.cluster import BeginRestore, CompleteRestore, StageRestore
+from lictor.registry.model.commands.history import (
+    PurgeHistory,
+    RecordAudit,
+    RollBackKeys,
+    SetRetention,
+)
+from lictor.registry.model.commands.kv import DeleteKey, DeleteTree, LockKey, SetKey
+from lictor.registry.model.commands.log_entry import Entry
+from lictor.registry.model.commands.mesh import (
+    DeleteConfigEntry,
+    SetConfigEntry,
+    SetServiceIntentions,
+)
+from lictor.registry.model.commands.sessions import CreateSession
+from lictor.registry.model.commands.txn import ApplyOperations, KeyOperation
 from lictor.registry.model.history import Retention
+from lictor.registry.model.questions.catalog import (
+    ChecksInState,
+    ListNodes,
+    ListNodeServices,
+    NameServices,
+    NodeChecks,
+    NodeServices,
+    ServiceChecks,
+    ServiceHealth,
+    ServiceInstances,
+)
+from lictor.registry.model.questions.history import (
+    ListRevisions,
+    PlanRollback,
+    ReadChanges,
+    ReadTimeline,
+)
+from lictor.registry.model.questions.kv import ListKeys, NameKeys, ReadKey
+from lictor.registry.model.questions.mesh import (
+    ListConfigEntries,
+    ListIntentions,
+    MatchIntentions,
+    ReadConfigEntry,
+)
+from lictor.registry.model.questions.wrappers import At, Filtered
 from lictor.registry.state import table
 from lictor.registry.state.history import changes as history
 from lictor.registry.state.store import State
@@ -32,53 +74,53 @@ def register(host, address, name, instance, status):
         check(host, instance, service_id=instance, status=status),
         check(host, "serfHealth", status="passing" if address else status),
     )
-    return c.RegisterEntity(
+    return RegisterEntity(
         node(host, address=f"10.0.0.{address}"), service(name, id=instance), checks
     )
 
 
 def defaults(name, protocol):
-    return c.SetConfigEntry(read_entry("service-defaults", {"Name": name, "Protocol": protocol}))
+    return SetConfigEntry(read_entry("service-defaults", {"Name": name, "Protocol": protocol}))
 
 
 def intend(name, action):
-    return c.SetServiceIntentions(
+    return SetServiceIntentions(
         read_intentions({"Name": name, "Sources": [{"Name": "web", "Action": action}]})
     )
 
 
 STEPS = st.builds(
-    c.KeyOperation, st.sampled_from(["set", "delete", "delete-tree", "get"]), KEYS, VALUES
+    KeyOperation, st.sampled_from(["set", "delete", "delete-tree", "get"]), KEYS, VALUES
 )
 COMMANDS = st.one_of(
-    st.builds(c.SetKey, KEYS, VALUES),
-    st.builds(c.DeleteKey, KEYS),
-    st.builds(c.DeleteTree, KEYS),
-    st.builds(c.LockKey, KEYS, VALUES, st.just(SESSION)),
-    st.builds(c.ApplyOperations, st.lists(STEPS, min_size=1, max_size=3).map(tuple)),
-    st.builds(c.RollBackKeys, KEYS, st.booleans(), st.integers(1, 20), st.just(1000)),
+    st.builds(SetKey, KEYS, VALUES),
+    st.builds(DeleteKey, KEYS),
+    st.builds(DeleteTree, KEYS),
+    st.builds(LockKey, KEYS, VALUES, st.just(SESSION)),
+    st.builds(ApplyOperations, st.lists(STEPS, min_size=1, max_size=3).map(tuple)),
+    st.builds(RollBackKeys, KEYS, st.booleans(), st.integers(1, 20), st.just(1000)),
     st.builds(register, NODES, st.integers(0, 2), NAMES, IDS, STATUSES),
-    st.builds(c.DeregisterEntity, NODES, st.sampled_from(["", "i1"])),
-    st.builds(c.CreateSession, st.builds(session, st.just(SESSION), NODES, lock_delay=st.just(0))),
+    st.builds(DeregisterEntity, NODES, st.sampled_from(["", "i1"])),
+    st.builds(CreateSession, st.builds(session, st.just(SESSION), NODES, lock_delay=st.just(0))),
     st.builds(defaults, NAMES, st.sampled_from(["tcp", "http"])),
     st.builds(
-        c.DeleteConfigEntry, st.sampled_from(["service-defaults", "service-intentions"]), NAMES
+        DeleteConfigEntry, st.sampled_from(["service-defaults", "service-intentions"]), NAMES
     ),
     st.builds(intend, NAMES, st.sampled_from(["allow", "deny"])),
 )
 QUESTIONS = [
-    q.ReadKey("a"), q.ListKeys(""), q.ListKeys("a/", after="a/b", limit=2), q.NameKeys("", "/"),
-    q.NameKeys("a/"), q.NameServices(), q.ServiceInstances("web"), q.ServiceHealth("db"),
-    q.ServiceHealth("web", passing=True), q.ListNodes(), q.NodeServices("n2"), q.NodeChecks("n1"),
-    q.ListNodeServices("n1"), q.ServiceChecks("web"), q.ChecksInState("critical"),
-    q.ChecksInState("any"), q.ListIntentions(), q.MatchIntentions("db"), q.ListConfigEntries(""),
-    q.ReadConfigEntry("service-defaults", "web"), q.ListConfigEntries("service-defaults"),
-    q.Filtered(q.ServiceHealth("web"), 'Node.Address == "10.0.0.1"'),
+    ReadKey("a"), ListKeys(""), ListKeys("a/", after="a/b", limit=2), NameKeys("", "/"),
+    NameKeys("a/"), NameServices(), ServiceInstances("web"), ServiceHealth("db"),
+    ServiceHealth("web", passing=True), ListNodes(), NodeServices("n2"), NodeChecks("n1"),
+    ListNodeServices("n1"), ServiceChecks("web"), ChecksInState("critical"),
+    ChecksInState("any"), ListIntentions(), MatchIntentions("db"), ListConfigEntries(""),
+    ReadConfigEntry("service-defaults", "web"), ListConfigEntries("service-defaults"),
+    Filtered(ServiceHealth("web"), 'Node.Address == "10.0.0.1"'),
 ]  # fmt: skip
 
 
 def read(log, question, at=None):
-    return log.answers.get(question if at is None else q.At(question, at, 0)).value
+    return log.answers.get(question if at is None else At(question, at, 0)).value
 
 
 def frames(state):
@@ -121,7 +163,7 @@ def test_the_events_of_the_stream_add_up_to_the_state_at_each_index(commands):
     log = Log().with_history()
     for command in commands:
         log.do(command)
-    events = {e.index: e for e in read(log, q.ReadChanges(("a/",), ("web",), 1)).events}
+    events = {e.index: e for e in read(log, ReadChanges(("a/",), ("web",), 1)).events}
     keys, instances = {}, {}
     for index in range(2, log.index + 1):
         if event := events.get(index):
@@ -133,16 +175,16 @@ def test_the_events_of_the_stream_add_up_to_the_state_at_each_index(commands):
             keys |= {entry.key: entry for entry in event.kv.added + event.kv.changed}
             for each in event.services.added + event.services.changed:
                 instances[each.node.name, each.service.id] = each
-        assert keys == {entry.key: entry for entry in read(log, q.ListKeys("a/"), index)}
-        healthy = read(log, q.ServiceHealth("web"), index)
+        assert keys == {entry.key: entry for entry in read(log, ListKeys("a/"), index)}
+        healthy = read(log, ServiceHealth("web"), index)
         assert instances == {(each.node.name, each.service.id): each for each in healthy}
 
 
 ON_THE_PAST = st.one_of(
-    st.builds(c.PurgeHistory, KEYS, st.booleans()),
-    st.builds(c.RecordAudit, st.just((AuditEvent("someone", "10.0.0.9", "PUT /", (), True),))),
+    st.builds(PurgeHistory, KEYS, st.booleans()),
+    st.builds(RecordAudit, st.just((AuditEvent("someone", "10.0.0.9", "PUT /", (), True),))),
     st.builds(
-        c.SetRetention,
+        SetRetention,
         st.builds(
             Retention,
             st.sampled_from([3 * SECOND, 100 * SECOND]),
@@ -157,10 +199,11 @@ ON_THE_PAST = st.one_of(
 @settings(max_examples=40)
 @given(st.lists(COMMANDS | COMMANDS | ON_THE_PAST, min_size=8, max_size=25))
 def test_history_and_audit_do_not_depend_on_batches_or_snapshots(commands):
-    commands = [c.SetRetention(Retention(10 * SECOND, 8_000, 3_000)), *commands]
-    origin = c.Origin("someone", "10.0.0.9")
+    commands = [SetRetention(Retention(10 * SECOND, 8_000, 3_000)), *commands]
+    origin = Origin("someone", "10.0.0.9")
     entries = [
-        (at, c.encode(c.Entry(at * SECOND, origin, each))) for at, each in enumerate(commands, 1)
+        (at, log_entry.encode(Entry(at * SECOND, origin, each)))
+        for at, each in enumerate(commands, 1)
     ]
     together, apart = State(), State()
     apply(together, entries)
@@ -180,8 +223,8 @@ def test_history_and_audit_do_not_depend_on_batches_or_snapshots(commands):
 def test_the_history_begins_anew_after_an_entry_of_a_batch_that_is_too_large(monkeypatch):
     monkeypatch.setattr(history, "MAX_COMMIT_COST", 2_000)
     log = Log().with_history(fair=False)
-    writes = [c.SetKey("a", value) for value in (b"x" * 2_000, b"1", b"2")]
-    entries = [(at, c.encode(c.Entry(0, c.SERVER, each))) for at, each in enumerate(writes, 2)]
+    writes = [SetKey("a", value) for value in (b"x" * 2_000, b"1", b"2")]
+    entries = [(at, log_entry.encode(Entry(0, SERVER, each))) for at, each in enumerate(writes, 2)]
     _, touched = apply(log.state, entries)
     assert log.state.history.extent.floor == 3
     assert [commit.index for commit in log.state.history.retained()] == [4]
@@ -192,94 +235,94 @@ def test_a_time_names_the_last_write_at_or_before_it_and_age_evicts():
     log = Log().with_history(max_age=100 * SECOND)
     for second in (10, 20, 30):
         log.time = second * SECOND
-        log.do(c.SetKey("a", b"%d" % second))
+        log.do(SetKey("a", b"%d" % second))
 
     def at(time):
-        return read(log, q.At(q.ReadKey("a"), 0, time))
+        return read(log, At(ReadKey("a"), 0, time))
 
     assert [at(t * SECOND).value for t in (10, 19, 20, 99)] == [b"10", b"10", b"20", b"30"]
     assert at(9 * SECOND) is None
     log.time = 125 * SECOND
-    log.do(c.SetKey("b", b""))
+    log.do(SetKey("b", b""))
     with pytest.raises(Gone, match=r"the oldest index is 3$"):
         at(19 * SECOND)
     assert at(20 * SECOND).value == b"20"
     with pytest.raises(InvalidRequest):
-        read(log, q.ReadKey("a"), 99)
+        read(log, ReadKey("a"), 99)
 
 
 def test_the_history_of_an_older_state_begins_when_it_is_turned_on():
     log = Log()
-    log.do(c.SetKey("a", b"old"))
+    log.do(SetKey("a", b"old"))
     assert not any(frame[4] > 7 for frame in frames(log.state))  # older servers can load it
     with pytest.raises(Refused, match="history is off"):
-        read(log, q.ReadKey("a"), 1)
-    log.with_history().do(c.SetKey("a", b"new"))
-    revisions = read(log, q.ListRevisions("kv", "a", 9))
+        read(log, ReadKey("a"), 1)
+    log.with_history().do(SetKey("a", b"new"))
+    revisions = read(log, ListRevisions("kv", "a", 9))
     assert [(r.index, r.action, r.kv.value) for r in revisions] == [
         (3, "update", b"new"),
         (1, "create", b"old"),
     ]
-    assert read(log, q.ReadKey("a"), 1).value == b"old"
+    assert read(log, ReadKey("a"), 1).value == b"old"
     with pytest.raises(Gone):
-        read(log, q.ListKeys("a"), 1)
+        read(log, ListKeys("a"), 1)
 
 
 def test_a_rollback_is_atomic_and_refused_after_a_change():
     log = Log().with_history()
     for command in (
-        c.SetKey("p/a", b"1", 7),
-        c.SetKey("p/b", b"1"),
-        c.SetKey("p/a", b"2"),
-        c.DeleteKey("p/b"),
-        c.SetKey("p/c", b"3"),
-        c.SetKey("q", b"3"),
+        SetKey("p/a", b"1", 7),
+        SetKey("p/b", b"1"),
+        SetKey("p/a", b"2"),
+        DeleteKey("p/b"),
+        SetKey("p/c", b"3"),
+        SetKey("q", b"3"),
     ):
         log.do(command)
-    planned = log.answers.get(q.PlanRollback("p/", True, 3, 0))
+    planned = log.answers.get(PlanRollback("p/", True, 3, 0))
     assert [change.key for change in planned.value.changes] == ["p/a", "p/b", "p/c"]
-    log.do(c.DeleteKey("p/c"))
-    assert log.do(c.RollBackKeys("p/", True, 3, planned.index)) is False
-    assert log.do(c.RollBackKeys("p/", True, 3, log.index)) is True
-    found = [(e.key, e.value, e.flags, e.modify_index) for e in read(log, q.ListKeys(""))]
+    log.do(DeleteKey("p/c"))
+    assert log.do(RollBackKeys("p/", True, 3, planned.index)) is False
+    assert log.do(RollBackKeys("p/", True, 3, log.index)) is True
+    found = [(e.key, e.value, e.flags, e.modify_index) for e in read(log, ListKeys(""))]
     assert found == [("p/a", b"1", 7, log.index), ("p/b", b"1", 0, log.index), ("q", b"3", 0, 7)]
 
 
 def test_a_purge_erases_past_values_from_every_read_and_from_snapshots():
     log = Log().with_history()
     for command in (
-        c.SetKey("p/other", b"1"),
-        c.SetKey("p/key", b"hunter2"),
-        c.SetKey("p/key", b"new"),
+        SetKey("p/other", b"1"),
+        SetKey("p/key", b"hunter2"),
+        SetKey("p/key", b"new"),
     ):
         log.do(command)
     questions = [
-        q.At(q.ReadKey("p/key"), 3, 0), q.At(q.ListKeys("p/"), 3, 0),
-        q.ListRevisions("kv", "p/key", 9), q.ReadChanges(("p/",), (), 1),
-        q.PlanRollback("p/", True, 3, 0),
+        At(ReadKey("p/key"), 3, 0), At(ListKeys("p/"), 3, 0),
+        ListRevisions("kv", "p/key", 9), ReadChanges(("p/",), (), 1),
+        PlanRollback("p/", True, 3, 0),
     ]  # fmt: skip
     assert all("hunter2" in repr(read(log, question)) for question in questions)
-    assert log.do(c.PurgeHistory("p/key", False)) == 1
+    assert log.do(PurgeHistory("p/key", False)) == 1
     with pytest.raises(Gone):
         read(log, questions[0])
     assert not any("hunter2" in repr(read(log, question)) for question in questions[1:])
     assert b"hunter2" not in b"".join(frames(log.state))
     assert [entry.key for entry in read(log, questions[1])] == ["p/other"]
-    assert log.do(c.RollBackKeys("p/", True, 3, log.index))
-    assert read(log, q.ReadKey("p/key")).value == b"new"
+    assert log.do(RollBackKeys("p/", True, 3, log.index))
+    assert read(log, ReadKey("p/key")).value == b"new"
 
 
 def test_a_restore_brings_its_history_and_leaves_the_audit_log():
     log = Log().with_history()
     for value in (b"1", b"2"):
-        log.do(c.SetKey("a", value))
+        log.do(SetKey("a", value))
     saved = b"".join(frames(log.state))
-    log.do(c.SetKey("a", b"lost"))
-    for command in (c.BeginRestore("r"), c.StageRestore("r", 0, saved), c.CompleteRestore("r", 1)):
+    log.do(SetKey("a", b"lost"))
+    for command in (BeginRestore("r"), StageRestore("r", 0, saved), CompleteRestore("r", 1)):
         log.do(command)
     log.answers.reset(log.state)
-    assert [read(log, q.ReadKey("a"), at).value for at in (2, 3, 7)] == [b"1", b"2", b"2"]
-    for question in (q.At(q.ReadKey("a"), 4, 0), q.ReadChanges(("",), (), 3)):
+    assert [read(log, ReadKey("a"), at).value for at in (2, 3, 7)] == [b"1", b"2", b"2"]
+    for question in (At(ReadKey("a"), 4, 0), ReadChanges(("",), (), 3)):
         with pytest.raises(Gone):
             read(log, question)
     lines = [each.line for each in log.state.audit.read(0)]
@@ -291,10 +334,8 @@ def test_a_timeline_has_changes_of_status_also_of_instances_that_are_gone():
     log = Log().with_history()
     for status in ("passing", "critical", "critical"):
         log.do(register("n1", 1, "web", "i1", status))
-    log.do(c.DeregisterEntity("n1", "i1"))
-    found = [
-        (e.index, e.check_id, e.previous, e.status) for e in read(log, q.ReadTimeline("WEB", 9))
-    ]
+    log.do(DeregisterEntity("n1", "i1"))
+    found = [(e.index, e.check_id, e.previous, e.status) for e in read(log, ReadTimeline("WEB", 9))]
     assert found == [
         (5, "i1", "critical", ""),
         (3, "i1", "passing", "critical"),
@@ -307,7 +348,7 @@ def test_a_timeline_has_changes_of_status_also_of_instances_that_are_gone():
 def export():
     log = Log().with_history()
     for number in range(3):
-        log.do(c.SetKey(f"k{number}\n\u00e9", b"hunter2"), c.Origin("accessor", "10.0.0.9"))
+        log.do(SetKey(f"k{number}\n\u00e9", b"hunter2"), Origin("accessor", "10.0.0.9"))
     lines = [each.line for each in log.state.audit.read(0)]
     assert b"hunter2" not in b"".join(lines)
     return [*lines, ExportEnd(1, 4, log.state.audit.hash).line]

@@ -5,8 +5,15 @@ import pytest
 from support.catalog import SECOND, Log, node, service, session, source_intention, token, uid
 from support.simulated_acl import ROOT, with_acls
 
-from lictor.registry.model import commands as c
-from lictor.registry.model import questions as q
+from lictor.registry.model.commands.acl import ExpireTokens, SetToken
+from lictor.registry.model.commands.catalog import RegisterEntity
+from lictor.registry.model.commands.kv import LockKey
+from lictor.registry.model.commands.mesh import ReplaceIntention, SetIntention
+from lictor.registry.model.commands.sessions import CreateSession, DestroySession
+from lictor.registry.model.commands.txn import ApplyOperations, KeyOperation, NodeOperation
+from lictor.registry.model.questions.catalog import AddressOwner, FindAddress
+from lictor.registry.model.questions.mesh import ListIntentions, ReadIntention
+from lictor.registry.model.questions.wrappers import At
 from lictor.registry.state.declarations import COMMANDS
 
 
@@ -17,23 +24,23 @@ def restart(log):
 def test_tokens_expire_in_the_order_of_their_creation():
     log = Log()
     for number, minutes in enumerate((9, 60, 3, 10), 1):
-        log.commit(c.SetToken(token(number), ttl=minutes * 60 * SECOND))
+        log.commit(SetToken(token(number), ttl=minutes * 60 * SECOND))
     restart(log)
-    assert COMMANDS[c.ExpireTokens].weight(log.state, c.ExpireTokens()) == 1
+    assert COMMANDS[ExpireTokens].weight(log.state, ExpireTokens()) == 1
     log.time = 600 * SECOND
-    assert log.commit(c.ExpireTokens()) == 3
+    assert log.commit(ExpireTokens()) == 3
     assert list(log.state.tokens.memory()[2]) == [uid(1), uid(3), uid(4)]
 
 
 def test_an_intention_is_found_by_its_id_now_and_in_the_past():
     log, source = Log().with_history(), source_intention("web", legacy_id=uid(1))
-    log.commit(c.SetIntention("db", source))
-    then, watched = log.index, log.answers.get(q.ReadIntention(uid(1)))
-    log.commit(c.ReplaceIntention("cache", source=source, old_id=uid(1)))
+    log.commit(SetIntention("db", source))
+    then, watched = log.index, log.answers.get(ReadIntention(uid(1)))
+    log.commit(ReplaceIntention("cache", source=source, old_id=uid(1)))
     assert not watched.live
     restart(log)
-    assert [it.name for it in log.value(q.ReadIntention(uid(1)))] == ["cache"]
-    assert [it.name for it in log.value(q.At(q.ReadIntention(uid(1)), then, 0))] == ["db"]
+    assert [it.name for it in log.value(ReadIntention(uid(1)))] == ["cache"]
+    assert [it.name for it in log.value(At(ReadIntention(uid(1)), then, 0))] == ["db"]
 
 
 @pytest.mark.parametrize(
@@ -46,40 +53,40 @@ def test_an_intention_is_found_by_its_id_now_and_in_the_past():
 )
 def test_an_address_is_found_in_any_spelling(stored, wanted, neighbour):
     log = Log()
-    log.commit(c.RegisterEntity(node("n", address="no:address"), service("web", address=stored)))
-    assert log.value(q.FindAddress(wanted)) == q.AddressOwner("n", "web")
-    assert log.value(q.FindAddress(neighbour)) is None
+    log.commit(RegisterEntity(node("n", address="no:address"), service("web", address=stored)))
+    assert log.value(FindAddress(wanted)) == AddressOwner("n", "web")
+    assert log.value(FindAddress(neighbour)) is None
 
 
 def test_lock_delays_survive_a_failed_transaction_and_leave_a_fork_alone():
     log = Log()
-    log.commit(c.RegisterEntity(node("n")))
+    log.commit(RegisterEntity(node("n")))
     for number, key in enumerate("ab"):
-        log.commit(c.CreateSession(session(uid(number), "n", node_checks=())))
-        log.commit(c.LockKey(key, b"", uid(number)))
-    log.commit(c.DestroySession(uid(0)))
+        log.commit(CreateSession(session(uid(number), "n", node_checks=())))
+        log.commit(LockKey(key, b"", uid(number)))
+    log.commit(DestroySession(uid(0)))
     fork, log.time = log.state.fork(), 20 * SECOND
-    failing = (c.NodeOperation("delete", node("n")), c.KeyOperation("get", "none"))
-    assert log.commit(c.ApplyOperations(failing)).errors
+    failing = (NodeOperation("delete", node("n")), KeyOperation("get", "none"))
+    assert log.commit(ApplyOperations(failing)).errors
     assert log.state.lock_delays == {"a": 15 * SECOND}
-    log.commit(c.DestroySession(uid(1)))
+    log.commit(DestroySession(uid(1)))
     assert log.state.lock_delays == {"b": 35 * SECOND}
     assert fork.lock_delays == {"a": 15 * SECOND}
 
 
 def test_an_older_server_takes_the_question_for_one_destination_as_that_for_all():
     released = msgspec.defstruct("ListIntentions", [], tag=True)
-    encoded = msgspec.msgpack.encode(q.ListIntentions(("db", "default")))
+    encoded = msgspec.msgpack.encode(ListIntentions(("db", "default")))
     assert msgspec.msgpack.decode(encoded, type=released) == released()
 
 
 @with_acls(1)
 async def test_an_exact_intention_is_picked_from_the_list_of_an_older_server(cluster, monkeypatch):
     monkeypatch.setattr(
-        "lictor.registry.http.api.intentions.crud.ListIntentions", lambda _: q.ListIntentions()
+        "lictor.registry.http.api.intentions.crud.ListIntentions", lambda _: ListIntentions()
     )
     for number, name in enumerate(("*", "api", "db")):
-        await cluster.apply(c.SetIntention(name, source_intention("web", legacy_id=uid(number))))
+        await cluster.apply(SetIntention(name, source_intention("web", legacy_id=uid(number))))
     path = "/v1/connect/intentions/exact?source=web&destination=db"
     await cluster.call("c", "PUT", path, {"Action": "deny"}, token=ROOT)
     found = await cluster.call("c", "GET", path, token=ROOT)

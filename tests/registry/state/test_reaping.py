@@ -8,8 +8,15 @@ import pytest
 from support.catalog import Log, check, node, service, source_intention
 from support.simulated_cluster import simulated
 
-from lictor.registry.model import commands as c
-from lictor.registry.model import questions as q
+from lictor.registry.model.commands.catalog import DeregisterEntity, RegisterEntity
+from lictor.registry.model.commands.cluster import ReapTombstones
+from lictor.registry.model.commands.history import RollBackKeys
+from lictor.registry.model.commands.kv import DeleteKey, DeleteTree, SetKey
+from lictor.registry.model.commands.mesh import DeleteIntention, SetIntention
+from lictor.registry.model.commands.txn import ApplyOperations, KeyOperation
+from lictor.registry.model.questions.catalog import ServiceHealth
+from lictor.registry.model.questions.kv import ListKeys
+from lictor.registry.model.questions.wrappers import At
 from lictor.registry.queries.evaluate import ask
 from lictor.registry.server.leader import tombstones
 from lictor.registry.state import reaping, table
@@ -21,7 +28,7 @@ NAMES = ["".join(letters) for size in (1, 2, 3) for letters in product("abc", re
 
 
 def reap(log, age=0):
-    log.commit(c.ReapTombstones(tuple(each.name for each in log.state.tables), log.index - age))
+    log.commit(ReapTombstones(tuple(each.name for each in log.state.tables), log.index - age))
 
 
 def index_of(state, question):
@@ -33,10 +40,10 @@ def index_of(state, question):
 def run_job(log, name):
     own = check("host", name, service_id=name)
     log.commit(
-        c.RegisterEntity(node("host"), service(name, id=name), (own,)),
-        c.SetKey(f"jobs/{name}/state", b"1"),
-        c.DeleteTree(f"jobs/{name}/"),
-        c.DeregisterEntity("host", service_id=name),
+        RegisterEntity(node("host"), service(name, id=name), (own,)),
+        SetKey(f"jobs/{name}/state", b"1"),
+        DeleteTree(f"jobs/{name}/"),
+        DeregisterEntity("host", service_id=name),
     )
 
 
@@ -46,20 +53,20 @@ def test_reaping_lowers_no_index_and_keeps_that_of_a_live_prefix(seed, many_keys
     monkeypatch.setattr(reaping, "MAX_FLOORS", 4 << seed)
     monkeypatch.setattr(table, "MANY_KEYS", many_keys)
     rng, log = random.Random(seed), Log()
-    questions = [kind(name) for kind in (q.ListKeys, q.ServiceHealth) for name in NAMES]
+    questions = [kind(name) for kind in (ListKeys, ServiceHealth) for name in NAMES]
     last = dict.fromkeys(questions, 0)
     for _ in range(15):
         for name in rng.choices(NAMES, k=rng.choice([2, 20])):
-            log.commit(c.SetKey(name, b""), c.RegisterEntity(node("host"), service(name, id=name)))
+            log.commit(SetKey(name, b""), RegisterEntity(node("host"), service(name, id=name)))
             if rng.random() < 0.8:
-                log.commit(c.DeleteKey(name), c.DeregisterEntity("host", service_id=name))
+                log.commit(DeleteKey(name), DeregisterEntity("host", service_id=name))
         before = {question: index_of(log.state, question) for question in questions}
         reap(log, rng.randrange(8))
         restored = State.restored(log.frames())
         for question in questions:
             index = index_of(log.state, question)
             assert last[question] <= before[question] <= index == index_of(restored, question)
-            if many_keys > len(NAMES) and type(question) is q.ListKeys and log.value(question):
+            if many_keys > len(NAMES) and type(question) is ListKeys and log.value(question):
                 assert index == before[question]
             last[question] = index
 
@@ -67,7 +74,7 @@ def test_reaping_lowers_no_index_and_keeps_that_of_a_live_prefix(seed, many_keys
 def test_the_snapshot_of_a_constant_state_stays_level(monkeypatch):
     monkeypatch.setattr(reaping, "MAX_FLOORS", 16)
     log = Log()
-    log.commit(c.SetKey("jobs/limit", b"1"))
+    log.commit(SetKey("jobs/limit", b"1"))
     for number in range(1, 601):
         run_job(log, f"job-{number}")
         if number % 100 == 0:
@@ -79,8 +86,8 @@ def test_the_snapshot_of_a_constant_state_stays_level(monkeypatch):
 def test_the_watchers_of_other_names_notice_nothing(monkeypatch):
     monkeypatch.setattr(reaping, "MAX_FLOORS", 64)
     log = Log()
-    log.commit(c.RegisterEntity(node("other"), service("web")), c.SetKey("jobs/job-1x/a", b"1"))
-    questions = [q.ServiceHealth("web"), q.ListKeys("jobs/job-1x/")]
+    log.commit(RegisterEntity(node("other"), service("web")), SetKey("jobs/job-1x/a", b"1"))
+    questions = [ServiceHealth("web"), ListKeys("jobs/job-1x/")]
     answers = list(map(log.answers.get, questions))
     for number in range(200):
         run_job(log, f"job-{number}")
@@ -92,23 +99,23 @@ def test_the_watchers_of_other_names_notice_nothing(monkeypatch):
 def test_reaped_keys_can_be_read_in_the_past_and_rolled_back(monkeypatch):
     monkeypatch.setattr(reaping, "MAX_FLOORS", 1)
     log = Log().with_history()
-    log.commit(*(c.SetKey(f"app/{name}", b"1") for name in "abc"))
+    log.commit(*(SetKey(f"app/{name}", b"1") for name in "abc"))
     then = log.index
-    log.commit(c.DeleteKey("app/a"), c.DeleteKey("app/b"))
+    log.commit(DeleteKey("app/a"), DeleteKey("app/b"))
     for name in "xyz":
         run_job(log, name)
     reap(log)
     assert log.state.kv.tombstone_of("app/a") is None
-    assert len(log.value(q.At(q.ListKeys("app/"), then, 0))) == 3
-    seen = index_of(log.state, q.ListKeys("app/"))
-    assert not log.commit(c.RollBackKeys("app/", recurse=True, to=then, expected=seen - 1))
-    assert log.commit(c.RollBackKeys("app/", recurse=True, to=then, expected=seen))
+    assert len(log.value(At(ListKeys("app/"), then, 0))) == 3
+    seen = index_of(log.state, ListKeys("app/"))
+    assert not log.commit(RollBackKeys("app/", recurse=True, to=then, expected=seen - 1))
+    assert log.commit(RollBackKeys("app/", recurse=True, to=then, expected=seen))
     assert len(log.state.kv.rows) == 3
 
 
 def test_replication_notices_a_deletion_that_was_reaped():
     log = Log()
-    log.commit(c.SetIntention("db", source_intention("web")), c.DeleteIntention("db", "web"))
+    log.commit(SetIntention("db", source_intention("web")), DeleteIntention("db", "web"))
     reap(log)
     assert log.state.intentions.horizon == 2
     assert was_written_here(log.state, "mesh", 1)
@@ -127,9 +134,9 @@ def test_a_fork_keeps_its_tombstones():
 @simulated(1)
 async def test_the_leader_reaps_old_tombstones_and_then_rests(cluster):
     count = tombstones.ALLOWED_PER_TABLE * 3
-    writes = tuple(c.KeyOperation("set", f"jobs/{number}") for number in range(count))
-    await cluster.apply(c.ApplyOperations(writes))
-    await cluster.apply(c.DeleteTree("jobs/"))
+    writes = tuple(KeyOperation("set", f"jobs/{number}") for number in range(count))
+    await cluster.apply(ApplyOperations(writes))
+    await cluster.apply(DeleteTree("jobs/"))
     state = cluster.servers["s0"].machine.state
     await asyncio.sleep(tombstones.MIN_AGE - 1)
     assert state.kv.count_departed() == count

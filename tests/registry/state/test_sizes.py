@@ -9,7 +9,12 @@ import pytest
 from msgspec.structs import replace
 from support.catalog import Log, check, node, service, session, source_intention, token, uid
 
-from lictor.registry.model import commands as c
+from lictor.registry.model.commands.acl import SetToken
+from lictor.registry.model.commands.catalog import DeregisterEntity, RegisterEntity
+from lictor.registry.model.commands.kv import DeleteKey, DeleteTree, SetKey
+from lictor.registry.model.commands.mesh import SetIntention
+from lictor.registry.model.commands.sessions import CreateSession
+from lictor.registry.model.commands.txn import ApplyOperations, KeyOperation
 from lictor.registry.model.records import NO_PROXY
 from lictor.registry.state import table
 from lictor.registry.state.store import State
@@ -39,23 +44,23 @@ def allocated(state):
 def instance(number, output="", **fields):
     name = f"service-{number}"
     checks = (check("host", f"service:{name}", service_id=name, output=output),)
-    return c.RegisterEntity(node("host"), service(name, **fields), checks)
+    return RegisterEntity(node("host"), service(name, **fields), checks)
 
 
 WRITES = {
-    "tiny keys": lambda n: c.SetKey(f"team/{n}", b"12"),
-    "large values": lambda n: c.SetKey(f"team/{n}", bytes(20_000)),
-    "wide keys": lambda n: c.SetKey(f"\N{ROCKET}{n:01000}", b""),
+    "tiny keys": lambda n: SetKey(f"team/{n}", b"12"),
+    "large values": lambda n: SetKey(f"team/{n}", bytes(20_000)),
+    "wide keys": lambda n: SetKey(f"\N{ROCKET}{n:01000}", b""),
     "instances": instance,
     "check output": lambda n: instance(n, output='{"größe": [1, 2]}' * 200),
-    "tags": lambda n: c.RegisterEntity(
+    "tags": lambda n: RegisterEntity(
         node("host"), service(f"s{n}", tags=tuple(f"t{each}" for each in range(60)))
     ),
     "empty maps": lambda n: instance(n, proxy=replace(NO_PROXY, config={"a": [{}] * 200})),
-    "nodes": lambda n: c.RegisterEntity(node(f"node-{n}", id=uid(n))),
-    "sessions": lambda n: c.CreateSession(session(uid(n), "host")),
-    "tokens": lambda n: c.SetToken(token(n, secret_id=uid(10_000 + n))),
-    "intentions": lambda n: c.SetIntention(f"db-{n // 3}", source_intention(f"web-{n}")),
+    "nodes": lambda n: RegisterEntity(node(f"node-{n}", id=uid(n))),
+    "sessions": lambda n: CreateSession(session(uid(n), "host")),
+    "tokens": lambda n: SetToken(token(n, secret_id=uid(10_000 + n))),
+    "intentions": lambda n: SetIntention(f"db-{n // 3}", source_intention(f"web-{n}")),
 }
 
 
@@ -63,7 +68,7 @@ WRITES = {
 def test_the_estimate_is_near_the_allocated_memory(kind):
     log = Log()
     log.index = 100_000  # small numbers take no memory
-    log.commit(c.RegisterEntity(node("host"), checks=(check("host", "serfHealth"),)))
+    log.commit(RegisterEntity(node("host"), checks=(check("host", "serfHealth"),)))
     size_before, allocated_before = size(log.state), allocated(log.state)
     log.commit(*map(WRITES[kind], range(150)))
     ratio = (size(log.state) - size_before) / (allocated(log.state) - allocated_before)
@@ -77,19 +82,19 @@ def test_the_size_after_any_writes_is_that_of_the_loaded_snapshot(monkeypatch):
         number = rng.randrange(40)
         key = f"{'abä'[number % 3]}/{number}"
         undone = (
-            c.KeyOperation("delete-tree", key[:2]),
-            c.KeyOperation("set", key, b"new"),
-            c.KeyOperation("get", "missing"),
+            KeyOperation("delete-tree", key[:2]),
+            KeyOperation("set", key, b"new"),
+            KeyOperation("get", "missing"),
         )
         writes = [
-            *[c.SetKey(key, bytes(rng.randrange(99)))] * 6,
-            c.DeleteKey(key),
-            c.DeleteTree(key[:3]),
-            c.ApplyOperations(undone),
+            *[SetKey(key, bytes(rng.randrange(99)))] * 6,
+            DeleteKey(key),
+            DeleteTree(key[:3]),
+            ApplyOperations(undone),
             instance(number, output="x" * step),
-            c.RegisterEntity(node("host"), service(f"name-{number}", id="i" * 100)),
-            c.DeregisterEntity("host", "i" * 100),
-            c.DeregisterEntity("host", f"service-{number}"),
+            RegisterEntity(node("host"), service(f"name-{number}", id="i" * 100)),
+            DeregisterEntity("host", "i" * 100),
+            DeregisterEntity("host", f"service-{number}"),
         ]
         log.commit(rng.choice(writes))
         if step % 50 == 49:
@@ -100,7 +105,7 @@ def test_the_size_after_any_writes_is_that_of_the_loaded_snapshot(monkeypatch):
 
 def test_a_deleted_key_counts_until_its_tombstone_is_gone():
     log, key = Log(), "k" * 100_000
-    log.commit(c.SetKey(key, bytes(5000)), c.DeleteKey(key))
+    log.commit(SetKey(key, bytes(5000)), DeleteKey(key))
     assert size(log.state) == len(key)
     log.state.kv.forget(log.index)
     assert size(log.state) == 0
@@ -108,7 +113,7 @@ def test_a_deleted_key_counts_until_its_tombstone_is_gone():
 
 def test_a_fork_has_a_size_of_its_own():
     log = Log()
-    log.commit(c.SetKey("a", bytes(5000)))
+    log.commit(SetKey("a", bytes(5000)))
     fork = log.state.fork()
-    log.commit(c.SetKey("a", bytes(1000)))
+    log.commit(SetKey("a", bytes(1000)))
     assert size(fork) - size(log.state) == 4000

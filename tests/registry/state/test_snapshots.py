@@ -6,18 +6,16 @@ from support.catalog import Log
 
 from lictor.registry.errors import Refused
 from lictor.registry.fsm.fsm import FSM
-from lictor.registry.model.commands import (
-    SERVER,
+from lictor.registry.model.commands.base import SERVER
+from lictor.registry.model.commands.cluster import (
     AbandonRestore,
     BeginRestore,
     CompleteRestore,
-    DeleteKey,
-    Entry,
-    SetKey,
     StageRestore,
-    encode,
 )
-from lictor.registry.model.questions import ListKeys, ReadKey
+from lictor.registry.model.commands.kv import DeleteKey, SetKey
+from lictor.registry.model.commands.log_entry import Entry, encode
+from lictor.registry.model.questions.kv import ListKeys, ReadKey
 from lictor.registry.model.records import KVEntry, ServiceIntentions, SourceIntention
 from lictor.registry.queries.answer_cache import AnswerCache
 from lictor.registry.state import snapshots

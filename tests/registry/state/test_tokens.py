@@ -14,7 +14,7 @@ from lictor.registry.model.acl import (
     Link,
     ServiceIdentity,
 )
-from lictor.registry.model.commands import (
+from lictor.registry.model.commands.acl import (
     BootstrapACL,
     DeleteAuthMethod,
     DeletePolicy,
@@ -27,7 +27,7 @@ from lictor.registry.model.commands import (
     SetRole,
     SetToken,
 )
-from lictor.registry.model.questions import ListTokens, ReadOwnToken, ReadToken
+from lictor.registry.model.questions.acl import ListTokens, ReadOwnToken, ReadToken
 from lictor.registry.state.store import State
 
 HOUR = 3600 * 1_000_000_000

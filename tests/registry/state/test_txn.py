@@ -5,23 +5,20 @@ import pytest
 from support.catalog import SESSION, Log, check, node, service, session
 from support.mentions import Mentions
 
-from lictor.registry.model.commands import (
-    SERVER,
+from lictor.registry.model.commands.base import SERVER
+from lictor.registry.model.commands.catalog import RegisterEntity
+from lictor.registry.model.commands.kv import LockKey, SetKey
+from lictor.registry.model.commands.log_entry import Entry, encode
+from lictor.registry.model.commands.sessions import CreateSession, DestroySession
+from lictor.registry.model.commands.txn import (
     ApplyOperations,
     CheckOperation,
-    CreateSession,
-    DestroySession,
-    Entry,
     GetNode,
     KeyOperation,
-    LockKey,
     NodeOperation,
-    RegisterEntity,
     ServiceOperation,
-    SetKey,
-    encode,
 )
-from lictor.registry.model.questions import ReadOperations
+from lictor.registry.model.questions.txn import ReadOperations
 from lictor.registry.model.records import Weights
 
 

@@ -22,9 +22,13 @@ from support.simulated_acl import (
 from support.simulated_cluster import simulated
 
 from lictor.registry.errors import PermissionDenied
-from lictor.registry.model.commands import SERVER, DeleteToken, SetKey, SetQuery, decode
-from lictor.registry.model.operator import ListPeers
-from lictor.registry.model.questions import ReadKey
+from lictor.registry.model.commands.acl import DeleteToken
+from lictor.registry.model.commands.base import SERVER
+from lictor.registry.model.commands.kv import SetKey
+from lictor.registry.model.commands.log_entry import decode
+from lictor.registry.model.commands.prepared_queries import SetQuery
+from lictor.registry.model.operator.cluster import ListPeers
+from lictor.registry.model.questions.kv import ReadKey
 from lictor.registry.rpc.protocol import AuthenticatedCall, Forward, Write
 
 EVERYWHERE = ("leader", "follower", "client")

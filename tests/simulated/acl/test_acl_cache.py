@@ -10,7 +10,7 @@ from support.catalog import node, service
 from support.simulated_acl import READER, ROOT, form_with_acls, grant, policy, with_acls
 from support.simulated_cluster import simulated
 
-from lictor.registry.model.commands import RegisterEntity
+from lictor.registry.model.commands.catalog import RegisterEntity
 
 READS_A = 'key_prefix "a" { policy = "read" }'
 READS_B = 'key_prefix "b" { policy = "read" }'

@@ -15,16 +15,13 @@ from support.simulated_cluster import simulated
 
 from lictor.registry.acl.authorizer import Grant, compile_rights
 from lictor.registry.http.api.table import GROUPS
-from lictor.registry.model import questions as q
-from lictor.registry.model.commands import (
-    InitializeIdentity,
-    RemoveHost,
-    SetHostStatuses,
-    SetPrimary,
-    SetTrustDomains,
-)
+from lictor.registry.model.commands.ca import SetTrustDomains
+from lictor.registry.model.commands.federation import InitializeIdentity, SetPrimary
+from lictor.registry.model.commands.hosts import RemoveHost, SetHostStatuses
 from lictor.registry.model.hosts import HostStatus
 from lictor.registry.model.promotion import Promotion
+from lictor.registry.model.questions.acl import IsBootstrapOpen, ResolveToken
+from lictor.registry.model.questions.mesh import ReadCARoots
 from lictor.registry.model.records import CADomains
 from lictor.registry.queries.acl_filter import public
 from lictor.registry.queries.declarations import QUERIES
@@ -192,7 +189,7 @@ def is_denied(route, status, body):
 def test_only_the_expected_queries_are_public():
     found = {kind for kind, declared in QUERIES.items() if declared.acl is public}
     # ``ReadOwnToken`` needs only the secret too, but its rule also decides where it is read
-    assert found == {q.ReadCARoots, q.ResolveToken, q.IsBootstrapOpen}
+    assert found == {ReadCARoots, ResolveToken, IsBootstrapOpen}
 
 
 def test_every_route_names_its_permission_or_is_public():

@@ -8,7 +8,7 @@ from support.catalog import node
 from support.simulated_acl import NODE_IDENTITY, ROOT, with_acls
 
 from lictor.registry.errors import PermissionDenied
-from lictor.registry.model.commands import DeregisterEntity, RegisterEntity
+from lictor.registry.model.commands.catalog import DeregisterEntity, RegisterEntity
 
 AGENT, CATALOG = "/v1/agent/service/register", "/v1/catalog/register"
 WEB = 'service_prefix "web" { policy = "write" } service_prefix "" { policy = "read" } '

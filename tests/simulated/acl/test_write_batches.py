@@ -6,7 +6,7 @@ import json
 import pytest
 from support.simulated_acl import AGENT, READER, WRITER, accessor, grant, policy, with_tokens
 
-from lictor.registry.model.commands import SetKey
+from lictor.registry.model.commands.kv import SetKey
 from lictor.registry.server.server import Server
 
 TEAM = "aaaaaaaa-0000-0000-0000-00000000000e"

@@ -14,7 +14,7 @@ from support.simulated_cluster import FEW, simulated
 from lictor.connect.ca import certificates, spiffe
 from lictor.registry.client.client import RemoteServers
 from lictor.registry.errors import RegistryError
-from lictor.registry.model.questions import ReadKey
+from lictor.registry.model.questions.kv import ReadKey
 from lictor.registry.rpc.tls import AutoCertificate
 
 CA = trustme.CA()

@@ -8,7 +8,8 @@ from support.agent_sync import REGISTER, WEB, WRITES_WEB, agent_tokens, checks, 
 from support.simulated_acl import NODE_IDENTITY, with_acls
 
 from lictor.registry.errors import PermissionDenied
-from lictor.registry.model.commands import SERVER, RegisterEntity
+from lictor.registry.model.commands.base import SERVER
+from lictor.registry.model.commands.catalog import RegisterEntity
 
 pytestmark = pytest.mark.slow
 

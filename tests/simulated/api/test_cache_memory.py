@@ -10,7 +10,8 @@ from support.simulated_acl import ROOT, with_acls
 
 from lictor.registry.acl import authorizer
 from lictor.registry.agent import cache as agent_cache
-from lictor.registry.model.commands import RegisterEntity, SetKey
+from lictor.registry.model.commands.catalog import RegisterEntity
+from lictor.registry.model.commands.kv import SetKey
 from lictor.runtime.cache_budget import RECLAIM_INTERVAL, SWEEP_INTERVAL
 
 READ_ALL = " ".join(

@@ -15,7 +15,7 @@ from support.simulated_acl import READER, WRITER, accessor, policy, with_tokens
 from support.simulated_cluster import simulated
 from support.soak import SOAK
 
-from lictor.registry.model.commands import DeleteToken
+from lictor.registry.model.commands.acl import DeleteToken
 
 pytestmark = pytest.mark.slow
 

@@ -16,7 +16,7 @@ from support.simulated_cluster import WRITTEN, SimulatedCluster, simulated
 
 from lictor.registry.fsm import fsm
 from lictor.registry.limits import fair_queue, workers
-from lictor.registry.model.commands import SetKey
+from lictor.registry.model.commands.kv import SetKey
 from lictor.registry.queries import answer, answer_cache, evaluator
 from lictor.registry.rpc import connection
 

@@ -15,7 +15,7 @@ from lictor.connect.proxycfg.endpoints import Conversion
 from lictor.connect.proxycfg.instances import InstanceWatch
 from lictor.connect.proxycfg.watch_set import WatchSet
 from lictor.registry.http.routing import request
-from lictor.registry.model.commands import DeregisterEntity, RegisterEntity
+from lictor.registry.model.commands.catalog import DeregisterEntity, RegisterEntity
 
 CONSUL = "/v1/health/service/web"
 CHANGES = "/v1/lictor/health/service/web"

@@ -19,8 +19,8 @@ from lictor.registry.compat import streaming
 from lictor.registry.http.api import kv, txn
 from lictor.registry.http.server import large_responses, reads
 from lictor.registry.limits.budget import offloaded
-from lictor.registry.model.commands import DeleteTree, SetKey
-from lictor.registry.model.questions import ListKeys
+from lictor.registry.model.commands.kv import DeleteTree, SetKey
+from lictor.registry.model.questions.kv import ListKeys
 from lictor.registry.queries import answer, large, materialized, materializer
 from lictor.registry.queries.answer_cache import AnswerCache
 from lictor.registry.rpc import codec, deltas, result_receiver, result_sender

@@ -16,9 +16,9 @@ from lictor.registry.config_entries.as_written import bare
 from lictor.registry.config_entries.validation import read_entry
 from lictor.registry.errors import InvalidRequest, Refused
 from lictor.registry.model.apply import entry_write
-from lictor.registry.model.commands import SetIntention
+from lictor.registry.model.commands.mesh import SetIntention
 from lictor.registry.model.format_version import for_version
-from lictor.registry.model.questions import ReadConfigEntry
+from lictor.registry.model.questions.mesh import ReadConfigEntry
 
 HTTP = {"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}}
 KEYS = {"Local": {"Filename": "/keys"}}

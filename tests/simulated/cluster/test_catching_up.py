@@ -7,8 +7,8 @@ from support.simulated_acl import READER, WRITER, with_tokens
 from support.simulated_cluster import simulated
 
 from lictor.raft.config import RaftConfig
-from lictor.registry.model.commands import SetKey
-from lictor.registry.model.questions import ReadKey
+from lictor.registry.model.commands.kv import SetKey
+from lictor.registry.model.questions.kv import ReadKey
 from lictor.registry.rpc import connection
 
 

@@ -9,7 +9,19 @@ from support.polling import eventually
 from support.simulated_cluster import simulated
 
 from lictor.registry.errors import NoToken, PermissionDenied, Refused
-from lictor.registry.model import operator as o
+from lictor.registry.model.operator.agents import ListAgents, ReadCallers, ReportAgent
+from lictor.registry.model.operator.base import OperatorRequest
+from lictor.registry.model.operator.cluster import ChangeKeyrings, ListKeyrings, ListPeers
+from lictor.registry.model.operator.federation import (
+    ReadReplication,
+    ReadStanding,
+    SignIntermediate,
+)
+from lictor.registry.model.operator.hosts import SurveyHosts
+from lictor.registry.model.operator.mesh import ListProxies, ReadTraffic, ReadTrafficRows
+from lictor.registry.model.operator.migration import ForwardToConsul, RecoverMigration
+from lictor.registry.model.operator.tokens import BootstrapToken, LogIn, LogOut
+from lictor.registry.model.operator.union import RESULTS
 from lictor.registry.rpc.protocol import Operate, Redirect, plain_call
 from lictor.registry.server.operations.declarations import DECLARATIONS, Sender, operation, public
 
@@ -22,24 +34,24 @@ ACLS = {"enabled": True, "default_policy": "deny", "tokens": {"initial_managemen
 def sample_requests():
     calls = (decoded(each) for each in stored_samples() if each["format"] == "rpc-call")
     requests = [call.order for call in map(plain_call, calls) if isinstance(call, Operate)]
-    assert set(map(type, requests)) == set(o.RESULTS)
+    assert set(map(type, requests)) == set(RESULTS)
     return requests
 
 
 @simulated(1)
 async def test_every_operator_request_has_a_declaration_and_an_endpoint(cluster):
-    requests = set(o.OperatorRequest.__subclasses__())
+    requests = set(OperatorRequest.__subclasses__())
     assert set(DECLARATIONS) == requests, "write a handler with @operation"
     assert set(cluster.servers["s0"].operations.endpoints) == requests, "register its endpoint"
 
 
 async def assert_refused_without_declaration(cluster):
     server = cluster.servers[await cluster.leader()].with_token(ROOT)
-    assert (await server.operate(o.ListPeers())).servers
+    assert (await server.operate(ListPeers())).servers
     with pytest.MonkeyPatch.context() as patch:
-        patch.delitem(DECLARATIONS, o.ListPeers)
+        patch.delitem(DECLARATIONS, ListPeers)
         with pytest.raises(Refused):
-            await server.operate(o.ListPeers())
+            await server.operate(ListPeers())
 
 
 @simulated(1)
@@ -54,14 +66,14 @@ async def test_an_undeclared_request_is_refused_for_a_management_token(cluster):
 
 
 def test_a_declaration_needs_a_rule_the_right_result_and_a_request_of_its_own(monkeypatch):
-    async def handler(_self, _request: o.ListPeers, _: Sender) -> bool:
+    async def handler(_self, _request: ListPeers, _: Sender) -> bool:
         return True
 
     with pytest.raises(TypeError, match="ACL rule"):
         operation(acl=None, at="any")
     with pytest.raises(TypeError, match="already"):
         operation(acl=public, at="any")(handler)
-    monkeypatch.delitem(DECLARATIONS, o.ListPeers)
+    monkeypatch.delitem(DECLARATIONS, ListPeers)
     with pytest.raises(TypeError, match="must return"):
         operation(acl=public, at="any")(handler)
 
@@ -80,25 +92,25 @@ async def test_only_these_requests_need_no_permission(cluster):
         return is_filtered
 
     assert await admitted(UNKNOWN) == dict.fromkeys(
-        (o.BootstrapToken, o.ForwardToConsul, o.RecoverMigration), False
+        (BootstrapToken, ForwardToConsul, RecoverMigration), False
     )
     assert await admitted("") == {
-        **dict.fromkeys((o.BootstrapToken, o.LogIn, o.LogOut, o.ReadReplication), False),
-        o.SurveyHosts: True,  # only counts
-        o.ReadStanding: False,
-        o.ForwardToConsul: False,  # Consul authorizes it
-        o.RecoverMigration: False,  # the same
-        o.ReportAgent: False,  # only an empty one
-        **dict.fromkeys((o.ListAgents, o.ListProxies, o.ReadTraffic, o.ReadTrafficRows), True),
+        **dict.fromkeys((BootstrapToken, LogIn, LogOut, ReadReplication), False),
+        SurveyHosts: True,  # only counts
+        ReadStanding: False,
+        ForwardToConsul: False,  # Consul authorizes it
+        RecoverMigration: False,  # the same
+        ReportAgent: False,  # only an empty one
+        **dict.fromkeys((ListAgents, ListProxies, ReadTraffic, ReadTrafficRows), True),
     }
 
 
 @simulated(2, connect={"enabled": False})
 async def test_a_follower_redirects_what_only_the_leader_can_execute(cluster):
     follower = cluster.servers[await cluster.follower()]
-    anywhere = (o.ListKeyrings, o.ChangeKeyrings, o.ReadCallers)
-    disabled = (o.BootstrapToken, o.LogIn, o.LogOut, o.SignIntermediate)
-    local = (o.ListPeers(stale=True), o.ReadStanding(stale=True), o.ListAgents(local=True))
+    anywhere = (ListKeyrings, ChangeKeyrings, ReadCallers)
+    disabled = (BootstrapToken, LogIn, LogOut, SignIntermediate)
+    local = (ListPeers(stale=True), ReadStanding(stale=True), ListAgents(local=True))
     for request in sample_requests():
         is_answered = not isinstance(await follower.rpc.handle(Operate(request)), Redirect)
         assert is_answered == (isinstance(request, anywhere + disabled) or request in local), (

@@ -11,7 +11,7 @@ from support.polling import eventually
 from support.simulated_acl import MANAGED, ROOT
 from support.simulated_cluster import simulated
 
-from lictor.registry.model.questions import ResolveToken
+from lictor.registry.model.questions.acl import ResolveToken
 from lictor.registry.rpc import versions
 from lictor.registry.server.acl import primary_tokens
 from lictor.registry.state import remote_tokens

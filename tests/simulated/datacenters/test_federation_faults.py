@@ -18,7 +18,7 @@ from support.soak import SOAK
 
 from lictor.connect.ca import certificates
 from lictor.registry.fsm.fsm import FSM
-from lictor.registry.model.operator import ReadFederation
+from lictor.registry.model.operator.federation import ReadFederation
 from lictor.registry.server.federation import stream
 from lictor.registry.state.commands.federation.replication import rows
 from lictor.registry.state.table import plain

@@ -16,15 +16,14 @@ from lictor.registry.cluster import tags
 from lictor.registry.config_entries.kinds import KINDS
 from lictor.registry.errors import Unavailable
 from lictor.registry.model.acl import ACLToken, AuthMethod, BindingRule
-from lictor.registry.model.commands import (
+from lictor.registry.model.commands.acl import SetAuthMethod, SetBindingRule
+from lictor.registry.model.commands.federation import (
     ApplyChanges,
     CopyTokens,
     ImportRecords,
     PrepareACLs,
-    SetAuthMethod,
-    SetBindingRule,
 )
-from lictor.registry.model.operator import ReadFederation
+from lictor.registry.model.operator.federation import ReadFederation
 from lictor.registry.server.federation import join as driver
 from lictor.registry.server.federation import join_plan
 from lictor.registry.server.replica import Replica

@@ -8,7 +8,7 @@ from support.simulated_acl import MANAGED, ROOT
 from support.simulated_cluster import simulated
 
 from lictor.registry.cluster import tags
-from lictor.registry.model.operator import ReadFederation
+from lictor.registry.model.operator.federation import ReadFederation
 from lictor.registry.server.federation import stream
 from lictor.registry.state import table
 

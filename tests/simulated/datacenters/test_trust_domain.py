@@ -14,7 +14,7 @@ from support.simulated_cluster import simulated
 from lictor.connect.ca import certificates, intermediates
 from lictor.registry.cluster import tags
 from lictor.registry.errors import PermissionDenied
-from lictor.registry.model.operator import SignIntermediate
+from lictor.registry.model.operator.federation import SignIntermediate
 from lictor.registry.rpc import versions
 
 pytestmark = pytest.mark.slow

@@ -16,7 +16,7 @@ from lictor.connect.ca import certificates
 from lictor.connect.traffic.telemetry import trust_digest
 from lictor.registry.cluster import tags
 from lictor.registry.errors import Refused, RegistryError
-from lictor.registry.model.commands import SERVER
+from lictor.registry.model.commands.base import SERVER
 
 pytestmark = pytest.mark.slow
 

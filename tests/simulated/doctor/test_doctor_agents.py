@@ -12,7 +12,7 @@ from support.simulated_cluster import DNS, simulated
 from lictor.registry.cluster import tags
 from lictor.registry.errors import InvalidRequest, PermissionDenied, Unavailable
 from lictor.registry.model.agent_health import AgentHealth
-from lictor.registry.model.operator import ListAgents, ReportAgent
+from lictor.registry.model.operator.agents import ListAgents, ReportAgent
 from lictor.runtime.conditions import COLLECTOR, CURRENT
 
 pytestmark = pytest.mark.slow

@@ -10,8 +10,9 @@ from support.simulated_metrics import findings, keep_scraping, scrape
 
 from lictor.registry.doctor.checks import CHECKS
 from lictor.registry.model.acl import MANAGEMENT_ID
-from lictor.registry.model.commands import SERVER, RemoveHost
-from lictor.registry.model.operator import RetireMeshRoots, RotateMeshRoot
+from lictor.registry.model.commands.base import SERVER
+from lictor.registry.model.commands.hosts import RemoveHost
+from lictor.registry.model.operator.mesh import RetireMeshRoots, RotateMeshRoot
 
 pytestmark = pytest.mark.slow
 

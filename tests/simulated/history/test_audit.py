@@ -24,7 +24,7 @@ from support.simulated_cluster import simulated
 
 from lictor.registry.errors import PermissionDenied
 from lictor.registry.http.api.table import GROUPS
-from lictor.registry.model.operator import AuditedRequest, ReportAudit
+from lictor.registry.model.operator.audit import AuditedRequest, ReportAudit
 
 
 def test_every_mutating_route_has_a_request_here():

@@ -11,7 +11,7 @@ from support.simulated_cluster import simulated
 
 from lictor.registry.cluster import tags
 from lictor.registry.config_entries.validation import decode_entry
-from lictor.registry.model.commands import SetConfigEntry
+from lictor.registry.model.commands.mesh import SetConfigEntry
 
 HISTORY, ROLLBACK = "/v1/lictor/history", "/v1/lictor/rollback"
 BUDGET = 256 << 10

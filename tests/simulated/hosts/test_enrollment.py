@@ -16,7 +16,7 @@ from lictor.error_codes import ErrorCode
 from lictor.registry.errors import InvalidConfig
 from lictor.registry.hosts import agent_ca, invitation_text
 from lictor.registry.hosts.credentials import FILE
-from lictor.registry.model.commands import DeleteInvitations
+from lictor.registry.model.commands.hosts import DeleteInvitations
 from lictor.registry.model.migration.record import NodeOwner
 from lictor.registry.rpc.host_channel import HostConnection
 

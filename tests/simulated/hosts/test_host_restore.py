@@ -10,7 +10,7 @@ from support.simulated_cluster import simulated
 
 from lictor.cli.commands.init import grants
 from lictor.daemon.hosts.local_host import LocalHost
-from lictor.registry.model.commands import RemoveHost
+from lictor.registry.model.commands.hosts import RemoveHost
 from lictor.registry.state.commands.hosts.lookup import trust_of
 
 pytestmark = pytest.mark.slow

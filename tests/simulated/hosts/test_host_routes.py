@@ -8,9 +8,9 @@ from support.site.folders import Folders
 
 from lictor.registry.errors import PermissionDenied
 from lictor.registry.hosts import agent_ca, invitation_text
-from lictor.registry.model import commands as c
+from lictor.registry.model.commands.hosts import RemoveHost
 from lictor.registry.model.format_version import FORMAT_VERSION
-from lictor.registry.model.questions import ReadReplicated
+from lictor.registry.model.questions.cluster import ReadReplicated
 
 CA = "/v1/lictor/hosts/ca"
 
@@ -112,7 +112,7 @@ async def test_each_route_and_command_needs_its_permission(cluster, tmp_path):
     agent = site.folders.inventory.hosts[1].agent.secret
     for secret in ("", agent, operator, reader):
         servers = cluster.agents["c0"].server.with_token(secret)
-        for command in (enrollment(text, "web"), c.RemoveHost("dc1", "s0")):
+        for command in (enrollment(text, "web"), RemoveHost("dc1", "s0")):
             with pytest.raises(PermissionDenied):
                 await servers.write(command)
         with pytest.raises(PermissionDenied):
@@ -182,7 +182,7 @@ async def test_a_secondary_follows_the_hosts_once_there_are_any(cluster, tmp_pat
         assert command.tokens[0].accessor in site.state(name).tokens.rows
 
     cluster.crash("t0")
-    await cluster.servers["s0"].write(c.RemoveHost("dc2", "web"))
+    await cluster.servers["s0"].write(RemoveHost("dc2", "web"))
     await site.start("t0")
     await eventually(lambda: len(site.state("t0").hosts.rows) == 2)
     assert "web" not in site.state("t0").nodes.rows

@@ -12,7 +12,7 @@ from support.site.folders import BEGINS, DAYS
 
 from lictor.registry.hosts import agent_ca
 from lictor.registry.hosts.identity import HostIdentity
-from lictor.registry.model.commands import ConfirmHostKey, RemoveHost, ReplaceHostKey
+from lictor.registry.model.commands.hosts import ConfirmHostKey, RemoveHost, ReplaceHostKey
 from lictor.registry.rpc.protocol import Returned, Status
 from lictor.runtime.tls import ObservedContext, Outgoing, SecuredNetwork
 from lictor.runtime.tls_context import load_identity

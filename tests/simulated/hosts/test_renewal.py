@@ -9,7 +9,7 @@ from support.polling import eventually
 from support.simulated_cluster import DAY, FEW, simulated
 
 from lictor.registry.hosts import agent_ca
-from lictor.registry.model.commands import RemoveHost
+from lictor.registry.model.commands.hosts import RemoveHost
 from lictor.registry.state.commands.hosts.lookup import host_named, trust_of
 
 pytestmark = pytest.mark.slow

@@ -15,7 +15,7 @@ from lictor.cli.commands.operator import deadline
 from lictor.connect.ca import certificates
 from lictor.connect.proxycfg.agent_responses import CARoots
 from lictor.registry.model.agent_health import AgentHealth
-from lictor.registry.model.operator import AgentReport
+from lictor.registry.model.operator.agents import AgentReport
 from lictor.registry.server.operations.mesh_root import lagging_agents
 
 pytestmark = pytest.mark.slow

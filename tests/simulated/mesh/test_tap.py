@@ -12,7 +12,7 @@ from support.simulated_cluster import simulated
 from support.simulated_taps import Proxy, Reader
 
 from lictor.connect.traffic.tap import FEED_PATH, LEASE
-from lictor.registry.model.commands import DeleteToken
+from lictor.registry.model.commands.acl import DeleteToken
 from lictor.registry.server.traffic.taps import MAX_OWNER_TAPS
 
 ADMIN, TEAM, OTHER, WHOLE, PART = (f"aaaaaaaa-0000-0000-0000-0000000000a{n}" for n in range(1, 6))

@@ -10,7 +10,7 @@ from support.simulated_acl import READER, WRITER, form_with_tokens, grant, with_
 from support.simulated_cluster import simulated
 
 from lictor.connect.traffic.latency import LATENCY_BOUNDS
-from lictor.registry.model.operator import ListProxies, ReadTraffic
+from lictor.registry.model.operator.mesh import ListProxies, ReadTraffic
 
 WEB_ONLY = "aaaaaaaa-0000-0000-0000-00000000000e"
 PROXIES, TRAFFIC = "/v1/lictor/proxies", "/v1/lictor/traffic"

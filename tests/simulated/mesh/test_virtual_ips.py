@@ -8,20 +8,26 @@ from support.simulated_cluster import simulated
 
 from lictor.connect.discovery.config_entries import KIND_OF
 from lictor.registry.config_entries.validation import read_entry
-from lictor.registry.model import commands as c
+from lictor.registry.model.commands.catalog import DeregisterEntity, RegisterEntity
+from lictor.registry.model.commands.mesh import (
+    DeleteConfigEntry,
+    EnableEntryVirtualIPs,
+    SetConfigEntry,
+    SetManualVirtualIPs,
+)
 
 
 def entry(kind, name, **fields):
-    return c.SetConfigEntry(read_entry(kind, {"Name": name, **fields}))
+    return SetConfigEntry(read_entry(kind, {"Name": name, **fields}))
 
 
 def removal(command):
-    return c.DeleteConfigEntry(KIND_OF[type(command.entry)], command.entry.name)
+    return DeleteConfigEntry(KIND_OF[type(command.entry)], command.entry.name)
 
 
 def sidecar(name, mode=""):
     proxy = replace(service(name).proxy, destination_service_name=name, mode=mode)
-    return c.RegisterEntity(node("a"), service(f"{name}-proxy", kind="connect-proxy", proxy=proxy))
+    return RegisterEntity(node("a"), service(f"{name}-proxy", kind="connect-proxy", proxy=proxy))
 
 
 def addresses(log):
@@ -31,7 +37,7 @@ def addresses(log):
 TRANSPARENT = entry("proxy-defaults", "global", Mode="transparent")
 FAILOVER = entry("service-resolver", "api", Failover={"*": {"Service": "spare"}})
 REDIRECT = entry("service-resolver", "Alias", Redirect={"Service": "api"})
-LAST_GOES = c.DeregisterEntity("a", service_id="api-proxy")
+LAST_GOES = DeregisterEntity("a", service_id="api-proxy")
 
 
 def test_an_old_log_is_applied_as_it_was_until_the_feature_is_enabled():
@@ -41,15 +47,15 @@ def test_an_old_log_is_applied_as_it_was_until_the_feature_is_enabled():
     assert set(before) == {"api"}
     log.commit(LAST_GOES)
     assert addresses(log) == {}
-    log.commit(c.EnableEntryVirtualIPs())
+    log.commit(EnableEntryVirtualIPs())
     assert set(addresses(log)) == {"api", "alias"}
     assert addresses(log)["api"] == before["api"]
 
 
 def test_an_address_lasts_as_long_as_an_entry_or_an_instance():
     log = Log()
-    log.commit(c.EnableEntryVirtualIPs(), TRANSPARENT, FAILOVER, sidecar("api"))
-    log.commit(c.SetManualVirtualIPs("api", ("10.0.0.9",)), LAST_GOES)
+    log.commit(EnableEntryVirtualIPs(), TRANSPARENT, FAILOVER, sidecar("api"))
+    log.commit(SetManualVirtualIPs("api", ("10.0.0.9",)), LAST_GOES)
     assert log.state.virtual_addresses.rows["api"].manual == ("10.0.0.9",)
     log.commit(removal(TRANSPARENT))
     assert addresses(log) == {}
@@ -61,7 +67,7 @@ def test_an_address_lasts_as_long_as_an_entry_or_an_instance():
 
 def test_a_service_that_only_its_proxy_made_transparent_keeps_its_address_for_failover():
     log = Log()
-    log.commit(c.EnableEntryVirtualIPs(), FAILOVER, sidecar("api", "transparent"), LAST_GOES)
+    log.commit(EnableEntryVirtualIPs(), FAILOVER, sidecar("api", "transparent"), LAST_GOES)
     log.commit(entry("proxy-defaults", "global"))
     assert set(addresses(log)) == {"api"}
     log.commit(sidecar("api", "direct"))
@@ -71,14 +77,14 @@ def test_a_service_that_only_its_proxy_made_transparent_keeps_its_address_for_fa
 def test_services_behind_a_terminating_gateway_have_addresses():
     log = Log()
     outside = {"Addresses": ["192.0.2.1"], "Port": 443}
-    log.commit(c.EnableEntryVirtualIPs(), TRANSPARENT, c.RegisterEntity(node("a"), service("db")))
+    log.commit(EnableEntryVirtualIPs(), TRANSPARENT, RegisterEntity(node("a"), service("db")))
     log.commit(entry("service-defaults", "rates", Destination=outside))
     log.commit(entry("terminating-gateway", "exit", Services=[{"Name": "Pay"}, {"Name": "rates"}]))
     assert set(addresses(log)) == {"pay"}
     log.commit(wildcard := entry("terminating-gateway", "exit", Services=[{"Name": "*"}]))
-    log.commit(c.RegisterEntity(node("a"), service("cache")))
+    log.commit(RegisterEntity(node("a"), service("cache")))
     assert set(addresses(log)) == {"db", "cache"}
-    log.commit(c.DeregisterEntity("a", service_id="db"))
+    log.commit(DeregisterEntity("a", service_id="db"))
     assert set(addresses(log)) == {"cache"}
     log.commit(removal(wildcard))
     assert addresses(log) == {}

@@ -19,7 +19,8 @@ from lictor.registry.errors import Overloaded, Unavailable
 from lictor.registry.migration.consul import ConsulClient
 from lictor.registry.migration.driver import Driver, Leadership
 from lictor.registry.migration.forwarding.slots import DEFAULT_LIMIT, MAX_QUEUE_TIME, Slots
-from lictor.registry.model.commands import LockKey, SetKey, SetMigrationPhase
+from lictor.registry.model.commands.kv import LockKey, SetKey
+from lictor.registry.model.commands.migration import SetMigrationPhase
 from lictor.registry.model.migration.record import ConsulAccess, Migration
 from lictor.registry.state.declarations import COMMANDS
 from lictor.registry.state.store import Transaction

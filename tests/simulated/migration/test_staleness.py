@@ -26,7 +26,7 @@ from support.simulated_cluster import SimulatedCluster
 from lictor.registry.compat.encoding import encode_json
 from lictor.registry.errors import Refused
 from lictor.registry.hosts.agent_ca import make_root
-from lictor.registry.model.commands import HaltMigration
+from lictor.registry.model.commands.migration import HaltMigration
 from lictor.registry.model.migration.record import ConsulAccess
 from lictor.registry.state.consul_owned import refuse_signing_when_stale
 

@@ -9,7 +9,7 @@ from support.polling import eventually
 from support.simulated_cluster import simulated
 
 from lictor.connect.ca import authority, certificates
-from lictor.registry.model.commands import SERVER
+from lictor.registry.model.commands.base import SERVER
 from lictor.registry.snapshots.losses import LossNotAccepted
 
 DRY_RUN = "/v1/lictor/snapshot/dry-run"

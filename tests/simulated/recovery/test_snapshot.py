@@ -11,7 +11,7 @@ from support.polling import eventually
 from support.simulated_cluster import FEW, SimulatedCluster, simulated
 from support.soak import SOAK
 
-from lictor.registry.model.questions import ReadKey
+from lictor.registry.model.questions.kv import ReadKey
 from lictor.registry.rpc.codec import result_of
 from lictor.registry.rpc.protocol import (
     OpenRestore,

@@ -4,11 +4,122 @@ from msgspec.structs import replace
 
 from lictor.connect.intentions.flows import Flow
 from lictor.registry.config_entries.validation import read_entry, read_intentions
-from lictor.registry.model import commands as c
-from lictor.registry.model import questions as q
 from lictor.registry.model.acl import ACLRole, BindingRule, Link
 from lictor.registry.model.audit import AuditEvent
+from lictor.registry.model.commands.acl import (
+    DeleteAuthMethod,
+    DeleteBindingRule,
+    DeletePolicy,
+    DeleteRole,
+    DeleteToken,
+    ExpireTokens,
+    SetAuthMethod,
+    SetBindingRule,
+    SetPolicy,
+    SetRole,
+    SetToken,
+)
+from lictor.registry.model.commands.ca import TakeSerial
+from lictor.registry.model.commands.catalog import (
+    DeregisterEntity,
+    RegisterEntity,
+    UpdateCoordinates,
+)
+from lictor.registry.model.commands.federation import (
+    CopyPolicies,
+    CopyRoles,
+    CopyTokens,
+    SetTokenVersion,
+)
+from lictor.registry.model.commands.history import (
+    PurgeEntry,
+    PurgeHistory,
+    RecordAudit,
+    RollBackKeys,
+)
+from lictor.registry.model.commands.hosts import (
+    ConfirmHostKey,
+    DeleteInvitations,
+    RecordAbsences,
+    RemoveHost,
+    ReplaceHostKey,
+    SetHostStatuses,
+)
+from lictor.registry.model.commands.kv import (
+    CompareAndDeleteKey,
+    CompareAndSetKey,
+    DeleteKey,
+    DeleteKeys,
+    DeleteTree,
+    LockKey,
+    SetKey,
+    UnlockKey,
+)
+from lictor.registry.model.commands.mesh import (
+    DeleteConfigEntry,
+    DeleteIntention,
+    RecordFlows,
+    ReplaceIntention,
+    SetConfigEntry,
+    SetIntention,
+    SetManualVirtualIPs,
+    SetServiceIntentions,
+)
+from lictor.registry.model.commands.prepared_queries import DeleteQuery, SetQuery
+from lictor.registry.model.commands.sessions import CreateSession, DestroySession
+from lictor.registry.model.commands.txn import ApplyOperations, GetNode, KeyOperation
 from lictor.registry.model.hosts import HostStatus
+from lictor.registry.model.questions.acl import (
+    IsBootstrapOpen,
+    ListBindingRules,
+    ListRoles,
+    ListTokens,
+    ReadAuthMethod,
+    ReadBindingRule,
+    ReadOwnToken,
+    ReadPolicy,
+    ReadRights,
+    ReadRole,
+    ReadToken,
+    ResolveToken,
+)
+from lictor.registry.model.questions.catalog import (
+    DumpNode,
+    FindAddress,
+    ListNodeServices,
+    NodeChecks,
+    NodeServices,
+    ReadCoordinates,
+    ReadNode,
+    ReadVirtualAddress,
+    ServiceChecks,
+    ServiceHealth,
+    ServiceInstances,
+)
+from lictor.registry.model.questions.cluster import ReadAutopilot
+from lictor.registry.model.questions.history import ListRevisions, PlanRollback, ReadTimeline
+from lictor.registry.model.questions.kv import ListKeys, NameKeys, ReadKey, SearchKeys
+from lictor.registry.model.questions.mesh import (
+    CompileChain,
+    DumpGateway,
+    GatewayIntentions,
+    ListGatewayServices,
+    MatchIntentions,
+    ReadCAConfiguration,
+    ReadCARoots,
+    ReadConfigEntry,
+    ReadIntention,
+)
+from lictor.registry.model.questions.prepared_queries import (
+    ExecuteQuery,
+    ExplainQuery,
+    FailOverQuery,
+    FindInstances,
+    ReadQuery,
+)
+from lictor.registry.model.questions.sessions import NodeSessions, ReadSession
+from lictor.registry.model.questions.txn import FindClaims, ReadOperations
+from lictor.registry.model.questions.wrappers import At
 from lictor.registry.model.replication import TokenVersion
 from support import catalog, host_records
 from support.catalog import NEW, SECOND, check, node, service, session, source_intention, uid
@@ -18,7 +129,7 @@ SHARED_POLICY = Link(id="00000000-0000-0000-0000-000000000001")
 
 
 def entry(kind, name, **fields):
-    return c.SetConfigEntry(read_entry(kind, {"Name": name, **fields}))
+    return SetConfigEntry(read_entry(kind, {"Name": name, **fields}))
 
 
 class Subject:
@@ -58,72 +169,72 @@ class Subject:
         )  # fmt: skip
         template = replace(self.query.template, type="name_prefix_match")
         return [
-            c.RegisterEntity(self.node, service(name, address=self.address), (own,)),
-            c.RegisterEntity(self.node, service(f"{name}-p", kind="connect-proxy", proxy=proxy)),
-            c.UpdateCoordinates((catalog.coordinate(name, 1.0),)),
-            c.SetKey(f"{name}/key", b"1"),
-            c.CreateSession(session(id_, name, node_checks=(), ttl="1h")),
-            c.LockKey(f"{name}/lock", b"", id_),
-            c.CreateSession(session(self.spare_id, name, node_checks=(), lock_delay=60 * SECOND)),
-            c.LockKey(f"{name}/lost", b"", self.spare_id),
-            c.DestroySession(self.spare_id),
-            c.DeleteKey(f"{name}/lost"),
-            c.SetIntention(name, self.source),
-            c.SetQuery(self.query),
-            c.SetQuery(replace(self.query, id=self.spare_id, name=f"{name}-", template=template)),
-            c.RecordFlows((flow,), kept=10**6, oldest=0, patterns=10),
+            RegisterEntity(self.node, service(name, address=self.address), (own,)),
+            RegisterEntity(self.node, service(f"{name}-p", kind="connect-proxy", proxy=proxy)),
+            UpdateCoordinates((catalog.coordinate(name, 1.0),)),
+            SetKey(f"{name}/key", b"1"),
+            CreateSession(session(id_, name, node_checks=(), ttl="1h")),
+            LockKey(f"{name}/lock", b"", id_),
+            CreateSession(session(self.spare_id, name, node_checks=(), lock_delay=60 * SECOND)),
+            LockKey(f"{name}/lost", b"", self.spare_id),
+            DestroySession(self.spare_id),
+            DeleteKey(f"{name}/lost"),
+            SetIntention(name, self.source),
+            SetQuery(self.query),
+            SetQuery(replace(self.query, id=self.spare_id, name=f"{name}-", template=template)),
+            RecordFlows((flow,), kept=10**6, oldest=0, patterns=10),
             entry("service-defaults", name),
             entry("service-resolver", name),
             entry("api-gateway", name, Listeners=[{"Name": "l", "Port": 1, "Protocol": "tcp"}]),
             entry("tcp-route", name, Parents=[{"Name": name}], Services=[{"Name": name}]),
-            c.SetPolicy(self.policy),
-            c.SetRole(self.role),
-            c.SetToken(self.token, ttl=3600 * SECOND),
-            c.SetAuthMethod(self.method),
-            c.SetBindingRule(rule),
-            c.SetTokenVersion(TokenVersion(accessor=id_, identity="primary", index=1)),
+            SetPolicy(self.policy),
+            SetRole(self.role),
+            SetToken(self.token, ttl=3600 * SECOND),
+            SetAuthMethod(self.method),
+            SetBindingRule(rule),
+            SetTokenVersion(TokenVersion(accessor=id_, identity="primary", index=1)),
             host_records.invite(name),
             host_records.enroll(name, name),
-            c.SetHostStatuses("dc1", (HostStatus(name=name),)),
+            SetHostStatuses("dc1", (HostStatus(name=name),)),
         ]
 
     def questions(self, index):
         name, id_ = self.name, self.id
         by_name = (
-            q.ReadCoordinates, q.ReadAuthMethod, q.ListBindingRules, q.ServiceInstances,
-            q.ServiceHealth, q.ReadNode, q.ReadVirtualAddress, q.NodeServices, q.ListNodeServices,
-            q.NodeChecks, q.ServiceChecks, q.DumpNode, q.MatchIntentions, q.ListGatewayServices,
-            q.DumpGateway, q.GatewayIntentions, q.ExplainQuery, q.ExecuteQuery, q.NodeSessions,
+            ReadCoordinates, ReadAuthMethod, ListBindingRules, ServiceInstances,
+            ServiceHealth, ReadNode, ReadVirtualAddress, NodeServices, ListNodeServices,
+            NodeChecks, ServiceChecks, DumpNode, MatchIntentions, ListGatewayServices,
+            DumpGateway, GatewayIntentions, ExplainQuery, ExecuteQuery, NodeSessions,
         )  # fmt: skip
         by_id = (
-            q.ReadToken, q.ReadPolicy, q.ReadRole, q.ReadBindingRule, q.ReadRights, q.ReadIntention,
-            q.ReadQuery, q.ReadSession, q.ListTokens, q.ListRoles,
+            ReadToken, ReadPolicy, ReadRole, ReadBindingRule, ReadRights, ReadIntention,
+            ReadQuery, ReadSession, ListTokens, ListRoles,
         )  # fmt: skip
-        only = (q.IsBootstrapOpen, q.ReadAutopilot, q.ReadCARoots, q.ReadCAConfiguration)
+        only = (IsBootstrapOpen, ReadAutopilot, ReadCARoots, ReadCAConfiguration)
         kinds = ("service-defaults", "service-intentions", "api-gateway", "tcp-route")
         return [
             *(kind(name) for kind in by_name),
             *(kind(id_) for kind in by_id),
             *(kind() for kind in only),
-            *(kind(f"{name}/key") for kind in (q.ReadKey, q.ListKeys, q.NameKeys)),
-            *(q.ReadConfigEntry(kind, name) for kind in kinds),
-            q.At(q.ReadKey(f"{name}/key"), index, 0),
-            q.ServiceHealth(name, connect=True, merged=True),
-            q.ServiceHealth(name, ingress=True),
-            q.ExplainQuery(f"{name}-by-template"),
-            q.FindInstances(service=name),
-            q.FailOverQuery(name, "dc1"),
-            q.ListRevisions("kv", f"{name}/key", 10),
-            q.ReadTimeline(name, 10),
-            q.PlanRollback(f"{name}/key", recurse=False, index=index, time=0),
-            q.ReadOwnToken(self.secret),
-            q.ResolveToken(self.secret),
-            q.FindClaims((f"kv/{name}/key",)),
-            q.FindAddress(self.address),
-            q.FindAddress("192.0.2.1"),
-            q.SearchKeys(f"{name}/", "1"),
-            q.CompileChain(name, "dc1"),
-            q.ReadOperations((c.KeyOperation("get", f"{name}/key"), c.GetNode("", name))),
+            *(kind(f"{name}/key") for kind in (ReadKey, ListKeys, NameKeys)),
+            *(ReadConfigEntry(kind, name) for kind in kinds),
+            At(ReadKey(f"{name}/key"), index, 0),
+            ServiceHealth(name, connect=True, merged=True),
+            ServiceHealth(name, ingress=True),
+            ExplainQuery(f"{name}-by-template"),
+            FindInstances(service=name),
+            FailOverQuery(name, "dc1"),
+            ListRevisions("kv", f"{name}/key", 10),
+            ReadTimeline(name, 10),
+            PlanRollback(f"{name}/key", recurse=False, index=index, time=0),
+            ReadOwnToken(self.secret),
+            ResolveToken(self.secret),
+            FindClaims((f"kv/{name}/key",)),
+            FindAddress(self.address),
+            FindAddress("192.0.2.1"),
+            SearchKeys(f"{name}/", "1"),
+            CompileChain(name, "dc1"),
+            ReadOperations((KeyOperation("get", f"{name}/key"), GetNode("", name))),
         ]
 
     def changes(self, index):
@@ -131,45 +242,45 @@ class Subject:
         name, id_, key = self.name, self.id, f"{self.name}/key"
         rules = read_intentions({"Name": name, "Sources": [{"Name": "api", "Action": "deny"}]})
         return [
-            c.CompareAndSetKey(f"{name}/new", b"2", 0),
-            c.CompareAndDeleteKey(f"{name}/none", 1),
-            c.UnlockKey(f"{name}/lock", b"", id_),
-            c.ApplyOperations((c.KeyOperation("set", key, b"2"),)),
-            c.RollBackKeys(key, recurse=False, to=index, expected=2**40),
-            c.PurgeHistory(key, recurse=False),
-            c.DeleteKeys(key, key),
-            c.DeleteTree(f"{name}/"),
-            c.ReplaceIntention(f"{name}-moved", source=self.source, old_id=id_),
-            c.DeleteIntention(f"{name}-moved", "web"),
-            c.SetServiceIntentions(rules),
-            c.SetServiceIntentions(replace(rules, sources=(self.source,)), restores=True),
-            c.SetManualVirtualIPs(name, (self.address,)),
+            CompareAndSetKey(f"{name}/new", b"2", 0),
+            CompareAndDeleteKey(f"{name}/none", 1),
+            UnlockKey(f"{name}/lock", b"", id_),
+            ApplyOperations((KeyOperation("set", key, b"2"),)),
+            RollBackKeys(key, recurse=False, to=index, expected=2**40),
+            PurgeHistory(key, recurse=False),
+            DeleteKeys(key, key),
+            DeleteTree(f"{name}/"),
+            ReplaceIntention(f"{name}-moved", source=self.source, old_id=id_),
+            DeleteIntention(f"{name}-moved", "web"),
+            SetServiceIntentions(rules),
+            SetServiceIntentions(replace(rules, sources=(self.source,)), restores=True),
+            SetManualVirtualIPs(name, (self.address,)),
             entry("jwt-provider", name, JSONWebKeySet=JWKS),
             *(
-                c.DeleteConfigEntry(kind, name)
+                DeleteConfigEntry(kind, name)
                 for kind in ("jwt-provider", "tcp-route", "api-gateway", "service-resolver")
             ),
-            c.PurgeEntry("service-resolver", name),
-            c.DeleteQuery(id_),
-            c.RecordAudit((AuditEvent("", "", "read", (name,), denied=True),)),
-            c.TakeSerial(id_),
-            c.ExpireTokens(),
-            c.DeleteBindingRule(id_),
-            c.DeleteAuthMethod(name),
-            c.DeleteToken(id_),
-            c.DeleteRole(id_),
-            c.DeletePolicy(id_),
-            c.CopyPolicies((self.policy,)),
-            c.CopyRoles((self.role,)),
-            c.CopyTokens((self.token,)),
-            c.DeregisterEntity(name, check_id=name),
-            c.DeregisterEntity(name, service_id=name),
-            c.DeregisterEntity(name),
-            c.RecordAbsences("dc1", {name: 60}),
-            c.ReplaceHostKey("dc1", name, name, id_, host_records.tokens_for(id_)),
-            c.ConfirmHostKey("dc1", name, id_),
-            c.RemoveHost("dc1", name),
-            c.DeleteInvitations((host_records.invite(name).invitation.id,)),
+            PurgeEntry("service-resolver", name),
+            DeleteQuery(id_),
+            RecordAudit((AuditEvent("", "", "read", (name,), denied=True),)),
+            TakeSerial(id_),
+            ExpireTokens(),
+            DeleteBindingRule(id_),
+            DeleteAuthMethod(name),
+            DeleteToken(id_),
+            DeleteRole(id_),
+            DeletePolicy(id_),
+            CopyPolicies((self.policy,)),
+            CopyRoles((self.role,)),
+            CopyTokens((self.token,)),
+            DeregisterEntity(name, check_id=name),
+            DeregisterEntity(name, service_id=name),
+            DeregisterEntity(name),
+            RecordAbsences("dc1", {name: 60}),
+            ReplaceHostKey("dc1", name, name, id_, host_records.tokens_for(id_)),
+            ConfirmHostKey("dc1", name, id_),
+            RemoveHost("dc1", name),
+            DeleteInvitations((host_records.invite(name).invitation.id,)),
         ]
 
     def requests(self, index):

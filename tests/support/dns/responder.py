@@ -11,7 +11,8 @@ from lictor.dns.recursors import Recursors
 from lictor.dns.responder import Responder
 from lictor.dns.zone import Zone
 from lictor.registry.errors import NoLeader
-from lictor.registry.model.commands import DeregisterEntity, SetQuery, UpdateCoordinates
+from lictor.registry.model.commands.catalog import DeregisterEntity, UpdateCoordinates
+from lictor.registry.model.commands.prepared_queries import SetQuery
 from lictor.registry.rpc.protocol import Area
 from support.catalog import Log, coordinate
 from support.prepared_queries import query

@@ -13,16 +13,21 @@ from lictor.registry.http.routing.errors import bad_request, checked_uuid
 from lictor.registry.http.routing.outcomes import Ask, Reply
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.route_options import BLOCKING
-from lictor.registry.model import questions as q
 from lictor.registry.model.acl import AuthMethod, BindingRule
-from lictor.registry.model.commands import (
-    Command,
+from lictor.registry.model.commands.acl import (
     DeleteAuthMethod,
     DeleteBindingRule,
     SetAuthMethod,
     SetBindingRule,
 )
-from lictor.registry.model.operator import LogIn, LogOut
+from lictor.registry.model.commands.base import Command
+from lictor.registry.model.operator.tokens import LogIn, LogOut
+from lictor.registry.model.questions.acl import (
+    ListAuthMethods,
+    ListBindingRules,
+    ReadAuthMethod,
+    ReadBindingRule,
+)
 from lictor.registry.state.commands.acl.tokens import MAX_TOKEN_TTL
 from lictor.runtime.interfaces import uuid4
 
@@ -49,13 +54,13 @@ _METHODS: Final = records(
 @route("GET", "/v1/acl/auth-methods", acl="acl:read", reads=BLOCKING, listing=_METHODS)
 def list_auth_methods(_: Request) -> Ask[list[AuthMethodListEntry]]:
     """List auth methods, without their configuration."""
-    return read_list(q.ListAuthMethods(), listed_method)
+    return read_list(ListAuthMethods(), listed_method)
 
 
 @route("GET", "/v1/acl/auth-method/{name}", acl="acl:read", reads=BLOCKING)
 def read_auth_method(request: Request) -> Ask[AuthMethodResponse]:
     """Read an auth method."""
-    return one_or_none(q.ReadAuthMethod(request.required(NO_NAME)), auth_method)
+    return one_or_none(ReadAuthMethod(request.required(NO_NAME)), auth_method)
 
 
 @route("PUT", "/v1/acl/auth-method", acl="acl:write", body=AuthMethodBody)
@@ -70,7 +75,7 @@ async def write_auth_method(request: Request) -> Reply[AuthMethodResponse]:
     if body.type == "aws-iam":
         raise Refused(f'Type "aws-iam": {unsupported.AWS_IAM.reason}')
     name = body.name or request.rest
-    old = (await request.server.read(q.ReadAuthMethod(name))).value if name else None
+    old = (await request.server.read(ReadAuthMethod(name))).value if name else None
     record = AuthMethod(
         name=name,
         type=body.type or (old.type if old is not None else ""),
@@ -87,7 +92,7 @@ async def write_auth_method(request: Request) -> Reply[AuthMethodResponse]:
     if not problem and record.token_name_format:
         problem = token_name_problem(record)
     command = SetAuthMethod(record, problem, long_lived=body.max_token_ttl > MAX_TOKEN_TTL)
-    return await written(request, command, q.ReadAuthMethod, auth_method)
+    return await written(request, command, ReadAuthMethod, auth_method)
 
 
 @route("DELETE", "/v1/acl/auth-method/{name}", acl="acl:write")
@@ -111,14 +116,14 @@ _RULES: Final = records(
 )
 def list_binding_rules(request: Request) -> Ask[list[BindingRule]]:
     """List binding rules, optionally those of one ``?authmethod``."""
-    return read_list(q.ListBindingRules(request.query.get("authmethod") or ""), lambda rule: rule)
+    return read_list(ListBindingRules(request.query.get("authmethod") or ""), lambda rule: rule)
 
 
 @route("GET", "/v1/acl/binding-rule/{id}", acl="acl:read", reads=BLOCKING)
 def read_binding_rule(request: Request) -> Ask[BindingRule]:
     """Read a binding rule."""
     id_ = checked_uuid(request.required(NO_RULE), "binding rule")
-    return one_or_none(q.ReadBindingRule(id_), lambda rule: rule)
+    return one_or_none(ReadBindingRule(id_), lambda rule: rule)
 
 
 @route("PUT", "/v1/acl/binding-rule", acl="acl:write", body=BindingRuleBody)
@@ -133,7 +138,7 @@ async def write_binding_rule(request: Request) -> Reply[BindingRule]:
         raise Refused("the binding rule's ID in the path is not a UUID")
     server, method = request.server, body.auth_method
     if id_ and not method:
-        old = (await server.read(q.ReadBindingRule(id_.lower()))).value
+        old = (await server.read(ReadBindingRule(id_.lower()))).value
         method = old.auth_method if old is not None else ""
     record = BindingRule(
         id=id_.lower() or uuid4(request.context.runtime.rng),
@@ -146,12 +151,12 @@ async def write_binding_rule(request: Request) -> Reply[BindingRule]:
         create_index=0,
         modify_index=0,
     )
-    by = (await server.read(q.ReadAuthMethod(method))).value if method else None
+    by = (await server.read(ReadAuthMethod(method))).value if method else None
     problem = await request.offload(rule_problem, record, by) if by is not None else ""
     command = SetBindingRule(
         record, exists=bool(id_), problem=problem, binds_policy=body.bind_type == "policy"
     )
-    return await written(request, command, q.ReadBindingRule, lambda rule: rule)
+    return await written(request, command, ReadBindingRule, lambda rule: rule)
 
 
 @route("DELETE", "/v1/acl/binding-rule/{id}", acl="acl:write")

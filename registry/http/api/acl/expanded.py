@@ -18,7 +18,7 @@ from lictor.registry.http.routing.outcomes import Reply
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.response import index_headers
 from lictor.registry.model.acl import ACLRole, ACLToken, TemplatedPolicy, Variables
-from lictor.registry.model.questions import ReadPolicy, ReadRights, ReadRole, ReadToken
+from lictor.registry.model.questions.acl import ReadPolicy, ReadRights, ReadRole, ReadToken
 
 from .responses import ExpandedToken, policy, role, token
 from .routes import NOT_FOUND

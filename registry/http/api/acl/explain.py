@@ -12,7 +12,7 @@ from lictor.registry.http.routing.errors import StatusError, bad_request
 from lictor.registry.http.routing.outcomes import Reply
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
-from lictor.registry.model.questions import ReadRights
+from lictor.registry.model.questions.acl import ReadRights
 from lictor.registry.model.records import Record
 from lictor.registry.queries.token_resolver import Granted
 

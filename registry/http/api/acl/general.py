@@ -12,7 +12,7 @@ from lictor.registry.http.routing.options import check_datacenter
 from lictor.registry.http.routing.outcomes import Reply
 from lictor.registry.http.routing.request import Request
 from lictor.registry.limits import input_limits
-from lictor.registry.model.operator import ReadReplication, Replication
+from lictor.registry.model.operator.federation import ReadReplication, Replication
 from lictor.registry.model.records import Record
 
 from . import auth_methods, legacy, policies, templated, tokens

@@ -21,8 +21,8 @@ from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.route_options import AUDIT_DENIED_SECRET_PATH, BLOCKING
 from lictor.registry.limits import input_limits
 from lictor.registry.model.acl import ANONYMOUS_SECRET, MANAGEMENT_ID, ACLToken, Link
-from lictor.registry.model.commands import DeleteToken, SetToken
-from lictor.registry.model.questions import ListTokens, ReadOwnToken, ReadToken
+from lictor.registry.model.commands.acl import DeleteToken, SetToken
+from lictor.registry.model.questions.acl import ListTokens, ReadOwnToken, ReadToken
 from lictor.registry.model.records import Record
 from lictor.registry.queries.answer import Answer
 from lictor.runtime.interfaces import uuid4

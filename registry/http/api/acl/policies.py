@@ -16,8 +16,9 @@ from lictor.registry.http.routing.outcomes import Ask, Reply
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.route_options import BLOCKING
 from lictor.registry.model.acl import ACLPolicy, ACLRole
-from lictor.registry.model.commands import Command, DeletePolicy, DeleteRole, SetPolicy, SetRole
-from lictor.registry.model.questions import ListPolicies, ListRoles, ReadPolicy, ReadRole
+from lictor.registry.model.commands.acl import DeletePolicy, DeleteRole, SetPolicy, SetRole
+from lictor.registry.model.commands.base import Command
+from lictor.registry.model.questions.acl import ListPolicies, ListRoles, ReadPolicy, ReadRole
 from lictor.runtime.interfaces import uuid4
 
 from .bodies import (

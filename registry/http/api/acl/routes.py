@@ -16,8 +16,9 @@ from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.route_options import AUDIT_DENIED, RPC_WITH_INDEX
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.limits.rate_limits import retry_overloaded
-from lictor.registry.model.commands import AnyCommand
-from lictor.registry.model.questions import Question, ReadPolicy, ReadRole, ReadToken
+from lictor.registry.model.commands.log_entry import AnyCommand
+from lictor.registry.model.questions.acl import ReadPolicy, ReadRole, ReadToken
+from lictor.registry.model.questions.base import Question
 from lictor.registry.queries.answer import Answer
 
 T = TypeVar("T")

@@ -10,8 +10,8 @@ from lictor.registry.http.routing.outcomes import Reply
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.model.agent_health import token_mark
-from lictor.registry.model.operator import Agents, ListAgents
-from lictor.registry.model.questions import ChecksInState
+from lictor.registry.model.operator.agents import Agents, ListAgents
+from lictor.registry.model.questions.catalog import ChecksInState
 from lictor.registry.model.records import CRITICAL, SERF_HEALTH
 
 route = RouteTable("lictor", since="lictor", namespaced=False)

@@ -18,9 +18,9 @@ from lictor.registry.http.routing.outcomes import Ask, Reply
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.route_options import BLOCKING
 from lictor.registry.model.acl import ACLToken
-from lictor.registry.model.commands import DeleteToken, SetToken
-from lictor.registry.model.operator import BootstrapToken
-from lictor.registry.model.questions import ListTokens, ReadOwnToken, ReadToken
+from lictor.registry.model.commands.acl import DeleteToken, SetToken
+from lictor.registry.model.operator.tokens import BootstrapToken
+from lictor.registry.model.questions.acl import ListTokens, ReadOwnToken, ReadToken
 from lictor.registry.state.commands.acl.tokens import MAX_TOKEN_TTL
 from lictor.runtime.interfaces import uuid4
 

@@ -15,7 +15,7 @@ from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.route_options import BLOCKING, NOT_AUDITED, RPC_WITH_INDEX
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.membership.coordinates import Coordinate
-from lictor.registry.model.questions import ListCoordinates, ReadCoordinates
+from lictor.registry.model.questions.catalog import ListCoordinates, ReadCoordinates
 from lictor.registry.model.records import NodeCoordinate, Record
 from lictor.registry.queries.answer import Answer
 

@@ -23,8 +23,15 @@ from lictor.registry.http.routing.route_options import (
     RPC_WITH_CONSISTENCY,
 )
 from lictor.registry.http.routing.routes import RouteTable
-from lictor.registry.model import questions as q
-from lictor.registry.model.commands import Command
+from lictor.registry.model.commands.base import Command
+from lictor.registry.model.questions.catalog import (
+    ListNodes,
+    ListNodeServices,
+    NameServices,
+    NodeServices,
+    ServiceInstances,
+)
+from lictor.registry.model.questions.mesh import ListGatewayServices
 from lictor.registry.state.mesh_config import GatewayService
 
 from . import register as catalog_register
@@ -123,9 +130,9 @@ async def _both(
     query=("near", "node-meta"),
     listing=Listing(caseless("Node"), NODE_FIELDS),
 )
-def list_nodes(request: Request) -> q.ListNodes:
+def list_nodes(request: Request) -> ListNodes:
     """List nodes."""
-    return q.ListNodes(node_meta(request.query))
+    return ListNodes(node_meta(request.query))
 
 
 @route(
@@ -136,9 +143,9 @@ def list_nodes(request: Request) -> q.ListNodes:
     query=("node-meta",),
     listing=Listing(by_text, CATALOG_SERVICE_FIELDS, is_map=True),
 )
-def name_services(request: Request) -> q.NameServices:
+def name_services(request: Request) -> NameServices:
     """List service names, each with its tags."""
-    return q.NameServices(node_meta(request.query))
+    return NameServices(node_meta(request.query))
 
 
 _INSTANCES: Final = Listing(caseless("Node", "ServiceID"), CATALOG_SERVICE_FIELDS)
@@ -152,7 +159,7 @@ _INSTANCES: Final = Listing(caseless("Node", "ServiceID"), CATALOG_SERVICE_FIELD
     query=("near", "node-meta", "tag", "merge-central-config"),
     listing=_INSTANCES,
 )
-def list_instances(request: Request) -> q.ServiceInstances:
+def list_instances(request: Request) -> ServiceInstances:
     """List a service's instances, regardless of health."""
     return _instances(request, connect=False)
 
@@ -165,13 +172,13 @@ def list_instances(request: Request) -> q.ServiceInstances:
     query=("near", "node-meta", "merge-central-config"),
     listing=_INSTANCES,
 )
-def list_connect_instances(request: Request) -> q.ServiceInstances:
+def list_connect_instances(request: Request) -> ServiceInstances:
     """List a service's mesh-capable instances."""
     return _instances(request, connect=True)
 
 
-def _instances(request: Request, *, connect: bool) -> q.ServiceInstances:
-    return q.ServiceInstances(
+def _instances(request: Request, *, connect: bool) -> ServiceInstances:
+    return ServiceInstances(
         request.required(MISSING_SERVICE),
         tags=() if connect else tuple(request.query.all("tag")),  # Consul ignores them too
         node_meta=node_meta(request.query),
@@ -184,9 +191,9 @@ _SERVICES_BY_ID: Final = Listing(by_text, SERVICE_FIELDS, within="Services", is_
 
 
 @route("GET", "/v1/catalog/node/{node}", acl="node:read", reads=DISCOVERY, listing=_SERVICES_BY_ID)
-def read_node(request: Request) -> q.NodeServices:
+def read_node(request: Request) -> NodeServices:
     """Read a node, by name or UUID, with its service instances keyed by ID."""
-    return q.NodeServices(request.required(MISSING_NODE))
+    return NodeServices(request.required(MISSING_NODE))
 
 
 _SERVICES: Final = Listing(caseless("ID"), SERVICE_FIELDS, within="Services")
@@ -200,9 +207,9 @@ _SERVICES: Final = Listing(caseless("ID"), SERVICE_FIELDS, within="Services")
     query=("merge-central-config",),
     listing=_SERVICES,
 )
-def list_node_services(request: Request) -> q.ListNodeServices:
+def list_node_services(request: Request) -> ListNodeServices:
     """Read a node, by name or UUID, with its service instances as a list."""
-    return q.ListNodeServices(
+    return ListNodeServices(
         request.required(MISSING_NODE), merged="merge-central-config" in request.query
     )
 
@@ -233,6 +240,6 @@ def list_gateway_services(request: Request) -> Ask[list[GatewayService] | None]:
     gateway = request.required("the path must end in a gateway name")
     nothing = b"null" if request.context.tokens is None else b"[]"  # as after ACL filtering
     return Ask(
-        q.ListGatewayServices(gateway),
+        ListGatewayServices(gateway),
         lambda answer: Reply(200, answer.body if answer.value else nothing, JSON),
     )

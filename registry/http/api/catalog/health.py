@@ -16,7 +16,12 @@ from lictor.registry.http.routing.route_options import (
     RPC_WITH_CONSISTENCY,
 )
 from lictor.registry.http.routing.routes import RouteTable
-from lictor.registry.model import questions as q
+from lictor.registry.model.questions.catalog import (
+    ChecksInState,
+    NodeChecks,
+    ServiceChecks,
+    ServiceHealth,
+)
 
 MISSING_SERVICE = "the path must end in a service name"
 
@@ -32,9 +37,9 @@ _CHECKS: Final = Listing(caseless("Node", "CheckID"), CHECK_FIELDS)
 
 
 @route("GET", "/v1/health/node/{node}", acl="node:read", reads=DISCOVERY, listing=_CHECKS)
-def list_node_checks(request: Request) -> q.NodeChecks:
+def list_node_checks(request: Request) -> NodeChecks:
     """List a node's checks."""
-    return q.NodeChecks(request.required("the path must end in a node name"))
+    return NodeChecks(request.required("the path must end in a node name"))
 
 
 @route(
@@ -45,9 +50,9 @@ def list_node_checks(request: Request) -> q.NodeChecks:
     query=("near", "node-meta"),
     listing=_CHECKS,
 )
-def list_service_checks(request: Request) -> q.ServiceChecks:
+def list_service_checks(request: Request) -> ServiceChecks:
     """List the checks of a service's instances."""
-    return q.ServiceChecks(request.required(MISSING_SERVICE), node_meta(request.query))
+    return ServiceChecks(request.required(MISSING_SERVICE), node_meta(request.query))
 
 
 @route(
@@ -58,9 +63,9 @@ def list_service_checks(request: Request) -> q.ServiceChecks:
     query=("near", "node-meta"),
     listing=_CHECKS,
 )
-def list_checks_in_state(request: Request) -> q.ChecksInState:
+def list_checks_in_state(request: Request) -> ChecksInState:
     """List the checks with a status; ``any`` lists all."""
-    return q.ChecksInState(
+    return ChecksInState(
         request.required("the path must end in a status: any, passing, warning or critical"),
         node_meta(request.query),
     )
@@ -77,7 +82,7 @@ _HEALTH: Final = Listing(caseless("Node.Node", "Service.ID"), HEALTH_FIELDS)
     query=("near", "node-meta", "tag", "passing", "merge-central-config"),
     listing=_HEALTH,
 )
-def list_service_health(request: Request) -> q.ServiceHealth:
+def list_service_health(request: Request) -> ServiceHealth:
     """List a service's instances with their checks."""
     return service_health(request, connect=False)
 
@@ -90,7 +95,7 @@ def list_service_health(request: Request) -> q.ServiceHealth:
     query=("near", "node-meta", "passing", "merge-central-config"),
     listing=_HEALTH,
 )
-def list_connect_health(request: Request) -> q.ServiceHealth:
+def list_connect_health(request: Request) -> ServiceHealth:
     """List a service's mesh-capable instances with their checks."""
     return service_health(request, connect=True)
 
@@ -103,18 +108,18 @@ def list_connect_health(request: Request) -> q.ServiceHealth:
     query=("near", "node-meta", "tag", "passing", "merge-central-config"),
     listing=_HEALTH,
 )
-def list_ingress_health(request: Request) -> q.ServiceHealth:
+def list_ingress_health(request: Request) -> ServiceHealth:
     """List the ingress gateways for a service with their checks."""
     return service_health(request, connect=False, ingress=True)
 
 
-def service_health(request: Request, *, connect: bool, ingress: bool = False) -> q.ServiceHealth:
+def service_health(request: Request, *, connect: bool, ingress: bool = False) -> ServiceHealth:
     """The question of a request for a service's instances."""
     name = request.required(MISSING_SERVICE)
     # Consul's agent validates ?passing last, after the servers have responded
     check_datacenter(request.query, request.config.datacenter)
     compile_filter(request.query.get("filter"), HEALTH_FIELDS)
-    return q.ServiceHealth(
+    return ServiceHealth(
         name,
         tags=() if connect else tuple(request.query.all("tag")),  # Consul ignores them too
         node_meta=node_meta(request.query),

@@ -24,7 +24,8 @@ from lictor.registry.http.routing.response import index_headers
 from lictor.registry.http.routing.route_options import RPC, Reads
 from lictor.registry.http.routing.routes import Options, RouteTable
 from lictor.registry.limits.budget import metered
-from lictor.registry.model import questions as q
+from lictor.registry.model.questions.catalog import ServiceHealth
+from lictor.registry.model.questions.wrappers import Filtered
 from lictor.registry.model.records import CheckServiceNode, Record
 from lictor.registry.queries.answer import Answer
 from lictor.registry.queries.blocking import deadline, is_invalidated
@@ -85,14 +86,14 @@ async def list_connect_changes(request: Request) -> Ask[InstanceChanges] | Rende
 
 
 async def _changes(
-    request: Request, plain: q.ServiceHealth
+    request: Request, plain: ServiceHealth
 ) -> Ask[InstanceChanges] | Render[InstanceChanges]:
     """Block until the list differs from the base, also if only the token's rights have changed."""
     context, read, expression = request.context, request.read_options, request.query.get("filter")
     server, clock = context.server, context.runtime.clock
     if request.config.discovery_max_stale:
         read = options.discovery(read, request.query, request.config.discovery_max_stale)
-    question = q.Filtered(plain, expression) if expression else plain
+    question = Filtered(plain, expression) if expression else plain
     sent = _SentLists(request)
     until = deadline(read.wait, context.runtime)
     blocks_on_index = read.index and not request.query.get("since")

@@ -20,8 +20,14 @@ from lictor.registry.http.routing.pagination import Listing
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.route_options import BLOCKING, RPC_WITH_INDEX
 from lictor.registry.http.routing.routes import RouteTable
-from lictor.registry.model import questions as q
-from lictor.registry.model.questions import length_of
+from lictor.registry.model.questions.base import length_of
+from lictor.registry.model.questions.catalog import DumpNode, DumpNodes, DumpServices
+from lictor.registry.model.questions.mesh import (
+    DumpGateway,
+    GatewayIntentions,
+    NameExported,
+    ReadTopology,
+)
 from lictor.registry.model.records import CRITICAL, PASSING, WARNING, HealthCheck, Record
 from lictor.registry.model.responses import Neighbour, NodeDump, Topology
 from lictor.registry.queries.answer import Answer
@@ -53,17 +59,17 @@ route = RouteTable(
     namespaced=False,
     listing=Listing(caseless("Node"), DUMP_FIELDS),
 )
-def list_nodes(request: Request) -> q.DumpNodes:
+def list_nodes(request: Request) -> DumpNodes:
     """List nodes with their service instances and checks."""
     refuse_namespace(request.query, request.headers)  # unusually, after the read options
-    return q.DumpNodes()
+    return DumpNodes()
 
 
 @route("GET", "/v1/internal/ui/node/{node}", acl="node:read", reads=BLOCKING, namespaced=False)
 def read_node(request: Request) -> Ask[NodeDump]:
     """Read a node with its service instances and checks."""
     refuse_namespace(request.query, request.headers)
-    return Ask(q.DumpNode(request.required("the path must end in a node name")), _present_node)
+    return Ask(DumpNode(request.required("the path must end in a node name")), _present_node)
 
 
 def _present_node(answer: Answer) -> Reply[NodeDump]:
@@ -95,7 +101,7 @@ def list_services(request: Request) -> Ask[list[ServiceSummary]]:
         latest.put(key, encoded, size + 2 * len(encoded.body))
         return Reply(200, encoded.body, JSON)
 
-    return Ask(q.DumpServices(), present)
+    return Ask(DumpServices(), present)
 
 
 _SUMMARIES: Final = records(
@@ -139,7 +145,7 @@ def list_gateway_services(request: Request) -> Ask[list[ServiceSummary]]:
             ]
         )
 
-    return Ask(q.DumpGateway(gateway), present)
+    return Ask(DumpGateway(gateway), present)
 
 
 def _addresses(linked: Iterable[LinkedInstances], datacenter: str, domain: str) -> Iterator[str]:
@@ -238,7 +244,7 @@ class CatalogOverview(TypedDict):
 )
 def list_gateway_intentions(request: Request) -> Ask[list[Intention]]:
     """List the intentions that match a gateway's services, in order of precedence."""
-    question = q.GatewayIntentions(request.required("the path must end in a gateway name"))
+    question = GatewayIntentions(request.required("the path must end in a gateway name"))
     return Ask(question, lambda answer: Reply.of(intentions(answer.value)))
 
 
@@ -279,7 +285,7 @@ def read_topology(request: Request) -> Ask[ServiceTopology]:
             }
         )
 
-    return Ask(q.ReadTopology(name, config.datacenter, config.default_allow), present)
+    return Ask(ReadTopology(name, config.datacenter, config.default_allow), present)
 
 
 @route(
@@ -292,7 +298,7 @@ def read_topology(request: Request) -> Ask[ServiceTopology]:
 )
 def read_overview(_: Request) -> Ask[CatalogOverview]:
     """Count nodes, service instances and checks by health status."""
-    return Ask(q.DumpNodes(), lambda answer: Reply.of(_overview(answer.value)))
+    return Ask(DumpNodes(), lambda answer: Reply.of(_overview(answer.value)))
 
 
 def _overview(dumps: Iterable[NodeDump]) -> CatalogOverview:
@@ -339,7 +345,7 @@ def _counted(by_name: dict[str, Counter[str]]) -> list[HealthSummary]:
 )
 def list_exported(request: Request) -> Ask[list[ExportedName]]:
     """List the services in the ``exported-services`` config entry."""
-    question = q.NameExported(request.query.get("peer"))
+    question = NameExported(request.query.get("peer"))
     return Ask(
         question, lambda answer: Reply.of([ExportedName(name=name) for name in answer.value])
     )

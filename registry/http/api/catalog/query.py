@@ -37,7 +37,7 @@ from lictor.registry.http.routing.route_options import (
 )
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.limits import input_limits
-from lictor.registry.model.commands import DeleteQuery, SetQuery
+from lictor.registry.model.commands.prepared_queries import DeleteQuery, SetQuery
 from lictor.registry.model.prepared_query import (
     PreparedQuery,
     QueryDNS,
@@ -45,7 +45,7 @@ from lictor.registry.model.prepared_query import (
     QueryService,
     QueryTemplate,
 )
-from lictor.registry.model.questions import ExplainQuery, ListQueries, ReadQuery
+from lictor.registry.model.questions.prepared_queries import ExplainQuery, ListQueries, ReadQuery
 from lictor.registry.model.records import CheckServiceNode, Record
 from lictor.registry.queries.acl_filter import HIDDEN
 from lictor.registry.queries.answer import Answer

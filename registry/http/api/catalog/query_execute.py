@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from lictor.registry.errors import MustWait, RegistryError
 from lictor.registry.http.routing.options import fresh_enough
 from lictor.registry.http.routing.request import Request
-from lictor.registry.model.questions import Mode, Question
+from lictor.registry.model.questions.base import Mode, Question
 from lictor.registry.queries.prepared.execute import (
     Caller,
     Execution,

@@ -17,7 +17,7 @@ from lictor.registry.compat.error_text import problem_list
 from lictor.registry.errors import Refused
 from lictor.registry.http.routing.options import UnknownDatacenter
 from lictor.registry.limits import input_limits
-from lictor.registry.model.commands import DeregisterEntity, RegisterEntity
+from lictor.registry.model.commands.catalog import DeregisterEntity, RegisterEntity
 from lictor.registry.model.definitions import ConnectDefinition, ServiceDefinition
 from lictor.registry.model.records import (
     CRITICAL,

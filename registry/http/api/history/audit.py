@@ -10,8 +10,8 @@ from lictor.registry.http.routing.past import moment
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.route_options import BLOCKING
 from lictor.registry.http.routing.routes import RouteTable
-from lictor.registry.model import questions as q
 from lictor.registry.model.audit import MAX_TEXT, OUTCOMES, AuditPage, AuditRecord
+from lictor.registry.model.questions.history import ReadAudit, SearchAudit
 from lictor.registry.queries.answer import Answer
 
 from .revisions import limit_of
@@ -54,7 +54,7 @@ def read_audit(request: Request) -> Ask[list[HashedAuditRecord]]:
         # the charset turns off pretty-printing: the hashes cover these very bytes
         return Reply(200, b"[%b]" % b",\n".join(page.lines), f"{JSON}; charset=utf-8")
 
-    question = q.ReadAudit(_seq(request, "after"), limit_of(request), "all" in request.query)
+    question = ReadAudit(_seq(request, "after"), limit_of(request), "all" in request.query)
     return Ask(question, present)
 
 
@@ -75,12 +75,12 @@ def read_audit(request: Request) -> Ask[list[HashedAuditRecord]]:
         "limit",
     ),
 )
-def search_audit(request: Request) -> q.SearchAudit:
+def search_audit(request: Request) -> SearchAudit:
     """Search the whole audit log; return the newest matches, oldest first."""
     outcome = request.query.get("outcome")
     if outcome and outcome not in OUTCOMES:
         raise bad_request(f"Invalid outcome: it must be one of {', '.join(OUTCOMES)}")
-    return q.SearchAudit(
+    return SearchAudit(
         limit_of(request),
         object=_text(request, "object"),
         accessor=_text(request, "accessor"),

@@ -16,16 +16,22 @@ from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.route_options import AUDIT_DENIED, BLOCKING
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.limits import input_limits
-from lictor.registry.model import questions as q
-from lictor.registry.model.commands import (
-    AnyCommand,
+from lictor.registry.model.commands.history import PurgeEntry, PurgeHistory, RollBackKeys
+from lictor.registry.model.commands.log_entry import AnyCommand
+from lictor.registry.model.commands.mesh import (
     DeleteConfigEntry,
-    PurgeEntry,
-    PurgeHistory,
-    RollBackKeys,
     SetConfigEntry,
     SetServiceIntentions,
 )
+from lictor.registry.model.questions.history import (
+    ListKeyEvents,
+    ListRevisions,
+    PlanRollback,
+    ReadHistoryStatus,
+    ReadTimeline,
+)
+from lictor.registry.model.questions.mesh import ReadConfigEntry
+from lictor.registry.model.questions.wrappers import At
 from lictor.registry.model.records import ServiceIntentions
 from lictor.registry.queries.handlers.history import KV, MAX_LIMIT
 from lictor.registry.state.commands.mesh.route_age import age_of
@@ -48,15 +54,15 @@ route = RouteTable(
 
 
 @route("GET", "/v1/lictor/history", acl="public", reads=BLOCKING)
-def read_status(request: Request) -> q.ReadHistoryStatus:
+def read_status(request: Request) -> ReadHistoryStatus:
     """Read the oldest index and time of the history, its size, and what fills it."""
-    return q.ReadHistoryStatus()
+    return ReadHistoryStatus()
 
 
 @route("GET", "/v1/lictor/history/kv/{key}", acl="key:read", reads=BLOCKING, query=("limit",))
-def list_key_revisions(request: Request) -> q.ListRevisions:
+def list_key_revisions(request: Request) -> ListRevisions:
     """List a key's revisions, newest first."""
-    return q.ListRevisions(KV, request.required(MISSING_KEY), limit_of(request))
+    return ListRevisions(KV, request.required(MISSING_KEY), limit_of(request))
 
 
 @route(
@@ -66,9 +72,9 @@ def list_key_revisions(request: Request) -> q.ListRevisions:
     reads=BLOCKING,
     query=("limit", "page"),
 )
-def list_folder_changes(request: Request) -> q.ListKeyEvents:
+def list_folder_changes(request: Request) -> ListKeyEvents:
     """List the changes of the keys below a prefix, newest first, without their values."""
-    return q.ListKeyEvents(request.rest, False, limit_of(request), *_page(request))  # noqa: FBT003
+    return ListKeyEvents(request.rest, False, limit_of(request), *_page(request))  # noqa: FBT003
 
 
 @route(
@@ -78,9 +84,9 @@ def list_folder_changes(request: Request) -> q.ListKeyEvents:
     reads=BLOCKING,
     query=("limit", "page"),
 )
-def list_deleted_keys(request: Request) -> q.ListKeyEvents:
+def list_deleted_keys(request: Request) -> ListKeyEvents:
     """List the deleted keys below a prefix, newest first; ``PreviousIndex`` restores one."""
-    return q.ListKeyEvents(request.rest, True, limit_of(request), *_page(request))  # noqa: FBT003
+    return ListKeyEvents(request.rest, True, limit_of(request), *_page(request))  # noqa: FBT003
 
 
 @route("DELETE", "/v1/lictor/history/kv/{key}", acl="key:write", query=("recurse",))
@@ -93,9 +99,9 @@ def purge_key(request: Request) -> Propose[int]:
 @route(
     "GET", "/v1/lictor/history/config/{entry}", acl="service:read", reads=BLOCKING, query=("limit",)
 )
-def list_entry_revisions(request: Request) -> q.ListRevisions:
+def list_entry_revisions(request: Request) -> ListRevisions:
     """List the revisions of the config entry ``kind/name``, newest first."""
-    return q.ListRevisions(*_entry(request), limit_of(request))
+    return ListRevisions(*_entry(request), limit_of(request))
 
 
 @route("DELETE", "/v1/lictor/history/config/{entry}", acl="service:write")
@@ -114,19 +120,17 @@ def purge_entry(request: Request) -> Propose[int]:
     reads=BLOCKING,
     query=("limit",),
 )
-def read_timeline(request: Request) -> q.ReadTimeline:
+def read_timeline(request: Request) -> ReadTimeline:
     """List the status changes of a service's checks and those of its nodes, newest first."""
-    return q.ReadTimeline(
-        request.required("the path must end in a service name"), limit_of(request)
-    )
+    return ReadTimeline(request.required("the path must end in a service name"), limit_of(request))
 
 
 @route(
     "GET", "/v1/lictor/rollback/kv/{key}", acl="key:read", reads=BLOCKING, query=("to", "recurse")
 )
-def plan_rollback(request: Request) -> q.PlanRollback:
+def plan_rollback(request: Request) -> PlanRollback:
     """List how a key, or with ``?recurse`` a prefix, differs from what it was at ``?to``."""
-    return q.PlanRollback(*_keys(request), *moment(request.query.get("to"), "to"))
+    return PlanRollback(*_keys(request), *moment(request.query.get("to"), "to"))
 
 
 @route("PUT", "/v1/lictor/rollback/kv/{key}", acl="key:write", query=("to", "recurse", "cas"))
@@ -154,8 +158,8 @@ async def roll_back_entry(request: Request) -> Reply[bool]:
     to, (cas, time) = (moment(request.query.get(each), each) for each in ("to", "cas"))
     if time:
         raise bad_request("?cas must be the entry's modify index, or 0 if it does not exist")
-    question = q.ReadConfigEntry(kind, name, as_stored=True)
-    past = (await request.server.read(q.At(question, *to))).value
+    question = ReadConfigEntry(kind, name, as_stored=True)
+    past = (await request.server.read(At(question, *to))).value
     command: AnyCommand
     if past is None:
         command = DeleteConfigEntry(kind, name, cas)

@@ -19,7 +19,7 @@ from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.limits.budget import metered
 from lictor.registry.model.history import ChangePage
-from lictor.registry.model.questions import ReadChanges
+from lictor.registry.model.questions.history import ReadChanges
 from lictor.registry.queries.answer import Answer
 
 MAX_SELECTORS: Final = 64

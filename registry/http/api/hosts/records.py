@@ -17,7 +17,7 @@ from lictor.registry.http.routing.route_options import (
     BLOCKING,
 )
 from lictor.registry.http.routing.routes import RouteTable
-from lictor.registry.model.commands import DeleteInvitations
+from lictor.registry.model.commands.hosts import DeleteInvitations
 from lictor.registry.model.host_api import (
     Adoption,
     AdoptionResult,
@@ -28,8 +28,8 @@ from lictor.registry.model.host_api import (
     NewInvitation,
 )
 from lictor.registry.model.hosts import INVITATION_ID, UNMANAGED
-from lictor.registry.model.operator import InviteHost
-from lictor.registry.model.questions import ListHosts, ListInvitations, ReadAgentCA
+from lictor.registry.model.operator.hosts import InviteHost
+from lictor.registry.model.questions.cluster import ListHosts, ListInvitations, ReadAgentCA
 from lictor.registry.queries.answer import Answer
 
 _CONFLICTS: Final = {ErrorCode.HOSTS_UNMANAGED, ErrorCode.HOST_NAME_TAKEN, ErrorCode.CONFLICT}

@@ -12,7 +12,7 @@ from lictor.registry.http.routing.outcomes import Reply
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.route_options import AUDIT_DENIED
 from lictor.registry.http.routing.routes import RouteTable
-from lictor.registry.model.operator import ExpelHost, HostRemoval
+from lictor.registry.model.operator.hosts import ExpelHost, HostRemoval
 
 _CONFLICTS: Final = {
     ErrorCode.HOSTS_UNMANAGED,

@@ -37,15 +37,15 @@ from lictor.registry.http.routing.route_options import (
 )
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.limits import input_limits
-from lictor.registry.model.commands import (
-    AnyCommand,
-    Command,
+from lictor.registry.model.commands.base import Command
+from lictor.registry.model.commands.log_entry import AnyCommand
+from lictor.registry.model.commands.mesh import (
     DeleteIntention,
     Ends,
     ReplaceIntention,
     SetIntention,
 )
-from lictor.registry.model.questions import ListIntentions, MatchIntentions, ReadIntention
+from lictor.registry.model.questions.mesh import ListIntentions, MatchIntentions, ReadIntention
 from lictor.registry.model.records import ServiceIntentions, SourceIntention
 from lictor.registry.queries.answer import Answer
 from lictor.runtime.interfaces import uuid4

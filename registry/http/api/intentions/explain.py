@@ -25,7 +25,7 @@ from lictor.registry.http.routing.past import at
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.route_options import Reads
 from lictor.registry.http.routing.routes import RouteTable
-from lictor.registry.model.questions import ReadConfigEntry
+from lictor.registry.model.questions.mesh import ReadConfigEntry
 from lictor.registry.model.records import Record
 
 from .crud import ends, matching_intentions, read_matching

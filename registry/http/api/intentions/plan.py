@@ -22,7 +22,7 @@ from lictor.registry.http.routing.response import FILTERED
 from lictor.registry.http.routing.route_options import VALIDATES_OPTIONS
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.limits import input_limits
-from lictor.registry.model.questions import ListFlows, ListIntentions
+from lictor.registry.model.questions.mesh import ListFlows, ListIntentions
 from lictor.registry.model.records import Record, ServiceIntentions
 
 from .responses import intentions

@@ -8,7 +8,7 @@ from lictor.registry.http.routing.outcomes import Reply
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.response import FILTERED
 from lictor.registry.http.routing.routes import RouteTable
-from lictor.registry.model.operator import ReadTrafficRows, TrafficRows
+from lictor.registry.model.operator.mesh import ReadTrafficRows, TrafficRows
 
 route = RouteTable(
     "lictor",

@@ -44,14 +44,14 @@ from lictor.registry.http.routing.route_options import (
 )
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.limits import input_limits
-from lictor.registry.model.commands import (
-    AnyCommand,
+from lictor.registry.model.commands.log_entry import AnyCommand
+from lictor.registry.model.commands.mesh import (
     DeleteConfigEntry,
     SetConfigEntry,
     SetServiceIntentions,
 )
-from lictor.registry.model.operator import ReadReplication, Replication
-from lictor.registry.model.questions import CompileChain, ListConfigEntries, ReadConfigEntry
+from lictor.registry.model.operator.federation import ReadReplication, Replication
+from lictor.registry.model.questions.mesh import CompileChain, ListConfigEntries, ReadConfigEntry
 from lictor.registry.model.records import AnyConfigEntry, ServiceIntentions
 from lictor.registry.queries.answer import Answer
 

@@ -29,7 +29,7 @@ from lictor.registry.http.routing.route_options import (
     ConsulQuirks,
 )
 from lictor.registry.http.routing.routes import RouteTable
-from lictor.registry.model.questions import MatchIntentions, ReadCAConfiguration, ReadCARoots
+from lictor.registry.model.questions.mesh import MatchIntentions, ReadCAConfiguration, ReadCARoots
 from lictor.registry.model.records import CAConfiguration, Record
 from lictor.registry.model.responses import CARoots
 from lictor.registry.queries.answer import Answer

@@ -14,14 +14,10 @@ from lictor.registry.config_entries.warnings import Read, after_write, before_wr
 from lictor.registry.errors import RegistryError, Unavailable
 from lictor.registry.http.routing.outcomes import Reply
 from lictor.registry.http.routing.request import Request
-from lictor.registry.model.commands import AnyCommand, SetConfigEntry
-from lictor.registry.model.questions import (
-    CompileChain,
-    ListConfigEntries,
-    Mode,
-    Question,
-    ReadConfigEntry,
-)
+from lictor.registry.model.commands.log_entry import AnyCommand
+from lictor.registry.model.commands.mesh import SetConfigEntry
+from lictor.registry.model.questions.base import Mode, Question
+from lictor.registry.model.questions.mesh import CompileChain, ListConfigEntries, ReadConfigEntry
 from lictor.registry.rpc.timeouts import within
 
 log = structlog.get_logger("http")

@@ -8,7 +8,7 @@ from lictor.registry.http.api.agent import acl as agent_acl
 from lictor.registry.http.routing.outcomes import Reply
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
-from lictor.registry.model.questions import ReadConfigEntry
+from lictor.registry.model.questions.mesh import ReadConfigEntry
 
 route = RouteTable("lictor")
 

@@ -14,7 +14,7 @@ from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.route_options import BLOCKING, NOT_AUDITED
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.limits import input_limits
-from lictor.registry.model.questions import ListFlows
+from lictor.registry.model.questions.mesh import ListFlows
 
 MAX_REPORT: Final = input_limits.FLOWS.maximum
 

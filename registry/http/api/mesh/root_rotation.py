@@ -9,12 +9,8 @@ from lictor.registry.http.routing.outcomes import Reply
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.model.mesh_rotation import MeshRotation
-from lictor.registry.model.operator import (
-    AnyOperatorRequest,
-    ReadMeshRotation,
-    RetireMeshRoots,
-    RotateMeshRoot,
-)
+from lictor.registry.model.operator.mesh import ReadMeshRotation, RetireMeshRoots, RotateMeshRoot
+from lictor.registry.model.operator.union import AnyOperatorRequest
 
 ACL: Final = "operator:write,agent:read"
 

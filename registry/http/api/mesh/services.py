@@ -17,8 +17,8 @@ from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.response import index_headers
 from lictor.registry.http.routing.route_options import AUDIT_DENIED, BLOCKING, RPC
 from lictor.registry.http.routing.routes import RouteTable
-from lictor.registry.model.commands import SetManualVirtualIPs
-from lictor.registry.model.questions import NameExported, ReadConfigEntry
+from lictor.registry.model.commands.mesh import SetManualVirtualIPs
+from lictor.registry.model.questions.mesh import NameExported, ReadConfigEntry
 from lictor.registry.model.records import Record
 from lictor.registry.state.commands.mesh.virtual_ips import NETWORK
 

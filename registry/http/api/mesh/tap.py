@@ -19,7 +19,7 @@ from lictor.registry.http.routing.parameters import Parameter
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.route_options import NOT_AUDITED
 from lictor.registry.http.routing.routes import RouteTable
-from lictor.registry.model.operator import FeedTaps, ReadTap
+from lictor.registry.model.operator.mesh import FeedTaps, ReadTap
 from lictor.registry.model.tap import TAP_ROUTE, TapPage, TapSpec, TapUpdate
 from lictor.runtime.decoding import compiled
 from lictor.runtime.interfaces import uuid4

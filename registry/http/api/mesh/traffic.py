@@ -18,8 +18,14 @@ from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.response import FILTERED
 from lictor.registry.http.routing.route_options import HANDLER_BLOCKS, NOT_AUDITED
 from lictor.registry.http.routing.routes import RouteTable
-from lictor.registry.model.operator import ListProxies, Proxies, ReadTraffic, ReportProxy, Traffic
-from lictor.registry.model.questions import ReadRights
+from lictor.registry.model.operator.mesh import (
+    ListProxies,
+    Proxies,
+    ReadTraffic,
+    ReportProxy,
+    Traffic,
+)
+from lictor.registry.model.questions.acl import ReadRights
 from lictor.registry.queries.blocking import deadline
 from lictor.runtime.decoding import compiled
 

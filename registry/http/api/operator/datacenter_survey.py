@@ -15,9 +15,11 @@ from lictor.registry.backend.interface import Backend
 from lictor.registry.doctor.facts import Datacenter, Unknown, is_healthy
 from lictor.registry.errors import RegistryError, Unavailable
 from lictor.registry.http.routing.request import ServerContext
-from lictor.registry.model import questions as q
 from lictor.registry.model.federation import FederationStatus, StreamReport
-from lictor.registry.model.operator import ReadFederation, ReadReplication, Replication
+from lictor.registry.model.operator.federation import ReadFederation, ReadReplication, Replication
+from lictor.registry.model.questions.acl import ReadRights
+from lictor.registry.model.questions.catalog import DumpServices, KindInstances
+from lictor.registry.model.questions.mesh import ReadCARoots
 from lictor.registry.model.records import CheckServiceNode
 from lictor.registry.rpc.timeouts import within
 
@@ -53,10 +55,10 @@ async def instances_of(context: ServerContext, name: str) -> Sequence[CheckServi
     if there is None:
         return Unknown(phrases.NO_PATH)
     if context.tokens is not None:
-        rights = await _in_time(context, there.read(q.ReadRights()))
+        rights = await _in_time(context, there.read(ReadRights()))
         if isinstance(rights, RegistryError) or not reads_catalog(rights.value.authorizer):
             return Unknown(f"the token cannot read all services and nodes in {name}")
-    answer = await _in_time(context, there.read(q.DumpServices()))
+    answer = await _in_time(context, there.read(DumpServices()))
     if isinstance(answer, RegistryError):
         return Unknown(f"{name}: {answer}")
     instances: Sequence[CheckServiceNode] = answer.value
@@ -70,11 +72,11 @@ async def _visit(context: ServerContext, name: str, authorizer: Authorizer) -> D
         return _silent(name, "failed", phrases.NO_PATH)
     anybody = there.with_token("")  # it may not know the caller's token
     answers: list[Any] = await asyncio.gather(
-        _in_time(context, anybody.read(q.ReadCARoots())),
+        _in_time(context, anybody.read(ReadCARoots())),
         _in_time(context, anybody.operate(ReadReplication())),
         _in_time(context, there.operate(ReadFederation())),
         _in_time(context, _has_gateway(there)),
-        _in_time(context, anybody.read(q.ReadRights())),
+        _in_time(context, anybody.read(ReadRights())),
     )
     roots, acls, status, has_gateway, rights = answers
     if isinstance(acls, RegistryError):
@@ -122,7 +124,7 @@ def _from_public_status(found: Datacenter, acls: Replication, *, is_older: bool)
 
 async def _has_gateway(there: Backend) -> bool | None:
     """Whether a mesh gateway is healthy; ``None`` if only a hidden one can be."""
-    answer = await there.read(q.KindInstances("mesh-gateway"))
+    answer = await there.read(KindInstances("mesh-gateway"))
     if any(map(is_healthy, answer.value)):
         return True
     return None if answer.filtered else False

@@ -21,19 +21,20 @@ from lictor.registry.http.routing.options import check_datacenter
 from lictor.registry.http.routing.outcomes import Reply
 from lictor.registry.http.routing.request import Request, ServerContext
 from lictor.registry.http.routing.routes import RouteTable
-from lictor.registry.model import questions as q
 from lictor.registry.model import sync_status
 from lictor.registry.model.migration.api import MigrationStatus
-from lictor.registry.model.operator import (
-    AgentReport,
-    ListAgents,
-    ListProxies,
-    ReadMigration,
-    ReadQuota,
-    ReadRotation,
-    ReadServers,
-    ReadTraffic,
-)
+from lictor.registry.model.operator.agents import AgentReport, ListAgents, ReadServers
+from lictor.registry.model.operator.cluster import ReadQuota
+from lictor.registry.model.operator.hosts import ReadRotation
+from lictor.registry.model.operator.mesh import ListProxies, ReadTraffic
+from lictor.registry.model.operator.migration import ReadMigration
+from lictor.registry.model.questions.acl import IsBootstrapOpen
+from lictor.registry.model.questions.base import Question
+from lictor.registry.model.questions.catalog import ChecksInState, DumpServices, ReadNode
+from lictor.registry.model.questions.cluster import ListHosts, ReadAgentCA
+from lictor.registry.model.questions.history import ReadHistoryStatus
+from lictor.registry.model.questions.kv import ListKeys
+from lictor.registry.model.questions.mesh import ListConfigEntries, ListIntentions, ReadCARoots
 from lictor.registry.model.records import CRITICAL, SERF_HEALTH
 
 from .datacenter_survey import instances_of, survey
@@ -92,23 +93,23 @@ async def _read_facts(
 ) -> Facts:
     server, config = context.server, context.config
 
-    async def read(question: q.Question) -> Any:
+    async def read(question: Question) -> Any:
         return (await server.read(question)).value
 
     found: list[Any] = await asyncio.gather(
-        _leader_error(read(q.ReadNode(config.node_name))),
+        _leader_error(read(ReadNode(config.node_name))),
         _or_unknown(server.operate(ReadServers())),
-        _or_unknown(read(q.DumpServices())),
-        _or_unknown(read(q.ReadCARoots())),
-        _or_unknown(read(q.ListIntentions())),
-        _or_unknown(read(q.ListConfigEntries(""))),
+        _or_unknown(read(DumpServices())),
+        _or_unknown(read(ReadCARoots())),
+        _or_unknown(read(ListIntentions())),
+        _or_unknown(read(ListConfigEntries(""))),
         _or_unknown(server.operate(ListProxies())),
         _or_unknown(survey(context, authorizer, remote_authorizer)),
         _agents(context, authorizer),
-        _or_unknown(read(q.ReadHistoryStatus())),
+        _or_unknown(read(ReadHistoryStatus())),
         _or_unknown(context.server.operate(ReadTraffic())),
         _or_unknown(_is_bootstrap_open(context)),
-        _or_unknown(read(q.ListKeys(sync_status.PREFIX))),
+        _or_unknown(read(ListKeys(sync_status.PREFIX))),
         _or_unknown(server.operate(ReadQuota())),
         _or_unknown(_managed_hosts(context)),
         _or_unknown(_migration(context)),
@@ -166,13 +167,13 @@ async def _offload(context: ServerContext, function: Callable[[Any], T], argumen
 async def _is_bootstrap_open(context: ServerContext) -> bool:
     if context.acl_cache is None:
         return False
-    return bool((await context.server.read(q.IsBootstrapOpen())).value)
+    return bool((await context.server.read(IsBootstrapOpen())).value)
 
 
 async def _managed_hosts(context: ServerContext) -> ManagedHosts | None:
     server, own = context.server, context.config.datacenter
     try:
-        ca = (await server.read(q.ReadAgentCA())).value
+        ca = (await server.read(ReadAgentCA())).value
     except RegistryError as error:
         if error.code is not ErrorCode.OLDER_SERVER:  # which manages no hosts
             raise
@@ -180,7 +181,7 @@ async def _managed_hosts(context: ServerContext) -> ManagedHosts | None:
     if ca is None:
         return None
     progress = await _or_unknown(server.operate(ReadRotation())) if ca.rotating else None
-    hosts = (await server.read(q.ListHosts(own))).value
+    hosts = (await server.read(ListHosts(own))).value
     local = {each.name.lower(): each for each in hosts if each.datacenter == own}
     return ManagedHosts(ca=ca, local=local, progress=progress)
 
@@ -212,7 +213,7 @@ async def _agents(context: ServerContext, authorizer: Authorizer) -> list[AgentR
 async def _failed_agents(context: ServerContext) -> set[str]:
     """From gossip; for another datacenter, from its catalog."""
     if context.is_remote:
-        checks = (await context.server.read(q.ChecksInState(CRITICAL))).value
+        checks = (await context.server.read(ChecksInState(CRITICAL))).value
         return {each.node for each in checks if each.check_id == SERF_HEALTH}
     members = _agent(context).members() or ()
     return {it.name for it in members if it.status == FAILED and it.tags.get("role") != "consul"}

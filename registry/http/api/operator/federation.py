@@ -19,7 +19,7 @@ from lictor.registry.http.routing.outcomes import Ask, Reply
 from lictor.registry.http.routing.request import GatewayState, Request
 from lictor.registry.http.routing.route_options import BLOCKING, RPC_WITH_INDEX
 from lictor.registry.http.routing.routes import RouteTable
-from lictor.registry.model.questions import KindInstances
+from lictor.registry.model.questions.catalog import KindInstances
 from lictor.registry.model.records import CheckServiceNode, HealthCheck, Node, NodeService, Record
 from lictor.registry.queries.answer import Answer
 from lictor.registry.queries.blocking import deadline

@@ -12,7 +12,7 @@ from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.route_options import NOT_AUDITED
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.model.join import JoinChoices, JoinPlan
-from lictor.registry.model.operator import JoinPrimary, PlanJoin
+from lictor.registry.model.operator.federation import JoinPrimary, PlanJoin
 from lictor.registry.model.records import Record
 
 ACL: Final = "acl:write,operator:write"

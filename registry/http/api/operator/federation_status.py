@@ -8,7 +8,7 @@ from lictor.registry.http.routing.outcomes import Reply
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.model.federation import FederationStatus, StreamReport
-from lictor.registry.model.operator import ReadFederation
+from lictor.registry.model.operator.federation import ReadFederation
 from lictor.registry.model.records import Record
 
 from .datacenter_survey import survey

@@ -23,8 +23,8 @@ from lictor.registry.http.routing.route_options import (
     VALIDATES_OPTIONS,
 )
 from lictor.registry.http.routing.routes import RouteTable
-from lictor.registry.model.commands import SetAutopilot
-from lictor.registry.model.operator import (
+from lictor.registry.model.commands.cluster import SetAutopilot
+from lictor.registry.model.operator.cluster import (
     HealthReport,
     ListPeers,
     Peers,
@@ -34,7 +34,8 @@ from lictor.registry.model.operator import (
     StateReport,
     TransferLeader,
 )
-from lictor.registry.model.questions import ReadAutopilot, ReadUsage
+from lictor.registry.model.questions.catalog import ReadUsage
+from lictor.registry.model.questions.cluster import ReadAutopilot
 from lictor.registry.model.records import AutopilotSettings, Record
 from lictor.registry.model.responses import AutopilotConfiguration, Usage
 from lictor.registry.queries.answer import Answer

@@ -16,7 +16,7 @@ from lictor.registry.http.routing.outcomes import Empty, Reply
 from lictor.registry.http.routing.pagination import Key
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
-from lictor.registry.model.operator import KeyringResponse
+from lictor.registry.model.operator.cluster import KeyringResponse
 from lictor.registry.model.records import Record
 
 MAX_RELAY: Final = 5

@@ -17,7 +17,7 @@ from lictor.registry.limits import input_limits
 from lictor.registry.model.migration.api import MigrationPlan, MigrationStatus
 from lictor.registry.model.migration.cutover import CutoverOptions
 from lictor.registry.model.migration.record import LONGEST_MAX_STALE, ConsulAccess
-from lictor.registry.model.operator import (
+from lictor.registry.model.operator.migration import (
     AbortMigration,
     FinishMigration,
     ReadMigration,

@@ -6,7 +6,7 @@ from lictor.registry.http.routing.options import check_datacenter
 from lictor.registry.http.routing.outcomes import Reply
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
-from lictor.registry.model.operator import Promote
+from lictor.registry.model.operator.federation import Promote
 from lictor.registry.model.promotion import PromotionResult
 
 route = RouteTable(

@@ -6,7 +6,7 @@ from lictor.registry.http.routing.options import check_datacenter
 from lictor.registry.http.routing.outcomes import Reply
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
-from lictor.registry.model.operator import ReadQuota
+from lictor.registry.model.operator.cluster import ReadQuota
 from lictor.registry.model.quota import QuotaStatus
 
 route = RouteTable("lictor", since="lictor", forward="all")

@@ -8,7 +8,7 @@ from lictor.registry.http.routing.options import check_datacenter
 from lictor.registry.http.routing.outcomes import Reply
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
-from lictor.registry.model.operator import ReadRotation, StartRotation
+from lictor.registry.model.operator.hosts import ReadRotation, StartRotation
 from lictor.registry.model.records import Record
 from lictor.registry.model.rotation import RotationProgress
 

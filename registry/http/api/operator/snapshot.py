@@ -15,7 +15,8 @@ from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.response import index_headers
 from lictor.registry.http.routing.route_options import AUDIT_DENIED, NOT_AUDITED
 from lictor.registry.http.routing.routes import RouteTable
-from lictor.registry.model.questions import ListTokens, ReadAgentCA
+from lictor.registry.model.questions.acl import ListTokens
+from lictor.registry.model.questions.cluster import ReadAgentCA
 from lictor.registry.snapshots.losses import (
     ACCEPT_LOSS,
     OTHER_DATACENTER,

@@ -11,7 +11,7 @@ from lictor.registry.http.routing.outcomes import Reply
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.limits.callers import MAX_ROWS
-from lictor.registry.model.operator import AgentCallers, ReadCallers
+from lictor.registry.model.operator.agents import AgentCallers, ReadCallers
 from lictor.registry.server.top import costliest
 
 DEFAULT_ROWS: Final = 20

@@ -11,7 +11,7 @@ from lictor import phrases
 from lictor.registry.compat import durations
 from lictor.registry.errors import Refused
 from lictor.registry.model.acl import AuthMethod, BindingRule
-from lictor.registry.model.commands import (
+from lictor.registry.model.commands.acl import (
     DeleteAuthMethod,
     DeleteBindingRule,
     SetAuthMethod,

@@ -8,7 +8,7 @@ from typing import Final
 from lictor import phrases
 from lictor.registry.errors import Refused
 from lictor.registry.model.acl import MANAGEMENT_ID
-from lictor.registry.model.commands import DeletePolicy, DeleteRole, SetPolicy, SetRole
+from lictor.registry.model.commands.acl import DeletePolicy, DeleteRole, SetPolicy, SetRole
 from lictor.registry.state.declarations import command
 from lictor.registry.state.permissions.check import management
 from lictor.registry.state.store import Transaction

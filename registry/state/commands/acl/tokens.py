@@ -20,7 +20,7 @@ from lictor.registry.model.acl import (
     Link,
     secret_digest,
 )
-from lictor.registry.model.commands import (
+from lictor.registry.model.commands.acl import (
     BootstrapACL,
     DeleteToken,
     ExpireTokens,

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from lictor.registry.model.commands import CopyPolicies, CopyRoles, CopyTokens
+from lictor.registry.model.commands.federation import CopyPolicies, CopyRoles, CopyTokens
 from lictor.registry.state.declarations import command
 from lictor.registry.state.permissions.check import management
 from lictor.registry.state.store import Transaction

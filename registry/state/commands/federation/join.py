@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from lictor.registry.errors import Refused
 from lictor.registry.model.acl import ACLRole, ACLToken, Link, ServiceIdentity, secret_digest
-from lictor.registry.model.commands import ImportRecords, PrepareACLs
+from lictor.registry.model.commands.federation import ImportRecords, PrepareACLs
 from lictor.registry.model.replication import Stream
 from lictor.registry.state.commands.mesh.route_age import put_as_youngest
 from lictor.registry.state.declarations import command

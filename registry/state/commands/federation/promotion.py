@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from lictor.registry.model.commands import RecordSeeds, SetPrimary, StopReplication
+from lictor.registry.model.commands.cluster import RecordSeeds
+from lictor.registry.model.commands.federation import SetPrimary, StopReplication
 from lictor.registry.model.promotion import Promotion
 from lictor.registry.model.replication import Cursor, PrimaryIdentity
 from lictor.registry.state.commands.seeds import SECONDARY, record_seeds

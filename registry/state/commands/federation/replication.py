@@ -18,7 +18,7 @@ import msgspec
 from lictor.registry.errors import Refused
 from lictor.registry.limits.budget import metered
 from lictor.registry.model.acl import ANONYMOUS_ID, MANAGEMENT_ID, READ_ONLY_ID, ACLToken
-from lictor.registry.model.commands import (
+from lictor.registry.model.commands.federation import (
     ApplyChanges,
     InitializeIdentity,
     StageChanges,

@@ -6,7 +6,7 @@ from heapq import nsmallest
 from operator import attrgetter
 from typing import Final
 
-from lictor.registry.model.commands import SetTokenVersion
+from lictor.registry.model.commands.federation import SetTokenVersion
 from lictor.registry.state.declarations import command
 from lictor.registry.state.permissions.check import management
 from lictor.registry.state.store import Transaction

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from lictor.error_codes import ErrorCode
 from lictor.registry.compat.durations import NANOSECONDS
 from lictor.registry.errors import Refused
-from lictor.registry.model.commands import DeleteInvitations, EnrollHost, SetInvitation
+from lictor.registry.model.commands.hosts import DeleteInvitations, EnrollHost, SetInvitation
 from lictor.registry.model.hosts import Host, Invitation, invitation_id, name_problem
 from lictor.registry.state.declarations import command
 from lictor.registry.state.permissions.check import management

@@ -8,7 +8,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from lictor.registry.compat.durations import NANOSECONDS
-from lictor.registry.model.commands import AdoptHosts
+from lictor.registry.model.commands.hosts import AdoptHosts
 from lictor.registry.state.store import ONLY, State, Transaction
 
 from .lookup import require_managed, trust_of

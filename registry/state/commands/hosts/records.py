@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from lictor.error_codes import ErrorCode
 from lictor.registry.compat.durations import NANOSECONDS
 from lictor.registry.errors import Refused
-from lictor.registry.model.commands import (
+from lictor.registry.model.commands.hosts import (
     ConfirmHostKey,
     RecordAbsences,
     RemoveHost,

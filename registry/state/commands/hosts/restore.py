@@ -15,7 +15,7 @@ from lictor.error_codes import ErrorCode
 from lictor.registry.compat.durations import NANOSECONDS
 from lictor.registry.errors import Refused
 from lictor.registry.model.acl import ACLToken, Link
-from lictor.registry.model.commands import AdoptHosts
+from lictor.registry.model.commands.hosts import AdoptHosts
 from lictor.registry.model.hosts import (
     DORMANT,
     REPLICATION_POLICY,

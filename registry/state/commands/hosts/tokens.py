@@ -16,7 +16,7 @@ from lictor.registry.model.acl import (
     NodeIdentity,
     TemplatedPolicy,
 )
-from lictor.registry.model.commands import SetToken
+from lictor.registry.model.commands.acl import SetToken
 from lictor.registry.model.hosts import REPLICATION_POLICY, REPLICATION_RULES, Host, NewToken
 from lictor.registry.state.commands.acl.tokens import set_token
 from lictor.registry.state.store import Transaction

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from lictor.error_codes import ErrorCode
 from lictor.registry.compat.durations import NANOSECONDS
 from lictor.registry.errors import Refused
-from lictor.registry.model.commands import AdoptHosts, SetHostTrust
+from lictor.registry.model.commands.hosts import AdoptHosts, SetHostTrust
 from lictor.registry.model.hosts import DORMANT, Host, HostSecrets, HostTrust
 from lictor.registry.state.declarations import command
 from lictor.registry.state.permissions.check import management

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from lictor.registry.model.commands import (
+from lictor.registry.model.commands.ca import (
     InstallIntermediate,
     PruneRoot,
     SetAuthority,

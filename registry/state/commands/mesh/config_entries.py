@@ -20,7 +20,11 @@ from lictor.connect.discovery.gateway_entries import API_GATEWAY
 from lictor.registry.config_entries.as_written import bare
 from lictor.registry.errors import Refused
 from lictor.registry.limits.budget import metered
-from lictor.registry.model.commands import DeleteConfigEntry, SetConfigEntry, SetServiceIntentions
+from lictor.registry.model.commands.mesh import (
+    DeleteConfigEntry,
+    SetConfigEntry,
+    SetServiceIntentions,
+)
 from lictor.registry.model.records import AnyConfigEntry, ServiceIntentions, SourceIntention
 from lictor.registry.state.declarations import Audit, command
 from lictor.registry.state.mesh_config import INGRESS, TERMINATING, chain_of

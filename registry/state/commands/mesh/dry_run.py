@@ -16,7 +16,11 @@ from lictor.registry.config_entries.kinds import KINDS
 from lictor.registry.config_entries.mesh import check_permissive
 from lictor.registry.errors import Refused
 from lictor.registry.model.apply import DryRun, EntryWrite, WriteProblem, WriteStep
-from lictor.registry.model.commands import DeleteConfigEntry, SetConfigEntry, SetServiceIntentions
+from lictor.registry.model.commands.mesh import (
+    DeleteConfigEntry,
+    SetConfigEntry,
+    SetServiceIntentions,
+)
 from lictor.registry.model.records import AnyConfigEntry, ServiceIntentions
 from lictor.registry.state.mesh_config import kind_of, read_entry
 from lictor.registry.state.store import State, Transaction

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from lictor.connect.intentions.flows import Bounds, Flow, bounded, merged
-from lictor.registry.model.commands import RecordFlows
+from lictor.registry.model.commands.mesh import RecordFlows
 from lictor.registry.state.declarations import command
 from lictor.registry.state.permissions.check import management
 from lictor.registry.state.store import State, Transaction

@@ -9,7 +9,12 @@ import msgspec
 from lictor.connect.intentions.match import DEFAULT_NS
 from lictor.registry.acl.permissions import require_any
 from lictor.registry.errors import Refused
-from lictor.registry.model.commands import DeleteIntention, Ends, ReplaceIntention, SetIntention
+from lictor.registry.model.commands.mesh import (
+    DeleteIntention,
+    Ends,
+    ReplaceIntention,
+    SetIntention,
+)
 from lictor.registry.model.records import ServiceIntentions, SourceIntention, destination_key
 from lictor.registry.state.declarations import command
 from lictor.registry.state.permissions.check import PermissionCheck

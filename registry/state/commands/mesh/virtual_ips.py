@@ -27,7 +27,7 @@ from lictor.connect.discovery.config_entries import (
     TerminatingGateway,
     links,
 )
-from lictor.registry.model.commands import EnableEntryVirtualIPs, SetManualVirtualIPs
+from lictor.registry.model.commands.mesh import EnableEntryVirtualIPs, SetManualVirtualIPs
 from lictor.registry.model.records import Feature, ServiceInstance, VirtualAddress
 from lictor.registry.state.declarations import command
 from lictor.registry.state.permissions.check import management, requires

@@ -9,7 +9,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from lictor.registry.errors import Refused
-from lictor.registry.model.commands import MirrorNode, ReleaseNodes, SetNodeOwner
+from lictor.registry.model.commands.migration import MirrorNode, ReleaseNodes, SetNodeOwner
 from lictor.registry.model.migration.record import ACTIVE, NodeOwner
 from lictor.registry.model.records import SERF_HEALTH, Node
 from lictor.registry.state import weights

@@ -10,14 +10,14 @@ from msgspec.structs import replace
 
 from lictor.registry.errors import Refused
 from lictor.registry.limits.budget import metered
-from lictor.registry.model.commands import (
+from lictor.registry.model.commands.migration import (
     BeginCutover,
     CompleteCutover,
-    CreateSession,
     FailCutover,
     StageCutover,
     UpdateCutover,
 )
+from lictor.registry.model.commands.sessions import CreateSession
 from lictor.registry.model.migration.cutover import CutoverRecord, checksum
 from lictor.registry.model.migration.record import Phase
 from lictor.registry.state.commands import sessions

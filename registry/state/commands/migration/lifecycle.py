@@ -7,7 +7,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from lictor.registry.errors import Refused
-from lictor.registry.model.commands import (
+from lictor.registry.model.commands.migration import (
     HaltMigration,
     SetMigrationAccess,
     SetMigrationPhase,

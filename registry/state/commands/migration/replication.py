@@ -6,7 +6,7 @@ from typing import Any, Final
 
 import msgspec
 
-from lictor.registry.model.commands import ApplyConsulChanges
+from lictor.registry.model.commands.migration import ApplyConsulChanges
 from lictor.registry.model.migration.record import ACTIVE
 from lictor.registry.model.replication import ConsulChanges, Stream
 from lictor.registry.state.commands.federation.replication import (

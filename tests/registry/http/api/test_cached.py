@@ -15,8 +15,8 @@ from support.polling import until
 from lictor.registry.agent import cached_results
 from lictor.registry.agent.cache import ENTRY_BYTES, MAX_BYTES, MAX_RETRY, TTL
 from lictor.registry.errors import NoLeader
-from lictor.registry.model.commands import RegisterEntity
-from lictor.registry.model.questions import ServiceHealth
+from lictor.registry.model.commands.catalog import RegisterEntity
+from lictor.registry.model.questions.catalog import ServiceHealth
 from lictor.runtime.interfaces import Runtime
 from lictor.runtime.system import system_runtime
 

@@ -10,8 +10,9 @@ import pytest
 from support.memory_server import MemoryAgent, MemoryServer
 
 from lictor.registry.http.routing.pagination import NEXT, token
-from lictor.registry.model.commands import SetKey
-from lictor.registry.model.questions import Filtered, ListKeys, NameKeys, plain_question
+from lictor.registry.model.commands.kv import SetKey
+from lictor.registry.model.questions.kv import ListKeys, NameKeys
+from lictor.registry.model.questions.wrappers import Filtered, plain_question
 from lictor.registry.rpc.codec import reading_call
 from lictor.registry.rpc.versions import VERSIONS, is_known
 from lictor.registry.state import table

@@ -8,8 +8,8 @@ from urllib.parse import urlencode
 import pytest
 from support.memory_server import MemoryAgent
 
-from lictor.registry.model.commands import SetKey
-from lictor.registry.model.questions import SearchKeys
+from lictor.registry.model.commands.kv import SetKey
+from lictor.registry.model.questions.kv import SearchKeys
 from lictor.registry.queries.handlers import kv_search
 from lictor.registry.rpc.codec import reading_call
 from lictor.registry.rpc.versions import is_known

@@ -7,7 +7,7 @@ import json
 import pytest
 
 from lictor.registry.errors import Refused
-from lictor.registry.model.operator import (
+from lictor.registry.model.operator.cluster import (
     HealthReport,
     ListPeers,
     Peer,

@@ -8,8 +8,8 @@ from support.memory_server import MemoryAgent
 
 from lictor.registry.compat.encoding import encode_json
 from lictor.registry.http.api.catalog import service_summaries
-from lictor.registry.model.commands import DeregisterEntity, RegisterEntity
-from lictor.registry.model.questions import DumpServices
+from lictor.registry.model.commands.catalog import DeregisterEntity, RegisterEntity
+from lictor.registry.model.questions.catalog import DumpServices
 from lictor.registry.model.records import NO_PROXY
 
 PATH = "/v1/internal/ui/services"

@@ -5,7 +5,7 @@ from urllib.parse import quote
 import pytest
 from support.memory_server import MemoryAgent
 
-from lictor.registry.model.commands import SetKey
+from lictor.registry.model.commands.kv import SetKey
 
 
 @pytest.mark.parametrize("rest", ["..", ".", "a//b", "/a", "a/../b", "a\nb", "\u200b"])

@@ -6,9 +6,11 @@ import pytest
 from support.catalog import Log, check, coordinate, node, service
 from support.prepared_queries import query
 
-from lictor.registry.model.commands import RegisterEntity, SetQuery, UpdateCoordinates
+from lictor.registry.model.commands.catalog import RegisterEntity, UpdateCoordinates
+from lictor.registry.model.commands.prepared_queries import SetQuery
 from lictor.registry.model.prepared_query import QueryFailover
-from lictor.registry.model.questions import ExecuteQuery, FindAddress, FindInstances
+from lictor.registry.model.questions.catalog import FindAddress
+from lictor.registry.model.questions.prepared_queries import ExecuteQuery, FindInstances
 from lictor.registry.queries.prepared.execute import (
     Caller,
     NameDatacenters,

@@ -7,15 +7,15 @@ from support.mentions import Mentions
 from support.prepared_queries import identifier, query
 
 from lictor.registry.errors import Refused
-from lictor.registry.model.commands import (
-    CreateSession,
-    DeleteQuery,
-    DeregisterEntity,
-    DestroySession,
-    RegisterEntity,
-    SetQuery,
+from lictor.registry.model.commands.catalog import DeregisterEntity, RegisterEntity
+from lictor.registry.model.commands.prepared_queries import DeleteQuery, SetQuery
+from lictor.registry.model.commands.sessions import CreateSession, DestroySession
+from lictor.registry.model.questions.prepared_queries import (
+    ExecuteQuery,
+    ExplainQuery,
+    ListQueries,
+    ReadQuery,
 )
-from lictor.registry.model.questions import ExecuteQuery, ExplainQuery, ListQueries, ReadQuery
 from lictor.registry.queries.prepared.templates import problem
 
 

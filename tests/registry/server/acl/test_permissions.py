@@ -9,24 +9,31 @@ from support.prepared_queries import query
 
 from lictor.registry.acl.authorizer import Grant, compile_rights
 from lictor.registry.errors import NoToken, PermissionDenied, Refused
-from lictor.registry.model import questions as q
 from lictor.registry.model.acl import ANONYMOUS_ID, Link
 from lictor.registry.model.acl_settings import ACLSettings
-from lictor.registry.model.commands import (
+from lictor.registry.model.commands.acl import SetPolicy, SetToken
+from lictor.registry.model.commands.catalog import DeregisterEntity, RegisterEntity
+from lictor.registry.model.commands.kv import DeleteTree, SetKey
+from lictor.registry.model.commands.prepared_queries import DeleteQuery, SetQuery
+from lictor.registry.model.commands.sessions import CreateSession
+from lictor.registry.model.commands.txn import (
     ApplyOperations,
     CheckOperation,
-    CreateSession,
-    DeleteQuery,
-    DeleteTree,
-    DeregisterEntity,
     KeyOperation,
-    RegisterEntity,
     ServiceOperation,
-    SetKey,
-    SetPolicy,
-    SetQuery,
-    SetToken,
 )
+from lictor.registry.model.questions.acl import ReadRights
+from lictor.registry.model.questions.catalog import (
+    DumpNodes,
+    FindAddress,
+    ListNodes,
+    NodeServices,
+    ServiceHealth,
+)
+from lictor.registry.model.questions.kv import ListKeys, NameKeys, ReadKey
+from lictor.registry.model.questions.mesh import ReadCARoots
+from lictor.registry.model.questions.prepared_queries import ExecuteQuery, ListQueries, ReadQuery
+from lictor.registry.model.questions.wrappers import Filtered, WithToken
 from lictor.registry.queries.acl_filter import HIDDEN
 from lictor.registry.rpc.protocol import AuthenticatableCall
 from lictor.registry.server.acl.permissions import CALLS
@@ -46,7 +53,7 @@ class StateWithToken(Log):
         self.do(SetPolicy(policy(id=POLICY, name="p", rules=rules, datacenters=datacenters)))
 
     def see(self, question, *, secret=SECRET, acl_settings=DENY):
-        return self.answers.get(q.WithToken(question, secret, acl_settings))
+        return self.answers.get(WithToken(question, secret, acl_settings))
 
 
 @pytest.fixture
@@ -76,11 +83,11 @@ def test_every_call_that_can_carry_a_token_has_a_row():
 
 def test_a_changed_policy_makes_another_answer_of_a_higher_index(world):
     world.allow('key_prefix "a/" { policy = "read" }')
-    before = world.see(q.ListKeys(""))
+    before = world.see(ListKeys(""))
     assert [entry.key for entry in before.value] == ["a/x"]
     world.allow('key_prefix "" { policy = "read" }')
     assert not before.live
-    after = world.see(q.ListKeys(""))
+    after = world.see(ListKeys(""))
     assert [entry.key for entry in after.value] == ["a/x", "b"]
     assert after.index > before.index
     assert after.version > before.version
@@ -103,7 +110,7 @@ def test_a_folder_is_listed_if_a_key_below_it_is_readable(world, rules, prefix, 
     for key in ("teams/ads/x", "teams/pay/x", "teams/web/x"):
         world.do(SetKey(key, b"1"))
     world.allow(rules)
-    assert world.see(q.NameKeys(prefix, separator="/", limit=limit)).value == names
+    assert world.see(NameKeys(prefix, separator="/", limit=limit)).value == names
 
 
 def test_a_named_read_is_denied_whether_or_not_it_exists(world):
@@ -111,18 +118,18 @@ def test_a_named_read_is_denied_whether_or_not_it_exists(world):
         with pytest.raises(
             PermissionDenied, match=f"^Permission denied: .*'key:read' on \"{key}\"$"
         ):
-            world.see(q.ReadKey(key))
+            world.see(ReadKey(key))
 
 
 def test_an_unknown_token_is_rejected_except_on_public_reads(world):
     with pytest.raises(NoToken, match="ACL not found"):
-        world.see(q.ListNodes(), secret="someone")
-    assert world.see(q.ReadCARoots(), secret="someone").value.roots == ()
+        world.see(ListNodes(), secret="someone")
+    assert world.see(ReadCARoots(), secret="someone").value.roots == ()
 
 
 def test_a_filter_cannot_match_unreadable_data(world):
     world.allow('node_prefix "" { policy = "read" }')
-    hidden = q.Filtered(q.DumpNodes(), "Services.Service == db")
+    hidden = Filtered(DumpNodes(), "Services.Service == db")
     assert world.see(hidden).value == []
     world.allow('node_prefix "" { policy = "read" } service_prefix "" { policy = "read" }')
     assert [dump.node for dump in world.see(hidden).value] == ["n2"]
@@ -130,46 +137,46 @@ def test_a_filter_cannot_match_unreadable_data(world):
 
 def test_reading_an_instance_needs_node_and_service_read(world):
     world.allow('service "web" { policy = "read" }')
-    assert world.see(q.ServiceHealth("web")).value == []
+    assert world.see(ServiceHealth("web")).value == []
     world.allow('service "web" { policy = "read" } node "n1" { policy = "read" }')
-    assert len(world.see(q.ServiceHealth("web")).value) == 1
-    assert list(world.see(q.NodeServices("n1")).value.services) == ["web"]
-    assert world.see(q.NodeServices("n2")).value is None
+    assert len(world.see(ServiceHealth("web")).value) == 1
+    assert list(world.see(NodeServices("n1")).value.services) == ["web"]
+    assert world.see(NodeServices("n2")).value is None
 
 
 def test_an_address_does_not_reveal_an_unreadable_service(world):
     world.do(RegisterEntity(node("n1"), service("web", address="10.0.0.9")))
     world.allow('node "n1" { policy = "read" }')
-    assert world.see(q.FindAddress("10.0.0.9")).value is None
-    assert world.see(q.FindAddress("10.0.0.1")).value.node == "n1"
+    assert world.see(FindAddress("10.0.0.9")).value is None
+    assert world.see(FindAddress("10.0.0.1")).value.node == "n1"
     world.allow('service "web" { policy = "read" } node "n1" { policy = "read" }')
-    assert world.see(q.FindAddress("10.0.0.9")).value.service == "web"
+    assert world.see(FindAddress("10.0.0.9")).value.service == "web"
 
 
 def test_a_policy_applies_only_in_its_datacenters(world):
     world.allow('key_prefix "" { policy = "read" }', datacenters=("dc2",))
-    assert world.see(q.ListKeys("")).value == []
+    assert world.see(ListKeys("")).value == []
     there = ACLSettings(datacenter="dc2", default="deny")
-    assert len(world.see(q.ListKeys(""), acl_settings=there).value) == 2
+    assert len(world.see(ListKeys(""), acl_settings=there).value) == 2
 
 
 def test_listing_keys_may_need_key_list(world):
     strict = ACLSettings(datacenter="dc1", default="deny", lists_keys=True)
     world.allow('key_prefix "" { policy = "read" }')
     with pytest.raises(PermissionDenied):
-        world.see(q.ListKeys("a/"), acl_settings=strict)
+        world.see(ListKeys("a/"), acl_settings=strict)
     world.allow('key_prefix "" { policy = "list" }')
-    assert len(world.see(q.ListKeys("a/"), acl_settings=strict).value) == 1
+    assert len(world.see(ListKeys("a/"), acl_settings=strict).value) == 1
 
 
 def test_a_prepared_query_uses_its_own_token_and_does_not_reveal_it(world):
     world.allow('service "web" { policy = "read" } node "n1" { policy = "read" }')
     world.do(SetQuery(replace(query(1, "q"), token=SECRET)))
-    found = world.see(q.ExecuteQuery("q"), secret="").value
+    found = world.see(ExecuteQuery("q"), secret="").value
     assert [one.node.name for one in found.nodes] == ["n1"]
     assert found.query.token == ""
     world.allow('query_prefix "" { policy = "read" }')
-    (shown,) = world.see(q.ListQueries()).value
+    (shown,) = world.see(ListQueries()).value
     assert shown.token == HIDDEN
 
 
@@ -185,17 +192,17 @@ def test_a_catch_all_template_needs_permission_for_every_name(world):
     world.do(SetQuery(template))
     assert not allowed(permission_check(world, ""), DeleteQuery(template.id))
     with pytest.raises(PermissionDenied):
-        world.see(q.ReadQuery(template.id))
+        world.see(ReadQuery(template.id))
     world.allow('query_prefix "" { policy = "read" }')
-    assert world.see(q.ListQueries()).value == list(world.state.queries.rows.values())
+    assert world.see(ListQueries()).value == list(world.state.queries.rows.values())
 
 
 def test_permissions_are_the_tokens_or_anonymous(world):
     world.allow('operator = "read"')
-    granted = world.see(q.ReadRights()).value
+    granted = world.see(ReadRights()).value
     assert granted.accessor.startswith("3333")
     assert granted.authorizer.allows("operator", "", "read")
-    anonymous = world.see(q.ReadRights(), secret="").value
+    anonymous = world.see(ReadRights(), secret="").value
     assert anonymous.accessor in {"", ANONYMOUS_ID}
     assert not anonymous.authorizer.allows("operator", "", "read")
 

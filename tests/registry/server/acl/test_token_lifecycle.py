@@ -14,8 +14,9 @@ from support.polling import until
 
 from lictor.registry.errors import NoToken, PermissionDenied, Refused
 from lictor.registry.model.acl import ANONYMOUS_ID, BindingRule
-from lictor.registry.model.commands import SERVER, SetAuthMethod, SetBindingRule, SetToken
-from lictor.registry.model.operator import BootstrapToken, LogIn, LogOut
+from lictor.registry.model.commands.acl import SetAuthMethod, SetBindingRule, SetToken
+from lictor.registry.model.commands.base import SERVER
+from lictor.registry.model.operator.tokens import BootstrapToken, LogIn, LogOut
 from lictor.registry.server.acl.token_lifecycle import RESET_FILE, TokenLifecycle
 from lictor.runtime.system import system_runtime
 

@@ -22,9 +22,127 @@ from lictor.connect.discovery import traffic_entries as traffic
 from lictor.connect.records import Expose, MeshGateway
 from lictor.registry.acl.authorizer import Grant, compile_rights, granted
 from lictor.registry.errors import PermissionDenied, Refused
-from lictor.registry.model import commands as c
 from lictor.registry.model import records as r
 from lictor.registry.model.acl import NodeIdentity, ServiceIdentity
+from lictor.registry.model.commands.acl import (
+    BootstrapACL,
+    DeleteAuthMethod,
+    DeleteBindingRule,
+    DeletePolicy,
+    DeleteRole,
+    DeleteToken,
+    ExpireTokens,
+    InitializeACL,
+    SetAuthMethod,
+    SetBindingRule,
+    SetPolicy,
+    SetRole,
+    SetToken,
+)
+from lictor.registry.model.commands.base import SERVER, Origin
+from lictor.registry.model.commands.ca import (
+    InstallIntermediate,
+    PruneRoot,
+    SetAuthority,
+    SetTrustDomains,
+    TakeSerial,
+    TrustRoots,
+)
+from lictor.registry.model.commands.catalog import (
+    DeregisterEntity,
+    RegisterEntity,
+    UpdateCoordinates,
+)
+from lictor.registry.model.commands.cluster import (
+    AbandonRestore,
+    BeginRestore,
+    CompleteRestore,
+    ReapTombstones,
+    RecordSeeds,
+    SetAutopilot,
+    StageRestore,
+)
+from lictor.registry.model.commands.federation import (
+    ApplyChanges,
+    CopyPolicies,
+    CopyRoles,
+    CopyTokens,
+    ImportRecords,
+    InitializeIdentity,
+    PrepareACLs,
+    SetPrimary,
+    SetTokenVersion,
+    StageChanges,
+    StopReplication,
+)
+from lictor.registry.model.commands.history import (
+    PurgeEntry,
+    PurgeHistory,
+    RecordAudit,
+    RollBackKeys,
+    SetFairRetention,
+    SetRetention,
+)
+from lictor.registry.model.commands.hosts import (
+    AdoptHosts,
+    ConfirmHostKey,
+    DeleteInvitations,
+    EnrollHost,
+    RecordAbsences,
+    RemoveHost,
+    ReplaceHostKey,
+    SetHostStatuses,
+    SetHostTrust,
+    SetInvitation,
+)
+from lictor.registry.model.commands.kv import (
+    CompareAndDeleteKey,
+    CompareAndSetKey,
+    DeleteKey,
+    DeleteKeys,
+    DeleteTree,
+    LockKey,
+    SetKey,
+    UnlockKey,
+)
+from lictor.registry.model.commands.log_entry import AnyCommand
+from lictor.registry.model.commands.mesh import (
+    DeleteConfigEntry,
+    DeleteIntention,
+    EnableEntryVirtualIPs,
+    Ends,
+    RecordFlows,
+    ReplaceIntention,
+    SetConfigEntry,
+    SetIntention,
+    SetManualVirtualIPs,
+    SetServiceIntentions,
+)
+from lictor.registry.model.commands.migration import (
+    ApplyConsulChanges,
+    BeginCutover,
+    CompleteCutover,
+    FailCutover,
+    HaltMigration,
+    MirrorNode,
+    ReleaseNodes,
+    SetMigrationAccess,
+    SetMigrationPhase,
+    SetMigrationStale,
+    SetNodeOwner,
+    StageCutover,
+    UpdateCutover,
+)
+from lictor.registry.model.commands.prepared_queries import DeleteQuery, SetQuery
+from lictor.registry.model.commands.sessions import CreateSession, DestroySession
+from lictor.registry.model.commands.txn import (
+    ApplyOperations,
+    CheckOperation,
+    KeyOperation,
+    NodeOperation,
+    Operation,
+    ServiceOperation,
+)
 from lictor.registry.rpc.protocol import Write
 from lictor.registry.server.acl.enforcer import track
 from lictor.registry.server.acl.permissions import authorized_command
@@ -169,7 +287,7 @@ def a_check(rng, node_name):
 
 def a_registration(rng):
     target = a_node(rng)
-    return c.RegisterEntity(
+    return RegisterEntity(
         target,
         a_service(rng) if rng.random() < 0.7 else None,
         tuple(a_check(rng, target.name) for _ in range(rng.choice((0, 0, 1, 2)))),
@@ -186,7 +304,7 @@ def a_session(rng):
         node_checks=rng.choice(((), (), ("c1",))),
         lock_delay=rng.choice((0, SECOND)),
     )
-    return c.CreateSession(made)
+    return CreateSession(made)
 
 
 def a_source(rng):
@@ -220,18 +338,18 @@ def matched(state, write):
         return table.modified(table.rows[key]) if key in table.rows else 0
 
     match write:
-        case c.ApplyOperations():
-            return c.ApplyOperations(tuple(matched(state, step) for step in write.operations))
-        case c.CompareAndSetKey() | c.CompareAndDeleteKey() | c.KeyOperation():
+        case ApplyOperations():
+            return ApplyOperations(tuple(matched(state, step) for step in write.operations))
+        case CompareAndSetKey() | CompareAndDeleteKey() | KeyOperation():
             return replace(write, index=index(state.kv, write.key))
-        case c.NodeOperation():
+        case NodeOperation():
             holder = next(iter(state.nodes.by("id", write.node.id)), write.node)
             at = index(state.nodes, holder.name.lower())
             return replace(write, node=replace(write.node, modify_index=at))
-        case c.ServiceOperation():
+        case ServiceOperation():
             at = index(state.services, (write.node.lower(), write.service.id))
             return replace(write, service=replace(write.service, modify_index=at))
-        case c.CheckOperation():
+        case CheckOperation():
             at = index(state.checks, (write.check.node.lower(), write.check.check_id))
             return replace(write, check=replace(write.check, modify_index=at))
     return write
@@ -248,102 +366,100 @@ KEY_VERBS = (
 )  # fmt: skip
 
 STEPS = {
-    c.KeyOperation: lambda g: c.KeyOperation(
+    KeyOperation: lambda g: KeyOperation(
         g.choice(KEY_VERBS), *key_and_value(g), session=g.choice(UUIDS)
     ),
-    c.NodeOperation: lambda g: c.NodeOperation(g.choice(VERBS), a_node(g)),
-    c.ServiceOperation: lambda g: c.ServiceOperation(
-        g.choice(VERBS), g.choice(NODES), a_service(g)
-    ),
-    c.CheckOperation: lambda g: c.CheckOperation(g.choice(VERBS), a_check(g, g.choice(NODES))),
+    NodeOperation: lambda g: NodeOperation(g.choice(VERBS), a_node(g)),
+    ServiceOperation: lambda g: ServiceOperation(g.choice(VERBS), g.choice(NODES), a_service(g)),
+    CheckOperation: lambda g: CheckOperation(g.choice(VERBS), a_check(g, g.choice(NODES))),
 }
 
 GENERATORS = {
-    c.RegisterEntity: a_registration,
-    c.DeregisterEntity: lambda g: c.DeregisterEntity(
+    RegisterEntity: a_registration,
+    DeregisterEntity: lambda g: DeregisterEntity(
         g.choice(NODES), g.choice(("", "", *INSTANCES)), g.choice(("", *CHECKS))
     ),
-    c.SetKey: lambda g: c.SetKey(*key_and_value(g)),
-    c.CompareAndSetKey: lambda g: c.CompareAndSetKey(*key_and_value(g), 0),
-    c.LockKey: lambda g: c.LockKey(*key_and_value(g), g.choice(UUIDS)),
-    c.UnlockKey: lambda g: c.UnlockKey(*key_and_value(g), g.choice(UUIDS)),
-    c.DeleteKey: lambda g: c.DeleteKey(g.choice(KEYS)),
-    c.CompareAndDeleteKey: lambda g: c.CompareAndDeleteKey(g.choice(KEYS), 0),
-    c.DeleteTree: lambda g: c.DeleteTree(g.choice(PREFIXES)),
-    c.DeleteKeys: lambda g: c.DeleteKeys(
+    SetKey: lambda g: SetKey(*key_and_value(g)),
+    CompareAndSetKey: lambda g: CompareAndSetKey(*key_and_value(g), 0),
+    LockKey: lambda g: LockKey(*key_and_value(g), g.choice(UUIDS)),
+    UnlockKey: lambda g: UnlockKey(*key_and_value(g), g.choice(UUIDS)),
+    DeleteKey: lambda g: DeleteKey(g.choice(KEYS)),
+    CompareAndDeleteKey: lambda g: CompareAndDeleteKey(g.choice(KEYS), 0),
+    DeleteTree: lambda g: DeleteTree(g.choice(PREFIXES)),
+    DeleteKeys: lambda g: DeleteKeys(
         g.choice(PREFIXES), g.choice(KEYS), g.choice((None, *KEYS))
     ),
-    c.RollBackKeys: lambda g: c.RollBackKeys(
+    RollBackKeys: lambda g: RollBackKeys(
         g.choice(KEYS + PREFIXES), g.random() < 0.5, to=g.randrange(1, 30), expected=999
     ),
-    c.PurgeHistory: lambda g: c.PurgeHistory(g.choice(KEYS + PREFIXES), g.random() < 0.5),
-    c.PurgeEntry: lambda g: c.PurgeEntry("service-defaults", g.choice(SERVICES)),
-    c.CreateSession: a_session,
-    c.DestroySession: lambda g: c.DestroySession(g.choice(UUIDS)),
-    c.SetIntention: lambda g: c.SetIntention(g.choice(SERVICES), a_source(g)),
-    c.DeleteIntention: lambda g: c.DeleteIntention(g.choice(SERVICES), g.choice(SERVICES)),
-    c.ReplaceIntention: lambda g: c.ReplaceIntention(
+    PurgeHistory: lambda g: PurgeHistory(g.choice(KEYS + PREFIXES), g.random() < 0.5),
+    PurgeEntry: lambda g: PurgeEntry("service-defaults", g.choice(SERVICES)),
+    CreateSession: a_session,
+    DestroySession: lambda g: DestroySession(g.choice(UUIDS)),
+    SetIntention: lambda g: SetIntention(g.choice(SERVICES), a_source(g)),
+    DeleteIntention: lambda g: DeleteIntention(g.choice(SERVICES), g.choice(SERVICES)),
+    ReplaceIntention: lambda g: ReplaceIntention(
         g.choice(SERVICES),
         source=g.choice((None, a_source(g))),
-        old=g.choice((None, c.Ends(g.choice(SERVICES), g.choice(SERVICES)))),
+        old=g.choice((None, Ends(g.choice(SERVICES), g.choice(SERVICES)))),
         old_id=g.choice(("", *UUIDS)),
     ),
-    c.SetServiceIntentions: lambda g: c.SetServiceIntentions(
+    SetServiceIntentions: lambda g: SetServiceIntentions(
         r.ServiceIntentions(name=g.choice(SERVICES), sources=(a_source(g),), **NEW)
     ),
-    c.SetQuery: lambda g: c.SetQuery(a_query(g)),
-    c.DeleteQuery: lambda g: c.DeleteQuery(g.choice(UUIDS)),
-    c.SetConfigEntry: lambda g: c.SetConfigEntry(an_entry(g), g.choice((None, None, 0))),
-    c.DeleteConfigEntry: lambda g: c.DeleteConfigEntry(
+    SetQuery: lambda g: SetQuery(a_query(g)),
+    DeleteQuery: lambda g: DeleteQuery(g.choice(UUIDS)),
+    SetConfigEntry: lambda g: SetConfigEntry(an_entry(g), g.choice((None, None, 0))),
+    DeleteConfigEntry: lambda g: DeleteConfigEntry(
         g.choice(("service-defaults", "service-resolver", "service-intentions", "proxy-defaults")),
         g.choice((*SERVICES, "global")),
     ),
-    c.SetAutopilot: lambda g: c.SetAutopilot(
+    SetAutopilot: lambda g: SetAutopilot(
         r.AutopilotSettings(
             cleanup_dead_servers=True, last_contact_threshold=1, max_trailing_logs=g.randrange(9),
             min_quorum=0, server_stabilization_time=1, redundancy_zone_tag="",
             disable_upgrade_migration=False, upgrade_version_tag="", **NEW,
         )
     ),
-    c.SetManualVirtualIPs: lambda g: c.SetManualVirtualIPs(g.choice(SERVICES), ("10.0.0.9",)),
-    c.ApplyOperations: lambda g: c.ApplyOperations(
+    SetManualVirtualIPs: lambda g: SetManualVirtualIPs(g.choice(SERVICES), ("10.0.0.9",)),
+    ApplyOperations: lambda g: ApplyOperations(
         tuple(g.choice(list(STEPS.values()))(g) for _ in range(g.randrange(1, 4)))
     ),
 }  # fmt: skip
 
 MANAGEMENT_ONLY = {
     # the leader's own routines
-    c.UpdateCoordinates, c.RecordFlows, c.SetRetention, c.SetFairRetention,
-    c.RecordAudit, c.TakeSerial,
-    c.SetAuthority, c.PruneRoot, c.TrustRoots, c.SetTrustDomains, c.InstallIntermediate,
-    c.EnableEntryVirtualIPs, c.RecordSeeds, c.ReapTombstones,
+    UpdateCoordinates, RecordFlows, SetRetention, SetFairRetention,
+    RecordAudit, TakeSerial,
+    SetAuthority, PruneRoot, TrustRoots, SetTrustDomains, InstallIntermediate,
+    EnableEntryVirtualIPs, RecordSeeds, ReapTombstones,
     # replication
-    c.InitializeIdentity, c.StageChanges, c.ApplyChanges, c.StopReplication, c.SetPrimary,
-    c.ImportRecords, c.PrepareACLs, c.SetTokenVersion,
+    InitializeIdentity, StageChanges, ApplyChanges, StopReplication, SetPrimary,
+    ImportRecords, PrepareACLs, SetTokenVersion,
     # hosts
-    c.AdoptHosts, c.SetHostTrust, c.SetInvitation, c.DeleteInvitations, c.EnrollHost,
-    c.ReplaceHostKey, c.ConfirmHostKey, c.SetHostStatuses, c.RecordAbsences, c.RemoveHost,
+    AdoptHosts, SetHostTrust, SetInvitation, DeleteInvitations, EnrollHost,
+    ReplaceHostKey, ConfirmHostKey, SetHostStatuses, RecordAbsences, RemoveHost,
     # a migration from Consul
-    c.MirrorNode, c.SetNodeOwner, c.ReleaseNodes,
-    c.HaltMigration,
-    c.SetMigrationStale,
-    c.SetMigrationPhase, c.SetMigrationAccess,
-    c.ApplyConsulChanges,
-    c.BeginCutover, c.FailCutover, c.StageCutover, c.CompleteCutover, c.UpdateCutover,
+    MirrorNode, SetNodeOwner, ReleaseNodes,
+    HaltMigration,
+    SetMigrationStale,
+    SetMigrationPhase, SetMigrationAccess,
+    ApplyConsulChanges,
+    BeginCutover, FailCutover, StageCutover, CompleteCutover, UpdateCutover,
     # restores
-    c.BeginRestore, c.StageRestore, c.CompleteRestore, c.AbandonRestore,
+    BeginRestore, StageRestore, CompleteRestore, AbandonRestore,
     # ACLs
-    c.InitializeACL, c.BootstrapACL, c.SetToken, c.DeleteToken, c.ExpireTokens, c.SetPolicy,
-    c.DeletePolicy, c.SetRole, c.DeleteRole, c.CopyPolicies, c.CopyRoles, c.CopyTokens,
-    c.SetAuthMethod, c.DeleteAuthMethod, c.SetBindingRule, c.DeleteBindingRule,
+    InitializeACL, BootstrapACL, SetToken, DeleteToken, ExpireTokens, SetPolicy,
+    DeletePolicy, SetRole, DeleteRole, CopyPolicies, CopyRoles, CopyTokens,
+    SetAuthMethod, DeleteAuthMethod, SetBindingRule, DeleteBindingRule,
 }  # fmt: skip
 """Commands without a generator: they need ``acl:write``, which can grant itself everything."""
 
 SETUP = (
-    *[c.RegisterEntity] * 8, *[c.CreateSession] * 3, *[c.LockKey] * 3, c.SetKey, c.DeleteKey,
-    *[c.SetIntention, c.SetConfigEntry, c.SetQuery] * 3,
+    *[RegisterEntity] * 8, *[CreateSession] * 3, *[LockKey] * 3, SetKey, DeleteKey,
+    *[SetIntention, SetConfigEntry, SetQuery] * 3,
 )  # fmt: skip
-BUSY = (*GENERATORS, *[c.RegisterEntity, c.ApplyOperations] * 6, *[c.DeregisterEntity] * 2)
+BUSY = (*GENERATORS, *[RegisterEntity, ApplyOperations] * 6, *[DeregisterEntity] * 2)
 
 # -- the oracle ------------------------------------------------------------------------------------
 
@@ -505,8 +621,8 @@ class Change:
 
 
 def test_every_command_and_step_has_a_generator_or_is_for_management_only():
-    assert set(GENERATORS) | MANAGEMENT_ONLY == set(get_args(c.AnyCommand))
-    assert set(STEPS) == set(get_args(c.Operation))
+    assert set(GENERATORS) | MANAGEMENT_ONLY == set(get_args(AnyCommand))
+    assert set(STEPS) == set(get_args(Operation))
 
 
 @pytest.mark.parametrize("kind", sorted(MANAGEMENT_ONLY, key=lambda kind: kind.__name__))
@@ -514,7 +630,7 @@ def test_the_other_commands_need_acl_write(kind):
     everything_else = compile_rights((Grant("p", 'acl = "read"'),), "allow")
     command = kind(**dict.fromkeys(kind.__struct_fields__))
     with pytest.raises(PermissionDenied):
-        authorized_command(PermissionCheck(Log().state, everything_else), Write(command, c.SERVER))
+        authorized_command(PermissionCheck(Log().state, everything_else), Write(command, SERVER))
 
 
 def authorize(log, in_flight, token, write):
@@ -523,7 +639,7 @@ def authorize(log, in_flight, token, write):
         command = authorized_command(acl, write)
     except (PermissionDenied, Refused):
         return None
-    return None if type(command) is c.ApplyOperations and denied_steps(acl, command) else command
+    return None if type(command) is ApplyOperations and denied_steps(acl, command) else command
 
 
 def spellings_in(state):
@@ -542,7 +658,7 @@ async def play(seed, changed):
         for _ in range(10):
             proposed, established = [], spellings_in(log.state)
             for _ in range(rng.choice((1, 3, 8))):
-                token, origin = rng.choice(tokens), c.Origin(address=rng.choice(("", "caller")))
+                token, origin = rng.choice(tokens), Origin(address=rng.choice(("", "caller")))
                 write = Write(matched(log.state, GENERATORS[rng.choice(BUSY)](rng)), origin)
                 if (command := authorize(log, in_flight, token, write)) is not None:
                     applied = asyncio.get_running_loop().create_future()
@@ -553,7 +669,7 @@ async def play(seed, changed):
                 last_stored |= before["services"]
                 established |= spellings_in(log.state)
                 applied.set_result(log.do(command))
-                is_sync = type(command) is c.RegisterEntity and not origin.address
+                is_sync = type(command) is RegisterEntity and not origin.address
                 restorable = last_stored if is_sync else {}
                 change = Change(token, before, records(log.state), established, restorable)
                 for difference in change.differences():

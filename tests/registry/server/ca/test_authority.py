@@ -15,7 +15,7 @@ from lictor.registry.agent.mesh import leaf_certs
 from lictor.registry.agent.mesh.leaf_certs import LeafCerts
 from lictor.registry.agent.mesh.leaf_metrics import LeafMetrics
 from lictor.registry.errors import Overloaded, Refused
-from lictor.registry.model.questions import ReadCAConfiguration, ReadCARoots
+from lictor.registry.model.questions.mesh import ReadCAConfiguration, ReadCARoots
 from lictor.registry.server.ca.authority import CAManager
 from lictor.registry.server.ca.metrics import AuthorityMetrics
 from lictor.registry.state.store import State

@@ -14,7 +14,7 @@ from lictor.connect.ca import certificates
 from lictor.raft.simulation.world import World
 from lictor.registry.agent.mesh.leaf_certs import LeafCerts
 from lictor.registry.errors import Refused
-from lictor.registry.model.questions import ReadCARoots
+from lictor.registry.model.questions.mesh import ReadCARoots
 from lictor.registry.server.ca.authority import CAManager
 from lictor.registry.server.ca.metrics import AuthorityMetrics
 

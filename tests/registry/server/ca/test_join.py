@@ -12,8 +12,8 @@ from lictor.connect.ca import certificates
 from lictor.raft.simulation.world import World
 from lictor.registry.agent.mesh.leaf_certs import LeafCerts
 from lictor.registry.errors import Unavailable
-from lictor.registry.model.commands import SERVER
-from lictor.registry.model.questions import ReadCARoots
+from lictor.registry.model.commands.base import SERVER
+from lictor.registry.model.questions.mesh import ReadCARoots
 from lictor.registry.server.ca.join_survey import Survey
 from lictor.registry.state.commands.mesh.ca import has_own_ca
 

@@ -15,7 +15,7 @@ from support.scenarios import run_by
 from lictor.connect.ca import certificates, intermediates
 from lictor.raft.simulation.world import World
 from lictor.registry.errors import InvalidRequest, Refused
-from lictor.registry.model.operator import SignIntermediate
+from lictor.registry.model.operator.federation import SignIntermediate
 from lictor.registry.state.commands.mesh.ca import has_own_ca
 
 PROVIDERS = ("consul", "vault")

@@ -19,7 +19,7 @@ from support.scenarios import run_by
 from lictor.connect.ca import certificates, spiffe
 from lictor.raft.simulation.world import World
 from lictor.registry.errors import Refused
-from lictor.registry.model.questions import ReadCARoots
+from lictor.registry.model.questions.mesh import ReadCARoots
 from lictor.registry.server.ca.authority import CAManager
 from lictor.registry.server.ca.metrics import AuthorityMetrics
 from lictor.registry.server.ca.validation import checked

@@ -5,14 +5,9 @@ from __future__ import annotations
 from support.catalog import Log, policy, token, uid
 
 from lictor.registry.model.acl import ANONYMOUS_ID, Link
-from lictor.registry.model.commands import (
-    CopyPolicies,
-    CopyTokens,
-    InitializeACL,
-    SetPolicy,
-    SetToken,
-)
-from lictor.registry.model.questions import ListPolicies, ListTokens
+from lictor.registry.model.commands.acl import InitializeACL, SetPolicy, SetToken
+from lictor.registry.model.commands.federation import CopyPolicies, CopyTokens
+from lictor.registry.model.questions.acl import ListPolicies, ListTokens
 from lictor.registry.server.federation.older_servers import BATCH_BYTES, copies
 
 

@@ -9,8 +9,20 @@ from support.scenarios import in_world
 from lictor.registry.agent.coordinates import interval, send_coordinates
 from lictor.registry.errors import NoLeader, Refused
 from lictor.registry.membership.coordinates import Coordinate
-from lictor.registry.model import questions as q
-from lictor.registry.model.commands import DeregisterEntity, RegisterEntity, UpdateCoordinates
+from lictor.registry.model.commands.catalog import (
+    DeregisterEntity,
+    RegisterEntity,
+    UpdateCoordinates,
+)
+from lictor.registry.model.questions.catalog import (
+    ChecksInState,
+    ListCoordinates,
+    ListNodes,
+    ReadCoordinates,
+    ServiceHealth,
+    ServiceInstances,
+)
+from lictor.registry.model.questions.wrappers import Filtered, Near, plain_question
 from lictor.registry.model.records import NodeCoordinate
 from lictor.registry.queries.evaluate import NEAR
 from lictor.registry.rpc import codec as rpc_codec
@@ -42,25 +54,25 @@ def log():
 
 
 def names(log, question):
-    node_of = NEAR[type(q.plain_question(question))]
+    node_of = NEAR[type(plain_question(question))]
     return [node_of(row) for row in log.answers.get(question).value]
 
 
 def test_coordinates_of_unknown_nodes_are_passed_over(log):
-    assert [row.node for row in log.answers.get(q.ListCoordinates()).value] == ["A", "b", "c"]
-    assert log.answers.get(q.ReadCoordinates("nobody")).value == []
+    assert [row.node for row in log.answers.get(ListCoordinates()).value] == ["A", "b", "c"]
+    assert log.answers.get(ReadCoordinates("nobody")).value == []
 
 
 def test_a_node_is_found_in_any_letter_case_and_by_segment(log):
     log.do(UpdateCoordinates((at("c", 0.5, segment="s"),)))
-    assert [row.segment for row in log.answers.get(q.ReadCoordinates("C")).value] == ["", "s"]
-    assert len(log.answers.get(q.ReadCoordinates("c", "s")).value) == 1
-    assert len(log.answers.get(q.ListCoordinates("s")).value) == 1
+    assert [row.segment for row in log.answers.get(ReadCoordinates("C")).value] == ["", "s"]
+    assert len(log.answers.get(ReadCoordinates("c", "s")).value) == 1
+    assert len(log.answers.get(ListCoordinates("s")).value) == 1
 
 
 def test_coordinates_go_with_their_node(log):
     log.do(DeregisterEntity("c"))
-    assert [row.node for row in log.answers.get(q.ListCoordinates()).value] == ["A", "b"]
+    assert [row.node for row in log.answers.get(ListCoordinates()).value] == ["A", "b"]
 
 
 def test_coordinates_are_in_snapshots_and_not_in_the_history(log):
@@ -74,17 +86,17 @@ def test_coordinates_are_in_snapshots_and_not_in_the_history(log):
 
 @pytest.mark.parametrize(
     "question",
-    [q.ListNodes(), q.ServiceInstances("web"), q.ServiceHealth("web"), q.ChecksInState("warning")],
+    [ListNodes(), ServiceInstances("web"), ServiceHealth("web"), ChecksInState("warning")],
 )
 def test_answers_are_sorted_by_distance(log, question):
-    assert names(log, q.Near(question, "c")) == ["c", "B", "a", "d"]
-    assert names(log, q.Near(question, "A")) == ["a", "c", "B", "d"]
-    assert names(log, q.Near(question, "d")) == names(log, question)
-    assert names(log, q.Near(question, "nobody")) == names(log, question)
+    assert names(log, Near(question, "c")) == ["c", "B", "a", "d"]
+    assert names(log, Near(question, "A")) == ["a", "c", "B", "d"]
+    assert names(log, Near(question, "d")) == names(log, question)
+    assert names(log, Near(question, "nobody")) == names(log, question)
 
 
 def test_filtered_results_can_be_sorted(log):
-    question = q.Near(q.Filtered(q.ListNodes(), "Node != c"), "c")
+    question = Near(Filtered(ListNodes(), "Node != c"), "c")
     assert names(log, question) == ["B", "a", "d"]
     call = rpc_codec.reading_call(question, mode="stale", index=3, wait=1.0)
     assert rpc_codec.question_of(call) == question
@@ -92,7 +104,7 @@ def test_filtered_results_can_be_sorted(log):
 
 
 def test_a_sorted_answer_follows_the_nodes_without_a_new_index(log):
-    question = q.Near(q.ListNodes(), "c")
+    question = Near(ListNodes(), "c")
     before = log.answers.get(question)
     log.do(UpdateCoordinates((at("a", 0.2), at("b", 9.0))))
     after = log.answers.get(question)

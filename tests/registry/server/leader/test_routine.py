@@ -8,16 +8,14 @@ from lictor.raft.simulation.world import World
 from lictor.registry.errors import Overloaded
 from lictor.registry.fsm.fsm import FSM
 from lictor.registry.membership.coordinates import Coordinate
-from lictor.registry.model.commands import (
-    SERVER,
-    CreateSession,
+from lictor.registry.model.commands.base import SERVER
+from lictor.registry.model.commands.catalog import (
     DeregisterEntity,
-    DestroySession,
-    Entry,
     RegisterEntity,
     UpdateCoordinates,
-    encode,
 )
+from lictor.registry.model.commands.log_entry import Entry, encode
+from lictor.registry.model.commands.sessions import CreateSession, DestroySession
 from lictor.registry.model.records import NodeCoordinate
 from lictor.registry.server.leader.coordinates import CoordinateBatcher, CoordinateLimits
 from lictor.registry.server.leader.routine import LeaderRoutine

@@ -8,8 +8,9 @@ from lictor.connect.intentions.path_patterns import ANY_PATH
 from lictor.raft.simulation.world import World
 from lictor.registry.errors import NoLeader, Refused
 from lictor.registry.fsm.fsm import FSM
-from lictor.registry.model.commands import RecordFlows
-from lictor.registry.model.questions import Filtered, ListFlows
+from lictor.registry.model.commands.mesh import RecordFlows
+from lictor.registry.model.questions.mesh import ListFlows
+from lictor.registry.model.questions.wrappers import Filtered
 from lictor.registry.rpc import codec as rpc_codec
 from lictor.registry.rpc import protocol as rpc_protocol
 from lictor.registry.server.traffic.flows import BATCH, SWEEP, FlowBatcher, Retention

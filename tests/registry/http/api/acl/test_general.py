@@ -11,7 +11,7 @@ from lictor.registry.acl.authorizer import granted
 from lictor.registry.acl.templated_policies import TEMPLATES
 from lictor.registry.http.api.acl.general import route
 from lictor.registry.model.acl import TemplatedPolicy
-from lictor.registry.model.commands import InitializeACL
+from lictor.registry.model.commands.acl import InitializeACL
 
 ROWS = [(row.method, row.path) for row in route.rows]
 

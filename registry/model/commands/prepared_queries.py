@@ -1,0 +1,22 @@
+"""Commands that change prepared queries."""
+
+from __future__ import annotations
+
+from lictor.registry.model.prepared_query import PreparedQuery
+
+from .base import Command
+
+
+class SetQuery(Command, frozen=True, tag="query-set"):
+    """Write a prepared query. The proposing server generates the ID of a new one."""
+
+    query: PreparedQuery
+    exists: bool = False
+    """Update only: refuse if there is no query with this ID."""
+    problem: str = ""
+
+
+class DeleteQuery(Command, frozen=True, tag="query-delete"):
+    """Delete a prepared query; refused if it does not exist."""
+
+    id: str

@@ -1,0 +1,228 @@
+"""Operator requests about Raft peers, autopilot, gossip keys and the quota."""
+
+from __future__ import annotations
+
+import msgspec
+
+from lictor.registry.model.quota import QuotaStatus
+from lictor.registry.model.records import Record
+
+from .base import OperatorRequest
+
+
+class Peer(Record, frozen=True, kw_only=True):
+    """A member of Raft's configuration."""
+
+    id: str
+    """The server's node ID."""
+    node: str
+    """Its node name."""
+    address: str
+    """The ``host:port`` at which the other servers reach it."""
+    leader: bool
+    """Whether it is the leader."""
+    protocol_version: str
+    """The Raft protocol version that is reported to Consul's clients."""
+    voter: bool
+    """Whether it counts towards the quorum."""
+
+
+class Peers(Record, frozen=True, kw_only=True):
+    """Raft's configuration. ``index`` is always 0, as in Consul."""
+
+    servers: tuple[Peer, ...]
+    """The servers that replicate the log."""
+    index: int
+    """Unused."""
+
+
+class ServerHealth(Record, frozen=True, kw_only=True):
+    """One server's health.
+
+    Fields as in :class:`Peer`.
+    """
+
+    id: str
+    name: str
+    """Its node name."""
+    address: str
+    serf_status: str
+    """Its status in gossip, such as ``alive``, ``failed`` or ``left``."""
+    version: str
+    """The Consul version that it reports."""
+    leader: bool
+    last_contact: str
+    """The time since it heard from the leader, such as ``12ms``."""
+    last_term: int
+    """The Raft term of its last log entry."""
+    last_index: int
+    """The index of its last log entry."""
+    healthy: bool
+    """Whether it is alive and within the limits of the autopilot configuration."""
+    voter: bool
+    stable_since: str
+    """When ``Healthy`` last changed, in RFC 3339."""
+
+
+class HealthReport(Record, frozen=True, kw_only=True):
+    """Every server's health."""
+
+    healthy: bool
+    """Whether every server is healthy."""
+    failure_tolerance: int
+    """How many more voters can fail without a loss of the quorum."""
+    servers: tuple[ServerHealth, ...] | None
+    """Each server. ``null`` until a new leader's first health check; the cluster is unhealthy until
+    then.
+    """
+
+
+class ServerState(Record, frozen=True, kw_only=True):
+    """One server in :class:`StateReport`.
+
+    Fields as in :class:`ServerHealth`.
+    """
+
+    id: str
+    name: str
+    address: str
+    node_status: str
+    """Its status in gossip, such as ``alive``, ``failed`` or ``left``."""
+    version: str
+    last_contact: str
+    last_term: int
+    last_index: int
+    healthy: bool
+    stable_since: str
+    status: str
+    """``leader``, ``voter`` or ``non-voter``."""
+    meta: dict[str, str] | None
+    """The metadata of its node."""
+    node_type: str
+    """``voter`` or ``read-replica``."""
+
+
+class StateReport(Record, frozen=True, kw_only=True):
+    """Autopilot's state since Consul 1.9.
+
+    Fields as in :class:`HealthReport`.
+    """
+
+    healthy: bool
+    failure_tolerance: int
+    optimistic_failure_tolerance: int
+    """The same as ``FailureTolerance``."""
+    servers: dict[str, ServerState]
+    """Each server, by ID."""
+    leader: str
+    """The ID of the leader."""
+    voters: tuple[str, ...]
+    """The IDs of the servers that vote."""
+    read_replicas: tuple[str, ...] = ()
+    """The IDs of the servers that are configured never to vote."""
+
+
+class KeyringResponse(Record, frozen=True, kw_only=True):
+    """The keyring of one gossip pool (``/v1/operator/keyring``). Numbers count members."""
+
+    wan: bool = msgspec.field(name="WAN")
+    """Whether it is the pool of all datacenters' servers, and not of one datacenter's agents."""
+    datacenter: str
+    """The datacenter that reported the pool."""
+    segment: str
+    """Unused."""
+    keys: dict[str, int]
+    """For each key, how many members have it."""
+    primary_keys: dict[str, int]
+    """For each key, how many members encrypt with it."""
+    num_nodes: int
+    """How many members were asked."""
+    messages: dict[str, str] = msgspec.field(default_factory=dict)
+    """By name, the members that have failed. They are not counted, and get no change."""
+
+
+class Keyrings(Record, frozen=True, kw_only=True):
+    """The result of a keyring operation."""
+
+    rings: tuple[KeyringResponse, ...] = ()
+    failures: tuple[str, ...] = ()
+    """The members that failed or did not answer, with the reason."""
+
+
+class ListPeers(OperatorRequest, frozen=True, tag="ListPeers"):
+    """Read the Raft configuration."""
+
+    result = Peers
+    since_rpc = 1
+
+    stale: bool = False
+    """Answer from this server's state, without asking the leader."""
+
+
+class ReadHealth(OperatorRequest, frozen=True, tag="ReadHealth"):
+    """Read autopilot's server health."""
+
+    result = HealthReport
+    since_rpc = 1
+
+
+class ReadState(OperatorRequest, frozen=True, tag="ReadState"):
+    """Read autopilot's state, in the format of Consul 1.9."""
+
+    result = StateReport
+    since_rpc = 1
+
+
+class RemovePeer(OperatorRequest, frozen=True, tag="RemovePeer"):
+    """Remove a Raft peer by node ID or address."""
+
+    result = bool
+    since_rpc = 1
+
+    id: str | None = None
+    address: str | None = None
+
+
+class TransferLeader(OperatorRequest, frozen=True, tag="TransferLeader"):
+    """Transfer leadership to this node ID, or to the most up-to-date server.
+
+    Refused if no server takes over within an election timeout.
+    """
+
+    result = bool
+    since_rpc = 1
+
+    id: str = ""
+
+
+class ListKeyrings(OperatorRequest, frozen=True, tag="ListRings"):
+    """List the datacenter's gossip keys. Any server answers."""
+
+    result = Keyrings
+    since_rpc = 2
+
+    relay_factor: int = 0
+
+
+class ChangeKeyrings(OperatorRequest, frozen=True, tag="ChangeRings"):
+    """``install``, ``use`` or ``remove`` a gossip key (base64) on all members.
+
+    Any server handles it. Result: :class:`Keyrings`, without keyrings.
+    """
+
+    result = Keyrings
+    since_rpc = 2
+
+    operation: str
+    key: str
+    relay_factor: int = 0
+
+
+class ReadQuota(OperatorRequest, frozen=True, tag="ReadQuota"):
+    """Read the size of the leader's state, and its quota."""
+
+    result = QuotaStatus
+    since_rpc = 12
+
+    with_owners: bool = False
+    """List the large owners also if the state is far from its quota, which takes a scan."""

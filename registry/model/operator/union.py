@@ -1,0 +1,106 @@
+"""The union of all operator requests, and their result types."""
+
+from __future__ import annotations
+
+from typing import Any, Final, TypeAlias, get_args
+
+from .agents import ListAgents, ReadCallers, ReadServers, ReportAgent
+from .audit import ReportAudit
+from .base import OperatorRequest
+from .cluster import (
+    ChangeKeyrings,
+    ListKeyrings,
+    ListPeers,
+    ReadHealth,
+    ReadQuota,
+    ReadState,
+    RemovePeer,
+    TransferLeader,
+)
+from .federation import (
+    DescribeSite,
+    JoinPrimary,
+    PlanJoin,
+    Promote,
+    ReadFederation,
+    ReadReplication,
+    ReadStanding,
+    SignIntermediate,
+)
+from .hosts import ExpelHost, ExpelVoter, InviteHost, ReadRotation, StartRotation, SurveyHosts
+from .mesh import (
+    CloseTap,
+    FeedTaps,
+    ListProxies,
+    ReadMeshRotation,
+    ReadTap,
+    ReadTraffic,
+    ReadTrafficRows,
+    ReportProxy,
+    RetireMeshRoots,
+    RotateMeshRoot,
+)
+from .migration import (
+    AbortMigration,
+    FinishMigration,
+    ForwardToConsul,
+    ReadMigration,
+    RecoverMigration,
+    StartMigration,
+)
+from .tokens import BootstrapToken, LogIn, LogOut
+
+AnyOperatorRequest: TypeAlias = (
+    ListPeers
+    | ReadHealth
+    | ReadState
+    | RemovePeer
+    | ExpelHost
+    | ExpelVoter
+    | TransferLeader
+    | ListKeyrings
+    | ChangeKeyrings
+    | ReadReplication
+    | ReadFederation
+    | ReadServers
+    | ReportAgent
+    | ListAgents
+    | SignIntermediate
+    | ReadMeshRotation
+    | RotateMeshRoot
+    | RetireMeshRoots
+    | ReadCallers
+    | ReadQuota
+    | ReportAudit
+    | BootstrapToken
+    | LogIn
+    | LogOut
+    | InviteHost
+    | ReportProxy
+    | ListProxies
+    | ReadTraffic
+    | ReadTrafficRows
+    | ReadStanding
+    | Promote
+    | DescribeSite
+    | PlanJoin
+    | JoinPrimary
+    | ForwardToConsul
+    | StartMigration
+    | ReadMigration
+    | FinishMigration
+    | AbortMigration
+    | RecoverMigration
+    | StartRotation
+    | ReadRotation
+    | SurveyHosts
+    | ReadTap
+    | CloseTap
+    | FeedTaps
+)
+
+
+RESULTS: Final[dict[type[OperatorRequest], Any]] = {
+    kind: kind.result for kind in get_args(AnyOperatorRequest)
+}
+"""The result type of each request."""
