@@ -29,7 +29,7 @@ from support.soak import SOAK  # noqa: E402
 if TYPE_CHECKING:
     from support.site.base import Site
 
-pytest_plugins = ["support.passes", "support.cpu_times"]
+pytest_plugins = ["support.passes", "support.cpu_times", "support.forking"]
 
 MORE_EXAMPLES: Final = 20
 AGENT_COMMAND: Final = re.compile(r"\b(lictor(\.[\w.]+)?|consul) (agent|demo|connect proxy)\b")

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import pytest
 from support.processes import Agent
 
 IDLE_MEMORY = 80_000_000
 """Bytes of resident memory that an idle agent stays below."""
 
 
+@pytest.mark.no_fork
 def test_an_idle_agent_uses_little_memory(make_agent):
     agent: Agent = make_agent()
     agent.start()

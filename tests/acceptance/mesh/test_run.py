@@ -49,6 +49,7 @@ def healthy(node, name, kind="service"):
     return [row["Service"] for row in node.get(f"/v1/health/{kind}/{name}?passing")]
 
 
+@pytest.mark.no_fork  # it reads the command line from /proc
 def test_the_program_gets_signals_but_no_token_and_its_death_is_ours(runs, tmp_path):
     (tmp_path / "hush").write_text("hush")
     secrets = {"CONSUL_HTTP_TOKEN": "hush", "LICTOR_HTTP_TOKEN_FILE": str(tmp_path / "hush")}
