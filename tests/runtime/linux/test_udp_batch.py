@@ -1,14 +1,12 @@
 """Datagrams by the batch keep to the contract of any network's."""
 
 import asyncio
-import ctypes
-import errno
 import socket
 
 import pytest
 from support.protocols import DatagramRecorder
 
-from lictor.runtime.linux.mmsg import BATCH, HEADER_SIZE, MMSG, PACKET_SIZE
+from lictor.runtime.linux.mmsg import BATCH, MMSG, PACKET_SIZE
 from lictor.runtime.linux.udp_batch import BatchedNetwork, BatchedTransport
 from lictor.runtime.system import SystemNetwork
 
@@ -213,24 +211,7 @@ async def received(endpoint, count):
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "0.0.0.0", "::1", "::"])
-@pytest.mark.parametrize("refused", [False, True])
-async def test_many_replies_to_one_peer_are_packets_of_their_own(host, refused, monkeypatch):
-    """Also where the way to a peer takes no trains."""
-    trains = []
-
-    def send(endpoint, headers, count, flags):
-        controls = [
-            ctypes.c_uint64.from_address(headers + at * HEADER_SIZE + 40).value
-            for at in range(count)
-        ]
-        if controls[0] > (0 if host in ("127.0.0.1", "::1") else 40):
-            trains.append(controls[0])
-            if refused:
-                ctypes.set_errno(errno.EINVAL)
-                return -1
-        return MMSG[1](endpoint, headers, 1, flags)
-
-    monkeypatch.setattr("lictor.runtime.linux.udp_batch.MMSG", (MMSG[0], send))
+async def test_many_replies_to_one_peer_are_packets_of_their_own(host):
     listener, transport, _ = await BatchedNetwork(SystemNetwork()).serve_datagrams(Prompt, host, 0)
     target = ("::1" if ":" in host else "127.0.0.1", listener.address[1])
     clients = crowd(target, clients=3, packets=40)
@@ -238,7 +219,6 @@ async def test_many_replies_to_one_peer_are_packets_of_their_own(host, refused, 
         expected = sorted(question_of(client, number).upper() for number in range(40))
         assert [packet.upper() for packet in await received(endpoint, 40)] == expected
         endpoint.close()
-    assert trains
     assert transport.lost == 0
     await listener.close()
 

@@ -42,7 +42,6 @@ from .mmsg import (
     CachedReplyHeaders,
     buffers,
 )
-from .udp_gso import UDPSegmenter, supports_gso
 
 log = structlog.get_logger("network")
 
@@ -171,12 +170,9 @@ class BatchedTransport(asyncio.DatagramTransport):
         self._sizes = self._in.halves[LENGTH_AT::16]
         """Bytes of each packet received."""
         self._prompt: CachedReplyHeaders | None = None
-        self._trains: UDPSegmenter | None = None
         if isinstance(protocol, Prompter):
             self._replies = protocol.replies
             self._prompt = CachedReplyHeaders(self._in, self._name_length, arrivals=arrivals)
-            if supports_gso(endpoint):
-                self._trains = UDPSegmenter(self._in, self._name_length, arrivals=arrivals)
         self._current: Address | None = None
         """The sender of the packet that the protocol is handling."""
         self._slot = 0
@@ -301,17 +297,12 @@ class BatchedTransport(asyncio.DatagramTransport):
             for start, size in zip(STARTS, sizes, strict=False)
         ]
         replies = self._replies(packets)
-        if self._trains is not None and count > 1 and (loaded := self._trains.load(replies)):
-            if failed := self._send_run(self._trains.address, 0, loaded):
-                # the kernel may reject a GSO buffer but accept its datagrams
-                self._send_apart(prompt, self._trains.without(failed, replies))
-        else:
-            self._send_apart(prompt, replies)
+        self._send_cached(prompt, replies)
         if None in replies:
             return [slot for slot, reply in enumerate(replies) if reply is None]
         return ()
 
-    def _send_apart(self, prompt: CachedReplyHeaders, replies: Sequence[bytes | None]) -> None:
+    def _send_cached(self, prompt: CachedReplyHeaders, replies: Sequence[bytes | None]) -> None:
         """Send each of ``replies``, by slot, as a packet of its own."""
         vectors = prompt.vectors
         prompt.pointers[2 : len(replies) * 4 : 4] = [*replies]
@@ -320,11 +311,11 @@ class BatchedTransport(asyncio.DatagramTransport):
         first = 0
         for slot, reply in enumerate(replies):
             if reply is None:
-                self.lost += len(self._send_run(prompt.address, first, slot))
+                self._send_run(prompt.address, first, slot)
                 first = slot + 1
             else:
                 vectors[slot * 4 + 3] = len(reply)
-        self.lost += len(self._send_run(prompt.address, first, len(replies)))
+        self._send_run(prompt.address, first, len(replies))
 
     def _arrival(self, slot: int) -> bytes:
         """The control message of the packet in ``slot``, fit to be sent with its reply."""
@@ -356,17 +347,15 @@ class BatchedTransport(asyncio.DatagramTransport):
     def _flush(self) -> None:
         """Send what is queued."""
         count, self._queued, self._used = self._queued, 0, 0
-        self.lost += len(self._send_run(self._out.address, 0, count))
+        self._send_run(self._out.address, 0, count)
 
-    def _send_run(self, headers: int, first: int, end: int) -> Sequence[int]:
-        """Send the headers ``first`` to ``end``; return those that failed and were skipped."""
-        failed: list[int] = []
+    def _send_run(self, headers: int, first: int, end: int) -> None:
+        """Send the headers ``first`` to ``end``, and count those that fail as lost."""
         while first < end:
             at = headers + first * HEADER_SIZE
             done = self._send(self._fd, at, end - first, socket.MSG_DONTWAIT)
             if done > 0:
                 first += done
             elif ctypes.get_errno() != errno.EINTR:
-                failed.append(first)
+                self.lost += 1
                 first += 1
-        return failed
