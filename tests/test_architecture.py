@@ -51,21 +51,48 @@ Proxy workers have their own I/O interface: see docs/design/proxy-design.md. The
 yields steps, which its transports and drivers carry out.
 """
 
-ENTRY_POINTS = re.compile(
-    r"cli/.*|connect/(envoy|sidecar)/.*|src/lictor/(daemon|process|run|watch)/.*|src/lictor/testing/settings\.py"
+ENTRY_POINTS = (
+    "cli/",
+    "connect/envoy/",
+    "connect/sidecar/xds_forwarder.py",
+    "src/lictor/process/subprocess_runner.py",
+    "src/lictor/testing/settings.py",
 )
-"""What starts a process may touch the machine to do so; decisions live below."""
+"""What starts a process, or is one without an event loop, and so has no runtime."""
 
-STORAGE = {
-    "raft/storage/commit_file.py",
-    "raft/storage/schema.py",
-    "raft/storage/snapshot_files.py",
-    "raft/storage/sqlite.py",
-    "raft/storage/watermark_files.py",
-    "src/lictor/runtime/directories.py",
+FILES = {"os.open", "open"}
+SOCKETS = {"socket.socket"}
+ROUTES = {"socket.socket", "socket.getaddrinfo"}
+ALLOWED_CALLS = {
+    # files that cannot be written whole; Raft's stores are handed to ``disk.run``
+    "raft/storage/commit_file.py": FILES,
+    "raft/storage/schema.py": FILES,
+    "raft/storage/snapshot_files.py": FILES,
+    "raft/storage/sqlite.py": FILES,
+    "raft/storage/watermark_files.py": FILES,
+    "src/lictor/runtime/directories.py": FILES,
+    "connect/sidecar/access_log.py": FILES,
+    "src/lictor/daemon/logs/audit_file.py": FILES,
+    "src/lictor/daemon/logs/log_file.py": FILES,
+    "src/lictor/process/files.py": FILES | {"os.urandom"},
+    "src/lictor/process/terminal.py": FILES,
+    # Unix sockets, and descriptors that pass between processes
+    "connect/sidecar/admin.py": {"asyncio.open_connection", "asyncio.timeout"},
+    "connect/sidecar/handover/channel.py": {"asyncio.timeout"},
+    "connect/sidecar/handover/rendezvous.py": SOCKETS | {"os.urandom"},
+    "connect/sidecar/node_proxy_workers.py": SOCKETS | {"asyncio.wait_for"},
+    "src/lictor/daemon/grpc_relay.py": SOCKETS,
+    "src/lictor/daemon/logs/syslog.py": SOCKETS,
+    "src/lictor/process/systemd.py": SOCKETS,
+    # the machine's own addresses
+    "src/lictor/daemon/host_env.py": ROUTES,
+    "src/lictor/daemon/hosts/defaults.py": ROUTES,
+    "src/lictor/run/sockets.py": ROUTES,
+    # a yield to the event loop, and a thread of the blocking client
+    "src/lictor/daemon/heap_profile.py": {"asyncio.sleep"},
+    "src/lictor/watch/loop.py": {"time.sleep"},
 }
-ON_THE_STORAGE_THREAD = {"os.open", "open"}
-"""Raft's stores are handed to ``disk.run``, and have files that cannot be written whole."""
+"""Thin drivers for what a runtime does not offer, each with the calls that it needs."""
 
 BANNED_CALLS = {
     "time.time": "clock.wall",
@@ -73,8 +100,8 @@ BANNED_CALLS = {
     "time.perf_counter": "clock.now",
     "time.sleep": "clock.sleep",
     "asyncio.sleep": "clock.sleep",
-    "asyncio.timeout": "clock.wait",
-    "asyncio.wait_for": "clock.wait",
+    "asyncio.timeout": "clock.timeout",
+    "asyncio.wait_for": "clock.timeout",
     "asyncio.open_connection": "network.connect_stream",
     "asyncio.start_server": "network.serve_stream",
     "datetime.now": "clock.wall",
@@ -181,8 +208,8 @@ def test_time_network_disk_and_randomness_come_from_the_runtime():
     wrong = []
     for path in MODULES:
         name = name_of(path)
-        if name not in RUNTIMES and not ENTRY_POINTS.fullmatch(name):
-            allowed = ON_THE_STORAGE_THREAD if name in STORAGE else set()
+        if name not in RUNTIMES and not name.startswith(ENTRY_POINTS):
+            allowed = ALLOWED_CALLS.get(name, set())
             wrong += violations(path, set(BANNED_CALLS) - allowed)
     assert wrong == []
 

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import ssl
-from contextlib import closing
-from typing import Final, TypeAlias
+from functools import partial
+from typing import Final
 
 import structlog
 
 from lictor.client.http.credentials import TOKEN_HEADER, Credentials
-from lictor.client.http.messages import OK, Message, Query, request_head, request_target
+from lictor.client.http.keep_alive import Connection, ConnectionPool, Response
+from lictor.client.http.messages import OK, Query, request_head, request_target
 from lictor.connect.proxycfg.agent_api import (
     FILTERED,
     MAX_RESPONSE,
@@ -21,13 +22,14 @@ from lictor.connect.proxycfg.agent_api import (
 )
 from lictor.connect.traffic.tap import TAPPED_HEADER
 from lictor.error_classifier import code_of_response
+from lictor.runtime.interfaces import Network, Runtime
 
 from .options import AgentAddress
 
+CONNECT_TIMEOUT: Final = 120.0
+"""Seconds. The timeout of a request is usually shorter."""
 MAX_IDLE: Final = 4
 """Connections kept for the next request; a watch reuses its own at once."""
-
-Connection: TypeAlias = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
 log = structlog.get_logger("proxy")
 
@@ -36,23 +38,18 @@ def _log_unusable(error: Exception) -> None:
     log.warning("credential file is unusable; the previous one stays in use", error=str(error))
 
 
-async def _read(response: Message, reader: asyncio.StreamReader) -> None:
-    with closing(response):
-        while not response.complete:
-            response.feed(await reader.read(65536))
-            if response.received > MAX_RESPONSE:
-                raise ConnectionError(f"the response is larger than {MAX_RESPONSE} bytes")
-
-
 class HttpAgent:
     """The agent at ``address``. Raises BadConnectionSettings if a credential cannot be read."""
 
-    def __init__(self, address: AgentAddress, *, max_idle: int = MAX_IDLE) -> None:
+    def __init__(
+        self, address: AgentAddress, runtime: Runtime, *, max_idle: int = MAX_IDLE
+    ) -> None:
         self._max_idle = max_idle
         self._address = address
-        self._idle: list[Connection] = []
+        self._runtime = runtime
         self._credentials = Credentials(address.settings, on_error=_log_unusable)
-        self._idle_context = self.credential().tls
+        self._credentials.token()  # an unreadable file fails here, and not in a request
+        self._open_pool(self._context())
 
     def credential(self) -> Credential:
         """See :class:`~lictor.connect.proxycfg.agent_api.Authenticated`."""
@@ -81,11 +78,11 @@ class HttpAgent:
         content_hash = response.headers.get("x-consul-contenthash", "")
         is_filtered = FILTERED in response.headers
         is_tapped = TAPPED_HEADER.lower() in response.headers
-        return Reply(bytes(response.body), index, content_hash, is_filtered, is_tapped)
+        return Reply(response.body, index, content_hash, is_filtered, is_tapped)
 
     async def respond(
         self, method: str, path: str, query: Query, *, body: bytes, timeout: float, token: str = ""
-    ) -> Message:
+    ) -> Response:
         """The response to a request, whatever its status. Raises AgentUnreachable."""
         credentials = self._credentials
         sent = token or credentials.token()
@@ -96,7 +93,7 @@ class HttpAgent:
 
     async def _send(
         self, method: str, path: str, query: Query, body: bytes, timeout: float, token: str
-    ) -> Message:
+    ) -> Response:
         address = self._address
         headers = address.headers | {
             "Accept-Encoding": "identity",
@@ -107,71 +104,69 @@ class HttpAgent:
         stale = {"stale": ""} if address.stale and method == "GET" else {}
         target = address.target_prefix + request_target(path, {**address.query, **stale, **query})
         try:
-            async with asyncio.timeout(timeout):
+            async with self._runtime.clock.timeout(timeout):
                 return await self._exchange(request_head(method, target, headers) + body)
-        except (OSError, EOFError, ValueError, asyncio.LimitOverrunError) as error:
+        except (OSError, ValueError) as error:
             raise AgentUnreachable(str(error) or type(error).__name__) from error
 
     def close(self) -> None:
-        """Close the idle connections."""
-        while self._idle:
-            _, writer = self._idle.pop()  # a writer that is freed while open warns
-            writer.transport.abort()
+        """Close the connections, each after its request."""
+        self._pool.close()
 
-    async def _exchange(self, request: bytes) -> Message:
+    def _open_pool(self, context: ssl.SSLContext | None) -> None:
+        connect = partial(_connect, self._runtime.network, self._address, context)
+        self._pool = ConnectionPool(connect, self._runtime.clock.now, self._max_idle)
+        self._pool_context = context
+
+    async def _exchange(self, request: bytes) -> Response:
         while True:
-            if (context := self._context()) is not self._idle_context:
+            if (context := self._context()) is not self._pool_context:
                 self.close()  # they were authenticated with the replaced files
-                self._idle_context = context
-            reused = bool(self._idle)
-            reader, writer = self._idle.pop() if reused else await self._connect(context)
-            response = Message()
+                self._open_pool(context)
+            pool = self._pool
+            connection = await pool.take()
             try:
-                if reader.at_eof() or writer.is_closing():
-                    raise reader.exception() or ConnectionError("the agent closed the connection")
-                writer.write(request)
-                await _read(response, reader)
+                return await connection.exchange(request)
             except OSError:
-                if response.received or not reused:  # else the agent closed it while it was idle
-                    raise
-            else:
-                return response
+                if connection.received_bytes or connection.idle_since is None:
+                    raise  # else the agent closed it while it was idle
             finally:
-                is_reusable = response.complete and response.keep_alive
-                if (
-                    is_reusable
-                    and context is self._idle_context
-                    and len(self._idle) < self._max_idle
-                ):
-                    self._idle.append((reader, writer))
-                else:
-                    writer.transport.abort()
+                pool.release(connection)
 
-    async def _connect(self, context: ssl.SSLContext | None) -> Connection:
-        address, proxy = self._address, self._address.http_proxy
-        if address.path:
-            reader, writer = await asyncio.open_unix_connection(address.path)
-        else:
-            host, port = proxy[:2] if proxy else (address.host, address.port)
-            reader, writer = await asyncio.open_connection(host or "localhost", port)
-        if context is None:
-            return reader, writer
-        try:
-            if proxy is not None:
-                await _tunnel((reader, writer), address.headers["Host"], proxy[2])
-            await writer.start_tls(context, server_hostname=address.server_name)
-        except BaseException:
-            writer.transport.abort()
-            raise
-        return reader, writer
+
+async def _connect(
+    network: Network, address: AgentAddress, context: ssl.SSLContext | None
+) -> Connection:
+    loop, proxy = asyncio.get_running_loop(), address.http_proxy
+    new = partial(Connection, MAX_RESPONSE)
+    if address.path:
+        transport, connection = await loop.create_unix_connection(new, address.path)
+    else:
+        host, port = proxy[:2] if proxy else (address.host, address.port)
+        transport, connection = await network.connect_stream(
+            new, host or "localhost", port, timeout=CONNECT_TIMEOUT
+        )
+    if context is None or connection.error is not None:
+        return connection
+    try:
+        if proxy is not None:
+            await _tunnel(connection, address.headers["Host"], proxy[2])
+        name = address.server_name
+        if secured := await loop.start_tls(transport, connection, context, server_hostname=name):
+            connection.connection_made(secured)
+        else:  # it was lost just after the handshake
+            connection.close()
+    except BaseException:
+        connection.close()
+        raise
+    return connection
 
 
 async def _tunnel(connection: Connection, authority: str, authorization: str) -> None:
-    reader, writer = connection
     headers = {"Host": authority} | (
         {"Proxy-Authorization": authorization} if authorization else {}
     )
-    writer.write(request_head("CONNECT", authority, headers))
-    status = (await reader.readuntil(b"\r\n\r\n")).partition(b"\r\n")[0].partition(b" ")[2]
-    if not status.startswith(b"200"):
-        raise ConnectionError(f"the HTTP proxy answered {status[:200].decode('latin-1')}")
+    response = await connection.exchange(request_head("CONNECT", authority, headers))
+    connection.end_request()
+    if response.status != OK:
+        raise ConnectionError(f"the HTTP proxy answered {response.status}")

@@ -306,7 +306,8 @@ class NodeProxy:
         self._is_serving = False
         await cancel_and_wait(*self._removals)
         with suppress(TimeoutError):
-            await asyncio.wait_for(self._drain_callers(), self.plan.each.drain_timeout / 2)
+            async with self.runtime.clock.timeout(self.plan.each.drain_timeout / 2):
+                await self._drain_callers()
         for service in self._tasks.values():
             service.stopping.set()
         await asyncio.gather(*self._tasks)
@@ -359,7 +360,7 @@ async def _serve(
     address: AgentAddress, plan: NodePlan, runtime: Runtime, took_over: Callable[[], None]
 ) -> None:
     stopping = stop_on_signal()
-    with closing(HttpAgent(address, max_idle=plan.agent_connections // 4)) as client:
+    with closing(HttpAgent(address, runtime, max_idle=plan.agent_connections // 4)) as client:
         generation = Generation(runtime.clock, plan.each, prefix_of(address, plan), stopping)
         node = NodeProxy(client, runtime, plan, generation)
         await generation.open(node.answer)

@@ -129,7 +129,7 @@ async def _serve(
     took_over: Callable[[], None],
 ) -> int:
     stopping = stop_on_signal()
-    with closing(HttpAgent(address)) as agent:
+    with closing(HttpAgent(address, runtime)) as agent:
         workers = Workers(plan.workers, grace=plan.drain_timeout + 1.0)
         generation = Generation(runtime.clock, plan, prefix_of(address, plan), stopping)
         proxy = ReplaceableProxy(
@@ -265,7 +265,8 @@ class Proxy:
                 self._taps.flush(),
             )
             with suppress(TimeoutError):  # in a node proxy they may queue behind many others
-                await asyncio.wait_for(last_reports, GRACE)
+                async with clock.timeout(GRACE):
+                    await last_reports
         finally:
             for task in (ended, running, *tasks):
                 task.cancel()
@@ -338,7 +339,8 @@ class ReplaceableProxy(Proxy):
                 await super().run(stopping, *others, on_stop=stop)
                 if self._last_report is not None:
                     with suppress(TimeoutError):
-                        await asyncio.wait_for(self._last_report, GRACE)
+                        async with self._clock.timeout(GRACE):
+                            await self._last_report
             finally:
                 if self._last_report is not None:
                     self._last_report.cancel()

@@ -69,6 +69,10 @@ class SimulatedClock:
         for event in self._on_jump:
             event.set()
 
+    def timeout(self, duration: float, /) -> asyncio.Timeout:
+        """A context that is cancelled after ``duration`` of this host's time."""
+        return asyncio.timeout(duration / self.rate)
+
     @contextmanager
     def notify_jumps(self, event: asyncio.Event) -> Iterator[None]:
         """Set ``event`` whenever ``wall_error`` is assigned."""

@@ -7,13 +7,14 @@ from typing import Final, TypeVar
 
 import msgspec
 
+from lictor.client.http.keep_alive import Connection, Response
 from lictor.client.http.messages import OK, request_head
 from lictor.registry.errors import InvalidRequest, Refused, RegistryError, Unavailable
 from lictor.registry.model.migration.record import ConsulAccess
 from lictor.runtime.backoff import Backoff
 from lictor.runtime.interfaces import Runtime
 
-from .connections import Connection, ConnectionPool, Response, tls_context
+from .connections import ServerPool, tls_context
 
 T = TypeVar("T")
 
@@ -49,7 +50,7 @@ class ConsulClient:
         self._runtime = runtime
         self._clock = runtime.clock
         self._access = ConsulAccess()
-        self._pools: list[ConnectionPool] = []
+        self._pools: list[ServerPool] = []
         """The server in use comes first."""
         self._unusable = "the migration has no credentials for it"
         """Why there are no pools."""
@@ -66,7 +67,7 @@ class ConsulClient:
         try:
             context = tls_context(access)
             self._pools = [
-                ConnectionPool(self._runtime, url, context, access.server_name)
+                ServerPool(self._runtime, url, context, access.server_name)
                 for url in access.addresses
             ]
         except (InvalidRequest, ValueError) as error:  # this OpenSSL may differ from the leader's
@@ -168,7 +169,7 @@ class ConsulClient:
             await self._clock.sleep(max(0.0, began + WATCH_SPACING - self._clock.now()))
 
     async def _response(
-        self, pool: ConnectionPool, connection: Connection, until: float, *, can_repeat: bool
+        self, pool: ServerPool, connection: Connection, until: float, *, can_repeat: bool
     ) -> Response:
         """Wait for the response. A blocking query cannot tell a hung server from an idle one."""
         clock = self._clock
@@ -185,13 +186,13 @@ class ConsulClient:
             self._leave(pool)
         return response
 
-    async def _probe(self, pool: ConnectionPool) -> None:
+    async def _probe(self, pool: ServerPool) -> None:
         pool.heard_at = self._clock.now()
         pool.is_suspect = not await self._knows_leader(pool)
         if pool.is_suspect:
             self._leave(pool)
 
-    async def _knows_leader(self, pool: ConnectionPool) -> bool:
+    async def _knows_leader(self, pool: ServerPool) -> bool:
         try:
             connection = await pool.take()
             try:
@@ -204,14 +205,14 @@ class ConsulClient:
             return False
         return response.status == OK and response.body.strip() != b'""'
 
-    def _leave(self, pool: ConnectionPool) -> None:
+    def _leave(self, pool: ServerPool) -> None:
         """Prefer every other server to that of ``pool``."""
         pool.drop_idle()
         self._pools.sort(key=lambda each: each is pool)
 
 
 def _encode(
-    pool: ConnectionPool, method: str, target: str, headers: Mapping[str, str], body: bytes
+    pool: ServerPool, method: str, target: str, headers: Mapping[str, str], body: bytes
 ) -> bytes:
     fields = {**headers, "Host": pool.authority, "Content-Length": str(len(body))}
     try:

@@ -19,6 +19,7 @@ from urllib.parse import quote
 
 import msgspec
 
+from lictor.client.http.keep_alive import Response
 from lictor.client.http.messages import OK
 from lictor.registry.errors import RegistryError
 from lictor.registry.model.acl import ANONYMOUS_ID
@@ -36,7 +37,6 @@ from lictor.registry.model.records import SERF_HEALTH
 from lictor.runtime.interfaces import Clock
 from lictor.runtime.lru import LRUMap
 
-from .connections import Response
 from .consul import ConsulClient, ConsulRefused, decode_response, refusal_of
 
 MAX_AGE: Final = 1.0

@@ -13,9 +13,9 @@ from urllib.parse import parse_qs, unquote
 import msgspec
 from msgspec.structs import replace
 
+from lictor.client.http.keep_alive import Response
 from lictor.registry.membership.events import Member, MemberStatus
 from lictor.registry.migration.catalog.mirror import CatalogMirror
-from lictor.registry.migration.connections import Response
 from lictor.registry.migration.consul import ConsulClient, ConsulUnreachable
 from lictor.registry.migration.context import Context
 from lictor.registry.model.acl import MANAGEMENT_ID

@@ -7,8 +7,8 @@ from contextlib import asynccontextmanager, suppress
 from types import SimpleNamespace
 from urllib.parse import parse_qs, urlsplit
 
+from lictor.client.http.keep_alive import Response
 from lictor.connect.ca import authority
-from lictor.registry.migration.connections import Response
 from lictor.registry.migration.consul import ConsulClient, ConsulUnreachable
 from lictor.registry.migration.context import Context
 from lictor.registry.migration.replication import stored_form

@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 
 import msgspec
 
-from lictor.registry.migration.connections import Response
+from lictor.client.http.keep_alive import Response
 from lictor.registry.migration.consul import ConsulUnreachable
 from lictor.registry.migration.context import Context
 from lictor.registry.migration.cutover.cutover import Cutover

@@ -15,8 +15,8 @@ from urllib.parse import quote
 import msgspec
 
 from lictor import phrases
+from lictor.client.http.keep_alive import Response
 from lictor.registry.compat import catalog_txn
-from lictor.registry.migration.connections import Response
 from lictor.registry.migration.consul import ConsulClient, ConsulRefused
 from lictor.registry.migration.replication.reads import require_management
 from lictor.registry.model.records import (

@@ -20,10 +20,10 @@ import msgspec
 import structlog
 from msgspec.structs import replace
 
+from lictor.client.http.keep_alive import Response
 from lictor.raft.errors import NotLeader, RaftError
 from lictor.registry.acl.authorizer import compile_rights
 from lictor.registry.errors import NoLeader, PermissionDenied, Refused, RegistryError, Unavailable
-from lictor.registry.migration.connections import Response
 from lictor.registry.migration.consul import ConsulUnreachable
 from lictor.registry.migration.context import Context
 from lictor.registry.model.migration.forwarding import (

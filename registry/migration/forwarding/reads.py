@@ -15,7 +15,7 @@ import asyncio
 from collections import Counter
 from typing import Final, NamedTuple
 
-from lictor.registry.migration.connections import Response
+from lictor.client.http.keep_alive import Response
 from lictor.registry.migration.consul import TIMEOUT, ConsulClient
 from lictor.runtime.interfaces import Clock
 from lictor.runtime.tasks import cancel_and_wait

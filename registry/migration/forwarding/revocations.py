@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import msgspec
 
+from lictor.client.http.keep_alive import Response
 from lictor.error_classifier import code_of_text
 from lictor.error_codes import ErrorCode
-from lictor.registry.migration.connections import Response
 from lictor.registry.migration.context import Context
 from lictor.registry.migration.replication.copies import is_own
 from lictor.registry.model.commands.migration import ApplyConsulChanges

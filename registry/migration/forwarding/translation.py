@@ -12,12 +12,12 @@ import msgspec
 from msgspec.structs import replace
 
 from lictor import phrases
+from lictor.client.http.keep_alive import Response
 from lictor.registry.compat.encoding import encode_json
 from lictor.registry.compat.url import clean_path
 from lictor.registry.errors import InvalidRequest, NoToken
 from lictor.registry.limits import input_limits
 from lictor.registry.limits.budget import metered
-from lictor.registry.migration.connections import Response
 from lictor.registry.model.migration.forwarding import (
     FORWARDED,
     ForwardedRequest,

@@ -7,11 +7,11 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
+from lictor.client.http.keep_alive import Response
 from lictor.connect.discovery.config_entries import INTENTIONS, TYPE_OF
 from lictor.error_classifier import code_of_text
 from lictor.error_codes import ErrorCode
 from lictor.registry.errors import Unavailable
-from lictor.registry.migration.connections import Response
 from lictor.registry.migration.consul import ConsulRefused
 from lictor.registry.migration.context import Context
 from lictor.registry.snapshots.consul.fields import Fields

@@ -13,6 +13,7 @@ from lictor.client.tasks import TaskDriver
 from lictor.connect.proxycfg.agent_api import AgentUnreachable
 from lictor.connect.sidecar.agent_client import HttpAgent
 from lictor.connect.sidecar.options import AgentAddress
+from lictor.runtime.interfaces import Runtime
 
 TIMEOUT: Final = 10.0
 """Seconds. An agent waits 7 s for a leader."""
@@ -21,9 +22,9 @@ TIMEOUT: Final = 10.0
 class AgentLink:
     """The agent at ``address``. Raises BadConnectionSettings if a credential cannot be read."""
 
-    def __init__(self, address: AgentAddress) -> None:
+    def __init__(self, address: AgentAddress, runtime: Runtime) -> None:
         self.address = address
-        self.http = HttpAgent(address)
+        self.http = HttpAgent(address, runtime)
         self.driver = TaskDriver(self, TIMEOUT, token=lambda: self.http.credential().token)
         """Runs the steps of ``lictor.client.core``, and holds its resources."""
 
@@ -45,7 +46,7 @@ class AgentLink:
             raise Unreachable(str(error), sent=sent) from error
         if got.status != OK:
             raise refusal(got.status, got.body.decode(errors="replace").strip(), got.headers)
-        return Response(bytes(got.body), got.headers)
+        return Response(got.body, got.headers)
 
     async def get(self, path: str, query: Query | None = None) -> Any:
         """The JSON at ``path``. Raises AgentError."""

@@ -11,7 +11,7 @@ import os
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import AsyncExitStack, aclosing, contextmanager
+from contextlib import AsyncExitStack, contextmanager
 from pathlib import Path
 from typing import Final
 
@@ -22,6 +22,7 @@ from lictor.client.core.login import log_out
 from lictor.client.core.registration import deregister
 from lictor.connect.sidecar.options import AgentAddress
 from lictor.runtime.linux.memfd import memory_file
+from lictor.runtime.system import system_runtime
 
 from .agent import AgentLink
 
@@ -60,7 +61,8 @@ def cleaned_up_if_killed(
 
 async def _clean_up(address: AgentAddress, service_id: str, *, has_login: bool) -> None:
     async with AsyncExitStack() as last_first:
-        agent = await last_first.enter_async_context(aclosing(AgentLink(address)))
+        agent = AgentLink(address, system_runtime(batched_udp=False))
+        last_first.push_async_callback(agent.aclose)
         if has_login:
             token_file = Path(address.settings.token_file)
             last_first.callback(token_file.parent.rmdir)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import closing
+from functools import partial
 from http import HTTPStatus
 from math import inf
 from typing import Final, NamedTuple
@@ -14,7 +15,7 @@ import structlog
 from lictor.client.errors import AgentError
 from lictor.client.http.messages import Message, request_head
 from lictor.connect.proxycfg.snapshot import Address
-from lictor.runtime.interfaces import Clock
+from lictor.runtime.interfaces import Clock, Network, Runtime
 from lictor.runtime.os_text import os_reason
 
 from .waiting import pause_after
@@ -41,14 +42,14 @@ class Result(NamedTuple):
         return self.status != "critical"
 
 
-async def probe(address: Address, check: str) -> Result:
+async def probe(runtime: Runtime, address: Address, check: str) -> Result:
     """Check the program at ``address``. ``check`` is ``tcp``, ``none`` or an HTTP path."""
     if check == "none":
         return Result("passing", "The program is not checked")
     what = f"TCP {address}" if check == "tcp" else f"GET {address}{check}"
     try:
-        async with asyncio.timeout(PROBE_TIMEOUT):
-            status = await _exchange(address, check)
+        async with runtime.clock.timeout(PROBE_TIMEOUT):
+            status = await _exchange(runtime.network, address, check)
     except TimeoutError:
         return Result("critical", f"{what}: no response in {PROBE_TIMEOUT:g}s")
     except OSError as error:
@@ -59,11 +60,15 @@ async def probe(address: Address, check: str) -> Result:
     return Result("passing" if status < HTTPStatus.BAD_REQUEST else failing, f"{what}: {status}")
 
 
-async def _exchange(address: Address, check: str) -> int | None:
+async def _exchange(network: Network, address: Address, check: str) -> int | None:
+    reader = asyncio.StreamReader()
+    new = partial(asyncio.StreamReaderProtocol, reader)
     if address.path:
-        reader, writer = await asyncio.open_unix_connection(address.path)
+        writer, _ = await asyncio.get_running_loop().create_unix_connection(new, address.path)
     else:
-        reader, writer = await asyncio.open_connection(address.host, address.port)
+        writer, _ = await network.connect_stream(
+            new, address.host, address.port, timeout=PROBE_TIMEOUT
+        )
     with closing(writer), closing(Message()) as response:
         if check == "tcp":
             return None

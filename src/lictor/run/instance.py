@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from lictor.client.core.registration import KeptRegistration, is_unknown
 from lictor.client.errors import AgentError, Refused
-from lictor.runtime.interfaces import Clock
+from lictor.runtime.interfaces import Runtime
 from lictor.runtime.tasks import cancel_and_wait
 
 from .agent import AgentLink
@@ -39,7 +39,7 @@ class Instance:
     def __init__(
         self,
         agent: AgentLink,
-        clock: Clock,
+        runtime: Runtime,
         plan: RunPlan,
         definition: Definition,
         owned: set[int],
@@ -47,7 +47,8 @@ class Instance:
         kept: KeptRegistration | None,
     ) -> None:
         self._agent = agent
-        self._clock = clock
+        self._runtime = runtime
+        self._clock = clock = runtime.clock
         self._plan = plan
         self._owned = owned
         self._kept = kept
@@ -149,7 +150,7 @@ class Instance:
             return
         had_traffic = self.health.result.gets_traffic
         with suppress(TimeoutError):  # callers then find the port closed, and try another instance
-            async with asyncio.timeout(WITHDRAW_TIMEOUT):
+            async with clock.timeout(WITHDRAW_TIMEOUT):
                 await self.health.withdraw("The program is stopping")
                 while self._can_serve() and await self._is_in_discovery():
                     await clock.sleep(POLL_INTERVAL)
@@ -180,11 +181,11 @@ class Instance:
         assert own.program is not None
         if own.public and not is_listening(own.public):
             return Result("critical", f"The sidecar does not listen on {own.public}")
-        result = await probe(own.program, check)
+        result = await probe(self._runtime, own.program, check)
         if not result.gets_traffic and not own.proxy_id and own.address:
             advertised = replace(own.program, host=own.address)
             if not is_listening(own.program) and own.address in exposed_hosts(advertised.port):
-                return await probe(advertised, check)
+                return await probe(self._runtime, advertised, check)
         if result.gets_traffic and own.proxy_id and not self._has_checked_exposure:
             self._has_checked_exposure = is_listening(own.program)
             if hosts := exposed_hosts(own.program.port):

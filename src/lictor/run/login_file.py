@@ -16,7 +16,7 @@ from lictor.client.errors import Refused
 from lictor.connect.sidecar.options import AgentAddress
 from lictor.error_codes import ErrorCode
 from lictor.process.files import saving
-from lictor.runtime.interfaces import Clock
+from lictor.runtime.interfaces import Runtime
 
 from .agent import AgentLink
 from .login import Login
@@ -28,13 +28,13 @@ T = TypeVar("T")
 
 @asynccontextmanager
 async def logged_in(
-    address: AgentAddress, clock: Clock, plan: LoginPlan, deadline: Deadline
+    address: AgentAddress, runtime: Runtime, plan: LoginPlan, deadline: Deadline
 ) -> AsyncIterator[tuple[Login, AgentAddress]]:
     """A login for the block, and ``address`` with its token file. Raises RunFailed."""
 
     async def send(steps: Steps[T], token: str) -> T:
         settings = replace(address.settings, token=token)
-        async with aclosing(AgentLink(replace(address, settings=settings))) as agent:
+        async with aclosing(AgentLink(replace(address, settings=settings), runtime)) as agent:
             return await agent.driver.run(steps)
 
     async def attempt() -> str:
@@ -45,7 +45,7 @@ async def logged_in(
         try:
             folder = held.enter_context(tempfile.TemporaryDirectory(prefix="lictor-run-"))
             path = Path(folder, "token")
-            login = Login(send, clock, partial(_store, path), plan)
+            login = Login(send, runtime.clock, partial(_store, path), plan)
             held.push_async_callback(login.close)
             await deadline.wait(attempt)
         except Refused as error:

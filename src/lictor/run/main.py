@@ -99,14 +99,16 @@ class Run:
         self._background(reap_orphans(clock, self._owned))
         self._background(self._watch_network())
         login = await self._log_in(deadline)
-        agent = await stack.enter_async_context(aclosing(AgentLink(self._address)))
+        agent = await stack.enter_async_context(aclosing(AgentLink(self._address, self._runtime)))
         await wait_for_agent(agent, deadline)
-        definition = await define(agent, plan)
+        definition = await define(agent, plan, self._runtime.rng)
         environment = await self._check_keys(agent, definition.id, deadline)
         kept = await stack.enter_async_context(registered(agent, clock, plan, definition, deadline))
         if login is not None:
             self._background(login.keep_renewed(lambda: register_again(agent, kept)))
-        instance = self._instance = Instance(agent, clock, plan, definition, self._owned, kept=kept)
+        instance = self._instance = Instance(
+            agent, self._runtime, plan, definition, self._owned, kept=kept
+        )
         if definition.program is not None:
             self._background(instance.health.run_reports())
         if plan.data_plane:
@@ -125,7 +127,7 @@ class Run:
             return None
         from .login_file import logged_in
 
-        held = logged_in(self._address, self._runtime.clock, self._plan.login, deadline)
+        held = logged_in(self._address, self._runtime, self._plan.login, deadline)
         login, self._address = await self._stack.enter_async_context(held)
         return login
 

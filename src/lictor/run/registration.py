@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-import os
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, closing, nullcontext
+from random import Random
 from typing import Any, Final
 
 import structlog
@@ -45,7 +45,7 @@ async def wait_for_agent(agent: AgentLink, deadline: Deadline) -> None:
     await deadline.wait(responds)
 
 
-async def define(agent: AgentLink, plan: RunPlan) -> Definition:
+async def define(agent: AgentLink, plan: RunPlan, rng: Random) -> Definition:
     """The definition of a new instance. If the agent is elsewhere, it has our own address."""
     at, address = agent.address, ""
     if at.host and not plan.service.get("Address"):
@@ -54,7 +54,7 @@ async def define(agent: AgentLink, plan: RunPlan) -> Definition:
             address = await asyncio.to_thread(address_towards, host, port)
         except OSError as error:
             raise RunFailed(f"found no address to advertise; pass -address: {error}") from error
-    return Definition(plan.service, plan.data_plane, suffix=os.urandom(5).hex(), address=address)
+    return Definition(plan.service, plan.data_plane, suffix=rng.randbytes(5).hex(), address=address)
 
 
 @asynccontextmanager

@@ -45,6 +45,9 @@ class Clock(Protocol):
     async def wait(self, event: asyncio.Event, *, until: float | None) -> bool:
         """Wait for ``event``, at most ``until`` that instant if given; return whether it is set."""
 
+    def timeout(self, duration: float, /) -> asyncio.Timeout:
+        """A context that is cancelled after ``duration``, and then raises ``TimeoutError``."""
+
     def notify_jumps(self, event: asyncio.Event) -> AbstractContextManager[None]:
         """Set ``event`` within a second of each jump of the wall clock, while in the context.
 

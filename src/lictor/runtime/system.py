@@ -45,6 +45,7 @@ class SystemClock:
     now = staticmethod(time.monotonic)  # noqa: TID251 - the real clock
     wall = staticmethod(time.time)  # noqa: TID251 - the real clock
     spent = staticmethod(time.process_time)
+    timeout = staticmethod(asyncio.timeout)
 
     def is_crowded(self) -> bool:
         """Whether there are more runnable threads than processors. Linux only: proc(5)."""

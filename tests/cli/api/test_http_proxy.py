@@ -14,8 +14,10 @@ from lictor.client.http.proxy import HTTPProxy, proxy_for
 from lictor.client.http.settings import ConnectionSettings
 from lictor.connect.sidecar.agent_client import HttpAgent
 from lictor.connect.sidecar.launch import agent_address
+from lictor.runtime.system import system_runtime
 
 OURS = {"http_proxy": "http://me:s%40fe@proxy:3128", "HTTPS_PROXY": "proxy"}
+RUNTIME = system_runtime(batched_udp=False)
 
 
 @pytest.fixture(autouse=True)
@@ -95,7 +97,7 @@ async def test_a_sidecar_reaches_a_remote_agent_through_the_proxy(agent, monkeyp
     monkeypatch.setenv("http_proxy", f"http://me:s%40fe@{agent.address}")
     agent.answers["GET http://agent.invalid:8500/v1/x"] = "found"
     client = HTTPClient(ConnectionSettings(address="agent.invalid:8500"))
-    with closing(HttpAgent(agent_address(client))) as sidecar:
+    with closing(HttpAgent(agent_address(client), RUNTIME)) as sidecar:
         reply = await sidecar.request("GET", "/v1/x", {}, timeout=10)
     assert reply.decode(str) == "found"
     (headers,) = agent.headers.values()
@@ -149,7 +151,7 @@ async def test_a_sidecar_goes_through_a_tunnel_as_well(tunnel):
     client = HTTPClient(
         ConnectionSettings(address="https://agent.invalid:8501", ca_file=tunnel.authority)
     )
-    with closing(HttpAgent(agent_address(client))) as sidecar:
+    with closing(HttpAgent(agent_address(client), RUNTIME)) as sidecar:
         reply = await sidecar.request("GET", "/v1/x", {}, timeout=10)
     assert reply.decode(int) == 1
     assert received[0].startswith(b"CONNECT agent.invalid:8501 HTTP/1.1\r\n")

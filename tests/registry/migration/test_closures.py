@@ -10,12 +10,12 @@ from support.catalog import uid
 from support.consul_records import Following
 from support.scenarios import in_world
 
+from lictor.client.http.keep_alive import Response
 from lictor.connect.discovery import support
 from lictor.connect.discovery.config_entries import TYPE_OF
 from lictor.connect.intentions.jwt_claims import has_claim
 from lictor.connect.xds.resources import extensions
 from lictor.registry.errors import Refused
-from lictor.registry.migration.connections import Response
 from lictor.registry.migration.replication import losses, stored_form
 from lictor.registry.snapshots.consul import deviations
 from lictor.registry.snapshots.consul.acl import DENY_ALL

@@ -4,9 +4,9 @@ import json
 
 import pytest
 
+from lictor.client.http.keep_alive import Response
 from lictor.registry.errors import InvalidRequest
 from lictor.registry.http.api.table import GROUPS
-from lictor.registry.migration.connections import Response
 from lictor.registry.migration.forwarding.slots import RESERVED, Shares
 from lictor.registry.migration.forwarding.translation import response_to, target_of
 from lictor.registry.model.migration.forwarding import FORWARDED, KEY, ForwardedRequest

@@ -11,8 +11,8 @@ from support.catalog import uid
 from support.consul_records import CLUSTER_ID, OWN, Following
 from support.scenarios import in_world
 
+from lictor.client.http.keep_alive import Response
 from lictor.registry.errors import Refused, RegistryError
-from lictor.registry.migration.connections import Response
 from lictor.registry.migration.replication import acl, losses
 from lictor.registry.model.acl import MANAGEMENT_ID, Link
 from lictor.registry.model.commands.acl import ExpireTokens
