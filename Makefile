@@ -15,7 +15,7 @@ unexport PYTHONPATH
 # With this set, every agent that a test starts would recompile all modules, doubling its startup time.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help demo site test test-long compose-test lint docs docs-site bench bench-proxy beside soak incidents lock clean
+.PHONY: help demo site test test-long compose-test lint docs docs-site bench bench-proxy beside release-check soak incidents lock clean
 .DEFAULT_GOAL := help
 
 help:  ## Show this list
@@ -63,42 +63,11 @@ bench-proxy: $(STAMP)  ## Benchmark sidecar pairs: Lictor, Consul, Envoy and no 
 	PYTHONPATH=tests $(BIN)/python -m bench.run
 	PYTHONPATH=tests $(BIN)/python -m bench.proxy $(ARGS)
 
-soak: $(STAMP)  ## Run long randomized tests: fault injection, fuzzing and crashes (SEED=n SECONDS=n)
-	PYTHONPATH=tests $(BIN)/python -m soak --seed $(SEED) --seconds $(SECONDS)
-	PYTHONPATH=tests $(BIN)/python -m soak --seed $(SEED) --incidents $(COUNT)
-	PYTHONPATH=tests $(BIN)/python -m soak.upgrade
-	PYTHONPATH=tests $(BIN)/python -m soak.upgrade_datacenters
-	PYTHONPATH=tests $(BIN)/python -m soak.adoption
-	PYTHONPATH=tests $(BIN)/python -m soak.init_changes
-	PYTHONPATH=tests $(BIN)/python -m soak.years --seed $(SEED)
-	PYTHONPATH=tests $(BIN)/python -m soak.lowest
-	PYTHONPATH=tests $(BIN)/python -m soak.small_install
-	PYTHONPATH=tests $(BIN)/python -m soak.first_calls
-	PYTHONPATH=tests $(BIN)/python -m soak.vault_ca
-	PYTHONPATH=tests $(BIN)/python -m soak.ecosystem
-	PYTHONPATH=tests $(BIN)/python -m soak.migration
-	PYTHONPATH=tests $(BIN)/python -m soak.dns --seed $(SEED)
-	PYTHONPATH=tests $(BIN)/python -m soak.dns_live --seed $(SEED)
-	@if $(BIN)/pip install --quiet --disable-pip-version-check -c requirements.lock --only-binary atheris -e '.[soak]'; \
-		then PYTHONPATH=tests $(BIN)/python -m soak.dns_guided --seed $(SEED) \
-			&& PYTHONPATH=tests $(BIN)/python -m soak.http_framing --seed $(SEED); \
-		else echo "atheris is not available: skipping coverage-guided fuzzing"; fi
-	@tests/acceptance/get_peers.sh || true
-	@if command -v npm >/dev/null; then tests/registry/ui/lint.sh --install; fi
-	LICTOR_SOAK=1 SEED=$(SEED) $(BIN)/pytest -n auto --dist loadfile --timeout 1800 -p no:cacheprovider \
-		--hypothesis-seed=$(SEED)
-	PYTHONPATH=tests $(BIN)/python -m soak.schema --seed $(SEED)
-	PYTHONPATH=tests $(BIN)/python -m soak.sidecars
-	PYTHONPATH=tests $(BIN)/python -m soak.locks
-	PYTHONPATH=tests $(BIN)/python -m soak.jobs
-	PYTHONPATH=tests $(BIN)/python -m soak.chain
-	PYTHONPATH=tests $(BIN)/python -m soak.rotations
-	PYTHONPATH=tests $(BIN)/python -m soak.kubernetes_sync
-	PYTHONPATH=tests $(BIN)/python -m soak.mutants
-	PYTHONPATH=tests $(BIN)/python -m support.damage_sweep --seed $(SEED)
-	PYTHONPATH=tests $(BIN)/python -m support.nemesis --seed $(SEED) --lives 5 --thorough
-	PYTHONPATH=tests $(BIN)/python -m support.nemesis --seed $(SEED) --lives 5 --servers 5 --thorough
-	PYTHONPATH=tests $(BIN)/python -m bench.gossip --seed $(SEED)
+release-check: $(STAMP)  ## Run every fixed scenario that CI does not; resumes unless FRESH=1 (ONLY=part,part)
+	@PYTHONPATH=tests exec $(BIN)/python -m long_runs $@ --install --only '$(ONLY)' $(if $(filter-out 0,$(FRESH)),--fresh)
+
+soak: $(STAMP)  ## Run randomized tests: fault injection, fuzzing and crashes (SECONDS=n SEED=n ONLY=part,part)
+	@PYTHONPATH=tests exec $(BIN)/python -m long_runs $@ --install --only '$(ONLY)' --seed $(SEED) --seconds $(SECONDS)
 
 incidents: $(STAMP)  ## Simulate operational faults on the reference site (SEED=n COUNT=n ARGS="--jobs 2")
 	PYTHONPATH=tests $(BIN)/python -m soak --seed $(SEED) --incidents $(COUNT) $(ARGS)

@@ -29,6 +29,7 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
+          fetch-depth: 0 # the rolling upgrade starts from a released commit
       - uses: actions/setup-python@v5
         with:
           python-version: ${{ matrix.python }}

@@ -10,6 +10,8 @@ import sys
 import tempfile
 from pathlib import Path
 
+from support.soak import cannot_run
+
 from containers import engine, image
 from containers.example import ExampleStory
 from containers.secured import SecuredStory
@@ -17,7 +19,6 @@ from containers.shell import CommandFailed, Steps
 from containers.story import Story, StoryFailed, play
 
 FAILED = 1
-NO_ENGINE = 3
 
 STORIES = {"plain": Story, "secured": SecuredStory, "example": ExampleStory}
 
@@ -42,9 +43,7 @@ def main() -> int:
         elif not arguments.own and engine.runs():
             play_all(image.from_anywhere(steps))
         elif missing := engine.missing():
-            print("No container engine: no docker daemon answers, and none can be started here:")
-            print("\n".join(f"  - {one}" for one in missing))
-            return NO_ENGINE
+            cannot_run(f"No container engine runs or can be started: {'; '.join(missing)}")
         else:
             # what comes from outside is fetched first: the engine of our own reaches nothing
             image.fetch(steps)

@@ -1,6 +1,6 @@
 """Our tests are tested: faults that are put into the consensus on purpose must be noticed.
 
-Here some of them, each by the first who should notice it; ``make soak`` tries all by all.
+Here some of them are tried, each with one test; ``make release-check`` tries all.
 """
 
 import re

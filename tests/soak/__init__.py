@@ -1,4 +1,4 @@
-"""Long random runs of the consensus: ``python -m soak``, with ``tests`` on the path.
+"""The long programs of ``make soak`` and ``make release-check``; see ``long_runs/parts.py``.
 
-Each run has a seed; the same seed is the same run, and what fails prints how to run it again.
+A random one takes a seed, and the same seed gives the same run.
 """

@@ -14,8 +14,10 @@ from pathlib import Path
 
 from support.hosts import as_nobody, hosts
 from support.polling import attempts
+from support.releases import RELEASES
+from support.soak import cannot_run
 
-from .upgrade import RELEASES, install
+from .upgrade import install
 
 LOSSES = ("nothing", "directory")
 TRAFFIC = """
@@ -82,8 +84,7 @@ def main():
     parser.add_argument("--lost", choices=LOSSES, action="append")
     losses = parser.parse_args().lost or LOSSES
     if os.geteuid() != 0:
-        print("not root: skipping the adoption of a released cluster")
-        return
+        cannot_run("needs root")
     with tempfile.TemporaryDirectory() as name:
         Path(name).chmod(0o755)
         released = shlex.join([*as_nobody(), "env", *install(RELEASES[-1], Path(name))])

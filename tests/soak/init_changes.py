@@ -9,6 +9,7 @@ import json
 import os
 
 from support.hosts import hosts
+from support.soak import cannot_run
 
 from .adoption import start, until
 
@@ -25,8 +26,7 @@ def change(shell, flags, *, new="", expected):
 
 def main():
     if os.geteuid() != 0:
-        print("not root: skipping the changes by `lictor init`")
-        return
+        cannot_run("needs root")
     with hosts({}) as shell:
         change(shell, "-server s1=127.0.0.1", new="s1", expected=["s1"])
         shell.check("lictor kv put kept 1")

@@ -28,6 +28,7 @@ from support.kubernetes_objects import (
     token_with,
 )
 from support.polling import wait_for
+from support.soak import cannot_run
 from support.sync_process import get
 
 from lictor.client import AgentError, Client
@@ -227,8 +228,7 @@ def has_acls(client):
 
 def main():
     if not kubernetes_cluster.fetch():
-        print("The Kubernetes programs could not be fetched: install micromamba.")
-        return 1
+        cannot_run("the Kubernetes programs could not be fetched: install micromamba")
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         secret = str(uuid.uuid4())

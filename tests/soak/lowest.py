@@ -1,7 +1,7 @@
 """Tests the lower bounds in pyproject.toml: ``python -m soak.lowest [--venv DIR] [TEST...]``.
 
 It installs a zip archive of the sources into a new environment, with each dependency at its lowest
-allowed version, and runs tests and the demo's tour against that installation. It needs PyPI.
+allowed version, and runs quick tests and the demo's tour against it. It needs PyPI.
 """
 
 import argparse
@@ -66,7 +66,7 @@ def main() -> int:
         # old libraries may warn of each other
         pytest = [venv / "bin/pytest", "-q", "-p", "no:cacheprovider", "-W", "default"]
         everything = [*pytest, *TESTS, "-n", "auto", "--dist", "loadfile", "--timeout", "300"]
-        everything += ["--ignore", BROWSER_TESTS, "--deselect", NEEDS_SCHEMATHESIS]
+        everything += ["--pass=quick", "--ignore", BROWSER_TESTS, "--deselect", NEEDS_SCHEMATHESIS]
         tour = [venv / "bin/lictor", "demo", "-tour"]
         variables = os.environ | {"PATH": f"{venv}/bin{os.pathsep}{os.environ['PATH']}"}
         codes = [

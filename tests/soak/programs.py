@@ -12,6 +12,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from support.processes import peers
+from support.soak import cannot_run
 
 NAMES = ("vault", "nomad", "traefik")
 NOBODY = 65534
@@ -21,13 +22,12 @@ ISOLATED = "LICTOR_SOAK_ISOLATED"
 def prepare(module: str) -> None:
     """Install the programs, and go on in a network namespace with only loopback, where permitted.
 
-    Exits with 0 and says so if they cannot be had.
+    Exits with ``CANNOT_RUN`` if they cannot be had.
     """
     prefix = peers() / "conda"
     if not all((prefix / "bin" / name).exists() for name in NAMES):
         if shutil.which("micromamba") is None:
-            print(f"micromamba is not installed: skipping {module}")
-            sys.exit(0)
+            cannot_run("needs Vault, Nomad and Traefik: install micromamba")
         create = ["micromamba", "create", "-y", "-q", "-p", prefix, "-c", "conda-forge", *NAMES]
         subprocess.run(create, check=True, timeout=900)
     if ISOLATED in os.environ or not (shutil.which("unshare") and shutil.which("ip")):

@@ -30,7 +30,9 @@ def show(runner: Runner, label: str, *, explained: bool) -> None:
         ]
         for observation in sorted(observations, key=lambda one: len(str(one.asked)))[:SHOWN]:
             if explained or observation.is_finding:
-                print(observation, flush=True)
+                print(
+                    f"FAILED {observation}" if observation.is_finding else observation, flush=True
+                )
 
 
 def sum_up(runner: Runner, *, seconds: float) -> None:

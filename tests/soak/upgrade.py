@@ -14,14 +14,12 @@ from __future__ import annotations
 import argparse
 import base64
 import http.client
-import io
 import json
 import os
 import re
 import socket
 import subprocess
 import sys
-import tarfile
 import tempfile
 import time
 import uuid
@@ -31,14 +29,12 @@ from pathlib import Path
 from support.background_clients import BackgroundClients
 from support.polling import wait_for
 from support.process_cluster import ProcessCluster
-from support.processes import REPOSITORY, Agent, lictor_command
+from support.processes import Agent, lictor_command
+from support.releases import RELEASES, export
 
 from lictor.dns.codec.names import from_text
 from lictor.dns.codec.records import A
 from lictor.dns.codec.wire import build_query, parse_reply
-
-RELEASES = ("35f9886", "3605bc4c", "ebf9c573", "d5565948")
-"""The released commits, oldest first. A clone may have no tags."""
 
 SECONDS = 60.0
 MAX_WRITES = 200_000
@@ -77,12 +73,7 @@ REPLICATED = [
 def install(commit: str, directory: Path) -> list[str]:
     """Install ``commit`` with its locked dependencies; return the command that runs it."""
     source, environment = directory / "source", directory / "venv"
-    exported = subprocess.run(
-        ["git", "archive", commit], cwd=REPOSITORY, capture_output=True, check=True
-    )
-    with tarfile.open(fileobj=io.BytesIO(exported.stdout)) as archive:
-        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # since Python 3.11.4
-        archive.extractall(source)
+    export(commit, source)
     subprocess.run([sys.executable, "-m", "venv", environment], check=True)
     pip = [environment / "bin" / "pip", "install", "--quiet", "--disable-pip-version-check"]
     subprocess.run([*pip, "-c", source / "requirements.lock", "-e", source], check=True)
@@ -120,8 +111,9 @@ def resolve(agent: Agent, name: str) -> list[str]:
 class Writers(BackgroundClients):
     """Writes new keys through each agent, and remembers the acknowledged ones."""
 
-    def __init__(self, agents: list[Agent]) -> None:
+    def __init__(self, agents: list[Agent], *, pause: float = 0.01) -> None:
         super().__init__()
+        self._pause = pause
         self.acknowledged: list[str] = []
         self.failed = 0
         self.add_threads(partial(self._write, agent) for agent in agents)
@@ -139,7 +131,7 @@ class Writers(BackgroundClients):
                 self.acknowledged.append(key)
             else:
                 self.failed += 1
-            time.sleep(0.01 if done else 0.1)
+            time.sleep(self._pause if done else 0.1)
 
 
 def exercise(agent: Agent, name: str) -> None:
@@ -184,13 +176,13 @@ def exercise(agent: Agent, name: str) -> None:
 
 
 class UpgradingCluster(ProcessCluster):
-    """Three servers and two client agents, each on the release or on the working tree."""
+    """Three servers and some client agents, each on the release or on the working tree."""
 
-    def __init__(self, directory: Path, release: list[str]) -> None:
+    def __init__(self, directory: Path, release: list[str], *, clients: int = 2) -> None:
         settings = directory / "settings.json"
         settings.write_text(json.dumps(SETTINGS))
         super().__init__(
-            directory, 3, f"-config-file={settings}", clients=2, command=release, timing=()
+            directory, 3, f"-config-file={settings}", clients=clients, command=release, timing=()
         )
         self._rounds = 0
 
@@ -239,12 +231,12 @@ class UpgradingCluster(ProcessCluster):
 
         wait_for(f"a snapshot at {follower.name}", has_installed, seconds=SECONDS)
 
-    def exercise(self) -> None:
+    def exercise(self, *, snapshots: bool = True) -> None:
         """Use every agent, under a leader of each version that there is."""
         versions = {self.is_released(server): server for server in self.servers}
         for is_released, leader in versions.items():
             self.make_leader(leader)
-            if len(versions) > 1:
+            if snapshots and len(versions) > 1:
                 self.catch_up_by_snapshot(versions[not is_released], leader)
             self._rounds += 1
             for agent in self.agents:
@@ -271,6 +263,11 @@ def roll(cluster: UpgradingCluster) -> None:
         for agent in (first_client, *cluster.servers, last_client):
             cluster.upgrade(agent)
             cluster.exercise()
+    assert_nothing_lost(cluster, writers)
+
+
+def assert_nothing_lost(cluster: UpgradingCluster, writers: Writers) -> None:
+    assert writers.acknowledged
     cluster.assert_same_state(REPLICATED)
     for agent in cluster.agents:
         mode = "stale" if agent in cluster.servers else "consistent"

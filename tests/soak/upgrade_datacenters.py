@@ -28,10 +28,11 @@ from support.background_clients import BackgroundClients
 from support.polling import wait_for
 from support.process_cluster import ProcessCluster
 from support.processes import Agent, free_port, lictor_command
+from support.releases import RELEASES
 from support.sidecars import ALWAYS_PASSING, application, outcome
 
 from lictor.registry.model.acl import ANONYMOUS_ID
-from soak.upgrade import MAX_WRITES, RELEASES, SECONDS, SETTINGS, call, install, send
+from soak.upgrade import MAX_WRITES, SECONDS, SETTINGS, call, install, send
 
 OTHER = {"dc1": "dc2", "dc2": "dc1"}
 ACLS = ("own", "replicated")

@@ -20,7 +20,7 @@ from pathlib import Path
 
 import pytest
 
-from support import machines, processes, programs
+from support import machines, processes, programs, releases
 
 from .envoy import HAS_ENVOY
 from .namespaces import Namespace
@@ -75,6 +75,10 @@ REQUIREMENTS = {
     "npm": installed("npm", "npm", "node"),
     "curl": installed("curl"),
     "git": installed("git"),
+    "history": Requirement(
+        releases.has_history, "use a git clone that is not shallow", is_program=False
+    ),
+    "atheris": Requirement(lambda: find_spec("atheris"), "run .venv/bin/pip install -e '.[soak]'"),
     "jq": installed("jq"),
     "openssl": installed("openssl"),
     "strace": installed("strace"),

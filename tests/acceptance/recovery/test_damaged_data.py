@@ -1,4 +1,4 @@
-"""Real servers start on damaged data directories; ``make soak`` runs every case of the sweep."""
+"""Real servers start on damaged data directories; ``support.damage_sweep`` has every case."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from support.damage_sweep import sweep
 pytestmark = [pytest.mark.slow, pytest.mark.acceptance]
 
 
-@pytest.mark.parametrize("role", ["single", "leader, one down"])  # make soak sweeps all roles
+@pytest.mark.parametrize("role", ["single", "leader, one down"])  # the sweep has all roles
 def test_no_acknowledged_write_is_lost_silently(role, tmp_path):
     sample = 1 if role.endswith("down") else 2
     assert sweep(role, 0, tmp_path, sample=sample).total() == sample

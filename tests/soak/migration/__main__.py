@@ -19,6 +19,7 @@ from pathlib import Path
 
 from support import machines
 from support.processes import consul_binary
+from support.soak import cannot_run
 
 from soak import programs
 
@@ -204,8 +205,7 @@ def main():
         parser.error(f"the runs are {', '.join(RUNS)}")
     programs.prepare("soak.migration")
     if programs.ISOLATED not in os.environ or consul_binary() is None:
-        print("no Consul, or no privilege to make network namespaces: skipping soak.migration")
-        return 0
+        cannot_run("needs Consul, and the privilege to make network namespaces")
     failed = 0
     for name in options.runs:
         machines.run("ip", "link", "add", "bridge0", "up", "type", "bridge")

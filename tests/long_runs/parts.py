@@ -1,0 +1,67 @@
+"""The parts of ``make release-check`` and of ``make soak``, in the order in which they start.
+
+A program exits with 0 if it passed, and calls ``support.soak.cannot_run`` if it lacks something.
+"""
+
+from functools import partial
+
+from long_runs.runner import Part
+
+light = partial(Part, is_light=True)
+
+SUITE = "-m long_runs.suite"
+SERIAL = "--timeout 900 --cpu-times=20"
+PARALLEL = f"{SERIAL} -n 3 --dist loadfile --no-loadscope-reorder"
+DATACENTERS = "-m soak.upgrade_datacenters"
+MIGRATION = "-m soak.migration --dwell"
+NEMESIS = "-m support.nemesis --seed {seed} --thorough"
+
+RELEASE_CHECK = [
+    Part("tests", 1400, f"{SUITE} fixed --pass=release {PARALLEL}"),
+    Part("tests-alone", 700, f"{SUITE} fixed --pass=release-alone {SERIAL}"),
+    Part("tables", 420, f"{SUITE} tables {PARALLEL}"),
+    Part("compose", 480, "-m containers"),
+    Part("lowest", 240, "-m soak.lowest"),
+    Part("rotations", 420, "-m soak.rotations", "envoy"),
+    Part("chain", 240, "-m soak.chain --restarts 2 --replacements 1", "envoy nginx redis gunicorn"),
+    Part("first-calls", 90, "-m soak.first_calls --jobs 6", "envoy"),
+    Part("jobs", 400, "-m soak.jobs --jobs 3000", "envoy"),
+    Part("sidecars", 120, "-m soak.sidecars"),
+    Part("worst-inputs", 360, "-m bench.worst_inputs"),
+    Part("worst-wire", 60, "-m bench.worst_wire"),
+    Part("large-state", 180, "-m bench.large_state"),
+    # Consul corrects its catalog once a minute, so one run has phases that last longer.
+    light("migration", 300, f"{MIGRATION} 65 finish", "consul"),
+    light("migration-abort", 300, f"{MIGRATION} 10 abort abort-lictor abort-consul", "consul"),
+    light("migration-finish", 300, f"{MIGRATION} 10 enroll finish-lictor finish-consul", "consul"),
+    light("kubernetes", 360, "-m soak.kubernetes_sync"),
+    light("upgrade", 360, "-m soak.upgrade", "history"),
+    light("upgrade-primary-first", 240, f"{DATACENTERS} --first dc1", "history"),
+    light("upgrade-secondary-first", 150, f"{DATACENTERS} --first dc2 --servers 1", "history"),
+    light("damaged-data", 400, "-m support.damage_sweep --sample 10"),
+    light("mutants", 400, "-m soak.mutants --jobs 1"),
+    light("years", 240, "-m soak.years --servers 1"),
+    light("adoption", 180, "-m soak.adoption", "history root"),
+    light("locks", 150, "-m soak.locks"),
+    light("ecosystem", 150, "-m soak.ecosystem"),
+    light("small-install", 120, "-m soak.small_install", "history"),
+    light("vault-ca", 90, "-m soak.vault_ca"),
+    light("init-changes", 60, "-m soak.init_changes", "root"),
+]
+
+# A program that goes on after a fault prints a line that starts with FAILED, so that the fault
+# counts even if the soak ends before the round does.
+SOAK = [
+    Part("simulations", 20, "-m soak --seed {seed} --seconds 12", weight=3),
+    Part("dns", 10, "-m soak.dns --seed {seed} --packets 30000"),
+    Part("dns-live", 10, "-m soak.dns_live --seed {seed} --packets 30000"),
+    Part("incidents", 25, "-m soak --seed {seed} --incidents 4", weight=3),
+    Part("tests", 20, f"{SUITE} random --timeout 1800", weight=8, limit=4000),
+    Part("http-framing", 25, "-m soak.http_framing --seed {seed} --seconds 20", "atheris"),
+    Part("dns-guided", 45, "-m soak.dns_guided --seed {seed} --seconds 30", "atheris"),
+    Part("nemesis", 100, NEMESIS),
+    Part("schema", 120, "-m soak.schema --seed {seed} --examples 3"),
+    Part("damaged-data", 120, "-m support.damage_sweep --seed {seed} --sample 3"),
+    Part("nemesis-five", 150, f"{NEMESIS} --servers 5"),
+    Part("gossip", 480, "-m bench.gossip --seed {seed} --out build/soak"),
+]

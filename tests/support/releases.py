@@ -1,0 +1,24 @@
+"""The released commits, and their source from the repository's history."""
+
+import shutil
+import subprocess
+
+from support.processes import REPOSITORY
+
+RELEASES = ("35f9886", "3605bc4c", "ebf9c573", "d5565948")
+"""Oldest first. A clone may have no tags."""
+
+
+def has_history():
+    """False in a shallow clone or an unpacked archive."""
+    command = ["git", "-C", REPOSITORY, "cat-file", "-e", RELEASES[0]]
+    if not shutil.which("git"):
+        return False
+    return subprocess.run(command, capture_output=True, check=False).returncode == 0
+
+
+def export(commit, directory):
+    """Write the files of ``commit`` to the new ``directory``."""
+    archive = subprocess.check_output(["git", "archive", commit], cwd=REPOSITORY)
+    directory.mkdir(parents=True)
+    subprocess.run(["tar", "-x", "-C", directory], input=archive, check=True)
