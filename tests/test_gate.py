@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from support import processes, requirements, simulated_cluster
 
-MARKERS = ("slow", "acceptance", "alone", "story", "needs_consul", "needs_linux")
+MARKERS = ("slow", "acceptance", "alone", "release", "story", "needs_consul", "needs_linux")
 FOLDERS = ("dns", "simulated", "acceptance")
 CONFTEST = """
 pytest_plugins = ["support.passes", "support.cpu_times"]
@@ -72,6 +72,7 @@ def test_the_two_commands_run_every_test_exactly_once(tmp_path):
 
     _, quick = checkout.run("test")
     _, long = checkout.run("test-long")
+    cases = {name: traits for name, traits in cases.items() if "release" not in traits}
     assert sorted(quick + long) == sorted(cases)
     allowed = {"dns", "simulated", "story", "needs_linux"}
     assert set(quick) == {name for name, traits in cases.items() if traits <= allowed}
@@ -92,12 +93,15 @@ def test_the_last_lines_name_every_failure(tmp_path):
 
 
 @pytest.mark.slow
-def test_a_file_is_charged_with_the_cpu_time_of_its_children(tmp_path):
+def test_long_files_start_first_and_each_is_charged_with_its_children(tmp_path):
     checkout = Checkout(tmp_path)
     busy = [sys.executable, "-c", "import time\nwhile time.process_time() < 0.6: pass"]
     checkout.write("tests/test_busy.py", f"import subprocess\ndef test(): subprocess.run({busy})")
     checkout.write("tests/test_idle.py", "def test(): pass")
-    output, _ = checkout.run("test")
+    checkout.write("tests/test_long.py", "def test_long(): pass")
+    checkout.write("tests/durations.json", '{"quick": {"tests/test_long.py": 9}}')
+    output, ran = checkout.run("test")
+    assert ran[0] == "test_long"
     cpu = {name: float(s) for s, name in re.findall(r"([\d.]+) s CPU .*test_(\w+).py", output)}
     assert cpu["idle"] < 0.5 <= cpu["busy"]
 

@@ -1,13 +1,17 @@
 """A pytest plugin: ``--cpu-times=N`` lists the N test files that took the most CPU time.
 
 A file is charged with what its worker and the worker's descendants used while the file ran.
+With ``RECORD_DURATIONS=1``, a pass also updates ``tests/durations.json``.
 """
 
+import os
 from collections import Counter
 from contextlib import suppress
 
 import psutil
 import pytest
+
+from support.durations import record_durations
 
 PROPERTY = "cpu_seconds"
 CHARGED = pytest.StashKey[float]()
@@ -55,3 +59,5 @@ def pytest_terminal_summary(terminalreporter, config):
     terminalreporter.section(f"CPU time by file, children included: {cpu.total():.0f} s in all")
     for path, seconds in cpu.most_common(config.option.cpu_times):
         terminalreporter.line(f"{seconds:7.1f} s CPU {elapsed[path]:7.1f} s elapsed  {path}")
+    if os.environ.get("RECORD_DURATIONS") and (name := config.option.only_pass):
+        record_durations(config, cpu if name == "simulated" else elapsed)  # that pass runs niced

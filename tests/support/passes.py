@@ -4,11 +4,13 @@ Every worker of a parallel run imports every test file that it is given. So ``ga
 once with ``--write-plan``, and each pass then collects only the files that the plan lists for it.
 """
 
-from collections import Counter, defaultdict
+from collections import defaultdict
 from functools import cache
 from pathlib import Path
 
 import pytest
+
+from support.durations import recorded_durations
 
 PASSES = ("quick", "simulated", "real-time", "alone", "release", "release-alone")
 """``make test`` runs the first, ``make release-check`` the last two, ``test-long`` the rest."""
@@ -31,15 +33,10 @@ def pass_of(item):
     return "quick"
 
 
-def long_files_first(items):
+def long_files_first(items, config):
     """Workers take whole files in this order, so that the last file to begin is a short one."""
-    sizes = Counter(item.path for item in items)
-    with_processes = {
-        item.path
-        for item in items
-        if item.get_closest_marker("acceptance") or item.get_closest_marker("story")
-    }
-    items.sort(key=lambda item: (item.path not in with_processes, -sizes[item.path]))
+    seconds = recorded_durations(config).get(config.option.only_pass, {})
+    items.sort(key=lambda item: -seconds.get(item.nodeid.partition("::")[0], 0))
 
 
 @cache
@@ -73,7 +70,7 @@ def pytest_collection_modifyitems(config, items):
     if name := config.option.only_pass:
         config.hook.pytest_deselected(items=[item for item in items if pass_of(item) != name])
         items[:] = [item for item in items if pass_of(item) == name]
-    long_files_first(items)
+    long_files_first(items, config)
 
 
 def pytest_collection_finish(session):

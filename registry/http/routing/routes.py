@@ -13,6 +13,7 @@ from __future__ import annotations
 import re
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass, field
+from functools import lru_cache
 from itertools import groupby
 from typing import TYPE_CHECKING, Final, Literal, TypeAlias, TypedDict, TypeVar, Unpack, get_args
 
@@ -245,7 +246,7 @@ class Router:
             endpoint = table.setdefault(key, Endpoint(base, name, suffix))
             assert row.method not in endpoint.methods, f"two rows for {row.method} {row.path}"
             endpoint.methods[row.method] = row
-        self._longest_subtree = re.compile(_longest_of(self._subtrees))
+        self._longest_subtree = _longest_pattern(frozenset(self._subtrees))
         slashless = {path[:-1] for path in self._subtrees if path.endswith("/")}
         self.lacking_slash = frozenset(slashless.difference(self._exact))
         """The paths that have no exact route, but name a subtree once a slash is added."""
@@ -264,6 +265,11 @@ class Router:
                 if path.endswith(suffix):
                     return Match(longer, rest.removesuffix(suffix))
         return Match(self._subtrees[base], rest)
+
+
+@lru_cache(maxsize=4)  # the agents of one process, as in tests, have the same routes
+def _longest_pattern(texts: frozenset[str]) -> re.Pattern[str]:
+    return re.compile(_longest_of(texts))
 
 
 def _longest_of(texts: Iterable[str]) -> str:
