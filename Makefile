@@ -50,10 +50,10 @@ docs-site: $(STAMP)  ## Build the manual as a site in build/site; `.venv/bin/mkd
 	@$(BIN)/pip install --quiet --disable-pip-version-check -c requirements.lock -e '.[docs]'
 	NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build
 
-bench: $(STAMP)  ## Run all benchmarks, compared with a real Consul; fails on a missed target (ARGS=--quick)
+bench: $(STAMP)  ## Run the README's benchmarks beside Consul; fails on a regression (ONLY=writes,bigstate ARGS=--all)
 	@tests/acceptance/get_peers.sh || true
 	@$(BIN)/pip install --quiet --disable-pip-version-check -c requirements.lock -e '.[bench]'
-	PYTHONPATH=tests $(BIN)/python -m bench.suite $(ARGS)
+	PYTHONPATH=tests $(BIN)/python -m bench.suite --only "$(ONLY)" $(ARGS)
 
 bench-proxy: $(STAMP)  ## Benchmark sidecar pairs: Lictor, Consul, Envoy and no proxy (needs wrk)
 	@tests/acceptance/get_peers.sh || true

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import re
 import sys
 import tempfile
 import time
@@ -13,7 +14,7 @@ import msgspec
 from support import processes
 from support.processes import Agent, ProcessFailed
 
-from bench import ceiling, data, load, pages, report, scale, tools
+from bench import ceiling, data, load, pages, report, results, scale, tools
 from bench.load import Measured
 from bench.rows import ROWS, Row
 from bench.turns import alone
@@ -156,7 +157,7 @@ def conditions(plan: Plan) -> str:
     )
 
 
-def results(lines: list[report.Line], plan: Plan) -> str:
+def page_text(lines: list[report.Line], plan: Plan) -> str:
     """For docs/design/bench.md. Its DNS figures come from ``bench.dns``."""
     shown = [line for line in lines if line.row.kind != "dns"]
     ceilings = [f"{line.row.name}: {most}" for line in shown if (most := report.most(line))]
@@ -171,7 +172,7 @@ def parse(arguments: list[str]) -> argparse.Namespace:
     parser.add_argument("--quick", action="store_true", help="one short round: a rough look")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=5.0, help="of each run")
-    parser.add_argument("--only", default="", help="rows whose name contains this")
+    parser.add_argument("--only", default="", help="rows whose name matches this expression")
     parser.add_argument("--generator", choices=["auto", "tools", "asyncio"], default="auto")
     parser.add_argument("--without-consul", action="store_true")
     parser.add_argument("--lictor", help="another command for ours, such as a second Consul")
@@ -188,9 +189,9 @@ def main(arguments: list[str]) -> int:
         warm_up=1.0,
         external_tools=external,
     )
-    rows = [row for row in ROWS if options.only.lower() in row.name.lower()]
+    rows = [row for row in ROWS if re.search(options.only, row.name, re.IGNORECASE)]
     if not rows and not scale.selected(options.only):
-        print(f"bench: no row's name contains {options.only!r}", file=sys.stderr)
+        print(f"bench: no row's name matches {options.only!r}", file=sys.stderr)
         return 1
     # in the repository, so that fsync meets a disk also where /tmp is memory
     scratch = processes.REPOSITORY / ".bench"
@@ -220,8 +221,11 @@ def main(arguments: list[str]) -> int:
     if options.json is not None:
         outcome = {"machine": report.machine(), "conditions": conditions(plan), "lines": lines}
         options.json.write_bytes(msgspec.json.format(msgspec.json.encode(outcome)) + b"\n")
-    pages.record("one-server", results(lines, plan))
-    return 1 if unfinished or any(line.verdict() == "short" for line in lines) else 0
+    if not options.only:
+        pages.record("one-server", page_text(lines, plan))
+    results.submit(results.of_lines(lines))
+    unmeasured = set(rows) - {line.row for line in lines}
+    return 1 if unfinished or unmeasured or any(line.has_errors() for line in lines) else 0
 
 
 if __name__ == "__main__":

@@ -24,7 +24,7 @@ import msgspec
 from support import processes
 from support.processes import Agent, ProcessFailed
 
-from bench import pages
+from bench import pages, results
 from bench.load import HTTPLoad, Measured, get_requests
 from bench.report import aligned
 
@@ -56,17 +56,23 @@ class Line(msgspec.Struct, frozen=True):
         ours = self.sides.get("lictor")
         return self.limit is not None and ours is not None and ours > self.limit
 
+    def result(self) -> results.Result:
+        ours, theirs = self.sides.get("lictor"), self.sides.get("consul")
+        ratio = theirs / ours if ours and theirs else None
+        goal = f"<= {self.limit:g} {self.unit}" if self.limit is not None else ""
+        return results.Result(self.name, ratio, goal, self.is_short())
+
     def cells(self) -> list[str]:
         ours, theirs = self.sides.get("lictor"), self.sides.get("consul")
-        ratio = f"{theirs / ours:.2f}x" if ours and theirs else "-"
+        result = self.result()
+        ratio = f"{result.ratio:.2f}x" if result.ratio else "-"
         verdict = "-"
         if self.limit is not None and ours is not None:
             verdict = "short" if self.is_short() else "ok"
-        bound = f"<= {self.limit:g} {self.unit}" if self.limit is not None else ""
         shown = [
             f"{value:,.4g} {self.unit}" if value is not None else "-" for value in (ours, theirs)
         ]
-        return [self.name, *shown, ratio, bound, verdict]
+        return [self.name, *shown, ratio, result.goal, verdict]
 
 
 def key_of(number: int) -> str:
@@ -215,6 +221,8 @@ def measure(agents: dict[str, Agent], keys: int) -> list[Line]:
         note("memory per key", side, (agent.resident_bytes() - idle) / keys)
         before = event_loop_lag(agent) if side == "lictor" else {}
         took, seen = asyncio.run(watched(agent, lambda agent=agent: save(agent)))
+        if seen.errors:
+            raise ProcessFailed(f"{side}: {seen.errors} reads failed during the snapshot")
         note("snapshot over HTTP", side, took)
         note("a read meanwhile, p99", side, seen.p99 * 1e3)
         if side == "lictor":
@@ -282,7 +290,8 @@ def main(arguments: list[str]) -> int:
     pages.record("million-keys", pages.table(rows))
     if options.json is not None:
         options.json.write_bytes(msgspec.json.format(msgspec.json.encode(lines)) + b"\n")
-    return 1 if any(line.is_short() for line in lines) else 0
+    results.submit(line.result() for line in lines)
+    return 0
 
 
 if __name__ == "__main__":

@@ -33,6 +33,7 @@ from support import processes
 from support.process_cluster import ProcessCluster
 from support.processes import Agent, ProcessFailed
 
+from bench import results
 from bench.load import HTTPLoad
 
 CONNECTIONS = 32
@@ -251,7 +252,9 @@ def main(arguments: list[str]) -> int:
         print(f"Where {way}; the median of {shares}:\n{middle[way].as_text()}\n", flush=True)
     if options.json is not None:
         options.json.write_bytes(msgspec.json.format(msgspec.json.encode(middle)) + b"\n")
-    return 1 if any(run.share < SHARE for run in middle.values()) else 0
+    for way, run in middle.items():
+        results.goal(f"the write rate where {way}", f">= {SHARE:.0%}", is_met=run.share >= SHARE)
+    return 0
 
 
 if __name__ == "__main__":

@@ -21,6 +21,8 @@ from support import processes
 from support.polling import attempts
 from support.process_cluster import RETRY_JOIN, ProcessCluster
 
+from bench import results
+
 TARGET = 3.0
 """How many times as fast as Consul's servers a test cluster must start."""
 
@@ -99,7 +101,9 @@ def main(arguments: list[str]) -> int:
         print(shown(f"3 Consul servers, raft_multiplier {multiplier}", peer))
     if not theirs:
         print("Consul is not installed: nothing was compared")
-    return 1 if missed else 0
+    else:
+        results.goal("a test cluster's start", f">= {TARGET:g}x", is_met=not missed)
+    return 0
 
 
 if __name__ == "__main__":

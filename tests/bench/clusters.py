@@ -22,7 +22,7 @@ from support.polling import attempts
 from support.process_cluster import RETRY_JOIN, ProcessCluster
 from support.processes import Agent, ProcessFailed, free_port
 
-from bench import report, tools
+from bench import report, results, tools
 from bench.load import Measured
 
 SIZE = 3
@@ -214,6 +214,23 @@ def measure(
     return {name: report.middle(each) for name, each in runs.items()}
 
 
+def show(connections: int, measured: dict[str, Measured]) -> None:
+    """Print each side's figures, and submit the ratios."""
+    ours = measured["lictor"].rate
+    for name, each in measured.items():
+        is_short = name != "lictor" and ours < TARGET * each.rate
+        if name != "lictor":
+            row, goal = f"{connections} clients, beside {name}", f">= {TARGET:g}x"
+            results.submit([results.Result(row, ours / each.rate, goal, is_short)])
+        print(
+            f"3 servers, {connections} clients, PUT of 64 bytes  {name:7}"
+            f" {each.rate:8,.0f}/s  p50 {report.in_ms(each.p50):>9}"
+            f"  p99 {report.in_ms(each.p99):>9}  errors {each.errors}"
+            + ("" if name == "lictor" else f"  ours {ours / each.rate:.2f}x")
+            + (f"  short of {TARGET:g}x" if is_short else "")
+        )
+
+
 def main(arguments: list[str]) -> int:
     parser = argparse.ArgumentParser(prog="bench.clusters", description=__doc__)
     parser.add_argument("--rounds", type=int, default=3)
@@ -226,7 +243,7 @@ def main(arguments: list[str]) -> int:
     if not shutil.which("wrk"):
         print("bench.clusters: needs wrk", file=sys.stderr)
         return 1
-    missed = False
+    failed = False
     scratch = processes.REPOSITORY / ".bench"
     scratch.mkdir(exist_ok=True)
     with tempfile.TemporaryDirectory(dir=scratch) as name:
@@ -248,24 +265,15 @@ def main(arguments: list[str]) -> int:
                     rounds=options.rounds,
                     seconds=options.seconds,
                 )
-                ours = measured["lictor"].rate
-                for name_, each in measured.items():
-                    is_short = name_ != "lictor" and ours < TARGET * each.rate
-                    missed |= is_short
-                    print(
-                        f"3 servers, {connections} clients, PUT of 64 bytes  {name_:7}"
-                        f" {each.rate:8,.0f}/s  p50 {report.in_ms(each.p50):>9}"
-                        f"  p99 {report.in_ms(each.p99):>9}  errors {each.errors}"
-                        + ("" if name_ == "lictor" else f"  ours {ours / each.rate:.2f}x")
-                        + (f"  short of {TARGET:g}x" if is_short else "")
-                    )
+                show(connections, measured)
+                failed |= any(each.errors for each in measured.values())
         except (ProcessFailed, TimeoutError, tools.ToolFailed) as error:
             print(f"bench.clusters: {error}", file=sys.stderr)
             return 1
         finally:
             for side in sides.values():
                 side.kill()
-    return 1 if missed else 0
+    return 1 if failed else 0
 
 
 if __name__ == "__main__":

@@ -11,7 +11,6 @@ from __future__ import annotations
 import argparse
 import json
 import statistics
-import sys
 import tempfile
 import time
 from collections.abc import Callable
@@ -21,6 +20,8 @@ import msgspec
 from support import processes
 from support.polling import attempts
 from support.processes import Agent, Ports
+
+from bench import results
 
 SIDES: dict[str, Callable[..., Agent]] = {"lictor": processes.lictor, "consul": processes.consul}
 
@@ -136,7 +137,7 @@ def measure(
 
 
 def main() -> None:
-    """Run, print, and fail where our detection is later than Consul's."""
+    """Run and print."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--agents", type=int, default=40)
     parser.add_argument("--services", type=int, default=20)
@@ -165,8 +166,9 @@ def main() -> None:
     if given.json is not None:
         given.json.write_bytes(msgspec.json.encode(outcomes))
     medians = {each.side: statistics.median(each.seen) for each in outcomes}
-    if len(medians) == len(SIDES) and medians["lictor"] > SLACK * medians["consul"]:
-        sys.exit(1)
+    if len(medians) == len(SIDES):
+        is_met = medians["lictor"] <= SLACK * medians["consul"]
+        results.goal("the median detection time", f"<= {SLACK:g} times Consul's", is_met=is_met)
 
 
 if __name__ == "__main__":

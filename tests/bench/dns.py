@@ -22,7 +22,7 @@ import msgspec
 from support import processes
 from support.processes import Agent
 
-from bench import data, load, pages, report, tools
+from bench import data, load, pages, report, results, tools
 from bench.load import Measured
 from bench.rows import MIXED
 from bench.turns import alone
@@ -227,7 +227,13 @@ def main(arguments: list[str]) -> int:
             for agent in agents.values():
                 agent.kill()
     pages.record("dns", pages.table([list(HEAD), *lines]))
-    return 1 if any(line[-1].startswith("short") for line in lines) else 0
+    goal = f"p99 below Consul's; {MIN_RATE_SHARE:.0%} of the rate under writes"
+    results.submit(
+        results.Result(name, float(ratio.removesuffix("x")), goal, verdict != "ok")
+        for name, _, _, ratio, *_, verdict in lines
+        if ratio
+    )
+    return 1 if any("lost" in line[-1] for line in lines) else 0
 
 
 if __name__ == "__main__":

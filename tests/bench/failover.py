@@ -29,6 +29,8 @@ from support.polling import wait_for
 from support.process_cluster import ProcessCluster
 from support.processes import Agent, ProcessFailed
 
+from bench import results
+
 SERVERS = 3
 CLIENTS_PER_SERVER = 4
 DEFAULT_TIMING = ("-hcl=performance { raft_multiplier = 5 }", '-hcl=retry_interval = "1s"')
@@ -225,7 +227,9 @@ def main(arguments: list[str]) -> int:
         "default timing; "
         f"{CLIENTS_PER_SERVER * (SERVERS - 1)} clients at the servers that stay."
     )
-    return 1 if any(median(ours) > event.bar for event, ours in costs["lictor"].items()) else 0
+    for event, ours in costs["lictor"].items():
+        results.goal(event.name, f"<= {event.bar:g} s", is_met=median(ours) <= event.bar)
+    return 0
 
 
 if __name__ == "__main__":

@@ -13,6 +13,8 @@ from statistics import median
 from support import wheels
 from support.source_archive import without_links
 
+from bench import results
+
 from .python_client import cpu_of_command
 
 TARGET = 1.2
@@ -43,7 +45,8 @@ def main(arguments: list[str]) -> int:
     default, plain = map(median, zip(*pairs, strict=True))
     ratio = default / plain
     print(f"first test : --assert=plain  {default:.0f} : {plain:.0f} ms  {ratio:.2f}x the CPU time")
-    return int(ratio > TARGET)
+    results.goal("the first test's CPU time", f"<= {TARGET:g}x", is_met=ratio <= TARGET)
+    return 0
 
 
 if __name__ == "__main__":

@@ -10,7 +10,6 @@ from __future__ import annotations
 import argparse
 import asyncio
 import logging
-import sys
 import tempfile
 import time
 from contextlib import AsyncExitStack
@@ -22,6 +21,7 @@ import uvloop
 from support import processes
 from support.processes import Agent
 
+from bench import results
 from lictor.daemon.assemble import start_agent
 from lictor.daemon.lifecycle import RunningAgent
 from lictor.registry.config import Listen, load
@@ -167,7 +167,7 @@ def run(agents: int, services: int, ended: int, idle: float) -> Outcome:
 
 
 def main() -> None:
-    """Run, print, and fail where a target was missed."""
+    """Run and print."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--agents", type=int, default=100)
     parser.add_argument("--services", type=int, default=20)
@@ -186,7 +186,8 @@ def main() -> None:
     )
     if given.json is not None:
         given.json.write_bytes(msgspec.json.encode(outcome))
-    sys.exit(0 if outcome.idle_cpu < MAX_IDLE_CPU else 1)
+    is_met = outcome.idle_cpu < MAX_IDLE_CPU
+    results.goal("an idle agent", f"< {MAX_IDLE_CPU:.1%} of a core", is_met=is_met)
 
 
 if __name__ == "__main__":

@@ -20,7 +20,7 @@ from pathlib import Path
 from support import processes
 from support.processes import Agent
 
-from bench import pages
+from bench import pages, results
 from bench.clusters import Agents, measure, write
 
 OFF = "-hcl=history { enabled = false }"
@@ -33,8 +33,8 @@ SNAPSHOTS = 3
 """Files that may hold a copy: two snapshots that are kept, and one that is being written."""
 READS = 400
 
-Row = tuple[str, bool]
-"""A line of the report, and whether it meets its target."""
+Row = tuple[str, str, bool]
+"""A line of the report, its goal, and whether that is met."""
 
 
 def resident(agent: Agent) -> int:
@@ -64,6 +64,7 @@ def write_rate(directory: Path, *, rounds: int, seconds: float, fill: float) -> 
     on, off = found["on"].rate, found["off"].rate
     yield (
         f"3 servers, 32 clients: {on:,.0f} writes/s, {off:,.0f} without: {on / off:.0%}",
+        f">= {MIN_RATE_SHARE:.0%}",
         on >= MIN_RATE_SHARE * off,
     )
 
@@ -85,11 +86,13 @@ def bounds(directory: Path, *, writes: int) -> Iterator[Row]:
         used[name] = [max(column) for column in zip(*samples, strict=True)]
     memory, disk = (on - off for on, off in zip(used["on"], used["off"], strict=True))
     yield (
-        f"{writes:,} writes: peak memory +{memory / MIB:.0f} MiB, limit {BOUND // MIB}",
+        f"{writes:,} writes: peak memory +{memory / MIB:.0f} MiB",
+        f"<= {BOUND // MIB} MiB",
         memory <= BOUND,
     )
     yield (
-        f"{writes:,} writes: snapshots +{disk / MIB:.0f} MiB, limit {SNAPSHOTS} x {BOUND // MIB}",
+        f"{writes:,} writes: snapshots +{disk / MIB:.0f} MiB",
+        f"<= {SNAPSHOTS} x {BOUND // MIB} MiB",
         disk <= SNAPSHOTS * BOUND,
     )
 
@@ -127,7 +130,7 @@ def stream_bytes(agent: Agent, keys: int) -> Iterator[Row]:
     whole = len(agent.request("GET", "/v1/kv/big/?recurse").body)
     text = f"stream of {keys:,} keys: {sizes[0]} B for 1 change, {sizes[1]:,} for 100"
     text += f"; a watch gets {whole:,}"
-    yield text, sizes[0] < 1000 and sizes[1] < 100 * sizes[0]
+    yield text, "< 1,000 B a change", sizes[0] < 1000 and sizes[1] < 100 * sizes[0]
 
 
 def read_seconds(agent: Agent, paths: list[str]) -> float:
@@ -162,7 +165,7 @@ def reads(directory: Path, *, keys: int) -> Iterator[Row]:
             live = read_seconds(agent, paths)
             past = read_seconds(agent, [f"{path}at={then}" for path in paths])
             text = f"read of {name}: past {past * 1e6:.0f} us, live {live * 1e6:.0f} us"
-            yield f"{text}: {past / live:.2f}x", past <= PAST_COST * live
+            yield f"{text}: {past / live:.2f}x", f"<= {PAST_COST:g}x", past <= PAST_COST * live
         yield from stream_bytes(agent, keys)
 
 
@@ -171,7 +174,7 @@ def main(arguments: list[str]) -> int:
     parser.add_argument("--quick", action="store_true", help="small sizes: a rough look")
     parser.add_argument("--only", choices=["rate", "bounds", "reads"])
     options = parser.parse_args(arguments)
-    quick, missed, lines = options.quick, False, []
+    quick, lines = options.quick, []
     scratch = processes.REPOSITORY / ".bench"
     scratch.mkdir(exist_ok=True)
     with tempfile.TemporaryDirectory(dir=scratch) as name:
@@ -183,12 +186,11 @@ def main(arguments: list[str]) -> int:
             "reads": reads(Path(name), keys=10_000 if quick else 100_000),
         }
         for part in [options.only] if options.only else parts:
-            for text, is_met in parts[part]:
-                print(text + ("" if is_met else "  MISSED"), flush=True)
-                missed |= not is_met
+            for text, goal, is_met in parts[part]:
+                results.goal(text, goal, is_met=is_met)
                 lines.append(text)
     pages.record("history", pages.bullets(lines))
-    return int(missed)
+    return 0
 
 
 if __name__ == "__main__":

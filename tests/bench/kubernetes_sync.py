@@ -24,6 +24,7 @@ from support.kubernetes_cluster import KubernetesCluster
 from support.kubernetes_objects import endpoint_slice, service
 from support.polling import wait_for
 
+from bench import results
 from lictor.client import Client
 
 ENDPOINTS = 10
@@ -83,7 +84,8 @@ def measure(kube, agent, client, options) -> bool:
     status = Path(f"/proc/{sync.process.pid}/status").read_text()
     print(f"the sync's peak memory: {int(status.split('VmHWM:')[1].split()[0]) / 1024:.0f} MiB")
     print(f"load average: {os.getloadavg()[0]:.1f} on {os.cpu_count()} cores")
-    return max(delays) <= TARGET and not entries and not writes
+    results.goal("the slowest change", f"<= {TARGET:g} s", is_met=max(delays) <= TARGET)
+    return not entries and not writes
 
 
 def main(arguments: list[str]) -> int:

@@ -23,7 +23,7 @@ from statistics import median
 from support.migration import Operated, Pair
 from support.polling import wait_for
 
-from bench import pages
+from bench import pages, results
 
 CROSSING_TARGET = 2.0
 HOLD_TARGET = 5.0
@@ -155,7 +155,9 @@ def measure(pair: Pair, options: argparse.Namespace) -> bool:
     rows.append(["the slowest write during it", f"{held:.1f} s"])
     print(pages.table(rows))
     pages.record("migration", pages.table(rows))
-    return max(map(max, delays.values())) <= CROSSING_TARGET and not entries and held < HOLD_TARGET
+    results.goal("the slowest write", f"< {HOLD_TARGET:g} s", is_met=held < HOLD_TARGET)
+    # The manual promises that a change arrives in about a second.
+    return max(map(max, delays.values())) <= CROSSING_TARGET and not entries
 
 
 def main(arguments: list[str]) -> int:

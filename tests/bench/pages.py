@@ -19,7 +19,7 @@ RESULTS = REPOSITORY / ".bench/results"
 PAGES = [REPOSITORY / "docs/design" / name for name in ("bench.md", "bench-sidecars.md")]
 PLACE = re.compile(r"(<!-- results: ([\w-]+) -->\n).*?(<!-- end -->)", re.DOTALL)
 RATIO = re.compile(r"\b\d+\.\d+(?=x\b)")
-TARGET = re.compile(r" \(target [^)]*\)|, limit .*")
+TARGET = re.compile(r" \(target [^)]*\)")
 
 
 def two_digits(ratio: float) -> str:

@@ -25,7 +25,7 @@ import msgspec
 from support import processes
 from support.processes import ProcessFailed
 
-from bench import pages, report, tools
+from bench import pages, report, results, tools
 from bench.deployment import TOKEN, Deployment
 from bench.load import Measured
 from bench.rows import Row
@@ -243,12 +243,14 @@ def growth_lines(usual: list[report.Line], tenfold: list[report.Line]) -> tuple[
 
 
 def has_failed(line: report.Line) -> bool:
-    return line.verdict() == "short" or any(side.errors for side in line.sides.values())
+    """Whether a request failed, or memory grew although the manual says that caches are bounded."""
+    return line.has_errors() or (line.row.at_most is not None and line.verdict() == "short")
 
 
 def main(arguments: list[str]) -> int:
     parser = argparse.ArgumentParser(prog="bench.production", description=__doc__)
     parser.add_argument("--short", action="store_true", help="three minutes; no tenfold data")
+    parser.add_argument("--without-tenfold", action="store_true")
     parser.add_argument("--rounds", type=int, help="default 3; 2 with --short")
     parser.add_argument("--seconds", type=int, help="of each run; default 5; 2 with --short")
     parser.add_argument("--only", default="", help="rows whose name matches this expression")
@@ -265,7 +267,7 @@ def main(arguments: list[str]) -> int:
         print("bench.production: no Consul on this machine; measuring ours alone", file=sys.stderr)
     rows = [row for row in ROWS if re.search(options.only, row.name)]
     tables = []
-    for scale in (1,) if options.short else (1, 10):
+    for scale in (1,) if options.short or options.without_tenfold else (1, 10):
         warm_up = 2 if options.short else max(seconds, scale)  # to read all the data twice
         plan = {"rounds": rounds, "seconds": seconds, "warm_up": warm_up}
         try:
@@ -280,13 +282,14 @@ def main(arguments: list[str]) -> int:
         size = f"{sides['lictor'].keys:,} keys, {sides['lictor'].services:,} services"
         print(f"\n{size}; {report.machine()}\n")
         print(report.as_text(lines), flush=True)
-        pages.record(f"production-{scale}", report.as_markdown(lines))
-    missed = any(has_failed(line) for lines in tables for line in lines)
+        if not options.only:
+            pages.record(f"production-{scale}", report.as_markdown(lines))
+        results.submit(results.of_lines(lines, "" if scale == 1 else "tenfold: "))
     if len(tables) == 2:
         grown, too_much = growth_lines(*tables)
         print("\nProcessor time per request at ten times the data\n", *grown, sep="\n")
-        missed |= too_much
-    return 1 if missed else 0
+        results.goal("CPU time at ten times the data", f"< {MAX_GROWTH:g}x", is_met=not too_much)
+    return 1 if any(has_failed(line) for lines in tables for line in lines) else 0
 
 
 if __name__ == "__main__":

@@ -21,6 +21,7 @@ import consul
 import consul.aio
 from support import processes
 
+from bench import results
 from lictor.client import AsyncClient, Client
 
 COMMANDS = ("version", "kv get a", "members", "lock job true")
@@ -94,6 +95,7 @@ def measure(agent, options) -> int:
         lambda: asyncio.run(cpu_of_awaits(lambda: AsyncClient(agent.address), count)),
         lambda: asyncio.run(cpu_of_awaits(lambda: consul.aio.Consul(port=port), count)),
     )
+    results.goal("both clients' CPU time", "<= py-consul's", is_met=not missed)
     for command in COMMANDS if options.earlier else ():
         words = command.split()
         if command != "version":
@@ -105,7 +107,7 @@ def measure(agent, options) -> int:
             lambda words=words: cpu_of_command([*processes.lictor_command(), *words]),
             lambda words=words: cpu_of_command([options.earlier, *words]),
         )
-    return 1 if missed else 0
+    return 0
 
 
 if __name__ == "__main__":

@@ -35,6 +35,11 @@ class Line(msgspec.Struct, frozen=True):
         less = self.row.kind in {"memory", "start"} or self.row.unit
         return theirs / ours if less else ours / theirs
 
+    def has_errors(self) -> bool:
+        """Whether a request failed, or a count that must be zero is not."""
+        is_broken = self.row.at_most == 0 and self.verdict() == "short"
+        return is_broken or any(side.errors for side in self.sides.values())
+
     def verdict(self) -> str:
         """``ok`` or ``short`` against the target; ``-`` where there is none to hold."""
         if self.row.at_most is not None:
@@ -94,7 +99,7 @@ def target_of(row: Row) -> str:
         return f"<= {formatted(row.at_most, row.unit)}"
     if row.target is None:
         return ""
-    return f"<= {row.target / 1e6:.0f} MB" if row.kind == "memory" else f">= {row.target:g}x"
+    return f"<= {row.target / 1e6:.0f} MB" if row.kind == "memory" else f">= {row.target:.3g}x"
 
 
 HEAD = [

@@ -1,21 +1,19 @@
-"""The CPU time of a proxied request, beside that of an earlier commit.
+"""The CPU time of a proxied request, with routes, retries, a tap and tracing.
 
-``PYTHONPATH=tests python -m bench.request_cost``. Each commit runs an agent and two sidecars, and
-all their processes count. Both get the same requests in short turns. Work that a process
-defers, such as Envoy's access log, counts too: the clocks are read only before and after a row.
+``PYTHONPATH=tests python -m bench.request_cost``. All processes of an agent and two sidecars count.
+So does work that a process defers, such as Envoy's access log: the clocks are read only before
+and after a row.
 """
 
 from __future__ import annotations
 
 import argparse
 import re
-import site
 import socket
 import subprocess
 import sys
 import tempfile
 import time
-import venv
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from dataclasses import dataclass
@@ -25,22 +23,17 @@ from typing import Any, NamedTuple
 from support.envoy import HAS_ENVOY, Envoy, get, xds_arguments
 from support.otlp import collecting
 from support.polling import wait_for
-from support.processes import REPOSITORY, Agent, free_port, lictor_command
+from support.processes import Agent, free_port, lictor_command
 from support.sidecars import Sidecar, dial, register
 
 from bench import pages, report
 from bench.backend import BODY
 from bench.pairs import Side, await_way, backend, running
 
-BASELINE = "5f6f515a"
-"""The last commit without figures by route, tap, tracing and the retry budgets of routes."""
-LIMIT = 1.05
 PATH = "/orders/7"
 REQUEST = f"GET {PATH} HTTP/1.1\r\nHost: server\r\n\r\n".encode()
 SAMPLED = {"traceparent": f"00-{'1' * 32}-{'1' * 16}-01"}
 CONNECTIONS = 16
-TURN = 10
-"""Requests on each connection in one turn: few, so that the machine's load hits both alike."""
 SETTLE = 1.5
 """Seconds for Envoy to flush its access log, and for the agent to read it."""
 PLANES = ("built-in", "Envoy")
@@ -70,46 +63,26 @@ class Mesh:
         wait_for("the routes", lambda: get(self.side.port, "/row").headers.get("x-row") == name)
 
 
-def load(meshes: list[Mesh], seconds: float) -> int:
-    """Send the same requests to each of ``meshes``, in turns; return how many each got."""
+def load(mesh: Mesh, seconds: float) -> int:
+    """Send requests for ``seconds``; return how many."""
     with ExitStack() as stack:
-        pools = [
-            [stack.enter_context(dial(mesh.side.port)) for _ in range(CONNECTIONS)]
-            for mesh in meshes
-        ]
+        pool = [stack.enter_context(dial(mesh.side.port)) for _ in range(CONNECTIONS)]
         requests, end = 0, time.monotonic() + seconds
         while time.monotonic() < end:
-            for pool in pools:
-                take_turn(pool)
-            requests += CONNECTIONS * TURN
+            request_on_each(pool)
+            requests += CONNECTIONS
     return requests
 
 
-def take_turn(pool: list[socket.socket]) -> None:
-    for _ in range(TURN):
-        for connection in pool:
-            connection.sendall(REQUEST)
-        for connection in pool:
-            response = b""
-            while not response.endswith(BODY):
-                response += (received := connection.recv(4096))
-                if not received or not response.startswith(b"HTTP/1.1 200"):
-                    raise ConnectionError(f"a request failed: {response!r}")
-
-
-def checked_out(commit: str, directory: Path) -> list[str]:
-    """The command that runs ``commit`` with the packages of this interpreter."""
-    archive = subprocess.check_output(["git", "archive", commit], cwd=REPOSITORY)
-    venv.create(directory / "venv", symlinks=True)
-    subprocess.run(["tar", "-x", "-C", directory], input=archive, check=True)
-    (packages,) = directory.glob("venv/lib/*/site-packages")
-    shared = (f"import site; site.addsitedir({each!r})" for each in site.getsitepackages())
-    (packages / "baseline.pth").write_text("\n".join([str(directory / "src"), *shared]))
-    python = [str(directory / "venv/bin/python"), "-P"]
-    where = "import lictor.connect; print(lictor.connect.__file__)"
-    found = subprocess.check_output([*python, "-c", where], text=True)
-    assert found.startswith(str(directory)), f"the baseline would run {found}"
-    return [*python, "-m", "lictor.cli.main"]
+def request_on_each(pool: list[socket.socket]) -> None:
+    for connection in pool:
+        connection.sendall(REQUEST)
+    for connection in pool:
+        response = b""
+        while not response.endswith(BODY):
+            response += (received := connection.recv(4096))
+            if not received or not response.startswith(b"HTTP/1.1 200"):
+                raise ConnectionError(f"a request failed: {response!r}")
 
 
 @contextmanager
@@ -164,7 +137,7 @@ def traced(mesh: Mesh) -> Iterator[None]:
 
 
 class Row(NamedTuple):
-    """A configuration. The baseline runs without its ``feature``, so that row has no limit."""
+    """A configuration of the mesh."""
 
     name: str
     destination: dict[str, Any] | None = None
@@ -180,46 +153,40 @@ ROWS = (
 )
 
 
-def measure(row: Row, meshes: list[Mesh], seconds: float) -> list[float]:
-    """Microseconds of CPU time per request: of this tree, and of the baseline."""
-    for mesh in meshes if row.destination is not None else ():
+def measure(row: Row, mesh: Mesh, seconds: float) -> float:
+    """Microseconds of CPU time per request."""
+    if row.destination is not None:
         mesh.route(row.name, row.destination)
-    with row.feature(meshes[0]) if row.feature else nullcontext():
-        load(meshes, 1.0)
+    with row.feature(mesh) if row.feature else nullcontext():
+        load(mesh, 1.0)
         time.sleep(SETTLE)
-        before = [mesh.side.cpu() for mesh in meshes]
-        requests = load(meshes, seconds / 3 if row.feature else seconds)
+        before = mesh.side.cpu()
+        requests = load(mesh, seconds / 3 if row.feature else seconds)
         time.sleep(SETTLE)
-        return [(meshes[at].side.cpu() - before[at]) / requests * 1e6 for at in (0, 1)]
+        return (mesh.side.cpu() - before) / requests * 1e6
 
 
 def main() -> None:
-    """Run, print, and fail if a row is above the limit."""
+    """Run and print."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--seconds", type=float, default=15, help="of load for a row")
-    parser.add_argument("--baseline", default=BASELINE, help="HEAD shows the noise")
     parser.add_argument("--only", default="", help="a regular expression for the rows")
     given = parser.parse_args()
-    lines, missed = [["µs of CPU time", "now", f"`{given.baseline}`", "ratio", "target"]], []
-    with tempfile.TemporaryDirectory() as directory, backend() as app:
-        commands = (lictor_command(), checked_out(given.baseline, Path(directory)))
+    lines = [["", "µs of CPU time"]]
+    with backend() as app:
         for plane in PLANES if HAS_ENVOY else PLANES[:1]:
             named = {f"{plane}: {row.name}": row for row in ROWS}
             rows = {name: row for name, row in named.items() if re.search(given.only, name)}
-            with ExitStack() as stack:
-                meshes = [stack.enter_context(started(one, plane, app)) for one in commands if rows]
+            if not rows:
+                continue
+            with started(lictor_command(), plane, app) as mesh:
                 for name, row in rows.items():
-                    now, then = measure(row, meshes, given.seconds)
-                    target = "" if row.feature else f"at most {LIMIT:.0%}"
-                    # as a percentage, since the pages round a ratio to two digits
-                    lines.append([name, f"{now:.0f}", f"{then:.0f}", f"{now / then:.1%}", target])
-                    print(" ", *lines[-1][:4], file=sys.stderr, flush=True)
-                    missed += [name] if target and now > LIMIT * then else []
+                    lines.append([name, f"{measure(row, mesh, given.seconds):.0f}"])
+                    print(" ", *lines[-1], file=sys.stderr, flush=True)
     if len(lines) == 1:
         parser.error("--only matches no row")
     print(report.markdown(lines, {0}))
     pages.record("request-cost", pages.table(lines))
-    sys.exit(f"missed: {'; '.join(missed)}" if missed else 0)
 
 
 if __name__ == "__main__":

@@ -7,6 +7,7 @@ bench.watchers``); here it runs in a process of its own, and its outcome becomes
 from __future__ import annotations
 
 import json
+import re
 import subprocess
 import sys
 import tempfile
@@ -133,7 +134,7 @@ def outcome_of(benchmark: Benchmark, *, quick: bool) -> Mapping[str, Any] | None
         words = [sys.executable, "-m", benchmark.module, "--json", str(outcome_file)]
         subprocess.run(
             [*words, *(benchmark.quick if quick else ())],
-            check=False,  # a missed target ends it with 1, and shows in the table
+            check=False,  # a missed target may end it with 1, and shows in the table
             timeout=LIMIT,
             stdout=subprocess.DEVNULL,
         )
@@ -155,10 +156,12 @@ def lines_of(benchmark: Benchmark, outcome: Mapping[str, Any]) -> list[Line]:
 
 
 def selected(only: str) -> list[Benchmark]:
-    """The benchmarks of which a row's name contains ``only``."""
+    """The benchmarks of which a row's name matches ``only``."""
     names = ((benchmark, [each.row.name for each in benchmark.figures]) for benchmark in BENCHMARKS)
     return [
-        benchmark for benchmark, rows in names if any(only.lower() in name.lower() for name in rows)
+        benchmark
+        for benchmark, rows in names
+        if any(re.search(only, name, re.IGNORECASE) for name in rows)
     ]
 
 

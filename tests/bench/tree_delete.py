@@ -19,7 +19,7 @@ from pathlib import Path
 from support import processes
 from support.processes import Agent, ProcessFailed
 
-from bench import pages
+from bench import pages, results
 from bench.bigstate import HEAD, Line, fill
 from bench.report import aligned
 from lictor.registry.server.leader import tombstones
@@ -93,7 +93,8 @@ def main(arguments: list[str]) -> int:
     rows = [HEAD, *(line.cells() for line in lines)]
     print(aligned(rows, words={0, 4, 5}))
     pages.record("tree-delete", pages.table(rows))
-    return 1 if any(line.is_short() for line in lines) else 0
+    results.submit(line.result() for line in lines)
+    return 0
 
 
 if __name__ == "__main__":

@@ -27,6 +27,7 @@ from support.browser import WIDE, chromium
 from support.processes import Agent
 from support.programs import CHROMIUM
 
+from bench import results
 from lictor.connect.traffic.latency import LATENCY_BOUNDS
 
 TARGET = 2.0
@@ -199,7 +200,9 @@ def main() -> int:
     for row, seconds in ours.items():
         verdict = "met" if seconds <= TARGET else "MISSED"
         print(f"| {row.name} | {shown(seconds)} | {shown(theirs.get(row))} | {verdict} |")
-    return int(max(ours.values()) > TARGET)
+    slowest = max(ours.values())
+    results.goal("the slowest page", f"<= {TARGET:g} s", is_met=slowest <= TARGET)
+    return int(slowest >= GIVE_UP)
 
 
 if __name__ == "__main__":

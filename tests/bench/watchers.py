@@ -21,6 +21,7 @@ import msgspec
 from support import processes
 from support.processes import Agent
 
+from bench import results
 from lictor.daemon.main import raise_file_limit
 
 WITHIN = 1.5
@@ -170,7 +171,7 @@ def connections_allowed() -> int:
 
 
 def main() -> None:
-    """Run, print, and fail where a target was missed."""
+    """Run, print, and fail if a change woke other watchers or was evaluated repeatedly."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--watchers", type=int, default=10_000)
     parser.add_argument("--others", type=int, default=10_000)
@@ -210,8 +211,10 @@ def main() -> None:
         given.json.write_bytes(msgspec.json.encode(outcome))
     maximum = 2 if given.client else 1  # a client agent may watch its own node, which changed too
     is_repeated = max(outcome.evaluations, outcome.encodings) > maximum
-    missed = outcome.last > WITHIN or outcome.woken_others or is_repeated
-    sys.exit(1 if missed or outcome.bytes_per_watcher > MAX_BYTES else 0)
+    results.goal("the last watcher's answer", f"<= {WITHIN:g} s", is_met=outcome.last <= WITHIN)
+    is_small = outcome.bytes_per_watcher <= MAX_BYTES
+    results.goal("a watcher's memory", f"<= {MAX_BYTES:,} B", is_met=is_small)
+    sys.exit(1 if outcome.woken_others or is_repeated else 0)
 
 
 if __name__ == "__main__":

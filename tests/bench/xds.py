@@ -23,7 +23,7 @@ from support.polling import eventually, wait_for
 from support.processes import Agent, free_port
 from support.sidecars import intend, register
 
-from bench import pages
+from bench import pages, results
 from lictor.connect.xds.resource import ENDPOINTS
 
 TARGET = 1.0
@@ -135,10 +135,10 @@ class Fleet:
         await asyncio.sleep(10)  # a multiple of every periodic task's interval
         idle = (cpu_seconds(self.agent) - before) / 10
         before, began = cpu_seconds(self.agent), time.monotonic()
-        results = [await self.change(number % self.called) for number in range(rounds)]
+        changes = [await self.change(number % self.called) for number in range(rounds)]
         await asyncio.sleep(-(time.monotonic() - began) % 10)
         spent = cpu_seconds(self.agent) - before - idle * (time.monotonic() - began)
-        delays, spare = zip(*results, strict=True)
+        delays, spare = zip(*changes, strict=True)
         return list(delays), sum(spare), spent / rounds, idle
 
 
@@ -162,10 +162,13 @@ async def endpoint_changes(agent: Agent, options: argparse.Namespace, lines: lis
                 f" at worst {max(delays):.3f} s (target {TARGET:g} s); {spare} other responses;"
                 f" {cost * 1000:.1f} ms of CPU; idle {idle:.1%} of a core"
             )
-            met &= max(delays) < TARGET and not spare
+            name = f"the slowest change among {services} services"
+            results.goal(name, f"< {TARGET:g} s", is_met=max(delays) < TARGET)
+            met &= not spare
             costs.append(cost)
-    print(f"the cost of a change grew {costs[1] / costs[0]:.2f} times (at most {MAX_GROWTH})")
-    return met and costs[1] <= MAX_GROWTH * costs[0]
+    name = f"the cost of a change grew {costs[1] / costs[0]:.2f} times"
+    results.goal(name, f"<= {MAX_GROWTH}", is_met=costs[1] <= MAX_GROWTH * costs[0])
+    return met
 
 
 def denials(agent: Agent, directory: Path, rounds: int, lines: list[str]) -> bool:
