@@ -90,12 +90,21 @@ def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object
         return (yield)
 
 
-@pytest.hookimpl(tryfirst=True)  # before -m selects
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+def uses_process_site(item: Any) -> bool:
+    params = item.callspec.params if hasattr(item, "callspec") else {}
+    return "process_site" in item.fixturenames or params.get("site") == "process"
+
+
+@pytest.hookimpl(wrapper=True, tryfirst=True)  # before -m selects, and after any other sorting
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> Generator[None]:
     for item in items:
         requirements.mark_implied(item)
+        if uses_process_site(item):
+            item.add_marker("alone")  # so that one worker builds it, once
     if SOAK:
         soak(items)
+    yield
+    items.sort(key=uses_process_site)  # it runs until the session ends
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -119,7 +128,7 @@ def _simulated_site(tmp_path_factory: pytest.TempPathFactory) -> Generator[Site]
         built.run(built.load.stop())
 
 
-@pytest.fixture(scope="module")  # even an idle site costs more over a run than building it again
+@pytest.fixture(scope="session")
 def _process_site(tmp_path_factory: pytest.TempPathFactory) -> Generator[Site]:
     from support.site.processes import ProcessSite
 

@@ -10,6 +10,7 @@ import pytest
 from support import processes
 from support.agent_pair import running
 from support.polling import wait_for
+from support.site.processes import ProcessSite
 
 from lictor import client as lc
 from lictor.client import Check, Op
@@ -31,10 +32,16 @@ def in_process():
         yield agent
 
 
+@pytest.fixture(scope="module")
+def small_site(tmp_path_factory):
+    with ProcessSite(tmp_path_factory.mktemp("site"), servers=("s0",), workloads=False) as site:
+        yield site
+
+
 @pytest.fixture(params=["in-process", SITE, CONSUL])
 def variables(request, monkeypatch):
     if request.param == "site":
-        variables = request.getfixturevalue("process_site").environment("shop")
+        variables = request.getfixturevalue("small_site").environment("shop")
     elif request.param == "in-process":
         variables = {"CONSUL_HTTP_ADDR": request.getfixturevalue("in_process").http_url}
     else:

@@ -10,14 +10,10 @@ from uuid import uuid4
 
 import pytest
 from support.processes import lictor_command
-from support.soak import SOAK
 
 from .mesh import BUILT_IN, ENVOY, TEAM, Mesh, reference_site
 
-pytestmark = [
-    pytest.mark.needs_envoy,
-    pytest.mark.skipif(not SOAK, reason="it takes minutes, and the tutorial has a short rollout"),
-]
+pytestmark = [pytest.mark.needs_envoy, pytest.mark.release]  # the tutorial has a short rollout
 
 LATENCY = 0.1
 RETRIES = {"NumRetries": 2, "RetryOnStatusCodes": [500]}

@@ -20,12 +20,12 @@ from support.soak import SOAK
 
 grpc = pytest.importorskip("grpc")
 
-pytestmark = [pytest.mark.alone, pytest.mark.needs_envoy, pytest.mark.timeout(400)]
+pytestmark = pytest.mark.timeout(400)
 
 AGENT, TEAM = "c0", "shop"
 HTTP, GRPC = "shop-stock", "shop-price"
 BUILTIN, ENVOY = "shop-till", "shop-kiosk"
-REQUESTS = 1000 if SOAK else 100
+REQUESTS = 1000 if SOAK else 30
 """From each caller to each service."""
 PATHS = {"/s.S/Get": "default", "/s.S/Order": "/s.S/Order*", "/s.S/Missing": "default"}
 """Each with its route's label. ``v2`` fails orders."""

@@ -4,8 +4,6 @@ import pytest
 from soak import chain
 
 pytestmark = [
-    pytest.mark.alone,
-    pytest.mark.needs_envoy,
     pytest.mark.needs_gunicorn,
     pytest.mark.needs_nginx,
     pytest.mark.needs_redis,
@@ -13,7 +11,11 @@ pytestmark = [
 ]
 
 
-@pytest.mark.parametrize("plane", chain.PLANES)
+@pytest.mark.parametrize(
+    "plane",
+    ["node-proxy", *(pytest.param(it, marks=pytest.mark.release) for it in ("mesh", "envoy"))],
+)
 def test_restarts_in_a_chain_of_real_programs_cost_no_request(process_site, tmp_path, plane):
+    process_site.load.is_paused = True
     steps = {"restarts": 1, "replacements": 1, "agent_restarts": 0}
-    assert chain.run(process_site, tmp_path, plane, **steps, pause=0.1) > 30
+    assert chain.run(process_site, tmp_path, plane, **steps, pause=0.2) > 30

@@ -10,7 +10,7 @@ from support.processes import free_port
 from support.runs import TIMEOUT, SiteRuns, job, server
 from support.soak import SOAK
 
-pytestmark = [pytest.mark.alone, pytest.mark.needs_envoy, pytest.mark.timeout(400)]
+pytestmark = pytest.mark.timeout(400)
 
 
 @pytest.fixture
@@ -110,7 +110,8 @@ def test_a_replaced_token_is_followed_and_a_revoked_one_ends_the_traffic(
     run.until("its health", is_healthy)
     assert site.run(api.request("DELETE", first)).status == 200
     run.until("the end of its traffic", lambda: not is_healthy())
-    install()
+    second = install()
+    runs.callback(lambda: site.run(api.request("DELETE", second)))
     run.until("its recovery", is_healthy)
     run.process.terminate()
     assert run.wait() == 7

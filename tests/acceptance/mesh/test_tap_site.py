@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-pytestmark = [pytest.mark.alone, pytest.mark.needs_envoy, pytest.mark.timeout(400)]
+pytestmark = pytest.mark.timeout(400)
 
 COUNT = 20
 TAPS = {
