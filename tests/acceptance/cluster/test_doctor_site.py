@@ -16,39 +16,25 @@ from support.doctor_faults import (
     until_named,
 )
 from support.envoy import get
-from support.site import layout
+from support.site.base import on_site
 from support.site.processes import ProcessSite
 
 pytestmark = pytest.mark.needs_envoy
 
+PLANES = {"envoy": True, "builtin": False}
+"""Whether each is Envoy. A finding needs several reports, so both planes wait together."""
+
 
 async def unwritable_audit_file(site, path):
     """The error is logged in a thread, and the agent's own output has no warnings."""
-    site.overrides["s1"] = {"history.audit_file": str(path), "log_level": "error"}
-    await site.restart("s1")
+    site.overrides["s0"] = {"history.audit_file": str(path), "log_level": "error"}
+    await site.restart("s0")
     path.unlink()
     path.mkdir()
     await site.api("c0", "shop").put("/v1/kv/shop/audited", "1")
-    await until_named(site, "agent-keeps-logging", "s1", "audit file not written", at="c0")
+    await until_named(site, "agent-keeps-logging", "s0", "audit file not written", at="c0")
     assert "audit" not in str((await checks(site, "c0", "shop"))["agent-keeps-logging"])
     path.rmdir()
-
-
-async def bad_requests(site):
-    for _ in range(20):
-        for path in ("/v1/kv/bank/x", "/v1/agent/service/register", "/v1/config", "/v1/txn"):
-            assert (await site.api("c1", "shop").request("PUT", path, "{")).status >= 400
-        await asyncio.sleep(2)
-    assert (await checks(site))["agent-keeps-logging"]["Status"] == "ok"
-
-
-async def taken_port(site, name):
-    agent, service = next(it for it in layout.registrations(site.port) if it[1]["Name"] == name)
-    api, proxy = site.api(agent, name), service["Connect"]["SidecarService"]["Proxy"]
-    with socket.create_server(("127.0.0.1", 0)) as rival:
-        proxy["Upstreams"][0]["LocalBindPort"] = rival.getsockname()[1]
-        await api.put("/v1/agent/service/register", service)
-        await until_named(site, "proxy-rejected-config", name, "already in use", within=40)
 
 
 @asynccontextmanager
@@ -83,9 +69,20 @@ async def weak_then_deleted_token(site, name, *, is_envoy):
     """
     flag = f"-sidecar-for={name}"
     async with extra_proxy(site, service, rules, flag, is_envoy=is_envoy) as token:
-        await until_named(site, "proxy-token-denied", name, "shop-api", "bank-api", within=40)
+        await until_named(site, "proxy-token-denied", name, "shop-api", "bank-api")
         await site.api("s0", "management").request("DELETE", f"/v1/acl/token/{token['AccessorID']}")
-        await until_named(site, "agent-keeps-logging", "proxy token refused", name, within=150)
+        await until_named(site, "agent-keeps-logging", "proxy token refused", name)
+
+
+async def taken_port(site, name, *, is_envoy):
+    with socket.create_server(("127.0.0.1", 0)) as rival:
+        upstream = {"DestinationName": name, "LocalBindPort": rival.getsockname()[1]}
+        proxy = {"Upstreams": [upstream], "Config": {"bind_address": "127.0.0.1"}}
+        sidecar = {"Port": site.port(f"{name} sidecar"), "Proxy": proxy}
+        service = {"Name": name, "Port": site.port(name), "Connect": {"SidecarService": sidecar}}
+        rules = f'service_prefix "{name}" {{ policy = "write" }} node "c0" {{ policy = "read" }}'
+        async with extra_proxy(site, service, rules, f"-sidecar-for={name}", is_envoy=is_envoy):
+            await until_named(site, "proxy-rejected-config", name, "already in use")
 
 
 async def unwritable_linked_service(site):
@@ -101,7 +98,7 @@ async def unwritable_linked_service(site):
         entries(site, entry("terminating-gateway", "exit", Services=[{"Name": "billing"}])),
         extra_proxy(site, service, rules, *flags, is_envoy=True),
     ):
-        await until_named(site, "proxy-token-denied", "c0/exit", "billing", within=40)
+        await until_named(site, "proxy-token-denied", "c0/exit", "billing")
 
 
 async def wrong_local_port(site, name, protocol, *, is_envoy):
@@ -117,7 +114,7 @@ async def wrong_local_port(site, name, protocol, *, is_envoy):
     allowed = entry("service-intentions", name, Sources=[{"Name": name, "Action": "allow"}])
 
     async def call():
-        for _ in range(200):
+        for _ in range(1000):
             with suppress(OSError, HTTPException):
                 await asyncio.to_thread(get, port, "/")
             await asyncio.sleep(0.25)
@@ -128,41 +125,51 @@ async def wrong_local_port(site, name, protocol, *, is_envoy):
     ):
         calling = asyncio.create_task(call())
         try:
-            await until_named(site, "traffic-failing", f"{name} => {name}", within=40)
+            await until_named(site, "traffic-failing", f"{name} => {name}")
         finally:
             calling.cancel()
 
 
 @pytest.fixture(scope="module")
 def own_site(tmp_path_factory):
-    with ProcessSite(tmp_path_factory.mktemp("site")) as site:
-        site.run(quiet(site))
-        site.run(until_healthy(site))
+    with ProcessSite(tmp_path_factory.mktemp("site"), servers=("s0",), workloads=False) as site:
         yield site
 
 
-def test_a_logged_fault_is_named_and_bad_requests_are_not(own_site, tmp_path):
-    own_site.run(unwritable_audit_file(own_site, tmp_path / "audit.jsonl"))
-    own_site.run(until_healthy(own_site))
-    own_site.run(bad_requests(own_site))
+@on_site
+async def test_a_token_that_is_too_weak_or_deleted_is_named(own_site):
+    async with asyncio.TaskGroup() as group:
+        group.create_task(unwritable_linked_service(own_site))
+        for plane, is_envoy in PLANES.items():
+            group.create_task(weak_then_deleted_token(own_site, f"weak-{plane}", is_envoy=is_envoy))
 
 
-@pytest.mark.parametrize("name", ["envoy", "builtin"])
-def test_a_token_that_is_too_weak_or_deleted_is_named(own_site, name):
-    own_site.run(weak_then_deleted_token(own_site, name, is_envoy=name == "envoy"))
+@on_site
+async def test_a_wrong_local_port_is_named(own_site):
+    async with asyncio.TaskGroup() as group:
+        for plane, is_envoy in PLANES.items():
+            for protocol in ("http", "tcp"):
+                name = f"{protocol}-{plane}"
+                group.create_task(wrong_local_port(own_site, name, protocol, is_envoy=is_envoy))
 
 
-def test_a_linked_service_that_the_token_may_not_write_is_named(own_site):
-    own_site.run(unwritable_linked_service(own_site))
+@on_site
+async def test_a_port_that_is_taken_is_named(own_site):
+    async with asyncio.TaskGroup() as group:
+        for plane, is_envoy in PLANES.items():
+            group.create_task(taken_port(own_site, f"taken-{plane}", is_envoy=is_envoy))
 
 
-@pytest.mark.parametrize("protocol", ["http", "tcp"])
-@pytest.mark.parametrize("plane", ["envoy", "builtin"])
-def test_a_wrong_local_port_is_named(own_site, plane, protocol):
-    name = f"{protocol}-{plane}"
-    own_site.run(wrong_local_port(own_site, name, protocol, is_envoy=plane == "envoy"))
+@on_site
+async def test_a_logged_fault_is_named(own_site, tmp_path):
+    await unwritable_audit_file(own_site, tmp_path / "audit.jsonl")
 
 
-@pytest.mark.parametrize("name", ["shop-web", "bank-web"], ids=["envoy", "builtin"])
-def test_a_port_that_is_taken_is_named(own_site, name):
-    own_site.run(taken_port(own_site, name))
+@pytest.mark.release
+@pytest.mark.alone
+def test_the_whole_site_is_healthy_before_a_fault_and_after_its_repair(tmp_path):
+    with ProcessSite(tmp_path) as site:
+        site.run(quiet(site))
+        site.run(until_healthy(site))
+        site.run(unwritable_audit_file(site, tmp_path / "audit.jsonl"))
+        site.run(until_healthy(site))

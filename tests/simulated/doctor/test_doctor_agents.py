@@ -115,6 +115,17 @@ async def test_a_refused_proxy_is_a_finding_unless_it_is_a_stranger(cluster, mon
     assert own in (await check(cluster, "proxy-token-denied", token=READER))["Reason"]
 
 
+@with_tokens(1)
+async def test_bad_requests_are_no_finding(cluster, monkeypatch):
+    monkeypatch.setattr(COLLECTOR, "of_process", cluster.agents["c"].host.reporter.conditions)
+    for _ in range(12):
+        for path in ("/v1/kv/x", "/v1/agent/service/register", "/v1/config", "/v1/txn"):
+            status, *_ = await cluster.request("c", "PUT", path, b"{", token=READER)
+            assert status >= 400
+        await asyncio.sleep(5)
+    assert (await check(cluster, "agent-keeps-logging", token=READER))["Status"] == "ok"
+
+
 @simulated(1, recursors=["10.99.0.1"])
 async def test_a_silent_recursor_is_a_finding(cluster, world, monkeypatch):
     monkeypatch.setattr(COLLECTOR, "of_process", cluster.agents["s0"].host.reporter.conditions)
