@@ -6,7 +6,14 @@ from collections.abc import Iterable
 from typing import Final
 
 from lictor.registry.limits.budget import metered
-from lictor.registry.model.audit import MAX_OBJECTS, MAX_TEXT, Action, AuditEvent
+from lictor.registry.model.audit import (
+    ID_SHOWN,
+    MAX_OBJECTS,
+    MAX_TEXT,
+    Action,
+    AuditEvent,
+    key_text,
+)
 from lictor.registry.model.commands.catalog import RegisterEntity
 from lictor.registry.model.commands.history import RecordAudit
 from lictor.registry.model.commands.txn import ApplyOperations
@@ -17,7 +24,6 @@ from lictor.registry.state.permissions.check import management
 from lictor.registry.state.store import Transaction
 
 from . import audit_names
-from .audit_names import ID_SHOWN, key_text
 
 TRAFFIC: Final = frozenset(
     {"kv", "nodes", "services", "checks", "sessions", "queries", "coordinates", "flows"}
@@ -48,7 +54,7 @@ def describe(batch: Iterable[Applied], *, protecting: bool) -> list[Action]:
             objects, is_protected = _former_objects(audit, applied), False
         elif audit.summary is not None:
             name = audit.summary(write)
-            objects = [name] if len(name) < MAX_TEXT else audit_names.targets(write) or [name]
+            objects = [name] if len(name) < MAX_TEXT else write.audit_names() or [name]
             is_protected = name[:3] != "kv/" and outcome == "changed"
         else:
             objects = audit_names.objects(write, applied.changes)
@@ -80,7 +86,7 @@ def _former_objects(audit: Audit, applied: Applied) -> list[str]:
         return [audit.summary(applied.entry.command)]
     if applied.changes:
         return list(dict.fromkeys(map(_former_name, applied.changes[:MAX_OBJECTS])))
-    return [name[:MAX_TEXT] for name in audit.targets(applied.entry.command)]
+    return [name[:MAX_TEXT] for name in audit.former_targets(applied.entry.command)]
 
 
 def _former_name(change: Change) -> str:
@@ -88,7 +94,7 @@ def _former_name(change: Change) -> str:
     return f"{table}/{key_text(change[1])[: ID_SHOWN if table == 'queries' else MAX_TEXT]}"
 
 
-@command(acl=management, audit=None)
+@command(acl=management, growth=None, consul_owns=None, timing=None, audit=None)
 def record_events(tx: Transaction, command: RecordAudit) -> bool:
     """Record requests that have no command of their own."""
     state = tx.state

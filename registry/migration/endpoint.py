@@ -25,7 +25,7 @@ from lictor.registry.model.operator.migration import (
     RecoverMigration,
     StartMigration,
 )
-from lictor.registry.queries.token_resolver import is_migration_operator
+from lictor.registry.queries.suspension import is_migration_operator
 from lictor.registry.server.operations.declarations import Sender, ignores_token, operation
 from lictor.registry.server.server import Server
 from lictor.registry.state.commands.migration.lifecycle import migration_of

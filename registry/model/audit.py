@@ -7,7 +7,7 @@ record also repeats the hash of the last protected one, as ``PrevProtected``.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Hashable, Iterable
 from hashlib import sha256
 from typing import Final, TypeAlias
 
@@ -23,6 +23,11 @@ MAX_REPORTED: Final = 8192
 """Characters of the names in the record of a request that an agent reports."""
 MAX_NAME: Final = MAX_TEXT + 64
 _MARK_ROOM: Final = 32
+
+ID_SHOWN: Final = 8
+"""Characters. The whole ID of a prepared query runs it, and a session's releases its locks."""
+
+_SECRET_IDS: Final = frozenset({"queries", "sessions"})
 
 LEFT_OUT: Final = "left-out"
 """The operation of a record whose object is a number of records that were not written."""
@@ -119,6 +124,17 @@ def within_report_limit(names: tuple[str, ...]) -> tuple[str, ...]:
         if size > MAX_REPORTED or count > MAX_OBJECTS:
             return (*names[:count], f"* (+{len(names) - count} more)")
     return names
+
+
+def key_text(key: Hashable) -> str:
+    """A primary key as a path."""
+    return "/".join(map(str, key)) if isinstance(key, tuple) else str(key)
+
+
+def record_name(table: str, key: Hashable) -> str:
+    """The name of a record in the audit log: its table, and its key there."""
+    text = key_text(key)
+    return shortened(f"{table}/{text[:ID_SHOWN] if table in _SECRET_IDS else text}")
 
 
 def shortened(name: str, limit: int = MAX_NAME) -> str:

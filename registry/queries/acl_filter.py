@@ -21,10 +21,10 @@ from lictor.registry.limits.budget import metered
 from lictor.registry.model.acl import ANONYMOUS_ID
 from lictor.registry.model.acl_settings import ACLSettings
 from lictor.registry.model.questions.base import Question
-from lictor.registry.state.consul_owned import TOO_STALE
 from lictor.registry.state.view import View
 
-from .token_resolver import Granted, is_migration_operator, resolve
+from . import suspension
+from .token_resolver import Granted, resolve
 
 HIDDEN: Final = "<hidden>"
 """Replaces a secret that the caller may not see. Source: Consul."""
@@ -72,9 +72,9 @@ class Caller(msgspec.Struct, eq=False):
         require(self.authorizer, resource, name, access)
 
     def require_lists(self) -> None:
-        """Deny a token from which a closed migration hides all rows, as if they were removed."""
-        if self.view.state.migration.rows and is_migration_operator(self.authorizer):
-            raise PermissionDenied(f"Permission denied: {TOO_STALE}")
+        """Deny a token from which a suspension hides all rows, as if they were removed."""
+        if (self.resolved or self.granted).grants == (suspension.OPERATOR_GRANT,):
+            raise PermissionDenied(f"Permission denied: {suspension.REASON}")
 
     def note_filtered(self) -> None:
         """Note that a result was omitted. As in Consul, an anonymous caller is not told."""

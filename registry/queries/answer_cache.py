@@ -19,7 +19,6 @@ from typing import Any, Final
 from lictor.registry.limits.budget import is_offloaded, metered, spend, spent
 from lictor.registry.model.questions.base import Question
 from lictor.registry.model.questions.wrappers import WithToken
-from lictor.registry.state.consul_owned import refuse_owned
 from lictor.registry.state.store import State
 from lictor.registry.state.table import Topic
 from lictor.registry.state.view import View
@@ -32,6 +31,7 @@ from .materialized import Materialized, Selection
 from .materializer import RECORD_COST, Materializer, Plan, plan_of
 from .residents import Residents
 from .row_source import ChangedRanges
+from .suspension import refuse_suspended
 from .token_resolver import ResolvedTokens, resolve_live
 from .topic_index import TopicIndex
 
@@ -60,7 +60,7 @@ MAX_CHANGES: Final = 32_768
 def evaluate(state: State, question: Question, owner: AnswerCache) -> Answer:
     """The answer to ``question`` at ``state``, not cached yet; also from a worker thread."""
     if state.migration.rows:
-        refuse_owned(state, question)
+        refuse_suspended(state, question)
     view, before = View(state), spent()
     value = ask(view, question)
     weight = spent() - before
@@ -255,7 +255,7 @@ class AnswerCache:
         if question in self._answers:
             return self.cached(question)
         if self.state.migration.rows:
-            refuse_owned(self.state, plain)
+            refuse_suspended(self.state, plain)
         view = View(self.state)
         if type(question) is WithToken:
             secret, settings = question.secret, question.manner
@@ -274,7 +274,7 @@ class AnswerCache:
 
     def _from_rows(self, question: Question, plan: Plan, *, watched: bool) -> Answer | None:
         if self.state.migration.rows:
-            refuse_owned(self.state, plan.plain)
+            refuse_suspended(self.state, plan.plain)
         view = View(self.state)
         chain = self._results.read(view, plan, watched=watched)
         if chain is None:

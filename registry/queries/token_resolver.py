@@ -29,13 +29,13 @@ from lictor.registry.errors import NoToken, RegistryError
 from lictor.registry.limits.budget import is_offloaded
 from lictor.registry.model.acl import ANONYMOUS_ID, UNKNOWN_TOKEN, ACLPolicy, ACLRole, ACLToken
 from lictor.registry.model.acl_settings import ACLSettings
-from lictor.registry.state.consul_owned import TOO_STALE, is_closed
 from lictor.registry.state.remote_tokens import OUTAGE, RemoteToken
 from lictor.registry.state.store import State
 from lictor.registry.state.table import Table, Topic
 from lictor.registry.state.view import View
 from lictor.runtime.cache_budget import CacheBudget
 
+from . import suspension
 from .token_lookup import NOT_FOUND, Found, PrimaryDown, find_token
 
 OWN_RULES: Final = "rules of the token"
@@ -59,9 +59,6 @@ class Granted(msgspec.Struct, frozen=True, dict=True):
 EVERYTHING: Final = Granted("", (Grant("global-management", MANAGEMENT_RULES),), "allow")
 """The grants of the servers themselves, and of every caller when ACLs are disabled."""
 
-MIGRATION_OPERATOR: Final = Grant("closed migration", 'operator = "read"')
-"""What is left of ``acl:write`` while a migration is closed. Its own steps accept that."""
-
 
 class _Resolution(msgspec.Struct, eq=False):
     """A resolved token. It holds in any state that still has the records it was made from."""
@@ -72,6 +69,7 @@ class _Resolution(msgspec.Struct, eq=False):
     """In place of ``token``, if that is only in the primary datacenter."""
     cursors_index: int
     migration_index: int
+    """Changes when access is suspended or restored."""
     roles: tuple[tuple[str, ACLRole | None], ...]
     policies: tuple[tuple[str, ACLPolicy | None], ...]
     """The linked records by ID; ``None`` for a dangling link."""
@@ -156,8 +154,8 @@ def resolve(view: View, secret: str, settings: ACLSettings) -> Granted:
             with timer.running() if timer else nullcontext():
                 found = find_token(own, secret) if secret else _anonymous(own)
                 granted = granted_to(own, found, settings)
-                if own.state.migration.rows and is_closed(own):
-                    granted = _while_closed(own.state, granted)
+                if suspension.is_suspended(own):
+                    granted = _while_suspended(own.state, granted)
         except PrimaryDown as down:
             if not down.allows:
                 raise
@@ -281,13 +279,8 @@ def granted_to(view: View, found: Found | None, settings: ACLSettings) -> Grante
     return Granted(token.accessor_id, grants, settings.default)
 
 
-def is_migration_operator(authorizer: Authorizer) -> bool:
-    """Whether it may only steer a closed migration. No stored policy has a space in its name."""
-    return authorizer.decide("operator", "", "read").policy == MIGRATION_OPERATOR.policy
-
-
-def _while_closed(state: State, granted: Granted) -> Granted:
-    """What a token keeps when Consul may have revoked it long ago.
+def _while_suspended(state: State, granted: Granted) -> Granted:
+    """What a token keeps while access is suspended, when it may have been revoked long ago.
 
     Raises:
         NoToken: nothing. Agents take any other error for an outage, and apply their down policy.
@@ -295,8 +288,8 @@ def _while_closed(state: State, granted: Granted) -> Granted:
     if state.hosts.count("token", granted.accessor):  # Lictor's own
         return granted
     if granted.authorizer.allows("acl", "", "write"):
-        return Granted(granted.accessor, (MIGRATION_OPERATOR,), "deny")
-    raise NoToken(f"{NOT_FOUND}: {TOO_STALE}")
+        return Granted(granted.accessor, (suspension.OPERATOR_GRANT,), "deny")
+    raise NoToken(f"{NOT_FOUND}: {suspension.REASON}")
 
 
 def _anonymous(view: View) -> Found | None:

@@ -19,6 +19,7 @@ from lictor.error_codes import ErrorCode
 from lictor.registry.errors import Refused
 from lictor.registry.fsm.fsm import FSM
 from lictor.registry.limits.budget import offloaded
+from lictor.registry.model.commands.base import Command
 from lictor.registry.model.commands.log_entry import AnyCommand
 from lictor.registry.model.quota import (
     WARN_SHARE,
@@ -28,10 +29,12 @@ from lictor.registry.model.quota import (
     records_of,
     usage,
 )
-from lictor.registry.state.quota.growth import Growth, growth_of, with_short_outputs
+from lictor.registry.state.declarations import COMMANDS
+from lictor.registry.state.quota.growth import Growth, with_short_outputs
 from lictor.registry.state.quota.owners import category_sizes, large_owners, owner_of
 from lictor.registry.state.quota.reserve import Reserves, has_priority
 from lictor.registry.state.quota.settings import QuotaSettings
+from lictor.registry.state.store import State
 from lictor.registry.state.weights import LOOP_RECORDS
 from lictor.runtime.interfaces import Runtime
 from lictor.runtime.tasks import cancel_and_wait
@@ -244,6 +247,14 @@ class StateQuota:
         finally:
             self._scanning = None
             fork.release()
+
+
+def growth_of(state: State, command: Command) -> list[Growth]:
+    """The records that ``command`` adds or enlarges; empty if the quota never refuses it."""
+    estimate = COMMANDS[type(command)].growth
+    if estimate is None:
+        return []
+    return [growth for growth in estimate(state, command) if growth.size_bytes > 0]
 
 
 def _total(sizes: Mapping[str, int], growths: Sequence[Growth]) -> int:

@@ -89,7 +89,7 @@ from .federation.forwarding import WriteForwarder, authority_of
 from .forwarding import Forwarder
 from .incoming import IncomingRPC
 from .leader.loop import LeaderLoop
-from .operations.declarations import Sender
+from .operations.declarations import Sender, declaration_of
 from .operations.dispatcher import OperationDispatcher
 from .query_failover import fail_over
 from .replica import Replica
@@ -243,8 +243,11 @@ class Server(WriteAPI):
     def _refuse_owned(self, call: AuthenticatableCall) -> None:
         """This precedes authorization: Consul may know a token that is not replicated yet."""
         state = self.machine.state
-        if isinstance(call, Write | Operate):
-            refuse_owned(state, call.command if isinstance(call, Write) else call.order)
+        if isinstance(call, Write):
+            refuse_owned(state, call.command)
+        elif isinstance(call, Operate) and consul_owns(state):
+            if records := declaration_of(call.order).consul_owns:
+                raise refusal(state, records)
         elif isinstance(call, Renew | ConfigureAuthority) and consul_owns(state):
             raise refusal(state, SESSIONS if isinstance(call, Renew) else CA)
 

@@ -10,122 +10,27 @@ from typing import Final
 
 from lictor.error_codes import ErrorCode
 from lictor.registry.errors import Refused
-from lictor.registry.model.apply import KV
-from lictor.registry.model.commands.acl import (
-    BootstrapACL,
-    DeleteAuthMethod,
-    DeleteBindingRule,
-    DeletePolicy,
-    DeleteRole,
-    DeleteToken,
-    InitializeACL,
-    SetAuthMethod,
-    SetBindingRule,
-    SetPolicy,
-    SetRole,
-    SetToken,
-)
-from lictor.registry.model.commands.ca import (
-    InstallIntermediate,
-    PruneRoot,
-    SetAuthority,
-    SetTrustDomains,
-    TrustRoots,
-)
-from lictor.registry.model.commands.federation import (
-    ApplyChanges,
-    CopyPolicies,
-    CopyRoles,
-    CopyTokens,
-    ImportRecords,
-    InitializeIdentity,
-    PrepareACLs,
-    SetPrimary,
-    StopReplication,
-)
-from lictor.registry.model.commands.history import RollBackKeys
-from lictor.registry.model.commands.hosts import AdoptHosts
-from lictor.registry.model.commands.kv import (
-    CompareAndDeleteKey,
-    CompareAndSetKey,
-    DeleteKey,
-    DeleteKeys,
-    DeleteTree,
-    LockKey,
-    SetKey,
-    UnlockKey,
-)
-from lictor.registry.model.commands.mesh import (
-    DeleteConfigEntry,
-    DeleteIntention,
-    ReplaceIntention,
-    SetConfigEntry,
-    SetIntention,
-    SetServiceIntentions,
-)
-from lictor.registry.model.commands.prepared_queries import DeleteQuery, SetQuery
-from lictor.registry.model.commands.sessions import CreateSession, DestroySession
+from lictor.registry.model.commands.base import Command
 from lictor.registry.model.commands.txn import ApplyOperations, KeyOperation
 from lictor.registry.model.migration.record import WITHDRAWN
-from lictor.registry.model.operator.federation import JoinPrimary, Promote, SignIntermediate
-from lictor.registry.model.operator.mesh import RetireMeshRoots, RotateMeshRoot
-from lictor.registry.model.operator.tokens import BootstrapToken, LogIn, LogOut
-from lictor.registry.model.questions.base import Question
-from lictor.registry.model.questions.history import (
-    ListKeyEvents,
-    ListRevisions,
-    PlanRollback,
-    ReadChanges,
-)
-from lictor.registry.model.questions.kv import ListKeys, NameKeys, ReadKey, SearchKeys
-from lictor.registry.model.questions.sessions import ListSessions, NodeSessions, ReadSession
-from lictor.registry.model.questions.txn import FindClaims, ReadOperations
-from lictor.registry.model.questions.wrappers import plain_question
 
+from .declarations import COMMANDS
 from .store import ONLY, State
 from .table import Topic
-from .view import View
 
 CLOSURE: Final[Topic] = ("migration", "closure")
 """Touched when a migration fails closed, or opens again."""
 TOO_STALE: Final = "the migration has not copied Consul's ACLs and intentions within -max-stale"
 
+# The values of ``consul_owns=`` in declarations, as a refusal names them.
 KEYS: Final = "the keys"
 SESSIONS: Final = "the sessions"
+ACLS: Final = "the ACLs"
+INTENTIONS: Final = "the intentions"
+CONFIG_ENTRIES: Final = "the config entries"
+QUERIES: Final = "the prepared queries"
 CA: Final = "the mesh CA"
-
-_REQUESTS: Final[dict[str, tuple[type, ...]]] = {
-    KEYS: (
-        SetKey, CompareAndSetKey, LockKey, UnlockKey, DeleteKey, CompareAndDeleteKey,
-        DeleteTree, DeleteKeys, RollBackKeys,
-        ReadKey, ListKeys, NameKeys, SearchKeys, ListKeyEvents, PlanRollback,
-        FindClaims,
-    ),
-    SESSIONS: (CreateSession, DestroySession, ReadSession, NodeSessions, ListSessions),
-    "the ACLs": (
-        InitializeACL, BootstrapACL, SetToken, DeleteToken, SetPolicy, DeletePolicy,
-        SetRole, DeleteRole, SetAuthMethod, DeleteAuthMethod, SetBindingRule,
-        DeleteBindingRule, AdoptHosts,
-        BootstrapToken, LogIn, LogOut,
-    ),
-    "the intentions": (
-        SetIntention, DeleteIntention, ReplaceIntention, SetServiceIntentions,
-    ),
-    "the config entries": (SetConfigEntry, DeleteConfigEntry),
-    "the prepared queries": (SetQuery, DeleteQuery),
-    CA: (
-        SetAuthority, TrustRoots, InstallIntermediate, SetTrustDomains, PruneRoot,
-        RotateMeshRoot, RetireMeshRoots, SignIntermediate,
-    ),
-    "the records that federated datacenters share": (
-        InitializeIdentity, ImportRecords, PrepareACLs, SetPrimary, ApplyChanges,
-        StopReplication, CopyPolicies, CopyRoles, CopyTokens,
-        JoinPrimary, Promote,
-    ),
-}  # fmt: skip
-
-OWNED: Final = {kind: records for records, kinds in _REQUESTS.items() for kind in kinds}
-"""The commands, questions and operator requests that are always refused, and for which records."""
+FEDERATED: Final = "the records that federated datacenters share"
 
 
 def consul_owns(state: State) -> bool:
@@ -134,26 +39,14 @@ def consul_owns(state: State) -> bool:
     return migration is not None and migration.consul_owns
 
 
-def refuse_owned(state: State, request: object) -> None:
-    """Raise ``Refused`` for a command, question or operator request that needs Consul's records."""
+def refuse_owned(state: State, command: Command) -> None:
+    """Raise ``Refused`` for a command that changes Consul's records."""
     if not consul_owns(state):
         return
-    if isinstance(request, Question):
-        request = plain_question(request)
-    if type(request) in OWNED:
-        raise refusal(state, OWNED[type(request)])
-    if isinstance(request, ApplyOperations | ReadOperations):
-        _refuse_operations(state, request.operations)
-    elif _reads_key_history(request):
-        raise refusal(state, KEYS)
-
-
-def is_closed(view: View) -> bool:
-    """Whether the copies of Consul's records are too old to grant access."""
-    migration = view.state.migration.rows[ONLY]
-    view.topics.add(CLOSURE)
-    view.raise_index(migration.closure_index)
-    return migration.closed
+    if records := COMMANDS[type(command)].consul_owns:
+        raise refusal(state, records)
+    if isinstance(command, ApplyOperations):
+        refuse_key_operations(state, command.operations)
 
 
 def refuse_signing_when_stale(state: State) -> None:
@@ -174,13 +67,8 @@ def refusal(state: State, records: str) -> Refused:
     return Refused(message, code=ErrorCode.OWNED_BY_CONSUL)
 
 
-def _reads_key_history(request: object) -> bool:
-    if isinstance(request, ListRevisions):
-        return request.kind == KV
-    return isinstance(request, ReadChanges) and bool(request.prefixes)
-
-
-def _refuse_operations(state: State, operations: Collection[object]) -> None:
+def refuse_key_operations(state: State, operations: Collection[object]) -> None:
+    """Raise ``Refused`` for a transaction that uses keys. Call it only while Consul owns them."""
     kinds = set(map(type, operations))
     if kinds == {KeyOperation}:
         raise refusal(state, KEYS)

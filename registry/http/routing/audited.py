@@ -11,7 +11,6 @@ from typing import Final
 
 from lictor import phrases
 from lictor.error_codes import DENIALS, ErrorCode
-from lictor.registry.fsm.audit_names import targets
 from lictor.registry.model.audit import MAX_TEXT, shortened, within_report_limit
 from lictor.registry.model.commands.sessions import CreateSession
 from lictor.registry.model.operator.audit import AuditedRequest
@@ -71,7 +70,7 @@ def _targets(request: Request, denial: bytes) -> list[str]:
     command = request.command
     if isinstance(command, CreateSession):
         return [command.session.node]
-    names = targets(command) if command else []
+    names = command.audit_names() if command else []
     given = [getattr(request.decoded, field, "") for field in _NAMING_FIELDS]
     given += [request.query.get(name) for name in _NAMING_PARAMETERS]
     if lacked := _LACKED.search(denial):

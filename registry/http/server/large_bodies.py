@@ -23,7 +23,7 @@ from lictor.registry.http.routing.request import LARGE_BODY, Request
 from lictor.registry.http.routing.routes import Handler, Route
 from lictor.registry.limits.workers import write_weight
 from lictor.registry.model.questions.acl import ReadRights
-from lictor.registry.queries.token_resolver import is_migration_operator
+from lictor.registry.queries.suspension import is_migration_operator
 
 VALUE_LIMIT: Final = "kv_max_value_size"
 """The body limit of the routes whose body is a KV value, which is never decoded."""

@@ -2,7 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
+from typing_extensions import override
+
 from lictor.registry.model.acl import ACLPolicy, ACLRole, ACLToken, AuthMethod, BindingRule
+from lictor.registry.model.audit import ID_SHOWN
 
 from .base import Command
 
@@ -21,6 +26,10 @@ class BootstrapACL(Command, frozen=True, tag="acl-bootstrap"):
     reset: int = 0
     """The reset index, which allows another bootstrap."""
 
+    @override
+    def targets(self) -> Iterable[str]:
+        return ["acl-bootstrap/"]
+
 
 class SetToken(Command, frozen=True, tag="acl-token-set"):
     """Write a token; links may be given by name. Result: the accessor ID."""
@@ -33,11 +42,19 @@ class SetToken(Command, frozen=True, tag="acl-token-set"):
     long_lived: bool = False
     """Whether it may live longer than 24 hours, which format versions 1 and 2 reject."""
 
+    @override
+    def targets(self) -> Iterable[str]:
+        return [f"acl-tokens/{self.token.accessor_id}"]
+
 
 class DeleteToken(Command, frozen=True, tag="acl-token-delete"):
     """Delete a token."""
 
     accessor: str
+
+    @override
+    def targets(self) -> Iterable[str]:
+        return [f"acl-tokens/{self.accessor[:ID_SHOWN]}*"]  # may be a secret
 
 
 class ExpireTokens(Command, frozen=True, tag="acl-expire"):
@@ -54,11 +71,19 @@ class SetPolicy(Command, frozen=True, tag="acl-policy-set"):
     allows_slash: bool = False
     """Whether its name may have a slash, which format versions 1 and 2 reject."""
 
+    @override
+    def targets(self) -> Iterable[str]:
+        return [f"acl-policies/{self.policy.id}"]
+
 
 class DeletePolicy(Command, frozen=True, tag="acl-policy-delete"):
     """Delete a policy."""
 
     id: str
+
+    @override
+    def targets(self) -> Iterable[str]:
+        return [f"acl-policies/{self.id}"]
 
 
 class SetRole(Command, frozen=True, tag="acl-role-set"):
@@ -67,11 +92,19 @@ class SetRole(Command, frozen=True, tag="acl-role-set"):
     role: ACLRole
     exists: bool = False
 
+    @override
+    def targets(self) -> Iterable[str]:
+        return [f"acl-roles/{self.role.id}"]
+
 
 class DeleteRole(Command, frozen=True, tag="acl-role-delete"):
     """Delete a role."""
 
     id: str
+
+    @override
+    def targets(self) -> Iterable[str]:
+        return [f"acl-roles/{self.id}"]
 
 
 class SetAuthMethod(Command, frozen=True, tag="acl-method-set"):
@@ -82,11 +115,19 @@ class SetAuthMethod(Command, frozen=True, tag="acl-method-set"):
     long_lived: bool = False
     """As in :class:`SetToken`, for its tokens."""
 
+    @override
+    def targets(self) -> Iterable[str]:
+        return [f"acl-auth-methods/{self.method.name.lower()}"]
+
 
 class DeleteAuthMethod(Command, frozen=True, tag="acl-method-delete"):
     """Delete an auth method with its binding rules and tokens."""
 
     name: str
+
+    @override
+    def targets(self) -> Iterable[str]:
+        return [f"acl-auth-methods/{self.name.lower()}"]
 
 
 class SetBindingRule(Command, frozen=True, tag="acl-binding-set"):
@@ -98,8 +139,16 @@ class SetBindingRule(Command, frozen=True, tag="acl-binding-set"):
     binds_policy: bool = False
     """Whether its bind type is ``policy``, which format versions 1 and 2 reject."""
 
+    @override
+    def targets(self) -> Iterable[str]:
+        return [f"acl-binding-rules/{self.rule.id}"]
+
 
 class DeleteBindingRule(Command, frozen=True, tag="acl-binding-delete"):
     """Delete a binding rule."""
 
     id: str
+
+    @override
+    def targets(self) -> Iterable[str]:
+        return [f"acl-binding-rules/{self.id}"]

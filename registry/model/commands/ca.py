@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
+from typing_extensions import override
+
 from lictor.registry.model.records import CAConfiguration, CADomains, CARoot, CASigner
 
 from .base import Command
@@ -29,6 +33,10 @@ class SetAuthority(Command, frozen=True, tag="ca-set"):
     root: CARoot | None = None
     """The new active root. The previous one becomes inactive and its key is erased."""
     signer: CASigner | None = None
+
+    @override
+    def targets(self) -> Iterable[str]:
+        return ["ca-config/"]
 
 
 class TrustRoots(Command, frozen=True, tag="ca-trust-roots"):

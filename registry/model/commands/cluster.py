@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
+from typing_extensions import override
+
 from lictor.registry.model.records import AutopilotSettings
 
 from .base import Command
@@ -13,6 +17,10 @@ class SetAutopilot(Command, frozen=True, tag="autopilot-set"):
     settings: AutopilotSettings
     index: int | None = None
     """The expected modify index; 0 means that no configuration exists yet."""
+
+    @override
+    def targets(self) -> Iterable[str]:
+        return ["autopilot/settings"]
 
 
 class ReapTombstones(Command, frozen=True, tag="tombstones-reap"):

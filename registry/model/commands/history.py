@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
+from typing_extensions import override
+
 from lictor.registry.model.audit import AuditEvent
 from lictor.registry.model.history import Retention
 
 from .base import Command
+from .mesh import audited_entry
 
 
 class SetRetention(Command, frozen=True, tag="history-retention"):
@@ -31,6 +36,10 @@ class RollBackKeys(Command, frozen=True, tag="kv-rollback"):
     to: int
     expected: int
 
+    @override
+    def targets(self) -> Iterable[str]:
+        return [f"kv/{self.key}*" if self.recurse else f"kv/{self.key}"]
+
 
 class PurgeHistory(Command, frozen=True, tag="kv-purge"):
     """Erase the past values of a key, or of all below a prefix. Result: their number."""
@@ -38,12 +47,20 @@ class PurgeHistory(Command, frozen=True, tag="kv-purge"):
     key: str
     recurse: bool
 
+    @override
+    def targets(self) -> Iterable[str]:
+        return [f"kv/{self.key}*" if self.recurse else f"kv/{self.key}"]
+
 
 class PurgeEntry(Command, frozen=True, tag="entry-purge"):
     """Erase the past revisions of a config entry in this datacenter. Result: their number."""
 
     kind: str
     name: str
+
+    @override
+    def targets(self) -> Iterable[str]:
+        return [audited_entry(self.kind, self.name)]
 
 
 class RecordAudit(Command, frozen=True, tag="audit"):

@@ -2,6 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
+from typing_extensions import override
+
+from lictor.registry.model.audit import MAX_OBJECTS, record_name
 from lictor.registry.model.hosts import (
     Host,
     HostSecrets,
@@ -10,6 +15,7 @@ from lictor.registry.model.hosts import (
     Invitation,
     NewToken,
     RemovedKey,
+    host_key,
 )
 
 from .base import Command
@@ -27,6 +33,10 @@ class AdoptHosts(Command, frozen=True, tag="hosts-adopt"):
     hosts: tuple[Host, ...] = ()
     removed: tuple[RemovedKey, ...] = ()
 
+    @override
+    def targets(self) -> Iterable[str]:
+        return ["host-trust/"]
+
 
 class SetHostTrust(Command, frozen=True, tag="host-trust-set"):
     """Replace the agent CA if its modify index is ``index``. Result: whether it was."""
@@ -38,17 +48,29 @@ class SetHostTrust(Command, frozen=True, tag="host-trust-set"):
     forget_removed_before: int = 0
     """Delete the keys that were removed before this time, since their root is retired."""
 
+    @override
+    def targets(self) -> Iterable[str]:
+        return ["host-trust/"]
+
 
 class SetInvitation(Command, frozen=True, tag="invitation-set"):
     """Store a new invitation."""
 
     invitation: Invitation
 
+    @override
+    def targets(self) -> Iterable[str]:
+        return [f"invitations/{self.invitation.id}"]
+
 
 class DeleteInvitations(Command, frozen=True, tag="invitations-delete"):
     """Delete withdrawn or expired invitations. Result: whether any existed."""
 
     ids: tuple[str, ...]
+
+    @override
+    def targets(self) -> Iterable[str]:
+        return [f"invitations/{id_}" for id_ in self.ids[:MAX_OBJECTS]]
 
 
 class EnrollHost(Command, frozen=True, tag="host-enroll"):
@@ -66,6 +88,10 @@ class EnrollHost(Command, frozen=True, tag="host-enroll"):
     addresses: tuple[str, ...] = ()
     """Of a server, so that the first ones of a datacenter find each other."""
 
+    @override
+    def targets(self) -> Iterable[str]:
+        return [record_name("hosts", host_key(self.datacenter, self.name))]
+
 
 class ReplaceHostKey(Command, frozen=True, tag="host-key-replace"):
     """Give a host a new key and new tokens. The old ones last until :class:`ConfirmHostKey`."""
@@ -78,6 +104,10 @@ class ReplaceHostKey(Command, frozen=True, tag="host-key-replace"):
     tokens: tuple[NewToken, ...] = ()
     """Each succeeds the host's token of its kind, unless that was deleted."""
 
+    @override
+    def targets(self) -> Iterable[str]:
+        return [record_name("hosts", host_key(self.datacenter, self.name))]
+
 
 class ConfirmHostKey(Command, frozen=True, tag="host-key-confirm"):
     """Drop a host's former key and tokens, if ``key_id`` is its new key."""
@@ -85,6 +115,10 @@ class ConfirmHostKey(Command, frozen=True, tag="host-key-confirm"):
     datacenter: str
     name: str
     key_id: str
+
+    @override
+    def targets(self) -> Iterable[str]:
+        return [record_name("hosts", host_key(self.datacenter, self.name))]
 
 
 class SetHostStatuses(Command, frozen=True, tag="host-statuses-set"):
@@ -109,3 +143,7 @@ class RemoveHost(Command, frozen=True, tag="host-remove"):
     name: str
     key_id: str = ""
     """If given, a host with another key stays."""
+
+    @override
+    def targets(self) -> Iterable[str]:
+        return [record_name("hosts", host_key(self.datacenter, self.name))]

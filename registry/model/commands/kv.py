@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
+from typing_extensions import override
+
 from .base import Command
 
 
@@ -12,6 +16,10 @@ class SetKey(Command, frozen=True, tag="kv-set"):
     value: bytes
     flags: int = 0
 
+    @override
+    def targets(self) -> Iterable[str]:
+        return [f"kv/{self.key}"]
+
 
 class CompareAndSetKey(Command, frozen=True, tag="kv-cas"):
     """Write a key if its modify index is ``index``; 0 means that it must not exist."""
@@ -20,6 +28,10 @@ class CompareAndSetKey(Command, frozen=True, tag="kv-cas"):
     value: bytes
     index: int
     flags: int = 0
+
+    @override
+    def targets(self) -> Iterable[str]:
+        return [f"kv/{self.key}"]
 
 
 class LockKey(Command, frozen=True, tag="kv-lock"):
@@ -30,6 +42,10 @@ class LockKey(Command, frozen=True, tag="kv-lock"):
     session: str
     flags: int = 0
 
+    @override
+    def targets(self) -> Iterable[str]:
+        return [f"kv/{self.key}"]
+
 
 class UnlockKey(Command, frozen=True, tag="kv-unlock"):
     """Write a key and release the lock that ``session`` holds."""
@@ -39,11 +55,19 @@ class UnlockKey(Command, frozen=True, tag="kv-unlock"):
     session: str
     flags: int = 0
 
+    @override
+    def targets(self) -> Iterable[str]:
+        return [f"kv/{self.key}"]
+
 
 class DeleteKey(Command, frozen=True, tag="kv-delete"):
     """Delete a key."""
 
     key: str
+
+    @override
+    def targets(self) -> Iterable[str]:
+        return [f"kv/{self.key}"]
 
 
 class CompareAndDeleteKey(Command, frozen=True, tag="kv-delete-cas"):
@@ -52,11 +76,19 @@ class CompareAndDeleteKey(Command, frozen=True, tag="kv-delete-cas"):
     key: str
     index: int
 
+    @override
+    def targets(self) -> Iterable[str]:
+        return [f"kv/{self.key}"]
+
 
 class DeleteTree(Command, frozen=True, tag="kv-delete-tree"):
     """Delete every key that begins with ``prefix``."""
 
     prefix: str
+
+    @override
+    def targets(self) -> Iterable[str]:
+        return [f"kv/{self.prefix}*"]
 
 
 class DeleteKeys(Command, frozen=True, tag="kv-delete-keys"):
@@ -68,3 +100,7 @@ class DeleteKeys(Command, frozen=True, tag="kv-delete-keys"):
     """``None`` for no upper bound."""
     crowded: tuple[str, ...] = ()
     """Prefixes of keys whose values the history would drop before the whole tree is deleted."""
+
+    @override
+    def targets(self) -> Iterable[str]:
+        return [f"kv/{self.prefix}*"]

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
-import msgspec
+from collections.abc import Iterable
 
-from lictor.connect.discovery.config_entries import AnyEntry
+import msgspec
+from typing_extensions import override
+
+from lictor.connect.discovery.config_entries import INTENTIONS, KIND_OF, AnyEntry
 from lictor.connect.intentions.flows import Flow
 from lictor.connect.intentions.match import DEFAULT_NS
-from lictor.registry.model.records import ServiceIntentions, SourceIntention
+from lictor.registry.model.audit import key_text
+from lictor.registry.model.records import ServiceIntentions, SourceIntention, destination_key
 
 from .base import Command
 
@@ -20,12 +24,20 @@ class SetIntention(Command, frozen=True, tag="intention-set"):
     only_new: bool = False
     """Refuse to replace an existing intention."""
 
+    @override
+    def targets(self) -> Iterable[str]:
+        return [audited_entry(INTENTIONS, self.destination)]
+
 
 class DeleteIntention(Command, frozen=True, tag="intention-delete"):
     """Delete the intention for one source and destination."""
 
     destination: str
     source: str
+
+    @override
+    def targets(self) -> Iterable[str]:
+        return [audited_entry(INTENTIONS, self.destination)]
 
 
 class Ends(msgspec.Struct, frozen=True, array_like=True):
@@ -59,6 +71,13 @@ class ReplaceIntention(Command, frozen=True, tag="intention-replace"):
     old_id: str = ""
     """The intention to delete, by ID."""
 
+    @override
+    def targets(self) -> Iterable[str]:
+        ends = [(self.destination, self.destination_ns)] if self.source else []
+        ends += [(self.old.destination, self.old.destination_ns)] if self.old else []
+        keys = [key_text(destination_key(*each)) for each in ends] or [self.old_id]
+        return [f"intentions/{key}" for key in keys]
+
 
 class RecordFlows(Command, frozen=True, tag="flows"):
     """Add counts of mesh flows and prune the oldest rows."""
@@ -83,6 +102,10 @@ class SetManualVirtualIPs(Command, frozen=True, tag="virtual-ips-set"):
     assigns: bool = False
     """Whether a reachable service that is not transparent gets an automatic virtual IP too."""
 
+    @override
+    def targets(self) -> Iterable[str]:
+        return [f"virtual-addresses/{self.service}"]
+
 
 class EnableEntryVirtualIPs(Command, frozen=True, tag="virtual-ips-for-entries"):
     """From now on, also give virtual IPs to the services that only config entries define."""
@@ -102,6 +125,10 @@ class SetConfigEntry(Command, frozen=True, tag="entry-set"):
     """Whether it counts as a change if only the parts that mean nothing differ. It does not while
     a server lacks them, or the servers' modify indexes would differ."""
 
+    @override
+    def targets(self) -> Iterable[str]:
+        return [audited_entry(KIND_OF[type(self.entry)], self.entry.name)]
+
 
 class DeleteConfigEntry(Command, frozen=True, tag="entry-delete"):
     """Delete a config entry of any kind. Result: whether ``cas`` matched."""
@@ -110,6 +137,10 @@ class DeleteConfigEntry(Command, frozen=True, tag="entry-delete"):
     name: str
     cas: int | None = None
     unchanged_since: int = 0
+
+    @override
+    def targets(self) -> Iterable[str]:
+        return [audited_entry(self.kind, self.name)]
 
 
 class SetServiceIntentions(Command, frozen=True, tag="intentions-set"):
@@ -122,3 +153,13 @@ class SetServiceIntentions(Command, frozen=True, tag="intentions-set"):
     """Whether it is a past revision, whose IDs and other legacy fields are to be kept."""
     as_written: bool = False
     """As in :class:`SetConfigEntry`."""
+
+    @override
+    def targets(self) -> Iterable[str]:
+        return [audited_entry(INTENTIONS, self.entry.name)]
+
+
+def audited_entry(kind: str, name: str) -> str:
+    """The name of a config entry in audit records."""
+    table = "intentions" if kind == INTENTIONS else f"config-entries/{kind}"
+    return f"{table}/{name.lower()}"

@@ -2,6 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
+from typing_extensions import override
+
+from lictor.registry.model.audit import record_name
 from lictor.registry.model.prepared_query import PreparedQuery
 
 from .base import Command
@@ -15,8 +20,16 @@ class SetQuery(Command, frozen=True, tag="query-set"):
     """Update only: refuse if there is no query with this ID."""
     problem: str = ""
 
+    @override
+    def targets(self) -> Iterable[str]:
+        return [record_name("queries", self.query.id)]
+
 
 class DeleteQuery(Command, frozen=True, tag="query-delete"):
     """Delete a prepared query; refused if it does not exist."""
 
     id: str
+
+    @override
+    def targets(self) -> Iterable[str]:
+        return [record_name("queries", self.id)]

@@ -2,6 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
+from typing_extensions import override
+
+from lictor.registry.model.audit import record_name
 from lictor.registry.model.records import Session
 
 from .base import Command
@@ -12,8 +17,16 @@ class CreateSession(Command, frozen=True, tag="session-create"):
 
     session: Session
 
+    @override
+    def targets(self) -> Iterable[str]:
+        return [record_name("sessions", self.session.id)]
+
 
 class DestroySession(Command, frozen=True, tag="session-destroy"):
     """Destroy a session, on request or when its TTL expires."""
 
     id: str
+
+    @override
+    def targets(self) -> Iterable[str]:
+        return [record_name("sessions", self.id)]

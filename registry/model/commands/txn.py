@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import TypeAlias
 
 import msgspec
+from typing_extensions import override
 
 from lictor.registry.model.records import HealthCheck, Node, NodeService
 
 from .base import Command
+from .catalog import audited_record
 
 
 class KeyOperation(msgspec.Struct, frozen=True, omit_defaults=True, tag="kv"):
@@ -51,10 +54,24 @@ class CheckOperation(msgspec.Struct, frozen=True, omit_defaults=True, tag="check
 Operation: TypeAlias = KeyOperation | NodeOperation | ServiceOperation | CheckOperation
 
 
+def _target(step: Operation) -> str:
+    if isinstance(step, KeyOperation):
+        return f"kv/{step.key}*" if step.verb.endswith("-tree") else f"kv/{step.key}"
+    if isinstance(step, NodeOperation):
+        return audited_record(step.node.name or step.node.id)
+    if isinstance(step, ServiceOperation):
+        return audited_record(step.node, service=step.service.id)
+    return audited_record(step.check.node, check=step.check.check_id)
+
+
 class ApplyOperations(Command, frozen=True, tag="txn"):
     """Apply all operations atomically. Result: ``responses.Settled``."""
 
     operations: tuple[Operation, ...]
+
+    @override
+    def targets(self) -> Iterable[str]:
+        return map(_target, self.operations)
 
 
 class GetNode(msgspec.Struct, frozen=True, tag="get-node"):

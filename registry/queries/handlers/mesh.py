@@ -43,10 +43,10 @@ from lictor.registry.model.records import (
     destination_key,
 )
 from lictor.registry.model.responses import CARoots
+from lictor.registry.queries import suspension
 from lictor.registry.queries.acl_filter import Caller, public, requires, rows_where
 from lictor.registry.queries.declarations import query
 from lictor.registry.state import mesh_config
-from lictor.registry.state.consul_owned import TOO_STALE, is_closed
 from lictor.registry.state.gateway_status import Statuses
 from lictor.registry.state.past import PastTable
 from lictor.registry.state.view import View
@@ -62,13 +62,13 @@ _DENY_ALL: Final = ServiceIntentions(
             action="deny",
             precedence=precedence(WILDCARD, WILDCARD),
             type=CONSUL,
-            description=TOO_STALE,
+            description=suspension.REASON,
         ),
     ),
     create_index=0,
     modify_index=0,
 )
-"""The only intention that matches while a migration is closed. It is never stored."""
+"""The only intention that matches while access is suspended. It is never stored."""
 
 
 def _intentions(
@@ -136,8 +136,7 @@ def _matching_intentions(
 def match_intentions(view: View, question: MatchIntentions) -> list[ServiceIntentions]:
     """The intentions that match a source or destination."""
     view.raise_index(view.state.intentions.index)
-    state = view.state
-    if state.migration.rows and not isinstance(state.intentions, PastTable) and is_closed(view):
+    if not isinstance(view.state.intentions, PastTable) and suspension.is_suspended(view):
         return [_DENY_ALL]
     ends = (
         (question.destination, question.namespace),

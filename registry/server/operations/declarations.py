@@ -39,6 +39,7 @@ class Declaration:
     handler: Callable[[Any, Any, Sender], Awaitable[object]]
     acl: Requirement
     at: Place | Callable[[Any], Place]
+    consul_owns: str | None
     filters: Callable[[Authorizer, Any], object] | None
     precondition: Callable[[Any], object] | None
     other_secrets: Callable[[Any], Iterable[str]] | None
@@ -67,6 +68,7 @@ def operation(
     *,
     acl: Requirement,
     at: Place | Callable[[Any], Place],
+    consul_owns: str | None = None,
     filters: Callable[[Authorizer, Any], object] | None = None,
     precondition: Callable[[Any], object] | None = None,
     other_secrets: Callable[[Any], Iterable[str]] | None = None,
@@ -77,6 +79,7 @@ def operation(
     Args:
         acl: What the token must allow.
         at: The server that authorizes and executes it, or a function of the request that says so.
+        consul_owns: The records that it changes, if a migration from Consul must refuse it.
         filters: What a token may see of the result, if not all of it.
         precondition: Takes the endpoint, and raises if the feature is off. A follower checks it
             before it forwards a request that needs no authorization.
@@ -93,7 +96,7 @@ def operation(
         if result != request.result:
             raise TypeError(f"the handler of {request.__name__} must return {request.result}")
         DECLARATIONS[request] = Declaration(
-            handler, acl, at, filters, precondition, other_secrets, if_anonymous
+            handler, acl, at, consul_owns, filters, precondition, other_secrets, if_anonymous
         )
         return handler
 

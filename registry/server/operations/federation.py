@@ -16,6 +16,7 @@ from lictor.registry.model.operator.federation import (
 )
 from lictor.registry.server.federation.join import Joiner
 from lictor.registry.server.leader.loop import LeaderLoop
+from lictor.registry.state import consul_owned
 from lictor.registry.state.permissions.check import PermissionCheck, management, requires
 
 from .declarations import Sender, operation, public
@@ -55,7 +56,7 @@ class FederationEndpoint:
     def _require_ca(self) -> None:
         self._leader.require_ca()
 
-    @operation(acl=_may_sign, at="leader", precondition=_require_ca)
+    @operation(acl=_may_sign, at="leader", consul_owns=consul_owned.CA, precondition=_require_ca)
     async def sign_intermediate(
         self, request: SignIntermediate, sender: Sender
     ) -> SignedIntermediate:
@@ -72,7 +73,7 @@ class FederationEndpoint:
         """What a join would change."""
         return await self._joiner.plan(request)
 
-    @operation(acl=_may_join, at="leader")
+    @operation(acl=_may_join, at="leader", consul_owns=consul_owned.FEDERATED)
     async def join_primary(self, request: JoinPrimary, sender: Sender) -> JoinPlan:
         """Carry out a plan."""
         return await self._joiner.join(request, sender.accessor or "")

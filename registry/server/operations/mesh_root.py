@@ -27,6 +27,7 @@ from lictor.registry.rpc.timeouts import within
 from lictor.registry.server.ca.join_survey import Survey
 from lictor.registry.server.leader.loop import LeaderLoop
 from lictor.registry.server.replica import Replica
+from lictor.registry.state import consul_owned
 from lictor.registry.state.permissions.check import PermissionCheck
 from lictor.runtime.interfaces import Clock
 
@@ -99,7 +100,7 @@ class MeshRootEndpoint:
             return await self._local(request, sender)
         return await self._progress(sender)
 
-    @operation(acl=_may_rotate, at="leader")
+    @operation(acl=_may_rotate, at="leader", consul_owns=consul_owned.CA)
     async def rotate(self, request: RotateMeshRoot, sender: Sender) -> MeshRotation:
         """Create a new root, unless a rotation is running or has replaced the given one."""
         if self._replica.format_version < Since.ROOT_RETIREMENT:
@@ -115,7 +116,7 @@ class MeshRootEndpoint:
         )
         return await self._progress(sender)
 
-    @operation(acl=_may_rotate, at="leader")
+    @operation(acl=_may_rotate, at="leader", consul_owns=consul_owned.CA)
     async def retire(self, request: RetireMeshRoots, sender: Sender) -> MeshRotation:
         """Stop trusting the replaced roots, if nothing needs them or the request forces it."""
         found = await self._progress(sender)

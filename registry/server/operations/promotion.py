@@ -33,6 +33,7 @@ from lictor.registry.server.federation.replicator import Replicator
 from lictor.registry.server.leader.loop import LeaderLoop
 from lictor.registry.server.leader.routine import LeaderRoutine
 from lictor.registry.server.replica import Replica
+from lictor.registry.state import consul_owned
 from lictor.registry.state.commands.federation.promotion import identities, promotion_of
 from lictor.registry.state.permissions.check import PermissionCheck, management
 from lictor.registry.state.view import View
@@ -90,7 +91,7 @@ class PromotionEndpoint:
         await self._replica.confirm()
         return replace(self._standing(), reaches_primary=await self._reaches_primary())
 
-    @operation(acl=_may_promote, at="leader")
+    @operation(acl=_may_promote, at="leader", consul_owns=consul_owned.FEDERATED)
     async def promote(self, request: Promote, sender: Sender) -> PromotionResult:
         """Make this datacenter the primary. It changes nothing if it is."""
         async with self._changing:

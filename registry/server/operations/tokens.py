@@ -8,6 +8,7 @@ from lictor.registry.errors import Refused
 from lictor.registry.model.acl import ACLToken
 from lictor.registry.model.operator.tokens import BootstrapToken, LogIn, LogOut
 from lictor.registry.server.acl.token_lifecycle import TokenLifecycle
+from lictor.registry.state import consul_owned
 
 from .declarations import Sender, ignores_token, operation, public
 
@@ -24,17 +25,19 @@ class TokenEndpoint:
             raise Refused(phrases.ACL_DISABLED, code=ErrorCode.ACL_DISABLED)
         return self._tokens
 
-    @operation(acl=ignores_token, at="leader", precondition=_require_acls)
+    @operation(
+        acl=ignores_token, at="leader", consul_owns=consul_owned.ACLS, precondition=_require_acls
+    )
     async def bootstrap(self, request: BootstrapToken, _: Sender) -> ACLToken:
         """Create the first token. Clients send their configured one, which cannot exist yet."""
         return await self._require_acls().bootstrap(request)
 
-    @operation(acl=public, at="leader", precondition=_require_acls)
+    @operation(acl=public, at="leader", consul_owns=consul_owned.ACLS, precondition=_require_acls)
     async def log_in(self, request: LogIn, _: Sender) -> ACLToken:
         """Create a token for a proof that an auth method accepts."""
         return await self._require_acls().log_in(request)
 
-    @operation(acl=public, at="leader", precondition=_require_acls)
+    @operation(acl=public, at="leader", consul_owns=consul_owned.ACLS, precondition=_require_acls)
     async def log_out(self, request: LogOut, _: Sender) -> bool:
         """Delete a token that a login created."""
         return await self._require_acls().log_out(request)

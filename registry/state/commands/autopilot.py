@@ -12,7 +12,7 @@ from lictor.registry.state.store import Transaction
 KEY: Final = "settings"
 
 
-@command(acl=requires("operator"))
+@command(acl=requires("operator"), growth=None, consul_owns=None, timing=None)
 def set_autopilot(tx: Transaction, command: SetAutopilot) -> bool:
     """Replace the configuration, unless the command's CAS index does not match."""
     table = tx.state.autopilot

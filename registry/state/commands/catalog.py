@@ -24,6 +24,7 @@ from lictor.registry.state import weights
 from lictor.registry.state.declarations import Audit, command
 from lictor.registry.state.permissions import catalog as permissions
 from lictor.registry.state.permissions import claims
+from lictor.registry.state.quota import growth
 from lictor.registry.state.store import State, Transaction
 
 from . import coordinates
@@ -33,9 +34,12 @@ from .sessions import invalidate
 
 @command(
     acl=permissions.register,
+    growth=growth.of_registration,
+    consul_owns=None,
+    timing="register",
     claims=claims.registration,
     weight=weights.of_registration,
-    audit=Audit(targets=lambda write: [f"nodes/{write.node.name}"]),
+    audit=Audit(former_targets=lambda write: [f"nodes/{write.node.name}"]),
     tables_only=True,
 )
 def register(tx: Transaction, command: RegisterEntity) -> bool:
@@ -56,9 +60,12 @@ def register(tx: Transaction, command: RegisterEntity) -> bool:
 
 @command(
     acl=permissions.deregister,
+    growth=None,
+    consul_owns=None,
+    timing="deregister",
     claims=claims.deregistration,
     weight=weights.of_deregistration,
-    audit=Audit(targets=lambda write: [f"nodes/{write.node}"]),
+    audit=Audit(former_targets=lambda write: [f"nodes/{write.node}"]),
     tables_only=True,
 )
 def deregister(tx: Transaction, command: DeregisterEntity) -> bool:

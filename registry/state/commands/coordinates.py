@@ -8,7 +8,7 @@ from lictor.registry.state.permissions.check import management
 from lictor.registry.state.store import Transaction
 
 
-@command(acl=management, audit=None)
+@command(acl=management, growth=None, consul_owns=None, timing=None, audit=None)
 def update(tx: Transaction, command: UpdateCoordinates) -> None:
     """Write the coordinates of registered nodes, under their registered names."""
     state = tx.state

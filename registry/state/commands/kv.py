@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from itertools import takewhile
 from operator import attrgetter
 from typing import Final
@@ -23,19 +24,24 @@ from lictor.registry.model.commands.kv import (
 )
 from lictor.registry.model.commands.txn import KeyOperation
 from lictor.registry.model.records import UUID_TEXT, KVEntry
+from lictor.registry.state import consul_owned
 from lictor.registry.state.declarations import Audit, command
 from lictor.registry.state.permissions.check import PermissionCheck, requires
+from lictor.registry.state.quota import growth
 from lictor.registry.state.store import Transaction
 
-_one_key: Final = command(
+_one_key: Final = partial(
+    command,
     acl=requires("key", attrgetter("key")),
+    consul_owns=consul_owned.KEYS,
+    timing="kv",
     audit=Audit(summary=lambda write: f"kv/{write.key[:MAX_TEXT]}"),
     tables_only=True,
 )
 _TREE: Final = Audit(summary=lambda write: f"kv/{write.prefix[:MAX_TEXT]}*")
 
 
-@_one_key
+@_one_key(growth=growth.of_key)
 def set_key(tx: Transaction, command: SetKey | KeyOperation) -> bool:
     """Write the key. A session keeps its lock, but ``LockIndex`` resets to 0.
 
@@ -46,7 +52,7 @@ def set_key(tx: Transaction, command: SetKey | KeyOperation) -> bool:
     return True
 
 
-@_one_key
+@_one_key(growth=growth.of_key)
 def compare_and_set(tx: Transaction, command: CompareAndSetKey | KeyOperation) -> bool:
     """Write the key if its modify index matches."""
     old = tx.state.kv.rows.get(command.key)
@@ -56,7 +62,7 @@ def compare_and_set(tx: Transaction, command: CompareAndSetKey | KeyOperation) -
     return True
 
 
-@_one_key
+@_one_key(growth=growth.of_lock)
 def lock_key(tx: Transaction, command: LockKey | KeyOperation) -> bool:
     """Write the key and acquire its lock, unless it is held or in a lock delay.
 
@@ -80,7 +86,7 @@ def lock_key(tx: Transaction, command: LockKey | KeyOperation) -> bool:
     return True
 
 
-@_one_key
+@_one_key(growth=growth.of_lock)
 def unlock_key(tx: Transaction, command: UnlockKey | KeyOperation) -> bool:
     """Write the key and release its lock, if the session holds it."""
     old = tx.state.kv.rows.get(command.key)
@@ -90,14 +96,14 @@ def unlock_key(tx: Transaction, command: UnlockKey | KeyOperation) -> bool:
     return True
 
 
-@_one_key
+@_one_key(growth=None)
 def delete_key(tx: Transaction, command: DeleteKey | KeyOperation) -> bool:
     """Delete the key if it exists."""
     tx.delete(tx.state.kv, command.key)
     return True
 
 
-@_one_key
+@_one_key(growth=None)
 def compare_and_delete(tx: Transaction, command: CompareAndDeleteKey | KeyOperation) -> bool:
     """Delete the key if its modify index matches; a missing key counts as success."""
     old = tx.state.kv.rows.get(command.key)
@@ -111,6 +117,9 @@ def compare_and_delete(tx: Transaction, command: CompareAndDeleteKey | KeyOperat
 
 @command(
     acl=lambda acl, write: require_all(acl.authorizer, "key", write.prefix, "write"),
+    growth=None,
+    consul_owns=consul_owned.KEYS,
+    timing="kv",
     weight=lambda state, write: state.kv.count_prefix(write.prefix),
     audit=_TREE,
 )
@@ -130,6 +139,9 @@ def _require_range(acl: PermissionCheck, write: DeleteKeys) -> None:
 
 @command(
     acl=_require_range,
+    growth=None,
+    consul_owns=consul_owned.KEYS,
+    timing="kv",
     weight=lambda state, write: state.kv.count_prefix(
         write.prefix, first=write.first, end=write.end
     ),

@@ -11,8 +11,10 @@ from lictor.registry.errors import Refused
 from lictor.registry.model.commands.prepared_queries import DeleteQuery, SetQuery
 from lictor.registry.model.prepared_query import PreparedQuery, is_named, is_template
 from lictor.registry.model.records import UUID_TEXT
+from lictor.registry.state import consul_owned
 from lictor.registry.state.declarations import command
 from lictor.registry.state.permissions.check import PermissionCheck
+from lictor.registry.state.quota import growth
 from lictor.registry.state.store import Transaction
 from lictor.registry.state.view import View
 
@@ -34,7 +36,11 @@ def _require_stored(acl: PermissionCheck, id_: str) -> None:
 
 
 @command(
-    acl=_require_query, claims=lambda _state, _, write: [(("query", write.query.id), write.query)]
+    acl=_require_query,
+    growth=growth.of_query,
+    consul_owns=consul_owned.QUERIES,
+    timing="query",
+    claims=lambda _state, _, write: [(("query", write.query.id), write.query)],
 )
 def set_query(tx: Transaction, command: SetQuery) -> str:
     """Write the query and return its ID.
@@ -68,7 +74,12 @@ def set_query(tx: Transaction, command: SetQuery) -> str:
     return tx.put(queries, query, anew=True).id
 
 
-@command(acl=lambda acl, write: _require_stored(acl, write.id))
+@command(
+    acl=lambda acl, write: _require_stored(acl, write.id),
+    growth=None,
+    consul_owns=consul_owned.QUERIES,
+    timing="query",
+)
 def delete_query(tx: Transaction, command: DeleteQuery) -> bool:
     """Delete the query.
 

@@ -12,7 +12,7 @@ from lictor.connect.discovery.config_entries import INTENTIONS
 from lictor.registry.errors import Gone
 from lictor.registry.limits.budget import metered
 from lictor.registry.model.commands.history import PurgeEntry, PurgeHistory
-from lictor.registry.model.commands.mesh import DeleteConfigEntry
+from lictor.registry.model.commands.mesh import DeleteConfigEntry, audited_entry
 from lictor.registry.state.declarations import Audit, command
 from lictor.registry.state.history import changes as history
 from lictor.registry.state.permissions.entries import require_entry_write
@@ -38,6 +38,9 @@ def _weight(state: State, write: PurgeHistory) -> int:
 
 @command(
     acl=require_keys,
+    growth=None,
+    consul_owns=None,
+    timing=None,
     weight=_weight,
     audit=Audit(summary=audited_keys, without_records=True),
 )
@@ -51,14 +54,11 @@ def purge_keys(tx: Transaction, command: PurgeHistory) -> int:
     return state.history.purge(state.kv.name, metered(keys), index=tx.index)
 
 
-def audited_entry(kind: str, name: str) -> str:
-    """The name of a config entry in audit records."""
-    table = "intentions" if kind == INTENTIONS else f"config-entries/{kind}"
-    return f"{table}/{name.lower()}"
-
-
 @command(
     acl=lambda acl, write: require_entry_write(acl, DeleteConfigEntry(write.kind, write.name)),
+    growth=None,
+    consul_owns=None,
+    timing=None,
     audit=Audit(summary=lambda write: audited_entry(write.kind, write.name), without_records=True),
 )
 def purge_entry(tx: Transaction, command: PurgeEntry) -> int:

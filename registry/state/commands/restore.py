@@ -22,14 +22,14 @@ from .hosts.restore import keep_membership
 from .migration.restore import keep_migration
 
 
-@command(acl=management, audit=None)
+@command(acl=management, growth=None, consul_owns=None, timing=None, audit=None)
 def begin(tx: Transaction, command: BeginRestore) -> bool:
     """Begin a restore, discarding any that is in progress."""
     tx.state.stage(command.id)
     return True
 
 
-@command(acl=management, audit=None)
+@command(acl=management, growth=None, consul_owns=None, timing=None, audit=None)
 def stage(tx: Transaction, command: StageRestore) -> bool:
     """Stage one part.
 
@@ -46,7 +46,9 @@ def stage(tx: Transaction, command: StageRestore) -> bool:
     return True
 
 
-@command(acl=management, audit=Audit(without_records=True))
+@command(
+    acl=management, growth=None, consul_owns=None, timing=None, audit=Audit(without_records=True)
+)
 def complete(tx: Transaction, command: CompleteRestore) -> bool:
     """Swap in the staged state.
 
@@ -70,7 +72,7 @@ def complete(tx: Transaction, command: CompleteRestore) -> bool:
     return True
 
 
-@command(acl=management)
+@command(acl=management, growth=None, consul_owns=None, timing=None)
 def abandon(tx: Transaction, command: AbandonRestore) -> bool:
     """Discard the staged parts of a restore."""
     staged = tx.state.staged

@@ -15,24 +15,30 @@ from lictor.registry.model.commands.history import (
 from lictor.registry.model.commands.kv import SetKey
 from lictor.registry.model.history import KeyChange
 from lictor.registry.model.records import SEMAPHORE_FLAGS, KVEntry
+from lictor.registry.state import consul_owned
 from lictor.registry.state.coverage import Concerns, Coverage, everything
 from lictor.registry.state.declarations import Audit, command
 from lictor.registry.state.history import changes as history
 from lictor.registry.state.past import PastTable
 from lictor.registry.state.permissions.check import PermissionCheck, management
+from lictor.registry.state.quota import growth
 from lictor.registry.state.store import State, Transaction
 from lictor.registry.state.view import View
 
 from . import kv
 
 
-@command(acl=management, audit=Audit(without_records=True))
+@command(
+    acl=management, growth=None, consul_owns=None, timing=None, audit=Audit(without_records=True)
+)
 def set_fair_retention(tx: Transaction, command: SetFairRetention) -> bool:
     """As :func:`set_retention`."""
     return set_retention(tx, SetRetention(command.retention))
 
 
-@command(acl=management, audit=Audit(without_records=True))
+@command(
+    acl=management, growth=None, consul_owns=None, timing=None, audit=Audit(without_records=True)
+)
 def set_retention(tx: Transaction, command: SetRetention) -> bool:
     """Set the limits. The history begins with the first that allow one."""
     state = tx.state
@@ -133,7 +139,14 @@ def _rollback_weight(state: State, write: RollBackKeys) -> int:
     return state.kv.count_prefix(write.key) + len(state.history.versions[state.kv.name])
 
 
-@command(acl=require_keys, weight=_rollback_weight, audit=Audit(summary=audited_keys))
+@command(
+    acl=require_keys,
+    growth=growth.of_rollback,
+    consul_owns=consul_owned.KEYS,
+    timing="kv",
+    weight=_rollback_weight,
+    audit=Audit(summary=audited_keys),
+)
 def roll_back(tx: Transaction, command: RollBackKeys) -> bool:
     """Restore values and flags; return false, changing nothing, if a key is newer than expected.
 

@@ -38,7 +38,7 @@ def is_used(state: State, name: str) -> bool:
     return used is not None and (name in used.names or name in used.revoked)
 
 
-@command(acl=management, audit=None)
+@command(acl=management, growth=None, consul_owns=None, timing=None, audit=None)
 def record_seeds(tx: Transaction, command: RecordSeeds) -> bool:
     """Record the names; return whether any is new."""
     used = tx.state.seeds.rows.get(ONLY, UsedSeeds())

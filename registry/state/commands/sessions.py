@@ -13,9 +13,10 @@ from lictor.registry.compat.durations import NANOSECONDS
 from lictor.registry.errors import Refused
 from lictor.registry.model.commands.sessions import CreateSession, DestroySession
 from lictor.registry.model.records import CRITICAL, PASSING, HealthCheck, Session
-from lictor.registry.state import weights
+from lictor.registry.state import consul_owned, weights
 from lictor.registry.state.declarations import command
 from lictor.registry.state.permissions.check import PermissionCheck
+from lictor.registry.state.quota import growth
 from lictor.registry.state.store import Transaction
 
 MAX_LOCK_DELAY: Final = 60 * NANOSECONDS
@@ -37,6 +38,9 @@ def _require_creation(acl: PermissionCheck, write: CreateSession) -> None:
 
 @command(
     acl=_require_creation,
+    growth=growth.of_session,
+    consul_owns=consul_owned.SESSIONS,
+    timing="session",
     claims=lambda _state, _, write: [(("session", write.session.id), write.session)],
 )
 def create(tx: Transaction, command: CreateSession) -> str:
@@ -66,7 +70,13 @@ def create(tx: Transaction, command: CreateSession) -> str:
     return session.id
 
 
-@command(acl=lambda acl, write: require_session(acl, write.id), weight=weights.of_session)
+@command(
+    acl=lambda acl, write: require_session(acl, write.id),
+    growth=None,
+    consul_owns=consul_owned.SESSIONS,
+    timing="session",
+    weight=weights.of_session,
+)
 def destroy(tx: Transaction, command: DestroySession) -> bool:
     """Invalidate the session if it exists."""
     session = tx.state.sessions.rows.get(command.id)

@@ -30,7 +30,7 @@ def _weight(state: State, write: ReapTombstones) -> int:
     )
 
 
-@command(acl=management, weight=_weight, audit=None)
+@command(acl=management, growth=None, consul_owns=None, timing=None, weight=_weight, audit=None)
 def reap_tombstones(tx: Transaction, write: ReapTombstones) -> bool:
     """No record changes, so it touches no topic and wakes no watcher."""
     for table in _tables(tx.state, write):

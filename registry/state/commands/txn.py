@@ -30,6 +30,7 @@ from lictor.registry.state.declarations import Audit, command
 from lictor.registry.state.permissions import catalog as permissions
 from lictor.registry.state.permissions import claims
 from lictor.registry.state.permissions.check import PermissionCheck, Requirement
+from lictor.registry.state.quota import growth
 from lictor.registry.state.store import Transaction
 from lictor.registry.state.view import View
 
@@ -60,9 +61,12 @@ def _keys(write: ApplyOperations) -> list[str]:
 
 @command(
     acl=_per_operation,
+    growth=growth.of_operations,
+    consul_owns=None,
+    timing="txn",
     claims=claims.operations,
     weight=weights.of_operations,
-    audit=Audit(targets=_keys),
+    audit=Audit(former_targets=_keys),
     tables_only=True,
 )
 def apply_operations(tx: Transaction, command: ApplyOperations) -> Settled:

@@ -1,25 +1,17 @@
 """How much a command would add to the state, estimated before it is proposed.
 
-A command without a row here counts with its own size. What a command frees is not set against what
-it adds: commands that are in flight together could all claim the same deletion.
+Each command names its estimate in ``@command(growth=...)``. What a command frees is not set against
+what it adds: commands that are in flight together could all claim the same deletion.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any, Final, NamedTuple, TypeVar
 
 from msgspec.structs import replace
 
 from lictor.registry.model.commands.acl import (
-    BootstrapACL,
-    DeleteAuthMethod,
-    DeleteBindingRule,
-    DeletePolicy,
-    DeleteRole,
-    DeleteToken,
-    ExpireTokens,
-    InitializeACL,
     SetAuthMethod,
     SetBindingRule,
     SetPolicy,
@@ -27,99 +19,19 @@ from lictor.registry.model.commands.acl import (
     SetToken,
 )
 from lictor.registry.model.commands.base import Command
-from lictor.registry.model.commands.ca import (
-    InstallIntermediate,
-    PruneRoot,
-    SetAuthority,
-    SetTrustDomains,
-    TakeSerial,
-    TrustRoots,
-)
-from lictor.registry.model.commands.catalog import (
-    DeregisterEntity,
-    RegisterEntity,
-    UpdateCoordinates,
-)
-from lictor.registry.model.commands.cluster import (
-    AbandonRestore,
-    BeginRestore,
-    CompleteRestore,
-    ReapTombstones,
-    RecordSeeds,
-    SetAutopilot,
-    StageRestore,
-)
-from lictor.registry.model.commands.federation import (
-    ApplyChanges,
-    CopyPolicies,
-    CopyRoles,
-    CopyTokens,
-    ImportRecords,
-    InitializeIdentity,
-    PrepareACLs,
-    SetPrimary,
-    SetTokenVersion,
-    StageChanges,
-    StopReplication,
-)
-from lictor.registry.model.commands.history import (
-    PurgeEntry,
-    PurgeHistory,
-    RecordAudit,
-    RollBackKeys,
-    SetFairRetention,
-    SetRetention,
-)
-from lictor.registry.model.commands.hosts import (
-    AdoptHosts,
-    ConfirmHostKey,
-    DeleteInvitations,
-    EnrollHost,
-    RecordAbsences,
-    RemoveHost,
-    ReplaceHostKey,
-    SetHostStatuses,
-    SetHostTrust,
-    SetInvitation,
-)
-from lictor.registry.model.commands.kv import (
-    CompareAndDeleteKey,
-    CompareAndSetKey,
-    DeleteKey,
-    DeleteKeys,
-    DeleteTree,
-    LockKey,
-    SetKey,
-    UnlockKey,
-)
+from lictor.registry.model.commands.catalog import RegisterEntity
+from lictor.registry.model.commands.history import RollBackKeys
+from lictor.registry.model.commands.hosts import EnrollHost, SetInvitation
+from lictor.registry.model.commands.kv import CompareAndSetKey, LockKey, SetKey, UnlockKey
 from lictor.registry.model.commands.mesh import (
-    DeleteConfigEntry,
-    DeleteIntention,
-    EnableEntryVirtualIPs,
-    RecordFlows,
     ReplaceIntention,
     SetConfigEntry,
     SetIntention,
-    SetManualVirtualIPs,
     SetServiceIntentions,
 )
-from lictor.registry.model.commands.migration import (
-    ApplyConsulChanges,
-    BeginCutover,
-    CompleteCutover,
-    FailCutover,
-    HaltMigration,
-    MirrorNode,
-    ReleaseNodes,
-    SetMigrationAccess,
-    SetMigrationPhase,
-    SetMigrationStale,
-    SetNodeOwner,
-    StageCutover,
-    UpdateCutover,
-)
-from lictor.registry.model.commands.prepared_queries import DeleteQuery, SetQuery
-from lictor.registry.model.commands.sessions import CreateSession, DestroySession
+from lictor.registry.model.commands.migration import StageCutover
+from lictor.registry.model.commands.prepared_queries import SetQuery
+from lictor.registry.model.commands.sessions import CreateSession
 from lictor.registry.model.commands.txn import (
     ApplyOperations,
     CheckOperation,
@@ -174,14 +86,6 @@ class Growth(NamedTuple):
     """Whether it is an intention that may take access away."""
 
 
-def growth_of(state: State, command: Command) -> list[Growth]:
-    """The records that ``command`` adds or enlarges; empty if the quota never refuses it."""
-    if type(command) in EXEMPT:
-        return []
-    estimate = ESTIMATES.get(type(command), _own_size)
-    return [growth for growth in estimate(state, command) if growth.size_bytes > 0]
-
-
 def with_short_outputs(state: State, command: Command) -> Command:
     """``command``, with the output of each check cut to what needs no more room."""
 
@@ -208,7 +112,8 @@ def _added(table: Table[R], record: R) -> int:
     return max(0, table.size_of(new) - table.size_of(old)) + table.new_entry_bytes(new)
 
 
-def _own_size(_: State, command: Command) -> Iterator[Growth]:
+def own_size(_: State, command: Command) -> Iterator[Growth]:
+    """The size of the command itself, for a small record of configuration."""
     yield Growth("config", size_of_record(command))
 
 
@@ -221,15 +126,23 @@ def _entry(state: State, entry: KeyValue, *, is_vital: bool = False) -> Growth:
     return Growth("keys", added, ("key", entry.key), is_vital)
 
 
-def _key(state: State, write: SetKey | CompareAndSetKey | KeyOperation) -> Iterator[Growth]:
+def of_key(state: State, write: SetKey | CompareAndSetKey | KeyOperation) -> Iterator[Growth]:
+    """The growth of one key. The keys of a semaphore are vital."""
     yield _entry(state, write, is_vital=write.flags == SEMAPHORE_FLAGS)
 
 
-def _lock(state: State, write: LockKey | UnlockKey | KeyOperation) -> Iterator[Growth]:
+def of_lock(state: State, write: LockKey | UnlockKey | KeyOperation) -> Iterator[Growth]:
+    """The growth of a lock's key, which is vital."""
     yield _entry(state, write, is_vital=True)
 
 
-def _rollback(state: State, write: RollBackKeys) -> Iterator[Growth]:
+def of_cutover(state: State, write: StageCutover) -> Iterator[Growth]:
+    """The growth of each key that is copied from Consul."""
+    return (_entry(state, entry) for entry in write.keys)
+
+
+def of_rollback(state: State, write: RollBackKeys) -> Iterator[Growth]:
+    """The total growth of the keys whose past values are larger."""
     history, table = state.history, state.kv.name
     keys: Iterable[Any] = history.versions[table] if write.recurse else (write.key,)
     versions = (history.after(table, key, write.to) for key in keys if key.startswith(write.key))
@@ -273,7 +186,8 @@ def _check(state: State, check: HealthCheck, service: NodeService | None = None)
     return Growth("catalog", _added(state.checks, check), name, check.check_id in vital_ids)
 
 
-def _registration(state: State, write: RegisterEntity) -> Iterator[Growth]:
+def of_registration(state: State, write: RegisterEntity) -> Iterator[Growth]:
+    """The growth of the node, the instance and each check."""
     node = write.node
     if not write.skip_node_update or node.name.lower() not in state.nodes.rows:
         is_member = any(check.check_id == SERF_HEALTH for check in write.checks)
@@ -284,12 +198,13 @@ def _registration(state: State, write: RegisterEntity) -> Iterator[Growth]:
         yield _check(state, check, write.service)
 
 
-def _operations(state: State, write: ApplyOperations) -> Iterator[Growth]:
+def of_operations(state: State, write: ApplyOperations) -> Iterator[Growth]:
+    """The growth from each operation of a transaction that writes."""
     for step in write.operations:
         if step.verb not in {"set", "cas", "lock", "unlock"}:
             continue
         if isinstance(step, KeyOperation):
-            yield from _lock(state, step) if step.verb.endswith("lock") else _key(state, step)
+            yield from of_lock(state, step) if step.verb.endswith("lock") else of_key(state, step)
         elif isinstance(step, NodeOperation):
             yield _node(state, step.node)
         elif isinstance(step, ServiceOperation):
@@ -298,7 +213,8 @@ def _operations(state: State, write: ApplyOperations) -> Iterator[Growth]:
             yield _check(state, step.check)
 
 
-def _session(state: State, write: CreateSession) -> Iterator[Growth]:
+def of_session(state: State, write: CreateSession) -> Iterator[Growth]:
+    """A new session, which is vital."""
     session = write.session
     added = _added(state.sessions, session)
     yield Growth("sessions", added, catalog_name(session.node), is_vital=True)
@@ -307,11 +223,13 @@ def _session(state: State, write: CreateSession) -> Iterator[Growth]:
 # -- configuration and access ---------------------------------------------------------------------
 
 
-def _query(state: State, write: SetQuery) -> Iterator[Growth]:
+def of_query(state: State, write: SetQuery) -> Iterator[Growth]:
+    """The growth of a prepared query."""
     yield Growth("config", _added(state.queries, write.query))
 
 
-def _config_entry(state: State, write: SetConfigEntry) -> Iterator[Growth]:
+def of_config_entry(state: State, write: SetConfigEntry) -> Iterator[Growth]:
+    """The growth of a config entry."""
     yield Growth("config", _added(state.config_entries, write.entry))
 
 
@@ -327,7 +245,8 @@ def _restricts(old: SourceIntention | None, new: SourceIntention) -> bool:
     return old is None or (old.action, old.permissions) != (new.action, new.permissions)
 
 
-def _intention(state: State, write: SetIntention | ReplaceIntention) -> Iterator[Growth]:
+def of_intention(state: State, write: SetIntention | ReplaceIntention) -> Iterator[Growth]:
+    """The growth of one intention, with its destination's entry if that is new."""
     source = write.source
     if source is None:
         return
@@ -345,7 +264,8 @@ def _intention(state: State, write: SetIntention | ReplaceIntention) -> Iterator
     yield Growth("config", added, may_deny=_restricts(old, source))
 
 
-def _intentions(state: State, write: SetServiceIntentions) -> Iterator[Growth]:
+def of_intentions(state: State, write: SetServiceIntentions) -> Iterator[Growth]:
+    """The growth of all the intentions of one destination."""
     entry = write.entry
     old = _sources(state, state.intentions.key_of(entry))
     may_deny = any(_restricts(old.get(each.name.lower()), each) for each in entry.sources)
@@ -358,79 +278,41 @@ def _new_acl_record(table: Table[R], record: R, name: Name = ("", "")) -> Iterat
         yield Growth("acl", table.size_of(record), name)
 
 
-def _token(state: State, write: SetToken) -> Iterator[Growth]:
+def of_token(state: State, write: SetToken) -> Iterator[Growth]:
+    """A new token, which counts against its auth method."""
     return _new_acl_record(state.tokens, write.token, ("auth-method", write.token.auth_method))
 
 
-def _policy(state: State, write: SetPolicy) -> Iterator[Growth]:
+def of_policy(state: State, write: SetPolicy) -> Iterator[Growth]:
+    """A new policy, unless it may deny access."""
     if '"deny"' not in write.policy.rules:
         yield from _new_acl_record(state.policies, write.policy)
 
 
-def _invitation(state: State, write: SetInvitation) -> Iterator[Growth]:
+def of_role(state: State, write: SetRole) -> Iterator[Growth]:
+    """A new role."""
+    return _new_acl_record(state.roles, write.role)
+
+
+def of_auth_method(state: State, write: SetAuthMethod) -> Iterator[Growth]:
+    """A new auth method."""
+    return _new_acl_record(state.auth_methods, write.method)
+
+
+def of_binding_rule(state: State, write: SetBindingRule) -> Iterator[Growth]:
+    """A new binding rule."""
+    return _new_acl_record(state.binding_rules, write.rule)
+
+
+def of_invitation(state: State, write: SetInvitation) -> Iterator[Growth]:
     """A full cluster must be able to replace a server."""
     invitation = write.invitation
     yield Growth("acl", _added(state.invitations, invitation), is_vital=invitation.server)
 
 
-def _enrollment(state: State, write: EnrollHost) -> Iterator[Growth]:
+def of_enrollment(state: State, write: EnrollHost) -> Iterator[Growth]:
+    """A new host with its tokens. A server is vital."""
     if not state.hosts.count("key-id", write.key_id):
         invitation = state.invitations.rows.get(invitation_id(write.secret_hash))
         is_server = invitation is not None and invitation.server
         yield Growth("acl", size_of_record(write) * (1 + len(write.tokens)), is_vital=is_server)
-
-
-ESTIMATES: Final[dict[type[Command], Callable[[State, Any], Iterable[Growth]]]] = {
-    SetKey: _key,
-    CompareAndSetKey: _key,
-    LockKey: _lock,
-    UnlockKey: _lock,
-    RollBackKeys: _rollback,
-    StageCutover: lambda state, write: (_entry(state, entry) for entry in write.keys),
-    ApplyOperations: _operations,
-    RegisterEntity: _registration,
-    CreateSession: _session,
-    SetQuery: _query,
-    SetConfigEntry: _config_entry,
-    SetManualVirtualIPs: _own_size,
-    SetIntention: _intention,
-    ReplaceIntention: _intention,
-    SetServiceIntentions: _intentions,
-    SetToken: _token,
-    SetPolicy: _policy,
-    SetRole: lambda state, write: _new_acl_record(state.roles, write.role),
-    SetAuthMethod: lambda state, write: _new_acl_record(state.auth_methods, write.method),
-    SetBindingRule: lambda state, write: _new_acl_record(state.binding_rules, write.rule),
-    SetInvitation: _invitation,
-    EnrollHost: _enrollment,
-}
-
-EXEMPT: Final[frozenset[type[Command]]] = frozenset({
-    # deletions
-    DeregisterEntity, DeleteKey, CompareAndDeleteKey, DeleteTree, DeleteKeys,
-    DestroySession, DeleteIntention, DeleteQuery, DeleteConfigEntry, PruneRoot,
-    PurgeHistory, PurgeEntry, DeleteToken, ExpireTokens, DeletePolicy, DeleteRole,
-    DeleteAuthMethod, DeleteBindingRule, ReapTombstones, DeleteInvitations, RemoveHost,
-    # the credentials of hosts that exist
-    AdoptHosts, SetHostTrust, ReplaceHostKey, ConfirmHostKey, SetHostStatuses,
-    RecordAbsences,
-    # bounded by limits of their own
-    UpdateCoordinates, RecordFlows, RecordAudit,
-    # the cluster's own few records
-    SetAutopilot, EnableEntryVirtualIPs, TakeSerial, SetAuthority, TrustRoots,
-    InstallIntermediate, SetTrustDomains, SetRetention, SetFairRetention, InitializeACL,
-    RecordSeeds, BootstrapACL, InitializeIdentity, SetPrimary,
-    BeginCutover, FailCutover, CompleteCutover, UpdateCutover,
-    # stored data opens at any size
-    BeginRestore, StageRestore, CompleteRestore, AbandonRestore,
-    # what another datacenter has accepted
-    CopyPolicies, CopyRoles, CopyTokens, SetTokenVersion, StageChanges, ApplyChanges,
-    StopReplication, ImportRecords, PrepareACLs,
-    # a migration from Consul
-    MirrorNode, SetNodeOwner, ReleaseNodes,
-    HaltMigration,
-    SetMigrationStale,
-    SetMigrationPhase, SetMigrationAccess,
-    ApplyConsulChanges,
-})  # fmt: skip
-"""The commands that are never refused."""

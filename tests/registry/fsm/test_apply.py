@@ -54,10 +54,26 @@ def live(log):
     return log
 
 
-@pytest.mark.parametrize("arguments", [{}, {"acl": None}])
-def test_a_command_without_an_acl_rule_does_not_load(arguments):
+REQUIRED = {"acl": lambda *_: None, "growth": None, "consul_owns": None, "timing": None}
+
+
+def test_a_command_without_an_acl_rule_does_not_load():
     with pytest.raises(TypeError):
-        declarations.command(**arguments)
+        declarations.command(**REQUIRED | {"acl": None})
+
+
+@pytest.mark.parametrize("option", REQUIRED)
+def test_a_command_without_a_required_option_does_not_load(option):
+    with pytest.raises(TypeError, match=option):
+        declarations.command(**{name: REQUIRED[name] for name in REQUIRED.keys() - {option}})
+
+
+def test_a_command_for_applications_does_not_load_without_audit_targets(monkeypatch):
+    handler = declarations.COMMANDS[SetKey].apply
+    monkeypatch.setattr(declarations, "COMMANDS", {})
+    monkeypatch.delattr(SetKey, "targets")
+    with pytest.raises(TypeError, match="targets"):
+        declarations.command(**REQUIRED)(handler)
 
 
 @pytest.mark.slow

@@ -21,8 +21,8 @@ from lictor.registry.model.commands.kv import DeleteKey, SetKey
 from lictor.registry.model.format_version import NeedsUpgrade, for_version
 from lictor.registry.model.hosts import HostStatus
 from lictor.registry.model.questions.cluster import ListHosts
+from lictor.registry.server.quota import growth_of
 from lictor.registry.state.commands.hosts.lookup import host_with_key, trust_of
-from lictor.registry.state.quota.growth import growth_of
 from lictor.registry.state.store import State
 
 

@@ -14,7 +14,7 @@ from lictor.registry.migration.endpoint import MigrationEndpoint
 from lictor.registry.model.commands.prepared_queries import SetQuery
 from lictor.registry.model.commands.txn import ApplyOperations, KeyOperation
 from lictor.registry.model.migration.record import Migration
-from lictor.registry.model.operator.base import OperatorRequest
+from lictor.registry.model.operator.union import RESULTS
 from lictor.registry.model.questions.history import ReadChanges
 from lictor.registry.model.questions.kv import ReadKey
 from lictor.registry.model.questions.sessions import ListSessions
@@ -23,18 +23,22 @@ from lictor.registry.queries.answer_cache import evaluate
 from lictor.registry.queries.evaluate import QUERIES
 from lictor.registry.rpc.protocol import Read, plain_call
 from lictor.registry.server.operations.declarations import DECLARATIONS
-from lictor.registry.state.consul_owned import OWNED
 from lictor.registry.state.declarations import COMMANDS
 from lictor.registry.state.store import Transaction
+from lictor.runtime.imports import import_submodules
+
+REFUSED = """
+    SetKey CompareAndSetKey LockKey UnlockKey DeleteKey CompareAndDeleteKey DeleteTree DeleteKeys
+    RollBackKeys CreateSession DestroySession InitializeACL BootstrapACL SetToken DeleteToken
+    SetPolicy DeletePolicy SetRole DeleteRole SetAuthMethod DeleteAuthMethod SetBindingRule
+    DeleteBindingRule AdoptHosts SetIntention DeleteIntention ReplaceIntention SetServiceIntentions
+    SetConfigEntry DeleteConfigEntry SetQuery DeleteQuery SetAuthority TrustRoots
+    InstallIntermediate SetTrustDomains PruneRoot InitializeIdentity ImportRecords PrepareACLs
+    SetPrimary ApplyChanges StopReplication CopyPolicies CopyRoles CopyTokens
+"""
+"""The commands that release 0.3.0 refuses. A server that applied one of them would diverge."""
 
 ALLOWED = """
-    RegisterEntity DeregisterEntity UpdateCoordinates RecordFlows SetAutopilot SetManualVirtualIPs
-    EnableEntryVirtualIPs ApplyOperations TakeSerial SetRetention SetFairRetention PurgeHistory
-    PurgeEntry RecordAudit ReapTombstones BeginRestore StageRestore CompleteRestore AbandonRestore
-    RecordSeeds ExpireTokens SetTokenVersion StageChanges SetHostTrust SetInvitation
-    DeleteInvitations EnrollHost ReplaceHostKey ConfirmHostKey SetHostStatuses RecordAbsences
-    RemoveHost
-
     ListPeers ReadHealth ReadState RemovePeer ExpelHost ExpelVoter TransferLeader ListKeyrings
     ChangeKeyrings ReadReplication ReadMeshRotation ReadFederation ReadStanding DescribeSite
     ReadTap CloseTap FeedTaps
@@ -42,7 +46,7 @@ ALLOWED = """
     ReadTrafficRows
     ReadTraffic InviteHost ReportAudit StartRotation ReadRotation SurveyHosts
 """
-"""The commands and operator requests that run during a migration, besides its own."""
+"""The operator requests that run during a migration, besides its own."""
 
 
 @cache
@@ -66,11 +70,13 @@ def log_in_phase(phase):
     return log
 
 
-def test_every_command_and_operator_request_is_refused_or_allowed_on_purpose():
-    own = {kind for kind, each in COMMANDS.items() if ".migration." in each.apply.__module__}
+def test_every_operator_request_is_refused_or_allowed_on_purpose():
+    import_submodules("lictor.registry.server.operations")
     endpoint = vars(MigrationEndpoint).values()
-    own |= {kind for kind, each in DECLARATIONS.items() if each.handler in endpoint}
-    others = {*COMMANDS, *OperatorRequest.__subclasses__()} - own - OWNED.keys()
+    decided = {
+        kind for kind, each in DECLARATIONS.items() if each.consul_owns or each.handler in endpoint
+    }
+    others = RESULTS.keys() - decided
     assert {kind.__name__ for kind in others} == set(ALLOWED.split())
 
 
@@ -78,7 +84,9 @@ def test_every_command_and_operator_request_is_refused_or_allowed_on_purpose():
 def test_a_command_that_reaches_the_log_is_refused_when_applied(phase):
     log, commands = log_in_phase(phase), sample_commands()
     transaction = ApplyOperations((KeyOperation("set", "a"),))
-    for command in (transaction, *(commands[kind] for kind in COMMANDS if kind in OWNED)):
+    owned = [kind for kind, declared in COMMANDS.items() if declared.consul_owns]
+    assert {kind.__name__ for kind in owned} >= set(REFUSED.split())
+    for command in (transaction, *map(commands.get, owned)):
         assert log.do(command).code is ErrorCode.OWNED_BY_CONSUL, command
 
 

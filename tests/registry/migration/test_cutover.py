@@ -31,8 +31,8 @@ from lictor.registry.model.commands.txn import ApplyOperations, KeyOperation
 from lictor.registry.model.migration.record import NARROW_WILDCARDS, Fingerprint
 from lictor.registry.model.questions.kv import ListKeys, ReadKey
 from lictor.registry.model.questions.sessions import ListSessions
+from lictor.registry.server.quota import growth_of
 from lictor.registry.state.mesh_config import gateway_services
-from lictor.registry.state.quota.growth import growth_of
 from lictor.registry.state.store import State
 from lictor.registry.state.view import View
 

@@ -17,8 +17,10 @@ from lictor.registry.model.commands.acl import (
     SetAuthMethod,
     SetBindingRule,
 )
+from lictor.registry.state import consul_owned
 from lictor.registry.state.declarations import command
 from lictor.registry.state.permissions.check import management
+from lictor.registry.state.quota import growth
 from lictor.registry.state.store import State, Transaction
 
 from .tokens import MIN_TOKEN_TTL, is_replicated, max_ttl
@@ -29,7 +31,9 @@ BIND_TYPES: Final = ("service", "node", "role", "templated-policy")
 _NAME: Final = re.compile(r"[A-Za-z0-9\-_]{1,128}")
 
 
-@command(acl=management)
+@command(
+    acl=management, growth=growth.of_auth_method, consul_owns=consul_owned.ACLS, timing="acl-other"
+)
 def set_method(tx: Transaction, command: SetAuthMethod) -> str:
     """Write the auth method and return its name.
 
@@ -83,7 +87,13 @@ def _deletion_weight(state: State, write: DeleteAuthMethod) -> int:
     return rules + 2 * state.tokens.count("method", method.name)
 
 
-@command(acl=management, weight=_deletion_weight)
+@command(
+    acl=management,
+    growth=None,
+    consul_owns=consul_owned.ACLS,
+    timing="acl-other",
+    weight=_deletion_weight,
+)
 def delete_method(tx: Transaction, command: DeleteAuthMethod) -> bool:
     """Delete the auth method, its binding rules, and the tokens that it created."""
     state, key = tx.state, command.name.lower()
@@ -97,7 +107,9 @@ def delete_method(tx: Transaction, command: DeleteAuthMethod) -> bool:
     return True
 
 
-@command(acl=management)
+@command(
+    acl=management, growth=growth.of_binding_rule, consul_owns=consul_owned.ACLS, timing="acl-other"
+)
 def set_rule(tx: Transaction, command: SetBindingRule) -> str:
     """Write the binding rule and return its ID.
 
@@ -134,7 +146,7 @@ def _rule_problem(rule: BindingRule, *, binds_policy: bool) -> str:
     return "" if rule.bind_name else "the binding rule needs a BindName"
 
 
-@command(acl=management)
+@command(acl=management, growth=None, consul_owns=consul_owned.ACLS, timing="acl-other")
 def delete_rule(tx: Transaction, command: DeleteBindingRule) -> bool:
     """Delete the binding rule if it exists."""
     tx.delete(tx.state.binding_rules, command.id)

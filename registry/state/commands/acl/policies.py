@@ -9,8 +9,10 @@ from lictor import phrases
 from lictor.registry.errors import Refused
 from lictor.registry.model.acl import MANAGEMENT_ID
 from lictor.registry.model.commands.acl import DeletePolicy, DeleteRole, SetPolicy, SetRole
+from lictor.registry.state import consul_owned
 from lictor.registry.state.declarations import command
 from lictor.registry.state.permissions.check import management
+from lictor.registry.state.quota import growth
 from lictor.registry.state.store import Transaction
 
 from .links import linked_role
@@ -20,7 +22,9 @@ _SLASHED_POLICY_NAME: Final = re.compile(r"(?=.{1,128}\Z)[A-Za-z0-9\-_]+/[A-Za-z
 _ROLE_NAME: Final = re.compile(r"[A-Za-z0-9\-_]{1,256}")
 
 
-@command(acl=management)
+@command(
+    acl=management, growth=growth.of_policy, consul_owns=consul_owned.ACLS, timing="policy-set"
+)
 def set_policy(tx: Transaction, command: SetPolicy) -> str:
     """Write the policy and return its ID.
 
@@ -58,7 +62,7 @@ def _check_name(what: str, name: str, pattern: re.Pattern[str]) -> None:
         )
 
 
-@command(acl=management)
+@command(acl=management, growth=None, consul_owns=consul_owned.ACLS, timing="policy-delete")
 def delete_policy(tx: Transaction, command: DeletePolicy) -> bool:
     """Delete the policy; linked tokens and roles lose its permissions.
 
@@ -71,7 +75,7 @@ def delete_policy(tx: Transaction, command: DeletePolicy) -> bool:
     return True
 
 
-@command(acl=management)
+@command(acl=management, growth=growth.of_role, consul_owns=consul_owned.ACLS, timing="acl-other")
 def set_role(tx: Transaction, command: SetRole) -> str:
     """Write the role and return its ID.
 
@@ -87,7 +91,7 @@ def set_role(tx: Transaction, command: SetRole) -> str:
     return tx.put(roles, linked_role(tx.state, role), anew=True).id
 
 
-@command(acl=management)
+@command(acl=management, growth=None, consul_owns=consul_owned.ACLS, timing="acl-other")
 def delete_role(tx: Transaction, command: DeleteRole) -> bool:
     """Delete the role; linked tokens lose its permissions."""
     tx.delete(tx.state.roles, command.id)

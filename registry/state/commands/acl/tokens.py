@@ -29,9 +29,11 @@ from lictor.registry.model.commands.acl import (
     SetToken,
 )
 from lictor.registry.model.records import UUID_TEXT
+from lictor.registry.state import consul_owned
 from lictor.registry.state.commands.seeds import record_revocation
 from lictor.registry.state.declarations import command
 from lictor.registry.state.permissions.check import management
+from lictor.registry.state.quota import growth
 from lictor.registry.state.store import ONLY, State, Transaction
 from lictor.registry.state.table import in_order_of
 
@@ -54,7 +56,7 @@ def max_ttl(command: SetToken | SetAuthMethod) -> int:
     return MAX_LONG_TOKEN_TTL if command.long_lived else MAX_TOKEN_TTL
 
 
-@command(acl=management)
+@command(acl=management, growth=None, consul_owns=consul_owned.ACLS, timing=None)
 def initialize_acls(tx: Transaction, command: InitializeACL) -> bool:
     """Create global-management, the anonymous token and the initial management token."""
     state = tx.state
@@ -89,7 +91,7 @@ def initialize_acls(tx: Transaction, command: InitializeACL) -> bool:
     return tx.has_changed
 
 
-@command(acl=management)
+@command(acl=management, growth=None, consul_owns=consul_owned.ACLS, timing="acl-other")
 def bootstrap(tx: Transaction, command: BootstrapACL) -> str:
     """Create the bootstrap token and return its accessor ID.
 
@@ -126,7 +128,7 @@ def _create_management_token(tx: Transaction, token: ACLToken) -> str:
     return tx.put(tx.state.tokens, everything).accessor_id
 
 
-@command(acl=management)
+@command(acl=management, growth=growth.of_token, consul_owns=consul_owned.ACLS, timing="token-set")
 def set_token(tx: Transaction, command: SetToken) -> str:
     """Write the token and return its accessor ID.
 
@@ -213,7 +215,7 @@ def _holders(tx: Transaction, secret: str) -> list[ACLToken]:
     return list(tx.state.tokens.by("secret", secret_digest(secret)))
 
 
-@command(acl=management)
+@command(acl=management, growth=None, consul_owns=consul_owned.ACLS, timing="token-delete")
 def delete_token(tx: Transaction, command: DeleteToken) -> bool:
     """Delete the token if it exists.
 
@@ -233,7 +235,7 @@ def _expiry_weight(state: State, _: ExpireTokens) -> int:
     return state.tokens.ranking.bisect_left((due + EXPIRY_MARGIN,))
 
 
-@command(acl=management, weight=_expiry_weight)
+@command(acl=management, growth=None, consul_owns=None, timing=None, weight=_expiry_weight)
 def expire(tx: Transaction, _: ExpireTokens) -> int:
     """Delete the expired tokens and return their number.
 

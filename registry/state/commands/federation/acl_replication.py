@@ -8,25 +8,26 @@ from __future__ import annotations
 from typing import Any
 
 from lictor.registry.model.commands.federation import CopyPolicies, CopyRoles, CopyTokens
+from lictor.registry.state import consul_owned
 from lictor.registry.state.declarations import command
 from lictor.registry.state.permissions.check import management
 from lictor.registry.state.store import Transaction
 from lictor.registry.state.table import Table
 
 
-@command(acl=management)
+@command(acl=management, growth=None, consul_owns=consul_owned.FEDERATED, timing=None)
 def copy_policies(tx: Transaction, command: CopyPolicies) -> bool:
     """Write and delete replicated policies; return whether anything changed."""
     return _copy(tx, tx.state.policies, command)
 
 
-@command(acl=management)
+@command(acl=management, growth=None, consul_owns=consul_owned.FEDERATED, timing=None)
 def copy_roles(tx: Transaction, command: CopyRoles) -> bool:
     """Write and delete replicated roles; return whether anything changed."""
     return _copy(tx, tx.state.roles, command)
 
 
-@command(acl=management)
+@command(acl=management, growth=None, consul_owns=consul_owned.FEDERATED, timing=None)
 def copy_tokens(tx: Transaction, command: CopyTokens) -> bool:
     """Write and delete replicated tokens; return whether anything changed."""
     return _copy(tx, tx.state.tokens, command)

@@ -15,6 +15,7 @@ from lictor.registry.errors import Refused
 from lictor.registry.model.acl import ACLRole, ACLToken, Link, ServiceIdentity, secret_digest
 from lictor.registry.model.commands.federation import ImportRecords, PrepareACLs
 from lictor.registry.model.replication import Stream
+from lictor.registry.state import consul_owned
 from lictor.registry.state.commands.mesh.route_age import put_as_youngest
 from lictor.registry.state.declarations import command
 from lictor.registry.state.permissions.check import management
@@ -33,7 +34,13 @@ def _require_unchanged(state: State, streams: Iterable[Stream], base: int, where
         raise Refused(f"the records of the {where} were changed meanwhile")
 
 
-@command(acl=management, weight=lambda state, command: weight_of(state, command.changes))
+@command(
+    acl=management,
+    growth=None,
+    consul_owns=consul_owned.FEDERATED,
+    timing=None,
+    weight=lambda state, command: weight_of(state, command.changes),
+)
 def import_records(tx: Transaction, command: ImportRecords) -> int:
     """Write a joining datacenter's records in the primary.
 
@@ -54,7 +61,13 @@ def import_records(tx: Transaction, command: ImportRecords) -> int:
     return tx.index
 
 
-@command(acl=management, weight=lambda state, _: len(state.tokens.rows) + len(state.roles.rows))
+@command(
+    acl=management,
+    growth=None,
+    consul_owns=consul_owned.FEDERATED,
+    timing=None,
+    weight=lambda state, _: len(state.tokens.rows) + len(state.roles.rows),
+)
 def prepare_acls(tx: Transaction, command: PrepareACLs) -> int:
     """Give policies and roles their IDs and names in the primary, and make tokens local.
 

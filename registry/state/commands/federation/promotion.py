@@ -8,6 +8,7 @@ from lictor.registry.model.commands.cluster import RecordSeeds
 from lictor.registry.model.commands.federation import SetPrimary, StopReplication
 from lictor.registry.model.promotion import Promotion
 from lictor.registry.model.replication import Cursor, PrimaryIdentity
+from lictor.registry.state import consul_owned
 from lictor.registry.state.commands.seeds import SECONDARY, record_seeds
 from lictor.registry.state.declarations import command
 from lictor.registry.state.permissions.check import management
@@ -36,7 +37,7 @@ def was_replaced(state: State) -> bool:
     return bool(state.promotion.rows and state.primary_identity.rows)
 
 
-@command(acl=management)
+@command(acl=management, growth=None, consul_owns=consul_owned.FEDERATED, timing=None)
 def set_primary(tx: Transaction, command: SetPrimary) -> bool:
     """Store the promotion, unless a later one is known, and move the cursors to the new primary."""
     state, new = tx.state, command.promotion

@@ -25,6 +25,7 @@ from lictor.registry.model.commands.federation import (
     StopReplication,
 )
 from lictor.registry.model.replication import Changes, HostChanges, PrimaryIdentity, Stream
+from lictor.registry.state import consul_owned
 from lictor.registry.state.commands.hosts.records import delete_local_records
 from lictor.registry.state.commands.mesh import virtual_ips
 from lictor.registry.state.commands.mesh.ca import has_own_ca
@@ -141,7 +142,7 @@ def follows(state: State, stream: Stream) -> bool:
     return stream in state.cursors.rows or not has_own_records(state)
 
 
-@command(acl=management, audit=None)
+@command(acl=management, growth=None, consul_owns=consul_owned.FEDERATED, timing=None, audit=None)
 def initialize_identity(tx: Transaction, command: InitializeIdentity) -> bool:
     """Give this datacenter its identity as a primary, unless it has one."""
     if ONLY not in tx.state.primary_identity.rows:
@@ -149,7 +150,7 @@ def initialize_identity(tx: Transaction, command: InitializeIdentity) -> bool:
     return tx.has_changed
 
 
-@command(acl=management, audit=None)
+@command(acl=management, growth=None, consul_owns=None, timing=None, audit=None)
 def stage_changes(tx: Transaction, command: StageChanges) -> bool:
     """Stage one part. The first of an attempt discards those of earlier attempts."""
     if command.part.number == 0:
@@ -158,7 +159,13 @@ def stage_changes(tx: Transaction, command: StageChanges) -> bool:
     return True
 
 
-@command(acl=management, weight=lambda _, command: command.weight)
+@command(
+    acl=management,
+    growth=None,
+    consul_owns=consul_owned.FEDERATED,
+    timing=None,
+    weight=lambda _, command: command.weight,
+)
 def apply_changes(tx: Transaction, command: ApplyChanges) -> bool:
     """Write the changes and the cursor (I1).
 
@@ -221,6 +228,9 @@ def discard_parts(tx: Transaction, stream: Stream) -> None:
 
 @command(
     acl=management,
+    growth=None,
+    consul_owns=consul_owned.FEDERATED,
+    timing=None,
     weight=lambda state, command: len(state.tokens.rows) if command.delete_records else 0,
 )
 def stop_replication(tx: Transaction, command: StopReplication) -> bool:

@@ -16,7 +16,7 @@ EVICTED: Final = 256
 """A full table loses this many of its oldest. A token that is still in use is recorded again."""
 
 
-@command(acl=management, audit=None)
+@command(acl=management, growth=None, consul_owns=None, timing=None, audit=None)
 def set_token_version(tx: Transaction, write: SetTokenVersion) -> bool:
     """Record the version, unless another server has recorded it or a later one."""
     table, version = tx.state.token_versions, write.version

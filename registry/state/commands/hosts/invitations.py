@@ -13,13 +13,14 @@ from lictor.registry.model.commands.hosts import DeleteInvitations, EnrollHost, 
 from lictor.registry.model.hosts import Host, Invitation, invitation_id, name_problem
 from lictor.registry.state.declarations import command
 from lictor.registry.state.permissions.check import management
+from lictor.registry.state.quota import growth
 from lictor.registry.state.store import State, Transaction
 
 from . import tokens
 from .lookup import host_named, require_managed, require_unused_key
 
 
-@command(acl=management)
+@command(acl=management, growth=growth.of_invitation, consul_owns=None, timing=None)
 def set_invitation(tx: Transaction, write: SetInvitation) -> bool:
     """Store a new invitation. Raises Refused if it names an existing host."""
     state, invitation = tx.state, write.invitation
@@ -32,7 +33,7 @@ def set_invitation(tx: Transaction, write: SetInvitation) -> bool:
     return True
 
 
-@command(acl=management)
+@command(acl=management, growth=None, consul_owns=None, timing=None)
 def delete_invitations(tx: Transaction, write: DeleteInvitations) -> bool:
     """Delete the invitations; return whether any existed. Their hosts stay."""
     for id_ in write.ids:
@@ -40,7 +41,7 @@ def delete_invitations(tx: Transaction, write: DeleteInvitations) -> bool:
     return tx.has_changed
 
 
-@command(acl=management)
+@command(acl=management, growth=growth.of_enrollment, consul_owns=None, timing=None)
 def enroll(tx: Transaction, write: EnrollHost) -> bool:
     """Record the host and create its tokens; return whether it is new. Raises Refused."""
     state, now = tx.state, tx.time // NANOSECONDS

@@ -25,7 +25,7 @@ from . import tokens
 from .lookup import host_named, require_managed, require_unused_key
 
 
-@command(acl=management)
+@command(acl=management, growth=None, consul_owns=None, timing=None)
 def replace_key(tx: Transaction, write: ReplaceHostKey) -> bool:
     """Admit a second key and create new tokens; return whether that changed anything.
 
@@ -59,7 +59,7 @@ def replace_key(tx: Transaction, write: ReplaceHostKey) -> bool:
     return True
 
 
-@command(acl=management)
+@command(acl=management, growth=None, consul_owns=None, timing=None)
 def confirm_key(tx: Transaction, write: ConfirmHostKey) -> bool:
     """Drop the host's former key and tokens; return whether it had any."""
     host = host_named(tx.state, write.datacenter, write.name)
@@ -69,7 +69,7 @@ def confirm_key(tx: Transaction, write: ConfirmHostKey) -> bool:
     return tx.has_changed
 
 
-@command(acl=management, audit=None)
+@command(acl=management, growth=None, consul_owns=None, timing=None, audit=None)
 def set_statuses(tx: Transaction, write: SetHostStatuses) -> bool:
     """Store the statuses, except those of hosts that have been removed meanwhile."""
     for status in write.statuses:
@@ -78,7 +78,7 @@ def set_statuses(tx: Transaction, write: SetHostStatuses) -> bool:
     return tx.has_changed
 
 
-@command(acl=management, audit=None)
+@command(acl=management, growth=None, consul_owns=None, timing=None, audit=None)
 def record_absences(tx: Transaction, write: RecordAbsences) -> bool:
     """Store how long each host has been absent, and keep the rest of its status."""
     table = tx.state.host_statuses
@@ -91,7 +91,7 @@ def record_absences(tx: Transaction, write: RecordAbsences) -> bool:
     return tx.has_changed
 
 
-@command(acl=management)
+@command(acl=management, growth=None, consul_owns=None, timing=None)
 def remove(tx: Transaction, write: RemoveHost) -> bool:
     """Delete the host with its tokens; return whether it existed."""
     state = tx.state

@@ -9,6 +9,7 @@ from lictor.registry.compat.durations import NANOSECONDS
 from lictor.registry.errors import Refused
 from lictor.registry.model.commands.hosts import AdoptHosts, SetHostTrust
 from lictor.registry.model.hosts import DORMANT, Host, HostSecrets, HostTrust
+from lictor.registry.state import consul_owned
 from lictor.registry.state.declarations import command
 from lictor.registry.state.permissions.check import management
 from lictor.registry.state.store import ONLY, State, Transaction
@@ -17,7 +18,7 @@ from .lookup import host_with_key, require_managed, trust_of
 from .restore import revive
 
 
-@command(acl=management)
+@command(acl=management, growth=None, consul_owns=consul_owned.ACLS, timing=None)
 def adopt(tx: Transaction, write: AdoptHosts) -> list[str]:
     """Start to manage hosts, or add some. Return the names of those that were not admitted.
 
@@ -75,7 +76,7 @@ def _is_new_key(state: State, key_id: str) -> bool:
     return key_id not in state.removed_keys.rows and host_with_key(state, key_id) is None
 
 
-@command(acl=management)
+@command(acl=management, growth=None, consul_owns=None, timing=None)
 def set_trust(tx: Transaction, write: SetHostTrust) -> bool:
     """Replace the trust and its secrets; return ``False`` if they have changed since."""
     state = tx.state

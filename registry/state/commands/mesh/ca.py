@@ -13,6 +13,7 @@ from lictor.registry.model.commands.ca import (
     TrustRoots,
 )
 from lictor.registry.model.records import CARoot, CASigner, CATrust
+from lictor.registry.state import consul_owned
 from lictor.registry.state.declarations import command
 from lictor.registry.state.permissions.check import management
 from lictor.registry.state.store import ONLY, State, Transaction
@@ -44,7 +45,7 @@ def is_joining(state: State) -> bool:
     return any(domains.joining for domains in state.ca_domains.rows.values())
 
 
-@command(acl=management, audit=None)
+@command(acl=management, growth=None, consul_owns=None, timing=None, audit=None)
 def take_serial(tx: Transaction, command: TakeSerial) -> tuple[str, int, int]:
     """Allocate the next serial number; return (cluster ID, serial, index).
 
@@ -63,7 +64,7 @@ def take_serial(tx: Transaction, command: TakeSerial) -> tuple[str, int, int]:
     return trust.cluster_id, trust.serial, tx.index
 
 
-@command(acl=management)
+@command(acl=management, growth=None, consul_owns=consul_owned.CA, timing=None)
 def set_authority(tx: Transaction, command: SetAuthority) -> bool:
     """Change the configuration and optionally the root; return whether the CAS succeeded."""
     state = tx.state
@@ -87,7 +88,7 @@ def set_authority(tx: Transaction, command: SetAuthority) -> bool:
     return True
 
 
-@command(acl=management)
+@command(acl=management, growth=None, consul_owns=consul_owned.CA, timing=None)
 def trust_roots(tx: Transaction, command: TrustRoots) -> None:
     """Add the roots that are not known yet, inactive."""
     for root in command.roots:
@@ -104,7 +105,7 @@ def trust_roots(tx: Transaction, command: TrustRoots) -> None:
             tx.put(tx.state.ca_signers, signer)
 
 
-@command(acl=management)
+@command(acl=management, growth=None, consul_owns=consul_owned.CA, timing=None)
 def install_intermediate(tx: Transaction, command: InstallIntermediate) -> bool:
     """Activate the primary's root and take its trust domain; return whether the CAS succeeded."""
     active = active_signer(tx.state)
@@ -123,13 +124,13 @@ def install_intermediate(tx: Transaction, command: InstallIntermediate) -> bool:
     return True
 
 
-@command(acl=management)
+@command(acl=management, growth=None, consul_owns=consul_owned.CA, timing=None)
 def set_trust_domains(tx: Transaction, command: SetTrustDomains) -> None:
     """Write the record, with the time."""
     tx.put(tx.state.ca_domains, msgspec.structs.replace(command.domains, written_at=tx.time))
 
 
-@command(acl=management)
+@command(acl=management, growth=None, consul_owns=consul_owned.CA, timing=None)
 def prune_root(tx: Transaction, command: PruneRoot) -> bool:
     """Remove a root, unless it is the active one."""
     root = tx.state.ca_roots.rows.get(command.id)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from functools import cache
+from functools import cache, partial
 from typing import Final, TypeVar
 
 from msgspec.structs import replace
@@ -26,10 +26,12 @@ from lictor.registry.model.commands.mesh import (
     SetServiceIntentions,
 )
 from lictor.registry.model.records import AnyConfigEntry, ServiceIntentions, SourceIntention
+from lictor.registry.state import consul_owned
 from lictor.registry.state.declarations import Audit, command
 from lictor.registry.state.mesh_config import INGRESS, TERMINATING, chain_of
 from lictor.registry.state.permissions.entries import require_entry_write
 from lictor.registry.state.permissions.in_flight import Claim, InFlight
+from lictor.registry.state.quota import growth
 from lictor.registry.state.store import State, Transaction
 from lictor.registry.state.view import View
 
@@ -75,15 +77,17 @@ def _weight(state: State, write: SetConfigEntry | DeleteConfigEntry) -> int:
     return CHAIN * entries.count("link", name.lower()) + wildcard
 
 
-_entry_write: Final = command(
+_entry_write: Final = partial(
+    command,
     acl=require_entry_write,
+    consul_owns=consul_owned.CONFIG_ENTRIES,
     claims=_claims,
     weight=_weight,
-    audit=Audit(targets=lambda write: ["/".join(("config-entries", *_named(write)))]),
+    audit=Audit(former_targets=lambda write: ["/".join(("config-entries", *_named(write)))]),
 )
 
 
-@_entry_write
+@_entry_write(timing="entry-set", growth=growth.of_config_entry)
 def set_entry(tx: Transaction, command: SetConfigEntry) -> bool:
     """Write an entry; return whether the CAS index matched.
 
@@ -126,7 +130,7 @@ def _as_before(entry: E, old: E | None) -> E:
     return same if same == entry or bare(same) == entry else entry
 
 
-@_entry_write
+@_entry_write(timing="entry-delete", growth=None)
 def delete_entry(tx: Transaction, command: DeleteConfigEntry) -> bool:
     """Delete an entry; return whether the CAS index matched.
 
@@ -153,10 +157,13 @@ def delete_entry(tx: Transaction, command: DeleteConfigEntry) -> bool:
 
 @command(
     acl=lambda acl, write: acl.require_intentions(write.entry.name, write.entry.ns),
+    growth=growth.of_intentions,
+    consul_owns=consul_owned.INTENTIONS,
+    timing="intention",
     claims=lambda _state, _, write: intention_claims(
         write.entry.name, write.entry.ns, write.entry.sources
     ),
-    audit=Audit(targets=lambda write: [f"intentions/{write.entry.name}"]),
+    audit=Audit(former_targets=lambda write: [f"intentions/{write.entry.name}"]),
 )
 def set_intentions(tx: Transaction, command: SetServiceIntentions) -> bool:
     """Replace all intentions of one destination; return whether the CAS index matched.

@@ -18,7 +18,7 @@ def _weight(state: State, write: RecordFlows) -> int:
     return max(table.ranking.bisect_left((write.oldest,)), len(table.rows) - write.kept)
 
 
-@command(acl=management, audit=None, weight=_weight)
+@command(acl=management, growth=None, consul_owns=None, timing=None, audit=None, weight=_weight)
 def record(tx: Transaction, command: RecordFlows) -> None:
     """Add the command's counts and prune to its bounds."""
     bounds = Bounds(flows=command.kept, patterns=command.patterns)

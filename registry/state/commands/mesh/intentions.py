@@ -16,9 +16,11 @@ from lictor.registry.model.commands.mesh import (
     SetIntention,
 )
 from lictor.registry.model.records import ServiceIntentions, SourceIntention, destination_key
+from lictor.registry.state import consul_owned
 from lictor.registry.state.declarations import command
 from lictor.registry.state.permissions.check import PermissionCheck
 from lictor.registry.state.permissions.in_flight import Claim, InFlight
+from lictor.registry.state.quota import growth
 from lictor.registry.state.store import State, Transaction
 from lictor.registry.state.table import in_order_of
 
@@ -37,6 +39,9 @@ def intention_claims(
 
 @command(
     acl=lambda acl, write: acl.require_intentions(write.destination),
+    growth=growth.of_intention,
+    consul_owns=consul_owned.INTENTIONS,
+    timing="intention",
     claims=lambda _state, _, write: intention_claims(
         write.destination, DEFAULT_NS, (write.source,)
     ),
@@ -51,7 +56,12 @@ def set_intention(tx: Transaction, command: SetIntention) -> bool:
     return True
 
 
-@command(acl=lambda acl, write: acl.require_intentions(write.destination))
+@command(
+    acl=lambda acl, write: acl.require_intentions(write.destination),
+    growth=None,
+    consul_owns=consul_owned.INTENTIONS,
+    timing="intention",
+)
 def delete_intention(tx: Transaction, command: DeleteIntention) -> bool:
     """Delete one intention, and the destination's record if it was the last."""
     _remove(tx, Ends(command.source, command.destination))
@@ -76,7 +86,13 @@ def _replacement_claims(_state: State, _: InFlight, write: ReplaceIntention) -> 
         yield from intention_claims(write.destination, write.destination_ns, (write.source,))
 
 
-@command(acl=_require_both, claims=_replacement_claims)
+@command(
+    acl=_require_both,
+    growth=growth.of_intention,
+    consul_owns=consul_owned.INTENTIONS,
+    timing="intention",
+    claims=_replacement_claims,
+)
 def replace_intention(tx: Transaction, command: ReplaceIntention) -> bool:
     """Write one intention, then delete another, so that a shared record survives.
 

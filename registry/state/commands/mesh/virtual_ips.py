@@ -31,6 +31,7 @@ from lictor.registry.model.commands.mesh import EnableEntryVirtualIPs, SetManual
 from lictor.registry.model.records import Feature, ServiceInstance, VirtualAddress
 from lictor.registry.state.declarations import command
 from lictor.registry.state.permissions.check import management, requires
+from lictor.registry.state.quota import growth
 from lictor.registry.state.store import State, Transaction, mesh_names
 
 NETWORK: Final = IPv4Network("240.0.0.0/4")
@@ -120,6 +121,9 @@ def needs_enabling(state: State) -> bool:
 
 @command(
     acl=management,
+    growth=None,
+    consul_owns=None,
+    timing=None,
     weight=lambda state, _: len(state.config_entries.rows) + len(state.services.rows),
 )
 def enable_for_entries(tx: Transaction, _: EnableEntryVirtualIPs) -> bool:
@@ -129,7 +133,7 @@ def enable_for_entries(tx: Transaction, _: EnableEntryVirtualIPs) -> bool:
     return True
 
 
-@command(acl=requires("mesh"))
+@command(acl=requires("mesh"), growth=growth.own_size, consul_owns=None, timing=None)
 def set_manual(tx: Transaction, command: SetManualVirtualIPs) -> list[str] | None:
     """Give the addresses to the service, and take them from any other; see the command."""
     table = tx.state.virtual_addresses

@@ -30,7 +30,7 @@ def claim_imported(state: State) -> None:
         catalog.remove_service(tx, row.node.lower(), row.service.id)
 
 
-@command(acl=management, tables_only=True)
+@command(acl=management, growth=None, consul_owns=None, timing=None, tables_only=True)
 def mirror_node(tx: Transaction, write: MirrorNode) -> bool:
     """Create or update the copy of a node. Raises ``Refused`` if the node is Lictor's."""
     state, name = tx.state, write.node.name.lower()
@@ -60,6 +60,9 @@ def with_unique_id(state: State, node: Node) -> Node:
 
 @command(
     acl=management,
+    growth=None,
+    consul_owns=None,
+    timing=None,
     weight=lambda state, write: weights.of_nodes(state, [write.node]),
     tables_only=True,
 )
@@ -78,6 +81,9 @@ def set_node_owner(tx: Transaction, write: SetNodeOwner) -> bool:
 
 @command(
     acl=management,
+    growth=None,
+    consul_owns=None,
+    timing=None,
     weight=lambda state, write: weights.of_nodes(state, write.nodes),
     tables_only=True,
 )

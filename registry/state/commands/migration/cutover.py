@@ -25,12 +25,13 @@ from lictor.registry.state.declarations import command
 from lictor.registry.state.history import changes as history
 from lictor.registry.state.history.records import Gap
 from lictor.registry.state.permissions.check import management
+from lictor.registry.state.quota import growth
 from lictor.registry.state.store import State, Transaction
 
 from .lifecycle import enter_phase, require_phase
 
 
-@command(acl=management)
+@command(acl=management, growth=None, consul_owns=None, timing=None)
 def begin(tx: Transaction, write: BeginCutover) -> bool:
     """Begin an attempt unless one has begun, and return whether it is new. Raises ``Refused``."""
     migration = require_phase(tx.state, write.id, "mirroring", "finishing", "finished")
@@ -40,7 +41,7 @@ def begin(tx: Transaction, write: BeginCutover) -> bool:
     return True
 
 
-@command(acl=management)
+@command(acl=management, growth=None, consul_owns=None, timing=None)
 def fail(tx: Transaction, write: FailCutover) -> bool:
     """Give the attempt up. Raises ``Refused`` if it has ended already."""
     migration = require_phase(tx.state, write.id, "finishing")
@@ -48,7 +49,7 @@ def fail(tx: Transaction, write: FailCutover) -> bool:
     return True
 
 
-@command(acl=management, audit=None)
+@command(acl=management, growth=growth.of_cutover, consul_owns=None, timing=None, audit=None)
 def stage(tx: Transaction, write: StageCutover) -> bool:
     """Change the copy. The history does not record this. Raises ``Refused``."""
     state = tx.state
@@ -76,7 +77,7 @@ def _weight(state: State, write: CompleteCutover) -> int:
     return 4 * write.sessions + len(write.delayed)
 
 
-@command(acl=management, weight=_weight)
+@command(acl=management, growth=None, consul_owns=None, timing=None, weight=_weight)
 def complete(tx: Transaction, write: CompleteCutover) -> bool:
     """Make Lictor the owner. Raises ``Refused`` unless the copy is the one that was verified."""
     state = tx.state
@@ -127,7 +128,7 @@ def _take_over_sessions(tx: Transaction) -> None:
             tx.delete(state.queries, query.id)
 
 
-@command(acl=management)
+@command(acl=management, growth=None, consul_owns=None, timing=None)
 def update(tx: Transaction, write: UpdateCutover) -> bool:
     """Record what the leader has seen in Consul after the switch. Raises ``Refused``."""
     migration = require_phase(tx.state, write.id, "finished")

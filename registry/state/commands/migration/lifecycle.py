@@ -59,7 +59,7 @@ def _store(tx: Transaction, migration: Migration) -> None:
     tx.put(tx.state.migration, migration)
 
 
-@command(acl=management)
+@command(acl=management, growth=None, consul_owns=None, timing=None)
 def set_phase(tx: Transaction, write: SetMigrationPhase) -> bool:
     """Enter the next phase, and return whether it is new. Raises ``Refused``."""
     migration = require_phase(tx.state, write.id, write.phase, *_PREVIOUS[write.phase])
@@ -71,7 +71,7 @@ def set_phase(tx: Transaction, write: SetMigrationPhase) -> bool:
     return True
 
 
-@command(acl=management)
+@command(acl=management, growth=None, consul_owns=None, timing=None)
 def set_access(tx: Transaction, write: SetMigrationAccess) -> bool:
     """Replace the credentials, or erase those of a finished migration. Raises ``Refused``."""
     phases: tuple[Phase, ...] = (*ACTIVE, "aborting") if write.consul.addresses else ("finished",)
@@ -89,7 +89,7 @@ def set_access(tx: Transaction, write: SetMigrationAccess) -> bool:
     return True
 
 
-@command(acl=management)
+@command(acl=management, growth=None, consul_owns=None, timing=None)
 def halt(tx: Transaction, write: HaltMigration) -> bool:
     """Record why nothing more is copied. Raises ``Refused`` in a wrong phase."""
     migration = require_phase(tx.state, write.id, *ACTIVE)
@@ -99,7 +99,7 @@ def halt(tx: Transaction, write: HaltMigration) -> bool:
     return True
 
 
-@command(acl=management)
+@command(acl=management, growth=None, consul_owns=None, timing=None)
 def set_stale(tx: Transaction, write: SetMigrationStale) -> bool:
     """Record the age of the copies. Raises ``Refused`` after the finish."""
     migration = require_phase(tx.state, write.id, *ACTIVE, "aborting", "aborted")

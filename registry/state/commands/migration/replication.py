@@ -39,7 +39,9 @@ _PLAIN_TABLES: Final = (
 )
 
 
-@command(acl=management, weight=lambda _, write: write.weight)
+@command(
+    acl=management, growth=None, consul_owns=None, timing=None, weight=lambda _, write: write.weight
+)
 def apply_consul_changes(tx: Transaction, write: ApplyConsulChanges) -> bool:
     """Write and delete the records; return whether any has changed.
 
