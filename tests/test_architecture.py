@@ -305,13 +305,11 @@ def test_no_source_folder_has_more_than_30_files():
 
 
 LIST_THE_KINDS_OF_ROUTE = {
-    "connect/discovery/config_entries.py",  # the union of all kinds
+    "connect/discovery/gateway_binding.py",  # the listeners that each binds to
     "connect/discovery/gateway_entries.py",  # their structs
     "connect/xds/gateways/api.py",  # Envoy's resources for each
     "registry/config_entries/api_gateway.py",  # their validation and declarations
     "registry/model/format_version.py",  # the version that added each
-    "registry/state/gateway_status.py",  # the status of each
-    "registry/state/index_keys.py",  # what each is looked up by
 }
 """The modules that a new kind of route must change."""
 

@@ -26,11 +26,10 @@ from lictor.connect.records import (
 )
 
 from .gateway_entries import (
+    AnyRoute,
     APIGateway,
     FileSystemCertificate,
-    HTTPRoute,
     InlineCertificate,
-    TCPRoute,
 )
 from .tracing import Tracing
 from .traffic_entries import (
@@ -664,8 +663,7 @@ AnyEntry: TypeAlias = (
     | ExportedServices
     | JWTProvider
     | APIGateway
-    | HTTPRoute
-    | TCPRoute
+    | AnyRoute
     | InlineCertificate
     | FileSystemCertificate
 )

@@ -6,7 +6,8 @@ Kubernetes Gateway API's.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -15,6 +16,7 @@ from .gateway_entries import (
     API_GATEWAY,
     FILE_CERTIFICATE,
     INLINE_CERTIFICATE,
+    TCP_ROUTE,
     AnyRoute,
     APIGateway,
     APIListener,
@@ -23,8 +25,22 @@ from .gateway_entries import (
     HTTPRoute,
     HTTPRule,
     ResourceReference,
+    TCPRoute,
 )
 from .route_rules import MAX_HEADERS, change_problems, is_parameter
+
+EXCLUSIVE_KIND: Final = TCP_ROUTE
+"""The kind of route of which a listener serves only one."""
+
+
+def exclusive_parents(entry: object) -> Collection[str]:
+    """The lower-cased names of the gateways at which ``entry`` needs a listener to itself."""
+    return {each.name.lower() for each in entry.parents} if isinstance(entry, TCPRoute) else ()
+
+
+def competing_routes(entries: Iterable[object]) -> list[AnyRoute]:
+    """Those of ``entries`` that are accepted, and need a listener to themselves."""
+    return [each for each in entries if isinstance(each, TCPRoute) and each.services]
 
 
 def covers(pattern: str, host: str) -> bool:

@@ -9,17 +9,14 @@ from lictor.connect.discovery import older_gateways
 from lictor.connect.discovery.compiler import protocol_of
 from lictor.connect.discovery.gateway_entries import (
     API_GATEWAY,
-    TCP_ROUTE,
     AnyRoute,
     APIGateway,
     Condition,
     HTTPRoute,
     ResourceReference,
-    TCPRoute,
 )
 from lictor.registry.model.records import AnyConfigEntry
 
-from .index_keys import tcp_parents
 from .mesh_config import ViewEntries, as_read
 from .view import View
 
@@ -31,14 +28,15 @@ class Statuses:
         self._view = view
         self._for_older_agent = for_older_agent
         self._table = view.state.config_entries
-        self._routes_of: dict[str, list[TCPRoute]] = {}
+        self._routes_of: dict[str, list[AnyRoute]] = {}
 
     def added_to(self, entry: AnyConfigEntry) -> AnyConfigEntry:
         """``entry`` as clients read it: with its current status, if its kind has one."""
         if isinstance(entry, APIGateway):
-            status = binding.gateway_status(entry, self._tcp_routes(entry.name), self._exists)
+            status = binding.gateway_status(entry, self._competing(entry.name), self._exists)
         elif isinstance(entry, AnyRoute):
-            rivals = [each for name in tcp_parents(entry) for each in self._tcp_routes(name)]
+            gateways = binding.exclusive_parents(entry)
+            rivals = [each for name in gateways for each in self._competing(name)]
             status = binding.route_status(entry, self._acceptance(entry), self._gateway, rivals)
         else:
             return as_read(entry)
@@ -48,11 +46,12 @@ class Statuses:
             return older_gateways.for_older_agent(entry, parents)
         return entry
 
-    def _tcp_routes(self, gateway: str) -> list[TCPRoute]:
+    def _competing(self, gateway: str) -> list[AnyRoute]:
         name = gateway.lower()
         if name not in self._routes_of:
-            found = self._view.find(self._table, "tcp-parent", name, among=("kind", TCP_ROUTE))
-            self._routes_of[name] = [it for it in found if isinstance(it, TCPRoute) and it.services]
+            among = ("kind", binding.EXCLUSIVE_KIND)
+            found = self._view.find(self._table, "tcp-parent", name, among=among)
+            self._routes_of[name] = binding.competing_routes(found)
         return self._routes_of[name]
 
     def _acceptance(self, route: AnyRoute) -> Condition:

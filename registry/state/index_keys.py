@@ -7,7 +7,7 @@ from contextlib import suppress
 from ipaddress import IPv6Address
 
 from lictor.connect.discovery.config_entries import KIND_OF, AnyEntry, ServiceDefaults
-from lictor.connect.discovery.gateway_entries import AnyRoute, APIGateway, HTTPRoute, TCPRoute
+from lictor.connect.discovery.gateway_entries import AnyRoute, APIGateway, HTTPRoute
 from lictor.connect.intentions.match import providers_in
 from lictor.registry.model.prepared_query import PreparedQuery
 from lictor.registry.model.records import AnyConfigEntry, Node, ServiceInstance, ServiceIntentions
@@ -58,11 +58,6 @@ def providers_of(entry: AnyConfigEntry) -> list[str]:
 def provider_names(entry: AnyConfigEntry) -> Collection[str]:
     """:func:`providers_of`, lower-cased."""
     return set(map(str.lower, providers_of(entry)))
-
-
-def tcp_parents(entry: AnyEntry) -> Collection[str]:
-    """The lower-cased names of the gateways of a TCP route."""
-    return {each.name.lower() for each in entry.parents} if isinstance(entry, TCPRoute) else ()
 
 
 def external(entry: AnyEntry) -> Collection[str]:

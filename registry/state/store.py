@@ -18,6 +18,7 @@ from operator import attrgetter
 from typing import Any, Final, TypeVar
 
 from lictor.connect.discovery.config_entries import KIND_OF, AnyEntry, links
+from lictor.connect.discovery.gateway_binding import exclusive_parents
 from lictor.connect.intentions.flows import Flow
 from lictor.registry.acl.token_cache import TokenCache
 from lictor.registry.compat.encoding import units_of
@@ -221,7 +222,7 @@ class State:
                 "kind": lambda entry: (KIND_OF[type(entry)],),
                 "link": lambda entry: tuple(name.lower() for name in links(entry)),
                 "provider": index_keys.provider_names,
-                "tcp-parent": index_keys.tcp_parents,
+                "tcp-parent": exclusive_parents,
                 "external": index_keys.external,
             },
             private={"provider", "tcp-parent", "external"},
