@@ -1,17 +1,15 @@
 """While Consul is the owner, no command writes its records, and no query reads keys or sessions."""
 
 from contextlib import suppress
-from functools import cache
 
 import pytest
 from formats.samples import decoded, stored_samples
 from support import catalog
-from support.cases.single_records import Subject
+from support.cases.single_records import plain_subject, stored_commands
 
 from lictor.error_codes import ErrorCode
 from lictor.registry.errors import Refused, RegistryError
 from lictor.registry.migration.endpoint import MigrationEndpoint
-from lictor.registry.model.commands.prepared_queries import SetQuery
 from lictor.registry.model.commands.txn import ApplyOperations, KeyOperation
 from lictor.registry.model.migration.record import Migration
 from lictor.registry.model.operator.union import RESULTS
@@ -49,22 +47,9 @@ ALLOWED = """
 """The operator requests that run during a migration, besides its own."""
 
 
-@cache
-def samples(format_):
-    return [decoded(each) for each in stored_samples() if each["format"] == format_]
-
-
-def sample_commands():
-    return {type(entry.command): entry.command for entry in samples("log-entry")}
-
-
-def subject():
-    return Subject(1, sample_commands()[SetQuery].query, catalog.auth_method("m"))
-
-
 def log_in_phase(phase):
     log = catalog.Log().with_history()
-    for command in subject().creations():
+    for command in plain_subject().creations():
         log.do(command)
     Transaction(log.state).put(log.state.migration, Migration(id="m", phase=phase))
     return log
@@ -82,7 +67,7 @@ def test_every_operator_request_is_refused_or_allowed_on_purpose():
 
 @pytest.mark.parametrize("phase", ["starting", "mirroring", "finishing", "aborting", "aborted"])
 def test_a_command_that_reaches_the_log_is_refused_when_applied(phase):
-    log, commands = log_in_phase(phase), sample_commands()
+    log, commands = log_in_phase(phase), stored_commands()
     transaction = ApplyOperations((KeyOperation("set", "a"),))
     owned = [kind for kind, declared in COMMANDS.items() if declared.consul_owns]
     assert {kind.__name__ for kind in owned} >= set(REFUSED.split())
@@ -92,9 +77,9 @@ def test_a_command_that_reaches_the_log_is_refused_when_applied(phase):
 
 def test_every_query_of_keys_or_sessions_is_refused_until_the_finish():
     finished, mirroring = log_in_phase("finished"), log_in_phase("mirroring")
-    calls = map(plain_call, samples("rpc-call"))
+    calls = (plain_call(decoded(each)) for each in stored_samples() if each["format"] == "rpc-call")
     questions = [call.question for call in calls if isinstance(call, Read)]
-    questions += [*subject().questions(finished.index), ReadChanges(("a",), (), None)]
+    questions += [*plain_subject().questions(finished.index), ReadChanges(("a",), (), None)]
     assert set(map(type, questions)) >= QUERIES.keys()
     readers = []
     for question in questions:

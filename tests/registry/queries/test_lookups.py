@@ -1,6 +1,7 @@
 """A lookup of one record gives what the general evaluation gives, and is cached only if it pays."""
 
 import pytest
+from support.cases.single_records import plain_subject
 from support.catalog import Log, node
 from support.simulated_acl import READER, RULES, WRITER, policy, token
 
@@ -8,11 +9,8 @@ from lictor.registry.errors import PermissionDenied
 from lictor.registry.model.acl_settings import ACLSettings
 from lictor.registry.model.commands.catalog import RegisterEntity
 from lictor.registry.model.commands.kv import SetKey
-from lictor.registry.model.questions.acl import ReadAuthMethod, ReadBindingRule, ReadPolicy
-from lictor.registry.model.questions.catalog import ReadNode, ReadVirtualAddress
-from lictor.registry.model.questions.cluster import ReadAutopilot
+from lictor.registry.model.questions.catalog import ReadNode
 from lictor.registry.model.questions.kv import ListKeys, ReadKey
-from lictor.registry.model.questions.sessions import ReadSession
 from lictor.registry.model.questions.wrappers import At, WithToken
 from lictor.registry.queries.acl_filter import public, requires
 from lictor.registry.queries.answer_cache import evaluate
@@ -21,18 +19,6 @@ from lictor.registry.queries.evaluate import LOOKUPS
 
 SETTINGS = ACLSettings("dc1", "deny")
 KEY = WithToken(ReadKey("a/1"), READER, SETTINGS)
-SAMPLES = (
-    ReadKey("a/1"),
-    ReadKey("a/absent"),
-    ReadKey("b"),
-    ReadNode("n"),
-    ReadSession("absent"),
-    ReadVirtualAddress("web"),
-    ReadPolicy(id=READER),
-    ReadAuthMethod("absent"),
-    ReadBindingRule("absent"),
-    ReadAutopilot(),
-)
 
 
 @pytest.fixture
@@ -56,10 +42,15 @@ def outcome(read, question):
 
 
 @pytest.mark.parametrize("secret", [None, READER, WRITER, "", "unknown"])
-def test_a_lookup_equals_the_general_evaluation(log, secret):
-    assert set(map(type, SAMPLES)) == LOOKUPS.keys()
+@pytest.mark.parametrize("records_exist", [False, True])
+def test_a_lookup_equals_the_general_evaluation(log, secret, records_exist):
+    subject = plain_subject()
+    for command in subject.creations() if records_exist else ():
+        log.do(command)
+    samples = [each for each in subject.questions(log.index) if type(each) in LOOKUPS]
+    assert set(map(type, samples)) == LOOKUPS.keys()
     answers = log.answers
-    for plain in SAMPLES:
+    for plain in (*samples, ReadKey("a/1"), ReadKey("a/absent"), ReadNode("n")):
         question = plain if secret is None else WithToken(plain, secret, SETTINGS)
         expected = outcome(lambda asked: evaluate(answers.state, asked, answers), question)
         assert outcome(answers.look_up, question) == expected

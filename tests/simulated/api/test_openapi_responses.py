@@ -7,6 +7,7 @@ import re
 import jsonschema_rs
 from formats.population import CONFIG_ENTRIES
 from support.api_writes import KEY, NO_CONSUL, REQUESTS, login_bodies
+from support.cases.single_records import Subject
 from support.host_records import adoption_body
 from support.schema.schema_state import ACCESSOR, LOCAL, OLD_TOKEN, SHARED
 from support.simulated_acl import ROOT
@@ -78,10 +79,8 @@ READS = [
     ("GET /v1/connect/intentions/match", "?by=destination&name=db&name=no", None),
     ("GET /v1/lictor/intentions/explain", "?source=web&destination=api&header=a:b", None),
     ("POST /v1/lictor/intentions/plan", "", DENY),
-    ("POST /v1/lictor/apply/claims", "", {"Items": ["kv/a"]}),
     ("POST /v1/lictor/apply/dry-run", "", {"Entries": [DENY], "Keys": [{"Key": " a"}]}),
     ("GET /v1/lictor/dns/explain", "?name=db.service.consul", None),
-    ("GET /v1/lictor/acl/explain", "?resource=key&access=read", None),
     ("POST /v1/lictor/kv/yaml/{key}", "app", {"a": 1}),
     ("GET /v1/lictor/kv/search", "?text=a", None),
     ("GET /v1/lictor/rollback/kv/{key}", "app?recurse&to=$index", None),
@@ -99,7 +98,6 @@ READS = [
     ("GET /v1/acl/templated-policy/name/{name}", "builtin/node", None),
     ("POST /v1/acl/templated-policy/preview/{name}", "builtin/node", {"Name": "n"}),
     ("POST /v1/acl/rules/translate", "", b'key "" { policy = "read" }'),
-    ("POST /v1/internal/acl/authorize", "", [{"Resource": "key", "Access": "read"}]),
     ("POST /v1/agent/connect/authorize", "",
      {"Target": "db", "ClientCertURI": "spiffe://a.consul/ns/default/dc/dc1/svc/web"}),
     ("POST /v1/discovery-chain/{service}", "db", {"OverrideConnectTimeout": "1s"}),
@@ -114,7 +112,7 @@ READS = [
     ("PUT /v1/lictor/proxies", "", {"ProxyID": "p", "Service": "web", "DataPlane": "builtin",
                                     "Edges": [{**EDGE, "Direction": "outbound", "Requests": 1}]}),
 ]  # fmt: skip
-"""Requests that need more than a name, or that select another form of response."""
+"""Requests without a sample in ``single_records.py``, or for another form of response."""
 
 
 class ConformanceChecker:
@@ -178,6 +176,17 @@ class ConformanceChecker:
         return value
 
 
+async def send_samples(server, send):
+    """Create the records of ``single_records.py``, and send its requests for them."""
+    state = server.machine.state
+    query, method = (next(iter(each.rows.values())) for each in (state.queries, state.auth_methods))
+    subject = Subject(1000, query, method)
+    for command in subject.creations():
+        await server.write(command)
+    for request in subject.requests(state.index):
+        await send(*request)
+
+
 @simulated()
 async def test_every_operation_responds_as_the_document_says(cluster, world):
     await cluster.form(3, **SETTINGS)
@@ -206,8 +215,10 @@ async def test_every_operation_responds_as_the_document_says(cluster, world):
         for request in READS:
             await send(*request)
         for route in plain:
-            if route not in checker.succeeded | NOT_SIMULATED:
-                await send(route, "".join(NAMES[name] for name in re.findall(r"{(\w+)}", route)))
+            names = re.findall(r"{(\w+)}", route)
+            if route not in checker.succeeded | NOT_SIMULATED and NAMES.keys() >= set(names):
+                await send(route, "".join(map(NAMES.get, names)))
+        await send_samples(cluster.servers[await cluster.leader()], send)
         await cluster.add_datacenter(**SECONDARY)
         await asyncio.sleep(10)
         plan = await send("POST /v1/lictor/federation/plan", "?dc=dc2", {})

@@ -1,5 +1,8 @@
 """Operations on one record, the other records around them, and what is no such operation."""
 
+from functools import cache
+
+from formats.samples import decoded, stored_samples
 from msgspec.structs import replace
 
 from lictor.connect.intentions.flows import Flow
@@ -326,6 +329,18 @@ class Subject:
             ("POST /v1/internal/acl/authorize", "", [{"Resource": "key", "Access": "read"}]),
             ("POST /v1/lictor/apply/claims", "", {"Items": [f"kv/{key}"]}),
         ]
+
+
+@cache
+def stored_commands():
+    """A command of each type, from the fixtures that pin the log's format."""
+    entries = (decoded(each) for each in stored_samples() if each["format"] == "log-entry")
+    return {type(each.command): each.command for each in entries}
+
+
+def plain_subject():
+    """A subject for a state machine without a cluster."""
+    return Subject(1, stored_commands()[SetQuery].query, catalog.auth_method("m"))
 
 
 REASONS = {

@@ -24,76 +24,18 @@ from lictor.registry.acl.authorizer import Grant, compile_rights, granted
 from lictor.registry.errors import PermissionDenied, Refused
 from lictor.registry.model import records as r
 from lictor.registry.model.acl import NodeIdentity, ServiceIdentity
-from lictor.registry.model.commands.acl import (
-    BootstrapACL,
-    DeleteAuthMethod,
-    DeleteBindingRule,
-    DeletePolicy,
-    DeleteRole,
-    DeleteToken,
-    ExpireTokens,
-    InitializeACL,
-    SetAuthMethod,
-    SetBindingRule,
-    SetPolicy,
-    SetRole,
-    SetToken,
-)
 from lictor.registry.model.commands.base import SERVER, Origin
-from lictor.registry.model.commands.ca import (
-    InstallIntermediate,
-    PruneRoot,
-    SetAuthority,
-    SetTrustDomains,
-    TakeSerial,
-    TrustRoots,
-)
 from lictor.registry.model.commands.catalog import (
     DeregisterEntity,
     RegisterEntity,
-    UpdateCoordinates,
 )
 from lictor.registry.model.commands.cluster import (
-    AbandonRestore,
-    BeginRestore,
-    CompleteRestore,
-    ReapTombstones,
-    RecordSeeds,
     SetAutopilot,
-    StageRestore,
-)
-from lictor.registry.model.commands.federation import (
-    ApplyChanges,
-    CopyPolicies,
-    CopyRoles,
-    CopyTokens,
-    ImportRecords,
-    InitializeIdentity,
-    PrepareACLs,
-    SetPrimary,
-    SetTokenVersion,
-    StageChanges,
-    StopReplication,
 )
 from lictor.registry.model.commands.history import (
     PurgeEntry,
     PurgeHistory,
-    RecordAudit,
     RollBackKeys,
-    SetFairRetention,
-    SetRetention,
-)
-from lictor.registry.model.commands.hosts import (
-    AdoptHosts,
-    ConfirmHostKey,
-    DeleteInvitations,
-    EnrollHost,
-    RecordAbsences,
-    RemoveHost,
-    ReplaceHostKey,
-    SetHostStatuses,
-    SetHostTrust,
-    SetInvitation,
 )
 from lictor.registry.model.commands.kv import (
     CompareAndDeleteKey,
@@ -109,29 +51,12 @@ from lictor.registry.model.commands.log_entry import AnyCommand
 from lictor.registry.model.commands.mesh import (
     DeleteConfigEntry,
     DeleteIntention,
-    EnableEntryVirtualIPs,
     Ends,
-    RecordFlows,
     ReplaceIntention,
     SetConfigEntry,
     SetIntention,
     SetManualVirtualIPs,
     SetServiceIntentions,
-)
-from lictor.registry.model.commands.migration import (
-    ApplyConsulChanges,
-    BeginCutover,
-    CompleteCutover,
-    FailCutover,
-    HaltMigration,
-    MirrorNode,
-    ReleaseNodes,
-    SetMigrationAccess,
-    SetMigrationPhase,
-    SetMigrationStale,
-    SetNodeOwner,
-    StageCutover,
-    UpdateCutover,
 )
 from lictor.registry.model.commands.prepared_queries import DeleteQuery, SetQuery
 from lictor.registry.model.commands.sessions import CreateSession, DestroySession
@@ -427,32 +352,7 @@ GENERATORS = {
     ),
 }  # fmt: skip
 
-MANAGEMENT_ONLY = {
-    # the leader's own routines
-    UpdateCoordinates, RecordFlows, SetRetention, SetFairRetention,
-    RecordAudit, TakeSerial,
-    SetAuthority, PruneRoot, TrustRoots, SetTrustDomains, InstallIntermediate,
-    EnableEntryVirtualIPs, RecordSeeds, ReapTombstones,
-    # replication
-    InitializeIdentity, StageChanges, ApplyChanges, StopReplication, SetPrimary,
-    ImportRecords, PrepareACLs, SetTokenVersion,
-    # hosts
-    AdoptHosts, SetHostTrust, SetInvitation, DeleteInvitations, EnrollHost,
-    ReplaceHostKey, ConfirmHostKey, SetHostStatuses, RecordAbsences, RemoveHost,
-    # a migration from Consul
-    MirrorNode, SetNodeOwner, ReleaseNodes,
-    HaltMigration,
-    SetMigrationStale,
-    SetMigrationPhase, SetMigrationAccess,
-    ApplyConsulChanges,
-    BeginCutover, FailCutover, StageCutover, CompleteCutover, UpdateCutover,
-    # restores
-    BeginRestore, StageRestore, CompleteRestore, AbandonRestore,
-    # ACLs
-    InitializeACL, BootstrapACL, SetToken, DeleteToken, ExpireTokens, SetPolicy,
-    DeletePolicy, SetRole, DeleteRole, CopyPolicies, CopyRoles, CopyTokens,
-    SetAuthMethod, DeleteAuthMethod, SetBindingRule, DeleteBindingRule,
-}  # fmt: skip
+MANAGEMENT_ONLY = set(get_args(AnyCommand)) - GENERATORS.keys()
 """Commands without a generator: they need ``acl:write``, which can grant itself everything."""
 
 SETUP = (
@@ -620,13 +520,13 @@ class Change:
 # -- the property ----------------------------------------------------------------------------------
 
 
-def test_every_command_and_step_has_a_generator_or_is_for_management_only():
-    assert set(GENERATORS) | MANAGEMENT_ONLY == set(get_args(AnyCommand))
+def test_every_step_of_a_transaction_has_a_generator():
     assert set(STEPS) == set(get_args(Operation))
 
 
 @pytest.mark.parametrize("kind", sorted(MANAGEMENT_ONLY, key=lambda kind: kind.__name__))
 def test_the_other_commands_need_acl_write(kind):
+    """If a new command fails here, give it a row in ``GENERATORS``."""
     everything_else = compile_rights((Grant("p", 'acl = "read"'),), "allow")
     command = kind(**dict.fromkeys(kind.__struct_fields__))
     with pytest.raises(PermissionDenied):
