@@ -1,12 +1,14 @@
 """The catalog mirror against a model of Consul: ownership, swaps and failures."""
 
 import asyncio
+from functools import partial
 from random import Random
 
 import pytest
 from msgspec.structs import replace
 from support.catalog import check, node, service, session, uid
-from support.catalog_mirror import ALIVE, FAILED, LEAVING, LEFT, Leader
+from support.catalog_mirror import Leader
+from support.fake_consul import ALIVE, FAILED, LEAVING, LEFT
 from support.scenarios import in_world, run_by
 
 from lictor.connect.records import Locality
@@ -150,7 +152,7 @@ async def test_a_token_that_lacked_its_rights_for_one_read_removes_nothing(leade
             changes.pop(0)
             leader.old.set_management(is_granted=not changes)
 
-    leader.old.before_request = change_token
+    leader.old.before = {path: partial(change_token, path) for path in changes}
     leader.old.register("host", service("db"), id=ID)
     await leader.settle()
     assert not changes
@@ -268,14 +270,13 @@ async def test_a_returned_host_whose_join_consul_has_missed_gets_its_liveness(le
 @mirrored
 async def test_catching_up_reads_only_the_nodes_that_have_changed(leader):
     await host_in_consul(leader)
-    paths = []
-    leader.old.before_request = paths.append
+    leader.old.requests.clear()
     leader.old.register("theirs")
     leader.new.register("ours")
     await leader.mirror.catch_up()
     assert leader.new.has("theirs")
     assert leader.old.has("ours")
-    assert "internal/ui/node/host" not in paths
+    assert "internal/ui/node/host" not in leader.old.requests
 
 
 @pytest.mark.parametrize("is_contested", [False, True])

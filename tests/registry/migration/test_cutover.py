@@ -8,7 +8,8 @@ import pytest
 from msgspec.structs import replace
 from support.catalog import SECOND, check, node, service, uid
 from support.consul_snapshots import read, record
-from support.cutover import HEAD_START, LATENCY, Leader, lock
+from support.cutover import HEAD_START, Leader
+from support.fake_consul import ALIVE, FAILED, LATENCY, LEFT, lock
 from support.scenarios import in_world
 
 from lictor.registry.config_entries.validation import read_entry
@@ -51,24 +52,20 @@ def amend(leader, **fields):
 
 
 def start_with_a_key(leader, *, age=60, **fields):
-    leader.consul.commit(SetKey("from before the start", b""))
-    fingerprint = Fingerprint(key_index=leader.consul.log.index)
+    leader.old.commit(SetKey("from before the start", b""))
+    fingerprint = Fingerprint(key_index=leader.old.index)
     started_at = int((leader.clock.wall() - age) * SECOND)
     amend(leader, fingerprint=fingerprint, started_at=started_at, **fields)
-
-
-def client(name, status):
-    return {"Name": name, "Addr": "", "Status": status, "Tags": {"role": "node"}}
 
 
 @in_world()
 async def test_keys_locks_and_sessions_arrive_with_their_indexes(world):
     async with Leader(world) as leader:
-        consul = leader.consul
+        consul = leader.old
         consul.commit(*(SetKey(f"k/{n}", b"v" * (n % 3), 2**64 - 1) for n in range(2100)))
         consul.lock("job", 1, ttl="10s")
         assert not await leader.finish()
-        theirs, ours = consul.log.state, State.restored(leader.log.frames())
+        theirs, ours = consul.state, State.restored(leader.log.frames())
         assert ours.kv.rows == theirs.kv.rows
         assert ours.sessions.rows[uid(1)].create_index == theirs.sessions.rows[uid(1)].create_index
         assert not ours.staged_sessions.rows
@@ -82,12 +79,12 @@ async def test_keys_locks_and_sessions_arrive_with_their_indexes(world):
 @in_world()
 async def test_no_index_goes_back(world, *, consul_index):
     async with Leader(world) as leader:
-        leader.consul.log.index = consul_index
-        leader.consul.commit(SetKey("a/1", b""), SetKey("a/2", b""), DeleteKey("a/2"))
+        leader.old.index = consul_index
+        leader.old.commit(SetKey("a/1", b""), SetKey("a/2", b""), DeleteKey("a/2"))
         assert not await leader.finish()
         questions = [ReadKey("a/1"), ReadKey("a/2"), ListKeys("a/"), ListSessions()]
         indexes = [leader.log.answers.get(each).index for each in questions]
-        assert min(indexes) > leader.consul.log.index
+        assert min(indexes) > leader.old.index
         leader.commit(SetKey("a/1", b"new"))
         assert leader.state.kv.rows["a/1"].modify_index > max(indexes)
 
@@ -95,7 +92,7 @@ async def test_no_index_goes_back(world, *, consul_index):
 @in_world()
 async def test_the_history_begins_at_the_switch(world):
     async with Leader(world) as leader:
-        leader.consul.commit(SetKey("a", b"old"))
+        leader.old.commit(SetKey("a", b"old"))
         before = leader.state.index
         assert not await leader.finish()
         switched = leader.state.index
@@ -115,7 +112,7 @@ async def test_the_history_begins_at_the_switch(world):
 @in_world()
 async def test_a_new_leader_resumes_from_any_step_and_loses_no_write(world, *, steps):
     async with Leader(world) as leader:
-        consul = leader.consul
+        consul = leader.old
         consul.lock("job", 1)
 
         async def forward_writes():
@@ -132,7 +129,7 @@ async def test_a_new_leader_resumes_from_any_step_and_loses_no_write(world, *, s
         await leader.elect()
         await writer
         assert leader.migration.phase == "finished"
-        assert leader.state.kv.rows == consul.log.state.kv.rows
+        assert leader.state.kv.rows == consul.state.kv.rows
         assert not leader.can_lock("job")
 
 
@@ -141,7 +138,7 @@ async def test_a_new_leader_resumes_from_any_step_and_loses_no_write(world, *, s
 @in_world()
 async def test_a_lock_delay_lasts_as_long_as_in_consul(world, *, behavior, ends_while_held):
     async with Leader(world) as leader:
-        consul, end = leader.consul, DestroySession(uid(1))
+        consul, end = leader.old, DestroySession(uid(1))
         consul.commit(SetKey("free", b""), SetKey("/refused in a probe", b""))
         consul.lock("job", 1, behavior=behavior, lock_delay=20 * SECOND)
         if ends_while_held:
@@ -161,10 +158,10 @@ async def test_a_lock_delay_lasts_as_long_as_in_consul(world, *, behavior, ends_
 @in_world()
 async def test_without_consul_a_lock_delay_lasts_as_long_as_one_can(world):
     async with Leader(world) as leader:
-        leader.consul.lock("job", 1)
-        leader.consul.commit(DestroySession(uid(1)), SetKey("job", b"resets the lock index"))
+        leader.old.lock("job", 1)
+        leader.old.commit(DestroySession(uid(1)), SetKey("job", b"resets the lock index"))
         assert not await leader.finish()
-        leader.consul.is_down = True
+        leader.old.is_down = True
         await leader.clock.sleep(59)
         assert not leader.can_lock("job")
         await leader.clock.sleep(2)
@@ -175,7 +172,7 @@ async def test_without_consul_a_lock_delay_lasts_as_long_as_one_can(world):
 @in_world()
 async def test_a_session_whose_host_has_just_died_ends_with_its_lock_delay(world):
     async with Leader(world) as leader:
-        leader.consul.lock("job", 1)
+        leader.old.lock("job", 1)
         leader.commit(DeregisterEntity("host", check_id="serfHealth"))
         assert not await leader.finish()
         assert not leader.state.sessions.rows
@@ -186,7 +183,7 @@ async def test_a_session_whose_host_has_just_died_ends_with_its_lock_delay(world
 @in_world()
 async def test_direct_writes_that_do_not_stop_fail_the_attempt_and_leave_no_copy(world):
     async with Leader(world) as leader:
-        consul, numbers = leader.consul, count()
+        consul, numbers = leader.old, count()
         consul.lock("job", 1)
         consul.after_snapshot = lambda: consul.commit(SetKey("busy", b"%d" % next(numbers)))
         assert "busy" in await leader.finish(force=True)
@@ -196,7 +193,7 @@ async def test_direct_writes_that_do_not_stop_fail_the_attempt_and_leave_no_copy
         assert not leader.state.staged_sessions.rows
         consul.after_snapshot = lambda: None
         assert not await leader.finish()
-        assert leader.state.kv.rows == consul.log.state.kv.rows
+        assert leader.state.kv.rows == consul.state.kv.rows
 
 
 @in_world()
@@ -237,8 +234,8 @@ async def test_writes_are_held_until_the_outcome_of_the_switch_is_known(world, *
 async def test_an_abort_during_the_hold_prevents_the_switch(world):
     async with Leader(world) as leader:
         abort = SetMigrationPhase(leader.id, "aborting")
-        leader.consul.lock("job", 1)
-        leader.consul.after_snapshot = lambda: leader.is_holding and leader.commit(abort)
+        leader.old.lock("job", 1)
+        leader.old.after_snapshot = lambda: leader.is_holding and leader.commit(abort)
         await leader.begin()
         await leader.clock.sleep(5)
         await leader.cutover.discard()
@@ -250,8 +247,8 @@ async def test_an_abort_during_the_hold_prevents_the_switch(world):
 @in_world()
 async def test_a_host_that_swaps_back_during_the_hold_prevents_the_switch(world):
     async with Leader(world) as leader:
-        consul = leader.consul
-        consul.after_snapshot = lambda: leader.is_holding and consul.members.append(client("c1", 1))
+        consul = leader.old
+        consul.after_snapshot = lambda: leader.is_holding and consul.members.update(c1=ALIVE)
         assert "c1" in await leader.finish(force=True)
         with pytest.raises(Refused, match="c1"):
             await leader.begin(force=True)
@@ -260,7 +257,7 @@ async def test_a_host_that_swaps_back_during_the_hold_prevents_the_switch(world)
 @in_world()
 async def test_an_empty_list_of_members_does_not_count_as_moved_hosts(world):
     async with Leader(world) as leader:
-        leader.consul.members.clear()
+        leader.old.members.clear()
         with pytest.raises(Refused, match="token"):
             await leader.begin(force=True)
 
@@ -268,19 +265,19 @@ async def test_an_empty_list_of_members_does_not_count_as_moved_hosts(world):
 @in_world()
 async def test_a_damaged_snapshot_fails_the_attempt(world):
     async with Leader(world) as leader:
-        whole = leader.consul.archive()
-        leader.consul.archive = lambda: whole[:-20]
+        whole = leader.old.archive()
+        leader.old.archive = lambda: whole[:-20]
         assert "snapshot" in await leader.finish(force=True)
 
 
 LEFT_BEHIND = {
-    "crashed": lambda it: it.consul.members.append(client("crashed", 4)),
-    "backup": lambda it: it.consul.lock("job", 1, on="old", name="backup"),
+    "crashed": lambda it: it.old.members.update(crashed=FAILED),
+    "backup": lambda it: it.old.lock("job", 1, on="old", name="backup"),
     "exporter": lambda it: it.commit(RegisterEntity(node("old"), service("exporter"))),
     "differs": lambda it: it.differences.append("differs"),
     "lost": lambda it: it.report("losses", "lost"),
-    "huge": lambda it: it.consul.records.append(raw_key("huge", bytes(MAX_KEY_BYTES))),
-    "latin": lambda it: it.consul.records.append(raw_key(b"latin\xe9")),
+    "huge": lambda it: it.old.records.append(raw_key("huge", bytes(MAX_KEY_BYTES))),
+    "latin": lambda it: it.old.records.append(raw_key(b"latin\xe9")),
 }
 
 
@@ -288,7 +285,7 @@ LEFT_BEHIND = {
 @in_world()
 async def test_what_would_be_left_behind_is_named_and_needs_force(world, *, name):
     async with Leader(world) as leader:
-        leader.consul.members.append(client("departed", 3))
+        leader.old.members.update(departed=LEFT)
         LEFT_BEHIND[name](leader)
         failure = await leader.finish()
         assert name in failure
@@ -300,8 +297,8 @@ async def test_what_would_be_left_behind_is_named_and_needs_force(world, *, name
 @in_world()
 async def test_a_key_that_is_not_utf_8_displaces_no_other(world):
     async with Leader(world) as leader:
-        leader.consul.records += [raw_key(b"a\x80"), raw_key(b"b\x80"), raw_key(b"b\x81", b"2nd")]
-        leader.consul.commit(SetKey("a\ufffd", b"valid"))
+        leader.old.records += [raw_key(b"a\x80"), raw_key(b"b\x80"), raw_key(b"b\x81", b"2nd")]
+        leader.old.commit(SetKey("a\ufffd", b"valid"))
         assert not await leader.finish(force=True)
         values = {key: entry.value for key, entry in leader.state.kv.rows.items()}
         assert values == {"a\ufffd": b"valid", "b\ufffd": b"raw"}
@@ -310,15 +307,15 @@ async def test_a_key_that_is_not_utf_8_displaces_no_other(world):
 @in_world()
 async def test_the_copy_counts_against_the_quota_and_its_removal_does_not(world):
     leader = Leader(world)
-    leader.consul.commit(SetKey("a", bytes(5000)))
-    keys = tuple(leader.consul.log.state.kv.rows.values())
+    leader.old.commit(SetKey("a", bytes(5000)))
+    keys = tuple(leader.old.state.kv.rows.values())
     [growth] = growth_of(leader.state, StageCutover(leader.id, keys=keys))
     assert growth.size_bytes > 5000
     assert not growth_of(leader.state, StageCutover(leader.id, deleted_keys=("a",)))
 
 
 async def finish_with_locks_and_tokens(leader):
-    consul = leader.consul
+    consul = leader.old
     consul.commit(SetKey("plain", b""))
     consul.lock("released", 1)
     consul.lock("deleted", 2, behavior="delete")
@@ -333,8 +330,8 @@ async def test_what_ends_by_itself_is_not_reported_and_the_credentials_are_erase
     monkeypatch.setattr(monitor, "WATCH_TIME", 200)
     async with Leader(world) as leader:
         await finish_with_locks_and_tokens(leader)
-        leader.consul.commit(DestroySession(uid(1)), DestroySession(uid(2)))
-        leader.consul.records.pop()
+        leader.old.commit(DestroySession(uid(1)), DestroySession(uid(2)))
+        leader.old.records.pop()
         await leader.clock.sleep(190)
         await leader.elect()
         assert not leader.migration.has_ended
@@ -354,7 +351,7 @@ LATE = {
     "intention": lambda it: it.records.append(
         record(16, {"Key": "connect-intentions", "Value": 99})
     ),
-    "returned": lambda it: it.members.append(client("returned", 1)),
+    "returned": lambda it: it.members.update(returned=ALIVE),
 }
 
 
@@ -363,9 +360,9 @@ LATE = {
 async def test_a_use_of_consul_after_the_switch_is_reported_by_every_leader(world, *, name):
     async with Leader(world) as leader:
         await finish_with_locks_and_tokens(leader)
-        LATE[name](leader.consul)
+        LATE[name](leader.old)
         await leader.clock.sleep(SCAN_INTERVAL + 5)
-        leader.consul.is_down = True
+        leader.old.is_down = True
         await leader.elect()
         await leader.clock.sleep(1)
         assert name in leader.problems["cutover"][0]
@@ -374,7 +371,7 @@ async def test_a_use_of_consul_after_the_switch_is_reported_by_every_leader(worl
 @in_world()
 async def test_a_session_that_is_still_renewed_in_consul_is_reported(world):
     async with Leader(world) as leader:
-        leader.consul.lock("job", 1, ttl="15s")
+        leader.old.lock("job", 1, ttl="15s")
         assert not await leader.finish()
         await leader.clock.sleep(SCAN_INTERVAL + 5)
         assert not leader.problems
@@ -386,7 +383,7 @@ async def test_a_session_that_is_still_renewed_in_consul_is_reported(world):
 async def test_the_findings_are_bounded(world):
     async with Leader(world) as leader:
         assert not await leader.finish()
-        leader.consul.commit(*(SetKey(f"k{n}", b"") for n in range(2 * MAX_FINDINGS)))
+        leader.old.commit(*(SetKey(f"k{n}", b"") for n in range(2 * MAX_FINDINGS)))
         await leader.clock.sleep(10)
         assert len(leader.migration.cutover.findings) == MAX_FINDINGS
 
@@ -400,11 +397,11 @@ async def test_the_lock_delay_of_a_key_that_no_snapshot_names_goes_on(world, *, 
         return leader.can_lock(key)
 
     async with Leader(world) as leader:
-        consul = leader.consul
+        consul = leader.old
         start_with_a_key(leader)
         consul.lock("a/job", 1, lock_delay=20 * SECOND)
         consul.commit(SetKey("old", b""), DestroySession(uid(1)), DeleteTree("a/"))
-        consul.log.state.kv.forget(consul.log.index)
+        consul.state.kv.forget(consul.index)
         consul.records.append(tombstone("a/"))
         assert not await leader.finish()
         assert not leader.migration.cutover.delayed
@@ -429,7 +426,7 @@ async def test_consul_is_asked_only_about_keys_under_a_deleted_prefix(world, *, 
     deleted = ["a/j", "long" * 10_000, *(f"jobs/{n}/{'x' * 100}" for n in range(others))]
     async with Leader(world) as leader:
         start_with_a_key(leader)
-        leader.consul.records += map(tombstone, [*deleted, "bé".encode()[:-1]])
+        leader.old.records += map(tombstone, [*deleted, "bé".encode()[:-1]])
         assert not await leader.finish()
         delays = UnlistedDelays(leader)
         assert all(delays.unchecked(lock(f"{key}ob", 99)) for key in [*deleted, "bé"])
@@ -442,11 +439,11 @@ async def test_consul_is_asked_only_about_keys_under_a_deleted_prefix(world, *, 
 @in_world()
 async def test_a_lock_delay_outlasts_a_delete_of_all_keys(world, *, then, is_down, seconds):
     async with Leader(world) as leader:
-        consul = leader.consul
+        consul = leader.old
         start_with_a_key(leader)
         consul.lock("job", 1, lock_delay=20 * SECOND)
         consul.commit(DestroySession(uid(1)), DeleteTree(""), SetKey("later", b""))
-        consul.log.state.kv.forget(consul.log.index)
+        consul.state.kv.forget(consul.index)
         if then:  # the start, or a resync, follows the delete
             start_with_a_key(leader, **then)
         assert not await leader.finish()
@@ -472,7 +469,7 @@ UNREPLICATED = {
 @in_world()
 async def test_an_unreplicated_record_needs_force_unless_it_was_accepted(world, *, name, force):
     async with Leader(world) as leader:
-        leader.consul.records.append(UNREPLICATED[name])
+        leader.old.records.append(UNREPLICATED[name])
         assert name in await leader.finish()
         if not force:
             amend(leader, known_losses=digests(read(UNREPLICATED[name])[0]))

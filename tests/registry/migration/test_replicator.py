@@ -8,7 +8,8 @@ import pytest
 from msgspec.structs import replace
 from support import consul_snapshots, host_records
 from support.catalog import uid
-from support.consul_records import CLUSTER_ID, OWN, Following
+from support.consul_records import Following
+from support.fake_consul import CLUSTER_ID, OWN
 from support.scenarios import in_world
 
 from lictor.client.http.keep_alive import Response
