@@ -1,7 +1,7 @@
 """Who may see and do what, beside a real Consul: every endpoint, asked by many kinds of tokens.
 
 The status and every text in the response are compared, not its form, which other tests cover. In
-the gate each request is asked at a server by a third of the tokens, in turn; ``make soak`` asks it
+the gate each request is asked at a server by a third of the tokens, in turn; a long run asks it
 by all, also at client agents and where what no rule speaks of is allowed.
 """
 
@@ -34,7 +34,7 @@ from support.error_wording import gist, without_wording
 from support.newer_fields import as_in_1_8
 from support.polling import attempts, wait_for
 from support.processes import Agent, Response
-from support.soak import SOAK
+from support.soak import ALL_CASES
 
 from lictor.registry.http.routing.datacenter import RPC_ERROR_PREFIX
 
@@ -43,8 +43,11 @@ pytestmark = [
     pytest.mark.needs_consul,
 ]
 
-THIRDS = 1 if SOAK else 3
-SETUPS = [("deny", False), *([("deny", True), ("allow", False), ("allow", True)] if SOAK else [])]
+THIRDS = 1 if ALL_CASES else 3
+SETUPS = [
+    ("deny", False),
+    *([("deny", True), ("allow", False), ("allow", True)] if ALL_CASES else []),
+]
 """The default policy, and whether a client agent is asked."""
 
 ENCRYPT = "-encrypt=3lg9DxVfKNzI8O+IQ5Ek+Q=="

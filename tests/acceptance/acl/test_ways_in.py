@@ -18,7 +18,7 @@ from support.mesh.raw_http import Sent, ask, report
 from support.polling import wait_for
 from support.processes import free_port
 from support.sidecars import ALWAYS_PASSING, Sidecar, application
-from support.soak import SOAK, sample
+from support.soak import ALL_CASES, SOAK, sample
 
 from lictor.connect.intentions.permissions import JOINED_HEADERS
 
@@ -80,11 +80,11 @@ class Ways:
         forwarding = {"HeaderName": "X-User"}
         agent.put("/v1/config", ISSUER.entry(Forwarding=forwarding, Locations=locations))
         self.ports = {name: self._register(name, app) for name in ("builtin", "envoy")}
-        self.gateways = {"api": free_port()} | ({"ingress": free_port()} if SOAK else {})
+        self.gateways = {"api": free_port()} | ({"ingress": free_port()} if ALL_CASES else {})
         listener = {"Port": self.gateways["api"], "Protocol": "http"}
         other = listener | {"Name": "other", "Hostname": "*.other"}
         self.write("api-gateway", "api", Listeners=[listener | {"Name": "http"}, other])
-        if SOAK:
+        if ALL_CASES:
             services = [{"Name": "db", "Hosts": ["db.test"]}]
             listener |= {"Port": self.gateways["ingress"], "Services": services}
             self.write("ingress-gateway", "ingress", Listeners=[listener])

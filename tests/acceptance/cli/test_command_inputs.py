@@ -1,7 +1,7 @@
 """Every command against bad responses, bad flags, bad files and an unwritable stdout.
 
 The gate tries every command, flag and string of a response. Of the bad inputs that commands handle
-alike, each command gets a different sample; ``make soak`` tries them all.
+alike, each command gets a different sample; ``make release-check`` tries them all.
 """
 
 import errno
@@ -26,7 +26,7 @@ from support import processes
 from support.host_records import adoption_body
 from support.polling import wait_for
 from support.processes import MESH
-from support.soak import SOAK, sample
+from support.soak import ALL_CASES, SOAK, sample
 
 from lictor.cli import main
 from lictor.cli.api import sessions
@@ -501,7 +501,7 @@ def test_bad_answers(recorded, check, line):
         bodies = sample(MISSHAPEN, 4, offset + number)
         body = response.partition(b"\r\n\r\n")[2]
         if body.startswith((b"{", b"[")) and (
-            SOAK or words[0] not in {"lock", "exec", "debug", "watch"}
+            ALL_CASES or words[0] not in {"lock", "exec", "debug", "watch"}
         ):
             value = json.loads(body)
             changed = [*variants(value, poisoned), *variants(value, lambda _: WRONG_VALUES)]
@@ -517,7 +517,7 @@ def test_bad_flags_and_arguments(recorded, check, line):
     end = next((at for at in range(len(name), len(words)) if words[at][0] != "-"), len(words))
     flags = [one.word for one in ALL[name].flags if not one.http or line == "kv export"]
     waits = {"wait", "wait-repl", "duration", "interval"}
-    for value in BAD_VALUES[: None if SOAK else 2]:
+    for value in BAD_VALUES[: None if ALL_CASES else 2]:
         lines = [[*words[:at], value, *words[at + 1 :]] for at in range(end, len(words))]
         lines += [
             [*words[:end], f"-{flag}={value}", *words[end:]]

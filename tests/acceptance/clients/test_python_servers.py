@@ -1,6 +1,6 @@
 """The recipes of the manual under real servers: from the small wheel, with the page's ACL rules.
 
-``make soak`` runs every row of the table.
+``make release-check`` runs every row of the table.
 """
 
 import json
@@ -22,7 +22,7 @@ import requests
 from support import processes, wheels
 from support.markdown import ROOT, blocks
 from support.polling import attempts, wait_for
-from support.soak import SOAK
+from support.soak import ALL_CASES
 from support.source_archive import without_links
 
 from lictor.client import Client, ClientError
@@ -69,7 +69,7 @@ SERVERS = {
 SAMPLE = ("gunicorn", "gevent, preloaded", "uwsgi")
 ROWS = [
     pytest.param(*SERVERS[name], id=name, marks=[pytest.mark.needs_uwsgi] * ("uwsgi" in name))
-    for name in (SERVERS if SOAK else SAMPLE)
+    for name in (SERVERS if ALL_CASES else SAMPLE)
 ]
 
 CELERY_CONFIG = """

@@ -11,7 +11,6 @@ import psutil
 import pytest
 from support.polling import eventually
 from support.processes import MESH, new_agent
-from support.soak import SOAK
 
 from lictor.client import AsyncClient
 from lictor.connect.client import MeshTransport, join, serve_asgi
@@ -151,7 +150,7 @@ async def test_workers_end_when_their_parent_is_killed(agent, module, http):
         await client.agent.deregister(*agent.get("/v1/agent/services"))
 
 
-@pytest.mark.parametrize("load", [False, True] if SOAK else [False])
+@pytest.mark.parametrize("load", [False, pytest.param(True, marks=pytest.mark.release)])
 async def test_workers_are_recycled(agent, module, http, load):
     options = {"workers": 2 if load else 1, "lifespan": "off", "limit_max_requests": 1 + 99 * load}
     async with join("api", agent.url) as mesh:
@@ -165,17 +164,16 @@ async def test_workers_are_recycled(agent, module, http, load):
         await eventually(lambda: has_ended(first), within=PATIENCE)
 
 
-if SOAK:  # the short form is in tests/connect/client/test_asgi.py
-
-    @pytest.mark.parametrize("workers", [0, 2])
-    async def test_a_graceful_stop_fails_no_request(agent, module, http, workers):
-        async with AsyncExitStack() as stack:
-            await stack.enter_async_context(program(agent, module, 0))
-            await new_pid(http)
-            seen = await stack.enter_async_context(busy(http))
-            for number in (signal.SIGINT, signal.SIGTERM) * 3:
-                async with program(agent, module, workers) as process:
-                    seen.clear()
-                    await eventually(lambda: len(seen) > 1, within=PATIENCE)
-                    os.killpg(process.pid, number)  # as a terminal and systemd do
-                    assert await process.wait() == 0
+@pytest.mark.release  # the short form is in tests/connect/client/test_asgi.py
+@pytest.mark.parametrize("workers", [0, 2])
+async def test_a_graceful_stop_fails_no_request(agent, module, http, workers):
+    async with AsyncExitStack() as stack:
+        await stack.enter_async_context(program(agent, module, 0))
+        await new_pid(http)
+        seen = await stack.enter_async_context(busy(http))
+        for number in (signal.SIGINT, signal.SIGTERM) * 3:
+            async with program(agent, module, workers) as process:
+                seen.clear()
+                await eventually(lambda: len(seen) > 1, within=PATIENCE)
+                os.killpg(process.pid, number)  # as a terminal and systemd do
+                assert await process.wait() == 0

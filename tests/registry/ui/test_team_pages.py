@@ -15,7 +15,7 @@ from support.browser import HOSTILE, new_tab
 from support.polling import wait_for
 from support.processes import lictor
 from support.reverse_proxy import reverse_proxy
-from support.soak import SOAK, sample
+from support.soak import ALL_CASES, sample
 
 pytestmark = [pytest.mark.acceptance, pytest.mark.slow, pytest.mark.needs_browser]
 
@@ -105,7 +105,7 @@ def proxy(api):
 
 def look_at(tab, name):
     """Accessibility, both themes and a narrow screen; that is slow, so only in a long run."""
-    if SOAK:
+    if ALL_CASES:
         tab.audit(name)
 
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from support.polling import eventually
 from support.simulated_cluster import FEW, SimulatedCluster, simulated
-from support.soak import SOAK
+from support.soak import ALL_CASES, SOAK
 
 from lictor.registry.cluster import tags
 from lictor.registry.rpc.codec import result_of
@@ -165,7 +165,7 @@ async def test_an_old_server_is_kept_out_of_a_rebuilt_cluster(old, world, versio
 
 
 @pytest.mark.parametrize(
-    ("size", "outage"), [(1, 0), (1, 40), (3, 0), (3, 40)] if SOAK else [(1, 40), (3, 0)]
+    ("size", "outage"), [(1, 0), (1, 40), (3, 0), (3, 40)] if ALL_CASES else [(1, 40), (3, 0)]
 )
 @simulated()
 async def test_clients_follow_servers_that_were_rebuilt_in_place(cluster, world, size, outage):

@@ -4,7 +4,7 @@ import pytest
 from support.doctor_faults import FAULTS, checks, quiet, until_healthy, until_named
 from support.site.base import on_site
 from support.site.simulated import SimulatedSite
-from support.soak import SOAK
+from support.soak import ALL_CASES
 
 from lictor.raft.simulation.world import World
 
@@ -34,7 +34,7 @@ def own_site():
         site.run(site.cluster.close())
 
 
-@pytest.mark.parametrize("name", FAULTS if SOAK else CHEAP)
+@pytest.mark.parametrize("name", FAULTS if ALL_CASES else CHEAP)
 @on_site
 async def test_a_fault_is_named_until_it_is_repaired(own_site, name):
     async with FAULTS[name](own_site) as (code, *words):

@@ -9,7 +9,7 @@ from support.managed import Managed
 from support.polling import eventually
 from support.simulated_cluster import DAY, WRITTEN, simulated
 from support.simulated_rotation import RotateCommand
-from support.soak import SOAK, sample
+from support.soak import ALL_CASES, sample
 
 from lictor.registry.hosts import rotation
 from lictor.registry.state.commands.hosts.lookup import trust_of
@@ -219,7 +219,7 @@ async def test_the_leader_renews_the_root_although_a_host_is_gone(cluster, form)
 
 
 @pytest.mark.parametrize(
-    ("servers", "everywhere"), [(1, True), (1, False), *[(3, True), (3, False)] * SOAK]
+    ("servers", "everywhere"), [(1, True), (1, False), *[(3, True), (3, False)] * ALL_CASES]
 )
 @simulated()
 async def test_a_rotation_by_wrong_clocks_leaves_a_working_cluster(
