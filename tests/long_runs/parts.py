@@ -25,7 +25,7 @@ RELEASE_CHECK = [
     Part("rotations", 420, "-m soak.rotations", "envoy"),
     Part("chain", 240, "-m soak.chain --restarts 2 --replacements 1", "envoy nginx redis gunicorn"),
     Part("first-calls", 90, "-m soak.first_calls --jobs 6", "envoy"),
-    Part("jobs", 400, "-m soak.jobs --jobs 3000", "envoy"),
+    Part("jobs", 540, "-m soak.jobs --jobs 6000", "envoy"),
     Part("sidecars", 120, "-m soak.sidecars"),
     Part("worst-inputs", 360, "-m bench.worst_inputs"),
     Part("worst-wire", 60, "-m bench.worst_wire"),

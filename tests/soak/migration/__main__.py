@@ -150,6 +150,7 @@ class Story:
         with self.journal.outage(host.name):
             if side == "lictor":
                 self.fleet.swap(host)
+                until(f"the copy of {host.name} in Consul", lambda: self._is_mirrored(host))
             else:
                 host.leave("lictor")
                 self.workload.forget_catalog_indexes(host)
@@ -159,6 +160,11 @@ class Story:
                 self.fleet.start_sidecar(host, side)
             self.workload.settle()
         self.journal.say(f"{host.name} moved to {side} in {self.journal.now() - began:.1f} s")
+
+    def _is_mirrored(self, host):
+        """A leaving Consul agent can register its services again. Those last until it is pruned."""
+        instances = self.fleet.leader("consul").get(f"/v1/catalog/service/app-{host.name}")
+        return any("lictor-mirror" in (each["ServiceMeta"] or ()) for each in instances or ())
 
     def _holder(self, host):
         return (host.get("/v1/kv/long/.lock") or [{}])[0].get("Session")
