@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 from support import processes
+from support.agent_pair import wait_for_own_metadata
 from support.process_cluster import ProcessCluster
 from support.processes import MESH, Agent, new_agent
 
@@ -48,6 +49,7 @@ def consul_agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Agent]:
     """A real Consul, running, shared by the tests of one worker."""
     agent = processes.consul(tmp_path_factory.mktemp("consul"), name="node-under-test")
     agent.start()
+    wait_for_own_metadata(agent)
     yield agent
     agent.stop()
 

@@ -16,11 +16,28 @@ from support.processes import Agent
 AS_OLD_AS_THE_ORACLE = '-hcl=version = "1.8.7"'
 """So that the versions in the answers of both sides are equal."""
 
+FIXED_NODE_ID = "-node-id=77777777-7777-4777-8777-777777777777"
+"""Consul also finds a node by the start of its ID: ``dc1.node.consul`` by one in 256 random IDs."""
+
 
 def knows_itself(agent: Agent) -> bool:
     """Whether the agent's own node is in the catalog as it always will be."""
     (node,) = agent.get("/v1/catalog/nodes")
     return bool(node["TaggedAddresses"] and agent.get(f"/v1/health/node/{OWN_NODE}"))
+
+
+def wait_for_own_metadata(agent: Agent) -> None:
+    """Wait until the catalog has the metadata and the tagged addresses of every agent's node.
+
+    Consul's leader can register a node without them. The next full sync, up to two minutes later,
+    adds them. Call it before the test registers nodes of its own.
+    """
+
+    def is_synced() -> bool:
+        nodes = agent.get("/v1/catalog/nodes")
+        return all(node["Meta"] and node["TaggedAddresses"] for node in nodes)
+
+    wait_for("the nodes' metadata", is_synced, seconds=180)
 
 
 def has_root(agent: Agent) -> bool:
@@ -37,7 +54,12 @@ def running(
     """A new agent with these flags, once it is ``ready``; stopped afterwards."""
     agent = make(directory, name=OWN_NODE, arguments=(AS_OLD_AS_THE_ORACLE, *arguments))
     agent.start()
-    wait_for("a ready agent", lambda: ready(agent), seconds=20)
+    try:
+        wait_for_own_metadata(agent)
+        wait_for("a ready agent", lambda: ready(agent))
+    except BaseException:
+        agent.kill()
+        raise
     yield agent
     if make is processes.consul:
         agent.kill()  # its shutdown is slow, and not under test

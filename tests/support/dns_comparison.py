@@ -60,7 +60,7 @@ def populate(agent: Agent) -> None:
     for body in QUERIES:
         answer = agent.request("POST", "/v1/query", json.dumps(body))
         assert answer.status == 200, answer.text
-    wait_for("the gateway's services", lambda: agent.get("/v1/health/ingress/db"), seconds=10)
+    wait_for("the gateway's services", lambda: agent.get("/v1/health/ingress/db"))
 
 
 def normal(agent: Agent, wire: bytes) -> object:

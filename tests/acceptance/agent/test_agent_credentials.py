@@ -11,7 +11,7 @@ from itertools import count
 import pytest
 import trustme
 from dnslib import DNSRecord
-from support.polling import wait_for
+from support.polling import SECONDS, wait_for
 from support.process_cluster import ProcessCluster
 from support.processes import free_port
 from support.soak import LOAD_PAUSE
@@ -50,7 +50,7 @@ def new_token(agent):
 
 def resolves(agent, name):
     query = DNSRecord.question(f"{name}.service.consul", "A")
-    return bool(DNSRecord.parse(query.send(agent.host, agent.ports.dns, timeout=10)).rr)
+    return bool(DNSRecord.parse(query.send(agent.host, agent.ports.dns, timeout=SECONDS)).rr)
 
 
 def https(agent, authority):

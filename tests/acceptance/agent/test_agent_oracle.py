@@ -17,7 +17,7 @@ import pytest
 from support.error_wording import gist, without_wording
 from support.memory_server import MemoryAgent
 from support.newer_fields import as_in_1_8
-from support.polling import eventually
+from support.polling import SECONDS, eventually
 from support.processes import Agent as Process
 
 from lictor.registry.agent.agent import Agent
@@ -254,7 +254,7 @@ class AgentPair:
             return not _difference(await self.ask("GET", path))
 
         with suppress(AssertionError):  # the next line shows the difference
-            await eventually(same, within=5.0)
+            await eventually(same, within=SECONDS)
         assert not _difference(await self.ask("GET", path)), path
 
     async def ran(self, path: str) -> dict[str, dict[str, tuple[str, str]]]:
@@ -272,11 +272,11 @@ class AgentPair:
             outputs = [output for each in found.values() for _, output in each.values()]
             return found if all(outputs) else {}
 
-        return await eventually(all_ran, within=10.0)
+        return await eventually(all_ran, within=SECONDS)
 
 
 def _members_of(address: tuple[str, int], path: str) -> list[tuple[str, Any]]:
-    connection = http.client.HTTPConnection(*address, timeout=10)
+    connection = http.client.HTTPConnection(*address, timeout=SECONDS)
     try:
         connection.request("GET", path)
         return list(json.load(connection.getresponse()).items())
@@ -291,7 +291,7 @@ def _difference(answers: dict[str, tuple[int, Any]]) -> list[str]:
 
 
 def _ask(address: tuple[str, int], method: str, path: str, body: Any) -> tuple[int, Any]:
-    connection = http.client.HTTPConnection(*address, timeout=10)
+    connection = http.client.HTTPConnection(*address, timeout=SECONDS)
     try:
         connection.request(method, path, None if body is None else json.dumps(body))
         response = connection.getresponse()
@@ -363,7 +363,7 @@ async def _synced_node(address: tuple[str, int], name: str) -> dict[str, Any]:
                 return dict(node)
         return {}
 
-    return await eventually(synced, within=10.0)
+    return await eventually(synced, within=SECONDS)
 
 
 def _clear(address: tuple[str, int]) -> None:

@@ -65,9 +65,8 @@ def test_the_mesh_works_within_seconds_of_each_jump(tmp_path, first):
                 lambda before=before: all(
                     abs(new - old) > 86_400 for new, old in zip(ends(), before, strict=True)
                 ),
-                seconds=10,
             )
-            wait_for("a connection", lambda: sidecars.outcome(local) == b"ping", seconds=10)
+            wait_for("a connection", lambda: sidecars.outcome(local) == b"ping")
         assert "not valid yet" in agent.log()
 
 
@@ -89,5 +88,5 @@ def test_a_client_agent_replaces_a_leaf_from_a_server_that_was_ahead(tmp_path):
         assert report.returncode
         assert "leaf of web" in report.stdout
         set_clock("+0")
-        wait_for("a valid leaf", lambda: leaf() < postdated, seconds=10)
+        wait_for("a valid leaf", lambda: leaf() < postdated)
         assert "leaf of web" not in doctor().stdout

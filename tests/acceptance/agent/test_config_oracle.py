@@ -8,6 +8,7 @@ import urllib.request
 
 import pytest
 from support import consul_server
+from support.polling import SECONDS
 
 from lictor.daemon.host_env import load_on_host
 from lictor.registry.config import InvalidConfig, debug_config
@@ -255,7 +256,7 @@ def test_the_running_configuration_is_shown_as_consul_shows_it(tmp_path):
         consul_server.server(
             tmp_path, key=GOSSIP_KEY, more="performance { raft_multiplier = 1 }\n"
         ) as address,
-        urllib.request.urlopen(f"http://{address}/v1/agent/self", timeout=10) as answer,
+        urllib.request.urlopen(f"http://{address}/v1/agent/self", timeout=SECONDS) as answer,
     ):
         theirs = json.load(answer)["DebugConfig"]
     ours = debug_config(

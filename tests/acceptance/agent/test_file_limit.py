@@ -7,7 +7,7 @@ from contextlib import ExitStack, suppress
 
 import pytest
 from support import processes
-from support.polling import wait_for
+from support.polling import SECONDS, wait_for
 from support.process_cluster import put
 
 pytestmark = [
@@ -34,7 +34,7 @@ def limit(server, soft):
 
 def writer(server, stack):
     """A function that writes keys over one connection, which is open already."""
-    connection = http.client.HTTPConnection(server.address, timeout=10.0)
+    connection = http.client.HTTPConnection(server.address, timeout=SECONDS)
     stack.callback(connection.close)
 
     def write(count):
@@ -66,7 +66,7 @@ def test_connections_leave_descriptors_for_snapshots(server, is_lowered_first):
             hold(stack, port)
         limit(server, 100)
         write(150)
-        wait_for("a snapshot", lambda: snapshots(server), seconds=4.0)
+        wait_for("a snapshot", lambda: snapshots(server))
         assert not is_lowered_first or "snapshot not taken" not in server.log()
     wait_for("a new connection", lambda: put(server, "a", "1"))
 

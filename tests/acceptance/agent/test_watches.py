@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 from support import processes
+from support.agent_pair import wait_for_own_metadata
 from support.differential import OWN_NODE, Masks
 from support.newer_fields import as_in_1_8
 from support.polling import attempts, wait_for
@@ -77,9 +78,7 @@ def lived(agent: Agent, url: str, news: list[list[object]], log: Path) -> list[o
     try:
         found = [until(news, "/key", "null"), until(news, "/service", "[]")]
         wait_for("the script's first run", lambda: log.exists(), seconds=40)
-        # Consul's leader can register the node without its metadata, until the next full sync
-        synced = "/v1/catalog/nodes?node-meta=consul-network-segment:"
-        wait_for("the node's metadata", lambda: agent.request("GET", synced).json(), seconds=180)
+        wait_for_own_metadata(agent)
         agent.put("/v1/kv/w/one", b"1")
         agent.put(
             "/v1/agent/service/register",

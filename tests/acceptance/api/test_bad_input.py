@@ -428,4 +428,4 @@ def test_many_connections_from_one_client_do_not_block_the_agent(lictor_agent):
         except OSError:
             return False
 
-    wait_for("serving again", serves, seconds=10)
+    wait_for("serving again", serves)

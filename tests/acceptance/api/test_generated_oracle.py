@@ -13,7 +13,7 @@ import pytest
 from support.agent_pair import sides
 from support.cases.http_cases_generated import lives, made_up
 from support.differential import Story, differences
-from support.polling import attempts
+from support.polling import SECONDS, attempts
 from support.processes import Agent
 from support.soak import sample
 
@@ -170,7 +170,7 @@ class Watch:
         }
 
     def _read(self, path: str) -> Seen:
-        connection = http.client.HTTPConnection(self._address, timeout=10)
+        connection = http.client.HTTPConnection(self._address, timeout=SECONDS)
         connection.request("GET", path)
         answer = connection.getresponse()
         body = answer.read()
@@ -178,7 +178,7 @@ class Watch:
         return Seen(body, int(answer.headers["X-Consul-Index"]))
 
     def _ask(self, method: str, path: str, body: str | None) -> bytes:
-        connection = http.client.HTTPConnection(self._address, timeout=10)
+        connection = http.client.HTTPConnection(self._address, timeout=SECONDS)
         connection.request(method, path, body)
         answer = connection.getresponse().read()
         connection.close()

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 from support import processes
-from support.agent_pair import has_root
+from support.agent_pair import has_root, wait_for_own_metadata
 from support.cli_output import verdict
 from support.differential import OWN_NODE
 from support.polling import attempts, wait_for
@@ -326,7 +326,8 @@ def both(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Agent, Agen
             agent = make(tmp_path_factory.mktemp("agent"), name=OWN_NODE, arguments=[mesh])
             agents.append(agent)
             agent.start()
-            for _ in attempts("a root", seconds=20):
+            wait_for_own_metadata(agent)
+            for _ in attempts("a root"):
                 if has_root(agent):
                     break
         yield agents[0], agents[1]
@@ -382,7 +383,7 @@ def test_monitor_follows_the_log(both: tuple[Agent, Agent]) -> None:
         assert monitor.stdout is not None
         os.set_blocking(monitor.stdout.fileno(), False)
         seen = b""
-        for _ in attempts("a line of the log", seconds=10, interval=0.2):
+        for _ in attempts("a line of the log", interval=0.2):
             agent.request("PUT", "/v1/agent/reload")
             seen += monitor.stdout.read() or b""
             if re.search(rb"\[INFO\] +agent: configuration reloaded", seen):

@@ -10,7 +10,7 @@ import dnslib
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 from support import processes
-from support.polling import wait_for
+from support.polling import SECONDS, wait_for
 from support.prometheus import scraping
 
 SECRET = "8f2c0b1e-5a5e-4d0c-9d57-2f0f6c1f7a11"
@@ -49,7 +49,7 @@ def use(agent):
     ):
         assert agent.request("PUT", f"/v1/{path}", json.dumps(body), TOKEN).status == 200
     for name, kind in (("consul.service.consul", "A"), ("1.0.0.127.in-addr.arpa", "PTR")):
-        dnslib.DNSRecord.question(name, kind).send(agent.host, agent.ports.dns, timeout=10)
+        dnslib.DNSRecord.question(name, kind).send(agent.host, agent.ports.dns, timeout=SECONDS)
 
 
 def started(agent):
@@ -115,7 +115,7 @@ def test_metrics_have_consuls_types_labels_and_units(ours, theirs):
 
 
 def test_the_monitor_shows_requests_whatever_the_agents_level(ours):
-    with closing(HTTPConnection(ours.address, timeout=10)) as monitor:
+    with closing(HTTPConnection(ours.address, timeout=SECONDS)) as monitor:
         monitor.request("GET", "/v1/agent/monitor?loglevel=debug&logjson", headers=TOKEN)
         stream = monitor.getresponse()
         ours.request("GET", f"/v1/kv/a?token={SECRET}")

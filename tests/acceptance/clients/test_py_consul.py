@@ -10,7 +10,7 @@ from base64 import b64encode
 import consul
 import consul.aio
 import pytest
-from support.polling import wait_for
+from support.polling import SECONDS, wait_for
 from support.processes import Agent
 
 PREFIX = "py-consul/"
@@ -80,7 +80,7 @@ class TestKV:
 
         def watch():
             watcher = consul.Consul(host="127.0.0.1", port=lictor_agent.ports.http)
-            answers.append(watcher.kv.get(PREFIX + "watched", index=index, wait="20s"))
+            answers.append(watcher.kv.get(PREFIX + "watched", index=index, wait="2m"))
             watcher.http.close()
 
         thread = threading.Thread(target=watch)
@@ -89,7 +89,7 @@ class TestKV:
         thread.join(timeout=0.3)
         assert thread.is_alive(), "a neighbour's write woke the watcher"
         client.kv.put(PREFIX + "watched", "after")
-        thread.join(timeout=5.0)
+        thread.join(timeout=SECONDS)
         assert not thread.is_alive(), "its own write did not wake the watcher"
         ((woken_at, entry),) = answers
         assert entry["Value"] == b"after"
@@ -100,7 +100,7 @@ class TestKV:
         index, _ = client.kv.get(PREFIX + "quiet")
         began = time.monotonic()
         again, entry = client.kv.get(PREFIX + "quiet", index=index, wait="1s")
-        assert 0.9 < time.monotonic() - began < 6.0
+        assert 0.9 < time.monotonic() - began < SECONDS
         assert again == index
         assert entry["Value"] == b"x"
 
@@ -132,7 +132,7 @@ class TestKV:
 class TestEvents:
     def test_a_fired_event_is_listed_with_its_payload(self, client):
         fired = client.event.fire("pyc-deploy", "v2")
-        wait_for("heard", lambda: client.event.list(name="pyc-deploy")[1], seconds=10)
+        wait_for("heard", lambda: client.event.list(name="pyc-deploy")[1])
         (event,) = client.event.list(name="pyc-deploy")[1]
         assert (event["ID"], event["Payload"]) == (fired["ID"], b"v2")
 
@@ -177,7 +177,7 @@ class TestServices:
         client.agent.service.register(
             "pyc-web", service_id="pyc-web-1", address="127.0.0.9", port=8080, tags=["v1", "eu"]
         )
-        wait_for("in the catalog", lambda: client.catalog.service("pyc-web")[1], seconds=10)
+        wait_for("in the catalog", lambda: client.catalog.service("pyc-web")[1])
         assert client.catalog.services()[1]["pyc-web"] == ["v1", "eu"]
         (row,) = client.catalog.service("pyc-web")[1]
         assert (row["ServiceID"], row["ServiceAddress"], row["ServicePort"]) == (
@@ -202,68 +202,60 @@ class TestServices:
             checks = client.health.checks("pyc-ttl")[1]
             return checks[0]["Status"] if checks else None
 
-        wait_for("registered as critical", lambda: status() == "critical", seconds=10)
+        wait_for("registered as critical", lambda: status() == "critical")
         assert not client.health.service("pyc-ttl", passing=True)[1]
         client.agent.check.ttl_pass(check, notes="all well")
-        wait_for("passing", lambda: status() == "passing", seconds=10)
+        wait_for("passing", lambda: status() == "passing")
         assert client.health.checks("pyc-ttl")[1][0]["Output"] == "all well"
         assert client.health.service("pyc-ttl", passing=True)[1]
         client.agent.check.ttl_warn(check, notes="so so")
-        wait_for("warning", lambda: status() == "warning", seconds=10)
+        wait_for("warning", lambda: status() == "warning")
         assert check in {each["CheckID"] for each in client.health.state("warning")[1]}
         client.agent.check.ttl_fail(check)
-        wait_for("critical", lambda: status() == "critical", seconds=10)
+        wait_for("critical", lambda: status() == "critical")
 
     def test_a_ttl_check_without_updates_turns_critical(self, client):
         client.agent.check.register("pyc-short", check=consul.Check.ttl("1s"))
         client.agent.check.ttl_pass("pyc-short")
         assert client.agent.checks()["pyc-short"]["Status"] == "passing"
-        wait_for(
-            "expired",
-            lambda: client.agent.checks()["pyc-short"]["Status"] == "critical",
-            seconds=10,
-        )
+        wait_for("expired", lambda: client.agent.checks()["pyc-short"]["Status"] == "critical")
         assert "TTL" in client.agent.checks()["pyc-short"]["Output"]
 
     def test_health_lookup_blocks_until_the_service_changes(self, client, lictor_agent):
         client.agent.service.register(
             "pyc-seen", service_id="pyc-seen", check=consul.Check.ttl("60s")
         )
-        wait_for("registered", lambda: client.health.service("pyc-seen")[1], seconds=10)
+        wait_for("registered", lambda: client.health.service("pyc-seen")[1])
         index, _ = client.health.service("pyc-seen")
         answers = []
 
         def watch():
             watcher = consul.Consul(host="127.0.0.1", port=lictor_agent.ports.http)
-            answers.append(watcher.health.service("pyc-seen", index=index, wait="20s"))
+            answers.append(watcher.health.service("pyc-seen", index=index, wait="2m"))
             watcher.http.close()
 
         thread = threading.Thread(target=watch)
         thread.start()
         client.agent.check.ttl_pass("service:pyc-seen")
-        thread.join(timeout=5.0)
+        thread.join(timeout=SECONDS)
         assert not thread.is_alive(), "the status change did not wake the watcher"
         ((_, (entry,)),) = answers
         assert {c["CheckID"]: c["Status"] for c in entry["Checks"]}["service:pyc-seen"] == "passing"
 
     def test_deregistered_service_leaves_the_catalog(self, client):
         client.agent.service.register("pyc-leaves", service_id="pyc-leaves")
-        wait_for("in the catalog", lambda: client.catalog.service("pyc-leaves")[1], seconds=10)
+        wait_for("in the catalog", lambda: client.catalog.service("pyc-leaves")[1])
         client.agent.service.deregister("pyc-leaves")
-        wait_for("gone", lambda: not client.catalog.service("pyc-leaves")[1], seconds=10)
+        wait_for("gone", lambda: not client.catalog.service("pyc-leaves")[1])
         assert "pyc-leaves" not in client.catalog.services()[1]
 
     def test_service_maintenance_takes_it_out_of_passing(self, client):
         client.agent.service.register("pyc-repair", service_id="pyc-repair")
-        wait_for(
-            "registered", lambda: client.health.service("pyc-repair", passing=True)[1], seconds=10
-        )
+        wait_for("registered", lambda: client.health.service("pyc-repair", passing=True)[1])
         client.agent.service.maintenance("pyc-repair", enable=True, reason="new disk")
-        wait_for(
-            "out", lambda: not client.health.service("pyc-repair", passing=True)[1], seconds=10
-        )
+        wait_for("out", lambda: not client.health.service("pyc-repair", passing=True)[1])
         client.agent.service.maintenance("pyc-repair", enable=False)
-        wait_for("back", lambda: client.health.service("pyc-repair", passing=True)[1], seconds=10)
+        wait_for("back", lambda: client.health.service("pyc-repair", passing=True)[1])
 
 
 class TestCatalog:

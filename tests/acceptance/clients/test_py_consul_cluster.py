@@ -60,9 +60,9 @@ def test_a_reload_reads_the_configuration_again(agent, client):
 def test_maintenance_takes_the_whole_node_out_of_passing(client):
     assert client.agent.maintenance(True, reason="new disk")
     assert client.agent.checks()["_node_maintenance"]["Notes"] == "new disk"
-    wait_for("out", lambda: not client.health.service("consul", passing=True)[1], seconds=10)
+    wait_for("out", lambda: not client.health.service("consul", passing=True)[1])
     assert client.agent.maintenance(False)
-    wait_for("back", lambda: client.health.service("consul", passing=True)[1], seconds=10)
+    wait_for("back", lambda: client.health.service("consul", passing=True)[1])
 
 
 def test_each_kind_of_check_is_run(agent, client):
@@ -75,9 +75,7 @@ def test_each_kind_of_check_is_run(agent, client):
     }
     for name, check in checks.items():
         assert client.agent.check.register(name, check=check)
-    wait_for(
-        "run", lambda: all(client.agent.checks()[name]["Output"] for name in checks), seconds=10
-    )
+    wait_for("run", lambda: all(client.agent.checks()[name]["Output"] for name in checks))
     found = [client.agent.checks()[name]["Status"] for name in checks]
     assert found == ["passing", "passing", "warning", "critical"]
     assert all(client.agent.check.deregister(name) for name in checks)
@@ -159,11 +157,7 @@ def test_sidecars_and_gateways_are_found_by_the_service_behind_them(client):
     client.config.set("ingress-gateway", "gate", {"Listeners": listeners})
     client.agent.service.register("gate", port=8443, kind="ingress-gateway")
     client.agent.service.register("cart", port=80, connect={"sidecar_service": {}})
-    wait_for(
-        "both",
-        lambda: client.health.connect("cart")[1] and client.health.ingress("cart")[1],
-        seconds=10,
-    )
+    wait_for("both", lambda: client.health.connect("cart")[1] and client.health.ingress("cart")[1])
     assert [row["ServiceID"] for row in client.catalog.connect("cart")[1]] == ["cart-sidecar-proxy"]
     assert client.health.connect("cart")[1][0]["Service"]["Kind"] == "connect-proxy"
     assert [row["Service"]["ID"] for row in client.health.ingress("cart")[1]] == ["gate"]
@@ -185,11 +179,11 @@ def test_autopilot_configuration_is_updated_with_cas(client):
     assert client.operator.update_autopilot_configuration(cas=index + 1, **change) is False
     assert client.operator.update_autopilot_configuration(cas=index, **change) is True
     assert client.operator.autopilot_configuration()["MaxTrailingLogs"] == 99
-    wait_for("healthy", lambda: client.operator.autopilot_health()["Healthy"], seconds=10)
+    wait_for("healthy", lambda: client.operator.autopilot_health()["Healthy"])
 
 
 def test_a_coordinate_is_read_back(client):
-    wait_for("written", lambda: client.coordinate.node("far")[1], seconds=10)
+    wait_for("written", lambda: client.coordinate.node("far")[1])
     (row,) = client.coordinate.node("far")[1]
     assert row["Coord"] == COORDINATE
     assert row in client.coordinate.nodes()[1]
@@ -214,19 +208,17 @@ def test_a_server_joins_becomes_leader_leaves_and_is_removed(agent, client, tmp_
         wait_for("a voter", lambda: servers().get("two", {}).get("Voter"), seconds=30.0)
         two = servers()["two"]
         wait_for(
-            "handed over",
-            lambda: done(lambda: client.operator.raft_transfer_leader(two["ID"])),
-            seconds=10,
+            "handed over", lambda: done(lambda: client.operator.raft_transfer_leader(two["ID"]))
         )
-        wait_for("the other leads", lambda: client.status.leader() == two["Address"], seconds=10)
+        wait_for("the other leads", lambda: client.status.leader() == two["Address"])
         with client_of(other) as its:
             assert its.agent.leave()
-        wait_for("left", lambda: members()["two"] == 3, seconds=10)
+        wait_for("left", lambda: members()["two"] == 3)
     finally:
         other.kill()
     assert client.agent.force_leave("two", prune=True)
-    wait_for("forgotten", lambda: members() == {"one": 1}, seconds=10)
-    wait_for("alone", lambda: list(servers()) == ["one"], seconds=10)
+    wait_for("forgotten", lambda: members() == {"one": 1})
+    wait_for("alone", lambda: list(servers()) == ["one"])
     with pytest.raises(ConsulException, match="not found in the Raft configuration"):
         client.operator.raft_remove_peer(peer_id=two["ID"])
 
@@ -247,7 +239,7 @@ def test_the_log_is_followed(agent, client):
     with ThreadPoolExecutor() as pool, client_of(agent) as reader:
         reader.http.session.hooks["response"].append(first_line)
         log = pool.submit(lambda: reader.agent.monitor("debug", logjson=True))
-        wait_for("a line", lambda: client.agent.reload() and log.done(), seconds=10)
+        wait_for("a line", lambda: client.agent.reload() and log.done())
     assert json.loads(log.result())["@message"]
 
 

@@ -29,11 +29,7 @@ def services(lictor_agent: Agent):
     for node in many:
         service = {"Service": "dig-many", "ID": "dig-many", "Port": 1}
         lictor_agent.put("/v1/catalog/register", node | {"Service": service})
-    wait_for(
-        "in the catalog",
-        lambda: len(lictor_agent.get("/v1/catalog/service/dig-web")) == 3,
-        seconds=10,
-    )
+    wait_for("in the catalog", lambda: len(lictor_agent.get("/v1/catalog/service/dig-web")) == 3)
     yield
     for name in [*INSTANCES, "dig-sick"]:
         lictor_agent.put(f"/v1/agent/service/deregister/{name}")

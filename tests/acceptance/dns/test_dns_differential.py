@@ -9,7 +9,6 @@ from __future__ import annotations
 import itertools
 import os
 import shutil
-import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -20,6 +19,7 @@ from dnslib import RCODE, RR, DNSRecord
 from dnslib.server import BaseResolver, DNSLogger, DNSServer
 from soak.dns import advertised
 from support import processes
+from support.agent_pair import FIXED_NODE_ID, wait_for_own_metadata
 from support.dns import random_queries
 from support.dns.responder import question
 from support.dns_client import counts, exchange, fits_alike, seen
@@ -110,28 +110,16 @@ def recursor() -> Iterator[int]:
 @contextmanager
 def side_by_side(directory: Path, settings: str) -> Iterator[list[Agent]]:
     """A real Consul and our agent, with ``settings`` and the same data."""
-    arguments = [f"-hcl={settings}"] if settings else []
+    arguments = [FIXED_NODE_ID, *([f"-hcl={settings}"] if settings else [])]
     agents = [
         make(directory / name, name="n1", arguments=arguments)
         for name, make in (("theirs", processes.consul), ("ours", processes.lictor))
     ]
-    failures: list[BaseException] = []
-
-    def begin(agent: Agent) -> None:
-        try:
-            agent.start()
-            populate(agent)
-        except BaseException as error:  # noqa: BLE001 - raised again by who waits
-            failures.append(error)
-
-    threads = [threading.Thread(target=begin, args=(agent,)) for agent in agents]
     try:
-        for thread in threads:
-            thread.start()
-        for thread in threads:
-            thread.join(timeout=60)
-        if failures:
-            raise failures[0]
+        for agent in agents:
+            agent.start()
+            wait_for_own_metadata(agent)
+            populate(agent)
         yield agents
     finally:
         for agent in agents:

@@ -13,11 +13,11 @@ from collections import Counter
 
 import pytest
 from support import processes
+from support.agent_pair import FIXED_NODE_ID, wait_for_own_metadata
 from support.dns.fixture import FIXTURE, row, svc
 from support.dns.responder import FixtureRegistry, ResponderHarness, question
 from support.dns_client import EXTRA, NAMES, counts, exchange, fits_alike, seen
 from support.dns_deviations import is_intended
-from support.polling import attempts
 
 from lictor.dns.options import DNSOptions, SOAOptions
 
@@ -99,9 +99,10 @@ QUESTIONS = [
 
 
 def start(directory, *arguments):
-    agent = processes.consul(directory, name="n1", arguments=arguments)
+    agent = processes.consul(directory, name="n1", arguments=[FIXED_NODE_ID, *arguments])
     agent.start()
     try:
+        wait_for_own_metadata(agent)
         for body in (*FIXTURE, *EXTRA):
             agent.put("/v1/catalog/register", body)
     except BaseException:
@@ -112,10 +113,7 @@ def start(directory, *arguments):
 
 def our_registry(agent):
     """Ours with the same catalog, the server's own entry as the real one has it."""
-    for _ in attempts("the server's own metadata", seconds=10):
-        node = next(n for n in agent.get("/v1/catalog/nodes") if n["Node"] == "n1")
-        if node["Meta"]:
-            break
+    node = next(n for n in agent.get("/v1/catalog/nodes") if n["Node"] == "n1")
     server = row(
         "n1",
         node["Address"],

@@ -144,9 +144,7 @@ def test_a_resolver_forwards_with_the_documented_settings(
     def becomes(*records: str) -> None:
         """Some keep an answer without a TTL for the rest of the second."""
         wait_for(
-            f"the answer {records}",
-            lambda: short(ask("web.service.consul").rr) == list(records),
-            seconds=5,
+            f"the answer {records}", lambda: short(ask("web.service.consul").rr) == list(records)
         )
 
     with running(tmp_path, *command, ready=answers):

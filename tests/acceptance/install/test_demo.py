@@ -104,7 +104,7 @@ def read_until(process: subprocess.Popen[str], phrase: str) -> str:
 
 def assert_nothing_is_left(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == []
-    wait_for("all ended", lambda: not children_with(str(tmp_path)), seconds=5)
+    wait_for("all ended", lambda: not children_with(str(tmp_path)))
 
 
 @pytest.mark.slow

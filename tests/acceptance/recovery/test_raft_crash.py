@@ -119,7 +119,7 @@ def leader_of(members):
         return [member for member in members if member.ask("leader", "leader") == ["yes"]]
 
     try:
-        return wait_for("a leader", leaders, seconds=10.0, interval=0.05)[0]
+        return wait_for("a leader", leaders, interval=0.05)[0]
     except TimeoutError as error:
         statuses = [" ".join(member.ask("status", "status")) for member in members]
         raise AssertionError("\n".join(["no leader", *statuses])) from error

@@ -9,6 +9,7 @@ import sys
 import urllib.request
 
 import pytest
+from support.polling import SECONDS
 
 from lictor.cli.commands.example import address_towards
 from lictor.client.http.blocking import HTTPClient
@@ -42,10 +43,10 @@ def test_the_example_service_registers_serves_and_deregisters(agent):
     try:
         output = process.stdout.readline()
         address = re.fullmatch(r"api-1 on (127\.0\.0\.1:\d+), registered\n", output)[1]
-        with urllib.request.urlopen(f"http://{address}/", timeout=10) as answer:
+        with urllib.request.urlopen(f"http://{address}/", timeout=SECONDS) as answer:
             assert answer.read() == b"hello from api-1\n"
         process.send_signal(signal.SIGTERM)
-        process.communicate(timeout=10)
+        process.communicate(timeout=SECONDS)
     finally:
         process.kill()
     assert process.returncode == 0

@@ -156,14 +156,12 @@ def test_a_killed_process_is_restarted_and_reported(tmp_path, monkeypatch):
 def test_descendants_end_with_their_process(tmp_path):
     parent = DemoProcess("web-1-sidecar", ["sh", "-c", "sleep 60 & echo $!; wait"], [], tmp_path)
     parent.start()
-    for _ in attempts("the child's number", seconds=10):
+    for _ in attempts("the child's number"):
         if tail := parent.log.read_text():
             break
     parent.kill()
     child = Path(f"/proc/{int(tail)}/status")
-    wait_for(
-        "the child's end", lambda: not child.exists() or "(zombie)" in child.read_text(), seconds=10
-    )
+    wait_for("the child's end", lambda: not child.exists() or "(zombie)" in child.read_text())
 
 
 def test_every_sidecar_gets_ports_of_its_own():

@@ -18,7 +18,7 @@ def requests(*answers: str, took: float = 0.01) -> list[Request]:
 
 
 def wait_for(load: Load, count: int) -> None:
-    for _ in attempts(f"{count} requests", seconds=10):
+    for _ in attempts(f"{count} requests"):
         if len(load.requests) >= count:
             return
 
