@@ -71,6 +71,7 @@ def test_the_failover_tests_pass_with_the_installed_plugin(tmp_path):
     run(sys.executable, "-m", "pytest", "--disable-plugin-autoload", "-p", "lictor", cwd=tmp_path)
 
 
+@pytest.mark.release
 def test_the_examples_pass_mypy_against_the_installed_wheel(tmp_path):
     source, venv = without_links(tmp_path / "source"), tmp_path / "venv"
     run(sys.executable, "-m", "venv", venv)

@@ -14,6 +14,7 @@ from soak.mutations import MUTANTS
 TESTS_OF_A_FILE = re.compile(r"^(?:async )?def (test_\w+)", re.MULTILINE)
 
 
+@pytest.mark.release
 @pytest.mark.slow
 def test_mutations_are_detected():
     command = [sys.executable, "-P", "-m", "soak.mutants", "--quick", "--jobs", "1"]

@@ -5,7 +5,7 @@ import subprocess
 
 import pytest
 from support import processes
-from support.polling import attempts
+from support.polling import SECONDS, attempts
 from support.process_cluster import ProcessCluster
 
 pytestmark = pytest.mark.slow
@@ -19,7 +19,7 @@ LUA = [{"Name": "builtin/lua", "Arguments": {"Listener": "inbound", "Script": "-
 
 def call(agent, secret, path, body=None, *, method="PUT"):
     payload = None if body is None else json.dumps(body)
-    return agent.request(method, path, payload, {"X-Consul-Token": secret})
+    return agent.request(method, path, payload, {"X-Consul-Token": secret}, timeout=SECONDS)
 
 
 def read(agent, path, secret=ROOT):

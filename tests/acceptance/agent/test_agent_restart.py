@@ -18,7 +18,7 @@ SLOW_FAILURE_DETECTION = "-hcl=gossip_lan { suspicion_mult = 60 }"
 """On a busy machine, a restart takes longer than gossip waits by default."""
 
 
-@pytest.mark.parametrize("on_server", [False, True])
+@pytest.mark.parametrize("on_server", [False, pytest.param(True, marks=pytest.mark.release)])
 def test_a_restart_of_an_agent_that_does_not_leave_fails_no_request(tmp_path, on_server):
     with ExitStack() as stack:
         agent = server = xds_agent(tmp_path / "server", SLOW_FAILURE_DETECTION)

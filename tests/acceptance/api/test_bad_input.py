@@ -367,7 +367,8 @@ def test_bad_flags_end_with_a_clear_message(lictor_agent, tmp_path, arguments, p
 
 def test_a_taken_port_is_named_in_the_message(lictor_agent, tmp_path):
     taken = lictor_agent.ports.http
-    done = run(lictor_agent, "agent", "-dev", f"-http-port={taken}", cwd=tmp_path)
+    second = Agent("second", [], tmp_path, [f"-http-port={taken}"], durable=False)
+    done = run(lictor_agent, *second.command_line(), cwd=tmp_path)
     output = done.stdout + done.stderr
     assert done.returncode == 1, output
     assert str(taken) in output

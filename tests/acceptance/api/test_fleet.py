@@ -13,6 +13,7 @@ DETECTION = 30.0
 """
 
 
+@pytest.mark.release
 def test_twelve_client_agents_register_cheaply_and_are_detected_when_stopped():
     outcome = fleet.run(agents=12, services=20, ended=3, idle=3.0)
     assert outcome.complete < 30.0

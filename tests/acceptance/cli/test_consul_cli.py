@@ -394,6 +394,7 @@ def test_monitor_follows_the_log(both: tuple[Agent, Agent]) -> None:
         monitor.stdout.close()
 
 
+@pytest.mark.release
 def test_debug_captures_something_of_everything(tmp_path: Path) -> None:
     binary = processes.consul_binary()
     assert binary is not None

@@ -66,7 +66,7 @@ SERVERS = {
     "uvicorn": ("fastapi async", UVICORN),
     "celery": ("celery", CELERY),
 }
-SAMPLE = ("gunicorn", "gevent, preloaded", "uwsgi")
+SAMPLE = ("gunicorn", "uwsgi")
 ROWS = [
     pytest.param(*SERVERS[name], id=name, marks=[pytest.mark.needs_uwsgi] * ("uwsgi" in name))
     for name in (SERVERS if ALL_CASES else SAMPLE)

@@ -283,6 +283,7 @@ OTHER_OPTIONS = DNSOptions(
 )
 
 
+@pytest.mark.release
 def test_answers_match_consul_under_other_settings(tmp_path):
     agent = start(
         tmp_path / "other",

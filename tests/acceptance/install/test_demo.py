@@ -111,7 +111,7 @@ def assert_nothing_is_left(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("flags", "steps", "seconds"),
     [
-        pytest.param(["-mesh=false"], STEPS, 100, id="registry"),
+        pytest.param(["-mesh=false"], STEPS, 100, id="registry", marks=pytest.mark.release),
         pytest.param([], MESH_STEPS, 400, id="mesh"),
     ],
 )
@@ -125,11 +125,13 @@ def test_the_tour_runs_through_and_ends_with_0(tmp_path, flags, steps, seconds):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+@pytest.mark.parametrize(
+    "number", [signal.SIGINT, pytest.param(signal.SIGTERM, marks=pytest.mark.release)]
+)
 def test_a_signal_ends_everything_it_started(tmp_path, number):
     with demo(tmp_path) as process:
         output = read_until(process, "server-3")
-        for _ in attempts("three servers", seconds=20):
+        for _ in attempts("three servers"):
             if len(children_with(str(tmp_path))) == 3:
                 break
         process.send_signal(number)
@@ -138,6 +140,7 @@ def test_a_signal_ends_everything_it_started(tmp_path, number):
     assert "Traceback" not in rest
 
 
+@pytest.mark.release
 @pytest.mark.slow
 def test_after_the_tour_a_server_that_the_user_kills_comes_back(tmp_path):
     with demo(tmp_path, "-mesh=false") as process:

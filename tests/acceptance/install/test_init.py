@@ -236,6 +236,7 @@ def test_finish_before_the_restore_brings_back_hosts_with_a_rotated_gossip_key()
         shell.check("lictor init -finish c")
 
 
+@pytest.mark.release
 def test_finish_tells_the_causes_apart():
     def fails(directory, *expected):
         text = f"! lictor init -finish {directory} -timeout 2s"
@@ -259,6 +260,7 @@ def test_finish_tells_the_causes_apart():
         fails("other", f"s1, s2, s3: {Cause.DENIED.value}")
 
 
+@pytest.mark.release
 @pytest.mark.needs_consul
 def test_a_cluster_on_one_machine_grows_renews_and_is_rebuilt():
     with hosts({}) as shell:
@@ -281,6 +283,7 @@ def test_a_cluster_on_one_machine_grows_renews_and_is_rebuilt():
         until(shell, "lictor doctor", CLEAN)
 
 
+@pytest.mark.release
 @pytest.mark.needs_ipv6
 def test_a_cluster_with_ipv6_addresses():
     with hosts({"s1": "fd00::1", "app": "fd00::2"}) as shell:

@@ -128,7 +128,7 @@ def test_a_node_whose_name_is_no_path_crosses(pair):
     assert found["Node"] == name
 
 
-@pytest.mark.parametrize("ending", ["leave", "kill"])
+@pytest.mark.parametrize("ending", [pytest.param("leave", marks=pytest.mark.release), "kill"])
 def test_a_swapped_host_changes_sides_and_back(pair, ending):
     old = pair.add_consul_client(f"host-{ending}")
     name = old.name

@@ -37,21 +37,32 @@ def roll_out(monkeypatch, capsys):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("both", [Version(), Version(retried=0.2)], ids=["plain", "retried"])
-def test_an_equal_version_is_rarely_rolled_back(roll_out, both):
-    seeds = RETRY_SEEDS if both.retried else SEEDS
+@pytest.mark.parametrize(
+    ("both", "seeds"),
+    [
+        pytest.param(Version(), SEEDS[:20], id="plain"),
+        pytest.param(Version(), SEEDS, id="plain, all seeds", marks=pytest.mark.release),
+        pytest.param(Version(retried=0.2), RETRY_SEEDS, id="retried"),
+    ],
+)
+def test_an_equal_version_is_rarely_rolled_back(roll_out, both, seeds):
     codes = [roll_out(MemoryAgent(Traffic(seed, v1=both, v2=both)))[0] for seed in seeds]
     assert codes.count(0) >= 0.98 * len(seeds)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "bad",
-    [Version(errors=0.2), Version(median=0.1), Version(retried=0.2)],
-    ids=["errors", "slow", "retried"],
+    ("bad", "seeds"),
+    [
+        pytest.param(Version(errors=0.2), SEEDS[:20], id="errors"),
+        pytest.param(Version(errors=0.2), SEEDS, id="errors, all seeds", marks=pytest.mark.release),
+        pytest.param(Version(median=0.1), SEEDS[:20], id="slow"),
+        pytest.param(Version(median=0.1), SEEDS, id="slow, all seeds", marks=pytest.mark.release),
+        pytest.param(Version(retried=0.2), RETRY_SEEDS, id="retried"),
+    ],
 )
-def test_a_bad_version_never_passes_its_first_step(roll_out, bad):
-    for seed in RETRY_SEEDS if bad.retried else SEEDS:
+def test_a_bad_version_never_passes_its_first_step(roll_out, bad, seeds):
+    for seed in seeds:
         agent = MemoryAgent(Traffic(seed, v2=bad))
         assert (roll_out(agent)[0], agent.shares) == (2, [10, 0]), seed
 

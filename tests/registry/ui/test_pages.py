@@ -146,6 +146,7 @@ def test_a_page_has_an_address_and_is_accessible(shared_tab, name):
     assert shared_tab.problems == []
 
 
+@pytest.mark.release
 def test_search_filter_and_order_are_in_the_address(tab):
     tab.page.goto(tab.url)
     tab.at("Services")
@@ -178,6 +179,7 @@ def test_a_page_follows_the_cluster_with_a_blocking_query(tab, demo):
     assert any("/v1/health/service/api?index=" in url for url in tab.requests)
 
 
+@pytest.mark.release
 def test_many_open_folders_leave_connections_for_a_write(tab, demo):
     for number in range(8):
         demo.put(f"kv/wide/{number}/key-{number}", b"")
@@ -193,6 +195,7 @@ def test_many_open_folders_leave_connections_for_a_write(tab, demo):
     assert demo.get("kv/wide/?keys") is None
 
 
+@pytest.mark.release
 def test_the_keyboard_reaches_pages_and_search(tab):
     tab.open("services")
     tab.at("Services")
@@ -207,6 +210,7 @@ def test_the_keyboard_reaches_pages_and_search(tab):
     expect(tab.dialog).to_have_count(0)
 
 
+@pytest.mark.release
 def test_a_narrow_screen_has_a_menu_and_the_theme_is_kept(tab):
     tab.page.set_viewport_size(NARROW)
     tab.open("no-such-page")
@@ -347,6 +351,7 @@ def test_intentions_are_rolled_back_as_a_config_entry(tab, demo):
     assert demo.get(path)["Action"] == "allow"
 
 
+@pytest.mark.release
 def test_the_warnings_of_a_write_stay_until_they_are_dismissed(tab):
     tab.open("config/create")
     entry = '{"Kind": "service-defaults", "Name": "warned", "ExternalSNI": "a.example"}'
@@ -493,6 +498,7 @@ OVERLAPS = """(elements) => {
 }"""
 
 
+@pytest.mark.release
 def test_nothing_overlaps_in_a_mesh_with_cycles(tab):
     calls = "gw>web gw>auth web>cart web>auth web>db cart>db cart>pay pay>web pay>pay auth>db"
     mesh = mesh_of([*(pair.split(">") for pair in calls.split()), ("cron", HOSTILE)])
@@ -503,6 +509,7 @@ def test_nothing_overlaps_in_a_mesh_with_cycles(tab):
     tab.audit("topology-cycles")
 
 
+@pytest.mark.release
 def test_a_large_mesh_is_a_grid_with_search_and_focus(tab):
     pairs = [
         (f"svc-{n}", f"svc-{(n * k) % 40 + n // 40 * 40 + 40}")
