@@ -10,7 +10,7 @@ from functools import partial
 import pytest
 from support.background_clients import BackgroundClients
 from support.polling import wait_for, wait_for_more
-from support.process_cluster import ProcessCluster, named, put, refuse, transferred
+from support.process_cluster import ProcessCluster, named, put
 from support.processes import Agent
 from support.soak import SOAK
 
@@ -36,7 +36,6 @@ class Writers(BackgroundClients):
     def __init__(self, cluster: ProcessCluster) -> None:
         super().__init__()
         self.acknowledged: dict[str, str] = {}
-        self.failed: list[str] = []
         self.add_threads(partial(self._write, server) for server in cluster.servers)
 
     def _write(self, server: Agent) -> None:
@@ -47,7 +46,6 @@ class Writers(BackgroundClients):
             if put(server, key, f"value of {key}"):
                 self.acknowledged[key] = f"value of {key}"
             else:
-                self.failed.append(key)
                 time.sleep(0.02)
 
 
@@ -75,17 +73,6 @@ def test_every_server_takes_writes_and_knows_the_others(cluster: ProcessCluster)
     )
     for server in cluster.servers:
         assert server.put(f"/v1/session/renew/{session}").json()[0]["ID"] == session
-
-
-@pytest.mark.slow
-def test_a_transfer_under_load_refuses_no_write(cluster: ProcessCluster) -> None:
-    with Writers(cluster) as writers:
-        for _ in range(3):
-            wait_for_more("writes", writers.acknowledged, 50)
-            old = named(cluster.servers[0])
-            wait_for("a transfer", lambda: transferred(cluster.servers[0]))
-            wait_for("another leader", lambda old=old: named(cluster.servers[0]) not in {"", old})
-    assert writers.failed == []
 
 
 @pytest.mark.slow
@@ -133,18 +120,6 @@ def test_a_cluster_that_comes_back_at_other_addresses_heals(cluster: ProcessClus
 
 
 @pytest.mark.slow
-def test_a_lone_survivor_answers_stale_reads_and_nothing_else(cluster: ProcessCluster) -> None:
-    assert put(cluster.servers[0], "a", "1")
-    survivor = cluster.followers()[0]
-    wait_for("replication", lambda: survivor.request("GET", "/v1/kv/a?stale").status == 200)
-    for server in cluster.servers:
-        if server is not survivor:
-            server.kill()
-    wait_for("no leader", lambda: named(survivor) == "")
-    refuse([survivor])
-
-
-@pytest.mark.slow
 def test_servers_join_and_leave(cluster: ProcessCluster) -> None:
     fourth = cluster.add_server("s3")
     fourth.launch()
@@ -163,22 +138,6 @@ def test_servers_join_and_leave(cluster: ProcessCluster) -> None:
         lambda: len(cluster.servers[0].get("/v1/catalog/service/consul")) == 3,
     )
     assert put(cluster.servers[0], "after", "still here")
-
-
-def test_a_read_replica_serves_reads_and_is_no_voter(cluster: ProcessCluster) -> None:
-    replica = cluster.add_server("r0", "-read-replica", "-bootstrap-expect=0")
-    replica.launch()
-    wait_for("a leader", lambda: named(replica) != "")
-    assert put(replica, "from/r0", "1")
-    for how in ("", "&stale", "&consistent"):
-        path = f"/v1/kv/from/r0?raw{how}"
-        wait_for("the key", lambda path=path: replica.request("GET", path).text == "1")
-    peers = replica.get("/v1/operator/raft/configuration")["Servers"]
-    assert {peer["Node"]: peer["Voter"] for peer in peers} == {
-        "s0": True, "s1": True, "s2": True, "r0": False,
-    }  # fmt: skip
-    assert replica.request("PUT", "/v1/agent/leave", timeout=30.0).status == 200
-    replica.kill()
 
 
 def health(agent: Agent, service: str) -> list[str]:

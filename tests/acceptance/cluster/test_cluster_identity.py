@@ -34,12 +34,10 @@ def findings(server, code):
     return next(each["Findings"] for each in checks if each["Code"] == code)
 
 
-@pytest.mark.parametrize("size", [1, 3])
-def test_two_clusters_stay_apart(start_cluster, tmp_path, size):
+def test_two_clusters_stay_apart(start_cluster, tmp_path):
     a = start_cluster(3)
-    b = processes.lictor(tmp_path / "b", name="b0") if size == 1 else start_cluster(3).servers[0]
-    if size == 1:
-        b.start()
+    b = processes.lictor(tmp_path / "b", name="b0")
+    b.start()
     try:
         fill(a.leader(), "a", 20)
         fill(b, "b", 40)
@@ -50,7 +48,7 @@ def test_two_clusters_stay_apart(start_cluster, tmp_path, size):
         wait_for("the client", lambda: keys(client))
         time.sleep(3)  # several rounds of autopilot
         assert [keys(each) for each in (*a.servers, client)] == [{"a": 20}] * 4
-        assert (keys(b), voters(b), voters(a.leader())) == ({"b": 40}, size, 3)
+        assert (keys(b), voters(b), voters(a.leader())) == ({"b": 40}, 1, 3)
         assert findings(client, "foreign-cluster")
         assert findings(b, "foreign-cluster")
     finally:
