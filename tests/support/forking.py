@@ -35,16 +35,16 @@ READ_AT_START = ("PYTHON", "LD_", "LC_", "LANG", "TZ", "SSL", "OPENSSL_", "MALLO
 """Prefixes of the variables that the interpreter reads at its start, or a library at its import."""
 
 ENVIRONMENT = dict(os.environ)
+IS_ON = sys.platform == "linux" and os.environ.get("LICTOR_NO_FORK") != "1"
 WORKER = os.getpid()
 LOCK = threading.Lock()
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_protocol(item):
-    is_on = sys.platform == "linux" and ENVIRONMENT.get("LICTOR_NO_FORK") != "1"
     markers = {marker.name for marker in item.iter_markers()}
     with pytest.MonkeyPatch.context() as patch:
-        if is_on and "acceptance" in markers and "no_fork" not in markers:
+        if IS_ON and "acceptance" in markers and "no_fork" not in markers:
             patch.setattr(subprocess.Popen, "_execute_child", execute_child)
         return (yield)
 
