@@ -52,7 +52,6 @@ def kernel_state(process):
     "options", [{}, {"process_group": 0}, {"start_new_session": True, "umask": 0o27}]
 )
 def test_a_forked_process_inherits_what_an_executed_one_does(tmp_path, request, options):
-    forking.server()
     handler = signal.signal(signal.SIGUSR1, signal.SIG_IGN)
     request.addfinalizer(lambda: signal.signal(signal.SIGUSR1, handler))
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR2])
@@ -73,7 +72,6 @@ def test_signals_and_exit_codes_are_real(tmp_path, number, code):
 
 
 def test_agents_share_no_random_state_and_their_cpu_time_counts(tmp_path):
-    forking.server()
     drawn = []
     for name in ("a", "b"):
         before = cpu_times.cpu_seconds()

@@ -12,13 +12,10 @@ from support.sidecars import EACH_WORKER, application, intend, outcome, wait_for
 
 pytestmark = pytest.mark.story
 
-PATIENT = "-hcl=performance { raft_multiplier = 6 }"
-"""Other tests keep the machine busy, which must not cause an election."""
-
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    with ProcessCluster(tmp_path_factory.mktemp("stories"), 3, MESH, PATIENT) as cluster:
+    with ProcessCluster(tmp_path_factory.mktemp("stories"), 3, MESH) as cluster:
         yield cluster.start()
 
 

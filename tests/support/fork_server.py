@@ -74,7 +74,7 @@ def apply(*, argv, env, cwd, umask, limits, ignored, blocked, new_session, group
     sys.argv[:] = argv
     os.environ.clear()
     os.environ.update(env)
-    tempfile.tempdir = None
+    tempfile.tempdir = None  # cached from TMPDIR
     os.chdir(cwd)
     os.umask(umask)
     for kind, limit in limits.items():

@@ -40,11 +40,20 @@ WORKER = os.getpid()
 LOCK = threading.Lock()
 
 
+def forks(item):
+    markers = {marker.name for marker in item.iter_markers()}
+    return IS_ON and "acceptance" in markers and "no_fork" not in markers
+
+
+def pytest_runtest_setup(item):
+    if forks(item):
+        server()  # its imports must not count towards a deadline inside the test
+
+
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_protocol(item):
-    markers = {marker.name for marker in item.iter_markers()}
     with pytest.MonkeyPatch.context() as patch:
-        if IS_ON and "acceptance" in markers and "no_fork" not in markers:
+        if forks(item):
             patch.setattr(subprocess.Popen, "_execute_child", execute_child)
         return (yield)
 
@@ -99,13 +108,11 @@ def settings(call):
 def fork(request, streams):
     """Have the server fork a process, adopt it, and return its pid."""
     ours, theirs = socket.socketpair()
-    with LOCK, ours, theirs, ours.makefile("rb") as answer:
-        requests = server()
-        with adopting_orphans():
-            socket.send_fds(requests, [b"."], [theirs.fileno(), *streams])
-            theirs.close()
-            ours.sendall(pickle.dumps(request))
-            pid = answer.read()
+    with LOCK, adopting_orphans(), ours, ours.makefile("rb") as answer:
+        with theirs:
+            socket.send_fds(server(), [b"."], [theirs.fileno(), *streams])
+        ours.sendall(pickle.dumps(request))
+        pid = answer.read()
     if not pid:
         raise ProcessFailed("a forked process failed to start: see its standard error")
     return int(pid)

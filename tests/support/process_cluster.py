@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -20,11 +21,21 @@ FAST = (
 )
 
 
+def raft_timing(servers: int) -> list[str]:
+    """Under pytest, an election timeout of 2 s, so that a busy machine causes no election.
+
+    That adds about 2 s to each intended election. Benchmarks and soak programs keep the default.
+    """
+    is_needed = servers > 1 and "PYTEST_CURRENT_TEST" in os.environ
+    return ["-hcl=performance { raft_multiplier = 7 }"] if is_needed else []
+
+
 class ProcessCluster:
     """The servers ``s0``... and client agents ``c0``..., not yet started.
 
     Each runs ``command`` (Lictor's by default) with ``timing`` and ``arguments``, and joins the
     servers. Leaving a ``with`` block ends every process, and adds the agents' logs to an error.
+    A test of elections passes ``timing=FAST``, which keeps the product's election timeout.
     """
 
     def __init__(
@@ -34,8 +45,10 @@ class ProcessCluster:
         *arguments: str,
         clients: int = 0,
         command: Sequence[str] = (),
-        timing: Sequence[str] = FAST,
+        timing: Sequence[str] | None = None,
     ) -> None:
+        if timing is None:  # another program may scale the multiplier differently
+            timing = FAST if command else [*FAST, *raft_timing(size)]
         self.directory = directory
         self.command = command or lictor_command()
         self._size = size

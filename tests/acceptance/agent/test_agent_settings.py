@@ -13,7 +13,7 @@ import trustme
 from support.polling import wait_for
 from support.processes import Agent, free_port, lictor_command
 
-pytestmark = pytest.mark.acceptance
+pytestmark = [pytest.mark.acceptance, pytest.mark.no_fork]
 
 CLUSTER_ID = "11111111-2222-3333-4444-555555555555"
 CA = trustme.CA()

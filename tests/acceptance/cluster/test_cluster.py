@@ -10,7 +10,7 @@ from functools import partial
 import pytest
 from support.background_clients import BackgroundClients
 from support.polling import wait_for, wait_for_more
-from support.process_cluster import ProcessCluster, named, put
+from support.process_cluster import FAST, ProcessCluster, named, put
 from support.processes import Agent
 from support.soak import SOAK
 
@@ -18,7 +18,7 @@ from support.soak import SOAK
 @pytest.fixture(scope="module")
 def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ProcessCluster]:
     """Three servers that the tests of this file share; to start them takes longer than most."""
-    with ProcessCluster(tmp_path_factory.mktemp("cluster"), 3) as cluster:
+    with ProcessCluster(tmp_path_factory.mktemp("cluster"), 3, timing=FAST) as cluster:
         yield cluster
 
 

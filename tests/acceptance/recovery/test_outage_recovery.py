@@ -7,14 +7,14 @@ from pathlib import Path
 
 import pytest
 from support.polling import wait_for
-from support.process_cluster import ProcessCluster, named, put, refuse
+from support.process_cluster import FAST, ProcessCluster, named, put, refuse
 
 KEEP = "-hcl=autopilot { cleanup_dead_servers = false }"
 
 
 @pytest.mark.timeout(300)  # five servers start, and three again
 def test_five_voters_need_three_and_the_survivor_recovers_with_its_data(tmp_path: Path) -> None:
-    with ProcessCluster(tmp_path, 5, KEEP) as cluster:
+    with ProcessCluster(tmp_path, 5, KEEP, timing=FAST) as cluster:
         cluster.start()
         assert put(cluster.servers[0], "a", "1")
         for server in cluster.servers:

@@ -14,7 +14,7 @@ from lictor.runtime.system import SystemNetwork
 from support import processes
 from support.envoy import Envoy, Reflect, get
 from support.network_client import fetch
-from support.process_cluster import ProcessCluster
+from support.process_cluster import ProcessCluster, raft_timing
 from support.sidecars import Sidecar
 
 from . import layout
@@ -151,6 +151,7 @@ class ProcessSite(Site):
         agent.arguments = [
             f"-config-file={config_file}",
             processes.METRICS,
+            *raft_timing(len(self.servers)),
             # These replace the defaults of `processes.Agent`, which would override the file.
             f"-bootstrap-expect={settings.get('bootstrap_expect', 0)}",
             f"-log-level={settings.get('log_level', 'info')}",
