@@ -34,7 +34,6 @@ from lictor.registry.model.operator.cluster import ChangeKeyrings, KeyringRespon
 from lictor.registry.model.questions.acl import ReadRights
 from lictor.registry.model.records import CRITICAL
 from lictor.registry.model.server_tags import FAILED_CHECKS, RESTARTING
-from lictor.registry.server.server import Server
 from lictor.runtime.interfaces import Runtime
 
 from . import self_info
@@ -60,6 +59,7 @@ from .user_events import PREFIX, RecentEvents, UserEvent, decode, encode, filter
 
 if TYPE_CHECKING:
     from lictor.registry.cluster.cluster import Cluster
+    from lictor.registry.server.server import Server
 
 
 log = structlog.get_logger("agent")

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import platform
 import sys
+from typing import TYPE_CHECKING
 
-from lictor.raft.node.node import Node
 from lictor.registry.membership.events import Member
 from lictor.registry.model.server_tags import OWN_TAGS
 
 from .responses import AgentMember
+
+if TYPE_CHECKING:
+    from lictor.raft.node.node import Node
 
 
 def member(found: Member) -> AgentMember:

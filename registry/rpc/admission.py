@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from lictor.registry.errors import Overloaded
 from lictor.registry.limits.rate_limits import Operation, RateLimiter
@@ -12,7 +12,6 @@ from lictor.registry.model.questions.acl import ReadRights, ResolveToken
 from lictor.registry.model.questions.base import Question
 from lictor.registry.model.questions.wrappers import WithToken
 
-from .callee import Begin, Reply
 from .codec import failed
 from .protocol import (
     Areas,
@@ -31,6 +30,9 @@ from .protocol import (
     Write,
     plain_call,
 )
+
+if TYPE_CHECKING:
+    from .callee import Begin, Reply
 
 OPERATIONS: Final[dict[type, Operation]] = {
     **dict.fromkeys((Areas, OpenSnapshot), "read"),

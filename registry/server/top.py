@@ -5,9 +5,10 @@ from __future__ import annotations
 import asyncio
 
 from lictor.raft.node.node import Node
+from lictor.registry.backend.caller_report import costliest
 from lictor.registry.errors import RegistryError
 from lictor.registry.limits.callers import Callers
-from lictor.registry.model.operator.agents import AgentCallers, CallerCost, ReadCallers
+from lictor.registry.model.operator.agents import AgentCallers, ReadCallers
 from lictor.registry.model.operator.cluster import Peer
 from lictor.registry.rpc.codec import raised, result_of
 from lictor.registry.rpc.pool import ConnectionPool
@@ -34,25 +35,6 @@ async def survey_callers(
         return await costliest_at(pool, peer, request.limit, secret)
 
     return await asyncio.gather(*map(report, sorted(peers, key=lambda each: each.node)))
-
-
-def costliest(callers: Callers, limit: int, node: str) -> AgentCallers:
-    """The report of the agent ``node``, which is this one."""
-    rows, seconds = callers.costliest(limit)
-    costs = (
-        CallerCost(
-            accessor_id=row.accessor,
-            address=row.address,
-            route=row.route,
-            cost_seconds=round(row.cost, 4),
-            requests=row.requests,
-            body_bytes=row.body_bytes,
-            queued=row.queued,
-            rejected=row.rejected,
-        )
-        for row in rows
-    )
-    return AgentCallers(node=node, seconds=round(seconds, 1), callers=tuple(costs), error="")
 
 
 async def costliest_at(

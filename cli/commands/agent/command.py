@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from importlib import import_module
 from pathlib import Path
 from typing import Any, Final
 
@@ -75,6 +76,9 @@ def _run(args: tuple[str, ...], **values: Any) -> int:
             echo(f"==> {warning}", err=True)
         with paused():
             from lictor.daemon.main import run_agent
+
+            if loaded.config.server:  # its start would import this with the collector running
+                import_module("lictor.daemon.server_role")
 
         return run_agent(loaded.config, loaded.warnings, reread, files)
 

@@ -1,4 +1,4 @@
-"""Builds and starts an agent from its configuration. ``assemble_server.py`` wires a server's parts.
+"""Builds and starts an agent from its configuration. ``server_role.py`` has a server's parts.
 
 ``lictor agent`` and ``lictor.testing`` both use it, with different runtimes.
 """
@@ -18,9 +18,6 @@ from prometheus_client import CollectorRegistry, ProcessCollector
 from lictor.dns.metrics import DNSMetrics
 from lictor.dns.server import DNSServer
 from lictor.raft.config import RaftConfig
-from lictor.raft.storage.interfaces import Storage
-from lictor.raft.storage.memory import MemoryStorage
-from lictor.raft.storage.sqlite import SqliteStorage
 from lictor.registry.agent.acl.tokens import AgentTokens
 from lictor.registry.agent.cache import Cache
 from lictor.registry.agent.facade import AgentFacade
@@ -37,7 +34,6 @@ from lictor.registry.hosts.credentials import Credentials
 from lictor.registry.http.server.server import HTTPServer
 from lictor.registry.model.questions.base import Question
 from lictor.registry.queries.answer import Answer
-from lictor.registry.server.server import Server
 from lictor.registry.telemetry.caller_metrics import CallerMetrics
 from lictor.registry.telemetry.collector import Telemetry
 from lictor.registry.telemetry.read_metrics import ReadMetrics
@@ -45,7 +41,6 @@ from lictor.runtime.conditions import COLLECTOR, CURRENT
 from lictor.runtime.descriptors import Priority
 from lictor.runtime.interfaces import Listener, Runtime, uuid4
 
-from .assemble_server import assemble_server
 from .caches import cache_budget
 from .diagnostics import Diagnostics
 from .grpc_ports import GRPCPorts
@@ -57,21 +52,18 @@ from .options import agent_tokens, check_tls, dns_options, http_config, names, r
 from .rpc_port import RPCPort, serve_calls
 
 if TYPE_CHECKING:
+    from lictor.raft.storage.interfaces import Storage
+    from lictor.registry.server.server import Server
+
     from .auto_encrypt import AutoEncrypt
-
-
-def open_storage(config: AgentConfig) -> Storage:
-    """Raft's log: on disk, or in memory for an agent without a data directory."""
-    if config.dev or not config.data_dir:
-        return MemoryStorage()
-    return SqliteStorage(Path(config.data_dir) / "raft")
+    from .server_role import ServerRole
 
 
 async def start_agent(
     config: AgentConfig,
     runtime: Runtime,
     *,
-    storage: Callable[[AgentConfig], Storage] = open_storage,
+    storage: Callable[[AgentConfig], Storage] | None = None,
     stop: Callable[[], None] = lambda: None,
     give_up: Callable[[], None] = lambda: None,
     read_config: Callable[[], AgentConfig] | None = None,
@@ -83,6 +75,7 @@ async def start_agent(
 
     ``stop`` is called when it is asked to leave, ``give_up`` when its join retries are exhausted,
     and ``read_config`` on a reload; without that, a reload keeps the current configuration.
+    ``storage`` opens Raft's log, in place of the data directory's.
     ``tune`` adjusts Raft's settings. An ``embedded`` agent leaves structlog's configuration alone.
     ``joined`` is awaited when Raft and gossip run, before the first sync and the API's listeners.
 
@@ -109,9 +102,11 @@ async def start_agent(
     port = _rpc_port(config, runtime, issued)
     tokens = agent_tokens(config, runtime)
     membership = MembershipView(config.datacenter, config.primary_datacenter)
-    log_storage = rpc = None
+    log_storage = rpc = role = None
     if config.server:
-        log_storage = storage(config)
+        from .server_role import ServerRole, open_storage  # a client loads none of this
+
+        log_storage = (storage or open_storage)(config)
         with listener_errors("RPC", config.listeners.rpc):
             network = port.descriptors.network(runtime.network, Priority.RAFT)
             rpc = await serve_calls(config.listeners.rpc, port, network)
@@ -137,7 +132,7 @@ async def start_agent(
                 limiter=port.limiter,
             )
         else:
-            server = assemble_server(
+            role = ServerRole(
                 config,
                 runtime,
                 log_storage,
@@ -147,10 +142,12 @@ async def start_agent(
                 membership=membership,
                 tune=tune,
             )
+            server = role.server
         running = _assemble_agent(
             config,
             runtime,
             server=server,
+            role=role,
             tokens=tokens,
             port=port,
             rpc=rpc,
@@ -171,7 +168,7 @@ async def start_agent(
     CURRENT.set(running.host.reporter.conditions)
     if not embedded:
         COLLECTOR.install()
-    return await _started(running, give_up, log_storage, joined, has_run=has_run)
+    return await _started(running, give_up, joined, has_run=has_run)
 
 
 async def run_refused_copy(config: AgentConfig, runtime: Runtime) -> None:
@@ -194,17 +191,13 @@ def _rpc_port(config: AgentConfig, runtime: Runtime, issued: Credentials | None)
 async def _started(
     running: RunningAgent,
     give_up: Callable[[], None],
-    storage: Storage | None,
     joined: Callable[[RunningAgent], Awaitable[None]] | None,
     *,
     has_run: bool,
 ) -> RunningAgent:
     try:
-        if isinstance(running.server, Server):
-            if storage is not None:
-                await running.recover(storage)
-            await running.server.start()
-            running.port.open_rpc(running.server)
+        if running.role is not None:
+            await running.role.start()
         await running.join(give_up)
         if joined is not None:
             await joined(running)
@@ -246,6 +239,7 @@ def _assemble_agent(
     runtime: Runtime,
     *,
     server: Server | RemoteServers,
+    role: ServerRole | None,
     tokens: AgentTokens | None,
     port: RPCPort,
     rpc: Listener | None,
@@ -281,8 +275,8 @@ def _assemble_agent(
     )
     LeafMetrics(port.metrics, host.leaves)
     port.metrics.register(host.route_metrics)
-    if isinstance(server, Server):
-        server.watches.deltas.within(runtime.caches, "deltas")
+    if role is not None:
+        role.server.watches.deltas.within(runtime.caches, "deltas")
     cache = Cache(server, runtime)
     dns_backend: Server | RemoteServers | TokenScopedBackend = server
     if tokens is not None:
@@ -326,7 +320,7 @@ def _assemble_agent(
         cache=cache,
         tokens=tokens,
         limiter=port.limiter,
-        workers=server.evaluator.workers if isinstance(server, Server) else None,
+        workers=role.server.evaluator.workers if role else None,
     )
     if tokens is not None:
         tokens.listeners.append(lambda _: dns.forget())
@@ -336,13 +330,14 @@ def _assemble_agent(
         port.metrics,
         budget=runtime.caches,
         cache=cache,
-        answers=server.answers if isinstance(server, Server) else server.copies.owner,
+        answers=server.copies.owner if isinstance(server, RemoteServers) else server.answers,
         uplink=server.uplink if isinstance(server, RemoteServers) else None,
-        watches=lambda: server.watches.count if isinstance(server, Server) else 0,
+        watches=lambda: role.server.watches.count if role else 0,
     )
     running = RunningAgent(
         config,
         server=server,
+        role=role,
         host=host,
         http=http,
         dns=dns,

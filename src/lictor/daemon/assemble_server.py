@@ -14,6 +14,7 @@ from prometheus_client import CollectorRegistry
 from lictor.raft.config import RaftConfig
 from lictor.raft.node.node import Node
 from lictor.raft.storage.interfaces import Storage
+from lictor.raft.transport.tcp import PeerTransport
 from lictor.registry.acl.auth.http_client import RealHTTPClient
 from lictor.registry.agent.acl.tokens import AgentTokens
 from lictor.registry.backend.membership import MembershipView
@@ -62,7 +63,7 @@ from .options import (
     schedule,
     within_memory,
 )
-from .rpc_port import RPCPort
+from .rpc_port import RAFT, RPCPort
 from .secondary_parts import secondary_parts
 
 if TYPE_CHECKING:
@@ -82,15 +83,17 @@ def assemble_server(
     tokens: AgentTokens | None,
     membership: MembershipView,
     tune: Callable[[RaftConfig], RaftConfig],
-) -> Server:
-    """Build the server and its collaborators."""
+) -> tuple[Server, PeerTransport]:
+    """Build the server and its collaborators; return it and its Raft transport."""
 
     async def submit(command: AnyCommand, origin: Origin = SERVER) -> object:
         return await server.write(command, origin)  # leader routines use the one write path too
 
     machine = FSM(runtime.caches, narrow_wildcards=config.api_compatibility == "1.22")
     tuning = tune(within_memory(raft_config(config, node_id), runtime.memory_limit()))
-    transport = port.transport(tuning.address)
+    transport = PeerTransport(
+        port.runtime, greeter=port.handshake(RAFT), address=tuning.address, arrivals=port.arrivals
+    )
     raft = Node(
         config=tuning,
         runtime=runtime,
@@ -287,8 +290,8 @@ def assemble_server(
     )
     server.operations.register(TokenEndpoint(lifecycle))
     ServerMetrics(port.metrics, runtime.clock, replica=replica, leader=leader)
-    port.open_raft(transport)
-    return server
+    port.multiplexer.open(raft=transport.accept)  # RPC connections wait
+    return server, transport
 
 
 def _site(config: AgentConfig, primary: str) -> Site:

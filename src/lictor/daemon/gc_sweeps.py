@@ -11,17 +11,20 @@ import os
 import sys
 import time
 from dataclasses import dataclass
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import structlog
 
-from lictor.registry.server.server import Server
+from lictor.registry.client.client import RemoteServers
 from lictor.registry.state.history.gc_untracked import untrack_rows
 from lictor.runtime.interfaces import Clock, Runtime
 
 from .gc_tuning import FULL, collect_all
 from .lifecycle import RunningAgent
 from .options import raft_config
+
+if TYPE_CHECKING:
+    from lictor.registry.server.server import Server
 
 log = structlog.get_logger("agent")
 
@@ -71,7 +74,7 @@ async def sweep_garbage(agent: RunningAgent, runtime: Runtime) -> None:
         await clock.sleep(CHECK_INTERVAL * (1 + runtime.rng.random()))
         if not last.is_outdated(blocks=sys.getallocatedblocks(), now=clock.now()):
             continue
-        if isinstance(agent.server, Server):
+        if not isinstance(agent.server, RemoteServers):
             await _untrack_state(agent.server, clock)
         objects = gc.get_freeze_count() + sum(map(len, map(gc.get_objects, range(FULL + 1))))
         load = os.getloadavg()[0] / (os.cpu_count() or 1)
@@ -88,7 +91,7 @@ async def sweep_garbage(agent: RunningAgent, runtime: Runtime) -> None:
 def may_pause(agent: RunningAgent, seconds: float) -> bool:
     """Whether the cluster keeps its leader if this agent stops for that long."""
     server, cluster = agent.server, agent.host.cluster
-    if not isinstance(server, Server) or cluster is None:
+    if isinstance(server, RemoteServers) or cluster is None:
         return True
     voters = set(server.raft.configuration.voters)
     if len(voters) == 1 or seconds <= SAFE_PAUSE * raft_config(agent.config, "").election_timeout:

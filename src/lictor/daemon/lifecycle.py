@@ -12,30 +12,25 @@ import structlog
 
 from lictor.dns.server import DNSServer
 from lictor.process.log_output import LOGS
-from lictor.raft.storage.interfaces import Storage
 from lictor.registry.agent.acl.tokens import AgentTokens
 from lictor.registry.agent.facade import AgentFacade
 from lictor.registry.backend.membership import MembershipView
 from lictor.registry.client.client import RemoteServers
-from lictor.registry.cluster.cluster import Cluster
+from lictor.registry.cluster.client_cluster import ClientCluster
+from lictor.registry.cluster.cluster import Cluster, ClusterParts
 from lictor.registry.cluster.consul_members import ConsulFilter
-from lictor.registry.cluster.peers_json import recover_from_peers
 from lictor.registry.cluster.pools import lan_pool, wan_pool
 from lictor.registry.cluster.tags import agent_tags
 from lictor.registry.config import AgentConfig, Listen
 from lictor.registry.config.file_tokens import FileTokens, with_tokens
 from lictor.registry.config.reload import reload
 from lictor.registry.config_entries.bootstrap import bootstrap_commands
-from lictor.registry.fsm.fsm import FSM
 from lictor.registry.http.server.server import HTTPServer
 from lictor.registry.membership.events import Event
 from lictor.registry.membership.metrics import MembershipMetrics
 from lictor.registry.membership.pool import Pool
-from lictor.registry.migration.endpoint import MigrationEndpoint
 from lictor.registry.model.server_tags import ServerInfo
-from lictor.registry.server.server import Server
 from lictor.registry.telemetry.collector import Sample, Telemetry
-from lictor.registry.telemetry.federation_metrics import FederationMetrics
 from lictor.registry.telemetry.sinks import Sink, push_metrics
 from lictor.runtime.descriptors import Priority
 from lictor.runtime.interfaces import Listener, Runtime
@@ -51,7 +46,11 @@ from .rpc_port import RPCPort
 from .unix_socket import remove_stale_socket, set_permissions
 
 if TYPE_CHECKING:
+    from lictor.registry.migration.endpoint import MigrationEndpoint
+    from lictor.registry.server.server import Server
+
     from .auto_encrypt import AutoEncrypt
+    from .server_role import ServerRole
     from .watch_handlers import Watch, Watches
 
 log = structlog.get_logger("agent")
@@ -68,6 +67,7 @@ class RunningAgent:
         config: AgentConfig,
         *,
         server: Server | RemoteServers,
+        role: ServerRole | None,
         host: AgentFacade,
         http: HTTPServer,
         dns: DNSServer,
@@ -83,6 +83,8 @@ class RunningAgent:
     ) -> None:
         self.config = config
         self.server = server
+        self.role = role
+        """What only a server has; ``None`` on a client agent."""
         self.host = host
         self.node_id = node_id
         self.http_addresses: list[Listen] = []
@@ -102,7 +104,9 @@ class RunningAgent:
         self._gossip_runtime = port.budgeted(runtime, Priority.GOSSIP)
         self._telemetry = telemetry
         self._sinks = sinks
-        self._monitoring = Monitoring(config, http.context, port.security)
+        self._monitoring = Monitoring(
+            config, http.context, port.security, role.server if role else None
+        )
         self._cache_task: asyncio.Task[None] | None = None
         self._flushing: asyncio.Task[None] | None = None
         self.cluster: Cluster | None = None
@@ -118,8 +122,8 @@ class RunningAgent:
     @property
     def failed(self) -> asyncio.Future[BaseException]:
         """Done when the server has stopped on a disk failure."""
-        if isinstance(self.server, Server):
-            return self.server.raft.failed
+        if self.role is not None:
+            return self.role.server.raft.failed
         return self._never
 
     async def apply_config(self, read_again: AgentConfig) -> None:
@@ -141,9 +145,9 @@ class RunningAgent:
             reloaded.config.limits.http_max_conns_per_local_client,
         )
         self._grpc.limit(reloaded.config.limits.grpc_max_conns_per_client)
-        if isinstance(self.server, Server):
-            self.server.leader.set_bootstrap_entries(bootstrap_entries)
-            self.server.quota.configure(quota_settings(reloaded.config))
+        if self.role is not None:
+            self.role.server.leader.set_bootstrap_entries(bootstrap_entries)
+            self.role.server.quota.configure(quota_settings(reloaded.config))
         self._telemetry.names.rules = rules(reloaded.config)
         LOGS.show_from(reloaded.config.log_level)
         has_new_paths = not self.http_addresses and reloaded.config.tls != self.config.tls
@@ -163,24 +167,6 @@ class RunningAgent:
         if self._watches is not None:
             self._watches.replace_tokens(self._watches_of(self.config))
 
-    async def recover(self, storage: Storage) -> None:
-        """Apply a peers.json, if this is a server and its data directory has one.
-
-        Raises:
-            InvalidConfig: the file is invalid.
-            StorageError: there is nothing to recover.
-        """
-        config = self.config
-        if isinstance(self.server, Server) and config.data_dir and not config.dev:
-            await recover_from_peers(
-                Path(config.data_dir),
-                self._runtime,
-                storage=storage,
-                machine=FSM(),
-                node_id=self.node_id,
-                address=Listen(config.advertise_lan, config.listeners.rpc.port).text,
-            )
-
     async def join(self, give_up: Callable[[], None]) -> None:
         """Start gossip and join. ``give_up`` stops the agent when its join retries are exhausted.
 
@@ -189,7 +175,7 @@ class RunningAgent:
             MembershipError: no ``start_join`` address could be joined.
             OSError: the gossip address cannot be bound.
         """
-        server = self.server if isinstance(self.server, Server) else None
+        server = self.role.server if self.role else None
         identity = self.port.identity
         if server is not None:
             identity.of_raft = lambda: server.raft.cluster_id
@@ -210,34 +196,25 @@ class RunningAgent:
             events=self._on_lan_event,
             metrics=metrics,
         )
-        cluster = Cluster(
-            self.config,
-            self._runtime,
+        parts = ClusterParts(
             pool=pool,
             membership=self._membership,
-            server=server,
             identity=identity,
-            node_id=self.node_id,
-            wan=wan,
             on_event=self.host.handle_event,
             resized=self.host.resize,
             met_server=self.host.server_joined,
-            health=self.host.reporter.health,
-            metrics=self.port.metrics,
         )
+        cluster: Cluster
+        if self.role is None:
+            cluster = ClientCluster(self.config, self._runtime, parts)
+        else:
+            cluster = self.role.build_cluster(parts, wan, self.host.reporter.health)
         self.cluster = self.host.cluster = cluster
         cluster.on_server_change = self.credentials.notice_servers
-        if server is not None:
-            FederationMetrics(
-                self.port.metrics,
-                streams=lambda: server.leader.streams,
-                remote_servers=cluster.federation.remote_servers if cluster.federation else list,
-            )
         with listener_errors("gossip", self.config.listeners.serf_lan):
             await cluster.start(give_up=give_up)
-        if server is not None:
-            self.migration = MigrationEndpoint(self.config, self._runtime, server, pool)
-            self.migration.start()
+        if self.role is not None:
+            self.migration = self.role.start_migration(pool)
         self.credentials.start()
 
     def _on_lan_event(self, event: Event) -> None:
@@ -279,8 +256,8 @@ class RunningAgent:
         if self.cluster is not None:
             await self.credentials.close()
             await self.host.retire()
-            if isinstance(self.server, Server):
-                await self.server.hand_over()
+            if self.role is not None:
+                await self.role.server.hand_over()
             await self.cluster.close(leave=True)
 
     async def announce_removal(self) -> None:
@@ -392,8 +369,8 @@ class RunningAgent:
         )
         if self._watches is not None:
             self._watches.end()
-        if isinstance(self.server, Server):
-            await self.server.hand_over()  # while requests are still served
+        if self.role is not None:
+            await self.role.server.hand_over()  # while requests are still served
         if self.auto_encrypt is not None:
             await self.auto_encrypt.close()
         if self._rpc is not None:

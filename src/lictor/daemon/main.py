@@ -25,7 +25,6 @@ from lictor.registry.config import AgentConfig
 from lictor.registry.config.consul_directory import refuse_consul_server_data
 from lictor.registry.config.tls_files import tls_paths
 from lictor.registry.errors import RegistryError
-from lictor.registry.server.server import Server
 from lictor.runtime.conditions import COLLECTOR
 from lictor.runtime.credentials import Stamps, file_stamps
 from lictor.runtime.interfaces import Runtime
@@ -236,7 +235,8 @@ async def _serve(
             applied, lambda: _stamps(files, agent.config), reloads.ask, runtime.clock
         )
         tasks.append(loop.create_task(watching))
-    if audit_file is not None and isinstance(server := agent.server, Server):
+    if audit_file is not None and agent.role is not None:
+        server = agent.role.server
         following = audit_file.follow(lambda: server.machine.state.audit, runtime.clock)
         tasks.append(loop.create_task(following))
     collector = Collector()

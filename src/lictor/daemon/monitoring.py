@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from functools import partial
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from lictor.registry.agent.expiries import Expiries
 from lictor.registry.config import AgentConfig
@@ -12,22 +13,27 @@ from lictor.registry.doctor.metrics import FINDINGS, DoctorMetrics
 from lictor.registry.http.api.operator.doctor import leader_facts, own_facts
 from lictor.registry.http.routing.request import ServerContext
 from lictor.registry.rpc.tls import Security
-from lictor.registry.server.server import Server
 from lictor.registry.telemetry.agent_metrics import AgentMetrics
 from lictor.registry.telemetry.snapshot_metrics import SnapshotMetrics
 from lictor.runtime.tasks import TaskSet, cancel_and_wait
+
+if TYPE_CHECKING:
+    from lictor.registry.server.server import Server
 
 
 class Monitoring:
     """Registers these metrics of one agent, and does the work behind them that has to wait."""
 
-    def __init__(self, config: AgentConfig, context: ServerContext, security: Security) -> None:
-        runtime, server = context.runtime, context.server
-        self._raft = server.raft if isinstance(server, Server) else None
+    def __init__(
+        self, config: AgentConfig, context: ServerContext, security: Security, server: Server | None
+    ) -> None:
+        """``server`` is ``None`` on a client agent."""
+        runtime = context.runtime
+        self._raft = server.raft if server is not None else None
         self._names = context.config.metrics
         self._tasks = TaskSet()
         self._due = asyncio.Event()
-        self._expiries = Expiries(server, runtime.clock, security, context.tokens)
+        self._expiries = Expiries(context.server, runtime.clock, security, context.tokens)
         self._doctor = DoctorMetrics(
             runtime.clock,
             context.workers,
@@ -38,7 +44,7 @@ class Monitoring:
         data_dir = Path(config.data_dir) if config.data_dir and not config.dev else None
         context.metrics.register(self._doctor)
         context.metrics.register(AgentMetrics(runtime, self._expiries, data_dir))
-        if isinstance(server, Server) and server.leader.scheduler is not None:
+        if server is not None and server.leader.scheduler is not None:
             context.metrics.register(SnapshotMetrics(server.leader.scheduler))
         context.scrape_listeners.append(self.note_scrape)
 

@@ -9,25 +9,20 @@ from typing import Final
 from prometheus_client import CollectorRegistry
 
 from lictor.raft.transport.handshake import RAFT_VERSIONS, Handshake
-from lictor.raft.transport.tcp import PeerTransport
-from lictor.registry.cluster.host_records import ServerHostRecords
 from lictor.registry.cluster.identity import ClusterIdentity
 from lictor.registry.config import AgentConfig, Listen
 from lictor.registry.config.exposure import self_check
 from lictor.registry.limits.rate_limits import RateLimiter
 from lictor.registry.membership.keyring import Keyring
 from lictor.registry.model.operator.agents import SelfCheck
-from lictor.registry.rpc.admission import limited
-from lictor.registry.rpc.callee import Callee
 from lictor.registry.rpc.host_gate import HostGate
-from lictor.registry.rpc.listener import AUTO_ENCRYPT_PREFACE, PortMultiplexer, ProtocolFactory
+from lictor.registry.rpc.listener import AUTO_ENCRYPT_PREFACE, PortMultiplexer
 from lictor.registry.rpc.pool import ConnectionPool
 from lictor.registry.rpc.recorded_network import RecordedNetwork
 from lictor.registry.rpc.tls import Security
 from lictor.registry.rpc.tls_material import Substitute
 from lictor.registry.rpc.versions import VERSIONS
-from lictor.registry.server.server import Server
-from lictor.runtime.admission import AdmissionControl, AdmittedConnection
+from lictor.runtime.admission import AdmissionControl
 from lictor.runtime.descriptors import DescriptorBudget, Priority
 from lictor.runtime.interfaces import Listener, Network, Runtime
 from lictor.runtime.rejections import Rejections
@@ -71,7 +66,8 @@ class RPCPort:
         )
         self._plain = runtime.network
         network = SecuredNetwork(runtime.network, runtime.clock, self.security.outgoing)
-        self._runtime = replace(runtime, network=network)
+        self.runtime = replace(runtime, network=network)
+        """Its outgoing connections use TLS, if that is configured."""
         self.keyring = keyring
         """The gossip keys; rotation changes them in place."""
         self.metrics = metrics
@@ -90,21 +86,14 @@ class RPCPort:
         self.multiplexer = PortMultiplexer(
             self.arrivals, self.security, self.descriptors, self.gate
         )
-        self._raft: ProtocolFactory | None = None
 
     def budgeted(self, runtime: Runtime, priority: Priority) -> Runtime:
         """``runtime``, with its connections held to ``priority`` in the descriptor budget."""
         return replace(runtime, network=self.descriptors.network(runtime.network, priority))
 
-    def transport(self, address: str) -> PeerTransport:
-        """The Raft transport of a server that is advertised at ``address``."""
-        return PeerTransport(
-            self._runtime, greeter=self._handshake(RAFT), address=address, arrivals=self.arrivals
-        )
-
     def callers(self, datacenter: str = "") -> ConnectionPool:
         """A connection pool for RPC to the servers of ``datacenter``, by default our own."""
-        handshake, clock = self._handshake(RPC, datacenter), self._runtime.clock
+        handshake, clock = self.handshake(RPC, datacenter), self.runtime.clock
         network = SecuredNetwork(self._plain, clock, partial(self._outgoing, datacenter))
         return ConnectionPool(
             network,
@@ -117,11 +106,11 @@ class RPCPort:
 
     def recorded_callers(self, datacenter: str) -> ConnectionPool:
         """As :meth:`callers`, but a server's key must have a record, if there are records."""
-        clock, outgoing = self._runtime.clock, partial(self._outgoing, datacenter)
+        clock, outgoing = self.runtime.clock, partial(self._outgoing, datacenter)
         network = RecordedNetwork(
             self._plain, clock, outgoing, gate=self.gate, datacenter=datacenter
         )
-        return ConnectionPool(network, clock, self._handshake(RPC, datacenter), self._refusals)
+        return ConnectionPool(network, clock, self.handshake(RPC, datacenter), self._refusals)
 
     def _outgoing(self, datacenter: str) -> Outgoing | None:
         config = self._config
@@ -132,36 +121,10 @@ class RPCPort:
 
     def auto_encrypt_callers(self) -> ConnectionPool:
         """A connection pool for certificate requests. It presents no certificate."""
-        clock = self._runtime.clock
+        clock = self.runtime.clock
         network = SecuredNetwork(self._plain, clock, self.security.anonymous)
-        handshake = self._handshake(RPC)
+        handshake = self.handshake(RPC)
         return ConnectionPool(network, clock, handshake, self._refusals, AUTO_ENCRYPT_PREFACE)
-
-    def open_raft(self, transport: PeerTransport) -> None:
-        """Start accepting Raft streams for ``transport``. RPC connections wait."""
-        self._raft = transport.accept
-        self.multiplexer.open(raft=self._raft)
-
-    def open_rpc(self, server: Server) -> None:
-        """Start accepting RPC for ``server``, which must have started: before, it has no state."""
-        assert self._raft is not None
-        self.gate.records = ServerHostRecords(server, self._runtime.clock, self._config.datacenter)
-        handshake = self._handshake(RPC)
-        begin = limited(server.rpc.begin, self.limiter, is_leader=lambda: server.raft.is_leader)
-
-        def calls(arrival: AdmittedConnection) -> Callee:
-            return Callee(server.rpc.handle, handshake, arrival, server, begin)
-
-        signing = self._serve_auto_encrypt(server) if self._config.auto_encrypt.allow_tls else None
-        self.multiplexer.open(raft=self._raft, calls=calls, auto_encrypt=signing)
-
-    def _serve_auto_encrypt(self, server: Server) -> ProtocolFactory:
-        from .auto_encrypt import only_signing, trust_roots  # loads cryptography
-
-        self.security.before_auto_encrypt = lambda: trust_roots(self.security, server.machine.state)
-        handle, handshake = only_signing(server.rpc.handle), self._handshake(RPC)
-        begin = limited(lambda *_: False, self.limiter, is_leader=lambda: server.raft.is_leader)
-        return lambda arrival: Callee(handle, handshake, arrival, None, begin)
 
     def apply_config(self, config: AgentConfig) -> None:
         """Apply a reloaded configuration, and reread its TLS files.
@@ -177,15 +140,16 @@ class RPCPort:
     def self_check(self) -> SelfCheck:
         """What the current configuration exposes, for ``lictor doctor``."""
         foreign, in_use = self.identity.foreign_agents(), self.security.files_in_use()
-        return self_check(self._config, self._runtime.disk, foreign=foreign, in_use=in_use)
+        return self_check(self._config, self.runtime.disk, foreign=foreign, in_use=in_use)
 
-    def _handshake(self, purpose: str, datacenter: str = "") -> Handshake:
+    def handshake(self, purpose: str, datacenter: str = "") -> Handshake:
+        """The handshake of Raft or of RPC with ``datacenter``, by default our own."""
         config = self._config
         is_local_rpc = purpose == RPC and datacenter in ("", config.datacenter)
         return Handshake(
             purpose=purpose,
             cluster=datacenter or config.datacenter,
-            rng=self._runtime.rng,
+            rng=self.runtime.rng,
             keys=self.keyring,
             ask=config.encrypt_verify_incoming,
             insist=config.encrypt_verify_outgoing,

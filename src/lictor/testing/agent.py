@@ -74,6 +74,7 @@ async def running_agent(
 def background_agent(settings: Mapping[str, object] | None = None) -> Iterator[TestAgent]:
     """An agent on a loop in a thread of its own, until the block ends."""
     import_module("lictor.daemon.assemble")  # slow on a busy host, so it is not timed
+    import_module("lictor.daemon.server_role")
     started: Future[TestAgent] = Future()
     stop: Future[None] = Future()
 

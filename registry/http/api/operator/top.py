@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final, TypedDict
 
+from lictor.registry.backend.caller_report import costliest
 from lictor.registry.compat.url import BadNumber
 from lictor.registry.http.routing.errors import bad_request
 from lictor.registry.http.routing.options import check_datacenter
@@ -12,7 +13,6 @@ from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.limits.callers import MAX_ROWS
 from lictor.registry.model.operator.agents import AgentCallers, ReadCallers
-from lictor.registry.server.top import costliest
 
 DEFAULT_ROWS: Final = 20
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from lictor.daemon.rpc_port import RPCPort
 from lictor.registry.agent.acl.tokens import AgentTokens
@@ -11,7 +11,9 @@ from lictor.registry.client.client import RemoteServers
 from lictor.registry.cluster.cluster import Cluster
 from lictor.registry.config import AgentConfig
 from lictor.registry.model.server_tags import ServerInfo
-from lictor.registry.server.server import Server
+
+if TYPE_CHECKING:
+    from lictor.registry.server.server import Server
 
 
 class AgentParts(Protocol):

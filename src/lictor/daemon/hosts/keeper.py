@@ -9,10 +9,10 @@ import asyncio
 from typing import TYPE_CHECKING, Final
 
 from lictor.registry.backend.membership import MembershipView
+from lictor.registry.client.client import RemoteServers
 from lictor.registry.config import AgentConfig
 from lictor.registry.hosts.credentials import Credentials, read_credentials
 from lictor.registry.rpc.tls_material import Substitute
-from lictor.registry.server.server import Server
 from lictor.runtime.backoff import Backoff
 from lictor.runtime.interfaces import Runtime
 from lictor.runtime.tasks import cancel_and_wait
@@ -110,7 +110,7 @@ class CredentialKeeper:
     @property
     def _has_joined(self) -> bool:
         agent = self._agent
-        if not isinstance(agent.server, Server):
+        if isinstance(agent.server, RemoteServers):
             return bool(agent.servers())
         assert agent.cluster is not None
         lacks_primary = agent.config.retry_join_wan and not agent.cluster.wan_servers(

@@ -10,6 +10,7 @@ from pathlib import Path
 import structlog
 
 from lictor.registry.backend.membership import MembershipView
+from lictor.registry.client.client import RemoteServers
 from lictor.registry.cluster.cloud_join import join_addresses
 from lictor.registry.cluster.cluster import Cluster
 from lictor.registry.config import Listen
@@ -25,8 +26,6 @@ from lictor.registry.membership.errors import MembershipError
 from lictor.registry.membership.events import Member
 from lictor.registry.model.server_tags import ServerInfo
 from lictor.registry.rpc.host_channel import Answerer, HostChannel, HostConnection
-from lictor.registry.server.hosts.issuer import Issuer
-from lictor.registry.server.server import Server
 from lictor.runtime.admission import AdmittedConnection
 from lictor.runtime.interfaces import Runtime
 
@@ -129,8 +128,10 @@ class LocalHost:
     def serve(self, membership: MembershipView) -> Answerer | None:
         """Open the hosts' channel if this is a server, and return what answers on it."""
         server, port = self._agent.server, self._agent.port
-        if not isinstance(server, Server):
+        if isinstance(server, RemoteServers):
             return None
+        from lictor.registry.server.hosts.issuer import Issuer  # a client does not load it
+
         answer = Issuer(server, self._runtime, membership, self).answer
 
         def accept(arrival: AdmittedConnection) -> HostConnection:
@@ -201,7 +202,7 @@ class LocalHost:
     def is_cut_off(self) -> bool:
         """Whether the agent lacks a leader or a connection, which old credentials can cause."""
         server = self._agent.server
-        if isinstance(server, Server):
+        if not isinstance(server, RemoteServers):
             return not server.known_leader
         return not self.servers() or server.disconnected_for > 0
 

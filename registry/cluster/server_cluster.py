@@ -1,0 +1,361 @@
+"""A server's cluster membership: bootstrap, autopilot, reconciliation and the WAN pool.
+
+It drives ``bootstrap.py``, autopilot and ``reconciler.py`` in one task, which wakes
+on every member event, on leadership changes and periodically.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable
+from typing import Final
+
+import structlog
+from prometheus_client import CollectorRegistry
+from typing_extensions import override
+
+from lictor.raft.errors import RaftError
+from lictor.registry.config import AgentConfig
+from lictor.registry.errors import RegistryError
+from lictor.registry.membership.events import (
+    Event,
+    MemberEvent,
+    MemberStatus,
+    UserEvent,
+)
+from lictor.registry.membership.events import Member as PoolMember
+from lictor.registry.membership.pool import Pool
+from lictor.registry.model.agent_health import AgentHealth
+from lictor.registry.model.server_tags import (
+    HOST_GENERATION,
+    RAFT_ID,
+    ServerInfo,
+    memory_of,
+    server_info,
+)
+from lictor.registry.server.server import Server
+from lictor.registry.state.commands.hosts.lookup import trust_of
+from lictor.runtime.interfaces import Runtime
+
+from .agent_endpoint import AgentEndpoint
+from .agent_reports import AgentReports
+from .autopilot import LEFT, ServerMember
+from .autopilot_loop import AutopilotLoop
+from .bootstrap import BootstrapPeers, bootstrap_peers
+from .cluster import Cluster, ClusterParts
+from .host_eviction import HostEviction
+from .host_removal import HostRemovalEndpoint
+from .keyring import KeyringPool
+from .metrics import AutopilotMetrics
+from .operator import Operator
+from .reconciler import ALIVE, Reconciler
+from .upgrade import older_servers
+from .wan import WANPool
+
+log = structlog.get_logger("cluster")
+
+RECONCILE_INTERVAL: Final = 60.0
+"""Seconds between two full reconciliations of catalog and gossip. Source: Consul."""
+
+BOOTSTRAP_INTERVAL: Final = 0.25
+"""Seconds between two bootstrap attempts."""
+
+NEW_LEADER: Final = "consul:new-leader"
+"""The user event that names the new leader. Source: Consul."""
+
+LEAVE_TIMEOUT: Final = 5.0
+"""Seconds that a leaving server waits for its removal from Raft. Source: Consul."""
+
+LEAVE_POLL_INTERVAL: Final = 0.05
+"""Seconds between two checks for that removal."""
+
+
+class ServerCluster(Cluster):
+    """The gossip pools of a server, and the maintenance that their events cause."""
+
+    def __init__(
+        self,
+        config: AgentConfig,
+        runtime: Runtime,
+        parts: ClusterParts,
+        *,
+        server: Server,
+        wan: Pool | None,
+        health: Callable[[], AgentHealth],
+        metrics: CollectorRegistry,
+    ) -> None:
+        """``health`` is this agent's own."""
+        super().__init__(config, runtime, parts, wan)
+        pool, identity = parts.pool, parts.identity
+        self._server = server
+        if wan is not None:
+            self.federation = WANPool(
+                config, runtime.clock, wan, neighbors=pool.members, offload=runtime.offload
+            )
+        self._older: tuple[object, dict[str, int]] = (None, {})
+        """:attr:`older_servers`, with the Raft configuration that it was computed for."""
+        self._changed = asyncio.Event()
+        self._clients = AgentReports(runtime.clock)
+        self._health = health
+        assert identity.gate is not None
+        self._eviction = HostEviction(server, identity.gate, lan=pool, wan=wan)
+        admits = self._eviction.records.admits
+        self._reconciler = Reconciler(
+            config, runtime.clock, pool, server, identity.excludes, admits=admits
+        )
+        self._autopilot = AutopilotLoop(
+            config,
+            runtime,
+            server=server,
+            force_leave=pool.force_leave,
+            on_foreign=identity.report,
+            may_join=self._eviction.may_join,
+            metrics=AutopilotMetrics(metrics),
+        )
+        self._waiting_for = ""
+        self._announced = False
+
+    # -- lifecycle ---------------------------------------------------------------------------------
+
+    @override
+    def receive(self, event: Event) -> None:
+        super().receive(event)
+        if isinstance(event, MemberEvent) and self.federation is not None:
+            self.federation.trigger_flood_join()
+        if not isinstance(event, UserEvent):
+            self._changed.set()
+
+    @override
+    def _note(self, event: MemberEvent) -> None:
+        self._older = (None, {})
+        self._reconciler.note(event)
+        self._eviction.note(event)
+        self._clients.note(event)
+        if RAFT_ID in event.member.tags:
+            self._server.quota.set_server_memory(self._server_memory())
+
+    @override
+    def _learn_primary(self) -> None:
+        """A server sets that tag itself."""
+
+    @override
+    async def start(self, *, give_up: Callable[[], None]) -> None:
+        await self._start_gossip()
+        self._eviction.start()
+        self._register_endpoints(self._server)
+        self._primary_tag.start()
+        if self._config.start_join:
+            await self._start_join()
+        if self.federation is not None:
+            if self._config.start_join_wan:
+                await self.federation.pool.join(self._config.start_join_wan)
+            self.federation.start(give_up=give_up)
+        if self._config.retry_join:
+            self._begin(self._retry_join(give_up))
+        if self._needs_bootstrap and not (
+            self._config.bootstrap_expect or self._config.retry_join or self._config.start_join
+        ):
+            log.warning(
+                "this server belongs to no cluster and knows of none: "
+                "start it with -bootstrap-expect, -retry-join, or both"
+            )
+        self._server.raft.on_leadership(lambda _: self._changed.set())
+        self._begin(self._run())
+
+    def _register_endpoints(self, server: Server) -> None:
+        """Serve the operator requests that need gossip."""
+        keyring = KeyringPool(self._pool, self._config.datacenter, wan=False)
+        operator = Operator(server, autopilot=self._autopilot, seen=self._seen, keyring=keyring)
+        agents = AgentEndpoint(
+            self._clock,
+            server.pool,
+            node=self._config.node_name,
+            health=self._health,
+            clients=self._clients,
+            peers=operator.peers,
+            autopilot=self._autopilot,
+        )
+        server.operations.register(operator)
+        server.operations.register(agents)
+        server.operations.register(
+            HostRemovalEndpoint(
+                server, self._clock, operator=operator, eviction=self._eviction, seen=self._seen
+            )
+        )
+
+    @override
+    async def _withdraw(self, *, leave: bool) -> None:
+        await self._eviction.close()
+        if self.federation is not None:
+            await self.federation.close(leave=leave)
+        if leave:
+            await self._pool.leave()
+            await self._wait_for_removal(self._server)
+
+    async def _wait_for_removal(self, server: Server) -> None:
+        """Stay in Raft until the leader has removed this server, or the timeout passes.
+
+        With two voters, the removal needs the vote of the one that leaves.
+        """
+        until = self._clock.now() + LEAVE_TIMEOUT
+        me = server.raft.node_id
+        if server.raft.configuration.members in {(), (me,)}:
+            return  # no other server could remove it
+        while self._clock.now() < until and not server.raft.is_leader:
+            if me not in server.raft.configuration.members:
+                return
+            leader = server.leader_address
+            status = await server.status_of(leader) if leader else None
+            if status is not None and me not in status.members:
+                return
+            await self._clock.sleep(LEAVE_POLL_INTERVAL)
+        log.warning("left before removal from raft")
+
+    # -- queries -----------------------------------------------------------------------------------
+
+    @property
+    @override
+    def _needs_bootstrap(self) -> bool:
+        return not self._server.raft.configuration.members
+
+    @override
+    def wan_servers(self, datacenter: str) -> list[ServerInfo]:
+        if self.federation is None:
+            return []
+        return self._eviction.without_removed(self.federation.servers(datacenter))
+
+    def _server_memory(self) -> list[int]:
+        """That of each server which has not left: a failed one must fit the state to come back."""
+        return [
+            memory_of(member.tags)
+            for member in self._pool.members()
+            if member.status is not MemberStatus.LEFT and self._info(member) is not None
+        ]
+
+    def _seen(self) -> list[ServerMember]:
+        """Every server that gossip knows, even if failed or left, once per Raft id."""
+        found: dict[int, ServerMember] = {}
+        # live members last, so that a renamed server replaces its old entry
+        for member in sorted(self._pool.members(), key=lambda each: each.status in ALIVE):
+            info = self._info(member)
+            if info is not None:
+                found[info.raft_id] = ServerMember(
+                    raft_id=info.raft_id,
+                    name=info.name,
+                    node_id=info.node_id,
+                    address=info.rpc_address,
+                    status=member.status.name.lower(),
+                    version=info.version,
+                    format_version=info.format_version,
+                    read_replica=info.read_replica,
+                )
+        return list(found.values())
+
+    @property
+    @override
+    def older_servers(self) -> dict[str, int]:
+        configuration, state = self._server.raft.configuration, self._server.machine.state
+        if self._older[0] is not configuration:
+            self._older = (configuration, older_servers(configuration, self._seen(), state))
+        return self._older[1]
+
+    def _departed(self, gone_members: Iterable[PoolMember]) -> set[int]:
+        """Raft ids of the servers that left. One that failed and was reaped is only dead."""
+        left = {each.raft_id for each in self._seen() if each.status == LEFT}
+        for gone in gone_members:
+            info = server_info(gone.name, gone.address, gone.tags)
+            if info is not None and gone.status is not MemberStatus.FAILED:
+                left.add(info.raft_id)
+        left -= {each.raft_id for each in self.servers()}  # back under another name
+        return left | self._eviction.removed_servers()
+
+    # -- server maintenance ------------------------------------------------------------------------
+
+    async def _run(self) -> None:
+        server, autopilot, reconciler = self._server, self._autopilot, self._reconciler
+        next_look, restored_at = 0.0, 0
+        while True:
+            self._changed.clear()
+            now = self._clock.now()
+            wait = self._config.timings.server_health_interval
+            self._advertise()
+            self._eviction.run_round()
+            self._advertise_generation(server)
+            self._introduce(server)
+            self._announce(leads=server.raft.is_leader)
+            try:
+                if self._needs_bootstrap:
+                    wait = BOOTSTRAP_INTERVAL
+                    await self._maybe_bootstrap(server)
+                elif server.raft.is_leader:
+                    departed = self._departed(reconciler.gone.values())
+                    if await autopilot.run_round(self.servers(), self._seen(), departed):
+                        self._changed.set()  # there may be more
+                    if restored_at != server.machine.state.restored_at:  # with outdated members
+                        next_look, restored_at = 0.0, server.machine.state.restored_at
+                    await reconciler.reconcile(full=now >= next_look)
+                    if now >= next_look:
+                        next_look = now + RECONCILE_INTERVAL
+                else:
+                    next_look = 0.0
+                    autopilot.reset()
+                    reconciler.reset()
+            except (RaftError, RegistryError) as error:
+                log.warning("cluster maintenance failed", error=str(error))
+            await self._clock.wait(self._changed, until=self._clock.now() + wait)
+
+    def _advertise_generation(self, server: Server) -> None:
+        """Let the hosts, and the other datacenters, see when there are new credentials to fetch."""
+        if (trust := trust_of(server.machine.state)) is None:
+            return
+        for pool in (self._pool, *([self.federation.pool] if self.federation else [])):
+            if pool.tags.get(HOST_GENERATION) != str(trust.generation):
+                pool.set_tags({**pool.tags, HOST_GENERATION: str(trust.generation)})
+
+    def _introduce(self, server: Server) -> None:
+        """Give Raft the servers' current addresses, which may have changed during an outage."""
+        for other in self.servers():
+            if other.raft_id != server.raft.node_id:
+                server.raft.introduce(other.raft_id, other.rpc_address)
+
+    def _announce(self, *, leads: bool) -> None:
+        """Fire the new-leader event, once per leadership."""
+        if leads and not self._announced:
+            name = self._config.node_name
+            self._pool.user_event(NEW_LEADER, name.encode(), coalesce=False)
+        self._announced = leads
+
+    async def _maybe_bootstrap(self, server: Server) -> None:
+        if self._config.bootstrap_expect < 1 or self._config.read_replica:
+            return
+        if server.raft.is_recovering:
+            return  # it belongs to a cluster, but has lost the configuration
+        everybody = self.servers()
+        me = next((each for each in everybody if each.raft_id == server.raft.node_id), None)
+        if me is None:
+            return
+        found = bootstrap_peers(me, everybody)
+        if not isinstance(found, BootstrapPeers):
+            self.founders = ()
+            self._wait_for(found)
+            return
+        self.founders = tuple(found.ids)
+        for other in everybody:
+            if other.raft_id == me.raft_id:
+                continue
+            status = await server.status_of(other.rpc_address)
+            if status is None or status.raft_id != other.raft_id:
+                return
+            if status.members not in ((), self.founders):
+                self._wait_for(f"{other.name} belongs to a cluster already")
+                return
+            if other in found.servers and (status.members or status.founders) != self.founders:
+                return  # it does not see all servers yet
+        log.info("bootstrapping cluster", servers=",".join(each.name for each in found.servers))
+        await server.raft.bootstrap(found.configuration)
+        self._changed.set()
+
+    def _wait_for(self, reason: str) -> None:
+        if reason != self._waiting_for:
+            log.info("waiting for servers", reason=reason)
+        self._waiting_for = reason

@@ -1,0 +1,141 @@
+"""What a server runs and a client agent does not.
+
+The daemon reaches the server's code only through this module, which a client never imports.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+
+from lictor.raft.config import RaftConfig
+from lictor.raft.storage.interfaces import Storage
+from lictor.raft.storage.memory import MemoryStorage
+from lictor.raft.storage.sqlite import SqliteStorage
+from lictor.registry.agent.acl.tokens import AgentTokens
+from lictor.registry.backend.membership import MembershipView
+from lictor.registry.cluster.cluster import ClusterParts
+from lictor.registry.cluster.host_records import ServerHostRecords
+from lictor.registry.cluster.peers_json import recover_from_peers
+from lictor.registry.cluster.server_cluster import ServerCluster
+from lictor.registry.config import AgentConfig, Listen
+from lictor.registry.fsm.fsm import FSM
+from lictor.registry.membership.pool import Pool
+from lictor.registry.migration.endpoint import MigrationEndpoint
+from lictor.registry.model.agent_health import AgentHealth
+from lictor.registry.rpc.admission import limited
+from lictor.registry.rpc.callee import Callee
+from lictor.registry.rpc.listener import ProtocolFactory
+from lictor.registry.telemetry.federation_metrics import FederationMetrics
+from lictor.runtime.admission import AdmittedConnection
+from lictor.runtime.interfaces import Runtime
+
+from .assemble_server import assemble_server
+from .rpc_port import RPC, RPCPort
+
+
+def open_storage(config: AgentConfig) -> Storage:
+    """Raft's log: on disk, or in memory for an agent without a data directory."""
+    if config.dev or not config.data_dir:
+        return MemoryStorage()
+    return SqliteStorage(Path(config.data_dir) / "raft")
+
+
+class ServerRole:
+    """A server, and its steps in the start of its agent."""
+
+    def __init__(
+        self,
+        config: AgentConfig,
+        runtime: Runtime,
+        storage: Storage,
+        *,
+        port: RPCPort,
+        node_id: str,
+        tokens: AgentTokens | None,
+        membership: MembershipView,
+        tune: Callable[[RaftConfig], RaftConfig],
+    ) -> None:
+        self._config = config
+        self._runtime = runtime
+        self._storage = storage
+        self._port = port
+        self._node_id = node_id
+        self.server, self._transport = assemble_server(
+            config,
+            runtime,
+            storage,
+            port=port,
+            node_id=node_id,
+            tokens=tokens,
+            membership=membership,
+            tune=tune,
+        )
+
+    async def start(self) -> None:
+        """Apply a peers.json if the data directory has one, start Raft, and accept RPC.
+
+        Raises:
+            InvalidConfig: peers.json is invalid.
+            StorageError: the stored data cannot be used, or there is nothing to recover.
+        """
+        config = self._config
+        if config.data_dir and not config.dev:
+            await recover_from_peers(
+                Path(config.data_dir),
+                self._runtime,
+                storage=self._storage,
+                machine=FSM(),
+                node_id=self._node_id,
+                address=Listen(config.advertise_lan, config.listeners.rpc.port).text,
+            )
+        await self.server.start()
+        self._open_rpc()  # only now does the server have its state
+
+    def build_cluster(
+        self, parts: ClusterParts, wan: Pool | None, health: Callable[[], AgentHealth]
+    ) -> ServerCluster:
+        """The server's membership, with its metrics. ``health`` is this agent's own."""
+        server, metrics = self.server, self._port.metrics
+        cluster = ServerCluster(
+            self._config,
+            self._runtime,
+            parts,
+            server=server,
+            wan=wan,
+            health=health,
+            metrics=metrics,
+        )
+        FederationMetrics(
+            metrics,
+            streams=lambda: server.leader.streams,
+            remote_servers=cluster.federation.remote_servers if cluster.federation else list,
+        )
+        return cluster
+
+    def start_migration(self, lan: Pool) -> MigrationEndpoint:
+        """Start serving the requests of a migration from Consul."""
+        endpoint = MigrationEndpoint(self._config, self._runtime, self.server, lan)
+        endpoint.start()
+        return endpoint
+
+    def _open_rpc(self) -> None:
+        server, port = self.server, self._port
+        port.gate.records = ServerHostRecords(server, self._runtime.clock, self._config.datacenter)
+        handshake = port.handshake(RPC)
+        begin = limited(server.rpc.begin, port.limiter, is_leader=lambda: server.raft.is_leader)
+
+        def calls(arrival: AdmittedConnection) -> Callee:
+            return Callee(server.rpc.handle, handshake, arrival, server, begin)
+
+        signing = self._serve_auto_encrypt() if self._config.auto_encrypt.allow_tls else None
+        port.multiplexer.open(raft=self._transport.accept, calls=calls, auto_encrypt=signing)
+
+    def _serve_auto_encrypt(self) -> ProtocolFactory:
+        from .auto_encrypt import only_signing, trust_roots  # loads cryptography
+
+        server, port = self.server, self._port
+        port.security.before_auto_encrypt = lambda: trust_roots(port.security, server.machine.state)
+        handle, handshake = only_signing(server.rpc.handle), port.handshake(RPC)
+        begin = limited(lambda *_: False, port.limiter, is_leader=lambda: server.raft.is_leader)
+        return lambda arrival: Callee(handle, handshake, arrival, None, begin)
