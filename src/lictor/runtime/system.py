@@ -344,7 +344,7 @@ def system_runtime(*, batched_udp: bool = True) -> Runtime:
     """The real runtime. The rng is seeded by the kernel."""
     network: Network = SystemNetwork()
     if batched_udp:
-        from .linux.udp_batch import BatchedNetwork  # its buffers take 4 MB
+        from .linux.udp_batch import BatchedNetwork  # loads ctypes
 
         network = BatchedNetwork(network)
     return Runtime(

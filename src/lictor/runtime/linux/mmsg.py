@@ -6,6 +6,7 @@ The structures follow the 64-bit Linux ABI. Nothing is allocated once a socket i
 from __future__ import annotations
 
 import ctypes
+import mmap
 import sys
 import threading
 from typing import Any, Final
@@ -53,7 +54,7 @@ def _functions() -> tuple[Any, Any] | None:
 MMSG: Final = _functions()
 
 
-def address_of(buffer: bytearray) -> int:
+def address_of(buffer: bytearray | mmap.mmap) -> int:
     """The memory address of the content of ``buffer``."""
     return ctypes.addressof(ctypes.c_char.from_buffer(buffer))
 
@@ -61,7 +62,7 @@ def address_of(buffer: bytearray) -> int:
 class Batch:
     """Memory for the headers, addresses and payloads of one system call."""
 
-    def __init__(self, payload: bytearray) -> None:
+    def __init__(self, payload: mmap.mmap) -> None:
         self.payload = payload
         self.names = bytearray(BATCH * NAME_SIZE)
         self._vectors = bytearray(BATCH * 16)
@@ -116,11 +117,14 @@ class CachedReplyHeaders:
 
 
 class PayloadBuffers(threading.local):
-    """Payload buffers that one thread's sockets share, as 4 MB each would dominate an agent."""
+    """Payload buffers that one thread's sockets share.
+
+    They are mapped, so only the pages that packets have touched are resident.
+    """
 
     def __init__(self) -> None:
-        self.received = bytearray(BATCH * PACKET_SIZE)
-        self.sent = bytearray(SEND_SIZE)
+        self.received = mmap.mmap(-1, BATCH * PACKET_SIZE, access=mmap.ACCESS_COPY)
+        self.sent = mmap.mmap(-1, SEND_SIZE, access=mmap.ACCESS_COPY)
 
 
 buffers: Final = PayloadBuffers()
