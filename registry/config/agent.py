@@ -1,7 +1,6 @@
 """The agent's top-level settings."""
 
-from __future__ import annotations
-
+# Annotations are not postponed here: every start reads them, and would have to compile each one.
 from typing import Annotated, Any, Final, NamedTuple
 
 from msgspec import field

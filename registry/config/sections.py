@@ -1,7 +1,6 @@
 """The sections of the configuration: one struct each, with one annotated field per setting."""
 
-from __future__ import annotations
-
+# Annotations are not postponed here: every start reads them, and would have to compile each one.
 from typing import Annotated, Any, Final
 
 from msgspec import field

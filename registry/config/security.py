@@ -1,7 +1,6 @@
 """The security sections of the configuration: ACLs, the mesh and TLS."""
 
-from __future__ import annotations
-
+# Annotations are not postponed here: every start reads them, and would have to compile each one.
 from typing import Annotated, Any, Final
 
 from msgspec import field

@@ -7,13 +7,13 @@ that the type lacks is an error at import.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Final, Literal, TypeAlias
+from typing import Annotated, Any, Final, Literal, NewType, TypeAlias, get_args, get_origin
 
 import msgspec
-from msgspec import inspect
 
 from lictor.connect.discovery.config_entries import ServiceDefaults
 from lictor.connect.intentions.flows import Flow
+from lictor.registry.compat import struct_types
 from lictor.registry.model.prepared_query import PreparedQuery
 from lictor.registry.model.records import (
     CheckServiceNode,
@@ -54,6 +54,13 @@ Field: TypeAlias = Scalar | Members | Keyed | Repeated
 
 Fields: TypeAlias = Members
 """The selectable fields of one row type. Compared by identity."""
+
+_SCALARS: Final[dict[object, Scalar]] = {
+    str: Scalar("string"),
+    Literal: Scalar("string"),
+    bool: Scalar("boolean"),
+    int: Scalar("integer"),
+}
 
 _LOCALITY: Final = ("Locality.Region", "Locality.Zone")
 
@@ -140,7 +147,7 @@ def fields_of(record: type[msgspec.Struct], selectors: Iterable[str]) -> Fields:
         below = names
         for name in selector.split("."):
             below = below.setdefault(name, _Names())
-    field = _field(inspect.type_info(record), names)
+    field = _field(record, names)
     assert isinstance(field, Members)
     return field
 
@@ -157,32 +164,28 @@ class _Names(dict[str, "_Names"]):
     """Names by first part; empty below the last."""
 
 
-def _field(shape: inspect.Type, names: Mapping[str, _Names]) -> Field:
-    match shape:
-        case inspect.UnionType(types):
-            (only,) = (one for one in types if not isinstance(one, inspect.NoneType))
-            return _field(only, names)
-        case inspect.StrType() | inspect.LiteralType():
-            return Scalar("string")
-        case inspect.BoolType():
-            return Scalar("boolean")
-        case inspect.IntType():
-            return Scalar("integer")
-        case inspect.VarTupleType(item) | inspect.ListType(item):
-            below = _field(item, names)
-            return Repeated(below) if isinstance(below, Members) else Scalar("strings")
-        case inspect.DictType(_, value):
-            return Keyed(_field(value, names))
-        case inspect.StructType(fields=fields):
-            members = {field.encode_name: field for field in fields}
-            return Members(
-                {
-                    name: (members[name].name, _field(members[name].type, below))
-                    for name, below in names.items()
-                }
-            )
-        case _:
-            raise AssertionError(f"nothing can be selected in {shape}")
+def _field(hint: Any, names: Mapping[str, _Names]) -> Field:
+    """Only what ``names`` select is resolved: a record's whole tree of types is slow to inspect."""
+    hint = struct_types.without_none(hint)
+    if isinstance(hint, NewType):
+        return _field(hint.__supertype__, names)
+    kind, arguments = get_origin(hint) or hint, get_args(hint)
+    if kind is Annotated:
+        return _field(arguments[0], names)
+    if kind in _SCALARS:
+        return _SCALARS[kind]
+    if kind in (tuple, list):
+        item = _field(arguments[0], names)
+        return Repeated(item) if isinstance(item, Members) else Scalar("strings")
+    if kind in (dict, Mapping):
+        return Keyed(_field(arguments[1], names))
+    members = {field.encode_name: field for field in struct_types.fields(hint)}
+    return Members(
+        {
+            name: (members[name].name, _field(members[name].type, below))
+            for name, below in names.items()
+        }
+    )
 
 
 def _below(name: str, selectors: Iterable[str]) -> tuple[str, ...]:

@@ -9,6 +9,7 @@ from typing import Any
 
 import msgspec
 
+from lictor.registry.compat import struct_types
 from lictor.registry.filter import fields_of
 from lictor.registry.http.routing.pagination import Key, Listing, SortKey
 from lictor.runtime.decoding import compiled
@@ -51,7 +52,7 @@ def records(sort_key: SortKey, record: type[msgspec.Struct], *selectors: str) ->
     selected = {selector.partition(".")[0] for selector in selectors}
     members = [
         (field.name, field.type, msgspec.field(name=field.encode_name, default=None))
-        for field in msgspec.structs.fields(record)
+        for field in struct_types.fields(record)
         if field.encode_name in selected
     ]
     row = msgspec.defstruct(record.__name__, members)

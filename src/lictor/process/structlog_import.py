@@ -3,9 +3,9 @@
 import sys
 from importlib import import_module
 
-# structlog imports rich, Pygments and greenlet if they are installed, for features that no daemon
-# uses. That would double its import time and add megabytes to every agent and proxy.
-_HIDDEN = [name for name in ("rich", "greenlet") if name not in sys.modules]
+# structlog imports these if they are installed, for features that no daemon uses. That would double
+# its import time and add megabytes to every agent and proxy.
+_HIDDEN = [name for name in ("rich", "greenlet", "colorama") if name not in sys.modules]
 sys.modules.update(dict.fromkeys(_HIDDEN))  # type: ignore[arg-type]  # None fails the import
 try:
     import_module("structlog")
