@@ -3,8 +3,13 @@
 from __future__ import annotations
 
 from enum import Enum
+from typing import Final
 
 import msgspec
+
+DIVERGED: Final = "diverged-"
+"""Begins the name of a directory with files that conflicted with the leader's log."""
+
 
 MIB = 1024 * 1024
 

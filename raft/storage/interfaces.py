@@ -17,9 +17,6 @@ from .snapshot_files import Encoder
 
 SNAPSHOTS_RETAINED: Final = 2
 
-DIVERGED: Final = "diverged-"
-"""Begins the name of a directory with files that conflicted with the leader's log."""
-
 
 class CommitNote(msgspec.Struct, frozen=True, array_like=True):
     """What a member knows to be committed. It is stored without a flush, and so may be behind."""

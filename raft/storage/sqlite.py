@@ -29,6 +29,7 @@ from typing import TypeVar
 
 import structlog
 
+from lictor.raft.config import DIVERGED
 from lictor.raft.core.watermark import Summary, Watermark, summary_of
 from lictor.raft.errors import (
     CorruptStorage,
@@ -45,7 +46,6 @@ from . import commit_file, schema, watermark_files
 from .check import Findings, examine
 from .commit_file import CommitFile
 from .interfaces import (
-    DIVERGED,
     SNAPSHOTS_RETAINED,
     CommitNote,
     IncomingSnapshot,

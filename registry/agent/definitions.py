@@ -35,6 +35,7 @@ from lictor.registry.model.records import (
     Upstream,
     Weights,
 )
+from lictor.runtime.decoding import compiled
 
 _DURATIONS: Final = ("Interval", "Timeout", "TTL", "DeregisterCriticalServiceAfter")
 
@@ -48,7 +49,7 @@ def from_file(spec: dict[str, Any], shape: type[DefinitionT]) -> DefinitionT:
         InvalidConfig: a field has the wrong type, or a duration is malformed.
     """
     try:
-        return msgspec.convert(_in_nanoseconds(spec), shape)
+        return msgspec.convert(_in_nanoseconds(spec), compiled(shape))
     except (msgspec.ValidationError, durations.InvalidDuration) as error:
         raise InvalidConfig(f"invalid definition {spec.get('Name', '')!r}: {error}") from error
 

@@ -28,6 +28,7 @@ import structlog
 from lictor.registry.compat.encoding import encode_json
 from lictor.registry.model.definitions import CheckRules
 from lictor.registry.model.records import HealthCheck, NodeService, Record
+from lictor.runtime.decoding import compiled
 from lictor.runtime.interfaces import Disk
 
 from .local_state import LocalCheck, LocalService, Source
@@ -240,7 +241,7 @@ class Persistence:
                 continue
             try:
                 content = self._disk.read(path)
-                yield msgspec.json.decode(content, type=shape)
+                yield msgspec.json.decode(content, type=compiled(shape))
             except (OSError, msgspec.DecodeError, UnicodeDecodeError) as error:
                 log.warning("unreadable file renamed", path=str(path), error=str(error))
                 self._quarantine(path)

@@ -6,8 +6,6 @@ import re
 from collections.abc import Callable
 from typing import Any, Final
 
-import re2
-
 _ESCAPE: Final = re.compile(rb"\\Q.*?(?:\\E|\Z)|\\(.)", re.DOTALL)
 
 
@@ -39,6 +37,8 @@ def groups(pattern: str, *, size_bytes: int) -> Callable[[str], tuple[str, ...] 
 
 
 def _compiled(pattern: str, *, size_bytes: int, captures: bool) -> Any:
+    import re2  # saves 2.5 MB in a client agent that is given no pattern
+
     raw = pattern.encode(errors="surrogateescape")
     if any(escape[1] == b"C" for escape in _ESCAPE.finditer(raw)):  # RE2 has it, Go does not
         raise ValueError("invalid regular expression: \\C is not supported")

@@ -8,7 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from lictor.raft.storage.interfaces import DIVERGED
+from lictor.raft.config import DIVERGED
 from lictor.registry.model.operator.agents import IN_USE, SelfCheck
 from lictor.runtime.interfaces import Disk
 

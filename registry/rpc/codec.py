@@ -64,7 +64,6 @@ HANDSHAKE_ID: Final = 0
 _RESULT_FRAMES: Final = (Returned, ResultPart)
 
 _encoder = msgspec.msgpack.Encoder()
-_calls: msgspec.msgpack.Decoder[Call] = msgspec.msgpack.Decoder(Call)
 _outcomes: msgspec.msgpack.Decoder[Response] = msgspec.msgpack.Decoder(Response)
 _readings = msgspec.msgpack.Decoder(Reading)
 _values = msgspec.msgpack.Decoder()
@@ -176,10 +175,16 @@ def split(buffer: bytearray, *, limit: int = FRAME_LIMIT) -> list[tuple[int, byt
     return list(iter(lambda: next_frame(buffer, limit=limit), None))
 
 
+@cache
+def _call_decoder() -> msgspec.msgpack.Decoder[Call]:
+    """It is slow to build, and only a server needs it."""
+    return msgspec.msgpack.Decoder(compiled(Call))
+
+
 def decode_call(payload: bytes) -> Call:
     """Decode a call, or raise MalformedFrame."""
     try:
-        return _calls.decode(payload)
+        return _call_decoder().decode(payload)
     except _UNREADABLE as error:
         raise MalformedFrame(str(error)) from error
 

@@ -22,6 +22,7 @@ from lictor.registry.model.acl import ACLToken
 from lictor.registry.state.commands.mesh.ca import has_intermediate
 from lictor.registry.state.snapshots import Loader, StateCopy
 from lictor.registry.state.store import State
+from lictor.runtime.decoding import compiled
 from lictor.runtime.interfaces import Disk, Runtime
 
 from .archive import CHUNK_BYTES, STATE_LIMIT, Damaged, Meta, Unpacker, is_consul_state, packed
@@ -160,7 +161,10 @@ class Upload:
         from .consul.interruptions import interruptions
         from .consul.reader import Reader  # loads OpenSSL
 
-        reader = Reader(State())
+        state = State()
+        for table in state.tables:
+            compiled(table.record)  # the reader converts records in this thread
+        reader = Reader(state)
         for chunk in chunks:
             for start in range(0, len(chunk), CHUNK_BYTES):
                 reader.feed(chunk[start : start + CHUNK_BYTES])

@@ -25,6 +25,7 @@ import msgspec
 
 from lictor.registry.model.format_version import Since
 from lictor.registry.model.history import Retention
+from lictor.runtime.decoding import compiled
 
 from .history.audit_log import AuditHead, AuditLine, AuditLog
 from .history.changes import History
@@ -370,7 +371,7 @@ class Loader(Generic[StoreT]):
         """The oldest version that has every table so far."""
         self._tables: dict[str, Table[Any]] = {table.name: table for table in state.tables}
         self._decoders = {
-            table.name: msgspec.msgpack.Decoder(list[table.record])  # type: ignore[name-defined]
+            table.name: msgspec.msgpack.Decoder(compiled(list[table.record]))  # type: ignore[name-defined]
             for table in state.tables
         }
         self._past_decoders = {

@@ -53,6 +53,7 @@ from lictor.registry.model.responses import OperationFailed, Settled
 from lictor.registry.queries import large
 from lictor.registry.queries.answer import Answer
 from lictor.registry.state.commands.txn_reads import KEY_WRITES
+from lictor.runtime.decoding import compiled
 
 from .catalog.bodies import CheckBody, ServiceBody
 from .catalog.register import check_of, check_uuid, meta_refusal, service_of
@@ -247,7 +248,7 @@ def _written(result: Any) -> Reply[Settled]:
         spend(LOOP_BUDGET)
         size_bytes = len(result)
         result = unpack_lazily(result, Settled)
-    settled = msgspec.convert(result, Settled) if isinstance(result, dict) else result
+    settled = msgspec.convert(result, compiled(Settled)) if isinstance(result, dict) else result
     return _with_records(settled, size_bytes)
 
 
@@ -286,7 +287,7 @@ def _is_entry(found: Mapping[str, Any]) -> bool:
 def _recorded(found: Mapping[str, Any]) -> dict[str, Any]:
     """One result as a record, to keep the field order; remote servers return plain maps."""
     return {
-        kind: msgspec.convert(part, RECORDS[kind]) if isinstance(part, dict) else part
+        kind: msgspec.convert(part, compiled(RECORDS[kind])) if isinstance(part, dict) else part
         for kind, part in found.items()
     }
 

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from functools import cache
 from typing import TYPE_CHECKING, Final, TypeAlias, Union
 
 import msgpack
 import msgspec
+
+from lictor.runtime.decoding import compiled
 
 # Every family is imported, so that the union below is complete.
 from . import (  # noqa: F401
@@ -58,7 +61,12 @@ levels in 3.11, and whatever fits the thread's stack in 3.14.
 _WRAPPING: Final = b"\x91" * (1024 - MAX_LEVELS)  # one-element arrays; msgpack reads 1,024 levels
 
 _encoder = msgspec.msgpack.Encoder()
-_decoder: msgspec.msgpack.Decoder[Entry] = msgspec.msgpack.Decoder(Entry)
+
+
+@cache
+def _decoder() -> msgspec.msgpack.Decoder[Entry]:
+    """It is slow to build, and only a server needs it."""
+    return msgspec.msgpack.Decoder(compiled(Entry))
 
 
 def encode(entry: Entry) -> bytes:
@@ -74,7 +82,7 @@ def encode(entry: Entry) -> bytes:
     data = _encoder.encode(entry)
     if type(entry.command) not in _PLAIN and not _is_of_keys(entry.command):
         _check_nesting(data)
-        _decoder.decode(data)
+        _decoder().decode(data)
     return data
 
 
@@ -114,4 +122,4 @@ def decode(data: bytes) -> Entry:
     Raises:
         msgspec.DecodeError: the bytes are malformed, or hold a command of a newer server.
     """
-    return _decoder.decode(data)
+    return _decoder().decode(data)

@@ -8,6 +8,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from pathlib import Path
 
+import re2  # noqa: F401 - applying a log entry must not depend on a later import
+
 from lictor.raft.config import RaftConfig
 from lictor.raft.storage.interfaces import Storage
 from lictor.raft.storage.memory import MemoryStorage
@@ -23,15 +25,22 @@ from lictor.registry.fsm.fsm import FSM
 from lictor.registry.membership.pool import Pool
 from lictor.registry.migration.endpoint import MigrationEndpoint
 from lictor.registry.model.agent_health import AgentHealth
+from lictor.registry.model.commands.log_entry import Entry
 from lictor.registry.rpc.admission import limited
 from lictor.registry.rpc.callee import Callee
 from lictor.registry.rpc.listener import ProtocolFactory
+from lictor.registry.rpc.protocol import Call
 from lictor.registry.telemetry.federation_metrics import FederationMetrics
 from lictor.runtime.admission import AdmittedConnection
+from lictor.runtime.decoding import compiled
 from lictor.runtime.interfaces import Runtime
 
 from .assemble_server import assemble_server
 from .rpc_port import RPC, RPCPort
+
+# Otherwise the first log entry and the first call would stall the event loop.
+compiled(Entry)
+compiled(Call)
 
 
 def open_storage(config: AgentConfig) -> Storage:

@@ -34,6 +34,7 @@ from lictor.registry.state.declarations import command
 from lictor.registry.state.permissions.check import management
 from lictor.registry.state.store import ONLY, State, Transaction
 from lictor.registry.state.table import Table
+from lictor.runtime.decoding import compiled
 
 TABLES: Final[dict[Stream, tuple[str, ...]]] = {
     "acl": ("policies", "roles", "tokens"),
@@ -47,8 +48,6 @@ BUILT_IN: Final = frozenset({MANAGEMENT_ID, READ_ONLY_ID, ANONYMOUS_ID})
 """The ACL records that every datacenter creates by itself."""
 
 CHANGED_MEANWHILE: Final = "the records of this datacenter were changed meanwhile"
-
-_decoder: Final = msgspec.msgpack.Decoder(HostChanges)  # it has the fields of every stream
 
 
 def belongs(stream: Stream, record: object) -> bool:
@@ -179,7 +178,8 @@ def apply_changes(tx: Transaction, command: ApplyChanges) -> bool:
     if moved_at > command.base or was_written_here(state, stream, command.base):
         raise Refused(CHANGED_MEANWHILE)
     staged = staged_content(state, stream, command.attempt, command.parts)
-    write_changes(tx, stream, _decoder.decode(staged + command.content))
+    shape = compiled(HostChanges)  # it has the fields of every stream
+    write_changes(tx, stream, msgspec.msgpack.decode(staged + command.content, type=shape))
     tx.put(state.cursors, command.cursor, anew=True)
     discard_parts(tx, stream)
     return True
