@@ -10,7 +10,6 @@ import msgspec
 DIVERGED: Final = "diverged-"
 """Begins the name of a directory with files that conflicted with the leader's log."""
 
-
 MIB = 1024 * 1024
 
 

@@ -102,9 +102,9 @@ def test_an_import_is_refused_if_the_cluster_has_changed_since_the_preflight():
 
 
 @pytest.mark.slow
-def test_an_agent_loads_only_the_endpoint_of_the_package():
+def test_a_server_loads_only_the_endpoint_of_the_package():
     program = (
-        "import sys, lictor.daemon.assemble, lictor.registry.http.api.table;"
+        "import sys, lictor.daemon.assemble, lictor.daemon.server_role;"
         "print(*(each for each in sys.modules if each.startswith('lictor.registry.migration.')))"
     )
     loaded = subprocess.check_output([sys.executable, "-P", "-c", program], text=True)
