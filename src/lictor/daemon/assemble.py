@@ -104,7 +104,7 @@ async def start_agent(
     membership = MembershipView(config.datacenter, config.primary_datacenter)
     log_storage = rpc = role = None
     if config.server:
-        from .server_role import ServerRole, open_storage  # a client loads none of this
+        from .server_role import open_storage  # a client loads none of this
 
         log_storage = (storage or open_storage)(config)
         with listener_errors("RPC", config.listeners.rpc):
@@ -132,6 +132,8 @@ async def start_agent(
                 limiter=port.limiter,
             )
         else:
+            from .server_role import ServerRole
+
             role = ServerRole(
                 config,
                 runtime,
