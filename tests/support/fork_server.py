@@ -7,8 +7,8 @@ The child reads its settings from the connection, and answers with its pid.
 
 import atexit
 import gc
+import json
 import os
-import pickle
 import resource
 import signal
 import socket
@@ -77,7 +77,7 @@ def apply(*, argv, env, cwd, umask, limits, ignored, blocked, new_session, group
     tempfile.tempdir = None  # cached from TMPDIR
     os.chdir(cwd)
     os.umask(umask)
-    for kind, limit in limits.items():
+    for kind, limit in limits:
         resource.setrlimit(kind, limit)
     for number in set(signal.Signals) - {signal.SIGKILL, signal.SIGSTOP}:
         default = signal.default_int_handler if number == signal.SIGINT else signal.SIG_DFL
@@ -105,7 +105,7 @@ def main():
     descriptor, *streams = serve()
     with socket.socket(fileno=descriptor) as connection, connection.makefile("rb") as request:
         replace_streams(streams)
-        apply(**pickle.load(request))
+        apply(**json.loads(request.readline()))
         connection.sendall(b"%d" % os.getpid())
     try:
         import_module("lictor.cli.main").main()

@@ -8,8 +8,8 @@ is started with ``exec``, as is everything under the marker ``no_fork`` or ``LIC
 import atexit
 import ctypes
 import inspect
+import json
 import os
-import pickle
 import resource
 import signal
 import socket
@@ -95,9 +95,9 @@ def settings(call):
     return {
         "argv": [os.fsdecode(word) for word in call.args],
         "env": call.env,
-        "cwd": Path(call.cwd or ".").resolve(strict=True),
+        "cwd": str(Path(call.cwd or ".").resolve(strict=True)),
         "umask": call.umask if call.umask >= 0 else int(umask, 8),
-        "limits": {kind: resource.getrlimit(kind) for kind in LIMITS},
+        "limits": [(kind, resource.getrlimit(kind)) for kind in LIMITS],
         "ignored": {each for each in signal.Signals if signal.getsignal(each) is signal.SIG_IGN},
         "blocked": signal.pthread_sigmask(signal.SIG_BLOCK, []),
         "new_session": call.start_new_session,
@@ -111,7 +111,7 @@ def fork(request, streams):
     with LOCK, adopting_orphans(), ours, ours.makefile("rb") as answer:
         with theirs:
             socket.send_fds(server(), [b"."], [theirs.fileno(), *streams])
-        ours.sendall(pickle.dumps(request))
+        ours.sendall(json.dumps(request, default=list).encode() + b"\n")
         pid = answer.read()
     if not pid:
         raise ProcessFailed("a forked process failed to start: see its standard error")
