@@ -14,6 +14,8 @@ from support.durations import recorded_durations
 
 PASSES = ("quick", "simulated", "real-time", "alone", "release", "release-alone")
 """``make test`` runs the first, ``make release-check`` the last two, ``test-long`` the rest."""
+LONG_SIMULATIONS = {"agent", "datacenters", "doctor", "hosts", "mesh", "migration", "recovery"}
+"""The folders of ``tests/simulated`` that ``make test`` leaves to their unit tests."""
 
 
 def is_in(folder, path, config):
@@ -28,9 +30,10 @@ def pass_of(item):
         return "alone"
     if "acceptance" in markers or any(name.startswith("needs_") for name in markers):
         return "real-time"
-    if "slow" in markers:
-        return "simulated" if is_in("simulated", item.path, item.config) else "real-time"
-    return "quick"
+    if is_in("simulated", item.path, item.config):
+        is_quick = "slow" not in markers and item.path.parent.name not in LONG_SIMULATIONS
+        return "quick" if is_quick else "simulated"
+    return "real-time" if "slow" in markers else "quick"
 
 
 def long_files_first(items, config):

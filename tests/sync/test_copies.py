@@ -69,6 +69,7 @@ def test_a_process_through_rotation_revocation_and_its_end(world, tmp_path):
     wait_for("a quiet doctor", lambda: not world.findings("kubernetes-not-synced"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("access", ["read", "deny"])
 def test_a_copy_that_may_no_longer_write_any_service_gives_way(world, monkeypatch, access):
     monkeypatch.setattr(health, "MAX_REFUSAL", 0.1)

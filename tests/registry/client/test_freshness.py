@@ -268,6 +268,7 @@ class FaultScenario:
 STEPS = ["put", "put", "read", "read", "lag", "catch_up", "move", "crash", "rest"]
 
 
+@pytest.mark.slow
 @given(steps=st.lists(st.sampled_from(STEPS), min_size=5, max_size=40), seed=st.integers(0, 1000))
 @settings(derandomize=True, max_examples=25, deadline=None)
 def test_under_faults_default_reads_are_current_and_indexes_never_fall(steps, seed):

@@ -95,6 +95,7 @@ json_values = st.recursive(
 )
 
 
+@pytest.mark.slow
 @given(json_values)
 def test_output_of_another_encoder_is_decoded(value):
     body = msgspec.json.encode({"Anything": value})

@@ -85,6 +85,7 @@ def test_any_text_is_read_or_refused(text):
     assert all(isinstance(key, str) for key in items)
 
 
+@pytest.mark.slow
 def test_an_independent_reader_agrees_where_the_two_languages_do():
     text = """
         data_dir = "/tmp/x"

@@ -222,6 +222,7 @@ async def test_an_agent_that_left_rejoins_only_with_rejoin_after_leave(world, *,
         assert len(cluster.statuses("n2")) == (3 if rejoin else 1)
 
 
+@pytest.mark.slow
 @in_world(seed=8)
 async def test_a_member_that_is_away_for_long_is_found_again_by_the_others(world):
     async with formed(world, 4) as cluster:

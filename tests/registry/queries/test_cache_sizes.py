@@ -55,6 +55,7 @@ def use(log, tokens):
         assert authorizer.readable("node").has_all()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rules", [10, 1000])
 def test_a_token_takes_its_estimated_size_however_large_its_common_policy(rules):
     log, tokens = with_tokens(51, rules)
@@ -84,6 +85,7 @@ def with_services(services, instances):
     return log
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "instances"),
     [(ReadKey, 1), (ServiceHealth, 3), (ServiceHealth, 30), (ListKeys, 30)],

@@ -69,6 +69,7 @@ def assert_equal(answer, expected, *, with_index):
         assert (answer.index, answer.version) == (expected.index, expected.version)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", sample(range(600), 75))
 def test_after_any_commands_every_result_equals_a_fresh_evaluation(seed, monkeypatch):
     """Two things raise the index of a fresh evaluation without waking a watcher, and so not that of

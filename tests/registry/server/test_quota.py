@@ -226,6 +226,7 @@ async def test_tags_that_checks_inherit_are_bounded_and_leave_room_for_others(ta
     assert leader.serves_another_team()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", FLOODS)
 async def test_a_flood_ends_at_the_quota_and_another_team_goes_on(kind):
     leader = Leader()

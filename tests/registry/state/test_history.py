@@ -196,6 +196,7 @@ ON_THE_PAST = st.one_of(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=40)
 @given(st.lists(COMMANDS | COMMANDS | ON_THE_PAST, min_size=8, max_size=25))
 def test_history_and_audit_do_not_depend_on_batches_or_snapshots(commands):

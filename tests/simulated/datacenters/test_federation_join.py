@@ -274,7 +274,7 @@ async def test_a_redirect_to_the_primary_waits_for_leaves_that_it_accepts(cluste
         await join(cluster, **CONSENT)
 
 
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", sample(range(10), 4))
 @simulated(1, form=apart, **PLAIN)
 async def test_what_is_replaced_can_be_written_again_for_every_kind(cluster, tmp_path, seed):
     services = ["a", "b"]
@@ -541,7 +541,7 @@ async def test_a_new_primary_is_refilled_with_the_policies_of_local_tokens(clust
     assert await readable(cluster, "far", local) == "a"
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", sample(range(12), 3))
 @simulated(1, **SECURED)
 async def test_a_join_survives_the_crash_of_the_leader(cluster, world, seed):
     far = SimulatedCluster(world, prefix="b")

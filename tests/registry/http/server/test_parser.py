@@ -83,6 +83,7 @@ def test_a_malformed_or_ambiguous_request_is_refused(data, status):
     assert refused.value.status == status
 
 
+@pytest.mark.slow
 @given(http_framing.streams(), st.lists(st.integers(1, 40), max_size=12))
 @settings(max_examples=400, deadline=None)
 def test_requests_are_framed_as_h11_frames_them_or_refused(data, cuts):

@@ -578,6 +578,7 @@ async def play(seed, changed):
             await asyncio.sleep(0)
 
 
+@pytest.mark.slow
 async def test_an_authorized_command_changes_only_what_its_token_may_write():
     changed = Counter()
     for seed in range(1500 if SOAK else 150):
