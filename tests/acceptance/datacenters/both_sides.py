@@ -6,6 +6,7 @@ answers with its ID, such as ``api-dc1-v2``. The callers are ``web`` on both dat
 gateway and an API gateway.
 """
 
+import json
 import threading
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
@@ -14,6 +15,7 @@ from dataclasses import dataclass, field
 
 from support.processes import free_port
 from support.site import second_datacenter
+from support.soak import SOAK
 
 from acceptance.conformance.gateways import WithGateways
 from acceptance.conformance.mesh import BUILT_IN, ENVOY, STAYS, SUBSETS, Client
@@ -189,13 +191,14 @@ class BothSides(WithGateways):
 
     def gateway_bytes(self):
         """What each mesh gateway has received on its way ``out`` of its datacenter, or ``in``."""
-        return Counter(
-            {
-                (dc, way): gateway.stat(f"tcp.mesh_gateway_{name}.*downstream_cx_rx_bytes_total")
-                for dc, gateway in self.mesh_gateways.items()
-                for way, name in (("out", "remote"), ("in", "local"))
-            }
-        )
+        path = "/stats?format=json&usedonly&filter=^tcp.mesh_gateway_.*cx_rx_bytes_total"
+        received = Counter()
+        for dc, gateway in self.mesh_gateways.items():
+            for each in json.loads(gateway.ask(path))["stats"]:
+                for way, name in (("out", "remote"), ("in", "local")):
+                    if each.get("name", "").startswith(f"tcp.mesh_gateway_{name}"):
+                        received[dc, way] += each["value"]
+        return received
 
     @contextmanager
     def steady(self, upstreams, callers=None):
@@ -207,7 +210,7 @@ class BothSides(WithGateways):
         ways = [(each, name) for each in callers or self.callers for name in upstreams(each)]
 
         def run():
-            while not done.wait(0.05):
+            while not done.wait(0.05 if SOAK else 0.3):
                 for caller, name in ways:
                     if (answer := self.ask(port=caller.ports[name])).status != 200:
                         failed[f"{caller} {name}: {answer.status} {answer.body}"] += 1

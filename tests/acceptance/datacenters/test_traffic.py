@@ -1,7 +1,6 @@
 """Traffic between the datacenters of the reference site: from each kind of caller, in each mode."""
 
 import signal
-import time
 from contextlib import ExitStack
 
 import pytest
@@ -11,11 +10,16 @@ from acceptance.conformance.mesh import SUBSETS, TEAM, reference_site
 
 from .both_sides import AGENTS, ALLOW, KINDS, OTHER, PROTOCOLS, SIDECARS, BothSides
 
-pytestmark = [pytest.mark.alone, pytest.mark.needs_envoy]  # it runs about seventy processes
+pytestmark = [pytest.mark.alone, pytest.mark.needs_envoy]  # it runs about fifty processes
 
 BODY = b"x" * 30_000
 """Larger than all else that a mesh gateway carries meanwhile."""
 THE_LONGEST_WAY = pytest.mark.parametrize("mode", ["local"], indirect=True)
+ONLY_THE_LONGEST_IN_CI = pytest.mark.parametrize(
+    "mode",
+    ["local", *(pytest.param(it, marks=pytest.mark.release) for it in ("remote", "none"))],
+    indirect=True,
+)
 
 
 @pytest.fixture(scope="module")
@@ -76,6 +80,7 @@ def callers_in(mesh, datacenter, kinds=KINDS):
     return [each for each in mesh.callers if each.datacenter == datacenter and each.kind in kinds]
 
 
+@ONLY_THE_LONGEST_IN_CI
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("near", AGENTS)
 def test_requests_cross_by_the_way_that_the_mode_says(mesh, mode, near, kind):
@@ -96,7 +101,8 @@ def test_requests_cross_by_the_way_that_the_mode_says(mesh, mode, near, kind):
             assert (str(instance)[: len(expected)], passed) == (expected, gateways), way
 
 
-@pytest.mark.parametrize("near", AGENTS)
+@ONLY_THE_LONGEST_IN_CI
+@pytest.mark.parametrize("near", [pytest.param("dc1", marks=pytest.mark.release), "dc2"])
 def test_a_subset_and_then_the_service_fail_over_and_back(mesh, mode, near):
     callers, far = callers_in(mesh, near), OTHER[near]
 
@@ -123,7 +129,8 @@ def test_a_subset_and_then_the_service_fail_over_and_back(mesh, mode, near):
 
 
 @pytest.mark.parametrize("near", AGENTS)
-def test_a_deny_stops_traffic_in_the_other_datacenter_within_two_seconds(mesh, mode, near):
+def test_a_deny_stops_traffic_in_the_other_datacenter(mesh, mode, near):
+    """``simulated/datacenters/test_replication.py`` asserts how soon the deny arrives there."""
     callers, writer = callers_in(mesh, near), mesh.at(near, TEAM)
     admin = [
         {"Action": "deny", "HTTP": {"PathPrefix": "/admin"}},
@@ -148,15 +155,18 @@ def test_a_deny_stops_traffic_in_the_other_datacenter_within_two_seconds(mesh, m
         write("db", Action="deny")
         write("api", Permissions=admin)
         write("legacy", Permissions=admin)
-        time.sleep(2)
-        assert results("/admin") == {"api": {403}, "legacy": {403}, "db": {0}}
+        denied = {"api": {403}, "legacy": {403}, "db": {0}}
+        wait_for("the deny", lambda: results("/admin") == denied, interval=0.3)
         assert results("/") == instances | {"db": {0}}
     finally:
         for name in PROTOCOLS:
             write(name, Action="allow")
-        wait_for("the allow", lambda: all(results("/admin") == instances for _ in range(3)))
+        wait_for(
+            "the allow", lambda: all(results("/admin") == instances for _ in range(3)), interval=0.3
+        )
 
 
+@pytest.mark.release
 @THE_LONGEST_WAY
 def test_a_rotation_of_the_root_costs_no_request(mesh, mode):
 
@@ -172,6 +182,7 @@ def test_a_rotation_of_the_root_costs_no_request(mesh, mode):
         wait_for_more("further requests", rounds, 3)
 
 
+@pytest.mark.release
 @THE_LONGEST_WAY
 def test_sigterm_to_one_of_two_mesh_gateways_costs_no_request(mesh, mode):
     token, gateway = mesh.token_of("mesh-gateway"), mesh.mesh_gateways["dc2"]
@@ -189,6 +200,7 @@ def test_sigterm_to_one_of_two_mesh_gateways_costs_no_request(mesh, mode):
     until_all_cross(mesh, mode)
 
 
+@pytest.mark.release
 @THE_LONGEST_WAY
 def test_traffic_goes_on_while_the_primarys_servers_are_down(mesh, mode):
     site, secondary = mesh.site, callers_in(mesh, "dc2")

@@ -20,12 +20,12 @@ pytestmark = [pytest.mark.acceptance, pytest.mark.slow]
 OTHER = {"dc1": "dc2", "dc2": "dc1"}
 
 
-def start_both(stack, directory, plane):
+def start_both(stack, directory):
     agents = {}
     for name in OTHER:
         words = [MESH, f"-datacenter={name}", '-hcl=primary_datacenter = "dc1"']
         words += [f"-retry-join-wan=127.0.0.1:{it.ports.serf_wan}" for it in agents.values()]
-        arguments = [*words, *(xds_arguments() if plane is Envoy else ())]
+        arguments = [*words, *xds_arguments()]
         agents[name] = processes.lictor(directory / name, name=name, arguments=arguments)
         stack.callback(agents[name].kill)
         agents[name].start()
@@ -60,41 +60,6 @@ async def native_answer(agent, service):
             return (await reader.read(3)).decode()
 
 
-def leaf_of(agent):
-    return agent.get("/v1/agent/connect/ca/leaf/app")["SerialNumber"]
-
-
-@pytest.mark.parametrize(
-    "plane",
-    [Sidecar, pytest.param(Envoy, marks=pytest.mark.needs_envoy)],
-    ids=["built-in", "envoy"],
-)
-def test_connections_cross_in_both_directions_throughout_a_rotation(tmp_path, plane):
-    with ExitStack() as stack:
-        agents = start_both(stack, tmp_path, plane)
-        ports = {name: start_service(stack, agent, plane) for name, agent in agents.items()}
-
-        def both_cross():
-            return {name: answer(port) for name, port in ports.items()} == OTHER
-
-        def natives_cross(service):
-            return {n: asyncio.run(native_answer(it, service)) for n, it in agents.items()} == OTHER
-
-        wait_for("connections", lambda: all(both_cross() for _ in range(8)))
-        assert natives_cross("before")
-        old = {name: leaf_of(agent) for name, agent in agents.items()}
-        config = {"PrivateKeyType": "rsa", "PrivateKeyBits": 2048}
-        agents["dc1"].put("/v1/connect/ca/configuration", {"Provider": "consul", "Config": config})
-
-        def are_renewed():
-            assert both_cross()
-            return all(leaf_of(agent) != old[name] for name, agent in agents.items())
-
-        wait_for("new leaves", are_renewed, seconds=60, interval=0.2)
-        assert natives_cross("after")
-        assert both_cross()
-
-
 def context_with_leaf(agent, path):
     leaf = agent.get("/v1/agent/connect/ca/leaf/caller")
     path.write_text(leaf["CertPEM"] + leaf["PrivateKeyPEM"])
@@ -116,11 +81,15 @@ def rotate_under_traffic(agents, upstreams, callees, directory):
     def both_cross():
         return {name: answer(port) for name, port in upstreams.items()} == OTHER
 
+    def natives_cross(service):
+        return {n: asyncio.run(native_answer(it, service)) for n, it in agents.items()} == OTHER
+
     def served(contexts):
         return {is_served(context, port) for context in contexts for port in callees}
 
     old = [context_with_leaf(it, directory / "old.pem") for it in agents.values()]
     wait_for("connections", lambda: served(old) == {True} and all(both_cross() for _ in range(8)))
+    assert natives_cross("before")
     words = ["operator", "rotate", "mesh-root", "-timeout=3m", f"-http-addr={agents['dc2'].url}"]
     with subprocess.Popen([*processes.lictor_command(), *words]) as command:
 
@@ -135,6 +104,7 @@ def rotate_under_traffic(agents, upstreams, callees, directory):
         True
     }
     assert both_cross()
+    assert natives_cross("after")
 
 
 @pytest.mark.needs_envoy
@@ -151,7 +121,7 @@ def test_both_data_planes_and_a_native_service_refuse_the_leaves_of_a_retired_ro
             await asyncio.to_thread(rotate_under_traffic, agents, upstreams, callees, tmp_path)
 
     with ExitStack() as stack:
-        agents, planes = start_both(stack, tmp_path, Envoy), {"dc1": Sidecar, "dc2": Envoy}
+        agents, planes = start_both(stack, tmp_path), {"dc1": Sidecar, "dc2": Envoy}
         upstreams = {name: start_service(stack, it, planes[name]) for name, it in agents.items()}
         sidecars = [it.get("/v1/agent/service/app-sidecar-proxy")["Port"] for it in agents.values()]
         asyncio.run(beside_a_native_service(free_port()))

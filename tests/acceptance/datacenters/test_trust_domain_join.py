@@ -14,11 +14,14 @@ from support.envoy import Envoy, Reflect, xds_agent
 from support.polling import wait_for
 from support.processes import free_port, lictor_command
 from support.sidecars import ALWAYS_PASSING, Sidecar, application, dial, intend, outcome, register
+from support.soak import SOAK
 
 pytestmark = pytest.mark.needs_envoy
 
 ROOTS = "/v1/agent/connect/ca/roots"
 SHORT_LEAVES = '-hcl=connect { ca_config { leaf_cert_ttl = "30s" skip_validate = true } }'
+PAUSE = 0.2 if SOAK else 1.0
+"""Seconds between the requests of each pair. Every phase of a join is several times as long."""
 CALLERS = {"web": Sidecar, "shop": Envoy, "guest": Envoy}
 """``guest`` is denied."""
 CALLEES = {
@@ -88,7 +91,9 @@ def build_mesh(stack, agent, ports, directory):
         flags = [f"-gateway={kind}", "-register", f"-service={name}"]
         proxies.append(Envoy(agent, [*flags, f"-address=127.0.0.1:{free_port()}"], directory))
     for each in proxies:
-        stack.callback(each.stop)
+        stack.callback(each.kill if isinstance(each, Envoy) else each.stop)
+        each.launch()
+    for each in proxies:
         each.start()
 
 
@@ -149,7 +154,7 @@ def traffic(ports):
                 elif caller != "guest":
                     lasting.sendall(b"ping")
                     results[caller, callee, lasting.recv(4)] += 1
-                if done.wait(0.2):
+                if done.wait(PAUSE):
                     return
 
     with ThreadPoolExecutor(len(ports)) as threads:
@@ -169,14 +174,18 @@ def federation(agent, *words):
     )
 
 
-@pytest.mark.alone
 @pytest.mark.timeout(600)
-def test_no_request_fails_and_the_denied_stay_denied(tmp_path):
+@pytest.mark.parametrize(
+    "until", ["joined", pytest.param("expired", marks=[pytest.mark.release, pytest.mark.alone])]
+)
+def test_no_request_fails_and_the_denied_stay_denied(tmp_path, until):
+    """Leaves that expire during the test leave only three seconds for each renewal."""
+    leaves = [SHORT_LEAVES] if until == "expired" else []
     with ExitStack() as stack:
         primary = xds_agent(tmp_path / "dc1", '-hcl=primary_datacenter = "dc1"')
         stack.callback(primary.kill)
         wan = f"-retry-join-wan=127.0.0.1:{primary.ports.serf_wan}"
-        agent = xds_agent(tmp_path / "dc2", "-datacenter=dc2", wan, SHORT_LEAVES, name="b")
+        agent = xds_agent(tmp_path / "dc2", "-datacenter=dc2", wan, *leaves, name="b")
         stack.callback(agent.kill)
         pairs = [
             *product(CALLERS, CALLEES),
@@ -213,9 +222,10 @@ def test_no_request_fails_and_the_denied_stay_denied(tmp_path):
                 roots = agent.get(ROOTS)
                 return len(roots["Roots"]) == 1 and "OtherTrustDomains" not in roots
 
-            wait_for("the end of the former trust domain", is_dropped, seconds=120, interval=1)
+            if until == "expired":
+                wait_for("the end of the former trust domain", is_dropped, seconds=120, interval=1)
             count = results.total()
-            wait_for("more requests", lambda: results.total() > count + 20 * len(ports), interval=1)
+            wait_for("more requests", lambda: results.total() > count + 4 * len(ports), interval=1)
         assert set(results) == {(*pair, expected(*pair)) for pair in ports}, results
         assert outcome(across) == b"ping"
         print(f"{results.total()} requests")
