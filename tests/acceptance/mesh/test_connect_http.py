@@ -142,7 +142,7 @@ def test_an_intention_change_applies_to_an_open_connection(agent, local):
     assert send_request(connection, "/flip")[0] == 200
     address = connection.sock.getsockname()
     permit(agent, {"Action": "deny", "HTTP": {"PathPrefix": "/flip"}}, ADMIN, READING, WRITING)
-    wait_for("the flip is heeded", lambda: send_request(connection, "/flip")[0] == 403, seconds=5)
+    wait_for("the flip is heeded", lambda: send_request(connection, "/flip")[0] == 403)
     assert send_request(connection, "/else")[0] == 200
     assert connection.sock.getsockname() == address
     connection.close()
@@ -209,7 +209,7 @@ def test_requests_are_counted_in_the_metrics(mesh_cluster, local):
 def test_every_request_has_an_access_log_line(mesh_cluster, local):
     access_log = mesh_cluster.directory / "api.jsonl"
     ask(local, "/said?secret=1")
-    for _ in attempts("the line is written", seconds=10):
+    for _ in attempts("the line is written"):
         lines = [json.loads(each) for each in access_log.read_text().splitlines()]
         found = [each for each in lines if each.get("path") == "/said"]
         if found:

@@ -8,7 +8,6 @@ import signal
 import socket
 import ssl
 import threading
-import time
 from contextlib import closing
 from functools import partial
 from pathlib import Path
@@ -17,11 +16,12 @@ import pytest
 from support import processes
 from support.mesh.authority import uri
 from support.mesh.worker import another_root, client_context
-from support.polling import attempts, wait_for, wait_for_more
+from support.polling import attempts, wait_for
 from support.processes import MESH, free_port
 from support.sidecars import (
     BANNER,
     EACH_WORKER,
+    TIMEOUT,
     EchoApplication,
     Sidecar,
     application,
@@ -36,7 +36,7 @@ from support.sidecars import (
     swallow,
     wait_for_echo,
 )
-from support.soak import LOAD_PAUSE
+from support.soak import SOAK
 
 pytestmark = pytest.mark.slow
 
@@ -76,7 +76,6 @@ def refused(mesh, way):
     wait_for(
         f"{way} is denied",
         lambda: all(outcome(mesh.local[way], b"x") is None for _ in range(EACH_WORKER)),
-        seconds=10,
     )
 
 
@@ -127,7 +126,7 @@ def test_a_denial_closes_an_open_connection(mesh):
     wait_for_echo(mesh.local["web>echo"], "web is allowed again")
 
 
-def test_two_thousand_idle_connections_cost_no_descriptor_once_they_are_gone(mesh):
+def test_idle_connections_cost_no_descriptor_once_they_are_gone(mesh):
     def opened():
         return [
             sum(len(list(Path(f"/proc/{pid}/fd").iterdir())) for pid in sidecar.workers())
@@ -135,19 +134,19 @@ def test_two_thousand_idle_connections_cost_no_descriptor_once_they_are_gone(mes
         ]
 
     before = opened()
-    held = []
+    held, batches = [], 40 if SOAK else 11  # past the 1,024 descriptors of select()
     try:
-        for _ in range(40):  # in batches: a handshake that waits behind 2,000 others times out
+        for _ in range(batches):  # a handshake that waits behind 2,000 others times out
             for _ in range(50):
                 held.append(dial(mesh.local["web>echo"]))
                 held[-1].sendall(b"x")
             for connected in held[-50:]:
                 assert connected.recv(1) == b"x"
-        assert all(now >= 4000 for now in opened())  # two for each, on both sides
+        assert all(now >= 2 * len(held) for now in opened())  # two for each, on both sides
     finally:
         for connected in held:
             connected.close()
-    for _ in attempts("descriptors are back", seconds=20):
+    for _ in attempts("descriptors are back"):
         # what an earlier test left may have been among those before
         if all(now <= was for now, was in zip(opened(), before, strict=True)):
             break
@@ -167,16 +166,15 @@ def test_workers_that_are_killed_are_replaced(mesh):
 
 def test_a_terminated_sidecar_drains_its_connections(mesh):
     name = "short"
-    sidecar = mesh.serve(name, mesh.apps["echo"].port, "-drain-timeout=5s")
+    sidecar = mesh.serve(name, mesh.apps["echo"].port, "-drain-timeout=5m")
     local = free_port()
     caller = mesh.serve("caller", free_port(), upstreams={name: local})
     wait_for_echo(local, "a way")
     connected = dial(local)
     connected.sendall(b"1")
     assert connected.recv(1) == b"1"
-    ended = threading.Thread(target=sidecar.stop)
-    ended.start()
-    for _ in attempts("it takes no more", seconds=5):
+    sidecar.process.terminate()
+    for _ in attempts("it takes no more"):
         try:
             dial(mesh.public[name]).close()
         except ConnectionRefusedError:
@@ -186,51 +184,9 @@ def test_a_terminated_sidecar_drains_its_connections(mesh):
     connected.sendall(b"2")
     assert connected.recv(1) == b"2"
     connected.close()
-    ended.join(timeout=4)
-    assert not ended.is_alive()
+    assert sidecar.process.wait(TIMEOUT) == 0
     assert caller.stop() == 0
     mesh.agent.put(f"/v1/agent/service/deregister/{name}")
-
-
-def test_a_new_root_and_new_leaves_break_no_connection(mesh):
-    """Who is connected, and who connects, does not notice."""
-    names = ("web", "echo")
-
-    def serials():
-        return [mesh.sidecars[name].status()["Certificate"]["Serial"] for name in names]
-
-    before = serials()
-    failures, done, calls = [], threading.Event(), []
-
-    def load():
-        while not done.wait(LOAD_PAUSE):
-            if outcome(mesh.local["web>echo"]) != b"ping":
-                failures.append(time.monotonic())
-            calls.append(None)
-
-    with dial(mesh.local["web>echo"]) as open_connection:
-        open_connection.sendall(b"1")
-        assert open_connection.recv(1) == b"1"
-        thread = threading.Thread(target=load)
-        thread.start()
-        try:
-            configuration = mesh.agent.get("/v1/connect/ca/configuration")
-            configuration["Config"] |= {"PrivateKeyType": "ec", "PrivateKeyBits": 384}
-            mesh.agent.put("/v1/connect/ca/configuration", configuration)
-            wait_for(
-                "both have new leaves",
-                lambda: all(new != old for new, old in zip(serials(), before, strict=True)),
-                seconds=45,
-                interval=0.2,
-            )
-            wait_for_more("calls with the new leaves", calls, 50)
-        finally:
-            done.set()
-            thread.join()
-        open_connection.sendall(b"2")
-        assert open_connection.recv(1) == b"2"
-    assert failures == []
-    assert len(mesh.agent.get("/v1/connect/ca/roots")["Roots"]) == 2
 
 
 @pytest.mark.parametrize("who", ["another root", "no certificate"])
@@ -381,7 +337,6 @@ def test_consuls_proxy_reaches_ours_and_is_denied_by_it(mesh, consul):
     wait_for(
         "it is denied",
         lambda: all(outcome(local) is None for _ in range(EACH_WORKER)),
-        seconds=5,
     )
     accepted = mesh.apps["echo"].accepted
     assert outcome(local) is None

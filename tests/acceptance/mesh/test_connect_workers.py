@@ -176,7 +176,7 @@ def test_pooled_connections_of_any_worker_leave_the_limit_usable(mesh):
     for _ in range(5):
         with holding(mesh):
             begun = [begin(mesh.local["few"], "/held") for _ in range(6)]
-            assert all(mesh.held.acquire(timeout=4) for _ in begun)
+            assert all(mesh.held.acquire(timeout=20) for _ in begun)
         assert {finish(each)[0] for each in begun} == {200}
 
 

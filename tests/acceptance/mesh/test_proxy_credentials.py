@@ -144,12 +144,15 @@ class Host:
     def served(self):
         return [outcome(port) == b"ping" for port in (*self.ports.values(), self.outbound)]
 
+    def works(self):
+        return all(self.served()) and all(self.ready())
+
     def keeps_serving(self, seconds):
         until = time.monotonic() + seconds
         while time.monotonic() < until:
             assert all(self.served())
             assert all(self.ready())
-            time.sleep(0.1)
+            time.sleep(0.25)
 
 
 @pytest.fixture(scope="module")
@@ -165,7 +168,7 @@ def host(shared_host):
     shared_host.trust(shared_host.authority)
     shared_host.rotate()
     intend(shared_host, "*", "*", "allow")
-    wait_for("traffic", lambda: all(shared_host.served()) and all(shared_host.ready()), seconds=60)
+    wait_for("traffic", shared_host.works, seconds=60, interval=0.2)
     return shared_host
 
 
@@ -176,7 +179,7 @@ def test_a_rotation_fails_no_request_and_a_deny_follows(host):
     host.issue_certificate(host.authority)
     host.keeps_serving(GRACE + 1)
     intend(host, "*", "*", "deny")
-    wait_for("the deny", lambda: not any(host.served()), seconds=5)
+    wait_for("the deny", lambda: not any(host.served()))
 
 
 REVOCATIONS = {
@@ -200,7 +203,7 @@ def test_a_rejected_credential_ends_all_traffic(host, revocation):
             assert each.recv(1) == b"x"
         host.keeps_serving(1)  # until the watches block with the new token
         REVOCATIONS[revocation](host)
-        wait_for("none to be ready", lambda: not any(host.ready()), seconds=8)
+        wait_for("none to be ready", lambda: not any(host.ready()), interval=0.2)
         assert all(ends(each) for each in opened)
         assert not any(host.served())
 
@@ -235,6 +238,7 @@ def test_a_bad_token_closes_only_its_own_service_of_the_node_proxy(host):
     proxy.until_ready("neighbor")
 
 
+@pytest.mark.release
 def test_an_outage_of_the_servers_leaves_traffic_flowing(host):
     host.keeps_serving(1)
     host.server.kill()

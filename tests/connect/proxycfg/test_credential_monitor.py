@@ -104,6 +104,19 @@ def test_an_outage_of_the_servers_closes_only_a_proxy_that_asks_for_it(answers, 
     in_virtual_time(main)
 
 
+def test_lost_permissions_are_noticed_within_five_seconds_although_no_watch_returns():
+    async def main():
+        agent = agent_of_web()
+        agent.credential = lambda: Credential("token")
+        agent.set(AUTHORIZE, allows(1, 1, 1))
+        async with Following(agent, credential_grace=30) as following:
+            agent.answers |= {AUTHORIZE: (1, allows(1, 1, 0)), MATCH: (1, DENIED)}
+            await asyncio.sleep(5)
+            assert following.feed.status().credential_error
+
+    in_virtual_time(main)
+
+
 def test_a_rejected_token_is_tried_rarely_and_a_new_one_at_once():
     async def main():
         agent = agent_of_web()
