@@ -30,7 +30,7 @@ KEY_RULES = 'key_prefix "rotation/" { policy = "write" } session_prefix "" { pol
 
 def within(seconds, condition):
     try:
-        return bool(wait_for("the effect", condition, seconds=seconds, interval=0.1))
+        return bool(wait_for("the effect", condition, seconds=seconds, interval=0.25))
     except TimeoutError:
         return False
 
@@ -56,7 +56,7 @@ class Holder(ABC):
     name = ""
     rules = ""
     identities = ()
-    interval = 0.15
+    interval = 0.5
     """Seconds between two pieces of work during a rotation."""
 
     def __init__(self, hosts):
@@ -130,7 +130,7 @@ class Destination(Holder):
     """A service in the mesh, which gets POSTs from another host. Its deny is an intention."""
 
     proxy = None
-    interval = 0.03
+    interval = 0.1
 
     def __init__(self, hosts):
         self.identities = (self.name, *self.identities)

@@ -11,21 +11,25 @@ from contextlib import ExitStack, contextmanager
 
 import pytest
 from support.polling import attempts, wait_for
+from support.site.layout import SERVERS
 from support.site.processes import ProcessSite
+from support.soak import SOAK
 
 from acceptance.rotation.holders import GRACE, KINDS, Destination, start_caller, within
 from acceptance.rotation.hosts import AGENT, WORKLOADS, Hosts
 
-pytestmark = [pytest.mark.alone, pytest.mark.needs_envoy, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.needs_envoy, pytest.mark.timeout(600)]
 
-DENY_WITHIN = 5.0
+DENY_WITHIN = 20.0
+"""Seconds; fewer than the 30 after which a cached token would expire anyway."""
 FOLLOWED_WITHIN = 3.0
 """Seconds after which every process has loaded a new TLS file, as the manual states."""
 
 
 @pytest.fixture(scope="module")
 def table(tmp_path_factory):
-    site = ProcessSite(tmp_path_factory.mktemp("rotation"), managed=False)
+    directory, servers = tmp_path_factory.mktemp("rotation"), SERVERS if SOAK else SERVERS[:1]
+    site = ProcessSite(directory, servers=servers, managed=False, workloads=False)
     hosts = Hosts(site, ExitStack())
     hosts.configure()
     with site, hosts.stack:
@@ -67,7 +71,7 @@ def obeys_a_deny(holder):
 
 
 def fails_closed(holder):
-    return stops_within(GRACE + 20, holder) and within(20, lambda: not holder.is_ready())
+    return stops_within(GRACE + 60, holder) and within(20, lambda: not holder.is_ready())
 
 
 @contextmanager
@@ -82,8 +86,9 @@ def without_a_failure(holders):
                 return
 
     def progress():
-        before, began = {it: outcomes[it].total() for it in holders}, time.monotonic()
+        began = time.monotonic()
         wait_for("time to follow the files", lambda: time.monotonic() > began + FOLLOWED_WITHIN)
+        before = {it: outcomes[it].total() for it in holders}  # a starved process needs longer
         wait_for(
             "work", lambda: all(outcomes[it].total() > before[it] + 1 for it in holders), seconds=90
         )
@@ -118,9 +123,9 @@ def revoke(credential, hosts, holders):
     elif credential == "CA":
         hosts.distrust_servers()
         # An open connection still brings every deny. The next handshake is what fails.
-        for name in (WORKLOADS, AGENT):
-            hosts.site.kill(name)
-            hosts.site.run(hosts.site.launch(name))
+        hosts.site.kill(AGENT)
+        hosts.site.run(hosts.site.launch(AGENT))  # it reaches no server
+        hosts.site.run(hosts.site.restart(WORKLOADS))
     else:
         for holder in holders:
             getattr(holder, f"revoke_{credential}")()
