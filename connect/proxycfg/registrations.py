@@ -62,6 +62,10 @@ class Registrations:
         Raises:
             AgentFailure: the list cannot be read; nothing has changed.
         """
+        # Before the list: a sidecar that ACLs show again only after it would seem deselected.
+        now = self._clock.now()
+        due = [each for each in sorted(self._missing) if self._keep_until.get(each, now) <= now]
+        gone = {proxy_id for proxy_id in due if await self._is_gone(proxy_id)}
         try:
             reply = await self._agent.request("GET", PATH, self._query, timeout=GRACE)
             services = reply.decode(dict[str, _Service])
@@ -75,17 +79,15 @@ class Registrations:
             if each.kind == "connect-proxy" and each.proxy and each.proxy.is_sidecar
             if OWN_PROXY not in (each.meta or {})
         }
-        now = self._clock.now()
         self._keep_until = {
             proxy_id: until
             for proxy_id, until in self._keep_until.items()
             if until > now and proxy_id not in listed
         }
         # missing twice in a row, so that deregistering and registering again interrupts nothing
-        before, self._missing = self._missing, self.sidecars.keys() - listed.keys()
-        for proxy_id in sorted((before & self._missing) - self._keep_until.keys()):
-            if await self._is_gone(proxy_id):
-                del self.sidecars[proxy_id]
+        for proxy_id in gone - listed.keys():
+            del self.sidecars[proxy_id]
+        self._missing = self.sidecars.keys() - listed.keys()
         self.sidecars |= listed
 
     async def _is_gone(self, proxy_id: str) -> bool:

@@ -50,6 +50,27 @@ def test_a_sidecar_is_removed_only_when_the_agent_confirms_it(status, left):
     in_virtual_time(main)
 
 
+@pytest.mark.parametrize("denied", range(1, 6))
+def test_a_sidecar_that_acls_hid_stays_whenever_they_show_it_again(denied):
+    class Recovering(Agent):
+        to_deny = 0
+
+        async def request(self, *arguments, **options):
+            self.services, self.status = ({}, 403) if self.to_deny > 0 else (SERVICES, 200)
+            self.to_deny -= 1
+            return await super().request(*arguments, **options)
+
+    async def main():
+        agent = Recovering()
+        registrations = Registrations(agent, LoopClock(), "")
+        await registrations.refresh()
+        agent.to_deny = denied
+        for _ in range(5):
+            assert await after(registrations, 1) == SERVED
+
+    in_virtual_time(main)
+
+
 def test_after_an_outage_a_sidecar_has_time_to_be_registered_again():
     async def main():
         agent = Agent()
