@@ -16,6 +16,7 @@ from support.envoy import Envoy, Reflect, get, streams, wait_for_status, xds_age
 from support.jwt_issuer import Issuer
 from support.polling import wait_for
 from support.processes import free_port, lictor_command
+from support.settling import settled
 from support.sidecars import BANNER, Application, dial, intend, outcome, register, send_banner
 from support.soak import LOAD_PAUSE
 
@@ -69,6 +70,7 @@ def reset(mesh):
     for name in ("api", "db"):
         mesh.agent.request("DELETE", f"/v1/config/service-intentions/{name}")
     configure(mesh.agent, "service-defaults", "api", Protocol="http")
+    settled(*mesh.envoys.values())
     wait_for_status(mesh.api, 200)
     wait_for("db", lambda: outcome(mesh.db, b"") == BANNER)
 
@@ -120,7 +122,7 @@ def test_a_deny_applies_to_an_open_connection(mesh):
 
     assert status() == 200
     intend(mesh.agent, "web", "api", "deny")
-    wait_for("the denial", lambda: status() == 403, seconds=10)
+    wait_for("the denial", lambda: status() == 403)
     connection.close()
     assert get(mesh.api).text == "RBAC: access denied"
 
@@ -129,7 +131,7 @@ def test_a_denied_caller_gets_no_banner_and_the_application_is_not_dialed(mesh):
     with dial(mesh.db) as open_before:
         assert open_before.recv(100) == BANNER
         intend(mesh.agent, "web", "db", "deny")
-        wait_for("the denial", lambda: outcome(mesh.db, b"") is None, seconds=10)
+        wait_for("the denial", lambda: outcome(mesh.db, b"") is None)
         accepted = mesh.database.accepted
         assert [outcome(mesh.db, b"") for _ in range(5)] == [None] * 5
         assert mesh.database.accepted == accepted
@@ -145,7 +147,7 @@ def test_allowed_and_denied_traffic_reaches_the_flows(mesh):
     intend(mesh.agent, "web", "api", "deny")
     intend(mesh.agent, "web", "db", "deny")
     wait_for_status(mesh.api, 403, "/orders/17")
-    wait_for("the denial", lambda: outcome(mesh.db, b"") is None, seconds=10)
+    wait_for("the denial", lambda: outcome(mesh.db, b"") is None)
     wait_for("requests", lambda: flows("api", "/orders/:id") == {True, False}, interval=0.2)
     wait_for("connections", lambda: flows("db", "") == {True, False}, interval=0.2)
 
@@ -434,7 +436,6 @@ def test_root_rotation_and_an_agent_restart_with_new_leaves_cost_no_request(mesh
         pattern = "listener_(added|modified|removed)$|cluster_(added|modified|removed)$"
         return [each.stat(pattern) for each in mesh.envoys.values()]
 
-    wait_for("all synced", lambda: {s["State"] for s in streams(mesh.agent).values()} == {"synced"})
     before, leaves = changes(), serials(mesh)
     with load(mesh):
         rotate_root(mesh)
@@ -444,6 +445,7 @@ def test_root_rotation_and_an_agent_restart_with_new_leaves_cost_no_request(mesh
     assert changes() == before
 
 
+@pytest.mark.release
 def test_leaves_follow_a_new_root_one_by_one_and_cost_no_request(mesh):
     leaves = serials(mesh)
     with load(mesh):

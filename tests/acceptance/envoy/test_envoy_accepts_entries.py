@@ -2,7 +2,6 @@
 
 import json
 import os
-import time
 from collections import Counter
 from contextlib import ExitStack
 from random import Random
@@ -13,6 +12,7 @@ from support.envoy import Envoy, get, streams, wait_for_status, xds_agent
 from support.generated_entries import Entries, operators
 from support.polling import wait_for
 from support.processes import free_port
+from support.settling import settled
 from support.sidecars import register
 from support.soak import SOAK, sample
 
@@ -26,8 +26,6 @@ ROUNDS = int(os.environ.get("ROUNDS") or (100 if SOAK else 1))
 SERVICES = [f"s{at}" for at in range(6 if SOAK else 3)]
 GATEWAYS = ("api", "ingress", "terminating", "mesh")
 ATTEMPTS = 30
-QUIET = 0.2
-"""Seconds without a new resource after which the proxies count as up to date."""
 
 
 @pytest.fixture(scope="module")
@@ -52,17 +50,9 @@ def mesh(tmp_path_factory):
 
 def rejections(mesh):
     """What the Envoys reject or the agent cannot encode, once their configuration is at rest."""
-    last = SimpleNamespace(types=None, since=0.0)
-
-    def at_rest():
-        assert all(each.process.poll() is None for each in mesh.envoys), "an Envoy has exited"
-        found = streams(mesh.agent)
-        types = {name: each["Types"] for name, each in found.items()}
-        if types != last.types or any(each["State"] == "pending" for each in found.values()):
-            last.types, last.since = types, time.monotonic()
-        return time.monotonic() - last.since > QUIET and found
-
-    found = wait_for("proxies at rest", at_rest, seconds=60)
+    settled(*mesh.envoys, drained=False)
+    assert all(each.process.poll() is None for each in mesh.envoys), "an Envoy has exited"
+    found = streams(mesh.agent)
     assert len(found) == len(mesh.envoys)
     problems = []
     for name, stream in found.items():

@@ -6,9 +6,10 @@ from contextlib import ExitStack, suppress
 from types import SimpleNamespace
 
 import pytest
-from support.envoy import Envoy, streams, xds_agent
+from support.envoy import Envoy, xds_agent
 from support.polling import wait_for
 from support.processes import free_port
+from support.settling import settled
 from support.sidecars import application, dial, echo, ends, register
 
 pytestmark = [pytest.mark.slow, pytest.mark.needs_envoy]
@@ -65,6 +66,11 @@ def mesh(tmp_path_factory):
         )
 
 
+@pytest.fixture(autouse=True)
+def settled_proxies(mesh):
+    settled(*mesh.envoys.values())
+
+
 def intend(mesh, service, actions):
     """Replace the intentions of ``service``, and wait until its Envoy has them."""
     envoy = mesh.envoys[service]
@@ -75,10 +81,7 @@ def intend(mesh, service, actions):
         "/v1/config", {"Kind": "service-intentions", "Name": service, "Sources": sources}
     )
     wait_for("new filters", lambda: envoy.stat(reloads) > before)
-    wait_for(
-        "synced", lambda: {each["State"] for each in streams(mesh.agent).values()} == {"synced"}
-    )
-    time.sleep(0.05)  # Envoy acknowledges before its workers have the change
+    settled(envoy, drained=False)
 
 
 def connect(mesh, caller, service):
@@ -108,7 +111,7 @@ def test_only_a_denied_callers_connection_is_closed(mesh, service, deny):
         intend(mesh, service, many | {"*": "deny"})
         assert (echoes(web), echoes(other)) == (True, True)
         intend(mesh, service, deny)
-        wait_for("the denied to be closed", lambda: not echoes(web), seconds=10)
+        wait_for("the denied to be closed", lambda: not echoes(web))
         assert echoes(other)
     assert drains(mesh, service) == before
 
@@ -131,8 +134,8 @@ def test_only_a_denied_callers_stream_is_closed(mesh):
     with connect(mesh, "web", "chat") as web, connect(mesh, CALLERS[1], "chat") as other:
         assert (upgrade(web), upgrade(other)) == (101, 101)
         intend(mesh, "chat", {"web": "deny"})
-        wait_for("the denied to be closed", lambda: not echoes(web), seconds=10)
-        wait_for("403 again", lambda: new_request() == 403, seconds=10)
+        wait_for("the denied to be closed", lambda: not echoes(web))
+        wait_for("403 again", lambda: new_request() == 403)
         assert echoes(other)
     assert drains(mesh, "chat") == before
 
@@ -153,7 +156,7 @@ def test_a_silent_denied_caller_is_closed(mesh, service):
 
 
 def test_access_logs_are_switched_without_a_drain(mesh):
-    envoy, before = mesh.envoys["chat"], [drains(mesh, each) for each in mesh.envoys]
+    envoy = mesh.envoys["chat"]
 
     def is_logged():
         logged = envoy.log().count('"response_code":403')
@@ -163,6 +166,8 @@ def test_access_logs_are_switched_without_a_drain(mesh):
         return envoy.log().count('"response_code":403') > logged
 
     intend(mesh, "chat", {CALLERS[1]: "deny"})
+    settled(envoy)  # the deny may end in a drain
+    before = [drains(mesh, each) for each in mesh.envoys]
     for enabled in (True, False):
         logs = {"AccessLogs": {"Enabled": enabled}}
         mesh.agent.put("/v1/config", {"Kind": "proxy-defaults", "Name": "global", **logs})
@@ -175,7 +180,7 @@ def test_a_deny_ends_streams_without_the_access_log_service(mesh):
     before, config = drains(mesh, "chat"), {"envoy_access_log_service": False}
     mesh.agent.put("/v1/config", {"Kind": "proxy-defaults", "Name": "global", "Config": config})
     wait_for("a new listener", lambda: drains(mesh, "chat") > before)
-    wait_for("its drain", lambda: not mesh.envoys["chat"].stat("total_filter_chains_draining"))
+    settled(mesh.envoys["chat"])
     with connect(mesh, "web", "chat") as web:
         assert upgrade(web) == 101
         intend(mesh, "chat", {"web": "deny"})

@@ -23,6 +23,7 @@ from support.envoy import (
 )
 from support.polling import wait_for
 from support.processes import free_port, lictor_command
+from support.settling import settled
 from support.sidecars import application, echo, ends, intend, register
 
 from lictor.connect.envoy.launch import packaged_binary
@@ -121,7 +122,7 @@ def test_a_rotation_keeps_connections_and_a_revocation_ends_them(mesh):
         reloads = "extension_config_discovery.*connections.*config_reload"
         before = envoy.stat(reloads)
         intend(mesh.agent, "other", "db", "allow")
-        envoy.until(lambda: envoy.stat(reloads) > before, "the new intention", seconds=10)
+        envoy.until(lambda: envoy.stat(reloads) > before, "the new intention")
         assert echoes(held)
         assert not envoy.stat("listener_manager.listener_(modified|in_place_updated|removed)")
         mesh.agent.request("DELETE", new)
@@ -247,7 +248,7 @@ def test_a_terminating_gateway_keeps_connections_and_records_denials_as_links_ch
         before = envoy.stat("listener_manager.listener_modified")
         link("db")
         wait_for("the unlink", lambda: envoy.stat("listener_manager.listener_modified") > before)
-        wait_for("its drain", lambda: not envoy.stat("total_.*_draining"), seconds=20)
+        settled(envoy)
         assert echoes(held)
 
 

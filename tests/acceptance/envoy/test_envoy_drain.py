@@ -10,6 +10,7 @@ import pytest
 from support.envoy import Envoy, Reflect, get, wait_for_status, xds_agent
 from support.polling import wait_for
 from support.processes import free_port
+from support.settling import settled
 from support.sidecars import Sidecar, register
 
 pytestmark = [pytest.mark.slow, pytest.mark.needs_envoy]
@@ -35,7 +36,7 @@ class Server(ThreadingHTTPServer):
 
 @pytest.fixture(scope="module")
 def mesh(tmp_path_factory):
-    """The agent, the callee's Envoy, and the port of each caller."""
+    """The agent, the proxies with the callee's last, and the port of each caller."""
     directory = tmp_path_factory.mktemp("drain")
     ports = {"envoy": free_port(), "built-in": free_port()}
     with ExitStack() as stack:
@@ -51,18 +52,20 @@ def mesh(tmp_path_factory):
         built_in = Sidecar(agent, ["-sidecar-for=built-in", "-workers=1"], directory)
         stack.callback(built_in.stop)
         built_in.start()
+        proxies = [built_in]
         for name in ("envoy", "api"):
             envoy = Envoy(agent, [f"-sidecar-for={name}"], directory, drain_time=None)
             stack.callback(envoy.kill)
-            envoy.start()
+            proxies.append(envoy.start())
         for port in ports.values():
             wait_for_status(port, 200)
-        yield agent, envoy, ports
+        yield agent, proxies, ports
 
 
 def post_through_drain(mesh, caller, entry):
     """Fill the pool of ``caller``, write ``entry``, and send POSTs until its drain has ended."""
-    agent, callee, ports = mesh
+    agent, proxies, ports = mesh
+    callee = proxies[-1]
 
     def post(path="/"):
         assert get(ports[caller], path, method="POST").status == 200
@@ -71,6 +74,7 @@ def post_through_drain(mesh, caller, entry):
         post()
         return callee.is_draining()
 
+    settled(*proxies)
     with ThreadPoolExecutor(POOLED) as threads:
         list(threads.map(post, ["/together"] * POOLED))
     agent.put("/v1/config", entry)
@@ -78,7 +82,13 @@ def post_through_drain(mesh, caller, entry):
     wait_for("its end", lambda: not is_draining())
 
 
-@pytest.mark.parametrize("setting", ["Tracing", "AccessLogs", "TLS", "HTTP"])
+@pytest.mark.parametrize(
+    "setting",
+    [
+        "Tracing",
+        *(pytest.param(each, marks=pytest.mark.release) for each in ("AccessLogs", "TLS", "HTTP")),
+    ],
+)
 def test_a_mesh_wide_change_costs_no_request_on_a_pooled_connection(mesh, setting):
     defaults, mesh_entry = {"Kind": "proxy-defaults", "Name": "global"}, {"Kind": "mesh"}
     entry, value = {

@@ -10,6 +10,7 @@ import pytest
 from support.envoy import Envoy, get, wait_for_status, xds_agent
 from support.polling import wait_for
 from support.processes import free_port
+from support.settling import settled
 from support.sidecars import Sidecar, application, register
 
 pytestmark = [pytest.mark.slow, pytest.mark.needs_envoy]
@@ -41,7 +42,7 @@ def mesh(tmp_path_factory):
         routes = [*unused * number, {"Destination": destination}]
         agent.put("/v1/config", {"Kind": "service-router", "Name": "api", "Routes": routes})
         wait_for("the route", lambda: get(port).headers.get("x-route") == str(number))
-        wait_for("its clusters", lambda: not caller.stat("warming_clusters"))
+        settled(caller)
         wait_for_status(port, 200)
 
     with ExitStack() as stack:

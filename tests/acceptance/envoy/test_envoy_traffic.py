@@ -332,7 +332,7 @@ def test_long_connections_count_while_they_are_open_and_outlast_new_weights(mesh
         listeners, routes = web.stat("listener_modified"), web.stat("rds.api.config_reload$")
         split(mesh.agent, 60)
         wait_for("the new weights", lambda: web.stat("rds.api.config_reload$") > routes)
-        wait_for("them", lambda: now_open() == {("api", "v1"): 2, ("db", "v2"): 1}, seconds=30)
+        wait_for("them", lambda: now_open() == {("api", "v1"): 2, ("db", "v2"): 1})
         assert web.stat("listener_modified") == listeners
     assert counted(mesh, "web", "api", "/long*", 2) == {"api/v1": (2, 1, 0)}
     assert sum(it.cancelled for it in rows(mesh, "web", "api", "/long*")) == 1

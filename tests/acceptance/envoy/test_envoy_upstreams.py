@@ -10,6 +10,7 @@ import pytest
 from support.envoy import Envoy, xds_agent
 from support.polling import wait_for
 from support.processes import free_port
+from support.settling import settled
 from support.sidecars import application, dial, echo, ends, intend, register
 
 pytestmark = [pytest.mark.slow, pytest.mark.needs_envoy]
@@ -57,6 +58,11 @@ def mesh(tmp_path_factory):
         for each in envoys.values():
             each.start()
         yield SimpleNamespace(agent=agent, ports=ports, envoys=envoys, declined=declined)
+
+
+@pytest.fixture(autouse=True)
+def settled_proxies(mesh):
+    settled(*mesh.envoys.values())
 
 
 def echoes(connection):

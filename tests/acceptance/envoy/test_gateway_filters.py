@@ -195,7 +195,7 @@ def edge(tmp_path_factory):
         for each in envoys:
             stack.callback(each.launch().kill)
         for each in envoys:
-            each.start(seconds=25)
+            each.start()
         wait_for_status(ports.plain, 200, headers={"Host": "paths.test"})
         yield SimpleNamespace(agent=agent, gateway=gateway, **vars(ports))
         assert gateway.stat("update_rejected|config_fail") == 0
@@ -444,6 +444,7 @@ FETCH = """([url, options]) => fetch(url, options).then(
 """The status, and whether the page may read a header that is not safelisted."""
 
 
+@pytest.mark.release
 @pytest.mark.needs_browser
 def test_a_browser_may_do_what_cors_allows_and_no_more(edge):
     def origin(host):

@@ -16,6 +16,7 @@ from cryptography import x509
 from support.envoy import Envoy, Reflect, get, streams, wait_for_status, xds_agent
 from support.polling import wait_for
 from support.processes import free_port
+from support.settling import settled
 from support.sidecars import (
     ALWAYS_PASSING,
     BANNER,
@@ -187,6 +188,11 @@ def mesh(tmp_path_factory):
         yield SimpleNamespace(agent=agent, remote=remote, envoys=envoys, **vars(ports))
 
 
+@pytest.fixture(autouse=True)
+def settled_proxies(mesh):
+    settled(*mesh.envoys.values())
+
+
 def get_tls(port, name, ca, host=""):
     """The status and body of a request over TLS to a server that must prove ``name``."""
     context = ssl.create_default_context(cadata=ca)
@@ -199,7 +205,7 @@ def get_tls(port, name, ca, host=""):
 
 
 def until_banner(port, expected=BANNER):
-    wait_for(f"{expected} on {port}", lambda: outcome(port, b"") == expected, seconds=30)
+    wait_for(f"{expected} on {port}", lambda: outcome(port, b"") == expected)
 
 
 def edges(agent):
@@ -333,8 +339,8 @@ def test_mesh_gateways_carry_both_modes_and_intentions_still_apply(mesh):
         reached = outcome(port, b"") == BANNER
         return reached and [now - then for now, then in zip(passed(), before, strict=True)]
 
-    wait_for("both gateways", lambda: hops(mesh.far) == [1, 1], seconds=30)
-    wait_for("only the remote gateway", lambda: hops(mesh.builtin_far) == [0, 1], seconds=30)
+    wait_for("both gateways", lambda: hops(mesh.far) == [1, 1])
+    wait_for("only the remote gateway", lambda: hops(mesh.builtin_far) == [0, 1])
     assert mesh.envoys["mesh2"].stat(f"listener.*_{mesh.wan2}.downstream_cx_total") >= 2
     intend(mesh.agent, "shop", "far", "deny")
     until_banner(mesh.far, None)
@@ -355,7 +361,7 @@ def test_a_mesh_gateway_reaches_a_service_with_capitals_in_its_name(mesh):
                 context.wrap_socket(plain, server_hostname=sni)
             return sidecar.accepted
 
-        wait_for("a connection to its sidecar", reached, seconds=20)
+        wait_for("a connection to its sidecar", reached)
 
 
 def test_every_gateway_accepts_its_configuration_and_reports_traffic(mesh):
@@ -368,7 +374,7 @@ def test_every_gateway_accepts_its_configuration_and_reports_traffic(mesh):
             if each["State"] != "synced" or each["Unsupported"] or each["Errors"]
         ]
 
-    wait_for("no problems", lambda: not problems(), seconds=20)
+    wait_for("no problems", lambda: not problems())
     wait_for_status(mesh.api_http, 200, headers=SHOP)
     wait_for_status(mesh.billing, 200)
     intend(mesh.agent, "cron", "ledger", "deny")
@@ -379,7 +385,7 @@ def test_every_gateway_accepts_its_configuration_and_reports_traffic(mesh):
         denied = found.get(("cron", "ledger"), {}).get("Denied")
         return denied and {("front", "web"), ("shop", "billing")} <= found.keys()
 
-    wait_for("the reports", reported, seconds=20)
+    wait_for("the reports", reported)
     assert not [edge for edge in edges(mesh.agent) if edge[1] == "*" or edge == ("cron", "billing")]
 
 

@@ -37,7 +37,7 @@ def served(tmp_path):
             return roots.status == 200 and roots.json()["Roots"]
         return False
 
-    wait_for("a root", is_ready, seconds=30)
+    wait_for("a root", is_ready)
     yield agent, port
     agent.kill()
     assert "Traceback" not in agent.log(lines=1000)
@@ -65,7 +65,9 @@ def test_connections_leave_descriptors_for_storage(served, sent, addresses):
     assert agent.request("PUT", "/v1/kv/a", "1", ROOT).status == 200
 
 
-@pytest.mark.parametrize("readable", ['service "one"', 'service_prefix ""'])
+@pytest.mark.parametrize(
+    "readable", [pytest.param('service "one"', marks=pytest.mark.release), 'service_prefix ""']
+)
 async def test_the_streams_of_one_token_do_not_delay_other_requests(served, readable):
     agent, port = served
 

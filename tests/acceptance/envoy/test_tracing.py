@@ -15,6 +15,7 @@ from support.envoy import Envoy, Reflect, get, load, wait_for_status, xds_agent
 from support.otlp import collecting
 from support.polling import wait_for
 from support.processes import free_port
+from support.settling import settled
 from support.sidecars import Sidecar, register
 
 from lictor.connect.xds.resources.tracing import MAX_CONNECTION_AGE
@@ -103,6 +104,11 @@ def collector():
 def mesh(tmp_path_factory, collector):
     with running_mesh(tmp_path_factory.mktemp("tracing"), collector.url) as running:
         yield running
+
+
+@pytest.fixture(autouse=True)
+def settled_proxies(mesh):
+    settled(*mesh.proxies.values())
 
 
 def arrived(port, path="/", **headers):
