@@ -1,6 +1,8 @@
 """Builds a site per file, and runs the rows on it column by column, as ``coverage`` says."""
 
 import pytest
+from support.site import layout
+from support.soak import SOAK
 
 pytest.register_assert_rewrite(
     *(f"{__package__}.{name}_rows" for name in ("listener", "routine", "traffic"))
@@ -20,7 +22,9 @@ def cell(item):
 
 def pytest_itemcollected(item):
     if found := cell(item):
-        item.add_marker(pytest.mark.needs_envoy)  # the site has Envoys
+        item.add_marker(pytest.mark.needs_envoy)  # every agent serves xDS
+        if coverage.is_repeated(*found):
+            item.add_marker(pytest.mark.release)
         if defect := coverage.reason(coverage.DEFECTS, *found):
             item.add_marker(pytest.mark.xfail(reason=defect))
 
@@ -34,8 +38,12 @@ def pytest_collection_modifyitems(items):
 
 @pytest.fixture(scope="module")
 def conformance_site(tmp_path_factory):
-    """A site of its own, because rows restart agents and change the whole mesh."""
-    with reference_site(tmp_path_factory.mktemp("conformance")) as site:
+    """A site of its own, because rows restart agents and change the whole mesh.
+
+    No row is about the servers, and a single one holds no election on a busy machine.
+    """
+    servers = layout.SERVERS if SOAK else layout.SERVERS[:1]
+    with reference_site(tmp_path_factory.mktemp("conformance"), servers=servers) as site:
         yield site
 
 

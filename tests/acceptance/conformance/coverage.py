@@ -1,13 +1,14 @@
-"""Which cells of the table do not exist.
+"""Which cells of the table exist, and which of them run only before a release.
 
-A row is named without ``test_``, and one of its cases as ``row[case]``. A new row runs in every
-column unless it is exempt here.
+A row is named without ``test_``, and one of its cases as ``row[case]``. A new row runs in CI in
+every column unless it is listed here.
 """
 
 API, INGRESS = "api-gateway", "ingress-gateway"
 TERMINATING, MESH = "terminating-gateway", "mesh-gateway"
 GATEWAYS = {API, INGRESS, TERMINATING, MESH}
-WITH_ENVOY_CALLEE = {"envoy>envoy", "built-in>envoy", *GATEWAYS}
+EDGE_GATEWAYS = {API, INGRESS}
+ENVOY_SIDECARS = {"envoy>envoy", "built-in>envoy", "envoy>built-in"}
 
 ASGI = "built-in>asgi"
 
@@ -23,11 +24,13 @@ AUTHORIZATION = {
     "a_valid_token_passes_while_its_requirement_comes_and_goes",
     "a_jwt_of_the_whole_entry_follows_a_remote_key_set",
     "the_mesh_entry_sets_tls_versions_and_cipher_suites",
-    "a_restart_of_an_agent_costs_nothing",
-    "an_intention_for_another_caller_costs_nothing",
     "a_deny_ends_the_denied_streams_and_no_others",
 }
-ONLY = {ASGI: AUTHORIZATION}
+WITHOUT_A_DRAIN = {
+    "a_restart_of_an_agent_costs_nothing",
+    "unrelated_intentions_and_settings_cost_nothing",
+}
+ONLY = {ASGI: AUTHORIZATION | WITHOUT_A_DRAIN}
 """The columns that have only some rows. A native callee has no proxy for the others to test."""
 
 BALANCING = {
@@ -50,7 +53,7 @@ COUNTED = {
 EXEMPT = [
     (
         "the row adds an upstream to the caller, and a gateway's registration has none",
-        {API, INGRESS},
+        EDGE_GATEWAYS,
         WITH_FURTHER_SIDECARS,
     ),
     (
@@ -117,19 +120,66 @@ EXEMPT = [
     ),
     (
         "the column has no mesh gateway",
-        {*WITH_ENVOY_CALLEE, "envoy>built-in", "built-in>built-in", "node-proxy"} - {MESH},
+        {*GATEWAYS, *ENVOY_SIDECARS, "built-in>built-in", "node-proxy"} - {MESH},
         {"a_drain_of_mesh_gateways_costs_no_short_request"},
-    ),
-    (
-        "a change of AccessLogs drains an Envoy, and the write warns (docs/guides/envoy.md)",
-        {*WITH_ENVOY_CALLEE, "envoy>built-in"},
-        {"an_unrelated_setting_costs_nothing[access-logs]"},
     ),
 ]
 """A reason, the columns for which it holds, and the rows that are not collected for those."""
 
 DEFECTS = []
 """Cells that should pass and do not. They run as expected failures."""
+
+BY_CALLER = {
+    "routes_match_on_every_attribute",
+    "a_prefix_is_rewritten_for_every_kind_of_match",
+    "routes_and_splits_change_headers",
+    "header_values_have_variables",
+    "a_request_is_retried_with_its_body",
+    "retries_have_a_budget",
+    "a_mirror_gets_a_copy_whose_response_is_discarded",
+    "faults_are_injected",
+}
+"""The rows that the caller's proxy decides alone."""
+BY_ROUTER = {
+    *BALANCING,
+    "a_deploy_costs_nothing",
+    "instances_get_their_registered_weights",
+    "a_splitter_divides_by_weight",
+    "an_empty_subset_fails_over",
+    "a_request_timeout_covers_the_whole_response",
+    "an_idle_timeout_ends_only_a_silent_request",
+}
+"""Those that each proxy decides that chooses an instance: the caller's, and a gateway between."""
+BY_CALLEE = {
+    "the_agent_runs_an_exposed_check_through_the_proxy",
+    "the_header_limit_can_be_raised_and_lowered",
+    "max_inbound_connections_holds_across_workers",
+}
+"""Those that the callee's proxy decides alone."""
+BY_EACH_SIDECAR = {
+    *COUNTED,
+    *WITHOUT_A_DRAIN,
+    "unix_sockets_on_both_sides",
+    "a_sidecar_without_an_address_of_its_own_is_reached_over_ipv6",
+    "sigterm_to_the_callers_proxy_lets_open_streams_finish",
+    "access_logs_are_written_in_the_given_format",
+}
+"""Those in which a proxy does its part whatever its peer is. Both sides decide all other rows."""
+
+ONE_SIDED = BY_CALLER | BY_ROUTER | BY_CALLEE
+REPEATED = {
+    "built-in>envoy": ONE_SIDED | BY_EACH_SIDECAR,
+    "envoy>built-in": ONE_SIDED | BY_EACH_SIDECAR,
+    "node-proxy": ONE_SIDED,
+    API: BY_CALLEE,
+    # it builds routes and clusters as a sidecar does, so a few rows show that it gets them
+    INGRESS: ONE_SIDED
+    - {"routes_match_on_every_attribute", "a_splitter_divides_by_weight", "a_deploy_costs_nothing"},
+    TERMINATING: BY_CALLER,
+    MESH: BY_CALLER | BY_CALLEE | WITH_FURTHER_SIDECARS,
+}
+"""The cells with the marker ``release``: ``built-in>built-in`` or ``envoy>envoy`` runs the same
+row on the same kind of proxy."""
 
 
 def reason(table, column, names):
@@ -140,3 +190,8 @@ def reason(table, column, names):
 def exists(column, names):
     """Whether the table has this cell."""
     return not reason(EXEMPT, column, names) and bool(names & ONLY.get(column, names))
+
+
+def is_repeated(column, names):
+    """Whether CI leaves this cell to ``make release-check``. It runs all of authorization."""
+    return bool(names & REPEATED.get(column, set())) and not names & AUTHORIZATION

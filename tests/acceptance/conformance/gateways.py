@@ -140,18 +140,6 @@ class TerminatingGateway(WithGateways):
     def endpoint_of(self, instance):
         return instance
 
-    def resolve(self, **fields):
-        """The gateways choose the instance, and may get a hash policy later than the caller."""
-        super().resolve(**fields)
-        policies = fields.get("LoadBalancer", {}).get("HashPolicies", ())
-        keys = [f'"{each.get("FieldValue", "source_ip")}"'.encode() for each in policies]
-
-        def has_keys(instance):
-            routes = self.proxies[instance].ask("/config_dump?resource=dynamic_route_configs")
-            return all(key in routes for key in keys)
-
-        self.until("the gateways hash too", lambda: all(map(has_keys, SUBSETS)))
-
     def add_callee(self, body, stack=None):
         plain = {key: value for key, value in body.items() if key != "Connect"}
         token = self.token_of(body["Name"])
@@ -162,7 +150,6 @@ class MeshGateways(WithGateways):
     """``api`` and ``db`` are in dc2, behind a mesh gateway in each datacenter."""
 
     callee_agent = second_datacenter.CLIENT
-    drain_time = 13
     upstream_fields = {"Datacenter": "dc2", "MeshGateway": {"Mode": "local"}}  # noqa: RUF012
 
     def __init__(self, site):

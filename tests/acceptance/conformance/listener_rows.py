@@ -17,7 +17,7 @@ from support.processes import free_port
 from support.sidecars import application, echo
 from support.soak import SOAK
 
-from .mesh import BUILT_IN
+from .mesh import BUILT_IN, ENVOY
 
 STAFF = {"Providers": [{"Name": "staff"}]}
 
@@ -88,10 +88,12 @@ def test_a_valid_token_passes_while_its_requirement_comes_and_goes(mesh):
     provider = issuer.entry()
     mesh.write(provider.pop("Kind"), provider.pop("Name"), **provider)
     allow = {"Action": "allow", "HTTP": {"PathPrefix": "/"}}
+    # Envoy gets the change in steps, which can race with a request; one column repeats it often
+    rounds = 10 if SOAK or (mesh.caller, mesh.callee) == (BUILT_IN, ENVOY) else 2
     with mesh.load(f"/?access_token={issuer.token()}"):
-        for permission, anonymous in [(allow | {"JWT": STAFF}, 403), (allow, 200)] * 10:
+        for permission, anonymous in [(allow | {"JWT": STAFF}, 403), (allow, 200)] * rounds:
             mesh.write("service-intentions", Sources=[{"Name": "web", "Permissions": [permission]}])
-            mesh.until("the intention applies", lambda s=anonymous: mesh.ask().status == s)
+            mesh.until_always("it applies", lambda s=anonymous: mesh.ask().status == s)
 
 
 def test_a_jwt_of_the_whole_entry_follows_a_remote_key_set(mesh):

@@ -13,15 +13,15 @@ import itertools
 import json
 import threading
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass
 from functools import partial
 
-from support.envoy import Envoy
 from support.polling import wait_for
 from support.processes import free_port
+from support.settling import settled
 from support.sidecars import ALWAYS_PASSING
 from support.site.processes import ProcessSite
 from support.soak import LOAD_PAUSE, SOAK
@@ -29,8 +29,8 @@ from support.soak import LOAD_PAUSE, SOAK
 from .application import Instance, Seen
 
 BUILT_IN, ENVOY, ASGI = "built-in", "envoy", "asgi"
-IN_A_ROW = 12
-"""New connections that are likely to meet every worker."""
+SAMPLE = 12
+"""Requests among which each instance gets some, whichever workers balance them."""
 SUBSETS = {name: {"Filter": f"Service.Meta.version == {name}"} for name in ("v1", "v2")}
 NO_EJECTION = {"passive_health_check": {"enforcing_consecutive_5xx": 0, "max_failures": 10_000}}
 ALLOW_WEB = {"Sources": [{"Name": "web", "Action": "allow"}]}
@@ -41,8 +41,6 @@ BASELINE = {
     ("service-intentions", "db"): ALLOW_WEB,
 }
 """The entries with which each row begins."""
-DRAINING_KINDS = {"mesh", "proxy-defaults", "service-defaults"}
-"""The entries that can change the listeners of a callee's Envoy."""
 STAYS = {"leave_on_terminate": False, "gossip_lan.suspicion_mult": 60}
 """An agent that restarts does not leave, and is not declared failed if the machine is busy."""
 TEAM = "table"
@@ -61,14 +59,13 @@ node_prefix "" { policy = "read" }
 
 
 @contextmanager
-def reference_site(directory) -> Iterator[ProcessSite]:
-    """The reference site, with a locality and the table's team."""
-    site = ProcessSite(directory)
+def reference_site(directory, **options) -> Iterator[ProcessSite]:
+    """The reference site, with a locality and the table's team. Only a soak keeps it busy."""
+    site = ProcessSite(directory, workloads=SOAK, **options)
     site.overrides["c0"] = {"locality.region": "eu", "locality.zone": "a"}
     for name in site.names:
         site.overrides[name] |= STAYS
     with site:
-        site.load.is_paused = not SOAK  # other tests need the CPU
         policy = {"Name": TEAM, "Rules": TEAM_RULES}
         site.run(site.api(site.servers[0], "management").put("/v1/acl/policy", policy))
         site.run(site.grant(TEAM, Policies=[{"Name": TEAM}]))
@@ -118,8 +115,6 @@ class Mesh:
     """Sidecars on both sides. ``gateways`` has the other columns."""
 
     callee_agent = "c1"
-    drain_time = 1
-    """The longest of its Envoys, in seconds."""
     has_routers = True
     has_tcp_port = True
     is_edge = False
@@ -134,14 +129,14 @@ class Mesh:
         self.operator = Client(site.agents[self.callee_agent], site.tokens["operator"])
         self.port, self.tcp_port, self.db_port = free_port(), free_port(), free_port()
         self.proxies: dict = {}
-        """By instance: ``web``, ``v1``, ``v2``."""
+        """By instance: ``web``, ``v1``, ``v2``, and ``db`` once it has started."""
         self.registrations: dict[str, dict] = {}
         self.requests: dict[str, list[Seen]] = {}
         self.stack = ExitStack()
         """Takes the column off the site."""
         self._numbers = itertools.count(1)
         self._written: set[tuple[str, str]] = set()
-        self._has_db = self._may_drain = False
+        self._has_db = self._has_routes = False
 
     # -- set-up ------------------------------------------------------------------------------------
 
@@ -192,8 +187,10 @@ class Mesh:
         """Start ``db``, which few rows need; it stays for the rest of the column."""
         if not self._has_db:
             self._has_db = True
-            self.add_callee(self.new_instance("db", "db"))
-        self.until("db answers", lambda: self.ask(port=self.db_port).status == 200)
+            if proxy := self.add_callee(self.new_instance("db", "db")):
+                proxy.start(seconds=60)
+                self.proxies["db"] = proxy
+        self.until_always("db answers", lambda: self.ask(port=self.db_port).status == 200)
 
     def add_service(self, agent: str, body: dict, stack: ExitStack):
         instance, token = body.get("ID", body["Name"]), self.token_of(body["Name"])
@@ -265,7 +262,6 @@ class Mesh:
     def write(self, kind: str, name: str = "api", **fields) -> None:
         """Write an entry for this row. Follow it with :meth:`route` or :meth:`until`."""
         self._written.add((kind, name))
-        self._may_drain |= kind in DRAINING_KINDS
         self.put(kind, name, **fields)
 
     def resolve(self, **fields) -> None:
@@ -285,7 +281,9 @@ class Mesh:
         }
         last = [{"Destination": destination}] if destination else []
         self.write_routes([marker, *routes, *last])
-        self.until("the routes apply", lambda: self.ask("/applied").headers["x-applied"] == number)
+        self._has_routes = bool(routes or last)
+        wait_for("the routes apply", lambda: self.ask("/applied").headers["x-applied"] == number)
+        self.settled(drained=False)
 
     def write_routes(self, routes: list[dict]) -> None:
         self.put("service-router", "api", Routes=routes)
@@ -344,14 +342,26 @@ class Mesh:
         """The service ID whose health decides whether ``instance`` gets traffic."""
         return f"{instance}-sidecar-proxy"
 
+    def processes(self) -> Iterable:
+        """The proxies that last as long as the column."""
+        return self.proxies.values()
+
+    def settled(self, *, drained: bool = True) -> None:
+        settled(*self.processes(), token=self.site.tokens["operator"], drained=drained)
+
     def until(self, what: str, holds) -> None:
-        """Wait until ``holds`` is true for every worker."""
-        wait_for(what, lambda: all(holds() for _ in range(IN_A_ROW)))
+        """Wait until every proxy has the earlier writes, and ``holds`` is true at each instance."""
+        self.settled(drained=False)
+        self.until_always(what, holds)
+
+    def until_always(self, what: str, holds) -> None:
+        """Wait until ``holds`` is true for a whole sample of requests."""
+        wait_for(what, lambda: all(holds() for _ in range(SAMPLE)))
 
     def until_each_instance_answers(self) -> None:
         for subset in SUBSETS:
             self.route(ServiceSubset=subset)
-            self.until(f"{subset} answers", lambda: self.ask().status == 200)
+            self.until_always(f"{subset} answers", lambda: self.ask().status == 200)
         self.route()
 
     def until_the_proxies_follow(self) -> None:
@@ -370,22 +380,14 @@ class Mesh:
             self.put(kind, name, **BASELINE[kind, name])
         for kind, name in sorted(written - BASELINE.keys(), reverse=True):
             self.delete(kind, name)
-        self.route()
-        self.until("requests pass", lambda: self.ask().status == 200)
+        if written or self._has_routes:
+            self.route()
+        self.until_always("requests pass", lambda: self.ask().status == 200)
 
     def end_row(self) -> None:
         """Undo a row's entries and wait out their drains, which would cut the next row's calls."""
-        may_deny = any(kind == "service-intentions" for kind, _ in self._written)
         self.reset()
-        envoys = [each for each in self.proxies.values() if isinstance(each, Envoy)]
-        if may_deny and any(map(Envoy.is_probing, envoys)):
-            wait_for("the end of the probes", lambda: not any(map(Envoy.is_probing, envoys)))
-            self._may_drain = True
-        if self._may_drain and envoys:
-            self.until_the_proxies_follow()
-            self.reset()
-            wait_for("the end of the drains", lambda: not any(map(Envoy.is_draining, envoys)))
-        self._may_drain = False
+        self.settled()
 
     # -- traffic -----------------------------------------------------------------------------------
 
@@ -416,7 +418,7 @@ class Mesh:
         """Requests on three persistent connections during the block; none of them may fail."""
         answers: list[Answer] = []
         done = threading.Event()
-        pause = LOAD_PAUSE if is_long or SOAK else 0.01  # a brief change must meet requests too
+        pause = LOAD_PAUSE if SOAK else 0.1 if is_long else 0.025  # a brief change must meet some
 
         def run() -> None:
             with closing(self.connect()) as connection:

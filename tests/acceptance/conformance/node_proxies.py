@@ -73,6 +73,9 @@ class NodeProxies(Mesh):
         stack.enter_context(self.registered(agent, self._registrar(body), body))
         return served
 
+    def processes(self):
+        return self._running.values()
+
     def _launch(self, agent: str, expression: str) -> NodeProxy:
         site = self.site
         flags = [f"-filter={expression}", f"-token-dir={self._tokens}", "-workers=2"]

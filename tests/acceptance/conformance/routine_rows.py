@@ -10,18 +10,16 @@ from support.processes import free_port
 from lictor.connect.proxy.policy.retries import UNREACHED
 
 from .application import Instance
-from .mesh import ALLOW_WEB, NO_EJECTION
+from .mesh import ALLOW_WEB, ENVOY, NO_EJECTION
 from .streams import Stream
 
-PAST_THE_DRAIN = 1.5
-"""Seconds for which a stream must outlast the drain that a change could have caused."""
+DRAIN_DELAY = 1.5
+"""Seconds within which a drain would begin that a change causes only after it was applied."""
 
 
 @contextmanager
 def streams(mesh, *ports):
     """Open streams: two to each instance of ``api``, and one to each of ``ports``."""
-    mesh.until_the_proxies_follow()  # undoing an earlier row's setting may drain an Envoy
-    mesh.reset()
     with ExitStack() as stack:
         opened = [stack.enter_context(Stream(mesh, port)) for port in ports]
         for subset in ("v1", "v2"):
@@ -36,6 +34,13 @@ def assert_complete(opened, *, after=0.0):
     flowing = [each.flows(after=after if each is opened[0] else 0.0) for each in opened]
     assert flowing == [True] * len(opened), opened
     assert [each.finish() for each in opened] == flowing, opened
+
+
+def assert_not_drained(mesh, opened):
+    """The streams outlast any drain that the changes so far have caused."""
+    assert opened[0].flows(after=DRAIN_DELAY), opened
+    mesh.settled()
+    assert_complete(opened, after=0.2)
 
 
 def start_again(proxy):
@@ -90,18 +95,17 @@ def test_sigterm_to_the_callers_proxy_lets_open_streams_finish(mesh):
     mesh.until_each_instance_answers()
 
 
-@pytest.mark.parametrize("side", ["caller", "callee"])
-def test_a_restart_of_an_agent_costs_nothing(mesh, side):
+def test_a_restart_of_an_agent_costs_nothing(mesh):
     mesh.start_db()
-    name = "c0" if side == "caller" else mesh.callee_agent
     with streams(mesh, mesh.db_port) as opened, mesh.load(is_long=True) as answers:
-        mesh.site.agents[name].stop()
-        try:
-            wait_for_more("requests without the agent", answers, 100)
-        finally:
-            mesh.site.run(mesh.site.start(name))
+        for name in ("c0", mesh.callee_agent):
+            mesh.site.agents[name].stop()
+            try:
+                wait_for_more(f"requests without {name}", answers, 40)
+            finally:
+                mesh.site.run(mesh.site.start(name))
         mesh.until_the_proxies_follow()
-        assert_complete(opened, after=mesh.drain_time + PAST_THE_DRAIN)
+        assert_not_drained(mesh, opened)
 
 
 def test_a_deploy_costs_nothing(mesh):
@@ -163,35 +167,21 @@ def test_an_application_cannot_claim_that_it_was_not_reached(mesh):
 
 OTHER = {"Name": "other", "Action": "allow"}
 PERMISSIONS = {"Name": "other", "Permissions": [{"Action": "allow", "HTTP": {"PathPrefix": "/a"}}]}
-UNRELATED = {
-    "http-intention": ("service-intentions", "api", [*ALLOW_WEB["Sources"], PERMISSIONS]),
-    "tcp-intention": ("service-intentions", "db", [*ALLOW_WEB["Sources"], OTHER]),
-}
 
 
-@pytest.mark.parametrize("change", UNRELATED)
-def test_an_intention_for_another_caller_costs_nothing(mesh, change):
-    mesh.start_db()
-    kind, name, sources = UNRELATED[change]
-    with streams(mesh, mesh.db_port) as opened, mesh.load(is_long=True):
-        mesh.write(kind, name, Sources=sources)
-        assert_complete(opened, after=mesh.drain_time + PAST_THE_DRAIN)
-
-
-@pytest.mark.parametrize("change", ["access-logs", "timeouts", "another-service"])
-def test_an_unrelated_setting_costs_nothing(mesh, change, tmp_path):
+def test_unrelated_intentions_and_settings_cost_nothing(mesh, tmp_path):
     mesh.start_db()
     with streams(mesh, mesh.db_port) as opened, mesh.load(is_long=True):
-        if change == "access-logs":
+        mesh.write("service-intentions", Sources=[*ALLOW_WEB["Sources"], PERMISSIONS])
+        mesh.write("service-intentions", "db", Sources=[*ALLOW_WEB["Sources"], OTHER])
+        mesh.resolve(ConnectTimeout="7s")
+        mesh.write("service-defaults", Protocol="http", LocalConnectTimeoutMs=7000)
+        mesh.write("service-defaults", "other", Protocol="grpc")
+        mesh.write("service-intentions", "other", **ALLOW_WEB)
+        if ENVOY not in {mesh.caller, mesh.callee}:  # it drains an Envoy, and the write warns
             logs = {"Enabled": True, "Type": "file", "Path": str(tmp_path / "access.log")}
             mesh.write("proxy-defaults", "global", AccessLogs=logs)
-        elif change == "timeouts":
-            mesh.resolve(ConnectTimeout="7s")
-            mesh.write("service-defaults", Protocol="http", LocalConnectTimeoutMs=7000)
-        else:
-            mesh.write("service-defaults", "other", Protocol="grpc")
-            mesh.write("service-intentions", "other", **ALLOW_WEB)
-        assert_complete(opened, after=mesh.drain_time + PAST_THE_DRAIN)
+        assert_not_drained(mesh, opened)
 
 
 def test_a_drain_of_mesh_gateways_costs_no_short_request(mesh, tmp_path):

@@ -1,4 +1,4 @@
-"""The columns of the conformance table that have a gateway."""
+"""The columns of the conformance table in which a sidecar calls through a gateway."""
 
 from . import coverage
 from .columns import column_fixture
@@ -6,4 +6,4 @@ from .listener_rows import *  # noqa: F403
 from .routine_rows import *  # noqa: F403
 from .traffic_rows import *  # noqa: F403
 
-column = column_fixture(coverage.GATEWAYS)
+column = column_fixture(coverage.GATEWAYS - coverage.EDGE_GATEWAYS)

@@ -69,7 +69,9 @@ class BothSides(WithGateways):
         """A token that both datacenters know."""
         token = super().token_of(*services)
         far = Client(self.site.agents[AGENTS["dc2"]], token)
-        self.until("the token", lambda: far.request("GET", "/v1/acl/token/self").status == 200)
+        self.until_always(
+            "the token", lambda: far.request("GET", "/v1/acl/token/self").status == 200
+        )
         return token
 
     def _write_entries(self):

@@ -70,7 +70,7 @@ def until_all_cross(mesh, mode):
 
 def until_each(mesh, callers, upstream, expected, path="/"):
     for caller in callers:
-        mesh.until(
+        mesh.until_always(
             f"{caller} gets {expected} from {upstream}{path}",
             lambda: mesh.reached(caller, upstream, path) in expected,  # noqa: B023
         )

@@ -1,0 +1,9 @@
+"""The columns of the conformance table that have sidecars, at least one of them an Envoy."""
+
+from . import coverage
+from .columns import column_fixture
+from .listener_rows import *  # noqa: F403
+from .routine_rows import *  # noqa: F403
+from .traffic_rows import *  # noqa: F403
+
+column = column_fixture(coverage.ENVOY_SIDECARS)
