@@ -45,6 +45,10 @@ WITH_FURTHER_SIDECARS = {
     "a_sidecar_without_an_address_of_its_own_is_reached_over_ipv6",
     "max_inbound_connections_holds_across_workers",
 }
+TIMEOUTS = {
+    "a_request_timeout_covers_the_whole_response",
+    "an_idle_timeout_ends_only_a_silent_request",
+}
 COUNTED = {
     "traffic_and_denials_are_reported",
     "traffic_counts_are_within_one_percent_of_what_was_sent",
@@ -146,10 +150,9 @@ BY_ROUTER = {
     "instances_get_their_registered_weights",
     "a_splitter_divides_by_weight",
     "an_empty_subset_fails_over",
-    "a_request_timeout_covers_the_whole_response",
-    "an_idle_timeout_ends_only_a_silent_request",
+    *TIMEOUTS,
 }
-"""Those that each proxy decides that chooses an instance: the caller's, and a gateway between."""
+"""Those that the caller's proxy decides, and also a gateway that routes the request again."""
 BY_CALLEE = {
     "the_agent_runs_an_exposed_check_through_the_proxy",
     "the_header_limit_can_be_raised_and_lowered",
@@ -165,21 +168,33 @@ BY_EACH_SIDECAR = {
     "access_logs_are_written_in_the_given_format",
 }
 """Those in which a proxy does its part whatever its peer is. Both sides decide all other rows."""
+BY_WORKERS = {
+    "traffic_counts_are_within_one_percent_of_what_was_sent",
+    "a_stopped_application_is_avoided",
+    "every_behaviour_changes_under_load_without_a_failed_request",
+}
+"""Further rows that depend only on request handling, which a node proxy shares with a sidecar."""
 
 ONE_SIDED = BY_CALLER | BY_ROUTER | BY_CALLEE
+AT_THE_EDGE = {
+    "routes_match_on_every_attribute",
+    "a_splitter_divides_by_weight",
+    "a_hash_keeps_a_key_on_one_instance",
+    "the_nearest_locality_is_preferred_while_it_is_healthy",
+    "a_deploy_costs_nothing",
+}
+"""A gateway at the edge compiles a chain as a sidecar does. These rows show that it uses it all."""
 REPEATED = {
     "built-in>envoy": ONE_SIDED | BY_EACH_SIDECAR,
     "envoy>built-in": ONE_SIDED | BY_EACH_SIDECAR,
-    "node-proxy": ONE_SIDED,
-    API: BY_CALLEE,
-    # it builds routes and clusters as a sidecar does, so a few rows show that it gets them
-    INGRESS: ONE_SIDED
-    - {"routes_match_on_every_attribute", "a_splitter_divides_by_weight", "a_deploy_costs_nothing"},
+    "node-proxy": ONE_SIDED | BY_WORKERS,
+    API: (BY_CALLEE | BY_ROUTER) - AT_THE_EDGE - TIMEOUTS,
+    INGRESS: ONE_SIDED - AT_THE_EDGE,
     TERMINATING: BY_CALLER,
-    MESH: BY_CALLER | BY_CALLEE | WITH_FURTHER_SIDECARS,
+    MESH: BY_CALLER | BY_CALLEE | TIMEOUTS | WITH_FURTHER_SIDECARS,
 }
 """The cells with the marker ``release``: ``built-in>built-in`` or ``envoy>envoy`` runs the same
-row on the same kind of proxy."""
+row on the same code."""
 
 
 def reason(table, column, names):

@@ -108,7 +108,7 @@ def mesh(tmp_path_factory, collector):
 
 @pytest.fixture(autouse=True)
 def settled_proxies(mesh):
-    settled(*mesh.proxies.values())
+    settled(*mesh.proxies.values(), drained=False)  # a drain outlasts these tests
 
 
 def arrived(port, path="/", **headers):
