@@ -62,6 +62,8 @@ class Site(ABC):
     with :func:`on_site`.
     """
 
+    has_workloads = True
+
     def __init__(self, network, rng, *, managed, servers=layout.SERVERS, clients=layout.CLIENTS):
         self.network = network
         self.is_managed = managed
@@ -206,15 +208,15 @@ class Site(ABC):
             self.folders.add(clients=[name])
         return self.folders.settings(name)
 
-    async def build(self, *, workloads=True):
-        """All steps, from empty data directories to a site that is busy if it has ``workloads``."""
+    async def build(self):
+        """All steps, from empty data directories to a site that is busy if it has workloads."""
         await self.form()
         await self.secure()
         await self.share()
-        if workloads:
+        if self.has_workloads:
             await self.start_workloads()
         await self.age()
-        if workloads:
+        if self.has_workloads:
             await self.load.start()
 
     async def form(self):

@@ -63,7 +63,7 @@ class ProcessSite(Site):
         """The ``Sidecar`` or ``Envoy`` of each workload, and of the gateway."""
         for name, command in (commands or {}).items():
             self.agents[name].command = command
-        self._has_workloads = workloads
+        self.has_workloads = workloads
         self._ports = defaultdict(processes.free_port)
         self._loop = asyncio.new_event_loop()
         self._cleanup = ExitStack()
@@ -76,7 +76,7 @@ class ProcessSite(Site):
         self._cleanup.callback(thread.join)
         self._cleanup.callback(self._loop.call_soon_threadsafe, self._loop.stop)
         try:
-            self.run(self.build(workloads=self._has_workloads))
+            self.run(self.build())
         except BaseException as error:
             error.add_note(self.logs())
             self.__exit__()
