@@ -11,9 +11,7 @@ from contextlib import ExitStack, contextmanager
 
 import pytest
 from support.polling import attempts, wait_for
-from support.site.layout import SERVERS
 from support.site.processes import ProcessSite
-from support.soak import SOAK
 
 from acceptance.rotation.holders import GRACE, KINDS, Destination, start_caller, within
 from acceptance.rotation.hosts import AGENT, WORKLOADS, Hosts
@@ -28,8 +26,7 @@ FOLLOWED_WITHIN = 3.0
 
 @pytest.fixture(scope="module")
 def table(tmp_path_factory):
-    directory, servers = tmp_path_factory.mktemp("rotation"), SERVERS if SOAK else SERVERS[:1]
-    site = ProcessSite(directory, servers=servers, managed=False, workloads=False)
+    site = ProcessSite(tmp_path_factory.mktemp("rotation"), managed=False, workloads=False)
     hosts = Hosts(site, ExitStack())
     hosts.configure()
     with site, hosts.stack:
