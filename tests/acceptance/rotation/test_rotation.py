@@ -16,7 +16,7 @@ from support.site.processes import ProcessSite
 from acceptance.rotation.holders import GRACE, KINDS, Destination, start_caller, within
 from acceptance.rotation.hosts import AGENT, WORKLOADS, Hosts
 
-pytestmark = [pytest.mark.needs_envoy, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.alone, pytest.mark.needs_envoy, pytest.mark.timeout(600)]
 
 DENY_WITHIN = 20.0
 """Seconds; fewer than the 30 after which a cached token would expire anyway."""
