@@ -11,6 +11,7 @@ from typing import BinaryIO, Final
 import structlog
 
 from lictor.connect.discovery.config_entries import AccessLogs
+from lictor.connect.errors import ConnectError
 from lictor.connect.proxy.access_log import Access, line
 from lictor.connect.proxy.parent.access_format import AccessFormat
 from lictor.connect.proxy.tcp.worker_state import OK, SILENT
@@ -25,7 +26,7 @@ REOPEN_INTERVAL: Final = 1.0
 log = structlog.get_logger("proxy")
 
 
-class AccessLogFailed(Exception):
+class AccessLogFailed(ConnectError):
     """The file of ``-access-log`` cannot be opened."""
 
 

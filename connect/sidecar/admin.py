@@ -13,6 +13,7 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
+from lictor.connect.errors import ConnectError
 from lictor.connect.proxy.parent.supervisor import Supervisor
 from lictor.connect.proxycfg.snapshot import Address
 from lictor.connect.proxycfg.watcher import ConfigWatcher
@@ -32,7 +33,7 @@ Get: TypeAlias = Callable[[str], Awaitable[Response]]
 MISSING: Final[Response] = (HTTPStatus.NOT_FOUND, TEXT, b"404: Not Found")
 
 
-class AdminFailed(Exception):
+class AdminFailed(ConnectError):
     """The configured admin address cannot be bound."""
 
 

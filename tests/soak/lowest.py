@@ -18,7 +18,19 @@ from support.processes import REPOSITORY
 from support.source_archive import without_links
 
 TESTS = [
-    f"tests/{name}" for name in ("cli", "client", "connect", "dns", "registry", "runtime", "sync")
+    f"tests/{name}"
+    for name in (
+        "cli",
+        "client",
+        "connect",
+        "daemon",
+        "dns",
+        "process",
+        "registry",
+        "run",
+        "runtime",
+        "sync",
+    )
 ]
 BROWSER_TESTS = "tests/registry/ui"
 NEEDS_SCHEMATHESIS = "tests/registry/http/docs/test_openapi.py::test_the_document_is_valid_openapi"

@@ -5,10 +5,11 @@ from __future__ import annotations
 import socket
 from typing import Protocol
 
+from lictor.connect.errors import ConnectError
 from lictor.connect.proxy.handover import Borrow
 
 
-class HandoverFailed(Exception):
+class HandoverFailed(ConnectError):
     """This process cannot replace the running proxy, which goes on."""
 
 

@@ -28,7 +28,7 @@ DECLARED = {"agent.py", "sections.py", "security.py", "debug.py", "debug_groups.
 
 def test_every_implemented_setting_is_read_somewhere():
     """A setting that no code reads must be declared as ignored, so that it warns."""
-    packages = [ROOT / name for name in ("registry", "cli", "connect", "dns", "raft")]
+    packages = [ROOT / name for name in ("registry", "cli", "connect", "dns", "src/lictor/daemon")]
     code = "\n".join(
         path.read_text()
         for package in packages
