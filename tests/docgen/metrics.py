@@ -82,7 +82,7 @@ AGENT_SOURCE = (
     "raft",
     "registry",
     "dns",
-    "cli",
+    "src/lictor/daemon",
     "connect/xds",
     "src/lictor/runtime",
     "src/lictor/sync",
