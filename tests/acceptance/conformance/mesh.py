@@ -175,7 +175,7 @@ class Mesh:
         upstreams = [
             {"DestinationName": "api", "LocalBindPort": self.port, "Config": NO_EJECTION},
             {"DestinationName": "api-tcp", "LocalBindPort": self.tcp_port,
-             "Config": {"protocol": "tcp"}},
+             "Config": {"protocol": "tcp", **NO_EJECTION}},
             {"DestinationName": "db", "LocalBindPort": self.db_port},
         ]  # fmt: skip
         upstreams = [each | self.upstream_fields for each in upstreams]
