@@ -52,7 +52,7 @@ run_long() {
   plan
   # Tests in real time wait for much of it. Simulations have no deadlines, and use what is left.
   run_pass simulated "$cores" 1800 19 >"$logs/background" &
-  run_pass real-time $((cores * 2)) 400
+  run_pass real-time $((cores * 2 + 1)) 400
   run_pass alone 0 600
   wait
   cat "$logs/background"
