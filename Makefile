@@ -30,7 +30,7 @@ site: $(STAMP)  ## Keep the reference site running: secured, shared, old and bus
 test: $(STAMP)  ## Check format, lint, types and imports, and run the quick tests; needs only what pip installs
 	@tests/gate.sh $(BIN) test
 
-test-long: $(STAMP)  ## Run all other tests: Consul, Envoy, the browser, long simulations (GROUP=core, consul, envoy or browser for a part)
+test-long: $(STAMP)  ## Run the slower tests: Consul, Envoy, the browser, long simulations (GROUP=core, consul, envoy or browser for a part)
 	@tests/gate.sh $(BIN) test-long $(GROUP)
 
 compose-test: $(STAMP)  ## Test the compose files with container kills, address changes and the profile dc2 (needs Docker or root)
