@@ -42,7 +42,7 @@ def test_watch(play):
         watch -type=services -passingonly
         watch -type=connect_roots
         watch -type=key -key=wk 'cat; exit 3'
-        watch -type=key -key=wk 'echo $CONSUL_INDEX | tr 0-9 N; exit 1'
+        watch -type=key -key=wk 'echo $CONSUL_INDEX | tr -s 0-9 N; exit 1'
         watch -type=key -key=wk -shell=false sh -c 'cat; exit 4'
         watch -type=key -key=wk -shell=false /nope
         watch -type=key -key=nosuch 'cat; kill -9 $$'

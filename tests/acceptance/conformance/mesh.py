@@ -117,6 +117,7 @@ class Mesh:
     callee_agent = "c1"
     has_routers = True
     has_tcp_port = True
+    ejects_over_tcp = True
     is_edge = False
     """Whether ``web`` is a gateway for clients outside the mesh."""
     upstream_fields: dict = {}  # noqa: RUF012
@@ -175,7 +176,7 @@ class Mesh:
         upstreams = [
             {"DestinationName": "api", "LocalBindPort": self.port, "Config": NO_EJECTION},
             {"DestinationName": "api-tcp", "LocalBindPort": self.tcp_port,
-             "Config": {"protocol": "tcp", **NO_EJECTION}},
+             "Config": {"protocol": "tcp"} | ({} if self.ejects_over_tcp else NO_EJECTION)},
             {"DestinationName": "db", "LocalBindPort": self.db_port},
         ]  # fmt: skip
         upstreams = [each | self.upstream_fields for each in upstreams]

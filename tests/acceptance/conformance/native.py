@@ -49,6 +49,9 @@ class Application:
 class AsgiServices(Mesh):
     """``web`` has the built-in proxy. Each callee is served by ``serve_asgi``, in a thread."""
 
+    ejects_over_tcp = False
+    """No row of this column restarts ``web``, so one row's ejection would last into the next."""
+
     def __init__(self, site):
         super().__init__(site, caller=BUILT_IN, callee=ASGI)
 

@@ -89,8 +89,9 @@ async def test_a_native_service_accepts_and_then_denies_consuls_sidecar(agent, s
         assert set(callers) == {"web"}
         rule = intend(agent, "web", "native", "deny")
         for _ in attempts("web is denied", seconds=TIMEOUT):
-            before = len(callers)
             if await asyncio.to_thread(outcome, sidecars) is None:
                 break
+        before = len(callers)  # the deny may have cut the last connection after its admission
+        assert await asyncio.to_thread(outcome, sidecars) is None
         assert len(callers) == before
         agent.request("DELETE", f"/v1/connect/intentions/{rule}")
