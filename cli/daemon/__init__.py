@@ -1,0 +1,1 @@
+"""Holds only a compatibility import path."""
