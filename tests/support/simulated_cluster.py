@@ -9,6 +9,7 @@ import json
 
 from aiohttp import ClientSession
 
+import lictor.daemon.server_role  # noqa: F401 - before a test patches a limit that it copies
 from lictor.daemon.assemble import start_agent
 from lictor.raft.simulation.world import World
 from lictor.registry.config import load
