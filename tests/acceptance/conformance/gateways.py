@@ -4,7 +4,7 @@ from support.processes import free_port
 from support.sidecars import ALWAYS_PASSING
 from support.site import second_datacenter
 
-from .mesh import BUILT_IN, ENVOY, STAYS, SUBSETS, Mesh
+from .mesh import BUILT_IN, ENVOY, SUBSETS, Mesh, agent_settings
 
 
 class WithGateways(Mesh):
@@ -153,7 +153,7 @@ class MeshGateways(WithGateways):
     upstream_fields = {"Datacenter": "dc2", "MeshGateway": {"Mode": "local"}}  # noqa: RUF012
 
     def __init__(self, site):
-        site.run(second_datacenter.add(site, STAYS))
+        site.run(second_datacenter.add(site, agent_settings()))
         super().__init__(site)
 
     def add_callees(self):

@@ -58,13 +58,19 @@ node_prefix "" { policy = "read" }
 """A third team owns the services of the table."""
 
 
+def agent_settings() -> dict:
+    """With one port for an exposed check: other workers' sites would share the default range."""
+    port = free_port()
+    return STAYS | {"ports.expose_min_port": port, "ports.expose_max_port": port}
+
+
 @contextmanager
 def reference_site(directory, **options) -> Iterator[ProcessSite]:
     """The reference site, with a locality and the table's team. Only a soak keeps it busy."""
     site = ProcessSite(directory, workloads=SOAK, **options)
     site.overrides["c0"] = {"locality.region": "eu", "locality.zone": "a"}
     for name in site.names:
-        site.overrides[name] |= STAYS
+        site.overrides[name] |= agent_settings()
     with site:
         policy = {"Name": TEAM, "Rules": TEAM_RULES}
         site.run(site.api(site.servers[0], "management").put("/v1/acl/policy", policy))
