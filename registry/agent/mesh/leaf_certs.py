@@ -57,6 +57,9 @@ FORGET_AFTER: Final = 72 * 3600.0
 IDLE_AFTER: Final = 30.0
 """Seconds without a request after which a leaf is idle. A watcher asks again sooner."""
 
+FIRST_ROOT_WAIT: Final = 5.0
+"""Seconds that a request waits for the root, which a new cluster creates after its election."""
+
 DEFAULT_WAIT: Final = 300.0
 MAX_WAIT: Final = 600.0
 MAX_LEAVES: Final = 10_000
@@ -196,9 +199,9 @@ class LeafCerts:
         known = self._is_servable(entry)
         if not known:
             try:
-                await self._fetch(entry, unless=self._is_servable)
+                await self._fetch(entry, unless=self._is_servable, root_wait=FIRST_ROOT_WAIT)
             except RegistryError:
-                if entry.leaf is None and not entry.turn.locked():
+                if entry.leaf is None and len(entry.callers) == 1:
                     self._drop(entry)
                 raise
         self._begin()
@@ -304,8 +307,11 @@ class LeafCerts:
 
     # -- fetching ---------------------------------------------------------------------------------
 
-    async def _fetch(self, entry: _Entry, *, unless: Callable[[_Entry], bool]) -> None:
+    async def _fetch(
+        self, entry: _Entry, *, unless: Callable[[_Entry], bool], root_wait: float = 0.0
+    ) -> None:
         """Have a new leaf signed, ``unless`` that is needless once the entry's lock is acquired."""
+        root_deadline = self._clock.now() + root_wait  # the time in the queue counts
         async with entry.turn:
             if unless(entry):
                 return
@@ -317,7 +323,7 @@ class LeafCerts:
                     service=entry.service,
                     valid_after=held.value.valid_after,
                 )
-            key, issued = await self._sign(entry)
+            key, issued = await self._sign(entry, root_deadline)
             leaf = Leaf(
                 serial_number=issued.serial_number,
                 cert_pem=issued.cert_pem,
@@ -356,9 +362,12 @@ class LeafCerts:
             changed, entry.changed = entry.changed, asyncio.Event()
             changed.set()
 
-    async def _sign(self, entry: _Entry) -> tuple[str, IssuedLeaf]:
+    async def _sign(self, entry: _Entry, root_deadline: float) -> tuple[str, IssuedLeaf]:
         """A new private key, and a leaf for it."""
-        roots: CARoots = (await self._servers.read(ReadCARoots())).value
+        answer = await self._servers.read(ReadCARoots())
+        if not answer.value.active_root_id and (left := root_deadline - self._clock.now()) > 0:
+            answer = await self._servers.read(ReadCARoots(), index=max(answer.index, 1), wait=left)
+        roots: CARoots = answer.value
         key, request = self._request(entry.service, entry.names, roots)
         try:
             return key, await self._servers.sign_leaf(request, token=entry.token)
@@ -465,7 +474,7 @@ class LeafCerts:
                 await self._clock.sleep(ROOT_JITTER * self._rng.random() + 1.0)
                 continue
             roots: CARoots = answer.value
-            index = self._roots_index = answer.index
+            index = self._roots_index = max(answer.index, 1)  # a read with 0 does not block
             self._roots = roots
             self._keys |= {root.id: root.signing_key_id for root in roots.roots or ()}
             for entry in self._entries.values():

@@ -197,7 +197,7 @@ class AutoEncrypt:
                 self._renew_within(UNREACHABLE_RENEWAL, is_rejected=True)
                 await self._clock.sleep(ROOT_JITTER * self._rng.random() + 1.0)
                 continue
-            index = answer.index
+            index = max(answer.index, 1)  # a read with 0 does not block
             held = self._renewal.current
             if held is not None and roots.active_root_id not in {"", held.root}:
                 self._renew_within(ROOT_JITTER)

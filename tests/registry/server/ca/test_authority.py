@@ -105,6 +105,39 @@ def test_a_request_just_after_the_first_election_waits_for_the_root():
 
 
 @run_by(play)
+async def test_the_watch_of_the_roots_blocks_at_servers_that_have_none(mesh):
+    await mesh.leaves.get("web")
+    rebuilt = MemoryServer(mesh.runtime)
+
+    async def read(question, **options):
+        await asyncio.sleep(0.1)
+        return await rebuilt.read(question, **options)
+
+    mesh.server.read = read
+    await asyncio.sleep(3 * leaf_certs.MAX_WAIT)
+    assert 0 < rebuilt.reads < 10
+
+
+def test_leaves_wait_for_the_first_root_but_not_for_long():
+    async def story(mesh):
+        def ask(service):
+            return asyncio.create_task(mesh.leaves.get(service))
+
+        early = [ask(service) for service in ("web", "db") * 50]
+        await asyncio.sleep(4.0)
+        late = ask("web")
+        await asyncio.sleep(2.0)
+        assert all(isinstance(each.exception(), Refused) for each in early)
+        await mesh.begin()
+        leaf, _, _ = late.result()
+        assert (await ask("web"))[0] is leaf
+        await mesh.end()
+
+    with World(seed=1) as world:
+        world.run(story(Mesh(world)), limit=DAY)
+
+
+@run_by(play)
 async def test_a_state_that_is_restored_without_an_authority_gets_one_at_once(mesh):
     """As from a snapshot of Consul's, whose own is left out."""
     before = mesh.roots.active_root_id
