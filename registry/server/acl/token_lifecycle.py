@@ -118,6 +118,11 @@ class TokenLifecycle:
         """Take another primary datacenter, while the routine is stopped."""
         self._primary_datacenter, self._is_primary = datacenter, not replicates_tokens
 
+    @property
+    def is_initializing(self) -> bool:
+        """Whether this leader has yet to write the built-in tokens and policies."""
+        return not self._is_initialized
+
     def lead(self) -> None:
         """Start the routine."""
         self._is_initialized = False

@@ -131,6 +131,11 @@ class CAManager:
         self.join = CAJoin(self._store, self.secondary, self._survey) if self._survey else None
         """The change to the primary's trust domain; ``None`` without a ``survey``."""
 
+    @property
+    def is_initializing(self) -> bool:
+        """Whether this leader has yet to try to set up the built-in provider."""
+        return self._provider != VAULT and not self._attempted.is_set()
+
     def lead(self) -> None:
         """Start the routine that initializes the CA and prunes its roots."""
         self._attempted.clear()

@@ -61,6 +61,8 @@ class BootstrapEntries:
         self._to_primary = to_primary
         self._added: set[str] = set()
         """The entries that a reload of this leader has just added to the setting."""
+        self.is_initializing = True
+        """Whether this server has yet to try each entry once."""
         self._changed = asyncio.Event()
         self._routine = LeaderRoutine("bootstrap entries")
         machine.listen(self._on_change)
@@ -105,6 +107,7 @@ class BootstrapEntries:
                 else:
                     names.append(_seed(write))
             await self._record(tuple(names))
+            self.is_initializing = False
             await self._changed.wait()
 
     async def _write(self, write: EntryWrite, *, is_added: bool) -> None:

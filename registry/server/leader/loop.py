@@ -276,6 +276,12 @@ class LeaderLoop:
         )
 
     @property
+    def is_initializing(self) -> bool:
+        """Whether this server leads, and still sets up the CA, ACLs or the bootstrap entries."""
+        routines = (self._authority, self._tokens, self._bootstrap_entries)
+        return self._leads and any(each is not None and each.is_initializing for each in routines)
+
+    @property
     def session_leases(self) -> int:
         """The sessions whose TTL this server tracks; none on a follower."""
         return self._sessions.active

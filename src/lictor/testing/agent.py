@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator, Iterator, Mapping
 from concurrent.futures import Future, wait
 from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass
+from functools import partial
 from importlib import import_module
 from typing import TYPE_CHECKING
 
@@ -54,14 +55,17 @@ async def running_agent(
     from lictor.runtime.system import SystemDisk, system_runtime
 
     from .logs import AgentLog
+    from .readiness import wait_for_setup, wait_for_sync
 
     owns_runtime, runtime = runtime is None, runtime or system_runtime()
     config, loop = dev_config(settings), asyncio.get_running_loop()
     try:
         with AgentLog(config.log_level, runtime.clock).context() as context:
-            starting = start_agent(config, runtime, embedded=True, tune=tune_raft)
+            set_up = partial(wait_for_setup, clock=runtime.clock)  # the first sync needs its token
+            starting = start_agent(config, runtime, embedded=True, tune=tune_raft, joined=set_up)
             agent = await loop.create_task(starting, context=context)
             try:
+                await wait_for_sync(agent)
                 yield TestAgent(*agent.http_addresses[0], *agent.dns_addresses[0])
             finally:
                 await loop.create_task(agent.close(), context=context)

@@ -10,7 +10,6 @@ from tempfile import TemporaryDirectory
 from typing import Final
 
 from lictor.daemon.lifecycle import RunningAgent
-from lictor.daemon.options import history_retention
 from lictor.registry.cluster.bootstrap import BootstrapPeers
 from lictor.registry.membership.errors import MembershipError
 from lictor.registry.membership.events import MemberStatus
@@ -21,6 +20,7 @@ from lictor.runtime.system import SystemClock
 from .agent import START_TIMEOUT
 from .host import PORTS, Down, Host, Run, server_of
 from .network import Port
+from .readiness import missing, wait_for_sync
 from .settings import server_config
 from .status import Status, has_quorum, leader_of, unsettled
 
@@ -74,6 +74,8 @@ class Control:
         self.settle(is_new=True)
         for run in runs:
             run.serve()  # only now: an earlier sync could come before its token exists
+        for run in runs:
+            run.call(wait_for_sync)
 
     def close(self) -> None:
         """End every server. All stand still first, so that none sees another fail."""
@@ -203,22 +205,5 @@ async def _status(agent: RunningAgent, *, is_new: bool) -> Status:
             for check in state.checks.rows.values()
             if (check.check_id, check.status) == (SERF_HEALTH, PASSING)
         ),
-        missing=_missing(agent) if is_new else (),
+        missing=missing(agent) if is_new else (),
     )
-
-
-def _missing(agent: RunningAgent) -> tuple[str, ...]:
-    config, state = agent.config, server_of(agent).machine.state
-    is_primary = config.primary_datacenter in {"", config.datacenter}
-    secrets = {token.secret_id for token in state.tokens.rows.values()}
-    lacks = {
-        "history": state.retention != history_retention(config),
-        "autopilot settings": not state.autopilot.rows,
-        "mesh CA": is_primary and config.connect.enabled and not state.ca_roots.rows,
-        "management token": (
-            is_primary
-            and config.acl.enabled
-            and config.acl.tokens.initial_management not in secrets
-        ),
-    }
-    return tuple(what for what, is_missing in lacks.items() if is_missing)

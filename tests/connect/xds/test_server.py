@@ -87,12 +87,6 @@ async def serving(**settings):
         aiohttp.ClientSession(running.http_url) as http,
     ):
         agent = Agent(http, port)
-
-        async def has_roots():
-            async with http.get("/v1/connect/ca/roots", headers={"X-Consul-Token": ROOT}) as found:
-                return found.status == 200 and (await found.json())["Roots"]
-
-        await eventually(has_roots, interval=0.02)
         await agent.register("web", "web", "api", "db")
         async with grpc.aio.insecure_channel(f"127.0.0.1:{port}") as agent.channel:
             yield agent
