@@ -132,6 +132,8 @@ class ProcessCluster:
                     raise
                 self.kill()
                 self.change_ports()
+        for agent in (*self.servers, *self.clients):
+            agent.wait_until_registered()
         return self
 
     def wait_for_voters(self) -> None:

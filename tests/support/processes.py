@@ -19,12 +19,13 @@ import subprocess
 import sys
 import time
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cache
 from pathlib import Path
 from typing import Any, Final
 
-from support.polling import attempts
+from support.polling import attempts, wait_for
 
 FIRST_PORT, LAST_PORT = 10_081, 19_000
 """Where ports are drawn from: below those of ``lictor demo``, of sidecars and of the kernel.
@@ -171,9 +172,12 @@ class Agent:
     def url(self) -> str:
         return f"http://{self.address}"
 
+    @property
+    def _is_consul(self) -> bool:
+        return consul_binary() in map(str, self.command)
+
     def command_line(self) -> list[str]:
         ports = self.ports
-        is_consul = consul_binary() in map(str, self.command)
         role = ["-server", "-bootstrap-expect=1"] if self.is_server else []
         return [
             *self.command,
@@ -189,7 +193,7 @@ class Agent:
             f"-serf-wan-port={ports.serf_wan}",
             "-grpc-port=-1",
             "-log-level=warn",
-            *(["-hcl=performance { raft_multiplier = 1 }"] if is_consul else []),
+            *(["-hcl=performance { raft_multiplier = 1 }"] if self._is_consul else []),
             "-hcl=disable_update_check = true",
             *self.arguments,
         ]
@@ -198,12 +202,15 @@ class Agent:
         """Start on fresh ports; return the seconds until the first answer as a leader."""
         for attempt in range(START_ATTEMPTS):
             try:
-                return self.restart(seconds=seconds)
+                elapsed = self.restart(seconds=seconds)
             except ProcessFailed as error:
                 taken = "address already in use" in str(error).lower()
                 if not taken or attempt == START_ATTEMPTS - 1:
                     raise
                 self.ports = Ports.draw()
+            else:
+                self.wait_until_registered()
+                return elapsed
         raise AssertionError("unreachable")
 
     def restart(self, *, seconds: float = 40.0) -> float:
@@ -250,9 +257,26 @@ class Agent:
             message = f"{self.name}: {error}\n{self.log()}"
             raise ProcessFailed(message) from error
 
+    def wait_until_registered(self) -> None:
+        """Wait for the leader's ``serfHealth`` and the first sync; either creates the node.
+
+        A later sync would remove what a test adds to the node. ACLs or a migration can prevent the
+        sync, so a timeout is no error. Consul can take minutes, and is not waited for.
+        """
+
+        def is_registered() -> bool:
+            node = self.request("GET", f"/v1/catalog/node/{self.name}")
+            checks = self.request("GET", f"/v1/health/node/{self.name}")
+            found = node.json() if node.status == 200 else None
+            return bool(found and found["Node"]["TaggedAddresses"]) and "serfHealth" in checks.text
+
+        if not self._is_consul:
+            with suppress(TimeoutError):
+                wait_for("the agent's registration", is_registered, seconds=10.0)
+
     def _awaits_root(self) -> bool:
         """Whether it was given the built-in CA, which a leader sets up after its election."""
-        if MESH not in self.arguments:
+        if self.durable and not any(str(word).startswith(MESH) for word in self.arguments):
             return False
         roots = self.request("GET", "/v1/connect/ca/roots")
         return roots.status == 200 and not roots.json()["ActiveRootID"]
