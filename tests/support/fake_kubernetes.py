@@ -18,6 +18,7 @@ class FakeKubernetes(ThreadingHTTPServer):
         """The context of new connections."""
         if tls:
             self.url = self.url.replace("http", "https")
+        self.keep_alive = False
         self.tokens = None
         """The bearer tokens that it accepts; ``None`` for any."""
         self.rejected = []
@@ -132,7 +133,8 @@ class Handler(BaseHTTPRequestHandler):
         content = json.dumps(body).encode()
         self.send_response(status)
         self.send_header("Content-Length", str(len(content)))
-        self.send_header("Connection", "close")
+        if not self.server.keep_alive:
+            self.send_header("Connection", "close")
         self.end_headers()
         self.wfile.write(content)
 

@@ -186,4 +186,6 @@ async def test_certificates_need_no_key_identifiers(kube, tmp_path, monkeypatch)
     kube.put({"kind": "Pod", "metadata": {"name": "p", "namespace": "default"}, "status": status})
     query = f"provider=k8s kubeconfig={tmp_path}/config"
     assert await join_addresses([query], run_inline) == ["10.1.0.1"]
+    # After `Connection: close`, aiohttp starts a TLS shutdown that can outlast this test's loop.
+    kube.keep_alive = True
     assert await RealHTTPClient().ask(f"{kube.url}/api/v1/namespaces/a", ca_cert=ca, token="token")
