@@ -132,7 +132,9 @@ def test_a_resolver_forwards_with_the_documented_settings(
         register(agent, number)
 
     def ask(name: str, qtype: str = "A", *, tcp: bool = False) -> DNSRecord:
-        return DNSRecord.parse(exchange(port, question(name, qtype, edns=1232), tcp=tcp))
+        reply = DNSRecord.parse(exchange(port, question(name, qtype, edns=1232), tcp=tcp))
+        assert all(each.ttl <= 1 for each in (*reply.rr, *reply.auth)), "the resolver caches it"
+        return reply
 
     def answers() -> bool:
         packet = question("web.service.consul", edns=1232)

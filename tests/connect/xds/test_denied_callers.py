@@ -87,6 +87,13 @@ def test_a_listed_connection_causes_a_drain_only_if_it_stays_open(sidecar, is_cl
     assert sidecar.drains(1 + GRACE) != is_closed
 
 
+@pytest.mark.parametrize("is_listed", [True, False])
+def test_a_drain_begins_within_five_seconds_of_the_deny(sidecar, is_listed):
+    if is_listed:
+        sidecar.log(1)
+    assert sidecar.drains(5)
+
+
 def test_an_absent_log_causes_one_drain(sidecar):
     times = (PROBE_TIME - 1, PROBE_TIME, PROBE_TIME + MARKED, 100)
     assert [sidecar.drains(each) for each in times] == [False, True, False, False]
