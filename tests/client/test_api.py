@@ -163,7 +163,8 @@ def test_a_session_holds_a_key_until_it_is_destroyed(c, p):
         c.sessions.renew(session)
 
 
-def test_a_lock_excludes_others_and_its_fencing_token_grows(c, p):
+def test_a_lock_excludes_others_and_its_fencing_token_grows(c, p, monkeypatch):
+    monkeypatch.setattr("lictor.client.core.lock_holder.GRACE", 20.0)  # for the single attempt
     with c.lock(f"{p}job", timeout=5) as first:
         for timeout in (0, 0.2):
             with pytest.raises(TimeoutError), c.lock(f"{p}job", timeout=timeout):

@@ -177,7 +177,9 @@ def test_settings_start_from_their_file_while_the_cluster_is_down(connect, tmp_p
         c.close()
 
 
-async def test_a_task_that_is_cancelled_again_and_again_gives_up_what_it_holds(lictor_agent):
+async def test_a_task_that_is_cancelled_again_and_again_gives_up_what_it_holds(
+    lictor_agent, monkeypatch
+):
     async def hold():
         async with lc.AsyncClient(lictor_agent.address) as c, c.lock("job"), c.register("web"):
             holding.set()
@@ -191,5 +193,6 @@ async def test_a_task_that_is_cancelled_again_and_again_gives_up_what_it_holds(l
             await asyncio.sleep(0)
     if rest := asyncio.all_tasks() - {asyncio.current_task()}:
         await asyncio.wait(rest, timeout=10)
+    monkeypatch.setattr("lictor.client.core.lock_holder.GRACE", 20.0)  # for the single attempt
     async with lc.AsyncClient(lictor_agent.address) as other, other.lock("job", timeout=0):
         assert await other.instances("web") == []

@@ -1,6 +1,7 @@
 """Process diagnostics and host information."""
 
 import asyncio
+import time
 
 import pytest
 
@@ -87,18 +88,17 @@ async def test_objects_by_type(process, monkeypatch):
     assert any(line.endswith("builtins.dict") for line in output)
 
 
-async def test_a_profile_samples_the_running_code(process):
-    going = True
-
+async def test_a_profile_samples_the_running_code():
     def busy():
-        total = 0
-        while going:
-            total += 1
+        end = time.thread_time() + 0.2
+        while time.thread_time() < end:
+            pass
 
-    work = asyncio.get_running_loop().run_in_executor(None, busy)
-    output = (await process.profile("profile", seconds=0.1)).decode()
-    going = False
-    await work
+    class BusyClock(SystemClock):
+        async def sleep(self, _):
+            await asyncio.to_thread(busy)
+
+    output = (await Diagnostics(BusyClock()).profile("profile", seconds=1)).decode()
     assert any("busy " in line and int(line.rsplit(" ", 1)[1]) > 0 for line in output.splitlines())
 
 

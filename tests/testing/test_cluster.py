@@ -14,7 +14,7 @@ from contextlib import closing
 import pytest
 from dnslib import DNSRecord
 from support.dns_client import exchange
-from support.polling import wait_for
+from support.polling import SECONDS, wait_for
 
 from lictor.registry.config import InvalidConfig
 from lictor.testing import cluster
@@ -22,7 +22,7 @@ from lictor.testing import cluster
 pytestmark = pytest.mark.slow
 
 
-def request(server, method, path, body=None, *, token="", timeout=10):
+def request(server, method, path, body=None, *, token="", timeout=SECONDS):
     with closing(http.client.HTTPConnection(server.address, timeout=timeout)) as connection:
         content = json.dumps(body) if isinstance(body, dict) else body
         connection.request(method, f"/v1/{path}", content, {"X-Consul-Token": token or ""})

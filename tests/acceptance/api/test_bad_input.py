@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 from dnslib import DNSRecord
-from support.polling import wait_for
+from support.polling import SECONDS, wait_for
 from support.processes import Agent, ProcessFailed
 from support.soak import sample
 
@@ -179,7 +179,7 @@ def test_incomplete_requests_do_not_block_other_clients(lictor_agent):
     streams = []
     try:
         for half in halves * 20:
-            stream = socket.create_connection(("127.0.0.1", lictor_agent.ports.http), timeout=5)
+            stream = socket.create_connection(("127.0.0.1", lictor_agent.ports.http), SECONDS)
             stream.sendall(half)
             streams.append(stream)
         assert lictor_agent.request("GET", SENTINEL_KEY, timeout=5).status == 200
@@ -199,7 +199,7 @@ def resolve(agent: Agent, name: str, kind: str = "A") -> DNSRecord:
     return DNSRecord.parse(answer)
 
 
-def ask_udp(agent: Agent, packet: bytes, *, seconds: float = 5.0) -> bytes | None:
+def ask_udp(agent: Agent, packet: bytes, *, seconds: float = SECONDS) -> bytes | None:
     with socket.socket(type=socket.SOCK_DGRAM) as datagrams:
         datagrams.settimeout(seconds)
         datagrams.sendto(packet, ("127.0.0.1", agent.ports.dns))

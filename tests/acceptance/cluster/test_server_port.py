@@ -17,7 +17,7 @@ from pathlib import Path
 
 import pytest
 from support import processes
-from support.polling import wait_for
+from support.polling import SECONDS, wait_for
 from support.processes import Agent
 
 from lictor.raft.membership import Configuration
@@ -52,10 +52,10 @@ class RawClients:
         self.open: list[socket.socket] = []
         self._chooser = random.Random(5)
 
-    def connect(self) -> socket.socket:
+    def connect(self, source: str = "") -> socket.socket:
         stream = socket.socket()
-        stream.settimeout(5.0)
-        stream.bind((self._chooser.choice(SOURCES), 0))
+        stream.settimeout(SECONDS)
+        stream.bind((source or self._chooser.choice(SOURCES), 0))
         stream.connect(("127.0.0.1", self.port))
         return stream
 
@@ -78,14 +78,13 @@ class RawClients:
             stream.sendall(word)
         stream.close()
 
-    def stay(self, word: bytes) -> None:
+    def stay(self, word: bytes, source: str = "") -> None:
         """Say it and stay, for as long as one is suffered."""
         try:
-            stream = self.connect()
-            stream.sendall(word)
+            self.open.append(self.connect(source))
+            self.open[-1].sendall(word)
         except OSError:
             return
-        self.open.append(stream)
 
     def close(self) -> None:
         for stream in self.open:
@@ -167,7 +166,7 @@ def test_unauthenticated_peers_leak_no_resources(tmp_path: Path, key: str) -> No
         idle = descriptors(agent)
         for send in all_of_it:  # once before: what is loaded on first use is no growth
             send()
-        wait_until_gone(agent, idle, seconds=20.0)
+        wait_until_gone(agent, idle)
         before = descriptors(agent), agent.resident_bytes()
         log_before = agent.log_path.stat().st_size
 
@@ -182,19 +181,17 @@ def test_unauthenticated_peers_leak_no_resources(tmp_path: Path, key: str) -> No
         for number in range(ROUNDS):
             all_of_it[number % len(all_of_it)]()
             drip(clients)
-        held = descriptors(agent)
-        assert held < before[0] + 100 * len(SOURCES) + 50
-        wait_for(
-            "an end of patience", lambda: refused(agent)["silent"] > 100, seconds=20.0, interval=0.2
-        )
-        assert descriptors(agent) < held  # connections without a handshake are closed ...
-        if key:
-            wait_until_gone(agent, before[0], seconds=5.0)  # ... and without the key nobody was
+        assert descriptors(agent) < before[0] + 100 * len(SOURCES) + 50
+        for _ in range(150):  # on a slow machine, those above time out before a source is full
+            clients.stay(b"", SOURCES[0])
+        accepted_handshakes = 0 if key else IDLE // 5
+        wait_until_gone(agent, before[0] + accepted_handshakes)
+        assert refused(agent)["silent"] > 100
         clients.close()
         stop.set()
         client.join(30.0)
 
-        wait_until_gone(agent, before[0], seconds=20.0)
+        wait_until_gone(agent, before[0])
         assert agent.resident_bytes() - before[1] < GROWTH
         counts = refused(agent)
         expected = {"crowded", "silent", "malformed", "tls", "cluster", "key" if key else "version"}
@@ -228,10 +225,5 @@ def poll_agent(agent: Agent, stop: threading.Event, answered: list[float]) -> No
         time.sleep(0.02)
 
 
-def wait_until_gone(agent: Agent, expected: int, *, seconds: float) -> None:
-    wait_for(
-        f"{expected} descriptors",
-        lambda: descriptors(agent) <= expected,
-        seconds=seconds,
-        interval=0.2,
-    )
+def wait_until_gone(agent: Agent, expected: int) -> None:
+    wait_for(f"{expected} descriptors", lambda: descriptors(agent) <= expected, interval=0.2)

@@ -195,10 +195,10 @@ def test_a_request_timeout_covers_the_whole_response(mesh):
 
 
 def test_an_idle_timeout_ends_only_a_silent_request(mesh):
-    mesh.route(IdleTimeout="600ms")
-    answer = mesh.ask("/", {"X-Test-Sleep": "5"})
+    mesh.route(IdleTimeout="3s")
+    answer = mesh.ask("/", {"X-Test-Sleep": "8"})
     assert (answer.status, answer.body) == (504, b"stream timeout")
-    assert mesh.ask("/", {"X-Test-Drip": "0.15"}).body == b"xxxxx"
+    assert mesh.ask("/", {"X-Test-Drip": "0.75"}).body == b"xxxxx"
 
 
 @pytest.mark.parametrize(

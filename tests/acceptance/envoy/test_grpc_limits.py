@@ -11,7 +11,7 @@ from pathlib import Path
 import grpc
 import pytest
 from support import processes
-from support.polling import wait_for
+from support.polling import eventually, wait_for
 from support.processes import MESH
 from support.xds_client import DeltaClient
 
@@ -61,8 +61,13 @@ def test_connections_leave_descriptors_for_storage(served, sent, addresses):
         wait_for("free descriptors", lambda: len(list(held.iterdir())) < 180, seconds=5)
         if addresses == 1:
             assert agent.request("PUT", "/v1/kv/a", "1", ROOT).status == 200
-    time.sleep(1)
-    assert agent.request("PUT", "/v1/kv/a", "1", ROOT).status == 200
+
+    def write():
+        with suppress(ConnectionError):  # until the agent has closed its ends
+            return agent.request("PUT", "/v1/kv/a", "1", ROOT).status
+        return None
+
+    assert wait_for("a response", write) == 200
 
 
 @pytest.mark.parametrize(
@@ -97,4 +102,5 @@ async def test_the_streams_of_one_token_do_not_delay_other_requests(served, read
         longest = await waiting
         print("longest wait in CPU seconds:", longest)
         assert longest < 0.25
+        await eventually(lambda: sum(client.call.done() for client in clients) >= 60 - 31)
         assert sum(client.call.done() for client in clients) == 60 - 31

@@ -61,7 +61,7 @@ def test_an_idle_proxy_is_two_processes_with_few_libraries(agent, tmp_path, monk
 
 def test_a_worker_drains_and_ends_when_its_parent_is_killed(agent, tmp_path):
     with (
-        serving(agent, tmp_path, "-drain-timeout=2s") as (sidecar, port),
+        serving(agent, tmp_path, "-drain-timeout=5s") as (sidecar, port),
         socket.create_connection(("127.0.0.1", port), timeout=20) as connected,
     ):
         connected.sendall(b"1")

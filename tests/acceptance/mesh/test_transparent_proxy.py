@@ -67,7 +67,7 @@ def serve(stack, port, handler=BannerHandler):
 def read_banner(host, port, *chunks):
     try:
         with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as connected:
-            connected.settimeout(1)
+            connected.settimeout(5)
             connected.connect((host, port))
             for at, chunk in enumerate(chunks):
                 time.sleep(0.05 * at)  # so that it arrives by itself

@@ -11,6 +11,7 @@ from types import SimpleNamespace
 
 import pytest
 from msgspec.structs import replace
+from support.manual_clock import ManualClock
 
 from lictor.connect.proxy import handover
 from lictor.connect.proxy.handover import Borrow, Hello, Refused, Sockets, State, TakeOver
@@ -80,9 +81,9 @@ class Process:
     service = "web"
     is_settled = True
 
-    def __init__(self, prefix):
+    def __init__(self, prefix, clock=None):
         self.stopping = asyncio.Event()
-        self.generation = Generation(system_runtime().clock, PLAN, prefix, self.stopping)
+        self.generation = Generation(clock or system_runtime().clock, PLAN, prefix, self.stopping)
         self.generation.proxies["p"] = self
         self.sockets, self.failing, self.task = [], set(), None
 
@@ -131,8 +132,8 @@ def prefix():
 async def process(prefix):
     async with AsyncExitStack() as stack:
 
-        def create():
-            stack.push_async_callback((one := Process(prefix)).exit)
+        def create(clock=None):
+            stack.push_async_callback((one := Process(prefix, clock)).exit)
             return one
 
         yield create
@@ -182,11 +183,11 @@ async def test_a_second_successor_is_refused_until_the_first_has_gone(process):
     assert not old.sockets
 
 
-async def test_a_successor_that_hangs_makes_way(process, monkeypatch):
-    old = await process().start()
-    with monkeypatch.context() as patch:
-        patch.setattr(predecessor, "SUCCESSOR_TIMEOUT", 0.05)
-        await process().greet()
+async def test_a_successor_that_hangs_makes_way(process):
+    clock = ManualClock()
+    old = await process(clock).start()
+    await process().greet()
+    clock.advance(predecessor.SUCCESSOR_TIMEOUT)
     second = await admitted(process)
     assert second.sockets[0].getsockname() == old.sockets[0].getsockname()
 

@@ -450,7 +450,7 @@ async def test_a_deny_drains_if_the_log_of_one_worker_fails(fault, monkeypatch):
             yield LoadStatsRequest(node={"id": PROXY}, cluster_stats=[stats]).SerializeToString()
             await asyncio.sleep(0.2)
 
-    monkeypatch.setattr(denied_callers, "PROBE_TIME", 1.5)
+    monkeypatch.setattr(denied_callers, "PROBE_TIME", 3.5)  # a longer stall causes a drain
     monkeypatch.setattr("lictor.connect.xds.traffic.access_log_service.INTERVAL", 0.1)
     monkeypatch.setattr(backlog.Backlog, "may_have_dropped", lambda *_, **__: fault == "dropped")
     async with serving(**{"limits.grpc_max_conns_per_client": 1}) as agent:

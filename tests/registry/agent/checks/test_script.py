@@ -8,8 +8,10 @@ import os
 import signal
 from contextlib import suppress
 
+import psutil
 import pytest
 from support.mentions import Mentions
+from support.polling import SECONDS, eventually
 
 from lictor.registry.agent.checks.probers import RealScripts
 from lictor.registry.agent.checks.script import CommandResult
@@ -20,9 +22,21 @@ from lictor.runtime.system import SystemClock
 from .targets import MS, rules
 
 
-async def script(*command, timeout=5.0, keep=4096, **fields):
+class ClockAfterWrite(SystemClock):
+    """Starts a timeout only when the command has written ``path``."""
+
+    def __init__(self, path):
+        self._path = path
+
+    async def wait(self, event, *, until):
+        timeout = until - self.now()
+        await eventually(lambda: self._path.exists() and self._path.read_text(), interval=0.01)
+        return await super().wait(event, until=self.now() + timeout)
+
+
+async def script(*command, timeout=SECONDS, keep=4096, clock=None, **fields):
     return await probe_script(
-        RealScripts(SystemClock()),
+        RealScripts(clock or SystemClock()),
         rules(Args=command, Timeout=int(timeout * 1000) * MS, **fields),
         keep=keep,
     )
@@ -68,31 +82,29 @@ async def test_a_command_is_not_run_through_a_shell():
 async def test_a_command_out_of_time_is_killed_with_its_children(tmp_path):
     pids = tmp_path / "pids"
     line = f"echo partial; sleep 60 & echo $! > {pids}; wait"
-    found = await script("/bin/sh", "-c", line, timeout=0.2)
+    found = await script("/bin/sh", "-c", line, timeout=0.2, clock=ClockAfterWrite(pids))
     assert found.status == "critical"
     assert found.output == Mentions("timed out ... 200ms\n\npartial\n")
     assert await _ends(int(pids.read_text()))
 
 
 async def _ends(pid):
-    """Whether a process that is not ours to wait for ends soon."""
-    for _ in range(200):
+    """Wait for the end of a process, for less than the minute that it would sleep."""
+
+    def has_ended():
         try:
-            os.kill(pid, 0)
-        except ProcessLookupError:
+            return psutil.Process(pid).status() == psutil.STATUS_ZOMBIE
+        except psutil.NoSuchProcess:
             return True
-        with open(f"/proc/{pid}/stat") as stat:  # noqa: ASYNC230, PTH123
-            if stat.read().rsplit(")", 1)[1].split()[0] == "Z":
-                return True
-        await asyncio.sleep(0.005)
-    return False
+
+    return await eventually(has_ended, within=20, interval=0.02)
 
 
 async def test_a_child_that_left_its_group_does_not_block_the_check(tmp_path):
     pid = tmp_path / "pid"
-    line = f"setsid sh -c 'echo $$ > {pid}; exec sleep 60' & sleep 0.05; echo left"
-    found = await script("/bin/sh", "-c", line, timeout=0.3)
-    os.kill(int(pid.read_text()), signal.SIGKILL)
+    line = f"echo left; setsid sh -c 'echo $$ > {pid}; exec sleep 60' &"
+    found = await script("/bin/sh", "-c", line, timeout=0.3, clock=ClockAfterWrite(pid))
+    assert await _ends(int(pid.read_text()))
     assert found.output == Mentions("timed out ... 300ms\n\nleft\n")
 
 
@@ -106,12 +118,7 @@ async def test_a_detached_child_of_a_finished_command_survives(tmp_path):
 
 async def test_a_cancelled_check_leaves_no_process():
     started = asyncio.get_running_loop().create_task(script("/bin/sleep", "61"))
-    for _ in range(200):
-        await asyncio.sleep(0.005)
-        found = _children("61")
-        if found:
-            break
-    assert found
+    found = await eventually(lambda: _children("61"), interval=0.02)
     started.cancel()
     with pytest.raises(asyncio.CancelledError):
         await started

@@ -139,13 +139,14 @@ async def test_without_servers_the_last_answer_is_given_with_its_age(agent, cloc
 
 
 async def test_a_refresh_that_fails_ages_the_answer_until_one_succeeds(agent, clock, monkeypatch):
-    read, broken, failures = agent.server.read, asyncio.Event(), []
+    read, broken, failures, successes = agent.server.read, asyncio.Event(), [], []
 
     async def brittle(question, *, mode="default", index=0, wait=0.0):
         answer = await read(question, mode=mode, index=index, wait=wait)
         if broken.is_set():
             failures.append(index)
             raise NoLeader("No cluster leader")
+        successes.append(index)
         return answer
 
     monkeypatch.setattr(agent.server, "read", brittle)
@@ -160,8 +161,9 @@ async def test_a_refresh_that_fails_ages_the_answer_until_one_succeeds(agent, cl
     failed = await agent.get(f"{WEB}&index=9999")
     assert (failed.status, failed.text) == (500, "No cluster leader")
     broken.clear()
+    successes.clear()
     clock.advance(2 * MAX_RETRY)
-    await asyncio.sleep(0.01)
+    await until(lambda: successes)
     received = await agent.get(WEB)
     assert cache_headers(received) == ("HIT", "0")
     assert b'"Port":81' in received.body
