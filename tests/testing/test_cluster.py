@@ -148,6 +148,17 @@ def test_a_server_that_left_can_be_restarted(lictor_cluster):
     assert len(call(gone, "GET", "status/peers")) == 3
 
 
+def test_a_server_can_be_killed_while_it_leaves(lictor_cluster):
+    c = lictor_cluster
+    gone = next(each for each in c.servers if each != c.leader)
+    with closing(http.client.HTTPConnection(gone.address)) as connection:
+        connection.request("PUT", "/v1/agent/leave")
+        wait_for("its removal", lambda: len(call(c.leader, "GET", "status/peers")) == 2)
+        c.kill(gone)
+    c.restart(gone)
+    assert len(call(gone, "GET", "status/peers")) == 3
+
+
 async def test_clusters_are_independent_also_in_a_coroutine():
     with cluster(3) as one, cluster(1, settings={"datacenter": "other"}) as other:
         await asyncio.to_thread(call, one.leader, "PUT", "kv/a", "1")

@@ -241,8 +241,9 @@ class Run:
             self._serving.set_result(None)
             await self._stop.wait()
             if not self._is_killed:  # /v1/agent/leave
-                await agent.leave()
-            else:
+                with suppress(asyncio.CancelledError):  # by a kill meanwhile
+                    await agent.leave()
+            if self._is_killed:
                 await server_of(agent).raft.halt()
                 await self._network.close()
             await agent.close()
