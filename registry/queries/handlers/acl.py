@@ -83,7 +83,7 @@ def visible_token(reader: Authorizer, token: ACLToken) -> ACLToken:
 
 @query(acl=_visible_token, since_rpc=2)
 def read_token(view: View, question: ReadToken) -> ACLToken | None:
-    """See :class:`~.questions.ReadToken`."""
+    """See :class:`ReadToken`."""
     found = view.get(view.state.tokens, question.accessor)
     return None if found is None else _named(view, found)
 
@@ -97,7 +97,7 @@ def _own_token(view: View, caller: Caller, question: ReadOwnToken, _: Matches) -
 
 @query(acl=During(_own_token), since_rpc=2)
 def read_own_token(view: View, question: ReadOwnToken) -> ACLToken | None:
-    """See :class:`~.questions.ReadOwnToken`."""
+    """See :class:`ReadOwnToken`."""
     if (stored := token_of(view, question.secret)) is not None or not question.secret:
         return None if stored is None or has_expired(view.state, stored) else _named(view, stored)
     try:
@@ -115,7 +115,7 @@ def read_own_token(view: View, question: ReadOwnToken) -> ACLToken | None:
 
 @query(acl=public, since_rpc=10)
 def resolve_token(view: View, question: ResolveToken) -> ResolvedToken:
-    """See :class:`~.questions.ResolveToken`."""
+    """See :class:`ResolveToken`."""
     state = view.state
     own = view.get(state.primary_identity, ONLY)
     identity = own.id if own else ""
@@ -158,7 +158,7 @@ def token_of(view: View, secret: str) -> ACLToken | None:
 
 @query(acl=During(_visible_tokens), since_rpc=2)
 def list_tokens(view: View, question: ListTokens) -> list[ACLToken]:
-    """See :class:`~.questions.ListTokens`."""
+    """See :class:`ListTokens`."""
     tokens = view.state.tokens
     filters = (("policy", question.policy), ("role", question.role), ("method", question.method))
     index, entry = next((one for one in filters if one[1]), ("", ""))
@@ -175,27 +175,27 @@ def _services(token: ACLToken) -> list[str]:
 
 @query(acl=requires("acl"), since_rpc=2, lookup=True)
 def read_policy(view: View, question: ReadPolicy) -> ACLPolicy | None:
-    """See :class:`~.questions.ReadPolicy`."""
+    """See :class:`ReadPolicy`."""
     found: ACLPolicy | None = _find(view, view.state.policies, question.id, question.name)
     return found
 
 
 @query(acl=requires("acl"), since_rpc=2)
 def list_policies(view: View, _: ListPolicies) -> list[ACLPolicy]:
-    """See :class:`~.questions.ListPolicies`."""
+    """See :class:`ListPolicies`."""
     return ordered(view.all(view.state.policies), key=lambda policy: policy.name.lower())
 
 
 @query(acl=requires("acl"), since_rpc=2)
 def read_role(view: View, question: ReadRole) -> ACLRole | None:
-    """See :class:`~.questions.ReadRole`."""
+    """See :class:`ReadRole`."""
     found = _find(view, view.state.roles, question.id, question.name)
     return None if found is None else _named(view, found)
 
 
 @query(acl=requires("acl"), since_rpc=2)
 def list_roles(view: View, question: ListRoles) -> list[ACLRole]:
-    """See :class:`~.questions.ListRoles`."""
+    """See :class:`ListRoles`."""
     roles = view.state.roles
     found = view.by(roles, "policy", question.policy) if question.policy else view.all(roles)
     return [_named(view, role) for role in ordered(found, key=lambda role: role.name.lower())]
@@ -203,25 +203,25 @@ def list_roles(view: View, question: ListRoles) -> list[ACLRole]:
 
 @query(acl=requires("acl"), since_rpc=2, lookup=True)
 def read_auth_method(view: View, question: ReadAuthMethod) -> AuthMethod | None:
-    """See :class:`~.questions.ReadAuthMethod`."""
+    """See :class:`ReadAuthMethod`."""
     return view.get(view.state.auth_methods, question.name.lower())
 
 
 @query(acl=requires("acl"), since_rpc=2)
 def list_auth_methods(view: View, _: ListAuthMethods) -> list[AuthMethod]:
-    """See :class:`~.questions.ListAuthMethods`."""
+    """See :class:`ListAuthMethods`."""
     return ordered(view.all(view.state.auth_methods), key=lambda method: method.name.lower())
 
 
 @query(acl=requires("acl"), since_rpc=2, lookup=True)
 def read_binding_rule(view: View, question: ReadBindingRule) -> BindingRule | None:
-    """See :class:`~.questions.ReadBindingRule`."""
+    """See :class:`ReadBindingRule`."""
     return view.get(view.state.binding_rules, question.id)
 
 
 @query(acl=requires("acl"), since_rpc=2)
 def list_binding_rules(view: View, question: ListBindingRules) -> list[BindingRule]:
-    """See :class:`~.questions.ListBindingRules`."""
+    """See :class:`ListBindingRules`."""
     rules, method = view.state.binding_rules, question.method.lower()
     found = view.by(rules, "method", method) if method else view.all(rules)
     return ordered(found, key=lambda rule: rule.id)

@@ -11,7 +11,7 @@ from lictor.registry.state.view import View
 
 @query(acl=public, since_rpc=12)
 def is_bootstrap_open(view: View, _: IsBootstrapOpen) -> bool:
-    """See :class:`~.questions.IsBootstrapOpen`."""
+    """See :class:`IsBootstrapOpen`."""
     state = view.state
     view.watch(state.bootstrap)
     if not state.bootstrap.rows:

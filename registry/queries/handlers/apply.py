@@ -57,7 +57,7 @@ def _visible_claims(view: View, caller: Caller, question: FindClaims, _: Matches
 
 @query(acl=During(_visible_claims), since_rpc=10)
 def find_claims(view: View, question: FindClaims) -> ItemClaims:
-    """See :class:`~.questions.FindClaims`."""
+    """See :class:`FindClaims`."""
     return _claims(view, MANAGEMENT, question)
 
 
@@ -107,7 +107,7 @@ def _authorized_run(view: View, caller: Caller, question: TryWrites, _: Matches)
 
 @query(acl=During(_authorized_run), since_rpc=10)
 def try_writes(view: View, question: TryWrites) -> DryRun:
-    """See :class:`~.questions.TryWrites`."""
+    """See :class:`TryWrites`."""
     return _run(view, MANAGEMENT, question)
 
 

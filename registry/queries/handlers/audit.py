@@ -32,7 +32,7 @@ def _require_auditor(caller: Caller, _: Question, value: object) -> object:
 
 @query(acl=_require_auditor, since_rpc=5)
 def read_audit(view: View, question: ReadAudit) -> AuditPage:
-    """See :class:`~.questions.ReadAudit`."""
+    """See :class:`ReadAudit`."""
     log, limit = view.state.audit, clamp_limit(question.limit)
     if question.after is None:
         lines = log.newest(limit, with_older=question.with_older)
@@ -46,7 +46,7 @@ def read_audit(view: View, question: ReadAudit) -> AuditPage:
 
 @query(acl=_require_auditor, since_rpc=10)
 def search_audit(view: View, question: SearchAudit) -> list[AuditMatch]:
-    """See :class:`~.questions.SearchAudit`."""
+    """See :class:`SearchAudit`."""
     _watch(view)
     lines = view.state.audit.read(question.after or 0)
     if question.after is None:

@@ -12,5 +12,5 @@ from lictor.registry.state.view import View
 
 @query(acl=requires("operator"), lookup=True)
 def read_autopilot(view: View, _: ReadAutopilot) -> AutopilotSettings | None:
-    """See :class:`~.questions.ReadAutopilot`."""
+    """See :class:`ReadAutopilot`."""
     return view.get(view.state.autopilot, KEY)

@@ -108,7 +108,7 @@ def _instance_sort_key(row: ServiceInstance) -> Key:
     rows=InstanceRows,
 )
 def service_instances(view: View, question: ServiceInstances) -> list[CatalogService]:
-    """See :class:`~.questions.ServiceInstances`."""
+    """See :class:`ServiceInstances`."""
     return [catalog_service(node, row.service) for node, row in instances(view, question)]
 
 
@@ -119,7 +119,7 @@ def service_instances(view: View, question: ServiceInstances) -> list[CatalogSer
     rows=HealthRows,
 )
 def service_health(view: View, question: ServiceHealth) -> list[CheckServiceNode]:
-    """See :class:`~.questions.ServiceHealth`."""
+    """See :class:`ServiceHealth`."""
     result: list[CheckServiceNode] = []
     all_instances = not (question.tags or question.node_meta)
     for node, row in instances(view, question):
@@ -140,27 +140,27 @@ def instance_health(view: View, node: Node, row: ServiceInstance) -> CheckServic
 
 @query(acl=acl.NODES, filter=NODE_FIELDS, near=attrgetter("name"), rows=NodeRows)
 def list_nodes(view: View, question: ListNodes) -> list[Node]:
-    """See :class:`~.questions.ListNodes`."""
+    """See :class:`ListNodes`."""
     nodes = [n for n in view.all(view.state.nodes) if has_meta(n, question.node_meta)]
     return ordered(nodes, key=lambda node: node.name.lower())
 
 
 @query(acl=acl.one_node, lookup=True)
 def read_node(view: View, question: ReadNode) -> Node | None:
-    """See :class:`~.questions.ReadNode`."""
+    """See :class:`ReadNode`."""
     return view.get(view.state.nodes, question.node.lower())
 
 
 @query(acl=acl.virtual_address, since_rpc=3, lookup=True)
 def read_virtual_address(view: View, question: ReadVirtualAddress) -> str:
-    """See :class:`~.questions.ReadVirtualAddress`."""
+    """See :class:`ReadVirtualAddress`."""
     found = view.get(view.state.virtual_addresses, question.service.lower())
     return found.address if found else ""
 
 
 @query(acl=requires("operator"), since_rpc=3)
 def read_usage(view: View, _: ReadUsage) -> Usage:
-    """See :class:`~.questions.ReadUsage`."""
+    """See :class:`ReadUsage`."""
     services = [row.service for row in view.all(view.state.services)]
     kinds = Counter("connect-native" if each.connect.native else each.kind for each in services)
     reported = (
@@ -195,7 +195,7 @@ def _services_of(view: View, node_name: str) -> tuple[Node | None, list[ServiceI
 
 @query(acl=acl.node_services, filter=SERVICE_FIELDS, nested=True)
 def node_services(view: View, question: NodeServices) -> NodeWithServices | None:
-    """See :class:`~.questions.NodeServices`."""
+    """See :class:`NodeServices`."""
     node, rows = _services_of(view, question.node)
     if node is None:
         return None
@@ -206,7 +206,7 @@ def node_services(view: View, question: NodeServices) -> NodeWithServices | None
 
 @query(acl=acl.node_service_list, filter=SERVICE_FIELDS, nested=True)
 def list_node_services(view: View, question: ListNodeServices) -> NodeServiceList:
-    """See :class:`~.questions.ListNodeServices`."""
+    """See :class:`ListNodeServices`."""
     node, rows = _services_of(view, question.node)
     if node is None:
         return NodeServiceList(node=None, services=None)
@@ -229,31 +229,31 @@ def _listed_checks(
 
 @query(acl=acl.CHECKS, filter=CHECK_FIELDS, rows=CheckRows)
 def node_checks(view: View, question: NodeChecks) -> list[HealthCheck]:
-    """See :class:`~.questions.NodeChecks`."""
+    """See :class:`NodeChecks`."""
     return _listed_checks(view, question)
 
 
 @query(acl=acl.CHECKS, filter=CHECK_FIELDS, near=attrgetter("node"), rows=CheckRows)
 def service_checks(view: View, question: ServiceChecks) -> list[HealthCheck]:
-    """See :class:`~.questions.ServiceChecks`."""
+    """See :class:`ServiceChecks`."""
     return _listed_checks(view, question, question.node_meta)
 
 
 @query(acl=acl.CHECKS, filter=CHECK_FIELDS, near=attrgetter("node"), rows=CheckRows)
 def checks_in_state(view: View, question: ChecksInState) -> list[HealthCheck]:
-    """See :class:`~.questions.ChecksInState`."""
+    """See :class:`ChecksInState`."""
     return _listed_checks(view, question, question.node_meta)
 
 
 @query(acl=acl.node_dumps, filter=DUMP_FIELDS, nested=True)
 def dump_nodes(view: View, _: DumpNodes) -> list[NodeDump]:
-    """See :class:`~.questions.DumpNodes`."""
+    """See :class:`DumpNodes`."""
     return [_dumped(view, node) for node in list_nodes(view, ListNodes())]
 
 
 @query(acl=acl.node_dump, nested=True)
 def dump_node(view: View, question: DumpNode) -> NodeDump | None:
-    """See :class:`~.questions.DumpNode`."""
+    """See :class:`DumpNode`."""
     for table in (view.state.nodes, view.state.services, view.state.checks):
         view.raise_index(table.index)
     node = view.get(view.state.nodes, question.node.lower())
@@ -280,7 +280,7 @@ def _dumped(view: View, node: Node) -> NodeDump:
 
 @query(acl=acl.INSTANCES, filter=HEALTH_FIELDS, rows=DumpRows)
 def dump_services(view: View, _: DumpServices) -> list[CheckServiceNode]:
-    """See :class:`~.questions.DumpServices`."""
+    """See :class:`DumpServices`."""
     view.watch(view.state.nodes)
     view.watch(view.state.checks)
     return _with_checks(view, view.all(view.state.services))
@@ -288,7 +288,7 @@ def dump_services(view: View, _: DumpServices) -> list[CheckServiceNode]:
 
 @query(acl=acl.INSTANCES, since_rpc=2, rows=DumpRows)
 def kind_instances(view: View, question: KindInstances) -> list[CheckServiceNode]:
-    """See :class:`~.questions.KindInstances`."""
+    """See :class:`KindInstances`."""
     return _with_checks(view, view.by(view.state.services, "kind", question.kind))
 
 
@@ -299,7 +299,7 @@ def _with_checks(view: View, rows: Iterable[ServiceInstance]) -> list[CheckServi
 
 @query(acl=acl.address_owner)
 def find_address(view: View, question: FindAddress) -> AddressOwner | None:
-    """See :class:`~.questions.FindAddress`. A main address wins over any tagged one."""
+    """See :class:`FindAddress`. A main address wins over any tagged one."""
     address = ip_address(question.address)
     tagged: AddressOwner | None = None
     state, group = view.state, address_group(str(address))

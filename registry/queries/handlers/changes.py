@@ -101,7 +101,7 @@ def read_changes(
     concerns: Concerns = everything,
     readable: tuple[str, ...] | None = None,
 ) -> ChangePage:
-    """See :class:`~.questions.ReadChanges`. The answer's index is that of the last change.
+    """See :class:`ReadChanges`. The answer's index is that of the last change.
 
     Missing changes count only if they concern the caller, or are of a ``readable`` service.
     """

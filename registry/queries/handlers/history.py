@@ -114,7 +114,7 @@ def _status_for(
 
 @query(acl=During(_status_for), since_rpc=5)
 def read_status(view: View, _: ReadHistoryStatus) -> HistoryStatus:
-    """See :class:`~.questions.ReadHistoryStatus`."""
+    """See :class:`ReadHistoryStatus`."""
     return replace(_status(view), largest=_largest(view.state.history.retained()))
 
 
@@ -169,7 +169,7 @@ def _require_object(caller: Caller, question: ListRevisions, value: list[Revisio
 
 @query(acl=_require_object, since_rpc=5)
 def list_revisions(view: View, question: ListRevisions) -> list[Revision]:
-    """See :class:`~.questions.ListRevisions`."""
+    """See :class:`ListRevisions`."""
     state, name = view.state, question.name
     resolve(state, state.index)
     table, key = record_of(state, question.kind, name)
@@ -236,7 +236,7 @@ def _readable_changes(caller: Caller, question: ReadTimeline, value: list[Status
 
 @query(acl=_readable_changes, since_rpc=5)
 def read_timeline(view: View, question: ReadTimeline) -> list[StatusChange]:
-    """See :class:`~.questions.ReadTimeline`."""
+    """See :class:`ReadTimeline`."""
     state, name = view.state, question.service.lower()
     resolve(state, state.index)
 
@@ -288,7 +288,7 @@ def _plan_for(view: View, caller: Caller, question: PlanRollback, _: Matches) ->
 def plan_rollback(
     view: View, question: PlanRollback, concerns: Concerns = everything
 ) -> RollbackPlan:
-    """See :class:`~.questions.PlanRollback`."""
+    """See :class:`PlanRollback`."""
     state, recurse = view.state, question.recurse
     to = resolve(state, question.index, question.time, one_record=not recurse)
     watch_history(view)
@@ -313,7 +313,7 @@ def list_key_events(
     sees: Callable[[str], bool] = lambda _: True,
     concerns: Concerns = everything,
 ) -> KeyEvents:
-    """See :class:`~.questions.ListKeyEvents`."""
+    """See :class:`ListKeyEvents`."""
     state, limit = view.state, clamp_limit(question.limit)
     resolve(state, state.index)
     view.watch_prefix(state.kv, question.prefix)

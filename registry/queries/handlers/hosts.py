@@ -19,7 +19,7 @@ from lictor.registry.state.view import View
 
 @query(acl=requires("operator"), since_rpc=12)
 def list_hosts(view: View, question: ListHosts) -> list[HostInfo]:
-    """See :class:`~.questions.ListHosts`."""
+    """See :class:`ListHosts`."""
     view.watch(view.state.host_statuses)
     hosts = sorted(view.all(view.state.hosts), key=attrgetter("key"))
     return [_info(view, host, question.datacenter) for host in metered(hosts)]
@@ -47,7 +47,7 @@ def _info(view: View, host: Host, datacenter: str) -> HostInfo:
 
 @query(acl=requires("operator"), since_rpc=12)
 def read_agent_ca(view: View, _: ReadAgentCA) -> AgentCA | None:
-    """See :class:`~.questions.ReadAgentCA`."""
+    """See :class:`ReadAgentCA`."""
     state = view.state
     trust, secrets = view.get(state.host_trust, ONLY), view.get(state.host_secrets, ONLY)
     if trust is None or secrets is None:
@@ -82,7 +82,7 @@ def _exposed_secrets(view: View, trust: HostTrust) -> tuple[str, ...]:
 
 @query(acl=requires("acl"), since_rpc=12)
 def list_invitations(view: View, _: ListInvitations) -> list[InvitationInfo]:
-    """See :class:`~.questions.ListInvitations`."""
+    """See :class:`ListInvitations`."""
     hosts = view.state.hosts
     view.watch(hosts)
     return [

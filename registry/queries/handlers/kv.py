@@ -27,7 +27,7 @@ T = TypeVar("T")
 
 @query(acl=requires("key", attrgetter("key")), lookup=True)
 def read_key(view: View, question: ReadKey) -> KVEntry | None:
-    """See :class:`~.questions.ReadKey`."""
+    """See :class:`ReadKey`."""
     entry = view.get(view.state.kv, question.key)
     if entry is None:
         view.raise_index(view.state.kv.index)
@@ -107,13 +107,13 @@ class KeyNameRows(KeyRows):
 
 @query(acl=During(_readable_keys), filter=KEY_FIELDS, rows=KeyRows)
 def list_keys(view: View, question: ListKeys, matches: Matches = None) -> list[KVEntry]:
-    """See :class:`~.questions.ListKeys`."""
+    """See :class:`ListKeys`."""
     return _select_entries(view, question, None, matches)
 
 
 @query(acl=During(_readable_keys), filter=KEY_FIELDS, rows=KeyNameRows)
 def name_keys(view: View, question: NameKeys, matches: Matches = None) -> list[str]:
-    """See :class:`~.questions.NameKeys`."""
+    """See :class:`NameKeys`."""
     return _select_names(view, question, None, _any, matches)
 
 

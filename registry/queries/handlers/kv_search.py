@@ -31,7 +31,7 @@ def _search_readable(view: View, caller: Caller, question: SearchKeys, _: Matche
 def search_keys(
     view: View, question: SearchKeys, sees: Callable[[str], bool] = lambda _: True
 ) -> KeySearch:
-    """See :class:`~.questions.SearchKeys`. Keys that fail ``sees`` do not affect the answer."""
+    """See :class:`SearchKeys`. Keys that fail ``sees`` do not affect the answer."""
     table, prefix, search_text = view.state.kv, question.prefix, question.text.lower()
     view.watch_prefix(table, prefix)
     matches: list[KeyMatch] = []

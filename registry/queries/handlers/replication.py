@@ -31,7 +31,7 @@ def _authorized(view: View, caller: Caller, question: ReadReplicated, _: Matches
 
 @query(acl=During(_authorized), since_rpc=10)
 def read_replicated(view: View, question: ReadReplicated) -> Batch:
-    """See :class:`~.questions.ReadReplicated`."""
+    """See :class:`ReadReplicated`."""
     state, stream = view.state, question.stream
     identity = view.get(state.primary_identity, ONLY)
     floor = _watch(view, stream)

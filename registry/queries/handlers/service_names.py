@@ -126,7 +126,7 @@ def _readable_names(
 def name_services(
     view: View, question: NameServices, matches: Matches = None
 ) -> dict[str, list[str]]:
-    """See :class:`~.questions.NameServices`."""
+    """See :class:`NameServices`."""
     names: dict[str, dict[Tags, int]] = {}
     for row in metered(view.all(view.state.services)):
         if _is_selected(view, question, matches, row):

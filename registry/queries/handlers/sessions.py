@@ -15,7 +15,7 @@ _readable = rows_where(lambda caller, row: caller.authorizer.allows("session", r
 
 @query(acl=_readable, lookup=True)
 def read_session(view: View, question: ReadSession) -> list[Session]:
-    """See :class:`~.questions.ReadSession`."""
+    """See :class:`ReadSession`."""
     session = view.get(view.state.sessions, question.id)
     if session is None:
         view.raise_index(view.state.sessions.index)
@@ -25,7 +25,7 @@ def read_session(view: View, question: ReadSession) -> list[Session]:
 
 @query(acl=_readable, filter=SESSION_FIELDS)
 def node_sessions(view: View, question: NodeSessions) -> list[Session]:
-    """See :class:`~.questions.NodeSessions`."""
+    """See :class:`NodeSessions`."""
     view.raise_index(view.state.sessions.index)
     found = view.by(view.state.sessions, "node", question.node.lower())
     return ordered(found, key=lambda session: session.id)
@@ -33,5 +33,5 @@ def node_sessions(view: View, question: NodeSessions) -> list[Session]:
 
 @query(acl=_readable, filter=SESSION_FIELDS)
 def list_sessions(view: View, _: ListSessions) -> list[Session]:
-    """See :class:`~.questions.ListSessions`."""
+    """See :class:`ListSessions`."""
     return ordered(view.all(view.state.sessions), key=lambda session: session.id)

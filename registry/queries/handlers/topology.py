@@ -85,7 +85,7 @@ def _neighbors(caller: Caller, found: Iterable[Neighbour]) -> tuple[Neighbour, .
 
 @query(acl=_readable, since_rpc=3)
 def read_topology(view: View, question: ReadTopology) -> Topology:
-    """See :class:`~.questions.ReadTopology`."""
+    """See :class:`ReadTopology`."""
     calls, name = _Calls(view, question), question.service.lower()
     others = ordered(calls.spelled.keys() - {name})
     return Topology(

@@ -27,6 +27,6 @@ def _readable(view: View, caller: Caller, question: ReadOperations, _: Matches) 
 
 @query(acl=During(_readable))
 def read_operations(view: View, question: ReadOperations) -> Settled:
-    """See :class:`~.questions.ReadOperations`."""
+    """See :class:`ReadOperations`."""
     check_trees(view.state, question.operations)
     return settle(question.operations, lambda operation: read(view, operation))
