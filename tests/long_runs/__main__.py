@@ -4,6 +4,7 @@ The exit code is 1 if a part failed or timed out, or if none passed.
 """
 
 import argparse
+import fcntl
 import os
 import shutil
 import signal
@@ -26,6 +27,7 @@ def install(target):
     commands = [[*pip, extras], ["tests/acceptance/get_peers.sh"]]
     if shutil.which("npm"):
         commands.append(["tests/registry/ui/lint.sh", "--install"])
+    print("Installing what the parts need", flush=True)
     for command in commands:
         subprocess.run(command, check=False)
 
@@ -40,6 +42,8 @@ def parse(arguments):
     parser.add_argument("--seconds", type=int, default=600, help="the length of a soak")
     parser.add_argument("--seed", type=int, default=0, help="the first seed of a soak")
     options = parser.parse_args(arguments)
+    if options.seconds <= 0:
+        parser.error("SECONDS must be positive")
     known = {part.name: part for part in TABLES[options.target]}
     names = options.only.replace(",", " ").split() or known
     if unknown := [name for name in names if name not in known]:
@@ -47,9 +51,19 @@ def parse(arguments):
     return options, [part for name, part in known.items() if name in names]
 
 
+def lock(path):
+    """Lock ``path`` until this process ends. Two runs would overwrite each other's results."""
+    path.parent.mkdir(exist_ok=True)
+    try:
+        fcntl.flock(os.open(path, os.O_CREAT | os.O_RDWR, 0o600), fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        sys.exit(f"make {path.stem} is already running in this checkout")
+
+
 def main(arguments):
     options, chosen = parse(arguments)
     os.chdir(REPOSITORY)
+    lock(REPOSITORY / f"build/{options.target}.lock")
     os.environ |= {"PYTHONPATH": str(REPOSITORY / "tests"), "PYTHONSAFEPATH": "1"}
     os.environ["PATH"] += ":/usr/sbin"
     signal.signal(signal.SIGTERM, signal.default_int_handler)

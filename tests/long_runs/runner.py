@@ -192,6 +192,7 @@ def release_check(report, is_same_tree, *, grace=30.0):
     finally:
         for job in jobs:
             job.stop()
+            report.results[job.part].note = "interrupted"
 
 
 def run_round(part, log, seed, deadline):
@@ -213,11 +214,14 @@ def soak(report, first_seed, deadline):
     deadline -= SOAK_GRACE + 1
     rounds = dict.fromkeys(report.runnable(), 0)
     for part in rounds:
-        report.results[part].note = f"no time for a whole round (about {part.seconds:.0f} s)"
+        report.results[part].note = f"no time left for a round (about {part.seconds:.0f} s)"
     while fitting := [part for part in rounds if time.monotonic() + part.seconds < deadline]:
         part = min(fitting, key=lambda each: report.results[each].seconds / each.weight)
         seed = first_seed + rounds[part] * SEEDS_PER_ROUND
+        left = deadline - time.monotonic()
         if not (result := run_round(part, report.log(part), seed, deadline)):
+            unfinished = f"SEED={seed} was cut off after {left:.0f} s"
+            report.results[part].note = f"rounds: {rounds[part]}; {unfinished}"
             return
         result.seconds += report.results[part].seconds
         if result.status is Status.PASSED:

@@ -9,6 +9,7 @@ import psutil
 import pytest
 
 from long_runs import runner
+from long_runs.__main__ import lock
 from long_runs.runner import Part, Report, Result, Status
 
 pytestmark = pytest.mark.needs_linux
@@ -127,3 +128,15 @@ def test_a_soak_shares_its_time_and_uses_new_seeds(tmp_path, monkeypatch):
 def test_a_round_that_the_deadline_ends_has_not_passed(tmp_path):
     slow = part("slow", "time.sleep(60)")
     assert runner.run_round(slow, tmp_path / "log", 0, time.monotonic() + 0.5) is None
+
+
+def test_the_table_has_the_seed_of_an_unfinished_round(tmp_path, monkeypatch):
+    monkeypatch.setattr(runner, "run_round", lambda *_: None)
+    runner.soak(report := Report([part("hangs")], tmp_path), 77, time.monotonic() + 600)
+    assert "SEED=77" in report.table()
+
+
+def test_a_second_run_in_one_checkout_is_refused(tmp_path):
+    lock(tmp_path / "soak.lock")
+    with pytest.raises(SystemExit):
+        lock(tmp_path / "soak.lock")

@@ -7,6 +7,8 @@ SOAK = os.environ.get("LICTOR_SOAK") == "1"
 """Whether tests use random examples, more rounds and larger sizes."""
 ALL_CASES = SOAK or os.environ.get("LICTOR_ALL_CASES") == "1"
 """Whether a table of fixed cases runs whole. Import it in the test's own file, like ``sample``."""
+if not (os.environ.get("SEED") or "0").isdecimal():
+    sys.exit("SEED must be a number")
 SEED = int(os.environ.get("SEED") or 0)
 """Any value but 0 gives the simulated clusters other seeds than those written at the tests."""
 
