@@ -51,7 +51,7 @@ def test_another_certificate_of_the_ca_cannot_pose_as_the_agent(connect):
     authority = trustme.CA()
     envoy = connect("billing.example", authority, authority, authority)
     envoy.until(lambda: envoy.stat("local_agent.ssl.fail_verify_san"), "a refused name", seconds=20)
-    assert not envoy.stat("control_plane.connected_state")
+    assert not envoy.stat("local_agent.ssl.handshake$")  # connected_state is 1 during an attempt
 
 
 def test_the_ca_and_the_client_certificate_are_followed(connect, tmp_path):
@@ -62,6 +62,7 @@ def test_the_ca_and_the_client_certificate_are_followed(connect, tmp_path):
     write_pair(authority.issue_cert("envoy"), tmp_path / "own.pem")
     envoy.start(seconds=20)
     assert envoy.stat("control_plane.connected_state") == 1
+    assert envoy.stat("local_agent.ssl.handshake$")
 
 
 @pytest.mark.parametrize("wrong", ["own.pem", "cas/trusted.pem"])
