@@ -90,14 +90,11 @@ def local(mesh_cluster, agent):
     server, port, logs = serve("v1"), free_port(), mesh_cluster.directory
     with server:
         mesh_cluster.serve("api", server.server_port, f"-access-log={logs}/api.jsonl")
-        mesh_cluster.serve(
+        web = mesh_cluster.serve(
             "web", free_port(), f"-access-log={logs}/web.jsonl", upstreams={"api": port}
         )
-        wait_for(
-            "the first answer",
-            lambda: all(ask(port, "/")[0] == 200 for _ in range(EACH_WORKER)),
-            seconds=20,
-        )
+        # until its chain arrives, the upstream is TCP without endpoints, and resets connections
+        web.until(lambda: all(ask(port, "/")[0] == 200 for _ in range(EACH_WORKER)), "answers")
         yield port
         server.shutdown()
 
@@ -195,6 +192,8 @@ def test_requests_are_split_between_instances(mesh_cluster, agent, local):
         sidecar.stop()
         server.shutdown()
         server.server_close()
+    # until the caller has heard of the deletion, half of its requests go to the stopped sidecar
+    wait_for("the end of the split", lambda: all(ask(local, "/")[0] == 200 for _ in range(20)))
 
 
 def test_requests_are_counted_in_the_metrics(mesh_cluster, local):

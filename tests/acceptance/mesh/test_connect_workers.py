@@ -251,7 +251,8 @@ def test_workers_drain_and_report_flows_while_the_next_proxy_takes_the_port(agen
         assert all(map(echoes, held))
     assert old.process.wait(timeout=20) == 0
     for _ in attempts("the flows are written", seconds=30):
-        if flows := agent.get("/v1/lictor/flows?destination=last"):
+        flows = agent.get("/v1/lictor/flows?destination=last")
+        if sum(flow["Count"] for flow in flows) >= MANY:  # they may come in several reports
             break
     assert [flow["Count"] for flow in flows] == [MANY]
     wait_for_echo(local, "the next one serves")

@@ -97,6 +97,7 @@ async def test_a_sidecar_reports_who_called_it(mesh_cluster, agent):
                 assert await echoed(reader, writer) == b"ping"
                 writer.close()
         await asyncio.to_thread(sidecar.stop)
+    wait_for("both calls, in any number of reports", lambda: flow_to(agent, "tap")["Count"] >= 2)
     flow = flow_to(agent, "tap")
     assert (flow["Source"], flow["Protocol"], flow["Count"]) == ("web", "tcp", 2)
 

@@ -142,6 +142,7 @@ def test_each_service_has_its_own_identity_ports_and_figures(agent, app, tmp_pat
         proxy = stack.enter_context(node_proxy(agent, tmp_path, *flags))
         proxy.until_ready("db", "web", "cron")
         wait_for_echo(web, "traffic")
+        wait_for("an endpoint", lambda: proxy.counted("lictor_proxy_endpoints", 'service="cron"'))
         for _ in range(5):  # each right after a session that could be resumed
             assert (outcome(web), outcome(cron)) == (b"ping", None)
         assert proxy.counted("lictor_proxy_denials_total", 'service="db"', 'source="cron"') == 5
