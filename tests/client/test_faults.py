@@ -132,6 +132,7 @@ def test_threads_share_a_client_and_take_turns_at_a_lock(lictor_agent, connect):
 
 
 def test_closing_a_client_ends_all_that_it_holds(lictor_agent, connect):
+    earlier = set(threading.enumerate())
     c, other = connect(lictor_agent.address), connect(lictor_agent.address)
     watch = c.kv.watch("a")
     next(watch)
@@ -144,7 +145,7 @@ def test_closing_a_client_ends_all_that_it_holds(lictor_agent, connect):
         assert (held.lost.is_set(), waiting.result(5)) == (True, [])
         assert isinstance(waiter.exception(5), lc.ClientClosed)
     assert other.instances("web") == other.kv.keys() == []
-    assert "lictor-client" not in [thread.name for thread in threading.enumerate()]
+    assert "lictor-client" not in [thread.name for thread in set(threading.enumerate()) - earlier]
     with pytest.raises(lc.ClientClosed):
         c.kv.get("a")
 

@@ -87,6 +87,7 @@ def lived(agent: Agent, url: str, news: list[list[object]], log: Path) -> list[o
         agent.put("/v1/event/fire/deploy", b"now")
         found += [until(news, "/key", "MQ=="), until(news, "/service", '"w-1"')]
         found += [until(news, "/agent_service", "w-1"), until(news, "/event", "bm93")]
+        wait_for("the script's second run", lambda: "MQ==" in log.read_text())
         agent.request("DELETE", "/v1/kv/w/one")
         for _ in attempts("the script's last run", seconds=40):
             lines = log.read_text().splitlines()

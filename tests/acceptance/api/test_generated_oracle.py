@@ -23,7 +23,8 @@ pytestmark = [
 ]
 
 
-ours, theirs = sides()
+# An agent sends its first coordinate at a random time, which changes the order of `?near=n1`.
+ours, theirs = sides("-hcl=disable_coordinates = true")
 
 
 @pytest.mark.parametrize(

@@ -27,7 +27,8 @@ Entries = [
 
 @pytest.fixture(scope="module")
 def agent(tmp_path_factory):
-    yield from running(processes.lictor, tmp_path_factory.mktemp("agent"), MESH)
+    quiet = "-hcl=disable_coordinates = true"  # their updates would advance the Raft log
+    yield from running(processes.lictor, tmp_path_factory.mktemp("agent"), MESH, quiet)
 
 
 @pytest.fixture

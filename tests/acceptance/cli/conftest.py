@@ -17,8 +17,10 @@ from functools import partial
 import pytest
 from support import consul_server, processes
 from support.cli_output import Outcome, masked, shown, verdict
+from support.polling import wait_for
 
 from lictor.cli.main import run
+from lictor.client import Client
 
 FAST_ELECTION = "performance { raft_multiplier = 1 }\n"
 
@@ -107,6 +109,18 @@ def story(capfdbinary, monkeypatch, tmp_path):
 def play(address, story, monkeypatch):
     monkeypatch.setenv("CONSUL_HTTP_ADDR", address)
     return story
+
+
+@pytest.fixture
+def synced_node(address):
+    """Wait for the node's metadata, which Consul can add up to two minutes after its start."""
+
+    def is_synced():
+        nodes = client.http.get("/v1/catalog/nodes").value()
+        return any(node["Meta"] and node["TaggedAddresses"] for node in nodes)
+
+    with Client(address) as client:
+        wait_for("the node's metadata", is_synced, seconds=180)
 
 
 def reaching(server):

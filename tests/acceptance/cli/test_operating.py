@@ -6,6 +6,9 @@ import subprocess
 
 import pytest
 from support import consul_server
+from support.polling import wait_for
+
+from lictor.client import Client
 
 pytestmark = [pytest.mark.slow, pytest.mark.needs_consul]
 
@@ -72,7 +75,12 @@ def test_maint(play):
     """)
 
 
-def test_rtt(play):
+def test_rtt(play, address):
+    # The agent sends this coordinate itself, but perhaps between the runs of the two tools.
+    own = {"Node": "n1", "Coord": {"Vec": [0] * 8, "Error": 1.5, "Height": 1e-05}}
+    with Client(address) as client:
+        client.http.put("/v1/coordinate/update", body=own)
+        wait_for("the coordinate", lambda: client.http.get("/v1/coordinate/nodes").value())
     play("""
         rtt
         rtt a b c

@@ -157,6 +157,7 @@ def test_info_has_the_same_sections(play, address, capfdbinary, monkeypatch):
     assert keys.findall(ours) == keys.findall(theirs)
 
 
+@pytest.mark.usefixtures("synced_node")
 def test_catalog(play):
     play("""
         !services register -name=tagged -tag=z -tag=a

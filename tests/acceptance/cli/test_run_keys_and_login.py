@@ -109,6 +109,7 @@ def test_a_login_leaves_no_token_no_file_and_no_instance(client, runs, tmp_path,
 
     now = int(time.time())
     flags = login_flags(tmp_path, proof(sub=end, iat=now, exp=now + 1000))
+    flags.append(f"-sidecar-port={free_port()}")
     run = runs.start(f"-name={end}", "-mesh", "-drain-delay=0", *flags, *server())
     run.until("a healthy instance", lambda: client.instances(end))
     (first,) = tokens()

@@ -13,6 +13,7 @@ from support.mentions import Mentions
 pytestmark = [pytest.mark.slow, pytest.mark.needs_consul]
 
 
+@pytest.mark.usefixtures("synced_node")
 def test_watch(play):
     # what a service or a check looks like is the server's to say; ours prints that as it is
     play("""

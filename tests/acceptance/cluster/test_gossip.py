@@ -143,12 +143,15 @@ def test_datacenters_are_known_to_every_agent(pools):
 
 
 def test_distances_are_estimated(pools, lictor):
-    for name in ("s1", "c1"):
+    for name in ("east", "west"):  # an agent would overwrite the coordinate of its own node
+        pools.server.put("/v1/catalog/register", {"Node": name, "Address": "192.0.2.1"})
         coordinate = {"Node": name, "Coord": {"Vec": [0.0] * 8, "Error": 1, "Height": 0.0015}}
         pools.client.put("/v1/coordinate/update", coordinate)
-    wait_for("coordinates", lambda: len(pools.server.get("/v1/coordinate/nodes")) == 2)
-    output = lictor(pools.client, "rtt", "s1", "c1")
-    assert output == "Estimated s1 <-> c1 rtt: 3.000 ms (using LAN coordinates)\n"
+    wait_for(
+        "coordinates", lambda: pools.server.request("GET", "/v1/coordinate/node/west").status == 200
+    )
+    output = lictor(pools.client, "rtt", "east", "west")
+    assert output == "Estimated east <-> west rtt: 3.000 ms (using LAN coordinates)\n"
     wait_for(
         "a probe", lambda: len(pools.server.get("/v1/coordinate/datacenters")[1]["Coordinates"])
     )

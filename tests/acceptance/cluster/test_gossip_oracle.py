@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import json
+
 import pytest
 from support import processes
 from support.agent_pair import running
 from support.cases.gossip_cases import COORDINATES, ENCRYPTED, KEY, PLACED, PLAIN
-from support.differential import Step, Story, ask, differences
+from support.differential import OWN_NODE, Step, Story, ask, differences
 from support.polling import attempts
 
 pytestmark = [
@@ -38,10 +40,18 @@ def test_answers_as_consul_does(story: Story, agents: list[str]) -> None:
 
 @pytest.mark.parametrize("agents", [()], indirect=True, ids=["plain"])
 def test_answers_are_sorted_by_distance_as_by_consul(agents: list[str]) -> None:
+    # Each agent sends this coordinate itself, but at a random time, which would change the order.
+    own = {"Node": OWN_NODE, "Coord": {"Vec": [0] * 8, "Error": 1.5, "Height": 1e-05}}
+    for url in agents:
+        assert (
+            ask(url, Step("PUT", "/v1/coordinate/update", json.dumps(own).encode())).status == 200
+        )
     first, *others = PLACED
     assert differences(first, *agents) == []
     for _ in attempts("coordinates to be written", seconds=20):
-        written = [ask(url, Step("GET", "/v1/coordinate/node/c-far")) for url in agents]
+        written = [
+            ask(url, Step("GET", "/v1/coordinate/node/c-far?segment=c-seg")) for url in agents
+        ]
         if all(each.status == 200 for each in written):
             break
     for story in others:

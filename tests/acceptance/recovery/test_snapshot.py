@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 from support import processes
+from support.agent_pair import sides
 from support.polling import wait_for, wait_for_more
 from support.process_cluster import put
 from support.processes import Agent
@@ -19,6 +20,8 @@ from support.processes import Agent
 from lictor.registry.snapshots.archive import verify
 
 pytestmark = [pytest.mark.acceptance, pytest.mark.slow]
+
+ours, theirs = sides()  # not the worker's shared agents: a restore replaces their state
 
 
 def run(*command: str) -> str:
@@ -338,7 +341,10 @@ def rule(agent: Agent) -> None:
     assert agent.put("/v1/operator/autopilot/configuration", settings).json() is True
     coord = {"Vec": [0.1, *[0.0] * 7], "Error": 1, "Adjustment": 0.5, "Height": 1e-05}
     agent.put("/v1/coordinate/update", {"Node": "outside-1", "Coord": coord})
-    wait_for("the coordinate", lambda: agent.get("/v1/coordinate/nodes"))
+    wait_for(
+        "the coordinate",
+        lambda: agent.request("GET", "/v1/coordinate/node/outside-1").status == 200,
+    )
 
 
 def rules_shown(agent: Agent) -> dict[str, Any]:
@@ -353,15 +359,15 @@ def rules_shown(agent: Agent) -> dict[str, Any]:
     }
 
 
-def test_a_snapshot_of_a_real_consul_is_restored(lictor_agent, consul_agent):
-    fill_more(consul_agent)
-    rule(consul_agent)
-    expected = shown(consul_agent) | rules_shown(consul_agent)
-    archive = consul_agent.request("GET", "/v1/snapshot").body
-    answer = lictor_agent.request("PUT", "/v1/snapshot", archive)
+def test_a_snapshot_of_a_real_consul_is_restored(ours, theirs):
+    fill_more(theirs)
+    rule(theirs)
+    expected = shown(theirs) | rules_shown(theirs)
+    archive = theirs.request("GET", "/v1/snapshot").body
+    answer = ours.request("PUT", "/v1/snapshot", archive)
     assert (answer.status, answer.text) == (200, "")
     assert "x-lictor-left-out" not in answer.headers
-    found = shown(lictor_agent) | rules_shown(lictor_agent)
+    found = shown(ours) | rules_shown(ours)
     for name, value in expected.items():
         assert without_hashes(found[name]) == without_hashes(value)
 
@@ -389,9 +395,9 @@ def bad_archives(archive: bytes) -> dict[str, bytes]:
 
 
 @pytest.mark.parametrize("name", ["empty", "text", "cut", "trailing"])
-def test_bad_archives_are_refused_as_consul_refuses_them(name, lictor_agent, consul_agent):
+def test_bad_archives_are_refused_as_consul_refuses_them(name, ours, theirs):
     refusals = []
-    for agent in (lictor_agent, consul_agent):
+    for agent in (ours, theirs):
         agent.put("/v1/kv/kept", "x")
         bad = bad_archives(agent.request("GET", "/v1/snapshot").body)[name]
         answer = agent.request("PUT", "/v1/snapshot", bad)
@@ -400,9 +406,9 @@ def test_bad_archives_are_refused_as_consul_refuses_them(name, lictor_agent, con
     assert [status for status, _ in refusals] == [500, 500]
 
 
-def test_a_flipped_byte_changes_nothing(lictor_agent):
-    archive = lictor_agent.request("GET", "/v1/snapshot").body
-    lictor_agent.put("/v1/kv/kept-all-the-same", "x")
-    answer = lictor_agent.request("PUT", "/v1/snapshot", bad_archives(archive)["flipped"])
+def test_a_flipped_byte_changes_nothing(ours):
+    archive = ours.request("GET", "/v1/snapshot").body
+    ours.put("/v1/kv/kept-all-the-same", "x")
+    answer = ours.request("PUT", "/v1/snapshot", bad_archives(archive)["flipped"])
     assert answer.status == 500
-    assert lictor_agent.get("/v1/kv/kept-all-the-same")
+    assert ours.get("/v1/kv/kept-all-the-same")
