@@ -367,6 +367,7 @@ def test_a_rate_limit_holds_for_the_whole_instance(mesh):
     route = {"PathPrefix": "/limited", "RequestsPerSecond": 1, "RequestsMaxBurst": 5}
     limits = {"InstanceLevel": {"RequestsPerSecond": 10_000, "Routes": [route]}}
     mesh.write("service-defaults", Protocol="http", RateLimits=limits)
+    mesh.settled(drained=False)  # the wait below reaches only one worker of v1
     wait_for("the limit applies", lambda: mesh.ask("/limited").status == 429)
     # over TCP each request has a connection of its own, and so meets any worker
     answers, seconds = timed(lambda: [mesh.ask("/limited", port=mesh.tcp_port) for _ in range(60)])

@@ -16,6 +16,7 @@ import pytest
 from support.envoy import Envoy, Reflect, xds_agent
 from support.mesh.policies import NAMES, Call, a_call, a_policy
 from support.polling import wait_for
+from support.settling import settled
 from support.sidecars import BANNER, Application, register, send_banner
 from support.soak import SOAK
 
@@ -135,6 +136,7 @@ def test_explain_and_envoy_agree(default, tmp_path):
                 wait_for("the policy", lambda: callers.reaches(Call(marker, sent)))  # noqa: B023
                 other = Call(MARKERS[1 - number % 2], sent)
                 wait_for("the policy", lambda: not callers.reaches(other))  # noqa: B023
+            settled(*envoys, drained=False)  # the markers swap before the last step of an update
             for _ in range(CALLS):
                 call = an_odd_call(rng) if rng.random() < 0.2 else a_call(rng)
                 verdict = explained(agent, call)

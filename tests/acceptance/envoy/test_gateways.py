@@ -278,6 +278,7 @@ def test_callers_fail_over_when_the_instances_behind_a_gateway_are_critical(mesh
         wait_for("the echo of the old instance", lambda port=port: outcome(port, b"x") == b"x")
         assert {outcome(port, b"x") for _ in range(8)} == {b"x"}
     set_status("passing")
+    settled(*mesh.envoys.values())  # a caller may learn of it before the gateway does
     for port in (mesh.ledger, mesh.builtin_ledger):
         wait_for("the banner", lambda port=port: outcome(port, b"x").startswith(BANNER))
     configure(mesh.agent, "service-resolver", "ledger", **resolver)

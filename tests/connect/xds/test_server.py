@@ -371,7 +371,10 @@ async def test_access_logs_that_a_deleted_token_leaves_unread_mark_a_tap_as_inco
     proxy, old, root = agent.client(), await agent.token("web"), [("x-consul-token", ROOT)]
     await proxy.warm_up()
     await eventually(lambda: agent.ask("GET", "/v1/catalog/connect/web"), interval=0.02)
+    was_read = asyncio.Event()
+    monkeypatch.setattr(backlog.Backlog, "may_have_dropped", lambda *_, **__: was_read.set())
     call = send(messages(), metadata=[("x-consul-token", old["SecretID"])])
+    await asyncio.wait_for(was_read.wait(), 30)  # a stream that is refused at once marks no tap
     async with agent.http.get("/v1/lictor/tap/web", headers=root) as tap, asyncio.timeout(15):
         while b"attached" not in (line := await tap.content.readline()):
             assert b"Incomplete" not in line
