@@ -74,7 +74,7 @@ def test_the_two_commands_run_every_test_exactly_once(tmp_path):
     _, long = checkout.run("test-long")
     cases = {name: traits for name, traits in cases.items() if "release" not in traits}
     assert sorted(quick + long) == sorted(cases)
-    allowed = {"dns", "simulated", "story", "needs_linux"}
+    allowed = {"dns", "story", "needs_linux"}
     assert set(quick) == {name for name, traits in cases.items() if traits <= allowed}
     _, group = checkout.run("test-long", "consul")
     assert set(group) == {name for name, traits in cases.items() if "needs_consul" in traits}

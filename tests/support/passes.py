@@ -14,8 +14,6 @@ from support.durations import recorded_durations
 
 PASSES = ("quick", "simulated", "real-time", "alone", "release", "release-alone")
 """``make test`` runs the first, ``make release-check`` the last two, ``test-long`` the rest."""
-LONG_SIMULATIONS = {"agent", "datacenters", "doctor", "hosts", "mesh", "migration", "recovery"}
-"""The folders of ``tests/simulated`` that ``make test`` leaves to their unit tests."""
 
 
 def is_in(folder, path, config):
@@ -31,8 +29,7 @@ def pass_of(item):
     if "acceptance" in markers or any(name.startswith("needs_") for name in markers):
         return "real-time"
     if is_in("simulated", item.path, item.config):
-        is_quick = "slow" not in markers and item.path.parent.name not in LONG_SIMULATIONS
-        return "quick" if is_quick else "simulated"
+        return "simulated"
     return "real-time" if "slow" in markers else "quick"
 
 
@@ -55,7 +52,8 @@ def pytest_addoption(parser):
 
 def pytest_ignore_collect(collection_path, config):
     name, plan = config.option.only_pass, config.option.plan
-    if name == "quick" and is_in("acceptance", collection_path, config):
+    is_long = any(is_in(each, collection_path, config) for each in ("acceptance", "simulated"))
+    if name == "quick" and is_long:
         return True
     if plan and collection_path.match("test_*.py"):
         return collection_path not in planned_files(plan / name)
