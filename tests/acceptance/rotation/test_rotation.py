@@ -119,6 +119,7 @@ def revoke(credential, hosts, holders):
             trust.revoke()
     elif credential == "CA":
         hosts.distrust_servers()
+        time.sleep(FOLLOWED_WITHIN)  # or a process may reconnect with the CA that it still has
         # An open connection still brings every deny. The next handshake is what fails.
         hosts.site.kill(AGENT)
         hosts.site.run(hosts.site.launch(AGENT))  # it reaches no server
