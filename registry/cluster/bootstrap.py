@@ -40,17 +40,17 @@ def bootstrap_peers(
     alive: Iterable[ServerInfo],
     *,
     failed: Collection[str] = (),
-    has_joined_all: bool = False,
+    has_joined_all: bool = True,
 ) -> BootstrapPeers | str:
     """The servers that bootstrap a cluster with ``me``, or why it must wait.
 
     The servers that set ``bootstrap_expect`` must agree on it. They are chosen first, and the
-    others fill the remaining places. If none sets it, as in dev mode, all are chosen once ``me``
-    has reached each of its join addresses (``has_joined_all``). The caller then asks each for its
-    own list, and bootstraps only if all lists are equal.
+    others fill the remaining places. If none sets it, as in dev mode, all are chosen. The caller
+    then asks each for its own list, and bootstraps only if all lists are equal.
 
-    A server without the setting does not count while any has ``failed``: that one may be in a
-    cluster, on the other side of a partition.
+    A server without the setting counts only while there is no sign of a partition, whose other side
+    could have a cluster: ``me`` has reached each of its join addresses (``has_joined_all``), and no
+    server has ``failed``.
     """
     servers = {
         server.raft_id: server
@@ -65,13 +65,14 @@ def bootstrap_peers(
         return f"{', '.join(sorted(wrong))} expects another number of servers"
     if len(servers) < expect:
         return f"{len(servers)} of {expect} expected servers are here"
-    if not expect and not has_joined_all:
-        return "not every join address has answered"
     chosen = sorted(servers, key=lambda each: (not each.expect, each.raft_id))[: expect or None]
     if me not in chosen:
         return "other servers bootstrap the cluster"
-    if failed and not all(server.expect for server in chosen):
-        return f"{', '.join(sorted(failed))} has failed; start it again, or use force-leave"
+    if not all(server.expect for server in chosen):
+        if not has_joined_all:
+            return "not every join address has answered, and not every server has bootstrap_expect"
+        if failed:
+            return f"{', '.join(sorted(failed))} has failed; start it again, or use force-leave"
     return BootstrapPeers(tuple(sorted(chosen, key=lambda server: server.raft_id)))
 
 

@@ -115,6 +115,18 @@ async def test_wiped_servers_do_not_bootstrap_once_they_have_seen_a_survivor(clu
 
 
 @simulated()
+async def test_spare_servers_do_not_let_both_sides_of_a_partition_bootstrap(cluster, world):
+    cluster.expect(6, bootstrap_expect=None, retry_join=None, **QUIET)
+    world.partition(["s0", "s3", "s4"])
+    for name in cluster.names:
+        await cluster.start(name, **joins(*NAMES), **(EXPECT if name in NAMES else {}))
+    await asyncio.sleep(10)
+    assert not cluster_ids(cluster)
+    world.heal()
+    await until_united(cluster)
+
+
+@simulated()
 async def test_servers_do_not_bootstrap_unless_one_is_told_to(cluster):
     cluster.expect(3, bootstrap_expect=None)
     for name in NAMES:
