@@ -212,6 +212,7 @@ class _Attempt:
     async def _require_ready(self, delta: Delta, differences: Sequence[str] = ()) -> None:
         members = await readiness.read_members(self._context.consul)
         readiness.require_moved(members)
+        readiness.require_no_server_sessions(self._context.state, members)
         left = readiness.left_behind(self._context.state, members)
         unreplicated = self._context.problems.get("losses", ())
         objections = [*left, *map(line, delta.losses), *unreplicated, *differences]

@@ -38,19 +38,32 @@ def require_moved(members: Iterable[MigratingHost]) -> None:
         raise Refused(reason, code=ErrorCode.CONFLICT)
 
 
+def require_no_server_sessions(state: State, members: Iterable[MigratingHost]) -> None:
+    """Raise ``Refused`` if a program on one of Consul's servers could keep its locks there."""
+    servers = {member.name.lower() for member in members if member.server}
+    sessions = [
+        f"the session {quoted(session.name)} on {session.node}"
+        for session in state.staged_sessions.rows.values()
+        if session.node.lower() in servers
+    ]
+    if sessions:
+        verdict = (
+            "Programs on Consul's servers have sessions, whose locks would get a second holder. "
+            f"Stop them and destroy the sessions, or {SPLIT_ADVICE}:"
+        )
+        raise Refused(_listing(verdict, sessions))
+
+
 def left_behind(state: State, members: Iterable[MigratingHost]) -> Iterator[str]:
-    """What may go on using Consul: stopped hosts, and the programs on its servers."""
+    """What may go on using Consul: stopped hosts, and the services on its servers."""
     for name in stranded_hosts(state):
         yield (
             f"the host {name}, which had services and runs neither agent; start Lictor's agent "
             "there, or retire the host with `lictor migrate accept`"
         )
-    servers = set()
     for member in members:
-        node = member.name.lower()
         if member.server:
-            servers.add(node)
-            for row in state.services.by("node", node):
+            for row in state.services.by("node", member.name.lower()):
                 if row.service.name != "consul":
                     yield (
                         f"the service {quoted(row.service.id)} on Consul's server {member.name}, "
@@ -58,12 +71,6 @@ def left_behind(state: State, members: Iterable[MigratingHost]) -> Iterator[str]
                     )
         elif not member.alive:
             yield f"the host {member.name}, whose Consul agent has failed and may come back"
-    for session in state.staged_sessions.rows.values():
-        if session.node.lower() in servers:
-            yield (
-                f"the session {quoted(session.name)} on Consul's server {session.node}, "
-                f"whose locks could get a second holder; {SPLIT_ADVICE}"
-            )
 
 
 def require_accepted(objections: Sequence[str], *, force: bool) -> None:

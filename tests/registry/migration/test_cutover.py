@@ -285,10 +285,18 @@ async def test_a_host_that_has_arrived_or_had_no_services_needs_no_force(world):
         assert not await leader.finish()
 
 
+@in_world()
+async def test_a_session_on_a_server_of_consul_prevents_even_a_forced_finish(world):
+    async with Leader(world) as leader:
+        leader.old.lock("job", 1, on="old", name="backup")
+        assert "backup" in await leader.finish(force=True)
+        assert not leader.holds
+        assert not leader.state.kv.rows
+
+
 LEFT_BEHIND = {
     "crashed": lambda it: it.old.members.update(crashed=FAILED),
     "stranded": lambda it: stop_host(it, "stranded", web="passing"),
-    "backup": lambda it: it.old.lock("job", 1, on="old", name="backup"),
     "exporter": lambda it: it.commit(RegisterEntity(node("old"), service("exporter"))),
     "differs": lambda it: it.differences.append("differs"),
     "lost": lambda it: it.report("losses", "lost"),
