@@ -19,6 +19,6 @@ with TemporaryDirectory() as build:
     setup(
         packages=[*find_packages("src"), *(f"lictor.{name}" for name in (*unlinked, *below))],
         package_dir={"": "src", **{f"lictor.{name}": name for name in unlinked}},
-        package_data={"": ["py.typed", "static/**/*"]},
+        package_data={"": ["py.typed", "static/**/*", "units/*.service"]},
         options={"build": {"build_base": build}},
     )
