@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import replace
 from functools import partial
+from math import inf
 from typing import Any, Final
 from weakref import ref
 
@@ -24,7 +25,7 @@ from lictor.registry.rpc.timeouts import within
 from lictor.runtime.lru import LRUMap
 from lictor.runtime.tasks import TaskSet, cancel_and_wait
 
-from . import protos
+from . import lease, protos
 from .client import TOKEN_HEADER, Client
 from .feed import Feed, StreamError, authorize, authorize_proxy, take
 from .local_agent import LocalAgent
@@ -273,7 +274,7 @@ class XDSServer:
                 self._agent.runtime.offload(lambda _: protos.preload())
             )
         await asyncio.shield(self._preloading)
-        former = None
+        former, identity = None, ("", "")
         is_envoy = delta and first.node.user_agent_name == "envoy" and not client.proxyless
         if is_envoy:
             identity = await self._admit_envoy(session, first, context)
@@ -282,18 +283,19 @@ class XDSServer:
         try:
             with self._counted(client.token, "streams"), self._attached(session, former) as feed:
                 del former  # or each feed would keep the last one alive
-                with self._followed(session) if is_envoy else nullcontext():
+                with self._followed(session, identity[0]) if is_envoy else nullcontext():
                     await session.run(feed, first, context)
         except StreamError as error:
             self._note_closed(session, error, was_configured=session.is_configured)
             raise
 
     @contextmanager
-    def _followed(self, session: Session) -> Iterator[None]:
+    def _followed(self, session: Session, kind: str) -> Iterator[None]:
         """Tell the agent when a proxy has a stream, and when its last one has ended."""
         proxy_id, streams = session.client.node_id, self._agent.lost_streams
         self._envoys[proxy_id] += 1
-        streams.forget(proxy_id)
+        seconds = session.client.fail_closed_after if kind in lease.ENFORCING_KINDS else 0
+        streams.connected(proxy_id, lease=seconds or inf)
         try:
             yield
         finally:

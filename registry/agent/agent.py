@@ -50,6 +50,7 @@ from .identity import AgentIdentity
 from .local_state import LocalCheck, LocalService, LocalState
 from .mesh.assigned_ports import catalog_ports
 from .mesh.exposed_checks import ExposedChecks, ExposedPaths
+from .mesh.lost_streams import LostStreams
 from .mesh.proxy_listeners import ProxyListeners
 from .mesh.sidecar import sidecars_without_port
 from .persistence import PersistedState, Persistence
@@ -122,6 +123,9 @@ class Agent:
         self._configured = Configured(self.local, self._registrations, self._effects)
         self.proxy_listeners = ProxyListeners(
             self.local, self._effects, self._persistence, runtime.clock
+        )
+        self.lost_streams = LostStreams(
+            self.local, self.proxy_listeners, runtime.clock, self._effects.save_leases
         )
         self._tasks: list[asyncio.Task[None]] = []
         self._was_serving: set[str] = set()
@@ -483,6 +487,7 @@ class Agent:
             self.sync.removals.restore(persisted.removals)
         self._was_serving = {it.check_id for it in persisted.states if it.status != CRITICAL}
         self.proxy_listeners.restore(persisted.listeners)
+        self.lost_streams.restore(persisted.leases)
         for check_id in refused:
             files.forget_check(check_id)
         owners = {"", *(each.service.id for each in persisted.services)}

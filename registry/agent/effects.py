@@ -134,6 +134,12 @@ class Effects:
             self._persistence.save_ports(kind, ports)
             self.moved.set()
 
+    def save_leases(self, ends: dict[str, int]) -> None:
+        """Queue the ends of the Envoys' leases for writing."""
+        if self._persistence is not None:
+            self._persistence.save_leases(ends)
+            self.moved.set()
+
     async def flush(self) -> None:
         """Write the pending files; raises RegistryError if that fails."""
         if self._persistence is None:

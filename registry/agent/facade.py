@@ -54,7 +54,6 @@ from .health_reporter import HealthReporter
 from .identity import configured_definitions, configured_identity
 from .last_known import is_outage
 from .mesh.leaf_certs import LeafCerts
-from .mesh.lost_streams import LostStreams
 from .mesh.proxy_refusals import ProxyRefusals
 from .mesh.route_metrics import RouteMetrics
 from .remote_exec import EVENT as EXEC
@@ -157,7 +156,6 @@ class AgentFacade(Agent):
             self_check=None if config.server else self.self_check,
         )
         self.proxy_refusals = ProxyRefusals(runtime.clock, self._is_proxy)
-        self.lost_streams = LostStreams(self.local, self.proxy_listeners, runtime.clock)
         self.route_metrics = RouteMetrics(runtime.clock, config.datacenter)
         self._recent = RecentEvents()
         self._exec = RemoteExec(config.node_name, own, runtime.clock, RealCommands())
@@ -202,7 +200,8 @@ class AgentFacade(Agent):
             has_run=has_run,
             replaces_consul=bool(self._config.consul_data_dir),
         )
-        if self._config.listeners.grpc or self._config.listeners.grpc_tls:
+        listeners = self._config.listeners
+        if listeners.grpc or listeners.grpc_tls or self.lost_streams.has_leases:
             self._begin(self.lost_streams.run(), "lost xds streams")
         polling = sync_on_new_epoch(
             self._server.epoch,

@@ -7,6 +7,7 @@ Layout below the data directory, ``<h>`` being the MD5 of the id in hexadecimal:
     checks/state/<h>   {"CheckID", "Output", "Status", "Expires"}
     removals/<h>       {"Kind", "ID", "ServiceID", "Tokens"}; ``<h>`` is of ``<kind>:<id>``
     ports/<h>          {"Kind", "Ports"}; ``<h>`` is of the kind, ``sidecar`` or ``expose``
+    leases/<h>         {"Ends"}; ``<h>`` is of ``envoy``
 
 An unreadable file is renamed to ``<h>.corrupt`` and logged; it never prevents startup.
 
@@ -79,6 +80,12 @@ class PortsFile(Record, frozen=True, kw_only=True):
     ports: dict[str, int]
 
 
+class LeasesFile(Record, frozen=True, kw_only=True):
+    """When the lease of each Envoy ends, in Unix seconds, by proxy ID."""
+
+    ends: dict[str, int]
+
+
 class PersistedState(msgspec.Struct, frozen=True, kw_only=True):
     """Everything loaded from disk."""
 
@@ -88,6 +95,7 @@ class PersistedState(msgspec.Struct, frozen=True, kw_only=True):
     removals: list[Removal]
     listeners: list[OwnedListeners]
     ports: dict[str, dict[str, int]] = {}
+    leases: dict[str, int] = {}
 
 
 def file_name(identity: str) -> str:
@@ -125,6 +133,7 @@ class Persistence:
         self._removals = data_dir / "removals"
         self._listeners = data_dir / "listeners"
         self._ports = data_dir / "ports"
+        self._leases = data_dir / "leases"
 
     def save_service(self, service: LocalService) -> None:
         """Save a service."""
@@ -167,6 +176,10 @@ class Persistence:
         """Save the assigned ports of one kind."""
         self._later(self._ports, kind, PortsFile(kind=kind, ports=dict(ports)))
 
+    def save_leases(self, ends: dict[str, int]) -> None:
+        """Save the ends of the Envoys' leases."""
+        self._later(self._leases, "envoy", LeasesFile(ends=ends) if ends else None)
+
     def save_listeners(self, proxy_id: str, owned: OwnedListeners | None) -> None:
         """Save the addresses of a proxy; ``None`` deletes them."""
         self._later(self._listeners, proxy_id, owned)
@@ -189,6 +202,7 @@ class Persistence:
             removals=list(self._load(self._removals, Removal)),
             listeners=list(self._load(self._listeners, OwnedListeners)),
             ports={each.kind: each.ports for each in self._load(self._ports, PortsFile)},
+            leases=next((each.ends for each in self._load(self._leases, LeasesFile)), {}),
         )
 
     async def flush(self) -> None:

@@ -19,7 +19,13 @@ from lictor.raft.transport import frames
 from lictor.raft.transport.handshake import Handshake
 from lictor.registry.agent.acl.token_store import History
 from lictor.registry.agent.mesh.listener_owners import OwnedListeners
-from lictor.registry.agent.persistence import CheckFile, PortsFile, ServiceFile, StateFile
+from lictor.registry.agent.persistence import (
+    CheckFile,
+    LeasesFile,
+    PortsFile,
+    ServiceFile,
+    StateFile,
+)
 from lictor.registry.cluster.affiliation import Affiliation
 from lictor.registry.compat.encoding import encode_json
 from lictor.registry.hosts import messages as host_messages
@@ -143,6 +149,7 @@ FORMATS: dict[str, Format] = {
     "file/service": json_file(ServiceFile),
     "file/check": json_file(CheckFile),
     "file/check-state": json_file(StateFile),
+    "file/leases": json_file(LeasesFile),
     "file/listeners": json_file(OwnedListeners),
     "file/ports": json_file(PortsFile),
     "file/token-history": json_file(History),

@@ -1,12 +1,13 @@
-"""Follows the Envoys that may still run, but have lost their stream while the agent is up.
+"""Follows the Envoys that may still run, but have lost their stream.
 
 Once its lease has expired, such an Envoy refuses every caller. Its port stays open, so its own
 check passes. The agent therefore counts the lease too, and then gives the proxy a failing check.
+The ends of the leases are stored, because an Envoy may not reconnect after a restart of the agent.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from math import inf
 from typing import Final
@@ -27,6 +28,8 @@ INTERVAL: Final = 1.0
 REPORT_AFTER: Final = 30.0
 """Seconds within which an Envoy reconnects, or the check of a stopped one fails."""
 LOG_INTERVAL: Final = 20.0
+SAVE_INTERVAL: Final = 60.0
+"""Seconds between two writes while leases are only renewed."""
 MAX_NAMED: Final = 4
 EXPIRED: Final = "Envoy has had no xDS stream for too long, and refuses all callers"
 
@@ -42,15 +45,46 @@ class _Lost:
 class LostStreams:
     """Forgets a proxy once it is back, is deregistered, or no longer listens."""
 
-    def __init__(self, local: LocalState, listeners: ProxyListeners, clock: Clock) -> None:
+    def __init__(
+        self,
+        local: LocalState,
+        listeners: ProxyListeners,
+        clock: Clock,
+        save: Callable[[dict[str, int]], None],
+    ) -> None:
+        """``save`` stores when each lease ends, in Unix seconds."""
         self._local = local
         self._listeners = listeners
         self._clock = clock
         self._lost: dict[str, _Lost] = {}
         self._logged_at = -inf
+        self._connected: dict[str, float] = {}
+        """The length of the lease of each Envoy that has a stream."""
+        self._save = save
+        self._saved: set[str] = set()
+        self._saved_at = -inf
+        listeners.on_claim = self.forget  # a built-in proxy may have replaced an Envoy
+
+    @property
+    def has_leases(self) -> bool:
+        """Whether any lease is stored."""
+        return bool(self._saved)
+
+    def restore(self, ends: Mapping[str, int]) -> None:
+        """Take what was saved. Each Envoy gets time to reconnect, even if its lease has ended."""
+        now, wall = self._clock.now(), self._clock.wall()
+        self._saved = set(ends)
+        for proxy_id, end in ends.items():
+            self._lost[proxy_id] = _Lost(None, now, now + max(end - wall, REPORT_AFTER))
+
+    def connected(self, proxy_id: str, *, lease: float) -> None:
+        """An Envoy has a stream. It would serve for ``lease`` seconds without one."""
+        self.forget(proxy_id)
+        self._connected[proxy_id] = lease
 
     def lost(self, status: StreamStatus, *, expires: float) -> None:
         """The last stream of a proxy has ended. It refuses callers from the time ``expires``."""
+        self._connected.pop(status.proxy_id, None)
         self._lost[status.proxy_id] = _Lost(status, self._clock.now(), expires)
 
     def renewed(self, proxy_id: str, seconds: float) -> None:
@@ -83,6 +117,7 @@ class LostStreams:
                 self.forget(proxy_id)
             else:
                 self._set_problem(proxy_id, EXPIRED if now >= lost.expires else "")
+        self._save_if_due(now)
         # the line repeats, and so reaches `lictor doctor` as a condition
         if now >= self._logged_at + LOG_INTERVAL and (names := self._overdue()):
             self._logged_at, more = now, len(names) - MAX_NAMED
@@ -91,6 +126,14 @@ class LostStreams:
                 service=", ".join(names[:MAX_NAMED]) + (f" and {more} more" if more > 0 else ""),
                 fix="restore Envoy's path to the gRPC port, such as Nomad's client",
             )
+
+    def _save_if_due(self, now: float) -> None:
+        left = self._connected | {id_: max(it.expires - now, 0) for id_, it in self._lost.items()}
+        wall = self._clock.wall()
+        ends = {id_: int(wall + seconds) for id_, seconds in left.items() if seconds < inf}
+        if ends.keys() != self._saved or (ends and now >= self._saved_at + SAVE_INTERVAL):
+            self._saved, self._saved_at = set(ends), now
+            self._save(ends)
 
     def _overdue(self) -> list[str]:
         now, lost = self._clock.now(), self._lost.items()

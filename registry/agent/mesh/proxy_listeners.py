@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Final
 
 from msgspec.structs import replace
@@ -39,6 +39,8 @@ class ProxyListeners:
         self._confirmed_checks: set[str] = set()
         """Since the last sweep, like the claimants."""
         self._is_used = asyncio.Event()
+        self.on_claim: Callable[[str], None] = lambda _: None
+        """Gets the ID of each claimant. Only the built-in proxy makes claims."""
 
     def restore(self, owned: Iterable[OwnedListeners]) -> None:
         """Take the records from the data directory."""
@@ -48,6 +50,7 @@ class ProxyListeners:
         """For each listener of a registered proxy, its other owner; empty if it is granted."""
         services = self._local.services
         ruling = decide(claim, self._owned, services)
+        self.on_claim(claim.proxy_id)
         self._claimants.add(claim.proxy_id)
         self._is_used.set()
         for each in ruling.changed:

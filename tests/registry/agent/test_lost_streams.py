@@ -3,12 +3,13 @@
 import asyncio
 import socket
 from contextlib import asynccontextmanager
+from math import inf
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 
-from lictor.registry.agent.mesh.lost_streams import LostStreams
+from lictor.connect.listener_claims import ListenerClaim
 from lictor.runtime.tasks import cancel_and_wait
 
 from .builders import SECOND, service
@@ -19,7 +20,7 @@ STREAM = SimpleNamespace(proxy_id="proxy")
 
 @asynccontextmanager
 async def following(harness):
-    streams = LostStreams(harness.agent.local, harness.agent.proxy_listeners, harness.clock)
+    streams = harness.agent.lost_streams
     task = asyncio.create_task(streams.run())
     try:
         yield streams
@@ -56,6 +57,43 @@ async def test_a_proxy_is_critical_from_the_end_of_its_lease_until_it_is_back():
             await w.clock.advance(100)
             assert health(w) == "critical"
             streams.forget("proxy")
+            assert health(w) == "passing"
+
+
+@pytest.mark.parametrize("is_lost", [True, False])
+async def test_a_lease_ends_on_time_across_restarts_of_the_agent(is_lost):
+    async with AgentHarness(data_dir=Path("/data")) as w:
+        await w.agent.register_service(service(Name="proxy"))
+        async with following(w) as streams:
+            if is_lost:
+                streams.lost(STREAM, expires=w.clock.now() + 325)
+            else:
+                streams.connected("proxy", lease=200)
+            await w.clock.advance(125)
+        for seconds, expected in ((100, "passing"), (60, "passing"), (45, "critical")):
+            await w.restart()
+            async with following(w):
+                await w.clock.advance(seconds)
+                assert health(w) == expected
+
+
+@pytest.mark.parametrize("case", ["no lease", "reconnects", "built-in"])
+async def test_a_restart_of_the_agent_fails_no_working_proxy(case):
+    async with AgentHarness(data_dir=Path("/data")) as w:
+        await w.agent.register_service(service(Name="proxy"))
+        async with following(w) as streams:
+            streams.connected("proxy", lease=inf if case == "no lease" else 5)
+            await w.clock.advance(20)
+        await w.restart()
+        async with following(w) as streams:
+            await w.clock.advance(20)
+            assert health(w) == "passing"
+            if case == "reconnects":
+                streams.connected("proxy", lease=5)
+            elif case == "built-in":
+                claim = ListenerClaim(proxy_id="proxy", service="web", network="", listeners=())
+                await w.agent.proxy_listeners.claim(claim, token="")
+            await w.clock.advance(60)
             assert health(w) == "passing"
 
 
