@@ -89,6 +89,9 @@ class Client:
 class Source(Protocol):
     """Watches the configuration of one client, and publishes its parts on every change."""
 
+    is_partial: bool
+    """Whether its last publication to an Envoy lacked the response to a watch."""
+
     async def run(self) -> None:
         """Watch until cancelled. The first publication must be complete: it replaces everything."""
 

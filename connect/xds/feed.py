@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable, Mapping, Set
+from math import inf
 from typing import Final
 
 import structlog
@@ -19,10 +20,10 @@ from lictor.registry.errors import NoToken, RegistryError
 from . import lease
 from .client import RUNTIME_LAYER, Client, Source
 from .compiler import CompiledPart, Compiler
-from .kinds import KINDS, SourceFactory
+from .kinds import FIRST_HOLD, KINDS, SourceFactory
 from .local_agent import LocalAgent
 from .proxyless import MAX_SERVICES, ProxylessSource
-from .resource import EXTENSION, RUNTIME, Part, Resources
+from .resource import EXTENSION, LISTENER, RUNTIME, Part, Resources
 from .resources import older_envoys
 from .resources.authorization import Destination
 from .shares import PER_TOKEN, Budget, TokenShare
@@ -133,6 +134,7 @@ class Feed:
         self._source: Source | None = None
         self._names: Set[str] = frozenset()
         self._parts: Iterable[Part] | None = None
+        self._outage_seen_at = -inf
         self._changed = asyncio.Event()
         self.task = asyncio.get_running_loop().create_task(self._run())
 
@@ -233,6 +235,9 @@ class Feed:
             if await clock.wait(self._changed, until=until):
                 await self._share.take_turn()
             self._changed.clear()
+            if self.resources is None and self._envoy_knows_more(clock.now()):
+                await self._check()
+                continue
             parts, self._parts = self._parts, None
             if parts is not None and self.client.proxyless:
                 parts = await self._prepared(compiler, parts)
@@ -252,6 +257,21 @@ class Feed:
             self.staged = compiler.staged
             self._compare_held()
             self._notify()
+
+    def _envoy_knows_more(self, now: float) -> bool:
+        """Whether an outage has left gaps in the parts, and each Envoy has a configuration.
+
+        After the outage the watches get only a limited time, because one may fail for good.
+        """
+        if self._agent.is_outage:
+            self._outage_seen_at = now
+        listeners = (each.subscriptions.get(LISTENER) for each in self.streams)
+        return (
+            now < self._outage_seen_at + FIRST_HOLD
+            and self._source is not None
+            and self._source.is_partial
+            and all(each is not None and each.held for each in listeners)
+        )
 
     def _check_callers(self) -> bool:
         since = self.streams[-1].waiting_since() if self.streams else None  # older ones may be dead

@@ -65,6 +65,7 @@ class SnapshotSource(Generic[S]):
 
         ``access`` selects the part of a snapshot that enforces intentions.
         """
+        self.is_partial = False
         self._access = access
         self._clock = agent.runtime.clock
         self._parts = parts
@@ -92,6 +93,7 @@ class SnapshotSource(Generic[S]):
                 self._changed.clear()
                 last, was_settled = self._snapshot, self._watcher.settled
                 assert last is not None
+                self.is_partial = not was_settled
                 self._publish(self._parts(last))
 
     def _hold(self, last: S | None, *, was_settled: bool) -> float:

@@ -25,6 +25,7 @@ from lictor.connect.traffic.telemetry import ProxyReport
 from lictor.registry.acl.authorizer import MANAGEMENT, Authorizer
 from lictor.registry.agent.acl.cache import DENY_ALL, ACLCache
 from lictor.registry.agent.acl.tokens import AgentTokens
+from lictor.registry.agent.last_known import is_outage
 from lictor.registry.agent.local_state import LocalState
 from lictor.registry.agent.mesh.lost_streams import LostStreams
 from lictor.registry.agent.mesh.proxy_refusals import ProxyRefusals
@@ -86,6 +87,11 @@ class LocalAgent:
         self._shares: WeakValueDictionary[str, TokenShare] = WeakValueDictionary()
         self._tokens = tokens
         self._acls = acls
+
+    @property
+    def is_outage(self) -> bool:
+        """Whether it has had no contact with a leader for longer than a failover takes."""
+        return is_outage(self._backend)
 
     def share(self, token: str) -> TokenShare:
         """The share of ``token``, which lasts while it is referred to; without ACLs, of all."""

@@ -64,6 +64,8 @@ class _PlaintextResponses(_MeshResponses):
 class ProxylessSource:
     """Watches the services that one gRPC client asks for; a :class:`~.client.Source`."""
 
+    is_partial = False
+
     def __init__(self, agent: LocalAgent, client: Client, publish: Publish) -> None:
         self._agent = agent
         self._client = client

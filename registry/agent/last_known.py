@@ -135,7 +135,10 @@ class LastKnown:
             self._results.replace(None, answer)
             if is_local:
                 copy.task = self._tasks.start(self._follow_copy(secret, key, copy))
-            self.trim(min(MAX_BYTES, self._account.limit(self.size_bytes)))
+            limit = min(MAX_BYTES, self._account.limit(self.size_bytes))
+            self.trim(limit)
+            if self.size_bytes > limit:  # requests wait on the copies that would have made room
+                self.discard(secret, key)
             return
         if answer.index > copy.answer.index or not is_local:
             self._replace(copy, answer)

@@ -167,6 +167,9 @@ class Request(msgspec.Struct, eq=False):
     uses_token: bool = False
     """Whether the handler read the token itself, so that its response is for no other token."""
 
+    used_copy: Callable[[], bool] | None = None
+    """With ``?last-known``: tells whether a read has got the agent's copy."""
+
     _read_options: ReadOptions | None = None
     _origin: Origin | None = None
 

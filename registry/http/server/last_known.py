@@ -68,6 +68,7 @@ def handled(exchange: Exchange, handle: Callable[[Exchange], Work]) -> Work:
             raise bad_request(f"?{PARAMETER} and ?{name} exclude each other; remove one")
     backend = _KeepingBackend(request, may_use_copy=query.get(PARAMETER) == "allow")
     request.uses_token = True  # a hit in the response cache would keep nothing
+    request.used_copy = lambda: backend.age is not None
     request.context = replace(request.context, server=cast(Backend, backend))
     return _with_age(handle(exchange), backend)
 

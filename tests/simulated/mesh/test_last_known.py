@@ -1,6 +1,7 @@
 """A proxy that starts during an outage gets what its agent last knew for its token."""
 
 import asyncio
+from contextlib import asynccontextmanager
 
 import pytest
 from support.mesh.watching import Following
@@ -8,8 +9,13 @@ from support.polling import eventually
 from support.simulated_acl import MANAGED, ROOT
 from support.simulated_cluster import simulated
 
-from lictor.connect.xds.local_agent import SharedCalls, TokenAPI
+from lictor.connect.xds.client import Client
+from lictor.connect.xds.feed import Feed
+from lictor.connect.xds.local_agent import AgentFacts, LocalAgent, SharedCalls, TokenAPI
+from lictor.connect.xds.resource import ENDPOINTS, LISTENER
+from lictor.connect.xds.stream import Request, Stream
 from lictor.registry.agent import last_known
+from lictor.runtime.tasks import cancel_and_wait
 
 READ = """service_prefix "" { policy = "read" } node_prefix "" { policy = "read" }
 key_prefix "" { policy = "read" }"""
@@ -199,6 +205,81 @@ async def test_a_flood_evicts_its_own_copies_and_unread_ones_go(cluster, monkeyp
     assert size(cluster) <= 30_000
     cluster.crash("s0")
     assert await cluster.status("c", "GET", KEY, token=token) == 200
+
+
+@simulated()
+async def test_many_tokens_stay_within_the_limit_beside_a_running_proxy(cluster, monkeypatch):
+    async with proxy(cluster, await form(cluster)):
+        await asyncio.sleep(3)
+        monkeypatch.setattr(last_known, "MAX_BYTES", size(cluster) + 10_000)
+        for _ in range(20):
+            await cluster.status("c", "GET", KEY, token=await cluster.create_token(READ))
+        assert size(cluster) <= last_known.MAX_BYTES
+
+
+@asynccontextmanager
+async def envoy_feed(cluster, *, reconnects):
+    """The feed of the sidecar of ``web``, 30 seconds after its Envoy has connected."""
+    http, host = cluster.agents["c"]._http, cluster.agents["c"].host
+    agent = LocalAgent(
+        AgentFacts(node_name="c", datacenter="dc1", default_allow=True, down_policy="extend-cache"),
+        http.context.runtime,
+        calls=http.local_calls,
+        local=host.local,
+        backend=http.context.server,
+        tokens=None,
+        acls=None,
+        leaf_postdated_to=host.leaf_postdated_to,
+        refusals=host.proxy_refusals,
+        lost_streams=host.lost_streams,
+        proxy_reported=host.proxy_reported,
+    )
+    feed, stream = Feed(agent, Client(node_id="web-sidecar-proxy")), Stream(delta=True)
+    stream.receive(Request(type_url=LISTENER, held={"public": "1"} if reconnects else {}))
+    feed.streams.append(stream)
+    try:
+        await asyncio.sleep(30)
+        yield feed
+    finally:
+        await cancel_and_wait(feed.task)
+
+
+@pytest.mark.parametrize("unknown", ["", "evicted", "remote query", "failover", "missing query"])
+@simulated()
+async def test_an_envoy_that_reconnects_keeps_what_the_agent_does_not_know(cluster, unknown):
+    await cluster.form(1, **{"connect.enabled": True, "primary_datacenter": "dc1"})
+    await cluster.add_datacenter()
+    await cluster.start_client()
+    await asyncio.sleep(10)
+    is_query = unknown not in {"", "evicted"}
+    service = {"Service": "db", "Port": 80, "Connect": {"Native": True}}
+    body = {"Node": "n", "Address": "10.9.9.9", "Service": service}
+    await cluster.call("far" if is_query else "c", "PUT", "/v1/catalog/register", body)
+    where = "dc2" if unknown == "remote query" else "dc1"
+    query = {"Name": "db", "Service": {"Service": "db", "Failover": {"Datacenters": ["dc2"]}}}
+    if unknown != "missing query":
+        await cluster.call("far" if where == "dc2" else "c", "POST", "/v1/query", query)
+    upstream = {"DestinationName": "db", "LocalBindPort": 9001, "Datacenter": where}
+    upstream["DestinationType"] = "prepared_query" if is_query else "service"
+    await register(cluster, "c", "web", Proxy={"Upstreams": [upstream]})
+    async with envoy_feed(cluster, reconnects=False) as feed:
+        before = feed.resources[ENDPOINTS]
+    assert any(b"10.9.9.9" in it.body for it in before.values()) == (unknown != "missing query")
+    cluster.crash("s0")
+    if unknown == "evicted":
+        copies = cluster.agents["c"]._http.context.last_known
+        for key in [it for it in copies._tokens[""].copies if "ServiceHealth" in repr(it)]:
+            copies.discard("", key)
+    async with envoy_feed(cluster, reconnects=True) as feed:
+        assert (feed.resources is None) == bool(unknown)
+        if unknown == "failover":
+            path = "/v1/query/db/execute?connect=true&last-known=allow"
+            assert await cluster.status("c", "GET", path) == 500
+        async with envoy_feed(cluster, reconnects=False) as new:
+            assert new.resources[LISTENER]
+        await cluster.start("s0")
+        await eventually(lambda: feed.resources, within=120)
+        assert feed.resources[ENDPOINTS] == before
 
 
 @simulated(1)

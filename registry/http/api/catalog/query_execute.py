@@ -9,7 +9,7 @@ from typing import Any, Final, TypeAlias, TypeVar
 import structlog
 from msgspec.structs import replace
 
-from lictor.registry.errors import MustWait, RegistryError
+from lictor.registry.errors import MustWait, RegistryError, Unavailable
 from lictor.registry.http.routing.options import fresh_enough
 from lictor.registry.http.routing.request import Request
 from lictor.registry.model.questions.base import Mode, Question
@@ -74,7 +74,10 @@ async def _finish(
         try:
             step = steps.send(value)
         except StopIteration as end:
-            return present(_marked(end.value, filtered=filtered))
+            found, is_outage = end.value, request.used_copy and request.used_copy()
+            if is_outage and found and found.failovers and not found.nodes:
+                raise Unavailable("the query cannot fail over while the servers are down") from None
+            return present(_marked(found, filtered=filtered))
 
 
 def _marked(found: Execution | None, *, filtered: bool) -> Execution | None:
