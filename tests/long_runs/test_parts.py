@@ -37,7 +37,8 @@ def test_every_soak_program_is_a_part_and_every_part_exists():
     listed = {it / "__main__.py" if it.is_dir() else it.with_suffix(".py") for it in modules}
     assert [path for path in listed if not path.exists()] == []
     programs = {path for path in TESTS.glob("soak/**/*.py") if '"__main__"' in path.read_text()}
-    assert programs - listed == {TESTS / "soak/beside.py"}  # `make beside`
+    # `make beside`, and a tool for developers
+    assert programs - listed == {TESTS / "soak/beside.py", TESTS / "soak/hosts/by_hand.py"}
     assert {name for part in ALL for name in part.needs.split()} <= REQUIREMENTS.keys()
 
 

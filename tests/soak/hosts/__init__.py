@@ -1,0 +1,1 @@
+"""The package and `lictor install`, on hosts that boot systemd."""

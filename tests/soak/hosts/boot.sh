@@ -1,0 +1,17 @@
+#!/bin/sh
+# Runs one host until it is switched off: boot.sh NAME DEBIAN_ROOT, in the host's folder.
+# The caller gives it its own namespaces for cgroups, mounts and processes.
+set -eu
+mount -t tmpfs tmpfs /run
+mount -t tmpfs tmpfs /sys/fs/cgroup # the kernel refuses to mount cgroup2 directly over itself
+mount -t cgroup2 cgroup2 /sys/fs/cgroup
+mount -t overlay overlay -o "lowerdir=$2,upperdir=disk,workdir=work" root
+
+REBOOT=133
+for _ in $(seq 100); do
+  code=0
+  systemd-nspawn --boot --directory=root --machine="$1" --network-bridge=hosts --console=read-only \
+    --register=no --keep-unit --settings=no --link-journal=no --resolv-conf=off --timezone=off || code=$?
+  [ $code = $REBOOT ] || exit $code
+  [ ! -e downtime ] || sleep "$(cat downtime)"
+done

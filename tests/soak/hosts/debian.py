@@ -1,0 +1,41 @@
+"""Root file systems of Debian without Python, made once by debootstrap and then cached."""
+
+import fcntl
+import hashlib
+import shutil
+import subprocess
+
+from support.processes import peers
+
+CACHE = peers() / "debian"
+SUITES = {11: "bullseye", 12: "bookworm", 13: "trixie"}
+PACKAGES = "systemd-sysv,dbus,libnss-resolve,ca-certificates,iproute2,procps,curl,sudo,perl"
+"""What a small server has. libnss-resolve brings systemd-resolved in each version."""
+
+
+def mirrors():
+    """Debian's mirror from this machine's apt settings. Without one, debootstrap has a default."""
+    command = ["apt-get", "indextargets", "--format", "$(REPO_URI)", "Label: Debian"]
+    return subprocess.check_output(command, text=True).split()[:1]
+
+
+def root_of(version):
+    """The folder with that version of Debian. Callers must not change it."""
+    suite = SUITES[version]
+    root = CACHE / f"{suite}-{hashlib.sha256(PACKAGES.encode()).hexdigest()[:8]}"
+    CACHE.mkdir(parents=True, exist_ok=True)
+    with root.with_suffix(".lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not root.exists():
+            draft = root.with_suffix(".draft")
+            if draft.exists():
+                shutil.rmtree(draft)
+            # In a mount namespace, an interrupted run leaves no /proc mounted in the draft.
+            command = ["unshare", "--mount", "debootstrap", "--variant=minbase"]
+            subprocess.run(
+                [*command, f"--include={PACKAGES}", suite, draft, *mirrors()], check=True
+            )
+            for package in draft.glob("var/cache/apt/archives/*.deb"):
+                package.unlink()
+            draft.rename(root)
+    return root
