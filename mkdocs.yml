@@ -40,6 +40,7 @@ nav:
       - tutorials/discovery.md
       - tutorials/mesh.md
       - tutorials/production.md
+      - tutorials/init.md
   - How-to guides:
       - Basics:
           - guides/concepts.md
@@ -49,6 +50,7 @@ nav:
           - guides/blocking-queries.md
           - guides/dns-forwarding.md
       - Run a cluster:
+          - guides/install.md
           - guides/production.md
           - guides/containers.md
           - guides/clusters.md

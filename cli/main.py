@@ -25,6 +25,7 @@ TASKS: Final[dict[str, dict[str, tuple[str, str]]]] = {
     "Get started": {
         "demo": ("demo", "Start a local demo cluster and give a tour of it"),
         "example": ("example", "Run an example HTTP service that registers itself"),
+        "install": ("install.command", "Make this host a member of a secured cluster"),
         "init": ("init.command", "Write the files of a secured cluster, and create its tokens"),
         "agent": ("agent.command", "Run a Lictor agent"),
         "validate": ("agent.validate", "Check configuration files without starting an agent"),

@@ -66,9 +66,11 @@ class Command(click.Command):
             "args": words
         }
         if self.http is not Http.NONE:
+            from lictor.cli.api.operator_access import default_flags
             from lictor.client.http.blocking import HTTPClient
 
             connection = {name: value for name, value in values.items() if name not in own}
+            connection |= default_flags(ctx.command_path.split()[1:], connection)
             ctx.params["agent"] = HTTPClient(settings_from(connection))
         return []
 

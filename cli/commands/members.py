@@ -107,6 +107,8 @@ def members(
         (one for one in everyone if pattern.search(one.state)),
         key=lambda one: (one.kind != "server", one.tags.get("segment", ""), one.name),
     )
+    if not (everyone or wan or filter) and segment == "_all":  # an agent always knows itself
+        echo("No member is visible. Give a token with node:read, as with -token-file.", err=True)
     if not chosen:
         raise Silent(code=NO_MATCH)
     if as_json:

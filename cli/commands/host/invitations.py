@@ -60,8 +60,9 @@ def invite(
     $ lictor host invite -name=db-1 > invitation
     $ lictor host invite -name-prefix=web- -ttl=2160h > invitation
 
-    On the new host:
+    On the new host, with systemd or without:
 
+    $ lictor install -enroll-file=invitation
     $ lictor agent -enroll-file=invitation -data-dir=/var/lib/lictor
     """
     limit_arguments(args, 0)

@@ -72,6 +72,7 @@ def agent_ca(agent: HTTPClient, args: tuple[str, ...], force: bool, timeout: flo
             _require_next_root(agent)
         rotate_hosts(retrying, "agent-ca", progress, force=force)
     echo("Give HTTPS clients the new CA file, which `lictor host ca` prints.")
+    echo("Run `lictor snapshot save` now: an older snapshot cannot bring the hosts back.")
 
 
 def _require_next_root(agent: HTTPClient) -> None:

@@ -221,6 +221,7 @@ SERVING = [
     "sync kubernetes -kubeconfig=BAD -node-port-sync-type=\x1b",
     "operator rotate management-token -env-file=BAD",
     "init BAD -server=\x1b",
+    "install -dry-run -new-cluster -enroll-file=BAD",
     "host adopt BAD",
     "migrate diff -consul-data-dir=BAD -data-dir=BAD",
     "migrate finish -consul-token-file=BAD -timeout=0s",

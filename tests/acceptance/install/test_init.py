@@ -14,7 +14,7 @@ from lictor.cli.commands.init.problems import Cause
 
 pytestmark = [pytest.mark.slow, pytest.mark.needs_iproute2, pytest.mark.needs_root]
 
-TUTORIAL = ROOT / "docs/tutorials/production.md"
+TUTORIAL = ROOT / "docs/tutorials/init.md"
 ADDRESSES = {"s1": "10.0.0.1", "s2": "10.0.0.2", "s3": "10.0.0.3", "app": "10.0.0.4"}
 CLEAN = "...\n... ok"
 

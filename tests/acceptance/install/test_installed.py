@@ -58,7 +58,7 @@ def test_init_and_the_demo_work(tmp_path, source, origin):
     call(pip, "install", requirement)
     source.rename(tmp_path / "gone")
 
-    ((_, on_one_machine),) = blocks(ROOT / "docs/tutorials/production.md", "sh")
+    ((_, on_one_machine),) = blocks(ROOT / "docs/tutorials/init.md", "sh")
     with hosts({}) as shell:
         shell.check(f"export PATH={shlex.quote(str(venv / 'bin'))}:$PATH")
         assert shell.check("python -c 'import lictor; print(lictor.__file__)'").startswith(

@@ -53,6 +53,21 @@ async def enroll(
         OSError: the data directory cannot be written.
     """
     invitation = read_invitation(file, runtime.disk)
+    return await redeem(
+        invitation, given, runtime, hostname=hostname, interfaces=interfaces, report=report
+    )
+
+
+async def redeem(
+    invitation: InvitationText,
+    given: Mapping[str, Any],
+    runtime: Runtime,
+    *,
+    hostname: str,
+    interfaces: Interfaces,
+    report: Callable[[str], None],
+) -> Credentials:
+    """:func:`enroll` with an invitation that has been read."""
     if given.get("acl", {}).get("tokens", {}).get("agent"):
         raise InvalidConfig(
             "Cannot enroll: acl.tokens.agent would override the token that the cluster issues. "

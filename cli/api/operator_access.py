@@ -1,0 +1,91 @@
+"""The management token that root's commands use on a host from ``lictor install``.
+
+Invariants
+    I1  It goes only to the local agent, over verified TLS: while that agent is down, any user
+        can listen on its ports.
+    I2  A flag or variable that names an agent or a credential turns it off, even an empty one.
+    I3  No command that runs a workload or contacts other hosts gets it.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+import msgspec
+
+from lictor.client.http.settings import PREFIXES, SWITCHES, VARIABLES
+from lictor.process.errors import Failure
+
+from .settings import FIELDS
+
+DIRECTORY: Final = "/etc/lictor-operator"
+AGENT_FILE: Final = "agent.json"
+MANAGEMENT_FILE: Final = "management.token"
+
+_COMMANDS: Final = frozenset(
+    {
+        *("acl", "apply", "audit", "catalog", "config", "debug", "dns", "doctor", "event", "exec"),
+        *("force-leave", "info", "intention", "join", "keyring", "kv", "leave", "lock", "maint"),
+        *("members", "migrate", "monitor", "operator", "plan", "reload", "rollout", "rtt"),
+        *("services", "snapshot", "watch"),
+        *(f"connect {it}" for it in ("ca", "edges", "expose", "stat", "tap", "top")),
+        "connect proxy-status",
+        *(f"host {it}" for it in ("ca", "invitations", "invite", "list", "remove", "withdraw")),
+    }
+)
+"""Those that get the token, with their subcommands (I3)."""
+
+_SCOPES: Final = frozenset({"datacenter", "stale", "namespace", "partition"})
+_OVERRIDING_VARIABLES: Final = (
+    *(
+        prefix + name
+        for field, name in (VARIABLES | SWITCHES).items()
+        if field not in _SCOPES
+        for prefix in PREFIXES
+    ),
+    *(f"{prefix}SERVER_ADDRS" for prefix in PREFIXES),  # the doctor would try those
+    "LICTOR_SERVICE_ID",  # a program under `lictor run`
+)
+
+
+class LocalAgent(msgspec.Struct, frozen=True):
+    """The content of :data:`AGENT_FILE`: the HTTPS API at 127.0.0.1."""
+
+    https_port: int
+    ca_file: str
+
+
+def default_flags(
+    command: Sequence[str],
+    flags: Mapping[str, object],
+    environment: Mapping[str, str] = os.environ,
+    directory: str = DIRECTORY,
+) -> dict[str, str]:
+    """The connection flags to add to the parsed ``flags`` of ``command``. Raises Failure."""
+    if (
+        _COMMANDS.isdisjoint((" ".join(command[:1]), " ".join(command[:2])))
+        or any(flags.get(name) is not None for name in FIELDS.keys() - _SCOPES)
+        or any(name in environment for name in _OVERRIDING_VARIABLES)
+    ):
+        return {}
+    agent_file, token_file = f"{directory}/{AGENT_FILE}", f"{directory}/{MANAGEMENT_FILE}"
+    if not (os.access(agent_file, os.R_OK) and os.access(token_file, os.R_OK)):
+        return {}
+    from pathlib import Path  # slow to load
+
+    status = Path(directory).stat()
+    if status.st_uid != os.geteuid():
+        return {}
+    if status.st_mode & 0o077:
+        raise Failure(f"Error: {directory} is open to other users; run `chmod 700` on it")
+    try:
+        agent = msgspec.json.decode(Path(agent_file).read_bytes(), type=LocalAgent)
+    except (OSError, ValueError) as error:
+        raise Failure(f"Error: {agent_file} is damaged; run `lictor install`: {error}") from error
+    return {
+        "http_addr": f"https://127.0.0.1:{agent.https_port}",
+        "ca_file": agent.ca_file,
+        "token_file": token_file,
+    }

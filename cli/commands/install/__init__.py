@@ -1,0 +1,1 @@
+"""``lictor install``: makes this host a member of a cluster, under systemd."""

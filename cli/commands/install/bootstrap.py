@@ -1,0 +1,110 @@
+"""Starts a cluster with ``lictor init``, and then makes its server a host like any enrolled one.
+
+Invariants
+    I1  Afterwards no file has a bootstrap setting or the server's first key. So this server
+        cannot start a second cluster, whatever becomes of its data.
+    I2  The inventory is removed last. While it exists, the same command continues.
+"""
+
+from __future__ import annotations
+
+from contextlib import closing
+from datetime import UTC, datetime
+from pathlib import Path
+from random import SystemRandom
+from time import monotonic  # noqa: TID251 - a command has no Runtime
+from typing import Final
+
+from msgspec.structs import replace
+
+from lictor.cli.commands.init.access import Access, retry
+from lictor.cli.commands.init.directory import Directory
+from lictor.cli.commands.init.finish import finish
+from lictor.cli.commands.init.inventory import Host, HostSpec, Inventory, new_inventory, with_hosts
+from lictor.cli.commands.init.plan import HOST_FILES, INVENTORY, plan
+from lictor.cli.commands.keyring import new_key
+from lictor.client.errors import AgentError
+from lictor.daemon.hosts.store import save
+from lictor.process.errors import error_prefix
+from lictor.process.terminal import echo
+from lictor.registry.hosts.credentials import FILE, Credentials, Enrollment, read_credentials
+from lictor.runtime.system import SystemDisk
+
+from . import system
+from .layout import AGENT_UNIT, CONFIG, INIT_DIRECTORY, MANAGEMENT_TOKEN, METRICS_TOKEN, USER
+
+FORMAT: Final = "/v1/lictor/operator/format"
+_FIRST_START: Final = CONFIG / "install_bootstrap.hcl"
+"""Is read after ``install.hcl``: this start has a folder from init, and does not enroll."""
+
+
+def create_secrets(server: HostSpec) -> None:
+    """Write or complete the directory of ``lictor init``. Raises OSError."""
+    directory, rng = Directory(INIT_DIRECTORY), SystemRandom()
+    inventory = directory.inventory() or with_hosts(
+        new_inventory(server.datacenter, gossip_key=new_key(), rng=rng), [server], rng
+    )
+    planned = plan(
+        inventory,
+        directory=directory.path,
+        read=directory.read,
+        named={server.name},
+        renew=False,
+        now=datetime.now(UTC),
+    )
+    directory.write(planned.files)
+
+
+def bootstrap(data_dir: Path, timeout: float) -> None:
+    """Start the cluster of that directory, and stop its agent. Raises Failure or OSError."""
+    directory = Directory(INIT_DIRECTORY)
+    inventory = directory.inventory()
+    assert inventory is not None
+    held = read_credentials(str(data_dir), Path.read_bytes)
+    if held is None or held.enrollment is None:
+        _first_start(directory, inventory, data_dir, timeout)
+        system.run("systemctl", "stop", AGENT_UNIT)
+        with system.as_owner_of(data_dir), closing(SystemDisk()) as disk:
+            held = read_credentials(str(data_dir), disk.read)
+            assert held is not None
+            save(disk, str(data_dir), as_enrolled(held, inventory.hosts[0]))
+    for path in (*(CONFIG / name for name in HOST_FILES), _FIRST_START):  # I1
+        system.remove(path)
+    if not any((CONFIG / "tls").glob("*")):
+        system.remove(CONFIG / "tls")
+    for path, token in (
+        (MANAGEMENT_TOKEN, inventory.management),
+        (METRICS_TOKEN, inventory.metrics),
+    ):
+        echo(f"Write {path}")
+        system.write(path, f"{token.secret}\n".encode(), 0o600)
+    system.remove(INIT_DIRECTORY / INVENTORY)  # I2
+    system.remove(INIT_DIRECTORY)
+
+
+def as_enrolled(held: Credentials, host: Host) -> Credentials:
+    """The credentials of an adopted ``host``, with all that it had only in its folder."""
+    tokens = {"agent": host.agent.secret, "dns": host.dns.secret} | held.grant.tokens
+    grant = replace(held.grant, tokens=tokens)
+    return replace(held, grant=grant, enrollment=Enrollment(address=host.address))
+
+
+def _first_start(
+    directory: Directory, inventory: Inventory, data_dir: Path, timeout: float
+) -> None:
+    host = inventory.hosts[0]
+    for name in HOST_FILES:
+        system.write(CONFIG / name, (directory.path / host.name / name).read_bytes(), 0o640, USER)
+    system.write(_FIRST_START, b'enroll_file = ""\n', 0o640, USER)
+    system.start(AGENT_UNIT)
+    secrets = [inventory.management.secret]
+    finish(directory, inventory, timeout=timeout, secrets=secrets, recreate=False, rotate=False)
+    server = Access(directory, inventory).client(host, inventory.management)
+
+    def complete(request_timeout: float) -> None:
+        if not (data_dir / FILE).exists():
+            raise AgentError("the agent has not stored its credentials")
+        server.request("PUT", FORMAT, body={"Hold": True}, timeout=request_timeout)
+
+    with error_prefix("Error completing the new cluster; run this command again"):
+        retry(complete, monotonic() + timeout)

@@ -1,0 +1,163 @@
+"""Surveys the host, and prints and applies the plan. Functions raise Failure."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import replace
+
+from lictor.process.errors import Failure
+from lictor.process.terminal import echo
+from lictor.registry.config import AgentConfig, InvalidConfig
+from lictor.registry.config.templates import InvalidAddress
+
+from . import bootstrap, changes, enrollment, layout, system
+from .facts import Facts, Request
+from .plan import notes, plan_install, plan_uninstall, resolver_obstacle
+from .preview import port_problems, preview
+from .readiness import await_member
+from .rules import Source, choose_source
+from .survey import installed_files, survey
+
+
+def install(request: Request, enroll_file: str, *, dry_run: bool, timeout: float) -> None:
+    """Make this host a running member. All checks come before the first change."""
+    with _exclusive_run():
+        facts = survey(request.folder)
+        if file := enroll_file or _configured_invitation(request, facts):
+            request = replace(request, invitation=enrollment.find_invitation(file, facts))
+        source = choose_source(request, facts)
+        config, warnings = preview(request, facts, source)
+        planned = plan_install(request, facts, source, config)
+        is_own = source is Source.EXISTING or facts.unfinished is not None
+        if not (is_own and facts.unit(layout.AGENT_UNIT).has_process):
+            _require_ports(config)
+        if source is Source.INVITATION:
+            echo(f"Enroll, and keep the credentials in {facts.data_dir}")
+            if not dry_run:
+                _enroll(request, facts, config)
+                facts = survey(request.folder)  # the servers have told the name and the role
+                config, warnings = preview(request, facts, Source.EXISTING)
+                planned = plan_install(request, facts, Source.EXISTING, config)
+        elif request.invitation:
+            echo("This host is a member already, so the invitation is not used.")
+        _carry_out(planned, dry_run=dry_run, timeout=timeout)
+        if source is Source.EXISTING:
+            echo(*(f"Warning: {each}" for each in warnings), err=True)
+        echo(*notes(facts, config, planned))
+        if not dry_run:
+            if source is Source.INVITATION and enroll_file not in {"", "-"}:
+                echo(f"Delete {enroll_file}: this host no longer needs it.")
+            _conclude(facts, source, config, timeout)
+
+
+def uninstall(*, dry_run: bool) -> None:
+    """Stop and remove the units."""
+    with _exclusive_run():
+        planned = plan_uninstall(installed_files())
+        _carry_out(planned, dry_run=dry_run, timeout=0.0)
+    if planned and not dry_run:
+        echo(
+            "The data, the configuration, the tokens and their users are kept.",
+            "`lictor install` starts this member again. To retire it, run `lictor host remove` "
+            "on another host.",
+        )
+
+
+@contextmanager
+def _exclusive_run() -> Iterator[None]:
+    """Exclude other runs, fix the umask, and turn errors into Failure."""
+    descriptor, umask = os.open(layout.UNITS, os.O_RDONLY | os.O_DIRECTORY), os.umask(0o022)
+    try:
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise Failure("Error: another `lictor install` runs on this host") from None
+        yield
+    except (InvalidConfig, InvalidAddress) as error:
+        raise Failure(f"Error: {error}") from error
+    except OSError as error:
+        reason = f"{error.filename}: {error.strerror}" if error.filename else str(error)
+        raise Failure(f"Error: {reason}") from error
+    finally:
+        os.umask(umask)
+        os.close(descriptor)
+
+
+def _configured_invitation(request: Request, facts: Facts) -> str:
+    file: str = facts.given.get("enroll_file", "")
+    is_needed = facts.credentials is None and not request.new_cluster
+    return file if is_needed and os.access(file, os.F_OK) else ""
+
+
+def _require_ports(config: AgentConfig) -> None:
+    if problems := port_problems(config, as_server=config.server):
+        raise Failure(
+            "Error: the agent cannot listen on these addresses:",
+            *problems,
+            f"Stop the program that `ss -lntup` names, or set others in a file in {layout.CONFIG}.",
+        )
+
+
+def _enroll(request: Request, facts: Facts, config: AgentConfig) -> None:
+    """A host that cannot be a server says so, and a server's invitation then stays unused."""
+    assert request.invitation is not None
+    problems = port_problems(config, as_server=True)
+    role = {"server": False} if problems else {}
+    try:
+        enrollment.enroll(request.invitation, {**request.settings, **role}, facts)
+    except InvalidConfig as error:
+        reason = ["This host cannot be a server:", *problems] if problems else []
+        raise Failure(f"Error: {error}", *reason) from error
+
+
+def _carry_out(planned: Sequence[changes.Change], *, dry_run: bool, timeout: float) -> None:
+    for change in planned:
+        echo(changes.describe(change))
+        if not dry_run:
+            _apply(change, timeout)
+    if not planned:
+        echo("Nothing to change.")
+    elif dry_run:
+        echo("This was a dry run: nothing was changed.")
+
+
+def _apply(change: changes.Change, timeout: float) -> None:
+    match change:
+        case changes.Run(words):
+            system.run(*words)
+        case changes.MakeDirectory(path, mode, owner, group):
+            system.make_directory(path, mode, owner, group)
+        case changes.Write(path, content, mode, group):
+            system.write(path, content, mode, group)
+        case changes.Remove(path):
+            system.remove(path)
+        case changes.MoveData(source, target):
+            system.move_tree(source, target)
+        case changes.Start(unit):
+            system.start(unit)
+        case changes.CreateSecrets(server):
+            bootstrap.create_secrets(server)
+        case changes.Bootstrap(data_dir):
+            bootstrap.bootstrap(data_dir, timeout)
+
+
+def _conclude(facts: Facts, source: Source, config: AgentConfig, timeout: float) -> None:
+    agent = f"The {'server' if config.server else 'client'} {config.node_name}"
+    has_cluster = source is Source.NEW_CLUSTER or facts.credentials is not None
+    if not has_cluster or (source is Source.INVITATION and config.bootstrap_expect):
+        echo(f"{agent} runs.")  # a leader may need servers that are installed after this one
+        if facts.is_from_init and not (facts.has_data or facts.folder_data):
+            echo("Once all agents run: `lictor init -finish`, and `lictor operator format hold`.")
+        return
+    await_member(config, resolves=not resolver_obstacle(facts, config), timeout=timeout)
+    echo(f"{agent} is ready.")
+    if source is Source.NEW_CLUSTER:
+        echo(
+            "",
+            f"Root's commands here use {layout.MANAGEMENT_TOKEN}. Keep a copy in a safe place.",
+            "To add a server, or without -server a client:",
+            "  lictor host invite -server | ssh HOST lictor install -enroll-file=-",
+        )

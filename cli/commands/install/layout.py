@@ -1,0 +1,37 @@
+"""The paths, users and units of an installed host."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Final
+
+from lictor.cli.api import operator_access
+
+USER: Final = "lictor"
+PROXY_USER: Final = "lictor-proxy"
+
+CONFIG: Final = Path("/etc/lictor")
+SETTINGS: Final = CONFIG / "install.hcl"
+RUN_CONFIG: Final = Path("/etc/lictor-run")
+DATA: Final = Path("/var/lib/lictor")
+SNAPSHOTS: Final = Path("/var/lib/lictor-snapshots")
+
+OPERATOR: Final = Path(operator_access.DIRECTORY)
+LOCAL_AGENT: Final = OPERATOR / operator_access.AGENT_FILE
+MANAGEMENT_TOKEN: Final = OPERATOR / operator_access.MANAGEMENT_FILE
+METRICS_TOKEN: Final = OPERATOR / "metrics.token"
+INIT_DIRECTORY: Final = OPERATOR / "init"
+"""Exists only until ``-new-cluster`` has finished."""
+
+UNITS: Final = Path("/etc/systemd/system")
+AGENT_UNIT: Final = "lictor.service"
+DNS_UNIT: Final = "lictor-dns.service"
+RESOLVED_UNIT: Final = "systemd-resolved.service"
+DROP_IN: Final = UNITS / f"{AGENT_UNIT}.d/install.conf"
+
+_HIDDEN: Final = ("/home", "/root", "/run/user", "/tmp", "/var/tmp")  # noqa: S108
+
+
+def is_hidden(path: Path) -> bool:
+    """Whether ``ProtectHome`` or ``PrivateTmp`` keeps ``path`` from the units."""
+    return any(map(path.is_relative_to, _HIDDEN))

@@ -1,0 +1,239 @@
+"""Decides the changes that install or uninstall a host. Sans-IO.
+
+Invariants
+    I1  A plan has only what the host lacks, so the same command completes an interrupted run.
+    I2  Only generated files are replaced or removed: no configuration, token or data.
+    I3  A running member is not restarted.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
+
+import msgspec
+
+from lictor.cli.api.operator_access import LocalAgent
+from lictor.cli.commands.init.inventory import LOOPBACK
+from lictor.process.errors import Failure
+from lictor.registry.config import AgentConfig, Listen
+from lictor.registry.config.addresses import is_any
+from lictor.registry.hosts.credentials import CA_FILE
+
+from . import layout, templates
+from .changes import (
+    Bootstrap,
+    Change,
+    CreateSecrets,
+    MakeDirectory,
+    MoveData,
+    Remove,
+    Run,
+    Start,
+    Write,
+)
+from .facts import Facts, Request
+from .layout import AGENT_UNIT, CONFIG, DATA, DNS_UNIT, SNAPSHOTS, UNITS, USER
+from .rules import Source, first_server
+
+
+def plan_install(
+    request: Request, facts: Facts, source: Source, config: AgentConfig
+) -> list[Change]:
+    """The changes, in order, for an agent with ``config``. Raises Failure."""
+    is_new = source is Source.NEW_CLUSTER
+    changes: list[Change] = [*_users(facts), *_private_directories(facts)]
+    if facts.unfinished is None and layout.INIT_DIRECTORY in facts.directories:
+        changes.append(Remove(layout.INIT_DIRECTORY))
+    if is_new:  # first, since it marks the other files as those of an unfinished run
+        changes.append(CreateSecrets(first_server(request, facts)))
+    changes += _configuration(facts)
+    if facts.folder_data:
+        changes.append(MoveData(facts.folder_data, facts.data_dir))
+    if text := missing_settings(request, facts, source, is_server=config.server):
+        changes.append(Write(layout.SETTINGS, text.encode(), 0o640, USER))
+    changes += _agent_directories(facts, config)
+    changes += _local_agent(facts, source, config)
+    units = list(_units(facts, config))
+    changes += units
+    if units or any(facts.unit(it).needs_reload for it in (AGENT_UNIT, DNS_UNIT)):
+        changes.append(_systemctl("daemon-reload"))
+    if is_new:
+        changes.append(Bootstrap(facts.data_dir))
+    changes += _activation(facts, AGENT_UNIT, restart=is_new)
+    if not resolver_obstacle(facts, config):
+        is_changed = any(isinstance(it, Write) and it.path.name == DNS_UNIT for it in units)
+        changes += _activation(facts, DNS_UNIT, restart=is_changed)
+    return changes
+
+
+def plan_uninstall(files: Mapping[Path, bytes]) -> list[Change]:
+    """The changes that stop and remove the generated units among ``files``."""
+    own = [path for path, content in sorted(files.items()) if templates.is_generated(content)]
+    changes: list[Change] = []
+    if names := [path.name for path in own if path.parent == UNITS]:
+        # Services deregister as they stop, so the agent goes last.
+        if others := [it.replace("@.", "@*.") for it in names if it != AGENT_UNIT]:
+            changes.append(_systemctl("stop", *others))
+        if AGENT_UNIT in names:
+            changes.append(_systemctl("stop", AGENT_UNIT))
+        changes.append(_systemctl("disable", *names))
+    if layout.LOCAL_AGENT in files:
+        changes.append(Remove(layout.LOCAL_AGENT))
+    if own:
+        changes += [*map(Remove, own), _systemctl("daemon-reload")]
+    return changes
+
+
+def missing_settings(request: Request, facts: Facts, source: Source, *, is_server: bool) -> str:
+    """The text of ``install.hcl``; empty if the host has that file, or needs none."""
+    if layout.SETTINGS in facts.files:
+        return ""
+    is_enrolled = source is not Source.EXISTING or facts.is_enrolled
+    values = {}
+    if is_enrolled or Path(facts.given.get("data_dir", "")) != facts.data_dir:
+        values["data_dir"] = str(facts.data_dir)
+    if "bind_addr" in request.settings:
+        values["bind_addr"] = request.settings["bind_addr"]
+    if is_enrolled and "enroll_file" not in facts.given:
+        values["enroll_file"] = str(facts.data_dir / "invitation")
+    is_ours = is_enrolled or facts.is_from_init
+    snapshots = is_server and is_ours and "snapshot_agent" not in facts.given
+    return templates.settings(values, snapshots=snapshots) if values else ""
+
+
+def resolver_obstacle(facts: Facts, config: AgentConfig) -> str:
+    """Why the host's resolver stays as it is; empty if it gets the agent's domain."""
+    if not config.listeners.dns:
+        return "the agent serves no DNS"
+    if not facts.unit(layout.RESOLVED_UNIT).is_active:
+        return "systemd-resolved does not run"
+    if facts.unit(DNS_UNIT).is_masked:
+        return f"{DNS_UNIT} is masked"
+    return "" if facts.has_iproute2 else "the program `ip` of iproute2 is missing"
+
+
+def notes(facts: Facts, config: AgentConfig, changes: Sequence[Change]) -> Iterator[str]:
+    """What the operator must know about the things that ``changes`` leave alone."""
+    for path, content in facts.folder_files.items():
+        if facts.files.get(path, content) != content:
+            yield f"Kept {path}, which differs from the folder's file."
+    for name in facts.shipped_units:
+        if _is_foreign(facts, UNITS / name):
+            yield f"Kept {UNITS / name}, which `lictor install` did not write."
+    if obstacle := resolver_obstacle(facts, config):
+        yield (
+            f"Programs do not resolve .{config.domain.strip('.')} names by themselves, because "
+            f"{obstacle}. See docs/guides/dns-forwarding.md."
+        )
+    written = (it.path for it in changes if isinstance(it, Write))
+    inputs = (CONFIG, UNITS / AGENT_UNIT, layout.DROP_IN)
+    is_affected = any(path.is_relative_to(it) for path in written for it in inputs)
+    if is_affected and Start(AGENT_UNIT) not in changes:  # I3
+        yield "The agent uses the new files after `systemctl restart lictor`."
+
+
+def local(listeners: Sequence[Listen]) -> Listen:
+    """Where this host reaches one of ``listeners``, preferably on loopback."""
+    found = [Listen(LOOPBACK, it.port) if it.port and is_any(it.host) else it for it in listeners]
+    return min(found, key=lambda it: it.host != LOOPBACK)
+
+
+def _users(facts: Facts) -> Iterator[Change]:
+    for name, home in ((USER, str(DATA)), (layout.PROXY_USER, "/nonexistent")):
+        if name not in facts.groups:
+            yield Run(("groupadd", "--system", name))
+        if name not in facts.users:
+            shell = "/usr/sbin/nologin"
+            yield Run(("useradd", "--system", "-g", name, "-d", home, "-s", shell, name))
+
+
+def _private_directories(facts: Facts) -> Iterator[Change]:
+    for path in (layout.OPERATOR, layout.RUN_CONFIG):
+        if (found := facts.directories.get(path)) is None:
+            yield MakeDirectory(path, 0o700)
+        elif found.owner != "root":
+            raise Failure(f"Error: {path} is for root's tokens, but belongs to {found.owner}")
+        elif found.mode & 0o077:
+            yield Run(("chmod", "700", str(path)))
+
+
+def _configuration(facts: Facts) -> Iterator[Change]:
+    if CONFIG not in facts.directories:
+        yield MakeDirectory(CONFIG, 0o2750, group=USER)
+    if paths := tuple(map(str, facts.unreadable)):
+        yield Run(("chgrp", USER, *paths))
+        yield Run(("chmod", "g+rX", *paths))
+    # Certificates go before the settings that name them.
+    for path in sorted(facts.folder_files, key=lambda it: (it.parent == CONFIG, it)):
+        if path not in facts.files:
+            yield Write(path, facts.folder_files[path], 0o640, USER)
+
+
+def _writable(facts: Facts, config: AgentConfig) -> list[Path]:
+    """The data directory, and a server's directory of snapshots."""
+    snapshots = Path(config.snapshot_agent.local_storage.path or SNAPSHOTS)
+    is_separate = config.server and not snapshots.is_relative_to(facts.data_dir)
+    return [facts.data_dir, snapshots] if is_separate else [facts.data_dir]
+
+
+def _agent_directories(facts: Facts, config: AgentConfig) -> Iterator[Change]:
+    for path in _writable(facts, config):
+        if not path.is_absolute() or layout.is_hidden(path):
+            raise Failure(f"Error: the unit cannot use {path}; configure a directory in /var/lib")
+        found = facts.directories.get(path)
+        chown = Run(("chown", "-R", f"{USER}:{USER}", f"{path}/"))
+        if path == facts.data_dir and facts.folder_data:
+            yield chown
+        elif found is None:
+            yield MakeDirectory(path, 0o700, USER, USER)
+        elif found.owner != USER:
+            others = [it for it in found.names - {"lost+found", "host"} if ".snap" not in it]
+            if others and path not in {DATA, SNAPSHOTS} and "node-id" not in others:
+                raise Failure(f"Error: {path} has other files; give the agent its own directory")
+            yield from (Run(("chmod", "700", str(path))), chown)
+
+
+def _local_agent(facts: Facts, source: Source, config: AgentConfig) -> Iterator[Change]:
+    """Root's commands can verify only a certificate that the cluster has issued."""
+    https, tls = config.listeners.https, config.tls
+    is_managed = source is not Source.EXISTING or facts.credentials or facts.is_from_init
+    is_issued = tls.https.cert_file == tls.internal_rpc.cert_file and not tls.https.verify_incoming
+    if is_managed and is_issued and https and local(https).host == LOOPBACK:
+        content = msgspec.json.encode(LocalAgent(local(https).port, str(facts.data_dir / CA_FILE)))
+        if facts.files.get(layout.LOCAL_AGENT) != content:
+            yield Write(layout.LOCAL_AGENT, content, 0o600)
+    elif layout.LOCAL_AGENT in facts.files:
+        yield Remove(layout.LOCAL_AGENT)
+
+
+def _units(facts: Facts, config: AgentConfig) -> Iterator[Change]:
+    desired = {
+        UNITS / name: templates.unit(text, facts.program)
+        for name, text in facts.shipped_units.items()
+    }
+    if not resolver_obstacle(facts, config):
+        domains = filter(None, (config.domain, config.alt_domain))
+        desired[UNITS / DNS_UNIT] = templates.dns_unit(local(config.listeners.dns), domains)
+    if extra := [path for path in _writable(facts, config) if path not in {DATA, SNAPSHOTS}]:
+        desired[layout.DROP_IN] = templates.drop_in(extra)
+    elif templates.is_generated(facts.files.get(layout.DROP_IN, b"")):
+        yield Remove(layout.DROP_IN)
+    for path, text in desired.items():
+        if facts.files.get(path) != text.encode() and not _is_foreign(facts, path):
+            yield Write(path, text.encode())
+
+
+def _is_foreign(facts: Facts, path: Path) -> bool:
+    return path in facts.files and not templates.is_generated(facts.files[path])
+
+
+def _activation(facts: Facts, name: str, *, restart: bool) -> Iterator[Change]:
+    if not facts.unit(name).is_enabled:
+        yield _systemctl("enable", name)
+    if restart or not facts.unit(name).is_active:
+        yield Start(name)
+
+
+def _systemctl(*words: str) -> Run:
+    return Run(("systemctl", *words))

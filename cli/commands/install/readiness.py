@@ -1,0 +1,51 @@
+"""Waits until a started agent works as a member of its cluster."""
+
+from __future__ import annotations
+
+from time import monotonic  # noqa: TID251 - a command has no Runtime
+
+from lictor.cli.commands.init.access import retry
+from lictor.client.errors import AgentError
+from lictor.client.http.blocking import HTTPClient
+from lictor.client.http.settings import ConnectionSettings
+from lictor.process.errors import Failure
+from lictor.registry.config import AgentConfig, Listen
+
+from . import system
+from .layout import AGENT_UNIT
+from .plan import local
+
+
+def await_member(config: AgentConfig, *, resolves: bool, timeout: float) -> None:
+    """Wait for a leader, a server's place in Raft and, if ``resolves``, a name. Raises Failure."""
+
+    def check(request_timeout: float) -> None:
+        if not system.unit_state(AGENT_UNIT).is_active:
+            raise system.unit_failure("Error: the agent has stopped", AGENT_UNIT)
+        if config.listeners.http:
+            _check_raft(config, request_timeout)
+        if resolves:
+            _check_name(f"consul.service.{config.domain}")
+
+    try:
+        retry(check, monotonic() + timeout)
+    except AgentError as error:
+        message = f"Error: the agent runs, but is not ready: {error}"
+        raise system.unit_failure(message, AGENT_UNIT) from error
+
+
+def _check_raft(config: AgentConfig, timeout: float) -> None:
+    agent = HTTPClient(ConnectionSettings(address=local(config.listeners.http).text))
+    if not agent.get("/v1/status/leader", timeout=timeout).decode(str):
+        raise AgentError("it has no leader; check that the servers run and their ports are open")
+    if config.server:
+        peers = agent.get("/v1/status/peers", timeout=timeout).decode(list[str])
+        if Listen(config.advertise_lan, config.ports.server).text not in peers:
+            raise AgentError("the leader has not added it; `lictor doctor` says why")
+
+
+def _check_name(name: str) -> None:
+    try:
+        system.run("resolvectl", "query", name)
+    except Failure as error:
+        raise AgentError(f"systemd-resolved answers: {' '.join(error.details)}") from error

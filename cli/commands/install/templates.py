@@ -1,0 +1,102 @@
+"""The text of the files that ``lictor install`` writes. Sans-IO."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Mapping
+from pathlib import Path
+from typing import Final
+
+from lictor.registry.config import Listen
+
+from .layout import RESOLVED_UNIT, SNAPSHOTS
+
+_MARK: Final = "# Written by `lictor install`"
+_HEADER: Final = f"{_MARK}, which replaces it. Make changes with `systemctl edit`.\n"
+_SHIPPED_PROGRAM: Final = "/usr/local/bin/lictor"
+_LINK: Final = "lictor-dns"
+
+
+def is_generated(unit: bytes) -> bool:
+    """Whether this module has made the file ``unit``."""
+    return unit.startswith(_MARK.encode())
+
+
+def unit(shipped: str, program: Path) -> str:
+    """A shipped unit, for the program of this host."""
+    return _HEADER + shipped.replace(_SHIPPED_PROGRAM, str(program))
+
+
+def drop_in(writable: Iterable[Path]) -> str:
+    """The directories that the agent may write besides its usual ones."""
+    quoted = (json.dumps(str(it).replace("%", "%%"), ensure_ascii=False) for it in writable)
+    return f"{_HEADER}[Service]\n" + "".join(f"ReadWritePaths={it}\n" for it in quoted)
+
+
+def dns_unit(server: Listen, domains: Iterable[str]) -> str:
+    """The unit that makes systemd-resolved send ``domains``, and nothing else, to ``server``."""
+    routes = " ".join(f"~{domain.strip('.')}" for domain in domains)
+    return f"""{_HEADER}\
+[Unit]
+Description=Lictor names in systemd-resolved
+After={RESOLVED_UNIT}
+PartOf={RESOLVED_UNIT}
+Before=lictor.service
+
+[Service]
+Type=oneshot
+RemainAfterExit=yes
+# resolved routes a domain to a link, not to a server, so the agent needs a link of its own.
+ExecStart=sh -c 'test -e /sys/class/net/{_LINK} || ip link add {_LINK} type dummy || \
+ip link add {_LINK} type bridge'
+# resolved ignores a link without a global address. No program takes this one for the host's.
+ExecStart=ip address replace 127.0.86.1/32 dev {_LINK} scope global
+ExecStart=ip link set {_LINK} multicast off up
+ExecStart=resolvectl domain {_LINK} {routes}
+ExecStart=resolvectl default-route {_LINK} no
+ExecStart=resolvectl dnssec {_LINK} no
+ExecStart=resolvectl dnsovertls {_LINK} no
+ExecStart=resolvectl dns {_LINK} {server.text}
+ExecStopPost=-ip link delete {_LINK}
+
+NoNewPrivileges=yes
+CapabilityBoundingSet=CAP_NET_ADMIN
+ProtectSystem=strict
+ProtectHome=yes
+PrivateDevices=yes
+ProtectControlGroups=yes
+ProtectKernelTunables=yes
+LockPersonality=yes
+RestrictAddressFamilies=AF_UNIX AF_NETLINK
+RestrictNamespaces=yes
+SystemCallArchitectures=native
+SystemCallFilter=@system-service
+
+[Install]
+WantedBy={RESOLVED_UNIT}
+"""
+
+
+def settings(values: Mapping[str, str], *, snapshots: bool) -> str:
+    """``install.hcl``."""
+    lines = ["# Edit this file freely: `lictor install` never writes it again."]
+    for name, value in values.items():
+        if name == "enroll_file":
+            lines += [
+                "",
+                "# It is normally absent, so an agent that has lost its data does not start.",
+            ]
+        lines.append(f"{name} = {json.dumps(value, ensure_ascii=False)}")
+    if snapshots:
+        lines.append(f"""
+# The leader saves these. Copy them to another place.
+snapshot_agent {{
+  snapshot {{
+    interval = "1h"
+    retain   = 24
+  }}
+  local_storage {{
+    path = "{SNAPSHOTS}"
+  }}
+}}""")
+    return "\n".join(lines) + "\n"
