@@ -35,7 +35,7 @@ def _run(args: tuple[str, ...], **values: Any) -> int:
         from lictor.daemon.config_files import ConfigFiles
         from lictor.daemon.host_env import load_on_host
         from lictor.daemon.hosts.defaults import HostDefaults
-        from lictor.daemon.preflight import check_settings, startup_warnings
+        from lictor.daemon.preflight import check_settings, snapshot_warnings, startup_warnings
         from lictor.registry.config import AgentConfig, Loaded
         from lictor.registry.errors import InvalidConfig
 
@@ -61,7 +61,8 @@ def _run(args: tuple[str, ...], **values: Any) -> int:
         )
         config = with_retried_joins(loaded.config)
         check_settings(config)
-        return Loaded(config, (*loaded.warnings, *startup_warnings(config)))
+        warnings = (*loaded.warnings, *startup_warnings(config), *snapshot_warnings(config))
+        return Loaded(config, warnings)
 
     def reread() -> AgentConfig:
         again = read()

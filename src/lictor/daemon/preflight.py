@@ -6,9 +6,11 @@ check is the function that the agent itself uses for that setting.
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator, Mapping
 from contextlib import closing
 from importlib.util import find_spec
+from pathlib import Path
 from typing import Any, Final
 
 from lictor.registry.agent.identity import configured_definitions, configured_identity
@@ -105,6 +107,18 @@ def host_warnings(config: AgentConfig) -> Iterator[str]:
     for name in ("grpc", "grpc_tls"):
         if getattr(config.listeners, name) and not has_envoy_extra():
             yield f"xDS is not served on ports.{name}: {NO_ENVOY_EXTRA}"
+
+
+def snapshot_warnings(config: AgentConfig) -> Iterator[str]:
+    """Why this process could not save scheduled snapshots, which it tries only as the leader."""
+    if config.server and config.snapshot_agent.local_storage.path:
+        path = Path(config.snapshot_agent.local_storage.path).absolute()
+        existing = next(each for each in (path, *path.parents) if os.access(each, os.F_OK))
+        if not os.access(existing, os.W_OK | os.X_OK):
+            yield (
+                f"scheduled snapshots will fail: {path} is not writable. Under systemd, run "
+                "`lictor install`, or add it to ReadWritePaths."
+            )
 
 
 def _ca_warnings(provider: str, given: Mapping[str, Any]) -> Iterator[str]:

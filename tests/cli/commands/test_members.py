@@ -53,6 +53,12 @@ def test_a_client_agent_has_no_wan_members(lictor, agent):
     assert (outcome.code, outcome.stdout, outcome.stderr) == (2, "", "")
 
 
+def test_an_empty_list_names_the_missing_permission(lictor, agent):
+    agent.answers["GET /v1/agent/members"] = b"[]"
+    outcome = lictor("members")
+    assert (outcome.code, outcome.stdout, "node:read" in outcome.stderr) == (2, "", True)
+
+
 def test_info_is_sorted(lictor, agent):
     agent.answers["GET /v1/agent/self"] = {
         "Stats": {"raft": {"term": "2"}, "agent": {"z": "1", "a": "2"}}

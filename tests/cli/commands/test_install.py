@@ -1,0 +1,214 @@
+"""The decisions of ``lictor install``. No test here applies a plan: see ``tests/soak/hosts``."""
+
+import os
+import socket
+from dataclasses import replace
+from pathlib import Path
+from types import SimpleNamespace
+
+import msgspec
+import pytest
+
+from lictor.cli.commands.init.inventory import HostSpec
+from lictor.cli.commands.install import changes, command, layout
+from lictor.cli.commands.install.facts import Entry, Facts, Request, Unit
+from lictor.cli.commands.install.layout import AGENT_UNIT, CONFIG, DATA, DNS_UNIT, SETTINGS, UNITS
+from lictor.cli.commands.install.plan import plan_install, plan_uninstall
+from lictor.cli.commands.install.preview import port_problems, preview
+from lictor.cli.commands.install.program import obstacle
+from lictor.cli.commands.install.rules import choose_source, first_server
+from lictor.cli.commands.install.survey import shipped_units
+from lictor.process.errors import Failure
+from lictor.registry.config import AgentConfig, InterfaceAddress, Listen, Listeners
+from lictor.registry.hosts.credentials import Credentials, Enrollment
+from lictor.registry.hosts.invitation_text import InvitationText
+from lictor.registry.hosts.messages import Grant, Placement
+
+RUNNING = Unit(is_active=True, is_enabled=True, has_process=True)
+BARE = Facts(
+    hostname="S1.example.com",
+    addresses=[InterfaceAddress("lo", "127.0.0.1"), InterfaceAddress("eth0", "10.0.0.1")],
+    program=Path("/usr/bin/lictor"),
+    shipped_units=shipped_units(),
+    units={layout.RESOLVED_UNIT: RUNNING},
+)
+NEW = Request(new_cluster=True)
+INVITED = Request(invitation=InvitationText(id="1", secret="hush", servers=(), root_keys=(b"ca",)))
+FOLDER = Request(folder=Path("/srv/s1"))
+SERVER = HostSpec("s1", "10.0.0.1", "dc1", is_server=True)
+
+
+def plan(request, facts):
+    source = choose_source(request, facts)
+    return plan_install(request, facts, source, preview(request, facts, source).config)
+
+
+def written(planned):
+    return {it.path: it.content for it in planned if isinstance(it, changes.Write)}
+
+
+def installed(**credentials):
+    """The host after the plan for a new cluster."""
+    planned = plan(NEW, BARE)
+    made = (it for it in planned if isinstance(it, changes.MakeDirectory))
+    place = Placement(name="s1", datacenter="dc1", primary_datacenter="dc1", server=True)
+    grant = Grant(placement=place, generation=1, issued_at=0, roots=(), signing_key_id="")
+    held = Credentials(
+        key="",
+        key_root_id="",
+        grant=grant,
+        enrollment=Enrollment(address="10.0.0.1"),
+        known_roots=(b"ca",),
+        adopted_key_id="first",
+    )
+    return replace(
+        BARE,
+        users={"lictor", "lictor-proxy"},
+        groups={"lictor", "lictor-proxy"},
+        units=dict.fromkeys((layout.RESOLVED_UNIT, AGENT_UNIT, DNS_UNIT), RUNNING),
+        directories={it.path: Entry(it.owner, it.mode) for it in made},
+        files=written(planned),
+        given={"enroll_file": "absent"},
+        has_data=True,
+        credentials=msgspec.structs.replace(held, **credentials),
+    )
+
+
+def test_the_first_server_is_secured_and_keeps_no_bootstrap_setting():
+    config = preview(NEW, BARE, choose_source(NEW, BARE)).config
+    assert (config.node_name, config.bind_addr, config.server) == ("s1", "10.0.0.1", True)
+    assert (config.acl.default_policy, config.api_compatibility) == ("deny", "1.22")
+    assert config.snapshot_agent.local_storage.path == str(layout.SNAPSHOTS)
+    assert (config.bootstrap, config.bootstrap_expect) == (False, 0)
+    assert config.enroll_file
+
+
+def test_the_units_name_this_hosts_program():
+    files = written(plan(NEW, BARE))
+    for name in shipped_units():
+        assert b"/usr/bin/lictor " in files[UNITS / name]
+        assert b"/usr/local/bin" not in files[UNITS / name]
+
+
+@pytest.mark.parametrize("request_", [NEW, INVITED, Request()])
+def test_a_repeated_command_changes_nothing(request_):
+    assert plan(request_, installed()) == []
+
+
+def test_a_new_version_replaces_units_but_restarts_nothing():
+    planned = plan(Request(), replace(installed(), shipped_units={AGENT_UNIT: "[Unit]"}))
+    assert list(written(planned)) == [UNITS / AGENT_UNIT]
+    assert planned[1:] == [changes.Run(("systemctl", "daemon-reload"))]
+
+
+@pytest.mark.parametrize("request_", [NEW, Request()])
+def test_an_interrupted_new_cluster_continues(request_):
+    assert changes.Bootstrap(DATA) in plan(request_, replace(installed(), unfinished=SERVER))
+
+
+def test_a_host_that_has_lost_its_data_can_only_enroll():
+    facts = replace(installed(), has_data=False, credentials=None, units={})
+    for request in (NEW, Request()):
+        with pytest.raises(Failure, match="host invite"):
+            plan(request, facts)
+    assert plan(INVITED, facts)[-1] == changes.Start(AGENT_UNIT)
+
+
+@pytest.mark.parametrize(
+    ("request_", "credentials", "cause"),
+    [
+        (NEW, {"adopted_key_id": ""}, "data of"),
+        (INVITED, {"known_roots": (b"other",)}, "data of"),
+        (FOLDER, {}, "data of"),
+        (INVITED, {"is_removed": True}, "removed"),
+    ],
+)
+def test_a_member_does_not_become_another_host(request_, credentials, cause):
+    with pytest.raises(Failure, match=cause):
+        plan(request_, installed(**credentials))
+
+
+@pytest.mark.parametrize(
+    ("request_", "facts", "cause"),
+    [
+        *((it, {"has_data": True}, "data of") for it in (NEW, INVITED, FOLDER)),
+        (Request(), {}, "no configuration"),
+        (INVITED, {"unfinished": SERVER}, "-new-cluster"),
+        (INVITED, {"given": {"bootstrap_expect": 1}}, "bootstrap"),
+        (NEW, {"given": {"retry_join": ["a"]}}, "retry_join"),
+        (NEW, {"given": {"acl": {"enabled": False}}}, "acl.enabled"),
+        (NEW, {"files": {CONFIG / "agent.hcl": b""}}, "agent.hcl"),
+        (NEW, {"files": {UNITS / AGENT_UNIT: b"[Unit]"}}, "did not write"),
+        (NEW, {"hostname": "a b"}, "-node"),
+        (NEW, {"data_dir": Path("/home/me/data")}, "/home/me/data"),
+        (replace(NEW, settings={"bind_addr": "10.0.0.2"}), {}, "10.0.0.1"),
+        (Request(), {"has_data": True, "folder_data": CONFIG / "data"}, "both"),
+    ],
+)
+def test_an_unfit_host_is_refused(request_, facts, cause):
+    with pytest.raises(Failure, match=cause):
+        plan(request_, replace(BARE, **facts))
+
+
+def test_several_addresses_need_a_choice():
+    facts = replace(BARE, addresses=[*BARE.addresses, InterfaceAddress("docker0", "172.17.0.1")])
+    with pytest.raises(Failure, match=r"(?s)-bind=10\.0\.0\.1.*-bind=172\.17\.0\.1"):
+        plan(NEW, facts)
+    assert first_server(replace(NEW, settings={"bind_addr": "10.0.0.1"}), facts) == SERVER
+
+
+def test_another_data_directory_becomes_writable_unless_it_is_shared():
+    facts = replace(installed(), data_dir=Path("/srv/lictor"))
+    assert b'ReadWritePaths="/srv/lictor"' in written(plan(Request(), facts))[layout.DROP_IN]
+    shared = {facts.data_dir: Entry("root", 0o755, frozenset({"www"}))}
+    with pytest.raises(Failure, match="other files"):
+        plan(Request(), replace(facts, directories=shared))
+
+
+def test_the_resolver_is_set_up_only_where_resolved_runs():
+    assert changes.Start(DNS_UNIT) in plan(NEW, BARE)
+    assert DNS_UNIT not in str(plan(NEW, replace(BARE, units={})))
+
+
+def test_uninstall_removes_only_generated_files():
+    files = installed().files
+    planned = plan_uninstall(files | {UNITS / "lictor-backup.service": b"[Unit]"})
+    assert {it.path for it in planned if isinstance(it, changes.Remove)} == files.keys() - {
+        SETTINGS
+    }
+    assert "backup" not in str(planned)
+    assert plan_uninstall({}) == []
+
+
+@pytest.mark.parametrize(
+    ("folder", "mode", "uid", "is_usable"),
+    [
+        ("/opt/x", 0o755, 0, True),
+        ("/root/x", 0o755, 0, False),
+        ("/opt/x", 0o750, 0, False),
+        ("/opt/x", 0o777, 0, False),
+        ("/opt/x", 0o755, 1000, False),
+    ],
+)
+def test_the_program_must_be_public_and_roots(folder, mode, uid, is_usable):
+    def status(path):
+        is_folder = path == Path(folder)
+        return SimpleNamespace(st_mode=mode if is_folder else 0o755, st_uid=uid, st_gid=0)
+
+    assert (obstacle(Path(folder, "bin/lictor"), status) == "") == is_usable
+
+
+def test_a_taken_server_port_matters_only_to_a_server():
+    with socket.create_server(("127.0.0.1", 0)) as other:
+        off, taken = Listen("127.0.0.1", -1), Listen(*other.getsockname())
+        config = AgentConfig(listeners=Listeners(rpc=taken, serf_lan=off, serf_wan=off))
+        assert port_problems(config, as_server=False) == []
+        assert taken.text in port_problems(config, as_server=True)[0]
+
+
+@pytest.mark.parametrize(("uid", "cause"), [(1000, "root"), (0, "systemd")])
+def test_it_needs_root_and_systemd(lictor, monkeypatch, tmp_path, uid, cause):
+    monkeypatch.setattr(os, "geteuid", lambda: uid)
+    monkeypatch.setattr(command, "SYSTEMD_RUNTIME", tmp_path / "absent")
+    outcome = lictor("install", "-new-cluster", "-dry-run")
+    assert (outcome.code, outcome.stdout, cause in outcome.stderr) == (1, "", True)
