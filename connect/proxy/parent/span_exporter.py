@@ -11,6 +11,7 @@ import asyncio
 import ssl
 from collections import deque
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from importlib.util import find_spec
 from typing import Final
 
@@ -31,7 +32,10 @@ RETRYABLE: Final = frozenset({429, 502, 503, 504})
 FLUSH_TIMEOUT: Final = 2.0
 """Seconds that a stopping proxy gives its last spans."""
 MAX_RESPONSE: Final = 16 * 1024
-NEEDS_EXTRA: Final = "Tracing has no effect until you install lictor[tracing] and restart the proxy"
+NEEDS_EXTRA: Final = (
+    "Tracing has no effect until you run pip install '.[tracing]' in Lictor's source folder,"
+    " and restart the proxy"
+)
 
 log = structlog.get_logger("proxy")
 
@@ -125,7 +129,16 @@ class SpanExporter:
         """Let :meth:`run` export what is left, for at most :data:`FLUSH_TIMEOUT`."""
         self._is_stopping = True
         self._is_due.set()
-        await self._clock.wait(self._is_idle, until=self._clock.now() + FLUSH_TIMEOUT)
+        if self._is_idle.is_set():
+            return
+        try:
+            with suppress(Exception):  # the export has the same error, and logs it
+                for module in (f"{__package__}.otlp", "aiohttp"):  # seconds, on a busy host
+                    await preload(module)
+            await self._clock.wait(self._is_idle, until=self._clock.now() + FLUSH_TIMEOUT)
+        finally:
+            if not self._is_idle.is_set():
+                log.warning("the last spans were not exported in time")
 
     async def _export(self, batch: list[Span]) -> None:
         await preload(f"{__package__}.otlp")

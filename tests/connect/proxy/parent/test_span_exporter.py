@@ -124,6 +124,15 @@ async def test_a_stopping_proxy_waits_briefly_for_its_last_spans(world, *, respo
 
 
 @in_world()
+async def test_a_slow_import_does_not_use_up_the_time_of_the_last_spans(world, *, monkeypatch):
+    monkeypatch.setattr(span_exporter, "preload", lambda _: asyncio.sleep(FLUSH_TIMEOUT + 1))
+    scene = Scene(world, ACCEPTED)
+    scene.add(1)
+    await scene.exporter.flush()
+    assert len(scene.batches) == 1
+
+
+@in_world()
 async def test_an_error_in_the_library_does_not_end_the_proxy(world, *, monkeypatch):
     monkeypatch.delattr(otlp, "Resource")
     scene = Scene(world, ACCEPTED)
