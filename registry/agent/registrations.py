@@ -160,18 +160,20 @@ class Registrations:
         if not requested.port and port not in ports:  # at most once for each port of the range
             taken = {each.record.port for name, each in services.items() if name != own}
             taken.update(other for name, other in reserved.items() if name != own)
-            port = reserved.get(own) or self._advertised_port(definition.name, ports, taken)
+            port = reserved.get(own) or self._advertised_port(definition, ports, taken)
         return sidecar_of(
             definition, taken=taken, current=0 if port in taken else port, ports=ports
         )
 
-    def _advertised_port(self, service: str, ports: range, taken: set[int]) -> int:
+    def _advertised_port(self, service: ServiceDefinition, ports: range, taken: set[int]) -> int:
         """A free port that the catalog has for a sidecar of ``service``, else one that it lacks.
 
         During an outage, callers cannot learn of any other. It is 0 if there is neither.
         """
-        listed = {each.port: each.proxy.destination_service_name for each in self._departed()}
-        own = (port for port, name in listed.items() if name == service and port in ports)
+        meta = (service.meta or {}).items()  # two versions must not swap their traffic
+        departed = sorted(self._departed(), key=lambda it: not meta <= (it.meta or {}).items())
+        listed = {each.port: each.proxy.destination_service_name for each in departed}
+        own = (port for port, name in listed.items() if name == service.name and port in ports)
         unlisted = (port for port in ports if port not in listed)
         return next((port for port in chain(own, unlisted) if port not in taken), 0)
 

@@ -1,6 +1,7 @@
 """A proxy that starts during an outage gets what its agent last knew for its token."""
 
 import asyncio
+import json
 from contextlib import asynccontextmanager
 
 import pytest
@@ -190,6 +191,29 @@ async def test_a_new_instance_gets_the_port_and_the_leaf_of_the_old_one(cluster)
     ports = [await register(cluster, "c", name, "2") for name in ("new", "web", "db")]
     assert ports == [21002, 21001, 21000]
     assert (await snapshot(cluster, token, proxy="web2-sidecar-proxy")).leaf == before.leaf
+
+
+@simulated()
+async def test_two_versions_that_restart_together_do_not_swap_their_ports(cluster):
+    async def start(version, number):
+        body = {
+            "ID": f"{version}-{number}",
+            "Name": "api",
+            "Port": 80,
+            "Meta": {"version": version},
+        }
+        body = json.dumps(body | {"Connect": {"SidecarService": {}}}).encode()
+        await cluster.call("c", "PUT", "/v1/agent/service/register", body, token=ROOT)
+        path = f"/v1/agent/service/{version}-{number}-sidecar-proxy"
+        return (await cluster.get("c", path, token=ROOT))["Port"]
+
+    await form(cluster)
+    before = {version: await start(version, 1) for version in ("v1", "v2")}
+    await asyncio.sleep(5)
+    cluster.crash("s0")
+    for version in before:
+        await cluster.call("c", "PUT", f"/v1/agent/service/deregister/{version}-1", token=ROOT)
+    assert {version: await start(version, 2) for version in ("v2", "v1")} == before
 
 
 @simulated()
