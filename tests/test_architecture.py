@@ -84,6 +84,7 @@ ALLOWED_CALLS = {
     "src/lictor/daemon/grpc_relay.py": SOCKETS,
     "src/lictor/daemon/logs/syslog.py": SOCKETS,
     "src/lictor/process/systemd.py": SOCKETS,
+    "src/lictor/run/systemd.py": SOCKETS,
     # the machine's own addresses
     "src/lictor/daemon/host_env.py": ROUTES,
     "src/lictor/daemon/hosts/defaults.py": ROUTES,

@@ -2,6 +2,7 @@
 
 import asyncio
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 from support.mesh.agent import LoopClock
@@ -9,6 +10,7 @@ from support.scenarios import in_world
 
 from lictor.client.errors import Unreachable
 from lictor.connect.proxycfg.snapshot import Address, Cluster, Endpoint, Upstream
+from lictor.run.environment import _Program
 from lictor.run.health import Health, Result
 from lictor.run.options import RunFailed
 from lictor.run.sidecars import EnvoySidecar
@@ -118,3 +120,12 @@ async def test_the_wait_for_envoy_names_the_flag_that_may_be_wrong(monkeypatch):
     monkeypatch.setattr("lictor.run.sidecars.is_listening", lambda _: False)
     definition = SimpleNamespace(public=Address("h", 1), upstreams={})
     assert "-grpc-addr" in await EnvoySidecar(None, None, None, definition, set())._listeners()
+
+
+@pytest.mark.parametrize(
+    ("first_start", "flag", "limit"), [(1, None, 60), (100, None, 300), (100, 5, 5)]
+)
+async def test_the_time_for_a_restart_grows_with_the_first_start(first_start, flag, limit):
+    instance = SimpleNamespace(start_duration=first_start, restart=AsyncMock(return_value=True))
+    assert await _Program(instance, {}, flag).try_restart({})
+    instance.restart.assert_awaited_once_with({}, timeout=limit)

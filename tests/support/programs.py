@@ -21,6 +21,10 @@ PATH: Final = os.pathsep.join(
 CHROMIUM: Final = shutil.which("chromium") or shutil.which("chromium-browser")
 AXE: Final = processes.REPOSITORY / "tests/registry/ui/node_modules/axe-core/axe.min.js"
 FAKETIME: Final = next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"), None)
+POSTGRESQL: Final = next(
+    (each.parent for each in Path("/usr/lib/postgresql").glob("*/bin/postgres")), None
+)
+"""The folder of its programs."""
 
 
 def find(name: str) -> str | None:

@@ -95,6 +95,7 @@ REQUIREMENTS = {
     "haproxy": fetched("haproxy", "haproxy"),
     "nginx": fetched("nginx", "nginx"),
     "redis": fetched("redis-server", "redis-server"),
+    "postgresql": Requirement(lambda: programs.POSTGRESQL, "install postgresql"),
     "gunicorn": Requirement(lambda: find_spec("gunicorn"), "run .venv/bin/pip install -e '.[dev]'"),
     "uwsgi": Requirement(
         Path(sys.executable).with_name("uwsgi").exists,

@@ -23,17 +23,21 @@ from lictor.cli.commands.connect.proxy import (
 from lictor.cli.console.flags import BOOL, DURATION, PAIR, TEXT, UINT, Flag, Kind, parse
 from lictor.cli.console.platforms import require_linux
 from lictor.client.http.blocking import HTTPClient
+from lictor.connect.proxycfg.spec import UpstreamSpec
 from lictor.connect.sidecar import launch
 from lictor.process.errors import Failure
+from lictor.process.terminal import echo
 from lictor.run.credentials import SECRET_VARIABLES
 from lictor.run.definition import program_address, sidecar_of, upstreams_of
 from lictor.run.options import NOT_EXECUTABLE, NOT_FOUND, DataPlane, RunPlan
+from lictor.run.ports import address_variable, upstreams_without_port
 
 from .flags import keys_flags, keys_plan, login_flags, login_plan
 
+AUTO: Final = "auto"
 MAX_PORT: Final = 65535
 MIN_CHECK_INTERVAL: Final = 0.1
-CHECK: Final = re.compile(r"tcp|none|/[!-~]*")
+CHECK: Final = re.compile(r"tcp|none|grpc(:[!-~]+)?|/[!-~]*")
 ENVOY_FLAGS: Final = ("envoy_binary", "grpc_addr", "grpc_ca_file", "grpc_ca_path")
 SIDECAR_FLAGS: Final[dict[str, tuple[DataPlane, ...]]] = {
     **dict.fromkeys(ENVOY_FLAGS, ("envoy",)),
@@ -54,6 +58,10 @@ def _run(agent: HTTPClient, args: tuple[str, ...], **values: Any) -> None:
     finish, and stops the program. It exits with the program's status.
 
     $ lictor run -name=web -port=8080 -check=/health -upstream=db:5432 -- ./web
+
+    It can choose the ports, and then passes them as PORT and DB_ADDR:
+
+    $ lictor run -name=web -port=auto -upstream=db -- ./web
 
     Without -port the program is a job, which calls others and cannot be called:
 
@@ -82,18 +90,23 @@ def _run(agent: HTTPClient, args: tuple[str, ...], **values: Any) -> None:
 def plan_of(args: tuple[str, ...], values: Mapping[str, Any]) -> RunPlan:
     """The options for the program ``args`` and the flag ``values``. Raises Failure."""
     check_arguments((), values)
+    values = {**values, "port": _last_port(values["port"])}
     service = _service(values)
     data_plane = _data_plane(service, values)
     if data_plane:
         _add_sidecar(service, values)
+    _check_chosen_ports(service, values, has_program=bool(args))
+    _check_probe(service, values)
     _check_ports(service, values, has_program=bool(args))
     _check_times(values)
     if args:
         _find_program(args[0])
     return RunPlan(
         service=service,
+        is_port_auto=values["port"] == AUTO,
         command=tuple(map(os.fsencode, args)),
         check=values["check"] or "tcp",
+        check_command=values["check_command"],
         check_interval=values["check_interval"],
         data_plane=data_plane,
         proxy=plan_for("", values),
@@ -109,10 +122,18 @@ def plan_of(args: tuple[str, ...], values: Mapping[str, Any]) -> RunPlan:
     )
 
 
+def _last_port(ports: tuple[int | str, ...]) -> int | str:
+    if len(set(ports)) > 1:
+        echo(f"Warning: an instance has one port, so only -port={ports[-1]} counts", err=True)
+    return ports[-1] if ports else 0
+
+
 def _service(values: Mapping[str, Any]) -> dict[str, Any]:
     service = _read_definition(values["definition"]) if values["definition"] else {}
     given = {"Name": values["name"], "Port": values["port"], "Address": values["address"]}
     service |= {key: value for key, value in given.items() if value}
+    if values["port"] == AUTO:
+        del service["Port"]
     service["Tags"] = [*service.get("Tags", ()), *values["tag"]]
     service["Meta"] = service.get("Meta", {}) | dict(values["meta"])
     if not service.get("Name"):
@@ -168,16 +189,39 @@ def _add_sidecar(service: dict[str, Any], values: Mapping[str, Any]) -> None:
     )
 
 
+def _check_chosen_ports(
+    service: dict[str, Any], values: Mapping[str, Any], *, has_program: bool
+) -> None:
+    is_auto, upstreams = values["port"] == AUTO, upstreams_without_port(service)
+    if (is_auto or upstreams) and not has_program:
+        raise Failure("Error: -port=auto and an upstream without a port need a program after --")
+    if is_auto and (own := program_address(service)):
+        raise Failure(f"Error: -port=auto conflicts with {own}, the address in the definition")
+    variables = [address_variable(each.get("DestinationName", "")) for each in upstreams]
+    for each in variables:
+        if variables.count(each) > 1:
+            raise Failure(f"Error: two upstreams would set {each}; give one of them a port")
+
+
+def _check_probe(service: dict[str, Any], values: Mapping[str, Any]) -> None:
+    check, own = values["check"] or "", program_address(service)
+    if check and values["check_command"]:
+        raise Failure("Error: -check and -check-command exclude each other")
+    if check.startswith("grpc") and own and own.path:
+        raise Failure("Error: -check=grpc needs a port; use -check-command for a Unix socket")
+
+
 def _check_ports(service: dict[str, Any], values: Mapping[str, Any], *, has_program: bool) -> None:
     sidecar = service.get("Connect", {}).get("SidecarService", {})
     own, upstreams = program_address(service), upstreams_of(sidecar.get("Proxy", {}))
     for port in (sidecar.get("Port", 0), *(each.port for each in (own, *upstreams) if each)):
         if not 0 <= port <= MAX_PORT:
             raise Failure(f"Error: {port} is not a port; ports go up to {MAX_PORT}")
-    if own is not None:
-        if own in upstreams:
+    checks = (values["check"], values["check_command"], service.get("Check"), service.get("Checks"))
+    if own is not None or values["port"] == AUTO:
+        if own is not None and own in upstreams:
             raise Failure(f"Error: the program and the upstream {upstreams[own]} both use {own}")
-    elif values["check"] or service.get("Check") or service.get("Checks") or sidecar.get("Port"):
+    elif any(checks) or sidecar.get("Port"):
         raise Failure("Error: a job has no checks and no sidecar port; add -port for a service")
     elif not has_program and not upstreams:
         raise Failure("Error: there is nothing to run; give a program after --, -port or -upstream")
@@ -218,9 +262,23 @@ def _flag(variable: str) -> str:
     return "-" + variable.replace("_", "-")
 
 
+def _port(text: str) -> int | str:
+    try:
+        return AUTO if text == AUTO else UINT.read(text)
+    except ValueError:
+        raise ValueError("expected a port number, or auto") from None
+
+
+def _upstream(text: str) -> UpstreamSpec:
+    upstream = UPSTREAM.read(re.sub(f":{AUTO}$", ":0", text) if ":" in text else f"{text}:0")
+    if not upstream.name:
+        raise ValueError("expected NAME, NAME:PORT or NAME:HOST:PORT")
+    return upstream
+
+
 def _check(text: str) -> str:
     if not CHECK.fullmatch(text):
-        raise ValueError("expected tcp, none, or an HTTP path such as /health")
+        raise ValueError("expected tcp, grpc, grpc:SERVICE, none, or an HTTP path such as /health")
     return text
 
 
@@ -234,7 +292,12 @@ def _signal(text: str) -> int:
 def _service_flags() -> list[Flag]:
     return [
         Flag("-name", TEXT, "The name of the service.", default=""),
-        Flag("-port", UINT, "The port on which the program listens.", default=0),
+        Flag(
+            "-port",
+            Kind("port", _port),
+            "The port on which the program listens. With auto, it gets a free one in PORT.",
+            multiple=True,
+        ),
         Flag(
             "-address",
             TEXT,
@@ -245,7 +308,17 @@ def _service_flags() -> list[Flag]:
         Flag("-tag", TEXT, "A tag of the instance. May be repeated.", multiple=True),
         Flag("-meta", PAIR, "Metadata, as key=value. May be repeated.", multiple=True),
         Flag("-definition", TEXT, "A file that defines the service; flags add to it.", default=""),
-        Flag("-check", Kind("value", _check), "An HTTP path to check, none, or by default tcp."),
+        Flag(
+            "-check",
+            Kind("value", _check),
+            "An HTTP path to check, grpc, grpc:SERVICE, none, or by default tcp.",
+        ),
+        Flag(
+            "-check-command",
+            TEXT,
+            "A shell command to run as the check; it passes with status 0.",
+            default="",
+        ),
         Flag("-check-interval", DURATION, "The time between checks that pass.", default=5.0),
     ]
 
@@ -257,8 +330,9 @@ def _sidecar_flags() -> list[Flag]:
         Flag("-node-proxy", BOOL, "Join the mesh through this host's node proxy."),
         Flag(
             "-upstream",
-            UPSTREAM,
-            "A service to call, as name:port or name:host:port. Implies -mesh. May be repeated.",
+            Kind("value", _upstream),
+            "A service to call, as name, name:port or name:host:port. Without a port, the program"
+            " gets the address in NAME_ADDR. Implies -mesh. May be repeated.",
             multiple=True,
         ),
         Flag(
@@ -294,7 +368,13 @@ def _program_flags() -> list[Flag]:
         ),
         Flag("-drain-timeout", DURATION, "The time for inbound connections to end.", default=5.0),
         Flag("-stop-signal", Kind("name", _signal), "What stops the program; by default TERM."),
-        Flag("-stop-timeout", DURATION, "The time from -stop-signal to SIGKILL.", default=10.0),
+        Flag(
+            "-stop-timeout",
+            DURATION,
+            "The time from -stop-signal to SIGKILL. It starts again if the program's children or"
+            " connections can be ended first.",
+            default=10.0,
+        ),
     ]
 
 

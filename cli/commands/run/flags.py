@@ -4,21 +4,19 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import Any
 
 from lictor.cli.console.flags import BOOL, DURATION, PAIR, TEXT, Flag, Kind
 from lictor.process.errors import Failure
-from lictor.run.options import KeysPlan, LoginPlan
-
-RESTART_TIMEOUT: Final = 60.0
+from lictor.run.options import RESTART_TIMEOUT, KeysPlan, LoginPlan
 
 
 def keys_plan(values: Mapping[str, Any], service: str, *, has_program: bool) -> KeysPlan | None:
     """The options of ``-env-prefix``, if it is given. Raises Failure."""
     prefixes, timeout = tuple(values["env_prefix"]), values["env_restart_timeout"]
-    if timeout <= 0:
+    if timeout is not None and timeout <= 0:
         raise Failure("Error: -env-restart-timeout must be positive")
-    if timeout != RESTART_TIMEOUT and not values["env_restart"]:
+    if timeout not in {None, RESTART_TIMEOUT} and not values["env_restart"]:
         raise Failure("Error: -env-restart-timeout needs -env-restart")
     if not prefixes:
         if values["env_allow"] or values["env_restart"]:
@@ -77,8 +75,8 @@ def keys_flags() -> list[Flag]:
         Flag(
             "-env-restart-timeout",
             DURATION,
-            "The time for a restarted program to pass its check.",
-            default=RESTART_TIMEOUT,
+            "The time for a restarted program to pass its check. By default it is three times"
+            " what the first start took, and at least 1m.",
         ),
     ]
 

@@ -149,6 +149,10 @@ class Subprocess:
         if not gone:
             raise Failure(f"Error killing child pid {pid}: some of its processes cannot be killed")
 
+    def parents(self) -> dict[int, int]:
+        """The parent of each running process of the tree, by pid. Needs Linux."""
+        return self._supervision.parents()
+
     def is_running(self) -> bool:
         """Whether the child or any process of its tree is left."""
         return self._process.poll() is None or self._supervision.is_running()

@@ -55,6 +55,8 @@ class Definition:
             self.sidecar["Meta"][OWN_PROXY] = data_plane
         self.program = program_address(own)
         """Where the program listens; ``None`` for a job."""
+        self.variables = {"LICTOR_SERVICE_ID": self.id}
+        """What the program learns of its instance."""
 
     def body(self) -> dict[str, Any] | None:
         """What to register. A job has only its proxy, and outside the mesh nothing."""
@@ -94,9 +96,15 @@ def sidecar_of(service: dict[str, Any]) -> dict[str, Any]:
     return sidecar
 
 
+def proxy_of(service: Mapping[str, Any]) -> Mapping[str, Any]:
+    """The ``Proxy`` of the sidecar in ``service``; empty if there is none."""
+    proxy: Mapping[str, Any] = service.get("Connect", {}).get("SidecarService", {}).get("Proxy", {})
+    return proxy
+
+
 def program_address(service: Mapping[str, Any]) -> Address | None:
     """Where the program of ``service`` listens, if it does."""
-    proxy = service.get("Connect", {}).get("SidecarService", {}).get("Proxy", {})
+    proxy = proxy_of(service)
     named = (each.get("Port") for each in service.get("Ports", ()) if each.get("Default"))
     port = proxy.get("LocalServicePort") or service.get("Port") or next(named, 0)
     if path := proxy.get("LocalServiceSocketPath") or (not port and service.get("SocketPath")):

@@ -15,13 +15,17 @@ from lictor.runtime.interfaces import Clock
 from .agent import AgentLink
 from .instance import Instance
 from .keys import read_variables
-from .options import KeysPlan, RunFailed
+from .options import RESTART_TIMEOUT, KeysPlan, RunFailed
 from .rolling_restart import RollingRestart
 from .variables import Variables
 from .waiting import Deadline
 
 KEEP_INTERVAL: Final = 60.0
 """Seconds between two reads of the keys, without which the agent would drop its copy."""
+START_MARGIN: Final = 3
+"""By default a restart may take this many times as long as the first start."""
+MAX_RESTART_TIMEOUT: Final = 3600.0
+"""Limits that default, because the first start may have waited through an outage."""
 
 log = structlog.get_logger("run")
 
@@ -98,7 +102,9 @@ class Environment:
 class _Program:
     """An instance that goes back to its last variables if it is unhealthy with new ones."""
 
-    def __init__(self, instance: Instance, variables: Mapping[str, str], timeout: float) -> None:
+    def __init__(
+        self, instance: Instance, variables: Mapping[str, str], timeout: float | None
+    ) -> None:
         self._instance = instance
         self._variables = variables
         self._timeout = timeout
@@ -108,16 +114,21 @@ class _Program:
 
     async def try_restart(self, variables: Mapping[str, str]) -> bool:
         instance = self._instance
+        expected = min(START_MARGIN * instance.start_duration, MAX_RESTART_TIMEOUT)
+        timeout = self._timeout or max(expected, RESTART_TIMEOUT)
         try:
-            if await instance.restart(variables, timeout=self._timeout):
+            if await instance.restart(variables, timeout=timeout):
                 self._variables = variables
                 return True
-            problem = "" if self._is_finished_job() else "the program did not become healthy"
+            if instance.is_running:
+                problem = f"the program was not healthy within -env-restart-timeout, {timeout:g}s"
+            else:
+                problem = "" if self._is_finished_job() else "the program exited"
         except RunFailed as error:
             problem = str(error)
         if problem:
             log.error("went back to the previous variables", error=problem)
-            await instance.restart(self._variables, timeout=self._timeout)
+            await instance.restart(self._variables, timeout=timeout)
         if not instance.is_running:
             instance.ended.set()
         return False

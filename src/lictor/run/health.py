@@ -15,6 +15,8 @@ import structlog
 from lictor.client.errors import AgentError
 from lictor.client.http.messages import Message, request_head
 from lictor.connect.proxycfg.snapshot import Address
+from lictor.runtime.escaping import escape
+from lictor.runtime.imports import preload
 from lictor.runtime.interfaces import Clock, Network, Runtime
 from lictor.runtime.os_text import os_reason
 
@@ -26,6 +28,8 @@ REFRESH_INTERVAL: Final = 10.0
 """Seconds between reports of an unchanged result."""
 QUIET_TIME: Final = 5.0
 """Seconds for which a starting program may fail its check without a log line."""
+MAX_EXCERPT: Final = 256
+"""Bytes of a failing response that the output of the check shows."""
 
 log = structlog.get_logger("run")
 
@@ -42,25 +46,45 @@ class Result(NamedTuple):
         return self.status != "critical"
 
 
+def excerpt(data: bytes) -> str:
+    """``data`` as the end of a check's output: one line after a colon, or nothing."""
+    text = escape(" ".join(data.decode(errors="replace").split()))
+    return text and f": {text}"
+
+
 async def probe(runtime: Runtime, address: Address, check: str) -> Result:
-    """Check the program at ``address``. ``check`` is ``tcp``, ``none`` or an HTTP path."""
+    """Check the program at ``address``. ``check`` is the value of ``-check``."""
     if check == "none":
         return Result("passing", "The program is not checked")
+    if check.startswith("grpc"):
+        return await _probe_grpc(runtime, address, check.partition(":")[2])
     what = f"TCP {address}" if check == "tcp" else f"GET {address}{check}"
     try:
         async with runtime.clock.timeout(PROBE_TIMEOUT):
-            status = await _exchange(runtime.network, address, check)
+            status, body = await _exchange(runtime.network, address, check)
     except TimeoutError:
         return Result("critical", f"{what}: no response in {PROBE_TIMEOUT:g}s")
     except OSError as error:
         return Result("critical", f"{what}: {os_reason(error)}")
     if status is None:
         return Result("passing", f"{what}: connected")
+    if status < HTTPStatus.BAD_REQUEST:
+        return Result("passing", f"{what}: {status}")
     failing = "warning" if status == HTTPStatus.TOO_MANY_REQUESTS else "critical"
-    return Result("passing" if status < HTTPStatus.BAD_REQUEST else failing, f"{what}: {status}")
+    return Result(failing, f"{what}: {status}{excerpt(body)}")
 
 
-async def _exchange(network: Network, address: Address, check: str) -> int | None:
+async def _probe_grpc(runtime: Runtime, address: Address, service: str) -> Result:
+    await preload("lictor.registry.agent.checks.http2")
+    from lictor.registry.agent.checks.http2 import probe_grpc
+    from lictor.registry.model.definitions import CheckRules
+
+    rules = CheckRules(grpc=f"{address}/{service}" if service else str(address))
+    result = await probe_grpc(runtime.network, runtime.clock, rules)
+    return Result(result.status, result.output)
+
+
+async def _exchange(network: Network, address: Address, check: str) -> tuple[int | None, bytes]:
     reader = asyncio.StreamReader()
     new = partial(asyncio.StreamReaderProtocol, reader)
     if address.path:
@@ -71,14 +95,16 @@ async def _exchange(network: Network, address: Address, check: str) -> int | Non
         )
     with closing(writer), closing(Message()) as response:
         if check == "tcp":
-            return None
+            return None, b""
         host = "localhost" if address.path else str(address)
         headers = {"Host": host, "User-Agent": "lictor-run", "Connection": "close"}
         writer.write(request_head("GET", check, headers))
+        start = b""
         while not response.complete:
             response.feed(await reader.read(65536))
+            start += response.body[: MAX_EXCERPT - len(start)]
             response.body.clear()
-        return response.status
+        return response.status, start
 
 
 class Health:

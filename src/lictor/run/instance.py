@@ -17,18 +17,25 @@ from lictor.runtime.interfaces import Runtime
 from lictor.runtime.tasks import cancel_and_wait
 
 from .agent import AgentLink
+from .command_check import probe_command
 from .credentials import agent_variables
 from .definition import Definition
 from .health import Health, Result, probe
-from .options import RunPlan
+from .options import RunFailed, RunPlan
 from .processes import Child, inherited_descriptors
-from .sockets import connection_count, exposed_hosts, is_listening
+from .sidecars import Sidecar
+from .sockets import connection_count, exposed_hosts, is_listening, listening_hosts
+from .stopping import ADVICE, ProgramStop
+from .systemd import as_main_process
+from .waiting import Deadline
 
 POLL_INTERVAL: Final = 0.1
 PROBE_TIME: Final = 1.0
 """Seconds that a restart waits for the result of the second check."""
 WITHDRAW_TIMEOUT: Final = 5.0
 """Seconds for the catalog to show that the instance is leaving."""
+CLOSE_TIMEOUT: Final = 20.0
+"""Seconds for a node proxy to notice that a sidecar is suspended, and to drain it."""
 
 log = structlog.get_logger("run")
 
@@ -45,6 +52,7 @@ class Instance:
         owned: set[int],
         *,
         kept: KeptRegistration | None,
+        sidecar: Sidecar | None,
     ) -> None:
         self._agent = agent
         self._runtime = runtime
@@ -52,6 +60,11 @@ class Instance:
         self._plan = plan
         self._owned = owned
         self._kept = kept
+        self._sidecar = sidecar
+        self._variables: dict[str, str] = {}
+        self._started_at = 0.0
+        self.start_duration = 0.0
+        """Seconds that the first program to pass its check needed for that; 0 until then."""
         self._probing: asyncio.Task[None] | None = None
         self._stopping: asyncio.Task[None] | None = None
         self._is_restarting = False
@@ -67,11 +80,13 @@ class Instance:
     def start(self, variables: Mapping[str, str]) -> None:
         """Start the program with ``variables`` added to our environment. Raises RunFailed."""
         plan, self._stopping = self._plan, None
+        access = agent_variables(self._agent.address.settings) if plan.pass_token else {}
+        self._variables = {**variables, **access, **self.definition.variables}
+        self._started_at = self._clock.now()
         if plan.command:
-            access = agent_variables(self._agent.address.settings) if plan.pass_token else {}
             self.program = Child(
-                [os.fsdecode(word) for word in plan.command],
-                {**variables, **access, "LICTOR_SERVICE_ID": self.definition.id},
+                as_main_process([os.fsdecode(word) for word in plan.command]),
+                self._variables,
                 self._owned,
                 grace=plan.stop_timeout,
                 is_program=True,
@@ -96,8 +111,12 @@ class Instance:
         self._is_restarting = True
         try:
             await self.stop()
+            if self._sidecar is not None:
+                await self._sidecar.resume(Deadline(self._clock, self._plan.start_timeout))
             self.start(variables)
             return await self.becomes_healthy(timeout=timeout)
+        except AgentError as error:
+            raise RunFailed(f"the sidecar did not start again: {error}") from error
         finally:
             self._is_restarting = False
 
@@ -115,6 +134,18 @@ class Instance:
                 return True
             await clock.sleep(POLL_INTERVAL)
         return False
+
+    async def wait_until_discoverable(self) -> None:
+        """Return once the program is healthy and callers can find it; for a job, at once."""
+
+        async def obstacle() -> str:
+            await self.health.serving.wait()
+            is_ready = not await self._is_missing() and self.health.serving.is_set()
+            return "" if is_ready else "the catalog to list the instance as healthy"
+
+        if self.definition.program is not None:
+            await self.health.serving.wait()
+            await Deadline(self._clock, 0).wait(obstacle)
 
     @property
     def is_running(self) -> bool:
@@ -141,7 +172,26 @@ class Instance:
         finally:
             await cancel_and_wait(*steps)
             if self.program is not None:
-                await self.program.stop(self._plan.stop_signal)
+                number, timeout = self._plan.stop_signal, self._plan.stop_timeout
+                stop = ProgramStop(self.program, self._clock, number=number, timeout=timeout)
+                await stop.run(self._close_connections)
+
+    async def _close_connections(self) -> bool:
+        """Stop the sidecar if the program may be waiting for its clients; return whether it did."""
+        own, clock = self.definition, self._clock
+        ports = [each.port for each in (own.public, own.program) if each and each.port]
+        if self._sidecar is None or own.public is None or not any(map(connection_count, ports)):
+            return False
+        log.warning("closing the connections of a program that did not stop", fix=ADVICE)
+        try:
+            await self._sidecar.suspend()
+        except AgentError as error:
+            log.warning("connections not closed", error=str(error))
+            return False
+        until = clock.now() + CLOSE_TIMEOUT
+        while clock.now() < until and (is_listening(own.public) or connection_count(ports[0])):
+            await clock.sleep(POLL_INTERVAL)
+        return True
 
     async def _drain(self) -> None:
         """Callers close their idle connections to an instance that has left; the rest is work."""
@@ -167,25 +217,61 @@ class Instance:
     def _can_serve(self) -> bool:
         return self.is_running or not self._plan.command
 
+    @property
+    def _health_path(self) -> str:
+        own = self.definition
+        return f"/v1/health/{'connect' if own.proxy_id else 'service'}/{own.name}"
+
     async def _is_in_discovery(self) -> bool:
         own = self.definition
-        path = f"/v1/health/{'connect' if own.proxy_id else 'service'}/{own.name}"
         try:
-            rows = await self._agent.get(path, {"passing": ""})
+            rows = await self._agent.get(self._health_path, {"passing": ""})
         except AgentError as error:
             return error.is_transient
         return any(row["Service"]["ID"] in {own.id, own.proxy_id} for row in rows)
 
+    async def _is_missing(self) -> bool:
+        """Whether callers are known not to find the instance. An outage or ACLs can hide that."""
+        own = self.definition
+        try:
+            response = await self._agent.request("GET", self._health_path)
+        except AgentError as error:
+            log.warning("cannot confirm that the instance is in discovery", error=str(error))
+            return False
+        for row in response.value():
+            if row["Service"]["ID"] in {own.id, own.proxy_id}:
+                return any(each["Status"] == "critical" for each in row["Checks"])
+        return not (response.is_filtered or response.is_hidden)
+
+    async def _probe(self) -> Result:
+        own, plan = self.definition, self._plan
+        assert own.program is not None
+        if plan.check_command:
+            return await probe_command(
+                self._clock, plan.check_command, self._variables, self._owned
+            )
+        result = await probe(self._runtime, own.program, plan.check)
+        if result.gets_traffic or own.program.path:
+            return result
+        hosts = listening_hosts(own.program.port)
+        if hosts and is_listening(own.program):  # it binds, so not before the program has
+            return result
+        if not own.proxy_id and own.address in hosts:
+            return await probe(self._runtime, replace(own.program, host=own.address), plan.check)
+        if hosts:
+            found = replace(own.program, host=hosts[0])
+            return Result(result.status, f"{result.output}; the port is open on {found}")
+        hint = "; the program must listen on $PORT" if plan.is_port_auto else ""
+        return Result(result.status, result.output + hint)
+
     async def _check(self) -> Result:
-        own, check = self.definition, self._plan.check
+        own = self.definition
         assert own.program is not None
         if own.public and not is_listening(own.public):
             return Result("critical", f"The sidecar does not listen on {own.public}")
-        result = await probe(self._runtime, own.program, check)
-        if not result.gets_traffic and not own.proxy_id and own.address:
-            advertised = replace(own.program, host=own.address)
-            if not is_listening(own.program) and own.address in exposed_hosts(advertised.port):
-                return await probe(self._runtime, advertised, check)
+        result = await self._probe()
+        if result.gets_traffic and not self.start_duration:
+            self.start_duration = self._clock.now() - self._started_at
         if result.gets_traffic and own.proxy_id and not self._has_checked_exposure:
             self._has_checked_exposure = is_listening(own.program)
             if hosts := exposed_hosts(own.program.port):

@@ -12,7 +12,7 @@ import os
 import signal
 import sys
 from collections.abc import Coroutine
-from contextlib import AsyncExitStack, aclosing
+from contextlib import AsyncExitStack, aclosing, closing
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -36,7 +36,9 @@ from .instance import Instance
 from .options import RunFailed, RunPlan
 from .processes import adopt_orphans, exit_as, reap_orphans, receive_terminal_signals
 from .registration import define, register_again, registered, wait_for_agent
-from .sidecars import SIDECARS, Sidecar
+from .sidecars import SIDECARS
+from .sockets import Reservations
+from .systemd import Notifications
 from .waiting import Deadline
 
 if TYPE_CHECKING:
@@ -69,6 +71,7 @@ class Run:
         self._stack = AsyncExitStack()
         self._owned: set[int] = set()
         self._instance: Instance | None = None
+        self._systemd: Notifications | None = None
         self._ending = asyncio.Event()
         self._error: BaseException | None = None
         self._signal = 0
@@ -82,8 +85,13 @@ class Run:
         if has_terminal():
             receive_terminal_signals(self._on_signal)
         async with self._stack:
+            if os.environ.get("NOTIFY_SOCKET"):
+                self._systemd = Notifications(self._runtime.clock)
+                self._stack.callback(self._systemd.close)
             serving = self._essential(self._serve())
             await self._ending.wait()
+            if self._systemd is not None and self._signal:
+                self._systemd.stopping()
             await cancel_and_wait(serving)
         if self._error is not None:
             raise self._error
@@ -100,20 +108,27 @@ class Run:
         self._background(self._watch_network())
         login = await self._log_in(deadline)
         agent = await stack.enter_async_context(aclosing(AgentLink(self._address, self._runtime)))
-        await wait_for_agent(agent, deadline)
-        definition = await define(agent, plan, self._runtime.rng)
+        others = await wait_for_agent(agent, deadline)
+        ports = stack.enter_context(closing(Reservations()))
+        definition = await define(agent, plan, self._runtime.rng, ports, others)
+        others.clear()  # they would stay in memory for the whole run
+        definition.variables |= self._systemd.variables if self._systemd else {}
         environment = await self._check_keys(agent, definition.id, deadline)
-        kept = await stack.enter_async_context(registered(agent, clock, plan, definition, deadline))
+        kept = await stack.enter_async_context(
+            registered(agent, clock, plan, definition, deadline, ports=ports)
+        )
         if login is not None:
             self._background(login.keep_renewed(lambda: register_again(agent, kept)))
+        kind = SIDECARS.get(plan.data_plane)
+        sidecar = kind(agent, self._runtime, plan, definition, self._owned) if kind else None
         instance = self._instance = Instance(
-            agent, self._runtime, plan, definition, self._owned, kept=kept
+            agent, self._runtime, plan, definition, self._owned, kept=kept, sidecar=sidecar
         )
         if definition.program is not None:
             self._background(instance.health.run_reports())
-        if plan.data_plane:
-            sidecar = SIDECARS[plan.data_plane](agent, self._runtime, plan, definition, self._owned)
-            self._start_sidecar(sidecar)
+        if sidecar is not None:
+            sidecar.start(self._on_task_end)
+            stack.push_async_callback(sidecar.stop)
             await sidecar.wait_until_ready(deadline)
             log.info("sidecar ready")
         stack.push_async_callback(instance.stop)
@@ -122,7 +137,14 @@ class Run:
             self._background(environment.keep_at_agent())
         if environment is not None and environment.restarts:
             self._background(environment.follow(instance))
+        if self._systemd is not None:
+            self._background(self._report_ready(instance, self._systemd))
         await instance.ended.wait()
+
+    async def _report_ready(self, instance: Instance, systemd: Notifications) -> None:
+        await instance.wait_until_discoverable()
+        systemd.ready()
+        await self._ending.wait()
 
     async def _log_in(self, deadline: Deadline) -> Login | None:
         if self._plan.login is None:
@@ -145,15 +167,6 @@ class Run:
         await environment.check(deadline)
         return environment
 
-    def _start_sidecar(self, sidecar: Sidecar) -> None:
-        stopping = asyncio.Event()
-        running = self._essential(sidecar.run(stopping))
-
-        @self._stack.push_async_callback
-        async def drain() -> None:
-            stopping.set()
-            await asyncio.wait([running])
-
     async def _watch_network(self) -> None:
         await wait_for_network_loss(self._runtime.clock, self._address.host)
         raise RunFailed("the network of this container is gone")
@@ -164,15 +177,14 @@ class Run:
 
     def _essential(self, work: Coroutine[object, None, None]) -> asyncio.Task[None]:
         """A task whose end, or error, is that of the run."""
-
-        def ended(task: asyncio.Task[None]) -> None:
-            error = None if task.cancelled() else task.exception()
-            self._error = self._error or error
-            self._ending.set()
-
         task = asyncio.ensure_future(work)
-        task.add_done_callback(ended)
+        task.add_done_callback(self._on_task_end)
         return task
+
+    def _on_task_end(self, task: asyncio.Task[None]) -> None:
+        error = None if task.cancelled() else task.exception()
+        self._error = self._error or error
+        self._ending.set()
 
     def _on_signal(self, number: int, from_terminal: bool = False) -> None:  # noqa: FBT001, FBT002
         instance = self._instance

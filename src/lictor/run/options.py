@@ -11,6 +11,8 @@ from lictor.connect.sidecar.options import Plan
 NOT_EXECUTABLE: Final = 126
 NOT_FOUND: Final = 127
 """Exit codes. Source: POSIX, the shell."""
+RESTART_TIMEOUT: Final = 60.0
+"""The shortest default of ``-env-restart-timeout``, in seconds."""
 
 DataPlane: TypeAlias = Literal["", "builtin", "envoy", "node-proxy"]
 
@@ -30,7 +32,8 @@ class KeysPlan(msgspec.Struct, frozen=True, kw_only=True):
     """Each ends with a slash."""
     allowed: tuple[str, ...]
     restart: bool
-    timeout: float
+    timeout: float | None
+    """``None`` derives it from the duration of the first start."""
 
 
 class LoginPlan(msgspec.Struct, frozen=True, kw_only=True):
@@ -46,10 +49,13 @@ class RunPlan(msgspec.Struct, frozen=True, kw_only=True):
 
     service: dict[str, Any]
     """The service definition as the API takes it, from the file and the flags."""
+    is_port_auto: bool
     command: tuple[bytes, ...]
     """Empty if something else starts the program. Arguments need not be UTF-8."""
     check: str
-    """``tcp``, ``none``, or the path of an HTTP check."""
+    """``tcp``, ``none``, ``grpc[:SERVICE]``, or the path of an HTTP check."""
+    check_command: str
+    """If set, it replaces ``check``."""
     check_interval: float
     data_plane: DataPlane
     """Empty outside the mesh."""

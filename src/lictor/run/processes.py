@@ -30,6 +30,7 @@ SI_KERNEL: Final = 0x80
 """Source: sigaction(2)."""
 FROM_TERMINAL: Final = frozenset({signal.SIGINT, signal.SIGQUIT, signal.SIGWINCH})
 """A terminal sends these to the program too, which decides what they mean."""
+SHELLS: Final = frozenset({"sh", "ash", "bash", "busybox", "dash", "ksh", "ksh93", "mksh", "zsh"})
 
 log = structlog.get_logger("run")
 
@@ -80,24 +81,53 @@ class Child:
         """Signal the process alone: a server stops its own workers in the right order."""
         self._process.send(number)
 
-    async def stop(self, number: int = signal.SIGTERM) -> None:
-        """Signal it, kill it after the grace period, and end the processes that it leaves."""
-        has_succeeded = self.exited.done() and self.exited.result() == 0
-        if has_succeeded and await asyncio.to_thread(self._process.is_running):
-            log.warning("ending what the program has left; a server must stay in the foreground")
-        self.send(number)
+    async def tree(self) -> dict[int, int]:
+        """It and all that it started, if they still run: the parent of each, by pid."""
+        return await asyncio.to_thread(self._process.parents)
+
+    async def stop(self) -> None:
+        """Send SIGTERM, kill it after the grace period, and end the processes that it leaves."""
+        self.send(signal.SIGTERM)
         await asyncio.wait([self.exited], timeout=self._grace)
         rest = signal.SIGTERM
         if not self.exited.done():
             log.warning("killing a process that did not stop in time", pid=self.pid)
             rest = signal.SIGKILL
+        await self.end_tree(rest)
+
+    async def end_tree(self, number: int) -> None:
+        """Signal all its processes, kill them after the grace period, and wait for their end."""
         try:
-            await asyncio.to_thread(self._process.stop, number=rest)
+            await asyncio.to_thread(self._process.stop, number=number)
         except Failure as failure:
             log.warning("processes are left", error=str(failure))
         else:
             await asyncio.to_thread(self._process.wait)  # ends its supervision
         await asyncio.wait([self.exited])
+
+
+def send(pid: int, number: int) -> None:
+    """Signal ``pid``, unless it has exited or belongs to another user."""
+    with suppress(ProcessLookupError, PermissionError):
+        os.kill(pid, number)
+
+
+def is_shell(pid: int) -> bool:
+    """Whether ``pid`` is known to be a shell."""
+    try:
+        return Path(f"/proc/{pid}/exe").readlink().name.removesuffix(" (deleted)") in SHELLS
+    except OSError:
+        return False
+
+
+def ignores(pid: int, number: int) -> bool:
+    """Whether ``pid`` ignores a signal, as a script's background job does INT and QUIT."""
+    try:
+        status = Path(f"/proc/{pid}/status").read_bytes()
+    except OSError:
+        return False
+    mask = status.partition(b"\nSigIgn:")[2].partition(b"\n")[0]
+    return bool(int(mask or b"0", 16) >> (number - 1) & 1)
 
 
 def inherited_descriptors(*, withheld: Sequence[str]) -> list[int]:

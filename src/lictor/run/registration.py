@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager, closing, nullcontext
+from contextlib import AsyncExitStack, asynccontextmanager, nullcontext
+from copy import deepcopy
 from random import Random
 from typing import Any, Final
 
@@ -21,7 +22,9 @@ from .agent import AgentLink
 from .cleanup import cleaned_up_if_killed
 from .definition import Definition, upstreams_of
 from .options import RunFailed, RunPlan
-from .sockets import Reservations, address_towards
+from .ports import choose_ports
+from .processes import inherited_descriptors
+from .sockets import Reservations, address_towards, has_sockets, listeners_among
 from .waiting import Deadline
 
 TTL: Final = 15.0
@@ -32,20 +35,24 @@ RELEASE_TIMEOUT: Final = 10.0
 log = structlog.get_logger("run")
 
 
-async def wait_for_agent(agent: AgentLink, deadline: Deadline) -> None:
-    """Return once the agent responds. Raises RunFailed, or AgentError for an unknown token."""
+async def wait_for_agent(agent: AgentLink, deadline: Deadline) -> list[dict[str, Any]]:
+    """The agent's services, once it responds. Raises RunFailed, or AgentError for a bad token."""
+    services: list[dict[str, Any]] = []
 
     async def responds() -> str:
         try:
-            await agent.get("/v1/agent/services")
+            services.extend((await agent.get("/v1/agent/services")).values())
         except Unreachable as error:
             return f"the agent at {agent.address.settings.address}: {error}"
         return ""
 
     await deadline.wait(responds)
+    return services
 
 
-async def define(agent: AgentLink, plan: RunPlan, rng: Random) -> Definition:
+async def define(
+    agent: AgentLink, plan: RunPlan, rng: Random, ports: Reservations, others: list[dict[str, Any]]
+) -> Definition:
     """The definition of a new instance. If the agent is elsewhere, it has our own address."""
     at, address = agent.address, ""
     if at.host and not plan.service.get("Address"):
@@ -54,12 +61,33 @@ async def define(agent: AgentLink, plan: RunPlan, rng: Random) -> Definition:
             address = await asyncio.to_thread(address_towards, host, port)
         except OSError as error:
             raise RunFailed(f"found no address to advertise; pass -address: {error}") from error
-    return Definition(plan.service, plan.data_plane, suffix=rng.randbytes(5).hex(), address=address)
+
+    def take(free: Address) -> bool:
+        # outside the mesh, the last port is worth having although its connections linger
+        return not (plan.data_plane and has_sockets(free.port)) and ports.choose(free)
+
+    service = deepcopy(plan.service)
+    if plan.is_port_auto:
+        service["Port"] = next((each.port for each in _passed_listeners() if each.port), 0)
+    variables = choose_ports(service, others, take, is_auto=plan.is_port_auto)
+    if variables:
+        log.info("ports chosen", **variables)
+    definition = Definition(
+        service, plan.data_plane, suffix=rng.randbytes(5).hex(), address=address
+    )
+    definition.variables |= variables
+    return definition
 
 
 @asynccontextmanager
 async def registered(
-    agent: AgentLink, clock: Clock, plan: RunPlan, definition: Definition, deadline: Deadline
+    agent: AgentLink,
+    clock: Clock,
+    plan: RunPlan,
+    definition: Definition,
+    deadline: Deadline,
+    *,
+    ports: Reservations,
 ) -> AsyncIterator[KeptRegistration | None]:
     """Hold the ports and the registration of ``definition``. Raises RunFailed or AgentError."""
     if (body := definition.body()) is None:
@@ -72,7 +100,6 @@ async def registered(
         body, ttl=TTL, sidecar_id=definition.proxy_id if definition.program else ""
     )
     async with AsyncExitStack() as held:
-        ports = held.enter_context(closing(Reservations()))
         _reserve(ports, plan, definition)
         if plan.data_plane == "node-proxy":
             await _wait_for_shared_ports(agent, clock, ports, definition)
@@ -105,10 +132,16 @@ async def register_again(agent: AgentLink, kept: KeptRegistration | None) -> Non
         await agent.driver.run(kept.register())
 
 
+def _passed_listeners() -> list[Address]:
+    """The sockets that the program inherits, as under socket activation."""
+    return listeners_among(inherited_descriptors(withheld=()))
+
+
 def _reserve(ports: Reservations, plan: RunPlan, definition: Definition) -> None:
     needed: list[tuple[Address | None, str]] = []
-    if plan.command:
-        needed.append((definition.program, "the program"))
+    own, passed = definition.program, {(each.port, each.path) for each in _passed_listeners()}
+    if plan.command and own and (own.port, own.path) not in passed:
+        needed.append((own, "the program"))
     if plan.data_plane != "node-proxy":
         needed.append((definition.public, "the sidecar"))
         needed += [(at, f"the upstream {name}") for at, name in definition.upstreams.items()]

@@ -157,8 +157,15 @@ class RollingRestart:
             else:
                 outage.end()
 
-    async def _reconcile(self, program: Program) -> None:
+    async def _read(self) -> Variables:
         desired = await self._driver.run(read_variables(self._prefixes, self._allowed))
+        if (emptied := desired.empty - self._running.empty) and self._running.differences(desired):
+            fix = "restore its keys, or restart lictor run to do without them"
+            raise InvalidSettings(min(emptied), f"the folder has become empty; {fix}")
+        return desired
+
+    async def _reconcile(self, program: Program) -> None:
+        desired = await self._read()
         trial = _decode(await self._kv.get(self._trial_key))
         if self._running.differences(desired) or self._is_removable(trial, desired):
             holder = LockHolder(self._folder, timeout=None, ttl=TIMING.ttl, event=AsyncLostEvent)
@@ -170,14 +177,14 @@ class RollingRestart:
     async def _take_turn(self, program: Program, lock: HeldLock[asyncio.Event]) -> None:
         stored = await self._kv.get(self._trial_key)
         trial = _decode(stored)
-        desired = await self._driver.run(read_variables(self._prefixes, self._allowed))  # I1
+        desired = await self._read()  # I1
         if stored is not None and self._is_removable(trial, desired):
             await self._kv.delete(stored.key, cas=stored.modify_index)
             stored = trial = None
         if not (names := self._running.differences(desired)):
             return
         if trial is not None and trial.covers(desired.revision):  # I2
-            fix = f"correct the keys, or delete {self._trial_key} to try again"
+            fix = f"see that instance's log; to try again, change a key or delete {self._trial_key}"
             self._report("stopped the rolling restart", failed_instance=trial.instance, fix=fix)
             return
         self._trial_at_start = None

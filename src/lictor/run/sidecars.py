@@ -4,14 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import os
+import signal
 import sys
+from collections.abc import Callable
 from contextlib import closing, suppress
 from typing import Final
 
 from msgspec.structs import replace
 from typing_extensions import override
 
+from lictor.client.core.registration import REGISTER
 from lictor.connect.proxy.parent.supervisor import Process
+from lictor.connect.proxycfg.registrations import OWN_PROXY
 from lictor.connect.proxycfg.watcher import ConfigWatcher
 from lictor.connect.sidecar.access_log import AccessLogger
 from lictor.connect.sidecar.admin import serve_admin
@@ -29,15 +33,19 @@ from .sockets import is_listening
 from .upstreams import Upstreams
 from .waiting import Deadline
 
+SIGNAL_GAP: Final = 0.5
+"""Seconds between two signals that must not merge."""
 SETTLE_TIME: Final = 1.0
 """Seconds for other proxies to learn of an instance or an intention that we have just seen."""
 LICTOR: Final = (sys.executable, "-P", "-m", "lictor.cli.main")
 
 
 class Sidecar:
-    """A sidecar in another process. As it is, this is the node proxy, which needs no start."""
+    """What all kinds of sidecar have in common."""
 
-    label = "the node proxy"
+    label = "the sidecar"
+    _running: asyncio.Task[None]
+    _on_end: Callable[[asyncio.Task[None]], None]
 
     def __init__(
         self,
@@ -53,6 +61,43 @@ class Sidecar:
         self._plan = plan
         self._definition = definition
         self._owned = owned
+        self._stopping = asyncio.Event()
+        self._is_suspended = False
+
+    def start(self, on_end: Callable[[asyncio.Task[None]], None]) -> None:
+        """Start serving. ``on_end`` gets the task of a sidecar that has stopped for good."""
+
+        def ended(task: asyncio.Task[None]) -> None:
+            if not self._is_suspended or task.cancelled() or task.exception():
+                on_end(task)
+
+        self._on_end, self._stopping = on_end, asyncio.Event()
+        self._running = asyncio.ensure_future(self.run(self._stopping))
+        self._running.add_done_callback(ended)
+
+    async def stop(self) -> None:
+        """Drain, and wait for the end."""
+        self._stopping.set()
+        await asyncio.wait([self._running])
+
+    async def suspend(self) -> None:
+        """Close all connections, and serve none until :meth:`resume`. Raises AgentError."""
+        self._is_suspended = True
+        self._stopping.set()
+        await self._cut_off()
+        await self.stop()
+
+    async def resume(self, deadline: Deadline) -> None:
+        """Undo :meth:`suspend`, if it was called. Raises RunFailed or AgentError."""
+        if self._is_suspended:
+            self._is_suspended = False
+            await self.stop()
+            self.start(self._on_end)
+            await deadline.wait(self._listeners)
+
+    async def _cut_off(self) -> None:
+        """End the connections of a sidecar that is stopping, as soon as it can."""
+        raise NotImplementedError
 
     async def run(self, stopping: asyncio.Event) -> None:
         """Serve until ``stopping`` is set, then drain. Raises RunFailed."""
@@ -101,15 +146,38 @@ class Sidecar:
         return closed and f"{self.label} to listen on {closed}"
 
 
+class NodeProxySidecar(Sidecar):
+    """The host's node proxy, which serves each sidecar that has no proxy of its own."""
+
+    label = "the node proxy"
+
+    @override
+    async def _cut_off(self) -> None:
+        self._definition.sidecar["Meta"][OWN_PROXY] = "suspended"
+        await self._register()
+
+    @override
+    async def resume(self, deadline: Deadline) -> None:
+        if self._is_suspended:
+            self._definition.sidecar["Meta"].pop(OWN_PROXY, None)
+            await deadline.wait(self._register)
+        await super().resume(deadline)
+
+    async def _register(self) -> str:
+        await self._agent.request("PUT", REGISTER, body=self._definition.body())
+        return ""
+
+
 class EnvoySidecar(Sidecar):
     """``lictor connect envoy``, as a child."""
 
     label = "Envoy"
+    _envoy: Child
 
     @override
     async def run(self, stopping: asyncio.Event) -> None:
         proxy_id, plan = self._definition.proxy_id, self._plan
-        envoy = Child(
+        envoy = self._envoy = Child(
             [*LICTOR, "connect", "envoy", f"-proxy-id={proxy_id}", *plan.envoy_flags],
             agent_variables(self._agent.address.settings),
             self._owned,
@@ -125,6 +193,11 @@ class EnvoySidecar(Sidecar):
             await envoy.stop()
 
     @override
+    async def _cut_off(self) -> None:
+        await self._runtime.clock.sleep(SIGNAL_GAP)
+        self._envoy.send(signal.SIGTERM)  # the second one ends its drain
+
+    @override
     async def _listeners(self) -> str:
         closed = await super()._listeners()
         return closed and f"{closed} (it must reach the agent at -grpc-addr, with https:// for TLS)"
@@ -133,13 +206,14 @@ class EnvoySidecar(Sidecar):
 class BuiltinSidecar(Sidecar):
     """The built-in proxy. This process is the parent of its workers."""
 
-    label = "the sidecar"
     _proxy: Proxy | None = None
+    _workers: Workers | None = None
 
     @override
     async def run(self, stopping: asyncio.Event) -> None:
         plan = replace(self._plan.proxy, proxy=self._definition.proxy_id)
-        workers, exits = Workers(plan.workers, grace=plan.drain_timeout + 1.0), TaskSet()
+        self._workers = self._workers or Workers(plan.workers, grace=plan.drain_timeout + 1.0)
+        workers, exits = self._workers, TaskSet()
 
         async def start(
             talk: asyncio.Protocol, *, number: int
@@ -161,8 +235,14 @@ class BuiltinSidecar(Sidecar):
             try:
                 await proxy.run(stopping)
             finally:
+                self._proxy = None
                 if admin is not None:
                     admin.close()
+
+    @override
+    async def _cut_off(self) -> None:
+        if self._proxy is not None:
+            self._proxy.supervisor.drain(0.0)
 
     async def _own(self, process: Process) -> None:
         self._owned.add(process.pid)
@@ -180,7 +260,8 @@ class BuiltinSidecar(Sidecar):
 
     @override
     async def _listeners(self) -> str:
-        assert self._proxy is not None
+        if self._proxy is None:
+            return self.label
         supervisor, version = self._proxy.supervisor, self._proxy.feed.status().version
         workers = supervisor.configured.values()
         if supervisor.ready and all(each.version >= version for each in workers):
@@ -191,5 +272,5 @@ class BuiltinSidecar(Sidecar):
 SIDECARS: Final[dict[str, type[Sidecar]]] = {
     "builtin": BuiltinSidecar,
     "envoy": EnvoySidecar,
-    "node-proxy": Sidecar,
+    "node-proxy": NodeProxySidecar,
 }

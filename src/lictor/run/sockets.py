@@ -3,20 +3,22 @@
 from __future__ import annotations
 
 import errno
+import os
 import socket
 import struct
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Final
 
-from lictor.connect.proxy.io.sockets import bound
+from lictor.connect.proxy.io.sockets import address_of, bound
 from lictor.connect.proxycfg.snapshot import Address
 
 LISTENING: Final = frozenset({"0A"})
 CONNECTED: Final = frozenset({"01", "03", "08"})
 """Established, being accepted, or half-closed by the peer. Source: Linux, ``tcp_states.h``."""
+ANY_STATE: Final = frozenset(f"{number:02X}" for number in range(1, 13))
 
 
 def is_listening(address: Address) -> bool:
@@ -42,7 +44,29 @@ def connection_count(port: int) -> int:
 
 def exposed_hosts(port: int) -> list[str]:
     """The addresses other than loopback at which something listens on ``port``."""
-    return sorted({it for it in _local_hosts(port, LISTENING) if not ip_address(it).is_loopback})
+    return [each for each in listening_hosts(port) if not ip_address(each).is_loopback]
+
+
+def listening_hosts(port: int) -> list[str]:
+    """The addresses at which something listens on ``port``."""
+    return sorted(set(_local_hosts(port, LISTENING)))
+
+
+def has_sockets(port: int) -> bool:
+    """Whether ``port`` has any socket. A closed connection can keep a program from binding it."""
+    return any(_local_hosts(port, ANY_STATE))
+
+
+def listeners_among(descriptors: Iterable[int]) -> list[Address]:
+    """The addresses of those ``descriptors`` that are listening sockets."""
+    found = []
+    for number in descriptors:
+        if Path(f"/proc/self/fd/{number}").is_socket():
+            with socket.socket(fileno=os.dup(number)) as copy:
+                is_known = copy.family in {socket.AF_INET, socket.AF_INET6, socket.AF_UNIX}
+                if is_known and copy.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN):
+                    found.append(address_of(copy.getsockname()))
+    return found
 
 
 def _local_hosts(port: int, states: frozenset[str]) -> Iterator[str]:
@@ -75,9 +99,20 @@ class Reservations:
 
     def __init__(self) -> None:
         self._held: list[socket.socket] = []
+        self._chosen: set[Address] = set()
+
+    def choose(self, address: Address) -> bool:
+        """Reserve ``address`` for one later :meth:`take`, if nothing listens on its port."""
+        if listening_hosts(address.port) or not self.take(address):
+            return False
+        self._chosen.add(address)
+        return True
 
     def take(self, address: Address) -> bool:
         """Reserve ``address``; return False if it is in use or reserved."""
+        if address in self._chosen:
+            self._chosen.remove(address)
+            return True
         if is_listening(address):
             return False
         if address.path:

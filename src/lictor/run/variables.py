@@ -39,6 +39,8 @@ class Variables:
     revision: Revision
     is_confirmed: bool = True
     """False if the keys are the agent's last known ones."""
+    empty: frozenset[str] = frozenset()
+    """The folders that have no key for a variable."""
 
     def differences(self, other: Variables) -> list[str]:
         """The names that are added, removed or changed in ``other``, sorted."""
@@ -60,8 +62,11 @@ def variables_from(keys: Mapping[str, Sequence[Entry]], allowed: Sequence[str] =
     """
     chosen: dict[str, Entry] = {}
     revision: Revision = {}
+    empty = set()
     for prefix, entries in keys.items():
         settings = [entry for entry in entries if _is_setting(entry.key, prefix, keys)]
+        if not settings:
+            empty.add(prefix)
         chosen |= _by_name(prefix, settings)
         versions = [(entry.key, entry.modify_index) for entry in settings]
         revision[prefix] = zlib.crc32(ascii(versions).encode())
@@ -77,7 +82,8 @@ def variables_from(keys: Mapping[str, Sequence[Entry]], allowed: Sequence[str] =
             raise _invalid(entry, f"a variable holds at most {MAX_VARIABLE_BYTES >> 10} KiB")
         if total > MAX_TOTAL_BYTES:
             raise _invalid(entry, f"with it, the variables exceed {MAX_TOTAL_BYTES >> 20} MiB")
-    return Variables({name: os.fsdecode(entry.value) for name, entry in chosen.items()}, revision)
+    values = {name: os.fsdecode(entry.value) for name, entry in chosen.items()}
+    return Variables(values, revision, empty=frozenset(empty))
 
 
 def _is_setting(key: str, prefix: str, prefixes: Iterable[str]) -> bool:

@@ -154,6 +154,10 @@ class Supervision:
         """Whether any process of the tree is left. Reads all of ``/proc``."""
         return self._tree.send(0)
 
+    def parents(self) -> dict[int, int]:
+        """The parent of each running process of the tree, by pid. Reads all of ``/proc``."""
+        return {pid: status.parent for pid, status in self._tree.members().items()}
+
     def kill(self, child: subprocess.Popen[bytes]) -> bool:
         """Kill the tree of ``child``, and block until it is gone; return whether it is."""
         until = now() + KILL_TIMEOUT

@@ -108,7 +108,7 @@ class ProcessTree:
         """Send a signal to every member, or with 0 none; return whether there are any."""
         if status_of(os.getpid()) is None:
             return self.pid > 0 and (_send(-self.pid, number) or _send(self.pid, number))
-        members = self._members()
+        members = {pid: status.group for pid, status in self.members().items()}
         if self.pid in members.values():
             _send(-self.pid, number)  # at once, so that no fork slips through
         for pid, group in members.items():
@@ -116,8 +116,8 @@ class ProcessTree:
                 _send(pid, number)
         return bool(members)
 
-    def _members(self) -> dict[int, int]:
-        """The process group of each running member, by pid."""
+    def members(self) -> dict[int, Status]:
+        """The status of each running member, by pid."""
         table = dict(_processes())
         reused = self.pid in table and table[self.pid].started != self.started
         root = self.pid if self.pid and not reused else -1
@@ -135,7 +135,7 @@ class ProcessTree:
         for pid in found:
             found += children.pop(pid, ())
         self._seen = {(pid, table[pid].started) for pid in found}
-        return {pid: table[pid].group for pid in found if table[pid].running}
+        return {pid: table[pid] for pid in found if table[pid].running}
 
     def _is_marked(self, pid: int) -> bool:
         value = (b"\0" + _read(pid, "environ")).partition(f"\0{VARIABLE}=".encode())[2]

@@ -13,7 +13,7 @@ from support.envoy import get
 from support.namespaces import Namespace
 from support.polling import wait_for
 from support.processes import MESH, free_port
-from support.runs import JOB, Runs, is_alive, job, python, server
+from support.runs import JOB, TIMEOUT, Runs, is_alive, job, python, server
 
 pytestmark = [pytest.mark.needs_linux, pytest.mark.timeout(300)]
 
@@ -124,6 +124,49 @@ def test_a_program_that_ignores_the_stop_signal_is_killed(runs):
     run.until("the token", lambda: run.output == "given\n")
     run.process.terminate()
     assert run.wait() == -signal.SIGKILL
+
+
+def test_the_server_of_a_script_gets_the_stop_signal_and_its_workers_do_not(runs):
+    source = """
+import signal, subprocess
+worker = subprocess.Popen(["sleep", "600"])
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
+print("up", flush=True)
+signal.sigwait([signal.SIGUSR1])
+worker.kill()
+print(worker.wait())
+"""
+    scripts = ["sh", "-c", '"$@"; :', "sh", "sh", "-c", 'trap : USR1; "$@"; :', "sh"]
+    flags = ["-name=job", "-stop-signal=USR1", "-stop-timeout=1h"]
+    run = runs.start(*flags, "--", *scripts, *python(source)[1:])
+    run.until("the server", lambda: run.output)
+    run.process.terminate()
+    assert (run.wait(), run.output) == (-signal.SIGUSR1, "up\n-9\n")
+
+
+@pytest.mark.needs_gunicorn
+def test_under_systemd_the_program_has_the_socket_and_ready_follows_discovery(runs, node):
+    manager = runs.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM))
+    manager.bind("")
+    manager.settimeout(TIMEOUT)
+    listener = runs.enter_context(socket.create_server(("127.0.0.1", port := free_port())))
+    activating = ["sh", "-c", 'export LISTEN_PID=$$ LISTEN_FDS=1; exec "$@" 3<&0 </dev/null', "sh"]
+    gunicorn = [sys.executable, "-m", "gunicorn", "--no-control-socket", "-b", "unix:x"]
+    gunicorn.append("wsgiref.simple_server:demo_app")
+    variables = {"NOTIFY_SOCKET": f"@{manager.getsockname()[1:].decode()}"}
+    flags = ["-name=unit", "-port=auto", QUICK, "-check-command=test -e warm"]
+    run = runs.start(
+        *flags, "--", *gunicorn, prefix=activating, stdin=listener, variables=variables
+    )
+    relayed = manager.recv(4096)
+    assert relayed.startswith(b"STATUS=")
+    assert b"READY" not in relayed
+    (run.directory / "warm").touch()
+    assert manager.recv(4096) == b"READY=1"
+    assert [each["Port"] for each in healthy(node, "unit")] == [port]
+    assert get(port).status == 200
+    run.process.terminate()
+    assert (manager.recv(4096), run.wait()) == (b"STOPPING=1", 0)
 
 
 @pytest.mark.parametrize("flag", ["-port=", "-upstream=db:"])

@@ -55,6 +55,11 @@ def test_outside_the_mesh_there_is_no_sidecar_and_a_job_is_not_registered(lictor
     assert plans[1].command == (b"true", b"-h", b"\xff")
 
 
+def test_the_last_of_two_ports_counts_with_a_warning(lictor, plans):
+    assert "-port" in lictor("run", "-name=web", "-port=80", "-port=81").stderr
+    assert plans[0].service["Port"] == 81
+
+
 @pytest.mark.parametrize(
     ("line", "code", "named"),
     [
@@ -66,6 +71,13 @@ def test_outside_the_mesh_there_is_no_sidecar_and_a_job_is_not_registered(lictor
         ("-port=65536", 1, "65536"),
         ("-upstream=db:65536", 1, "65536"),
         ("-port=1 -upstream=db:1", 1, "db"),
+        ("-port=any -- true", 1, "auto"),
+        ("-port=auto", 1, "program"),
+        ("-port=1 -upstream=db", 1, "program"),
+        ("-upstream= -- true", 1, "-upstream"),
+        ("-upstream=a-b -upstream=a_b:0 -- true", 1, "A_B_ADDR"),
+        ("-port=1 -check=tcp -check-command=true", 1, "-check-command"),
+        ("-check-command=true -- true", 1, "-port"),
         ("-port=1 -check=health", 1, "-check"),
         ("-check=/health -- true", 1, "-port"),
         ("-port=1 -envoy -node-proxy", 1, "-node-proxy"),

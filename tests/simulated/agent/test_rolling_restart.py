@@ -200,6 +200,15 @@ async def test_an_invalid_or_hidden_key_stops_no_program(fleet, key, value):
 
 
 @with_fleet(2)
+async def test_a_folder_that_has_become_empty_restarts_nothing(fleet):
+    await fleet.cluster.manage("DELETE", "/v1/kv/web/?recurse")
+    await asyncio.sleep(20)
+    assert fleet.restarts == 0
+    await fleet.put("new")
+    await fleet.until_all_have("new")
+
+
+@with_fleet(2)
 async def test_a_restart_of_the_server_or_a_revoked_token_restarts_nothing(fleet):
     await fleet.cluster.revoke_token(next(iter(fleet.cluster.accessors)))
     await fleet.cluster.restart("s0")
