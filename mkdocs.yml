@@ -52,6 +52,7 @@ nav:
       - Run a cluster:
           - guides/install.md
           - guides/production.md
+          - guides/systemd.md
           - guides/containers.md
           - guides/clusters.md
           - guides/membership.md

@@ -17,6 +17,7 @@ import click
 
 from lictor.process.crashes import report, report_thread
 from lictor.process.errors import BadFlag, Failure, UnknownFlag, UsageError, error_prefix
+from lictor.process.exit_codes import permanent
 from lictor.process.terminal import echo, echo_block, echo_error, finish_streams, prepare_streams
 
 from .commands.base import Command, Group
@@ -79,6 +80,7 @@ TASKS: Final[dict[str, dict[str, tuple[str, str]]]] = {
         "leave": ("membership", "Gracefully leave the cluster and stop the agent"),
         "force-leave": ("membership", "Force a failed member into the left state"),
         "reload": ("membership", "Reload the agent's configuration"),
+        "systemd": ("agent.systemd", "Commands that the agent's systemd units run"),
         "migrate": ("migrate.command", "Move a running Consul fleet to Lictor"),
         "operator": ("operator.command", "Manage Raft peers, autopilot and federation"),
         "snapshot": (
@@ -221,12 +223,12 @@ def _invoke(found: click.Command, context: click.Context, rest: list[str]) -> in
         ):
             code = found.invoke(ready)
     except BadFlag as mistake:
-        echo(mistake.message, err=True)
+        echo_error(mistake.message)
         if isinstance(found, Command) and isinstance(mistake, UnknownFlag):
             echo_block(found.flag_summary(), err=True)
             known = (one.word for one in found.flags)
             echo(*_suggestion(mistake.word, known, prefix="-"), err=True)
-        return mistake.code
+        return permanent(mistake.code)
     except UsageError as misuse:
         if misuse.message:
             echo(misuse.message, "", err=True)

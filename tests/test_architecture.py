@@ -83,6 +83,7 @@ ALLOWED_CALLS = {
     "connect/sidecar/node_proxy_workers.py": SOCKETS | {"asyncio.wait_for"},
     "src/lictor/daemon/grpc_relay.py": SOCKETS,
     "src/lictor/daemon/logs/syslog.py": SOCKETS,
+    "src/lictor/daemon/supervision/control.py": SOCKETS,
     "src/lictor/process/systemd.py": SOCKETS,
     "src/lictor/run/systemd.py": SOCKETS,
     # the machine's own addresses

@@ -22,7 +22,7 @@ from lictor.connect.proxycfg.rejections import is_rejection
 from lictor.connect.proxycfg.shared_agent import ProxyAgent, SharedAgent
 from lictor.connect.traffic.telemetry import NODE_PROXY, ProxyReport, denied_watches
 from lictor.process.log_output import LOGS, write_stdout
-from lictor.process.terminal import echo
+from lictor.process.terminal import echo_error
 from lictor.runtime.credentials import RejectionBackoff
 from lictor.runtime.interfaces import Runtime
 from lictor.runtime.system import system_runtime
@@ -231,6 +231,10 @@ class NodeProxy:
         """The registrations that it serves."""
         return list(self._services)
 
+    def statuses(self) -> list[dict[str, Any]] | None:
+        """That of each service; ``None`` while the registrations are unknown."""
+        return [each.status() for each in self._services.values()] if self._is_serving else None
+
     def has_instance(self, name: str) -> bool:
         """Whether a sidecar of the service ``name`` is registered."""
         return name in self._registrations.sidecars.values()
@@ -367,6 +371,7 @@ async def _serve(
         tasks: list[asyncio.Task[Any]] = [
             asyncio.ensure_future(node.follow()),
             asyncio.ensure_future(node.take_over(took_over)),
+            asyncio.ensure_future(generation.report_start(node.statuses)),
             asyncio.ensure_future(node.wait_until_replaced()),
             asyncio.ensure_future(wait_for_network_loss(runtime.clock, address.host)),
             asyncio.ensure_future(stopping.wait()),
@@ -393,10 +398,10 @@ def run_node_proxy(address: AgentAddress, plan: NodePlan) -> int:
             AccessLogger(runtime.clock, plan.each.access_log).close()
         asyncio.run(_serve(address, plan, runtime, took_over))
     except AccessLogFailed as failure:
-        echo(f"Error with the access log: {failure}", err=True)
+        echo_error(f"Error with the access log: {failure}")
         return 1
     except AdminFailed as failure:
-        echo(f"Error with the admin address: {failure}", err=True)
+        echo_error(f"Error with the admin address: {failure}")
         return 1
     return 0
 

@@ -39,7 +39,7 @@ from lictor.connect.traffic.tap_forwarder import TapForwarder
 from lictor.connect.traffic.telemetry import ProxyReport, denied_watches, trust_digest
 from lictor.error_codes import ErrorCode
 from lictor.process.log_output import LOGS, write_stdout
-from lictor.process.terminal import echo, finish_streams, prepare_streams
+from lictor.process.terminal import echo_error, finish_streams, prepare_streams
 from lictor.registry.acl.auth.provider_keys import load_key_set
 from lictor.runtime.credentials import POLL_INTERVAL
 from lictor.runtime.interfaces import Clock, Runtime
@@ -48,7 +48,7 @@ from lictor.runtime.system import system_runtime
 from lictor.runtime.tasks import cancel_and_wait
 
 from .access_log import AccessLogFailed, AccessLogger
-from .admin import AdminFailed, sidecar_response
+from .admin import AdminFailed, readiness, sidecar_response
 from .agent_client import HttpAgent
 from .handover.detach import detach
 from .handover.generation import Generation
@@ -95,10 +95,10 @@ def run_with_options(
     try:
         code = run(address, plan)
     except BadConnectionSettings as error:  # a file has gone since the command line was checked
-        echo(f"Error connecting to the agent: {error}", err=True)
+        echo_error(f"Error connecting to the agent: {error}")
         code = 1
     except HandoverFailed as failure:
-        echo(f"Error replacing the running proxy: {failure}", err=True)
+        echo_error(f"Error replacing the running proxy: {failure}")
         code = 1
     finish_streams()
     sys.exit(code)
@@ -114,10 +114,10 @@ def run_proxy(address: AgentAddress, plan: Plan) -> int:
         with closing(AccessLogger(runtime.clock, plan.access_log)) as logger:
             return asyncio.run(_serve(address, plan, runtime, logger, took_over))
     except AccessLogFailed as failure:
-        echo(f"Error with the access log: {failure}", err=True)
+        echo_error(f"Error with the access log: {failure}")
         return 1
     except AdminFailed as failure:
-        echo(f"Error with the admin address: {failure}", err=True)
+        echo_error(f"Error with the admin address: {failure}")
         return 1
 
 
@@ -140,6 +140,7 @@ async def _serve(
             await proxy.run(
                 stopping,
                 generation.run(lambda: True, took_over),
+                generation.report_start(lambda: [readiness(proxy.feed, proxy.supervisor)]),
                 wait_for_network_loss(runtime.clock, address.host),
                 on_stop=partial(write_stdout, "==> Lictor Connect proxy shutdown"),
             )

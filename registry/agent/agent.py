@@ -34,6 +34,7 @@ from lictor.registry.model.records import (
     NodeService,
 )
 from lictor.registry.model.responses import listed_check
+from lictor.registry.model.server_tags import RESTART_GRACE
 from lictor.runtime.interfaces import Runtime
 from lictor.runtime.tasks import cancel_and_wait
 
@@ -63,6 +64,14 @@ log = structlog.get_logger("agent")
 
 SYNC_GRACE: Final = 0.5
 """Seconds that a registration waits for the catalog sync; it succeeds either way."""
+
+WITHDRAWAL_TIMEOUT: Final = 10.0
+"""Seconds that a shutdown of the host waits for the servers."""
+WITHDRAWAL_DELAY: Final = 3.0
+"""Seconds in which callers learn of a withdrawal, and their open requests end."""
+MAX_VOIDED_TTL: Final = 300.0
+"""Seconds. A shutdown voids a heartbeat up to this TTL; with a longer one, the next comes late."""
+SHUTDOWN_REASON: Final = "The host has shut down. The next start of its agent ends this."
 
 DEFAULT_WAIT: Final = 300.0
 MAX_WAIT: Final = 600.0
@@ -131,6 +140,8 @@ class Agent:
         self._was_serving: set[str] = set()
         """Until the first sync: the TTL checks that did not fail when the agent stopped."""
         self._syncing: asyncio.Task[None] | None = None
+        self._ttl_extension = 0.0
+        self._is_withdrawn = False
 
     # Lifecycle
 
@@ -144,8 +155,9 @@ class Agent:
     ) -> None:
         """Load the persisted and configured definitions, then start checks and anti-entropy.
 
-        ``has_run`` says that the data directory is not new. An agent that ``replaces_consul`` runs
-        every check before its first sync, to shorten the time for which its host gets no traffic.
+        ``has_run`` says that the data directory is not new. Such an agent, and one that
+        ``replaces_consul``, runs every check before its first sync, so that healthy instances stay
+        in discovery.
 
         Raises:
             RegistryError: a configured definition is invalid.
@@ -158,7 +170,7 @@ class Agent:
             self._resume(later)
             self._resume_configured_ttls(later)
         first = FirstResults(
-            self.local, self._runner, self.sync, self._clock, all_checks=replaces_consul
+            self.local, self._runner, self.sync, self._clock, all_checks=has_run or replaces_consul
         )
         self._begin(first.probe(), "first probes")
         self._syncing = self._begin(self._run_sync(first), "sync")
@@ -170,6 +182,38 @@ class Agent:
         await first.wait(self._was_serving)
         self._was_serving.clear()
         await self.sync.run_sync()
+
+    def extend_ttls(self) -> None:
+        """Store the TTL checks with more time: no heartbeat can arrive during a restart."""
+        self._ttl_extension = RESTART_GRACE
+        self._save_ttls()
+
+    def _save_ttls(self) -> None:
+        for check_id, check in self.local.checks.items():
+            if check.record.status != CRITICAL and check.ttl_at is not None:
+                self._save_ttl(check_id, check.ttl_at - self._clock.now())
+
+    def _save_ttl(self, check_id: str, remaining: float) -> None:
+        expires = self._clock.wall() + remaining + self._ttl_extension
+        if self._is_withdrawn and self.local.checks[check_id].ttl <= MAX_VOIDED_TTL:
+            expires = 0.0
+        self._effects.save_state(check_id, expires=expires)
+
+    async def withdraw(self) -> None:
+        """Put the node into maintenance until the next start, and wait for callers to notice."""
+        clock, now = self._clock, self._clock.now()
+        if not self.local.services or NODE_MAINTENANCE in self.local.checks:
+            return
+        self._is_withdrawn = True
+        self._save_ttls()
+        token = self._tokens.agent if self._tokens is not None else ""
+        events = self.local.start_maintenance("", SHUTDOWN_REASON, now=now, token=token)
+        self._effects.apply(events, now=now, known=True)  # which keeps it off the disk
+        if await self.sync.settle_node(within=WITHDRAWAL_TIMEOUT):
+            log.info("services withdrawn: the host shuts down")
+            await clock.sleep(WITHDRAWAL_DELAY)
+        else:
+            log.warning("services not withdrawn: the servers did not accept the change")
 
     async def retire(self) -> None:
         """Stop syncing: this node is about to be removed from the catalog."""
@@ -379,7 +423,7 @@ class Agent:
         before = check.record.status
         self.sync.authorized(check.record.service_id, readable(token))
         self._apply(self.local.renew(check_id, status, shown, now=self._clock.now()))
-        self._effects.save_state(check_id, expires=self._clock.wall() + check.ttl)
+        self._save_ttl(check_id, check.ttl)
         if status != before:
             await self.sync.settle(within=SYNC_GRACE)
 
@@ -438,6 +482,9 @@ class Agent:
     async def _maintain(self, service_id: str, *, enable: bool, reason: str, token: str) -> None:
         now, reason = self._clock.now(), readable(reason)
         self.sync.authorized(service_id, token)
+        if enable and not service_id and self._is_withdrawn:  # the caller's must be persisted
+            self._is_withdrawn = False
+            self._apply(self.local.stop_maintenance("", now=now))
         if enable:
             self._apply(self.local.start_maintenance(service_id, reason, now=now, token=token))
         else:

@@ -25,7 +25,7 @@ from lictor.registry.cluster.keyring import (
 from lictor.registry.config import AgentConfig, debug_config
 from lictor.registry.config.exposure import self_check
 from lictor.registry.config.tls_files import TLSFiles
-from lictor.registry.errors import InvalidConfig, Refused
+from lictor.registry.errors import InvalidConfig, Refused, RegistryError
 from lictor.registry.membership.coordinates import Coordinate
 from lictor.registry.membership.errors import MembershipError
 from lictor.registry.membership.events import UserEvent as GossipedEvent
@@ -39,7 +39,8 @@ from lictor.registry.model.operator.cluster import (
 )
 from lictor.registry.model.questions.acl import ReadRights
 from lictor.registry.model.records import CRITICAL
-from lictor.registry.model.server_tags import FAILED_CHECKS, RESTARTING
+from lictor.registry.model.server_tags import FAILED_CHECKS, REBOOTING, RESTARTING
+from lictor.runtime.conditions import FAILED_RELOAD
 from lictor.runtime.interfaces import Runtime
 
 from . import self_info
@@ -231,8 +232,28 @@ class AgentFacade(Agent):
             )
             self._begin(sending, "coordinates")
 
+    async def prepare_restart(self) -> None:
+        """Keep this host's services in discovery: the agent is about to restart without them."""
+        log.info("announcing a restart")
+        self.extend_ttls()
+        await self._announce(RESTARTING)
+
+    async def prepare_shutdown(self, *, is_reboot: bool) -> None:
+        """Take this host's services out of discovery: they are about to stop."""
+        if is_reboot and self._config.server:
+            await self._announce(REBOOTING)
+        await self.withdraw()
+
+    async def _announce(self, tag: str) -> None:
+        if (pool := self._pool()) is None:
+            return
+        try:
+            await pool.spread_tags({**pool.tags, tag: "1"})
+        except MembershipError as error:
+            log.warning("restart not announced", error=str(error))
+
     async def announce_restart(self) -> None:
-        """Before a stop without leaving: ask the leader to wait for this agent's return.
+        """Before a stop of unknown cause: ask the leader to wait for this agent's return.
 
         Only while a program serves under ``lictor run``. That withdraws its instance when the
         host shuts down, so one that still serves shows that the agent stops alone.
@@ -527,8 +548,13 @@ class AgentFacade(Agent):
         """
         try:
             await self._reread()
-        except InvalidConfig as error:
-            raise Refused(str(error)) from error
+        except RegistryError as error:
+            self.reporter.conditions.note(FAILED_RELOAD, {}, is_error=False)
+            log.warning(FAILED_RELOAD, error=str(error))
+            if isinstance(error, InvalidConfig):
+                raise Refused(str(error)) from error
+            raise
+        self.reporter.conditions.end(FAILED_RELOAD)
 
     def apply_tokens(self, config: AgentConfig) -> None:
         """Apply ``config``, which differs from the current one only in its tokens."""

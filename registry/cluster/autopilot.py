@@ -75,6 +75,8 @@ class ServerMember(msgspec.Struct, frozen=True, kw_only=True):
     format_version: int = 0
     """0 if it is not known."""
     read_replica: bool = False
+    will_return: bool = False
+    """Whether it has announced a restart or a reboot."""
 
 
 class Stats(msgspec.Struct, frozen=True):

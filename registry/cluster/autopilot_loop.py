@@ -50,6 +50,9 @@ CLEANUP_INTERVAL: Final = 10.0
 MISSING_GRACE: Final = 60.0
 """Seconds that a Raft member may be missing from gossip: all may have just started."""
 
+RETURN_GRACE: Final = 300.0
+"""Seconds for which a failed server is not removed, if it announced a restart or a reboot."""
+
 REJOIN_DELAY: Final = 60.0
 """Seconds for which a server that an operator removed is not added again.
 
@@ -344,7 +347,9 @@ class AutopilotLoop:
             if found is not None and found.stats is not None:
                 self._missing.pop(member, None)
             elif server.status == FAILED:
-                dead.append(server)
+                away = now - self._missing.setdefault(member, now)
+                if away >= RETURN_GRACE or not server.will_return:
+                    dead.append(server)
             elif server.name:
                 self._missing.pop(member, None)
             elif now - self._missing.setdefault(member, now) >= MISSING_GRACE:

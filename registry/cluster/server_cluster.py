@@ -29,6 +29,8 @@ from lictor.registry.model.agent_health import AgentHealth
 from lictor.registry.model.server_tags import (
     HOST_GENERATION,
     RAFT_ID,
+    REBOOTING,
+    RESTARTING,
     ServerInfo,
     memory_of,
     server_info,
@@ -249,6 +251,7 @@ class ServerCluster(Cluster):
                     version=info.version,
                     format_version=info.format_version,
                     read_replica=info.read_replica,
+                    will_return=RESTARTING in member.tags or REBOOTING in member.tags,
                 )
         return list(found.values())
 

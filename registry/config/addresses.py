@@ -6,6 +6,8 @@ import ipaddress
 from collections.abc import Iterable, Sequence
 from typing import Final
 
+from lictor.registry.errors import InvalidConfig
+
 from .agent import Listen
 from .templates import Interfaces, InvalidAddress, fill
 
@@ -27,6 +29,10 @@ _PRIVATE: Final = tuple(
     )
 )
 """Private networks. Source: Consul, ``ipaddr``; RFC 6890."""
+
+
+class MissingAddress(InvalidConfig):
+    """The host lacks an address that the configuration needs. Its network may not be up yet."""
 
 
 def expand(text: str, interfaces: Interfaces) -> list[str]:
@@ -99,7 +105,8 @@ def detect_advertised(bind: str, interfaces: Interfaces) -> str:
     """Picks the address to advertise when ``bind`` is a wildcard.
 
     Raises:
-        InvalidAddress: there is no candidate, or more than one.
+        MissingAddress: there is no candidate.
+        InvalidAddress: there is more than one.
     """
     if ":" in bind:
         family, found = (
@@ -109,7 +116,7 @@ def detect_advertised(bind: str, interfaces: Interfaces) -> str:
     else:
         family, found = "private IPv4", [a for a in _v4(_addresses(interfaces)) if is_private(a)]
     if not found:
-        raise InvalidAddress(
+        raise MissingAddress(
             f"this host has no {family} address to advertise; set bind_addr or advertise_addr"
         )
     if len(found) > 1:

@@ -13,7 +13,7 @@ from lictor.registry.errors import InvalidConfig
 from lictor.registry.model.server_tags import COMPATIBLE_VERSION
 
 from . import definitions, raft_timing
-from .addresses import detect_advertised, expand, is_any, is_ip, listen_at, one_ip
+from .addresses import MissingAddress, detect_advertised, expand, is_any, is_ip, listen_at, one_ip
 from .agent import AgentConfig, Listen, Listeners, Timings
 from .keys import Section, fields
 from .legacy import lookup, put
@@ -187,6 +187,11 @@ def _timings(multiplier: int, *, dev: bool) -> Timings:
 _JOINS: Final = ("retry_join", "retry_join_wan", "start_join", "start_join_wan")
 
 
+def _address_error(setting: str) -> type[InvalidConfig]:
+    """The error for a setting that gave no address. A template may give one later."""
+    return MissingAddress if "{{" in setting else InvalidConfig
+
+
 class _Resolver:
     """Resolves the addresses of one configuration to IP addresses."""
 
@@ -252,7 +257,9 @@ class _Resolver:
                 "bind_addr takes one address; to serve clients on several, set client_addr"
             )
         if not found and not self._errors:
-            raise InvalidConfig("bind_addr has no address; give one, or leave the setting out")
+            raise _address_error(text)(
+                "bind_addr has no address; give one, or leave the setting out"
+            )
         return self._checked("bind_addr", found)
 
     def _checked(self, path: str, found: list[str]) -> str:
@@ -306,7 +313,7 @@ class _Resolver:
         try:
             return detect_advertised(bind, self._interfaces)
         except InvalidAddress as error:
-            raise InvalidConfig(str(error)) from error
+            raise _address_error(self._config.advertise_addr)(str(error)) from error
 
     def _tagged(self, lan: str, wan: str) -> dict[str, str]:
         tagged = {"lan": lan, "wan": wan}

@@ -8,10 +8,9 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import Any, Final, TypeAlias
 
-from lictor.registry.errors import InvalidConfig
 from lictor.registry.hosts.credentials import CA_FILE, IDENTITY_FILE, Credentials, require_same_host
 
-from .addresses import is_any, one_ip
+from .addresses import MissingAddress, is_any, one_ip
 from .templates import Interfaces, InvalidAddress
 
 Route: TypeAlias = Callable[[str], str]
@@ -113,7 +112,7 @@ def _bind_address(enrolled_at: str, sources: list[str], interfaces: Interfaces) 
     if any(each.address == enrolled_at for each in interfaces()):
         return enrolled_at
     kind = "address" if first.is_global else "private address"
-    raise InvalidConfig(
+    raise MissingAddress(
         f"this host no longer has the address {enrolled_at}, and no other {kind} has a route to "
         "the servers. Bring up the network, or set bind_addr."
     )

@@ -10,6 +10,7 @@ from lictor.plurals import counted
 from lictor.registry.compat import durations
 from lictor.registry.limits.budget import metered
 from lictor.registry.model.agent_health import AgentHealth, LoggedCondition, ReadRule
+from lictor.runtime.conditions import FAILED_RELOAD
 
 from .calls import PROXY
 from .cluster import first_names, require_all_agents
@@ -178,6 +179,12 @@ def logged_conditions(facts: Facts) -> Iterator[Finding]:
                 by_message[each.message][node] = each
         if health.omitted:
             yield warning(node, f"it keeps logging {health.omitted} further messages", fix)
+    if refused := by_message.pop(FAILED_RELOAD, None):
+        yield warning(
+            first_names(list(refused)),
+            "its last reload failed, so its next start may fail too",
+            f'Find "{FAILED_RELOAD}" in its log, correct the file, and reload again.',
+        )
     for message, nodes in by_message.items():
         node, example = max(nodes.items(), key=lambda each: bool(each[1].detail))
         cause = f'keeps logging "{message}"; {node}: {example.lines} lines in {example.seconds} s'

@@ -30,6 +30,7 @@ FAILED_CHECKS: Final = "lictor_failed"
 HOST_KEY: Final = "lictor_key"
 MEMORY: Final = "lictor_memory"
 PRIMARY: Final = "lictor_primary"
+REBOOTING: Final = "lictor_reboot"
 RESTARTING: Final = "lictor_restart"
 HOST_GENERATION: Final = "lictor_hosts"
 API_COMPATIBILITY: Final = "lictor_api"
@@ -46,6 +47,7 @@ OWN_TAGS: Final = frozenset(
         IMPORTED,
         MEMORY,
         PRIMARY,
+        REBOOTING,
         RESTARTING,
     }
 )

@@ -133,3 +133,20 @@ def test_each_follower_has_a_level_and_a_form(own, lines):
 def test_following_an_unknown_level_is_refused(own):
     with pytest.raises(ValueError, match="zzz"):
         own.follow("zzz", print, json=False)
+
+
+@pytest.mark.parametrize("is_journal", [False, True])
+def test_only_the_journal_gets_priorities(lines, monkeypatch, tmp_path, is_journal):
+    path = tmp_path / "out"
+    with path.open("w") as out, monkeypatch.context() as patch:
+        journal = (path if is_journal else tmp_path).stat()
+        patch.setenv("JOURNAL_STREAM", f"{journal.st_dev}:{journal.st_ino}")
+        patch.setattr(sys, "stdout", out)
+        Logs().configure("INFO", json=False, wall=lambda: 0.0, copies=[lines.append])
+        log = structlog.get_logger("agent")
+        log.info("a")
+        log.warning("b")
+        log.error("c", exception="    a traceback")
+    starts = [line[:3] for line in path.read_text().splitlines()]
+    assert starts == (["<6>", "<4>", "<3>", "<3>"] if is_journal else ["   "] * 4)
+    assert [line[:3] for line in lines] == ["   "] * 3

@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from lictor.cli.commands.base import Command
 from lictor.process.errors import Failure
+from lictor.process.exit_codes import permanent
 from lictor.process.signals import reloads_blocked
 from lictor.process.terminal import echo
 
@@ -36,15 +37,20 @@ def _run(args: tuple[str, ...], **values: Any) -> int:
         from lictor.daemon.host_env import load_on_host
         from lictor.daemon.hosts.defaults import HostDefaults
         from lictor.daemon.preflight import check_settings, snapshot_warnings, startup_warnings
+        from lictor.daemon.supervision.start_errors import is_permanent
         from lictor.registry.config import AgentConfig, Loaded
         from lictor.registry.errors import InvalidConfig
 
         from .consul_rules import require_known_formats, with_retried_joins
 
     if args:
-        raise Failure(f'==> The agent takes flags and no arguments, but got "{args[0]}"')
+        raise Failure(
+            f'==> The agent takes flags and no arguments, but got "{args[0]}"', code=permanent()
+        )
     if values["dev"] and values["enroll_file"]:
-        raise Failure("==> -dev is a cluster of its own, and cannot take -enroll-file")
+        raise Failure(
+            "==> -dev is a cluster of its own, and cannot take -enroll-file", code=permanent()
+        )
 
     paths = [Path(path) for path in values[PATHS]]
     defaults = HostDefaults(may_enroll=not values["dev"])
@@ -76,7 +82,7 @@ def _run(args: tuple[str, ...], **values: Any) -> int:
         try:
             loaded = read()
         except InvalidConfig as error:
-            raise Failure(f"==> {error}") from error
+            raise Failure(f"==> {error}", code=permanent() if is_permanent(error) else 1) from error
         if loaded.config.log_level.upper() in {"ERR", "ERROR"}:  # otherwise the log has them
             echo(*(f"==> {warning}" for warning in loaded.warnings), err=True)
         with paused():

@@ -16,6 +16,7 @@ from lictor.connect.proxycfg.shared_agent import MIN_CONNECTIONS
 from lictor.connect.sidecar import launch as proxy_launch
 from lictor.connect.sidecar.options import NodePlan
 from lictor.process.errors import Failure, error_prefix
+from lictor.process.exit_codes import permanent
 from lictor.process.terminal import echo
 
 from .proxy import (
@@ -44,7 +45,9 @@ def _run(agent: HTTPClient, args: tuple[str, ...], **values: Any) -> int:
     check_arguments(args, values)
     require_linux("The node proxy")
     if values["agent_connections"] < MIN_CONNECTIONS:
-        raise Failure(f"==> -agent-connections must be at least {MIN_CONNECTIONS}.")
+        raise Failure(
+            f"==> -agent-connections must be at least {MIN_CONNECTIONS}.", code=permanent()
+        )
     directory = values["token_dir"]
     if directory and not (Path(directory).is_dir() and os.access(directory, os.X_OK)):
         raise Failure(f"==> -token-dir: {directory} is not a directory that can be read.")

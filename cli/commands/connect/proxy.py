@@ -21,6 +21,7 @@ from lictor.connect.proxycfg.spec import ANY_ADDRESS, LOOPBACK, QUERY, ProxySpec
 from lictor.connect.sidecar import launch as proxy_launch
 from lictor.connect.sidecar.options import LINGER_TIMEOUT, Plan, Registration
 from lictor.process.errors import Failure, error_prefix
+from lictor.process.exit_codes import permanent_failures
 from lictor.process.log_output import LEVELS
 from lictor.process.terminal import echo
 from lictor.runtime.watchdog import now
@@ -82,6 +83,7 @@ def _run(agent: HTTPClient, args: tuple[str, ...], **values: Any) -> int:
     return proxy_launch.exec_proxy(agent, plan)
 
 
+@permanent_failures()
 def check_arguments(args: tuple[str, ...], values: Mapping[str, Any]) -> None:
     """Raise Failure for an argument or an unknown log level."""
     if args:
@@ -108,6 +110,7 @@ def plan_of(agent: HTTPClient, values: Mapping[str, Any]) -> Plan:
     return with_handover(plan_for(proxy, values, registration), values)
 
 
+@permanent_failures()
 def with_handover(plan: Plan, values: Mapping[str, Any]) -> Plan:
     """``plan`` with the values of :func:`handover_flags`. Raises Failure."""
     if values["linger_timeout"] < 0:
@@ -117,6 +120,7 @@ def with_handover(plan: Plan, values: Mapping[str, Any]) -> Plan:
     return replace(plan, **{each.variable: values[each.variable] for each in handover_flags()})
 
 
+@permanent_failures()
 def plan_for(
     proxy: str | ProxySpec, values: Mapping[str, Any], registration: Registration | None = None
 ) -> Plan:

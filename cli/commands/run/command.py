@@ -25,6 +25,7 @@ from lictor.cli.console.platforms import require_linux
 from lictor.client.http.blocking import HTTPClient
 from lictor.connect.proxycfg.spec import UpstreamSpec
 from lictor.connect.sidecar import launch
+from lictor.process import exit_codes
 from lictor.process.errors import Failure
 from lictor.process.terminal import echo
 from lictor.run.credentials import SECRET_VARIABLES
@@ -80,13 +81,16 @@ def _run(agent: HTTPClient, args: tuple[str, ...], **values: Any) -> None:
     # process 1 would lose a signal that arrives before the new process has its handlers
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM, signal.SIGINT, signal.SIGHUP})
     try:
-        launch.exec_module("lictor.run.main", options, shown, without=SECRET_VARIABLES)
+        launch.exec_module(
+            "lictor.run.main", options, shown, without={*SECRET_VARIABLES, exit_codes.VARIABLE}
+        )
     except UnicodeEncodeError as error:
         raise Failure("Error: the values of flags must be valid UTF-8") from error
     finally:
         signal.pthread_sigmask(signal.SIG_SETMASK, mask)
 
 
+@exit_codes.permanent_failures()
 def plan_of(args: tuple[str, ...], values: Mapping[str, Any]) -> RunPlan:
     """The options for the program ``args`` and the flag ``values``. Raises Failure."""
     check_arguments((), values)

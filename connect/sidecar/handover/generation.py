@@ -13,6 +13,7 @@ import structlog
 from lictor.connect.proxy.handover import ADMIN, Borrow
 from lictor.connect.sidecar.admin import AdminServer, Get
 from lictor.connect.sidecar.options import Plan
+from lictor.connect.sidecar.startup import Statuses, wait_until_started
 from lictor.process.systemd import Notifier
 from lictor.runtime.interfaces import Clock
 from lictor.runtime.tasks import cancel_and_wait
@@ -89,6 +90,13 @@ class Generation:
                 await self._stopping.wait()
             finally:
                 await cancel_and_wait(rest, serving)
+
+    async def report_start(self, statuses: Statuses) -> None:
+        """Notify systemd once the proxies serve, and return when the process stops."""
+        if self._notifier.is_enabled and not self._plan.detach:  # that is a reload
+            await wait_until_started(self._clock, statuses)
+            self._notifier.ready()
+        await self._stopping.wait()
 
     async def close(self) -> None:
         """Close the admin address and the connections to predecessors."""

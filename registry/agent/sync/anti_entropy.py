@@ -36,7 +36,13 @@ from lictor.registry.model.commands.base import SERVER
 from lictor.registry.model.commands.catalog import DeregisterEntity, RegisterEntity
 from lictor.registry.model.commands.log_entry import AnyCommand
 from lictor.registry.model.questions.catalog import NodeChecks, NodeServices
-from lictor.registry.model.records import SERF_HEALTH, HealthCheck, Node, NodeService
+from lictor.registry.model.records import (
+    NODE_MAINTENANCE,
+    SERF_HEALTH,
+    HealthCheck,
+    Node,
+    NodeService,
+)
 from lictor.runtime.backoff import backoff_delay
 from lictor.runtime.conditions import redacted
 from lictor.runtime.interfaces import Clock
@@ -240,6 +246,17 @@ class AntiEntropy:
             if done in self._waiting:
                 self._waiting.remove(done)
 
+    async def settle_node(self, *, within: float) -> bool:
+        """Sync without backoff; return whether the node's own checks were written in time."""
+        until = self._clock.now() + within
+        while (remaining := until - self._clock.now()) > 0:
+            if self.failures:
+                self.request_full()
+            if await self.settle(within=remaining) and not self.failures:
+                return self._is_ours and "" not in self._unwritten
+            await self._clock.sleep(FIRST_RETRY)
+        return False
+
     async def run_sync(self) -> None:
         """Sync until cancelled."""
         while True:
@@ -377,11 +394,23 @@ class AntiEntropy:
         """Write the changes so far; after a read of the catalog, all differences.
 
         Later changes get their turns meanwhile. What is left of them goes to the next sync.
+
+        The end of the node's maintenance comes last. After a reboot, that check hides the
+        statuses that the instances had before.
         """
+        ends_maintenance = (
+            self._is_read
+            and NODE_MAINTENANCE in self._catalog.checks
+            and NODE_MAINTENANCE not in self._local.checks
+        )
+        if ends_maintenance:
+            self._local.first_probes = set()
         if self._is_read:
             found = differences(self.node, self._local, self._catalog)
             for kind, id_ in self.removals.pending:
                 (found.services if kind == "service" else found.checks)[id_] = False
+            if ends_maintenance:
+                found.checks.pop(NODE_MAINTENANCE, None)
             self._enqueue(found)
         self._enqueue_new()
         due = self._queue.waiting or {""}  # the node's record may have changed
@@ -390,6 +419,8 @@ class AntiEntropy:
             due.discard(service_id)
             await self._write_instance(changes)
             self._enqueue_new()
+        if ends_maintenance:
+            await self._write_instance(Changes(checks={NODE_MAINTENANCE: False}))
         if self._queue.waiting:
             self.request()
 

@@ -1,6 +1,6 @@
-"""The first results of the mesh's checks after a start of the agent.
+"""The first results of the checks after a start of the agent.
 
-Checks start out critical. Syncing that would take healthy instances out of the mesh, whose proxies
+Checks start out critical. Syncing that would take healthy instances out of discovery, although they
 have kept serving while the agent restarted.
 """
 

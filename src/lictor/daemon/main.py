@@ -16,6 +16,8 @@ import structlog
 import uvloop
 
 from lictor import __version__, phrases
+from lictor.process import exit_codes
+from lictor.process.control import SOCKET_VARIABLE, Request
 from lictor.process.log_output import LOGS, write_stdout
 from lictor.process.signals import unblock_reloads
 from lictor.process.systemd import Notifier
@@ -44,19 +46,19 @@ from .lifecycle import RunningAgent
 from .logs.audit_file import AuditFile
 from .logs.log_file import LogFile
 from .logs.syslog import Syslog
+from .supervision.control import ControlSocket
+from .supervision.start_errors import is_permanent
 
 log = structlog.get_logger("agent")
 
 EXIT_LEFT: Final = 0
 """The exit code after a graceful leave."""
 
-EXIT_NOT_LEFT: Final = 1
-"""The exit code after a stop without leaving, as with Consul's servers, or after a failed join. A
-process supervisor may restart the agent."""
+EXIT_FAILED: Final = 1
+"""The exit code after an error that a restart may fix, such as a failed join."""
 
-EXIT_REMOVED: Final = 78
-"""The exit code of a removed host or a refused copy, which no restart helps. Source:
-``EX_CONFIG`` of sysexits.h."""
+EXIT_REMOVED: Final = exit_codes.PERMANENT
+"""The exit code of a removed host or a refused copy."""
 
 SWITCH_INTERVAL: Final = 0.0005
 """The GIL switch interval, in seconds. The Raft log's writer thread needs the GIL several times per
@@ -77,19 +79,27 @@ def run_agent(
 
     ``read_config`` rereads the configuration, for SIGHUP and ``lictor reload``; ``files`` are
     followed for new tokens. A stopped server exits with 1, as Consul's do, because it did not
-    leave the cluster.
+    leave the cluster; :mod:`lictor.process.exit_codes` has the alternative.
     """
+    are_detailed, permanent = exit_codes.are_detailed(), exit_codes.permanent()
+    os.environ.pop(exit_codes.VARIABLE, None)  # it would change the results of script checks
+
+    def failed(message: str, error: Exception) -> int:
+        echo_error(f"==> {message}")
+        return permanent if is_permanent(error) else EXIT_FAILED
+
     runtime = system_runtime()
     try:
-        write = _output(config, runtime)
-        LOGS.configure(config.log_level, json=config.log_json, wall=runtime.clock.wall, write=write)
+        copies = _log_copies(config, runtime)
+        LOGS.configure(
+            config.log_level, json=config.log_json, wall=runtime.clock.wall, copies=copies
+        )
     except ValueError as error:
         echo_error(f"==> {error}")
-        return 1
+        return permanent
     except OSError as error:
         reason = open_error(error, str(error.filename))
-        echo_error(f"==> Cannot open the log: {reason}")
-        return 1
+        return failed(f"Cannot open the log: {reason}", error)
     write_stdout("==> Starting Lictor agent...")
     for warning in warnings:
         log.warning(warning)
@@ -98,18 +108,18 @@ def run_agent(
         if config.server and not config.dev:
             refuse_consul_server_data(config.data_dir, runtime.disk)
         sys.setswitchinterval(SWITCH_INTERVAL)
-        return uvloop.run(_run(config, runtime, read_config, files or ConfigFiles(())))
+        code = uvloop.run(_run(config, runtime, read_config, files or ConfigFiles(())))
     except (RegistryError, StorageError) as error:
-        echo_error(f"==> {error}")
+        return failed(str(error), error)
     except OSError as error:
         cause = error.strerror or str(error)
         if error.filename:
             cause = f"{error.filename}: {cause.lower()}"
-        echo_error(f"==> Error starting agent: {cause}")
+        return failed(f"Error starting agent: {cause}", error)
     finally:
         if isinstance(runtime.disk, SystemDisk):
             runtime.disk.close()  # its threads must not be torn down with the interpreter
-    return 1
+    return EXIT_FAILED if code == exit_codes.STOPPED and not are_detailed else code
 
 
 class _Shutdown:
@@ -133,15 +143,15 @@ class _Shutdown:
         self.ask(code)
 
 
-def _output(config: AgentConfig, runtime: Runtime) -> Callable[[str], None]:
-    """The log writer: stdout, plus a file and syslog if configured.
+def _log_copies(config: AgentConfig, runtime: Runtime) -> list[Callable[[str], None]]:
+    """The log's writers besides stdout: a file and syslog if configured.
 
     Raises:
         OSError: the log file cannot be created.
         ValueError: the syslog facility is unknown.
     """
     wall = runtime.clock.wall
-    outputs: list[Callable[[str], None]] = [write_stdout]
+    outputs: list[Callable[[str], None]] = []
     if config.enable_syslog:
         outputs.append(Syslog(config.syslog_facility, wall=wall).write)
     if config.log_file:
@@ -153,14 +163,7 @@ def _output(config: AgentConfig, runtime: Runtime) -> Callable[[str], None]:
             max_files=config.log_rotate_max_files,
         )
         outputs.append(file.write)
-    if len(outputs) == 1:
-        return write_stdout
-
-    def write(line: str) -> None:
-        for output in outputs:
-            output(line)
-
-    return write
+    return outputs
 
 
 async def _run(
@@ -169,16 +172,16 @@ async def _run(
     read_config: Callable[[], AgentConfig] | None,
     files: ConfigFiles,
 ) -> int:
-    end = _Shutdown()
+    end, notifier = _Shutdown(), Notifier(runtime.clock)
     if not copy_refusal(config, runtime):
-        code = await _serve(end, config, runtime, read_config, files)
+        code = await _serve(end, config, runtime, read_config, files, notifier=notifier)
         if code != EXIT_REMOVED or end.code.done() or not copy_refusal(config, runtime):
             return code
-    await _wait_as_copy(config, runtime)
+    await _wait_as_copy(config, runtime, notifier)
     return EXIT_REMOVED
 
 
-async def _wait_as_copy(config: AgentConfig, runtime: Runtime) -> None:
+async def _wait_as_copy(config: AgentConfig, runtime: Runtime, notifier: Notifier) -> None:
     """Run until a signal. If a refused copy exited, the doctor could not know that it exists."""
     loop = asyncio.get_running_loop()
     reporting = loop.create_task(run_refused_copy(config, runtime))
@@ -186,7 +189,8 @@ async def _wait_as_copy(config: AgentConfig, runtime: Runtime) -> None:
         loop.add_signal_handler(number, reporting.cancel)
     log.error("agent stays out of the cluster", reason=copy_refusal(config, runtime))
     _write_pid(config, runtime)
-    Notifier(runtime.clock).ready()
+    notifier.ready()
+    notifier.status(f"Not serving: {copy_refusal(config, runtime)}")
     try:
         with suppress(asyncio.CancelledError):
             await reporting
@@ -200,6 +204,8 @@ async def _serve(
     runtime: Runtime,
     read_config: Callable[[], AgentConfig] | None,
     files: ConfigFiles,
+    *,
+    notifier: Notifier,
 ) -> int:
     loop = asyncio.get_running_loop()
     stays = {
@@ -207,8 +213,8 @@ async def _serve(
         signal.SIGTERM: not config.leave_on_terminate,
     }
     for number, stay in stays.items():  # first, so that a stop during startup is graceful too
-        loop.add_signal_handler(number, end.signal, EXIT_NOT_LEFT if stay else EXIT_LEFT)
-    notifier = Notifier(runtime.clock)
+        loop.add_signal_handler(number, end.signal, exit_codes.STOPPED if stay else EXIT_LEFT)
+    control = ControlSocket(os.environ.pop(SOCKET_VARIABLE, ""))
     reloads = Reloads(notifier)
     loop.add_signal_handler(signal.SIGHUP, reloads.ask)
     unblock_reloads()
@@ -219,7 +225,7 @@ async def _serve(
         config,
         runtime,
         stop=lambda: end.ask(EXIT_LEFT),
-        give_up=lambda: end.ask(EXIT_NOT_LEFT),
+        give_up=lambda: end.ask(EXIT_FAILED),
         read_config=read_config,
     )
     COLLECTOR.of_process = agent.host.reporter.conditions
@@ -243,6 +249,7 @@ async def _serve(
     collector.start()
     try:
         _write_pid(config, runtime)
+        await control.open(agent.host)
         for line in banner(config, agent):
             write_stdout(line)
         tasks.append(loop.create_task(_log_readiness(agent)))
@@ -257,25 +264,32 @@ async def _serve(
         notifier.stopping()
         if agent.failed.done():
             log.error("server stopped on a fatal error", error=fatal_reason(agent.failed.result()))
-            return 1
+            return EXIT_FAILED
         if removed.done():
             log.error("agent stopped: it is no longer a member", reason=removed.result())
             await agent.announce_removal()
             echo_error(f"==> {removed.result()}")  # again, below the warnings that followed it
             return EXIT_REMOVED
-        code = end.code.result()
-        log.info("requesting shutdown", leaving=code == EXIT_LEFT)
-        if code == EXIT_LEFT:
-            await agent.leave()
-        else:
-            await agent.host.announce_restart()
-        return code
+        return await _stop(agent, end.code.result(), control.planned_stop)
     finally:
+        control.close()
         for task in tasks:
             task.cancel()
         collector.stop()
         await agent.close()
         _finish(config, runtime)
+
+
+async def _stop(agent: RunningAgent, code: int, planned: Request | None) -> int:
+    """Leave the cluster if ``code`` says so, but not for a restart; return the exit code."""
+    if planned is Request.RESTART and not agent.leaving:
+        code = exit_codes.STOPPED
+    log.info("requesting shutdown", leaving=code == EXIT_LEFT)
+    if code == EXIT_LEFT:
+        await agent.leave()
+    elif planned is None:
+        await agent.host.announce_restart()
+    return code
 
 
 async def _log_readiness(agent: RunningAgent) -> None:
@@ -320,11 +334,8 @@ class Reloads:
 
     async def _reload(self) -> None:
         await asyncio.wait((self._agent,))
-        try:
-            with self._notifier.reloading():
-                await self._agent.result().host.reload_config()
-        except RegistryError as error:
-            log.warning("configuration not reloaded", error=str(error))
+        with suppress(RegistryError), self._notifier.reloading():  # the reload logs its error
+            await self._agent.result().host.reload_config()
 
 
 def _write_pid(config: AgentConfig, runtime: Runtime) -> None:

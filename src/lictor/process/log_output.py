@@ -8,9 +8,10 @@ Lines are in Consul's format, or one JSON object each:
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, MutableMapping
+from collections.abc import Callable, MutableMapping, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
+from functools import partial
 from typing import Any, Final
 
 import msgspec
@@ -18,6 +19,8 @@ import structlog
 
 from lictor.runtime.escaping import escape, escape_block
 from lictor.runtime.logs.debug_log import DEBUG_LOG
+
+from . import journal
 
 LEVELS: Final = {
     "TRACE": 5, "DEBUG": 10, "INFO": 20, "WARN": 30, "ERR": 40, "ERROR": 40,
@@ -36,10 +39,12 @@ _NAMES: Final = {
 class _Log:
     """What structlog writes to: one per logger name."""
 
-    def __init__(self, name: str, write: Callable[[str], None]) -> None:
+    def __init__(self, name: str, write: Callable[[int, str], None]) -> None:
         self.name = name
-        self.msg = self.debug = self.info = self.warning = self.error = write
-        self.exception = self.critical = self.err = write
+        self.debug = partial(write, journal.DEBUG)
+        self.msg = self.info = partial(write, journal.INFO)
+        self.warning = partial(write, journal.WARNING)
+        self.error = self.exception = self.critical = self.err = partial(write, journal.ERROR)
 
 
 def write_stdout(line: str) -> None:
@@ -50,6 +55,10 @@ def write_stdout(line: str) -> None:
     with suppress(OSError, UnicodeError):
         sys.stdout.write(escape_block(line) + "\n")
         sys.stdout.flush()
+
+
+def _write_log(priority: int, line: str) -> None:
+    write_stdout(journal.with_priority(line, priority, sys.stdout))
 
 
 class Logs:
@@ -66,10 +75,23 @@ class Logs:
         *,
         json: bool,
         wall: Callable[[], float],
-        write: Callable[[str], None] = write_stdout,
+        write: Callable[[str], None] | None = None,
+        copies: Sequence[Callable[[str], None]] = (),
     ) -> None:
-        """Send every log line to ``write``. Raises ValueError for an unknown level."""
+        """Send every log line to ``write``, by default stdout, and to ``copies``.
+
+        Raises:
+            ValueError: there is no such level.
+        """
         self._level = _weight(level)
+
+        def output(priority: int, line: str) -> None:
+            if write is None:
+                _write_log(priority, line)
+            else:
+                write(line)
+            for copy in copies:
+                copy(line)
 
         def render(logger: _Log, method: str, event: MutableMapping[str, Any]) -> str:
             line = self._publish(logger, method, event, wall(), self._level, json=json)
@@ -83,7 +105,7 @@ class Logs:
                 structlog.processors.format_exc_info,
                 render,
             ],
-            logger_factory=lambda *names: _Log(str(names[0]) if names else "agent", write),
+            logger_factory=lambda *names: _Log(str(names[0]) if names else "agent", output),
             cache_logger_on_first_use=False,
         )
         self._is_configured = True
@@ -93,7 +115,7 @@ class Logs:
         self, name: str, method: str, event: MutableMapping[str, Any], *, at: float, level: str
     ) -> str:
         """Send an embedded agent's event to followers; return its line, empty below ``level``."""
-        logger = _Log(name, write_stdout)
+        logger = _Log(name, _write_log)
         return self._publish(logger, method, event, at, _weight(level), json=False)
 
     def _publish(

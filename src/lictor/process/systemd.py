@@ -10,6 +10,7 @@ from typing import Final
 
 import structlog
 
+from lictor.runtime.escaping import escape
 from lictor.runtime.interfaces import Clock
 
 log = structlog.get_logger("agent")
@@ -25,9 +26,18 @@ class Notifier:
         self._clock = clock
         self._address = os.environ.pop("NOTIFY_SOCKET", "")
 
+    @property
+    def is_enabled(self) -> bool:
+        """Whether a service manager listens."""
+        return bool(self._address)
+
     def ready(self) -> None:
-        """Report that the agent serves on all its listeners."""
+        """Report that the process serves."""
         self._send("READY=1")
+
+    def status(self, text: str) -> None:
+        """Set the line that ``systemctl status`` shows."""
+        self._send(f"STATUS={escape(text)}")
 
     def stopping(self) -> None:
         """Report that the shutdown has begun."""

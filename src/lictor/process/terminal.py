@@ -14,6 +14,8 @@ from contextlib import suppress
 
 from lictor.runtime.escaping import escape, escape_block, escape_error
 
+from .journal import ERROR, with_priority
+
 
 def echo(*lines: str, err: bool = False) -> None:
     """Print each of ``lines`` as exactly one line.
@@ -31,7 +33,7 @@ def echo_block(text: str, *, err: bool = False, end: str = "\n") -> None:
 
 def echo_error(message: str) -> None:
     """Print ``message`` on stderr: one line, and one more for each error that it lists."""
-    _write(escape_error(message) + "\n", err=True)
+    _write(with_priority(escape_error(message), ERROR, sys.stderr) + "\n", err=True)
 
 
 def echo_data(data: bytes | str) -> None:

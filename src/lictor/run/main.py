@@ -26,7 +26,7 @@ from lictor.connect.sidecar.options import AgentAddress
 from lictor.connect.sidecar.sidecar import wait_for_network_loss
 from lictor.process.log_output import LOGS
 from lictor.process.subprocess_runner import has_terminal
-from lictor.process.terminal import echo, finish_streams, prepare_streams
+from lictor.process.terminal import echo_error, finish_streams, prepare_streams
 from lictor.runtime.interfaces import Runtime
 from lictor.runtime.system import system_runtime
 from lictor.runtime.tasks import cancel_and_wait
@@ -223,7 +223,7 @@ def main() -> None:
     try:
         code = asyncio.run(Run(address, plan, runtime).run())
     except (RunFailed, ClientError, AdminFailed, AccessLogFailed) as error:
-        echo(f"Error: {ERROR_PREFIXES.get(type(error), '')}{error}", err=True)
+        echo_error(f"Error: {ERROR_PREFIXES.get(type(error), '')}{error}")
         code = error.code if isinstance(error, RunFailed) else 1
     finish_streams()
     exit_as(code)

@@ -12,6 +12,7 @@ from collections.abc import Callable, Mapping, MutableMapping
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from itertools import pairwise
+from math import inf
 from typing import Any, Final
 
 import structlog
@@ -70,6 +71,9 @@ PROVOKED: Final = frozenset(
 CONNECTION_LIMIT: Final = "HTTP connection limit reached"
 """A condition from its first line on, because callers are being refused already."""
 
+FAILED_RELOAD: Final = "configuration not reloaded"
+"""A condition until a reload succeeds. It has no fields: the error may quote a secret."""
+
 _SECRETS: Final = re.compile(
     r"-----BEGIN.*|[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}|\bhv[sbr]\.[\w-]+"
     r"|(?<=://)[^/\s]*(?=@)|(?<=\?)\w+=[^\s\"']*",
@@ -111,6 +115,8 @@ class Streak:
         """Seconds without a line that end it; 0 if it is no condition."""
         if self.message == CONNECTION_LIMIT:
             return MIN_SILENCE
+        if self.message == FAILED_RELOAD:
+            return inf
         gaps = [later - earlier for earlier, later in pairwise(self.occurrences)]
         if len(gaps) < OCCURRENCES - 1:
             return 0.0
@@ -146,7 +152,12 @@ class Conditions:
             if not streak.occurrences or now - streak.occurrences[-1] >= spacing:
                 streak.occurrences = [*streak.occurrences, now][-OCCURRENCES:]
                 shown = (f"{name}={fields[name]}" for name in SHOWN_FIELDS if fields.get(name))
-                streak.detail = redacted(" ".join(shown))
+                streak.detail = "" if message == FAILED_RELOAD else redacted(" ".join(shown))
+
+    def end(self, message: str) -> None:
+        """Forget the lines of ``message``, whose cause is gone."""
+        with self._lock:
+            self._streaks.pop(message, None)
 
     def active(self) -> list[Streak]:
         """The current conditions: errors first, then the oldest."""

@@ -55,7 +55,7 @@ def test_systemd_is_notified_of_start_reload_and_stop(tmp_path, abstract):
                 agent.process.send_signal(signal.SIGHUP)
                 assert manager.recv(100).startswith(b"RELOADING=1\nMONOTONIC_USEC=")
                 assert manager.recv(100) == b"READY=1"
-            assert str(agent.stop()) == service["SuccessExitStatus"]
+            assert agent.stop() == 1
             assert manager.recv(100) == b"STOPPING=1"
         finally:
             agent.kill()

@@ -314,6 +314,7 @@ def test_a_reload_names_the_new_main_process_and_keeps_the_registration(
         assert reload() == 1, "there is nothing to replace"
         main = launch(Sidecar, agent, *flags).process.pid
         try:
+            assert systemd.recv(100) == b"READY=1"
             wait_for_echo(port, "traffic", seconds=TIMEOUT)
             with always(lambda: call(port), lambda: agent.get("/v1/agent/services")):
                 for _ in range(1000 if SOAK else 1):

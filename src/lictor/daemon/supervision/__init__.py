@@ -1,0 +1,1 @@
+"""What a service manager needs from the agent."""
