@@ -19,15 +19,15 @@ ACLS = """-hcl=acl { enabled = true, default_policy = "deny"
 tokens { initial_management = "root", agent = "root", default = "root" } }"""
 RULES = 'key_prefix "" { policy = "write" } session_prefix "" { policy = "write" }'
 GREETER = """
-import os, socket, socketserver, sys
+import os, socket, socketserver
 class Handler(socketserver.BaseRequestHandler):
     def handle(self):
         if self.request.recv(100):
-            with socket.create_connection(("127.0.0.1", int(sys.argv[2])), 30) as upstream:
+            with socket.create_connection(tuple(os.environ["DB_ADDR"].split(":")), 30) as upstream:
                 upstream.sendall(os.environ["GREETING"].encode())
                 self.request.sendall(upstream.recv(100))
 socketserver.TCPServer.allow_reuse_address = True
-socketserver.ThreadingTCPServer(("127.0.0.1", int(sys.argv[1])), Handler).serve_forever()
+socketserver.ThreadingTCPServer(("127.0.0.1", int(os.environ["PORT"])), Handler).serve_forever()
 """
 
 
@@ -44,7 +44,7 @@ def token_of(agent, name):
 
 def test_a_chain_of_sidecars_restarts_without_the_server(stack, tmp_path):
     """``edge`` (built-in) and ``job`` (Envoy alone) call ``web`` (run), and that ``db`` (Envoy)."""
-    grpc, from_edge, from_job, web, to_db, public = (free_port() for _ in range(6))
+    grpc, from_edge, from_job, public = (free_port() for _ in range(4))
     server = processes.lictor(tmp_path / "s", arguments=[processes.MESH, ACLS])
     join = [f"-retry-join=127.0.0.1:{server.ports.serf_lan}", "-retry-interval=1s"]
     ports = f"-hcl=ports {{ sidecar_min_port = {public}, sidecar_max_port = {public} }}"
@@ -72,8 +72,8 @@ def test_a_chain_of_sidecars_restarts_without_the_server(stack, tmp_path):
     def serve(directory):
         with Runs(directory, {"CONSUL_HTTP_TOKEN": tokens["web"]}) as started:
             run = started.start(
-                http, "-name=web", f"-port={web}", f"-upstream=db:{to_db}", "-env-prefix=web/",
-                "-env-restart", *python(GREETER, web, to_db),
+                http, "-name=web", "-port=auto", "-upstream=db", "-env-prefix=web/",
+                "-env-restart", *python(GREETER),
             )  # fmt: skip
             db = Envoy(agent, [xds, "-sidecar-for=db"], directory, token=tokens["db"])
             started.callback(db.launch().kill)
