@@ -12,6 +12,7 @@ import pytest
 from support.polling import wait_for
 from support.processes import REPOSITORY, Agent, Ports, lictor_command
 
+from lictor import phrases
 from lictor.cli.image.main import PROGRAMS
 
 UNIT = REPOSITORY / "deploy/lictor.service"
@@ -55,10 +56,40 @@ def test_systemd_is_notified_of_start_reload_and_stop(tmp_path, abstract):
                 agent.process.send_signal(signal.SIGHUP)
                 assert manager.recv(100).startswith(b"RELOADING=1\nMONOTONIC_USEC=")
                 assert manager.recv(100) == b"READY=1"
-            assert agent.stop() == 1
+            assert agent.stop() == 1, "released units expect this code"
             assert manager.recv(100) == b"STOPPING=1"
         finally:
             agent.kill()
+
+
+def test_the_units_commands_reload_the_agent_and_announce_a_restart(tmp_path, monkeypatch, request):
+    unit = configparser.ConfigParser(interpolation=None)
+    unit.read(UNIT)
+    service = unit["Service"]
+    for pair in service["Environment"].replace("/run/lictor-control/", f"{tmp_path}.").split():
+        monkeypatch.setenv(*pair.split("="))
+    (tmp_path / "systemctl").write_text("#!/bin/sh\necho 7 %n restart running")
+    (tmp_path / "systemctl").chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=":")
+    config = tmp_path / "agent.hcl"
+    config.write_text("leave_on_terminate = true")
+    agent = Agent("n", lictor_command(), tmp_path / "n", [f"-config-file={config}"])
+    request.addfinalizer(agent.kill)
+    agent.start()
+    wait_for("the end of the start", lambda: phrases.LOG_FOLLOWS in agent.log())
+
+    def run(step):
+        command = [*lictor_command(), *shlex.split(service[step])[1:]]
+        return subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+
+    config.write_text('log_levle = "info"')
+    refused = run("ExecReload")
+    assert (refused.returncode, "log_levle" in refused.stderr) == (1, True)
+    config.write_text('service { name = "web" }')
+    assert run("ExecReload").returncode == 0
+    assert "web" in agent.get("/v1/agent/services")
+    assert run("ExecStop").returncode == 0
+    assert str(agent.stop()) == service["SuccessExitStatus"], "it has not left"
 
 
 @pytest.mark.needs_systemd
