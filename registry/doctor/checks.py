@@ -49,6 +49,7 @@ CHECKS: Final[dict[str, dict[str, Check]]] = {
         "server-log-diverged": cluster.diverged_logs,
         "history-short": history.short_reach,
         "state-near-quota": quota.near_quota,
+        "format-held": cluster.held_format,
         "migration-stopped": migration.stopped,
         "migration-not-syncing": migration.not_syncing,
         "migration-credentials": migration.credentials,

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from functools import partial
 from typing import Final
 
+from lictor.registry.model.format_hold import RELEASE_COMMAND
 from lictor.registry.model.format_version import FORMAT_VERSION
 from lictor.registry.model.operator.agents import SelfCheck
 from lictor.registry.model.server_tags import CONSUL_SERVER
@@ -178,6 +179,18 @@ def version_skew(facts: Facts) -> Iterator[Finding]:
             yield warning(server.name, "it is older, so newer settings cannot be written", fix)
     if failed := [member.name for member in known(facts.members) if member.is_failed]:
         raise Skipped(f"{first_names(failed)}: {UNSEEN['unreachable']}")
+
+
+def held_format(facts: Facts) -> Iterator[Finding]:
+    """No finished upgrade waits for the release of the format hold."""
+    status = known(facts.format)
+    if status is not None and status.format < status.supported:
+        yield warning(
+            facts.datacenter,
+            f"the servers support format {status.supported}, but it is held at {status.format}: "
+            "the upgrade can still be undone, and the features of the new format are off",
+            f"Once you will not go back, run {RELEASE_COMMAND} (docs/guides/upgrading.md).",
+        )
 
 
 def first_names(names: list[str]) -> str:

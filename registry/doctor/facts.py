@@ -11,6 +11,7 @@ from lictor.connect.records import Record
 from lictor.connect.traffic.telemetry import ProxyStatus
 from lictor.registry.acl.authorizer import Authorizer
 from lictor.registry.model.federation import StreamReport
+from lictor.registry.model.format_hold import FormatStatus
 from lictor.registry.model.history import HistoryStatus
 from lictor.registry.model.host_api import AgentCA, HostInfo
 from lictor.registry.model.migration.api import MigrationStatus
@@ -143,6 +144,8 @@ class Facts:
     sync_keys: Sequence[KVEntry] | Unknown = ()
     """The keys of the Kubernetes syncs."""
     migration: MigrationStatus | Unknown = field(default_factory=MigrationStatus)
+    format: FormatStatus | Unknown | None = None
+    """``None`` under a leader that is too old to report it."""
     is_bootstrap_open: bool | Unknown = False
     hosts: ManagedHosts | Unknown | None = None
     """``None`` if the cluster does not manage its hosts."""

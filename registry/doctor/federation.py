@@ -8,6 +8,7 @@ from typing import Final
 from lictor.error_classifier import code_of_report
 from lictor.error_codes import DENIALS, ErrorCode
 from lictor.registry.model.federation import StreamReport, StreamState
+from lictor.registry.model.format_hold import RELEASE_COMMAND
 from lictor.registry.model.responses import CARoots
 
 from .certificates import expiring
@@ -47,8 +48,10 @@ REMEDIES: Final = {
     ErrorCode.ACL_NOT_FOUND: REPLICATION_SETUP,
     **dict.fromkeys(DENIALS, REPLICATION_POLICY),
     ErrorCode.NOT_PRIMARY: "Set the same primary_datacenter on all servers.",
-    ErrorCode.OLDER_SECONDARY: "Upgrade the servers of {secondary}.",
-    ErrorCode.UPGRADE_INCOMPLETE: "Upgrade the servers that it names.",
+    ErrorCode.OLDER_SECONDARY: (
+        f"Upgrade the servers of {{secondary}}. If its format is held, run {RELEASE_COMMAND} there."
+    ),
+    ErrorCode.UPGRADE_INCOMPLETE: "Upgrade the servers that it names, or release the hold.",
     ErrorCode.OLDER_SERVER: "Upgrade the servers of {primary}.",
     ErrorCode.ACL_DISABLED: "Give acl.enabled the same value in {primary} and {secondary}.",
     ErrorCode.NO_PRIMARY_CA: (

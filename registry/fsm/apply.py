@@ -11,6 +11,7 @@ from lictor import phrases
 from lictor.error_codes import ErrorCode
 from lictor.registry.errors import RegistryError
 from lictor.registry.model.commands import log_entry
+from lictor.registry.model.format_version import NewerFormat
 from lictor.registry.state.consul_owned import refuse_owned
 from lictor.registry.state.declarations import COMMANDS
 from lictor.registry.state.history import audit_log
@@ -44,7 +45,7 @@ def apply(
     Raises:
         msgspec.DecodeError: a newer server wrote an unknown command. The process must stop,
             because skipping it would make the state diverge.
-        MemoryError: the process must stop for the same reason.
+        NewerFormat, MemoryError: the process must stop for the same reason.
     """
     results, topics = apply_in_order(state, entries, limit=limit)
     return results, set(topics)
@@ -76,8 +77,8 @@ def apply_in_order(
         except RegistryError as error:
             tx.rollback()
             result = error.detached()
-        except MemoryError:
-            raise  # other servers may have had enough memory
+        except (MemoryError, NewerFormat):
+            raise  # other servers may have applied it
         except Exception as error:
             tx.rollback()
             log.exception(

@@ -2,13 +2,19 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 
+import msgspec
+
+from lictor.raft.errors import StorageError
 from lictor.raft.machine import LongCommand
 from lictor.registry.limits.budget import offloaded, ordered, popped
+from lictor.registry.model.format_version import NewerFormat
 from lictor.registry.queries.answer_cache import AnswerCache
 from lictor.registry.queries.row_source import ChangedRanges, changed_ranges
+from lictor.registry.state.commands.format_hold import recorded_format, require_supported
 from lictor.registry.state.remote_tokens import RemoteTokens
 from lictor.registry.state.store import State
 from lictor.registry.state.table import Topic
@@ -17,6 +23,13 @@ from lictor.runtime.cache_budget import CacheBudget
 from lictor.runtime.histogram import Stopwatch
 
 from .apply import apply, apply_in_order
+
+
+def _newer_data(what: str, cause: Exception) -> StorageError:
+    return StorageError(
+        f"a newer release of Lictor wrote the {what} ({cause}). Start that release, or see "
+        '"Going back" in docs/guides/upgrading.md'
+    )
 
 
 class FSM:
@@ -95,7 +108,10 @@ class FSM:
 
     def _apply(self, entries: Sequence[tuple[int, bytes]], *, limit: int | None) -> list[object]:
         restored_at = self.state.restored_at
-        results, touched = apply(self.state, entries, limit=limit)
+        try:
+            results, touched = apply(self.state, entries, limit=limit)
+        except (NewerFormat, msgspec.ValidationError) as error:
+            raise _newer_data("Raft log", error) from error
         if self.state.restored_at != restored_at:
             self._replaced()
         else:
@@ -127,7 +143,13 @@ class FSM:
 
         The returned function swaps it in atomically, on the event loop.
         """
-        state = State.restored(chunks)
+        stream = iter(chunks)
+        try:
+            state = State.restored(stream)
+            require_supported(recorded_format(state))
+        except (NewerFormat, msgspec.ValidationError) as error:
+            deque(stream, maxlen=0)  # if the cause is damage, the storage's checksum says so
+            raise _newer_data("Raft snapshot", error) from error
 
         def swap() -> None:
             self.state = state

@@ -153,7 +153,7 @@ ADDITIONS: Final[dict[int, Additions]] = {
     ),
     11: Additions(
         fields={"EnableEntryVirtualIPs": ("any_mode",)},
-        types=frozenset({"RecordHostBaseline", "ClearHostBaseline"}),
+        types=frozenset({"RecordHostBaseline", "ClearHostBaseline", "SetFormat"}),
         optional_fields={
             "CARoot": ("connection_epoch",),
             "CompleteRestore": ("recovers_hosts",),
@@ -187,6 +187,12 @@ class Since:
     """A snapshot can have floors by name in place of old tombstones."""
     HOSTS: Final = 10
     """The cluster can manage its hosts."""
+    RECORDED_FORMAT: Final = 12
+    """A cluster without a hold records its format too, for the servers since 11 to check."""
+
+
+class NewerFormat(ValueError):
+    """Stored data is from a newer release, and this one would misread it."""
 
 
 class NeedsUpgrade(Exception):

@@ -8,7 +8,6 @@ from functools import partial
 from typing import TypeAlias, TypeVar
 
 from lictor import phrases
-from lictor.error_codes import ErrorCode
 from lictor.raft.errors import Busy, EntryTooLarge, HandingOver, NoSpace, NotLeader, OutcomeUnknown
 from lictor.raft.node.node import Node
 from lictor.registry.errors import (
@@ -26,16 +25,18 @@ from lictor.registry.limits.workers import CHEAP_RECORDS
 from lictor.registry.model.commands.base import Origin
 from lictor.registry.model.commands.log_entry import AnyCommand, Entry, encode
 from lictor.registry.model.commands.txn import ApplyOperations
-from lictor.registry.model.format_version import FORMAT_VERSION, NeedsUpgrade, for_version
+from lictor.registry.model.format_version import FORMAT_VERSION
 from lictor.registry.model.questions.base import Mode, Question
 from lictor.registry.queries.answer import Answer
 from lictor.registry.queries.blocking import BlockingQueries
 from lictor.registry.queries.evaluator import Evaluator
+from lictor.registry.state.commands.format_hold import held_format
 from lictor.registry.state.declarations import COMMANDS
 from lictor.registry.state.store import State
 from lictor.registry.state.weights import check_trees, reads_trees
 from lictor.runtime.interfaces import Runtime
 
+from .format_gate import in_cluster_format, supported_format
 from .quota import StateQuota
 from .write_timings import WriteTimings
 
@@ -43,18 +44,6 @@ T = TypeVar("T")
 
 ProposalHook: TypeAlias = Callable[[State, AnyCommand, asyncio.Future[object]], None]
 """Sees each proposed command with the future of its result."""
-
-
-def _for_older(command: AnyCommand, older: Mapping[str, int]) -> AnyCommand:
-    """``command`` in a form that the ``older`` servers can apply. Raises Refused."""
-    try:
-        return for_version(command, min(older.values()))
-    except NeedsUpgrade as new:
-        names = ", ".join(sorted(name for name, has in older.items() if has < new.since))
-        raise Refused(
-            f"{new} {phrases.UNUSABLE_UNTIL} {names} is upgraded",
-            code=ErrorCode.UPGRADE_INCOMPLETE,
-        ) from new
 
 
 class Replica:
@@ -124,15 +113,16 @@ class Replica:
         return self._propose(command, origin)
 
     def _propose(self, command: AnyCommand, origin: Origin) -> asyncio.Future[object] | None:
-        if self.node.is_leader and (older := self.older_servers()):
-            command = _for_older(command, older)
-        if type(command) is ApplyOperations and self.node.is_leader:
+        if not self.node.is_leader:  # also while a new leader has yet to apply the hold
+            return None
+        command = in_cluster_format(command, self.machine.state, self.older_servers())
+        if type(command) is ApplyOperations:
             check_trees(self.machine.state, command.operations)
         now = self._clock.now()
         self._time, self._time_taken_at = self._log_time_at(now), now
         entry, admitted = encode(Entry(self._time, origin, command)), None
         self.quota.credit -= len(entry)
-        if self.quota.credit < 0 and self.node.is_leader:
+        if self.quota.credit < 0:
             admitted = self.quota.admit(command, origin.accessor)
             entry = encode(Entry(self._time, origin, admitted.command))
         try:
@@ -248,8 +238,9 @@ class Replica:
 
     @property
     def format_version(self) -> int:
-        """The format version of the oldest server of this cluster."""
-        return min(self.older_servers().values(), default=FORMAT_VERSION)
+        """The format that this cluster writes: that of its oldest server, or of its hold."""
+        held = held_format(self.machine.state)
+        return min(held or FORMAT_VERSION, supported_format(self.older_servers()))
 
     @property
     def leader_address(self) -> str:

@@ -19,8 +19,14 @@ from msgspec.structs import replace
 
 from lictor.registry.errors import Refused, RegistryError
 from lictor.registry.model.acl import ACLToken
+from lictor.registry.model.records import AutopilotSettings
+from lictor.registry.state.commands.format_hold import (
+    autopilot_to_restore,
+    recorded_format,
+    require_supported,
+)
 from lictor.registry.state.commands.mesh.ca import has_intermediate
-from lictor.registry.state.snapshots import Loader, StateCopy
+from lictor.registry.state.snapshots import Loader, StateCopy, with_rows
 from lictor.registry.state.store import State
 from lictor.runtime.decoding import compiled
 from lictor.runtime.interfaces import Disk, Runtime
@@ -77,6 +83,7 @@ class Upload:
         self.host_accessors: frozenset[object] = frozenset()
         self.hosts: frozenset[object] = frozenset()
         """The primary keys of its hosts."""
+        self._autopilot: AutopilotSettings | None = None
         self.format_version = 1
         self.has_history = self.has_intermediate = False
         """Set by :meth:`check`, like ``losses``."""
@@ -136,11 +143,14 @@ class Upload:
                 yield from self._translate(chain([first], chunks))
                 return
             state = State()
-            loader = Loader(
-                state,
-                store_records=False,
-                always=(state.ca_signers.name, state.tokens.name, state.hosts.name),
+            read = (
+                state.ca_signers,
+                state.tokens,
+                state.hosts,
+                state.autopilot,
+                state.cluster_format,
             )
+            loader = Loader(state, store_records=False, always=tuple(each.name for each in read))
             for chunk in chain([first], chunks):
                 loader.feed(chunk)
                 self._digest.update(chunk)
@@ -150,7 +160,9 @@ class Upload:
             self.host_accessors = frozenset(state.hosts.entries("token"))
             self.hosts = frozenset(state.hosts.rows)
             self.has_intermediate = has_intermediate(state)
-            self.format_version = loader.format_version
+            self._autopilot = next(iter(state.autopilot.rows.values()), None)
+            self.format_version = max(loader.format_version, recorded_format(state))
+            require_supported(self.format_version)
             self.has_history = bool(
                 state.retention.max_bytes or state.audit.last or state.history.extent.purged_at
             )
@@ -185,6 +197,7 @@ class Upload:
             yield True
         self.meta = replace(self.meta, size=self._file.tell())
         self.losses = reader.losses
+        self._autopilot = next(iter(state.autopilot.rows.values()), None)
         self.tokens = list(state.tokens.rows.values())
 
     def _chunks(self, size: int) -> Iterator[bytes]:
@@ -200,15 +213,24 @@ class Upload:
         while chunk := await self._aside(lambda: next(chunks, b"")):
             yield chunk
 
-    async def parts(self) -> AsyncIterator[bytes]:
-        """The state in parts for the log. Call :meth:`check` first."""
-        parts = self._parts()
+    async def parts(self, replacing: State | None = None) -> AsyncIterator[bytes]:
+        """The state in parts for the log. Call :meth:`check` first.
+
+        They carry the hold of the state that they are ``replacing``: a server of format 10 would
+        not keep it by itself.
+        """
+        chunks = self._chunks(CHUNK_BYTES)
+        if replacing is not None:
+            settings = autopilot_to_restore(replacing, self._autopilot)
+            if settings != self._autopilot:
+                chunks = with_rows(chunks, replacing.autopilot.name, [settings])
+        parts = self._parts(chunks)
         while part := await self._aside(lambda: next(parts, b"")):
             yield part
 
-    def _parts(self) -> Iterator[bytes]:
+    def _parts(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
         buffer = bytearray()
-        for chunk in self._chunks(CHUNK_BYTES):
+        for chunk in chunks:
             buffer += chunk
             while end := _whole_frames(buffer):
                 if end < PART_BYTES and len(buffer) < CHUNK_BYTES:

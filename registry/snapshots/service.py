@@ -37,6 +37,7 @@ from lictor.registry.rpc.protocol import (
     TransferHandle,
     WriteChunk,
 )
+from lictor.registry.state.commands.format_hold import blocked_by_hold, held_format
 from lictor.registry.state.consul_owned import consul_owns
 from lictor.registry.state.snapshots import StateCopy
 from lictor.registry.state.store import State
@@ -88,7 +89,7 @@ class Snapshots:
         self._propose = propose
         self._directory = directory
         self._older_servers = older_servers
-        self._is_restoring = False
+        self.is_restoring = False
         self._open: dict[int, tuple[Export | Upload, float]] = {}
         self._next = 0
         self._watches = TaskSet()
@@ -180,9 +181,9 @@ class Snapshots:
         """
         if not self._node.is_leader:
             raise NotLeader(self._node.leader_id)
-        if self._is_restoring:
+        if self.is_restoring:
             raise Overloaded("the snapshot was not restored: another restore is under way")
-        self._is_restoring = True
+        self.is_restoring = True
         try:
             meta = await upload.check()
             # only an agent of an older release sends a Consul snapshot as it is
@@ -191,7 +192,7 @@ class Snapshots:
                 raise LossNotAccepted(report.findings, advice="Use an upgraded agent.")
             await self._replicate(upload, origin)
         finally:
-            self._is_restoring = False
+            self.is_restoring = False
         log_losses(report.losses)
         log.info("restored a snapshot", snapshot=meta.id, index=meta.index, size_bytes=meta.size)
         left_out = counted(report.losses)
@@ -220,6 +221,8 @@ class Snapshots:
             await upload.close()
 
     async def _replicate(self, upload: Upload, origin: Origin) -> None:
+        if 0 < (held := held_format(self._machine.state)) < upload.format_version:
+            raise blocked_by_hold("this snapshot", needs=upload.format_version, held=held)
         older = [name for name, has in self._older_servers().items() if has < upload.format_version]
         if older:
             names = ", ".join(sorted(older))
@@ -235,7 +238,7 @@ class Snapshots:
         under_way: deque[asyncio.Task[object]] = deque()
         count = 0
         try:
-            async for part in upload.parts():
+            async for part in upload.parts(self._machine.state):
                 command = StageRestore(id_, count, part)
                 under_way.append(asyncio.ensure_future(self._propose(command, origin)))
                 count += 1

@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, Protocol, TypeVar
 
 import msgspec
 
-from lictor.registry.model.format_version import Since
+from lictor.registry.model.format_version import NewerFormat, Since
 from lictor.registry.model.history import Retention
 from lictor.runtime.decoding import compiled
 
@@ -513,7 +513,7 @@ class Loader(Generic[StoreT]):
     def _named(self, table: str) -> Table[Any]:
         found = self._tables.get(table)
         if found is None:
-            raise ValueError(f"the snapshot has a table {table!r} that this version does not know")
+            raise NewerFormat(f"the snapshot has a table {table!r} that this version does not know")
         return found
 
     def _settle(self) -> None:
@@ -535,6 +535,27 @@ def load(state: StoreT, chunks: Iterable[bytes]) -> StoreT:
     for chunk in chunks:
         loader.feed(chunk)
     return loader.finish()
+
+
+def with_rows(chunks: Iterable[bytes], table: str, rows: list[Any]) -> Iterator[bytes]:
+    """The frames of a valid stream, with ``rows`` in place of the records of a small ``table``."""
+    buffer, count = bytearray(), 0
+    for chunk in chunks:
+        buffer += chunk
+        while len(buffer) >= _HEAD.size:
+            length, kind = _HEAD.unpack_from(buffer)
+            if len(buffer) < 4 + length:
+                break
+            frame = bytes(buffer[: 4 + length])
+            del buffer[: 4 + length]
+            is_rows = KINDS[kind] is Rows
+            if is_rows and _DECODERS[kind].decode(frame[_HEAD.size :]).table == table:
+                continue
+            if KINDS[kind] is not End:
+                count += 1
+                yield frame
+    yield framed(Rows(table, msgspec.Raw(_encoder.encode(rows))))
+    yield framed(End(count + 1))
 
 
 def _key(decoded: Any) -> Hashable:

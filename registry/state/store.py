@@ -32,6 +32,7 @@ from lictor.registry.model.acl import (
     Bootstrap,
     secret_digest,
 )
+from lictor.registry.model.format_hold import ClusterFormat
 from lictor.registry.model.history import Retention
 from lictor.registry.model.hosts import (
     DORMANT,
@@ -384,6 +385,9 @@ class State:
         )
         self.host_baselines: Table[HostBaseline] = Table(
             "migration-baselines", record=HostBaseline, key_of=attrgetter("node"), since=11
+        )
+        self.cluster_format: Table[ClusterFormat] = Table(
+            "cluster-format", record=ClusterFormat, key_of=lambda _: ONLY, since=11
         )
         self.lock_delays: dict[str, int] = {}
         """The end of each key's lock delay, in log time (nanoseconds)."""

@@ -203,8 +203,9 @@ class ErrorCode(StrEnum):
     )
     UPGRADE_INCOMPLETE = (
         "upgrade-incomplete",
-        "The write uses a feature that some server of the cluster cannot store yet.",
-        "Upgrade or remove the servers that still run an older release.",
+        "The write uses a feature that an older server or the cluster's held format lacks.",
+        "Upgrade or remove the servers that still run an older release. "
+        "End a hold with `lictor operator format release`.",
     )
     INVALID_CONFIG = (
         "invalid-config",

@@ -314,6 +314,7 @@ JSON_FIELDS = {
     "POST /v1/lictor/invitations": "Name",
     "PUT /v1/lictor/hosts/adopt": "RootCertificate",
     "PUT /v1/lictor/rotation": "Secret",
+    "PUT /v1/lictor/operator/format": "Hold",
     "PUT /v1/lictor/listeners": "Service",
     "PUT /v1/lictor/proxies": "Service",
     "PUT /v1/lictor/proxies/taps": "Service",

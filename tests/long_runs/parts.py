@@ -36,7 +36,7 @@ RELEASE_CHECK = [
     light("migration-finish", 300, f"{MIGRATION} 10 enroll finish-lictor finish-consul", "consul"),
     light("migration-servers", 200, "-m soak.migration.three_hosts", "consul root"),
     light("kubernetes", 265, "-m soak.kubernetes_sync"),
-    light("upgrade", 480, "-m soak.upgrade", "history"),
+    light("upgrade", 520, "-m soak.upgrade", "history"),
     light("upgrade-primary-first", 470, f"{DATACENTERS} --first dc1", "history"),
     light("upgrade-secondary-first", 300, f"{DATACENTERS} --first dc2 --servers 1", "history"),
     light("damaged-data", 200, "-m support.damage_sweep --sample 8"),

@@ -6,6 +6,8 @@ are mixed, each version leads in turn, a follower of the other version is killed
 a snapshot, and every agent must serve every kind of request. At the end each server must have
 every acknowledged write, all must have the same state, and the cluster must have an ID.
 
+From the latest release, a second cluster holds its format, is upgraded, and goes back.
+
     PYTHONPATH=tests python -m soak.upgrade
 """
 
@@ -198,9 +200,9 @@ class UpgradingCluster(ProcessCluster):
 
         wait_for("a healthy cluster", lambda: all(map(is_healthy, self.agents)), seconds=SECONDS)
 
-    def upgrade(self, agent: Agent) -> None:
+    def upgrade(self, agent: Agent, command: list[str] | None = None) -> None:
         agent.stop()
-        agent.command = lictor_command()
+        agent.command = command or lictor_command()
         agent.launch()
         self.wait_until_healthy()
 
@@ -271,6 +273,20 @@ def roll(cluster: UpgradingCluster) -> None:
             cluster.upgrade(agent)
             cluster.exercise()
     assert_nothing_lost(cluster, writers)
+
+
+def operate_format(agent: Agent, action: str) -> dict:
+    """Run the working tree's ``lictor operator format``."""
+    flags = [f"-http-addr={agent.address}", f"-token={MANAGEMENT}", "-format=json"]
+    command = [*lictor_command(), "operator", "format", action, *flags]
+    return json.loads(subprocess.check_output(command, timeout=SECONDS))
+
+
+def use_virtual_addresses(agent: Agent) -> None:
+    """With these, a leader that is not held writes format 11 by itself."""
+    proxy = {"DestinationServiceName": "open", "Mode": "transparent"}
+    service = {"Name": "open-proxy", "Kind": "connect-proxy", "Port": 1, "Proxy": proxy}
+    call(agent, "PUT", "/v1/agent/service/register", service)
 
 
 def assert_nothing_lost(cluster: UpgradingCluster, writers: Writers) -> None:

@@ -80,6 +80,7 @@ REQUESTS = [
     ("PUT /v1/lictor/mesh-root/retire", "?force", None),
     ("PUT /v1/acl/bootstrap", "", None),
     ("PUT /v1/lictor/federation/join", "", {"Digest": "d", "PrimaryToken": "hunter2"}),
+    ("PUT /v1/lictor/operator/format", "", {"Hold": True}),
     ("PUT /v1/lictor/federation/promote", "", None),
     ("PUT /v1/lictor/migration/start", "", NO_CONSUL),
     ("PUT /v1/lictor/migration/accept", "?host=web", None),

@@ -24,6 +24,7 @@ from lictor.registry.model.responses import AutopilotConfiguration, Usage
 from lictor.runtime.escaping import escape
 
 from .federation import federation
+from .format_hold import cluster_format
 from .management_token import management_token
 from .mesh_root import mesh_root
 from .promote import promote
@@ -42,6 +43,7 @@ operator = Group(
 )
 
 operator.add_command(federation)
+operator.add_command(cluster_format)
 operator.add_command(promote)
 operator.add_command(rotate)
 rotate.add_command(management_token)

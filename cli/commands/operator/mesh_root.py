@@ -10,12 +10,13 @@ from msgspec.structs import replace
 from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import command, limit_arguments
 from lictor.cli.console.flags import BOOL, DURATION, flag
-from lictor.client.errors import Refused
+from lictor.client.errors import AgentError, Refused
 from lictor.client.http.blocking import HTTPClient
 from lictor.error_codes import ErrorCode
 from lictor.process.errors import Failure, error_prefix
 from lictor.process.terminal import echo
 from lictor.registry.model.federation import FederationStatus
+from lictor.registry.model.format_hold import RELEASE_COMMAND
 from lictor.registry.model.host_api import HostInfo
 from lictor.registry.model.mesh_rotation import MeshRotation
 from lictor.registry.model.responses import CARoots
@@ -27,6 +28,7 @@ Report: TypeAlias = Callable[..., None]
 """Prints lines of progress."""
 
 MESH_ROOT: Final = "/v1/lictor/mesh-root"
+ROOTS: Final = "/v1/connect/ca/roots"
 TIMEOUT: Final = 600.0
 FOLLOW_TIMEOUT: Final = 90.0
 """Seconds for the secondaries to follow a forced retirement, which may come at the timeout."""
@@ -75,23 +77,46 @@ def rotate_mesh_root(
         if not any(it.name == "ca" and it.state == "not-federated" for it in status.streams):
             agent = HTTPClient(replace(agent.settings, datacenter=status.primary_datacenter))
         hosts = _hosts(agent, timeout)
-        epoch = _connection_epoch(agent, timeout) if closes else 0
+        epoch = _connection_epoch(_roots(agent, timeout)) if closes else 0
         was_running = _Rotation(agent, timeout, report, force=force).run(closes=closes)
         # A removed client leaves no record, so any earlier rotation may have included one.
         if (was_running and (hosts or closes)) or (hosts and hosts - _hosts(agent, timeout)):
             report("Rotating again, in case a removed host has leaves of the new root.")
             _Rotation(agent, timeout, report, force=force).run(closes=closes)
-        if closes and _connection_epoch(agent, timeout) == epoch:
+        if closes and (unclosed := _unclosed(agent, timeout, epoch, report)):
             raise Failure(
-                "Error: the root is rotated, but TCP connections and streams are still open",
-                f"Upgrade any server of an older release, and run `{CLOSING_COMMAND}`.",
+                "Error: the root is rotated, but TCP connections and streams are still open in "
+                + ", ".join(unclosed),
+                f"Upgrade any server of an older release, and end a hold with {RELEASE_COMMAND}.",
+                f"Then run `{CLOSING_COMMAND}`.",
             )
     report(CLOSED if closes else KEPT)
 
 
-def _connection_epoch(agent: HTTPClient, timeout: float) -> int:
-    answer = Deadline(timeout).retry(lambda: agent.get("/v1/connect/ca/roots"))
-    return max((it.connection_epoch for it in answer.decode(CARoots).roots or ()), default=0)
+def _roots(agent: HTTPClient, timeout: float) -> CARoots:
+    return Deadline(timeout).retry(lambda: agent.get(ROOTS)).decode(CARoots)
+
+
+def _connection_epoch(roots: CARoots) -> int:
+    return max((it.connection_epoch for it in roots.roots or ()), default=0)
+
+
+def _unclosed(agent: HTTPClient, timeout: float, before: int, report: Report) -> list[str]:
+    """The datacenters that have the new root, but whose format cannot store its epoch."""
+    own = _roots(agent, timeout)
+    if _connection_epoch(own) == before:
+        return ["the whole mesh"]
+    found = []
+    names = Deadline(timeout).retry(lambda: agent.get("/v1/catalog/datacenters"))
+    for name in names.decode(list[str]):
+        try:
+            roots = HTTPClient(replace(agent.settings, datacenter=name)).get(ROOTS).decode(CARoots)
+        except AgentError as error:
+            report(f"Could not confirm that the connections in {name} are closed: {error}")
+            continue
+        if roots.active_root_id == own.active_root_id and _connection_epoch(roots) <= before:
+            found.append(name)
+    return found
 
 
 def _hosts(agent: HTTPClient, timeout: float) -> set[tuple[str, str, int]]:

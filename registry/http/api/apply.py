@@ -28,6 +28,7 @@ from lictor.registry.model.apply import (
     entry_write,
 )
 from lictor.registry.model.commands.mesh import DeleteConfigEntry
+from lictor.registry.model.format_hold import RELEASE_COMMAND
 from lictor.registry.model.format_version import NeedsUpgrade, for_version
 from lictor.registry.model.questions.txn import FindClaims, TryWrites
 from lictor.registry.model.records import Record
@@ -145,7 +146,8 @@ def _write(kind: str, document: dict[str, Any], format_version: int) -> EntryWri
         return for_version(entry_write(entry), format_version)
     except NeedsUpgrade as new:
         raise Refused(
-            f"{new} {phrases.UNUSABLE_UNTIL} every server is upgraded",
+            f"{new} {phrases.UNUSABLE_UNTIL} any hold is ended with {RELEASE_COMMAND}, "
+            "and every server is upgraded",
             code=ErrorCode.UPGRADE_INCOMPLETE,
         ) from new
 

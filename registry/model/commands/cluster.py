@@ -69,3 +69,10 @@ class RecordSeeds(Command, frozen=True, tag="seeds-record"):
     """Record what the leader's configuration must not create again; see ``seeds.py``."""
 
     names: tuple[str, ...]
+
+
+class SetFormat(Command, frozen=True, tag="format-set"):
+    """Record the cluster's format, and whether it is held."""
+
+    version: int
+    hold: bool

@@ -1,9 +1,11 @@
-"""Operator requests about Raft peers, autopilot, gossip keys and the quota."""
+"""Operator requests about Raft peers, autopilot, gossip keys, the quota and the format."""
 
 from __future__ import annotations
 
 import msgspec
 
+from lictor.registry.model.commands.base import Origin
+from lictor.registry.model.format_hold import FormatStatus
 from lictor.registry.model.quota import QuotaStatus
 from lictor.registry.model.records import Record
 
@@ -230,3 +232,22 @@ class ReadQuota(OperatorRequest, frozen=True, tag="ReadQuota"):
 
     with_owners: bool = False
     """List the large owners also if the state is far from its quota, which takes a scan."""
+
+
+class ReadFormat(OperatorRequest, frozen=True, tag="ReadFormat"):
+    """Read the cluster's format and its hold."""
+
+    result = FormatStatus
+    since_rpc = 13
+
+
+class ChangeFormat(OperatorRequest, frozen=True, tag="ChangeFormat"):
+    """Hold or raise the cluster's format."""
+
+    result = FormatStatus
+    since_rpc = 13
+
+    hold: bool | None
+    """``None`` leaves it as it is."""
+    release: bool
+    origin: Origin

@@ -8,9 +8,11 @@ from .agents import ListAgents, ReadCallers, ReadServers, ReportAgent
 from .audit import ReportAudit
 from .base import OperatorRequest
 from .cluster import (
+    ChangeFormat,
     ChangeKeyrings,
     ListKeyrings,
     ListPeers,
+    ReadFormat,
     ReadHealth,
     ReadQuota,
     ReadState,
@@ -71,6 +73,8 @@ AnyOperatorRequest: TypeAlias = (
     | RetireMeshRoots
     | ReadCallers
     | ReadQuota
+    | ReadFormat
+    | ChangeFormat
     | ReportAudit
     | BootstrapToken
     | LogIn

@@ -68,6 +68,7 @@ def complete(tx: Transaction, command: CompleteRestore) -> bool:
         recover_hosts(tx, restored)
     else:
         keep_membership(tx.state, restored)
+    restored.cluster_format = tx.state.cluster_format  # it describes the log, which stays
     tx.state.replace(restored, index=tx.index)
     return True
 

@@ -39,6 +39,7 @@ from lictor.registry.server.leader.coordinates import CoordinateLimits
 from lictor.registry.server.leader.loop import LeaderLoop
 from lictor.registry.server.operations.audit import AuditEndpoint
 from lictor.registry.server.operations.federation import FederationEndpoint
+from lictor.registry.server.operations.format_hold import FormatEndpoint
 from lictor.registry.server.operations.mesh import MeshEndpoint
 from lictor.registry.server.operations.mesh_root import MeshRootEndpoint
 from lictor.registry.server.operations.promotion import PromotionEndpoint
@@ -278,6 +279,9 @@ def assemble_server(
     server.operations.register(
         MeshRootEndpoint(replica, runtime.clock, leader, survey, server.operations)
     )
+    formats = FormatEndpoint(replica, snapshots, runtime.clock)
+    leader.add_routine(formats)
+    server.operations.register(formats)
     server.operations.register(QuotaEndpoint(replica.quota))
     server.operations.register(
         RotationEndpoint(

@@ -4,7 +4,17 @@ import subprocess
 import sys
 
 import pytest
-from soak.upgrade import UpgradingCluster, Writers, assert_nothing_lost
+from soak.upgrade import (
+    UpgradingCluster,
+    Writers,
+    assert_nothing_lost,
+    call,
+    operate_format,
+    send,
+    use_virtual_addresses,
+)
+from support.polling import wait_for
+from support.processes import lictor, lictor_command
 from support.releases import RELEASES, export
 
 
@@ -30,3 +40,35 @@ def test_a_rolling_upgrade_loses_no_write(tmp_path, release):
             for agent in (*others, *cluster.clients):
                 cluster.upgrade(agent)
         assert_nothing_lost(cluster, writers)
+
+
+@pytest.mark.needs_history
+def test_a_held_single_server_goes_back_with_every_write(tmp_path, release):
+    def start(command):
+        server.command = command
+        server.start()
+
+    def records():
+        paths = ("/v1/kv/new", "/v1/lictor/history/kv/new")
+        return [call(server, "GET", path) for path in paths]
+
+    server = lictor(tmp_path, arguments=["-hcl=connect { enabled = true }"])
+    try:
+        start(release)
+        use_virtual_addresses(server)
+        wait_for("the proxy", lambda: server.get("/v1/catalog/service/open-proxy"))
+        before_hold = send(server, "GET", "/v1/snapshot").body
+        assert operate_format(server, "hold")["Hold"]
+        server.stop()
+        start(lictor_command())
+        call(server, "PUT", "/v1/snapshot", before_hold)
+        call(server, "PUT", "/v1/kv/new", "1")
+        written, audit = records(), server.get("/v1/lictor/audit")
+        saved = send(server, "GET", "/v1/snapshot").body
+        server.stop()
+        start(release)
+        assert records() == written
+        assert server.get("/v1/lictor/audit")[: len(audit)] == audit
+        call(server, "PUT", "/v1/snapshot", saved)
+    finally:
+        server.stop()

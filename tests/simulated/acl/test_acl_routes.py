@@ -210,6 +210,7 @@ async def test_without_a_token_no_route_shows_or_changes_anything_or_says_what_e
     of_secondaries = (state.cursors, state.staged_parts, state.token_versions)  # never shown
     exempt = (*of_secondaries, state.migration, state.node_owners)  # these need a Consul
     exempt += (state.staged_sessions, state.host_baselines)  # no query reads them
+    exempt += (state.cluster_format,)  # it has no name
     empty = [each.name for each in state.tables if not each.rows and each not in exempt]
     assert not empty, "create a record in create_objects(), or a read of it cannot show anything"
     for agent in cluster.agents.values():

@@ -14,6 +14,7 @@ from support.simulated_cluster import simulated
 from lictor.cli.commands.operator import deadline
 from lictor.connect.ca import certificates
 from lictor.connect.proxycfg.agent_responses import CARoots
+from lictor.registry.cluster import tags
 from lictor.registry.model.agent_health import AgentHealth
 from lictor.registry.model.operator.agents import AgentReport
 from lictor.registry.server.operations.mesh_root import lagging_agents
@@ -168,6 +169,24 @@ async def test_it_ends_the_leaves_of_a_removed_host_that_is_out_of_reach(
         token=site.token,
     )
     assert (again.code, "-close-connections" in again.text) == (1, True)
+
+
+@pytest.mark.parametrize("held", ["s0", "far"])
+@simulated()
+async def test_a_hold_that_keeps_connections_open_is_named(cluster, rotate, monkeypatch, held):
+    with monkeypatch.context() as patch:
+        patch.setattr(tags, "FORMAT_VERSION", 10)
+        await cluster.form(1, **PRIMARY)
+        await cluster.add_datacenter()
+    await asyncio.sleep(30)
+    await cluster.call(held, "PUT", "/v1/lictor/operator/format", {"Hold": True})
+    for name in ("s0", "far"):
+        await cluster.restart(name)
+        await asyncio.sleep(60)
+    done = await rotate(cluster, "-close-connections")
+    assert (done.code, "operator format release" in done.text) == (1, True)
+    await cluster.call(held, "PUT", "/v1/lictor/operator/format", {"Release": True})
+    assert (await rotate(cluster, "-close-connections")).code == 0
 
 
 def epoch_of(roots):

@@ -383,6 +383,7 @@ REASONS = {
     "sets up the cluster or its CA, of which there is one": """
         InitializeACL BootstrapACL RecordSeeds SetAutopilot SetAuthority TrustRoots
         AdoptHosts SetHostTrust ReadAgentCA /v1/lictor/hosts/adopt /v1/lictor/hosts/ca
+        SetFormat /v1/lictor/operator/format
         InstallIntermediate SetTrustDomains PruneRoot /v1/acl/bootstrap
         /v1/lictor/mesh-root /v1/lictor/mesh-root/rotate /v1/lictor/mesh-root/retire
     """,

@@ -22,9 +22,10 @@ from lictor.registry.http.routing.outcomes import Reply
 from lictor.registry.http.routing.request import Request, ServerContext
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.model import sync_status
+from lictor.registry.model.format_hold import FormatStatus
 from lictor.registry.model.migration.api import MigrationStatus
 from lictor.registry.model.operator.agents import AgentReport, ListAgents, ReadServers
-from lictor.registry.model.operator.cluster import ReadQuota
+from lictor.registry.model.operator.cluster import ReadFormat, ReadQuota
 from lictor.registry.model.operator.hosts import ReadRotation
 from lictor.registry.model.operator.mesh import ListProxies, ReadTraffic
 from lictor.registry.model.operator.migration import ReadMigration
@@ -113,9 +114,10 @@ async def _read_facts(
         _or_unknown(server.operate(ReadQuota())),
         _or_unknown(_managed_hosts(context)),
         _or_unknown(_migration(context)),
+        _or_unknown(_format(context)),
     )
     leader, servers, instances, roots, rules, entries, proxies, datacenters, *more = found
-    agents, past, traffic, is_bootstrap_open, sync_keys, quota, hosts, migration = more
+    agents, past, traffic, is_bootstrap_open, sync_keys, quota, hosts, migration, format_ = more
     elsewhere = Unknown("it is about the datacenter of the agent that is asked")
     facts = Facts(
         now=context.runtime.clock.wall(),
@@ -130,6 +132,7 @@ async def _read_facts(
         quota=quota,
         hosts=hosts,
         migration=migration,
+        format=format_,
         sync_keys=sync_keys,
         intentions=rules
         if isinstance(rules, Unknown)
@@ -193,6 +196,16 @@ async def _migration(context: ServerContext) -> MigrationStatus:
         if error.code is not ErrorCode.OLDER_SERVER:  # which runs no migration
             raise
         return MigrationStatus()
+    return status
+
+
+async def _format(context: ServerContext) -> FormatStatus | None:
+    try:
+        status: FormatStatus = await context.server.operate(ReadFormat())
+    except RegistryError as error:
+        if error.code is not ErrorCode.OLDER_SERVER:  # so the upgrade is not finished
+            raise
+        return None
     return status
 
 
@@ -275,6 +288,7 @@ def _unknown_facts(context: ServerContext, authorizer: Authorizer, hidden: Unkno
         quota=hidden,
         hosts=hidden,
         migration=hidden,
+        format=hidden,
     )
 
 
