@@ -71,7 +71,7 @@ class GRPCPorts:
         self._listeners: list[Listener] = []
 
     async def bind(self, *, has_certificate: bool) -> None:
-        """Bind the plaintext port, and turn off with a warning what cannot be served.
+        """Bind the plaintext port, and turn off what cannot be served.
 
         Raises:
             OSError: an address cannot be bound.
@@ -80,8 +80,8 @@ class GRPCPorts:
         by_default = config.dev and config.ports.grpc == DEV_PORT
         configured = [name for name in ("grpc", "grpc_tls") if getattr(config.listeners, name)]
         if configured and not has_envoy_extra():
-            quiet = by_default and configured == ["grpc"]
-            self._turn_off(configured, NO_ENVOY_EXTRA, quiet=quiet)
+            # `lictor init` sets the ports on every host. `validate` and `connect envoy` warn.
+            self._turn_off(configured, NO_ENVOY_EXTRA, quiet=True)
             return
         if config.listeners.grpc_tls and not has_certificate:
             self._turn_off(["grpc_tls"], "tls.grpc has no certificate")

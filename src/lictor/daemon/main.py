@@ -41,6 +41,7 @@ from .gc_sweeps import sweep_garbage
 from .gc_tuning import Collector
 from .heap_trim import run_heap_trim
 from .hosts.copies import copy_refusal
+from .installation import watch_installation
 from .last_seen import check_absence, record_presence
 from .lifecycle import RunningAgent
 from .logs.audit_file import AuditFile
@@ -233,6 +234,7 @@ async def _serve(
     tasks = [
         loop.create_task(record_presence(config, runtime)),
         loop.create_task(run_heap_trim(runtime.clock)),
+        loop.create_task(watch_installation(runtime.clock)),
         loop.create_task(sweep_garbage(agent, runtime)),
         loop.create_task(follow_credentials(agent, files, runtime.clock)),
     ]
