@@ -48,7 +48,7 @@ RUN pip install --no-cache-dir -c requirements.lock setuptools \
 RUN script=$(command -v lictor) && bin=/usr/local/bin \
     && install -D "$script" /usr/local/libexec/lictor/lictor \
     && ln -s lictor /usr/local/libexec/lictor/consul \
-    && sed 's/lictor\.cli\.main/lictor.cli.image.main/' "$script" >$bin/lictor-entrypoint \
+    && sed '1s/$/ -E/; s/lictor\.cli\.entry/lictor.cli.image.main/' "$script" >$bin/lictor-entrypoint \
     && chmod 0755 $bin/lictor-entrypoint deploy/docker-entrypoint.sh \
     && rm "$script" \
     && ln -s lictor-entrypoint $bin/lictor \

@@ -114,7 +114,7 @@ EXIT_UNKNOWN_COMMAND: Final = 127
 
 
 def main() -> None:
-    """The entry point of the ``lictor`` script."""
+    """Run the command line of this process, and exit."""
     prepare_streams()
     threading.excepthook = report_thread
     gc.freeze()  # the modules hold no garbage, and scanning them takes longer than a request

@@ -3,9 +3,10 @@
 import re
 import subprocess
 import sys
+import sysconfig
 
 import pytest
-from support.processes import Agent
+from support.processes import REPOSITORY, Agent
 
 SERVER_ONLY = {
     "lictor.daemon.server_role",
@@ -36,6 +37,7 @@ SWITCHED_OFF = {
 @pytest.mark.parametrize(
     ("module", "unwanted"),
     [
+        ("lictor.cli.entry", {"click", "msgspec", "typing_extensions"}),
         ("lictor.cli.main", {"asyncio", "aiohttp", "cryptography"}),
         ("lictor.connect.proxy.worker.__main__", {"asyncio", "aiohttp", "cryptography"}),
         ("lictor.daemon.main", {"aiohttp", "cryptography", "rich", "yaml"}),
@@ -47,6 +49,13 @@ def test_an_entry_point_does_not_load_libraries_it_may_not_need(module, unwanted
         [sys.executable, "-P", "-c", code], capture_output=True, text=True, check=True
     )
     assert done.stdout == "[]\n"
+
+
+@pytest.mark.slow
+def test_the_script_keeps_a_python_path_that_has_lictor_itself():
+    path = f"{REPOSITORY / 'src'}:{sysconfig.get_path('purelib')}"
+    script = [sys.executable, "-S", "-c", "from lictor.cli.entry import main; main()"]
+    subprocess.run([*script, "version"], env={"PYTHONPATH": path}, check=True, timeout=60)
 
 
 def imported_by(agent):

@@ -7,7 +7,6 @@ import random
 import signal
 import socket
 import subprocess
-import sys
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
@@ -17,6 +16,7 @@ from typing import Final
 import msgspec
 
 from lictor.process.errors import Failure
+from lictor.process.interpreter import python_command
 from lictor.runtime.supervision import Supervision
 from lictor.runtime.system import SystemClock
 
@@ -315,4 +315,4 @@ def cluster_of(
 
 def own_command() -> list[str]:
     """The command line that runs this program."""
-    return [sys.executable, "-P", "-m", "lictor.cli.main"]
+    return [*python_command(), "-m", "lictor.cli.main"]

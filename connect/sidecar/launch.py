@@ -12,6 +12,7 @@ import msgspec
 
 from lictor.client.http.blocking import HTTPClient
 from lictor.client.http.credentials import TOKEN_HEADER
+from lictor.process.interpreter import python_command
 from lictor.process.terminal import finish_streams
 from lictor.runtime.linux.memfd import memory_file
 
@@ -61,5 +62,5 @@ def exec_module(
     os.set_inheritable(fd, True)  # noqa: FBT003
     environment = {name: value for name, value in os.environ.items() if name not in without}
     finish_streams()
-    command = [sys.executable, "-P", "-m", module, str(fd), *shown]
+    command = [*python_command(), "-m", module, str(fd), *shown]
     os.execve(sys.executable, command, environment)  # noqa: S606 - our interpreter

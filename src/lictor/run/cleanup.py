@@ -21,6 +21,7 @@ import structlog
 from lictor.client.core.login import log_out
 from lictor.client.core.registration import deregister
 from lictor.connect.sidecar.options import AgentAddress
+from lictor.process.interpreter import python_command
 from lictor.runtime.linux.memfd import memory_file
 from lictor.runtime.system import system_runtime
 
@@ -40,7 +41,7 @@ def cleaned_up_if_killed(
     with os.fdopen(memory_file("cleanup"), "w+b", buffering=0) as options:
         options.write(msgspec.json.encode((address, service_id, has_login)))
         options.seek(0)
-        command = [sys.executable, "-P", "-m", __name__, str(options.fileno())]
+        command = [*python_command(), "-m", __name__, str(options.fileno())]
         try:
             shell = subprocess.Popen(  # noqa: S603 - our own script and interpreter
                 ["/bin/sh", "-c", SCRIPT, "lictor-run-cleanup", *command],

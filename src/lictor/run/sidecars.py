@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
-import sys
 from collections.abc import Callable
 from contextlib import closing, suppress
 from typing import Final
@@ -21,6 +20,7 @@ from lictor.connect.sidecar.access_log import AccessLogger
 from lictor.connect.sidecar.admin import serve_admin
 from lictor.connect.sidecar.sidecar import KILL_AFTER, Proxy, log_agent_status
 from lictor.connect.sidecar.workers import Workers
+from lictor.process.interpreter import python_command
 from lictor.runtime.interfaces import Runtime
 from lictor.runtime.tasks import TaskSet, cancel_and_wait
 
@@ -37,7 +37,7 @@ SIGNAL_GAP: Final = 0.5
 """Seconds between two signals that must not merge."""
 SETTLE_TIME: Final = 1.0
 """Seconds for other proxies to learn of an instance or an intention that we have just seen."""
-LICTOR: Final = (sys.executable, "-P", "-m", "lictor.cli.main")
+LICTOR: Final = (*python_command(), "-m", "lictor.cli.main")
 
 
 class Sidecar:

@@ -64,6 +64,15 @@ def test_the_program_gets_signals_but_no_token_and_its_death_is_ours(runs, tmp_p
     run.until_gone()
 
 
+def test_python_variables_reach_the_program_and_do_not_affect_lictor(runs, tmp_path):
+    for library in ("click", "msgspec", "typing_extensions"):
+        (tmp_path / f"{library}.py").write_text("raise ImportError('for the program only')")
+    variables = {"PYTHONPATH": str(tmp_path), "PYTHONWARNINGS": "error"}
+    program = ("-wait-for-upstreams=false", "--", "printenv", *variables)
+    run = runs.start("-name=job", f"-upstream=db:{free_port()}", *program, variables=variables)
+    assert (run.wait(), run.output.splitlines()) == (0, [*variables.values()]), run.log
+
+
 def test_other_signals_reach_the_program(runs):
     numbers = [signal.SIGTTIN, signal.SIGTTOU, signal.SIGPWR, signal.SIGABRT, signal.SIGRTMIN + 3]
     source = """
