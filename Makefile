@@ -15,7 +15,7 @@ unexport PYTHONPATH
 # With this set, every agent that a test starts would recompile all modules, doubling its startup time.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help demo site test test-long compose-test lint docs docs-site bench bench-proxy beside release-check soak incidents lock clean
+.PHONY: help demo site test test-long compose-test lint docs docs-site bench bench-proxy beside release-check soak incidents package lock clean
 .DEFAULT_GOAL := help
 
 help:  ## Show this list
@@ -75,6 +75,9 @@ incidents: $(STAMP)  ## Simulate operational faults on the reference site (SEED=
 beside: $(STAMP)  ## Compare Lictor with a real Consul on generated API requests (SEED=n ARGS=--dev)
 	@tests/acceptance/get_peers.sh || true
 	PYTHONPATH=tests $(BIN)/python -m soak.beside --seed $(SEED) $(ARGS)
+
+package:  ## Build a .deb and a .tar.gz with their own Python and Envoy in dist/; needs micromamba (ARGS=--help)
+	$(PYTHON) deploy/package $(ARGS)
 
 lock: $(STAMP)  ## Regenerate requirements.lock with the newest compatible versions
 	rm -rf $(VENV)-lock

@@ -56,3 +56,24 @@ jobs:
           cache: pip
           cache-dependency-path: requirements.lock
       - run: make compose-test
+
+  package:
+    if: github.ref_type == 'tag'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - run: make package
+      - name: Install the package, which must have the tag's version
+        run: sudo apt-get install --yes "./dist/lictor_${GITHUB_REF_NAME#v}_amd64.deb" && lictor version
+      - run: cd dist && sha256sum lictor_* >SHA256SUMS
+      - uses: actions/upload-artifact@v4
+        with:
+          name: package
+          path: dist/
+          compression-level: 0

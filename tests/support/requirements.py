@@ -80,6 +80,8 @@ REQUIREMENTS = {
         releases.has_history, "use a git clone that is not shallow", is_program=False
     ),
     "atheris": Requirement(lambda: find_spec("atheris"), "run .venv/bin/pip install -e '.[soak]'"),
+    "dpkg": Requirement(lambda: shutil.which("dpkg"), "use Debian or Ubuntu", is_program=False),
+    "micromamba": installed("micromamba"),
     "jq": installed("jq"),
     "openssl": installed("openssl"),
     "strace": installed("strace"),
