@@ -74,7 +74,7 @@ def pip_install(base: Path, *arguments: str | Path) -> None:
 
 def compile_bytecode(tree: Path, folder: str) -> None:
     """Compile ``folder`` so that the bytecode stays valid if a copy changes the files' times."""
-    options = ("-qf", "--invalidation-mode=unchecked-hash", "-s", tree, "-p", PREFIX)
+    options = ("-qf", "-j0", "--invalidation-mode=unchecked-hash", "-s", tree, "-p", PREFIX)
     run(tree / "libexec/python", "-IB", "-m", "compileall", *options, tree / folder)
 
 

@@ -12,7 +12,7 @@ import trustme
 from support.processes import REPOSITORY, Agent
 from support.wheels import call
 
-pytestmark = pytest.mark.needs_dpkg
+pytestmark = [pytest.mark.needs_dpkg, pytest.mark.no_fork]
 
 BUILDER = REPOSITORY / "deploy/package"
 LAY_OUT = """
