@@ -11,6 +11,7 @@ from pathlib import Path
 from random import SystemRandom
 
 from lictor.cli.commands.init.inventory import LOOPBACK
+from lictor.cli.commands.init.plan import HOST_FILES
 from lictor.daemon.hosts.defaults import source_address
 from lictor.daemon.preflight import check_host, check_settings
 from lictor.registry.config import AgentConfig, Listen, Loaded, load
@@ -27,8 +28,9 @@ def preview(request: Request, facts: Facts, source: Source) -> Loaded:
     """A host that has yet to enroll counts as a client. Raises InvalidConfig or Failure."""
     held = facts.credentials if source is Source.EXISTING else _expected(request, facts, source)
     is_server = held.grant.placement.server if held else bool(facts.given.get("server"))
+    temporary = HOST_FILES if source is Source.NEW_CLUSTER else ()  # of an interrupted run
     loaded = load(
-        files=facts.config_paths,
+        files=[path for path in facts.config_paths if path.name not in temporary],
         fragments=[missing_settings(request, facts, source, is_server=is_server)],
         flags={**request.settings, "data_dir": str(facts.data_dir)},
         read=Path.read_bytes,

@@ -47,7 +47,7 @@ Before=lictor.service
 Type=oneshot
 RemainAfterExit=yes
 # resolved routes a domain to a link, not to a server, so the agent needs a link of its own.
-ExecStart=sh -c 'test -e /sys/class/net/{_LINK} || ip link add {_LINK} type dummy || \
+ExecStart=sh -c 'test -e /sys/class/net/{_LINK} || ip link add {_LINK} type dummy 2>/dev/null || \
 ip link add {_LINK} type bridge'
 # resolved ignores a link without a global address. No program takes this one for the host's.
 ExecStart=ip address replace 127.0.86.1/32 dev {_LINK} scope global

@@ -102,8 +102,11 @@ def test_a_new_version_replaces_units_but_restarts_nothing():
 
 
 @pytest.mark.parametrize("request_", [NEW, Request()])
-def test_an_interrupted_new_cluster_continues(request_):
-    assert changes.Bootstrap(DATA) in plan(request_, replace(installed(), unfinished=SERVER))
+def test_an_interrupted_new_cluster_continues(request_, lictor, tmp_path):
+    lictor("init", str(tmp_path), "-server=s1=10.0.0.1")
+    facts = replace(installed(), unfinished=SERVER, config_paths=[tmp_path / "s1/agent.hcl"])
+    rest = [changes.CreateSecrets(SERVER), changes.Bootstrap(DATA), changes.Start(AGENT_UNIT)]
+    assert plan(request_, facts) == rest
 
 
 def test_a_host_that_has_lost_its_data_can_only_enroll():
