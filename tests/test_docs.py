@@ -36,8 +36,6 @@ from support.processes import MESH, Agent, free_port, lictor_command, new_agent
 from support.shell_path import path_with_programs
 
 from lictor import __version__
-from lictor.cli.main import run
-from lictor.daemon.host_env import load_on_host
 from lictor.registry.model.format_version import FORMAT_VERSION
 
 MKDOCS = ROOT / "mkdocs.yml"
@@ -309,21 +307,6 @@ def test_the_paths_in_the_architecture_page_exist():
     paths = re.findall(r"`((?:cli|connect|dns|raft|registry|src|tests)/[\w/.]+)`", text)
     assert len(paths) > 15
     assert [path for path in paths if not (ROOT / path).exists()] == []
-
-
-@pytest.mark.slow
-def test_the_systemd_steps_move_the_data_of_a_folder_from_init(tmp_path):
-    (steps,) = (
-        text for _, text in blocks(ROOT / "docs/guides/production.md", "sh") if "systemctl" in text
-    )
-    assert run(["init", str(tmp_path / "cluster"), "-server=s1=10.0.0.1"]) == 0
-    (tmp_path / "cluster/s1/data/raft").mkdir(parents=True)
-    (tmp_path / "cluster/s1").rename(tmp_path / "lictor-agent")
-    script = re.sub(r"(?m)^(useradd|chown|cp|systemctl) .*", "", steps)
-    script = re.sub(r"/(etc|var)(/lib)?/lictor", rf"{tmp_path}/\1", script)
-    subprocess.run(["sh", "-ec", script], cwd=tmp_path, check=True, timeout=30)
-    assert run(["validate", str(tmp_path / "etc")]) == 0
-    assert Path(load_on_host(paths=[tmp_path / "etc"]).config.data_dir, "raft").is_dir()
 
 
 MISNAMED_METRICS = {

@@ -10,7 +10,8 @@ import msgspec
 import pytest
 
 from lictor.cli.commands.init.inventory import HostSpec
-from lictor.cli.commands.install import changes, command, layout
+from lictor.cli.commands.init.plan import HOST_FILES
+from lictor.cli.commands.install import changes, command, layout, survey, system
 from lictor.cli.commands.install.facts import Entry, Facts, Request, Unit
 from lictor.cli.commands.install.layout import AGENT_UNIT, CONFIG, DATA, DNS_UNIT, SETTINGS, UNITS
 from lictor.cli.commands.install.plan import plan_install, plan_uninstall
@@ -151,6 +152,30 @@ def test_a_member_does_not_become_another_host(request_, credentials, cause):
 def test_an_unfit_host_is_refused(request_, facts, cause):
     with pytest.raises(Failure, match=cause):
         plan(request_, replace(BARE, **facts))
+
+
+@pytest.mark.skipif(CONFIG.exists() or DATA.exists(), reason="this machine has an installed agent")
+def test_a_folder_from_init_is_copied_and_its_data_moved(lictor, tmp_path, monkeypatch):
+    lictor("init", str(tmp_path), "-server=s1=10.0.0.1")
+    folder = tmp_path / "s1"
+    (folder / "data").mkdir()
+    (folder / "data/node-id").touch()
+    monkeypatch.setattr(survey, "stable_program", lambda: BARE.program)
+    monkeypatch.setattr(system, "unit_state", lambda _: Unit())
+    planned = plan(Request(folder=folder), survey.survey(folder))
+    copied = {it for it in written(planned) if it.is_relative_to(CONFIG)}
+    assert copied == {SETTINGS, *(CONFIG / name for name in HOST_FILES)}
+    assert f'data_dir = "{DATA}"'.encode() in written(planned)[SETTINGS]
+    assert changes.MoveData(folder / "data", DATA) in planned
+
+
+def test_data_moves_into_a_mounted_disk(tmp_path):
+    (tmp_path / "old/raft").mkdir(parents=True)
+    (tmp_path / "old/raft/log").write_text("entries")
+    (tmp_path / "new/lost+found").mkdir(parents=True)
+    system.move_tree(tmp_path / "old", tmp_path / "new")
+    assert (tmp_path / "new/raft/log").read_text() == "entries"
+    assert list(tmp_path.iterdir()) == [tmp_path / "new"]
 
 
 def test_several_addresses_need_a_choice():
