@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import fcntl
 import os
+import socket
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
@@ -56,7 +57,7 @@ def install(request: Request, enroll_file: str, *, dry_run: bool, timeout: float
 def uninstall(*, dry_run: bool) -> None:
     """Stop and remove the units."""
     with _exclusive_run():
-        planned = plan_uninstall(installed_files())
+        planned = plan_uninstall(installed_files(), [name for _, name in socket.if_nameindex()])
         _carry_out(planned, dry_run=dry_run, timeout=0.0)
     if planned and not dry_run:
         echo(

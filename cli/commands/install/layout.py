@@ -26,6 +26,7 @@ INIT_DIRECTORY: Final = OPERATOR / "init"
 UNITS: Final = Path("/etc/systemd/system")
 AGENT_UNIT: Final = "lictor.service"
 DNS_UNIT: Final = "lictor-dns.service"
+DNS_LINK: Final = "lictor-dns"
 RESOLVED_UNIT: Final = "systemd-resolved.service"
 DROP_IN: Final = UNITS / f"{AGENT_UNIT}.d/install.conf"
 

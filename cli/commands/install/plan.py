@@ -67,8 +67,8 @@ def plan_install(
     return changes
 
 
-def plan_uninstall(files: Mapping[Path, bytes]) -> list[Change]:
-    """The changes that stop and remove the generated units among ``files``."""
+def plan_uninstall(files: Mapping[Path, bytes], links: Sequence[str] = ()) -> list[Change]:
+    """The changes that stop and remove the generated units among ``files``, and their link."""
     own = [path for path, content in sorted(files.items()) if templates.is_generated(content)]
     changes: list[Change] = []
     if names := [path.name for path in own if path.parent == UNITS]:
@@ -78,6 +78,8 @@ def plan_uninstall(files: Mapping[Path, bytes]) -> list[Change]:
         if AGENT_UNIT in names:
             changes.append(_systemctl("stop", AGENT_UNIT))
         changes.append(_systemctl("disable", *names))
+    if UNITS / DNS_UNIT in own and layout.DNS_LINK in links:
+        changes.append(Run(("ip", "link", "delete", layout.DNS_LINK)))
     if layout.LOCAL_AGENT in files:
         changes.append(Remove(layout.LOCAL_AGENT))
     if own:

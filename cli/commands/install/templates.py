@@ -9,12 +9,11 @@ from typing import Final
 
 from lictor.registry.config import Listen
 
-from .layout import RESOLVED_UNIT, SNAPSHOTS
+from .layout import DNS_LINK, RESOLVED_UNIT, SNAPSHOTS
 
 _MARK: Final = "# Written by `lictor install`"
 _HEADER: Final = f"{_MARK}, which replaces it. Make changes with `systemctl edit`.\n"
 _SHIPPED_PROGRAM: Final = "/usr/local/bin/lictor"
-_LINK: Final = "lictor-dns"
 
 
 def is_generated(unit: bytes) -> bool:
@@ -47,17 +46,17 @@ Before=lictor.service
 Type=oneshot
 RemainAfterExit=yes
 # resolved routes a domain to a link, not to a server, so the agent needs a link of its own.
-ExecStart=sh -c 'test -e /sys/class/net/{_LINK} || ip link add {_LINK} type dummy 2>/dev/null || \
-ip link add {_LINK} type bridge'
+ExecStart=sh -c 'test -e /sys/class/net/{DNS_LINK} || \
+ip link add {DNS_LINK} type dummy 2>/dev/null || ip link add {DNS_LINK} type bridge'
 # resolved ignores a link without a global address. No program takes this one for the host's.
-ExecStart=ip address replace 127.0.86.1/32 dev {_LINK} scope global
-ExecStart=ip link set {_LINK} multicast off up
-ExecStart=resolvectl domain {_LINK} {routes}
-ExecStart=resolvectl default-route {_LINK} no
-ExecStart=resolvectl dnssec {_LINK} no
-ExecStart=resolvectl dnsovertls {_LINK} no
-ExecStart=resolvectl dns {_LINK} {server.text}
-ExecStopPost=-ip link delete {_LINK}
+ExecStart=ip address replace 127.0.86.1/32 dev {DNS_LINK} scope global
+ExecStart=ip link set {DNS_LINK} multicast off up
+ExecStart=resolvectl domain {DNS_LINK} {routes}
+ExecStart=resolvectl default-route {DNS_LINK} no
+ExecStart=resolvectl dnssec {DNS_LINK} no
+ExecStart=resolvectl dnsovertls {DNS_LINK} no
+ExecStart=resolvectl dns {DNS_LINK} {server.text}
+# The link outlasts this unit, so that names resolve at once after a restart of resolved.
 
 NoNewPrivileges=yes
 CapabilityBoundingSet=CAP_NET_ADMIN
