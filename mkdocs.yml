@@ -130,6 +130,7 @@ nav:
       - reference/data-planes.md
       - reference/deviations.md
       - reference/migration.md
+      - reference/rollout.md
       - reference/formats.md
       - CHANGES.md
       - HTTP API:

@@ -7,6 +7,7 @@ from typing import Any
 import msgspec
 
 from lictor import phrases
+from lictor.cli.api.routing.guard import allow_dead_ends_flag, check_entry
 from lictor.cli.api.settings import Http
 from lictor.cli.console.documents import as_json, parse_either
 from lictor.cli.console.flags import BOOL, TEXT, UINT, flag
@@ -49,7 +50,10 @@ class Named(msgspec.Struct, frozen=True, rename="pascal"):
 @config.command("write", usage="[options] FILE", http=Http.SERVER, summary="Write an entry")
 @flag("-cas", BOOL, "Write only if the entry is still at -modify-index.")
 @flag("-modify-index", UINT, "The ModifyIndex that -cas expects; 0 for a new entry.", default=0)
-def write(agent: HTTPClient, args: tuple[str, ...], cas: bool, modify_index: int) -> None:
+@allow_dead_ends_flag
+def write(
+    agent: HTTPClient, args: tuple[str, ...], cas: bool, modify_index: int, allow_dead_ends: bool
+) -> None:
     """Writes a configuration entry from an HCL or JSON file, or from stdin with -.
 
     $ lictor config write web.hcl
@@ -65,10 +69,17 @@ def write(agent: HTTPClient, args: tuple[str, ...], cas: bool, modify_index: int
         raise Failure("Error: expected one argument: the entry's file, or - for stdin")
     entry = _read_entry(args[0])
     label = _label(entry)
+    kind, _, name = label.partition("/")
+    index = modify_index if cas else None
+    if kind == "service-resolver":
+        from lictor.cli.api.routing.releases import keeping_release  # here, to start faster
+
+        entry, index = keeping_release(agent, entry, index)
+    check_entry(agent, kind, name, entry, is_allowed=allow_dead_ends)
     before = _read_before(agent, label)
     try:
         with error_prefix(f"Error writing config entry {label}"):
-            query = {"cas": str(modify_index) if cas else None}
+            query = {"cas": None if index is None else str(index)}
             done = agent.put("/v1/config", query, body=entry).decode(bool)
     except Failure as failure:
         # Consul's CLI decodes the entry itself. We let the server decode it, and print the same.
@@ -77,6 +88,8 @@ def write(agent: HTTPClient, args: tuple[str, ...], cas: bool, modify_index: int
             reason = cause.body.removeprefix(phrases.MALFORMED_ENTRY)
             raise Failure(f"Error in {args[0]}: {reason}") from failure
         raise
+    if not done and not cas:
+        raise Failure(f"Error: {label} was not written, because it has just changed; try again")
     if not done:
         raise Failure(
             f"Error: {label} was not written, because it is not at -modify-index; read it again"
@@ -205,6 +218,7 @@ def list_(agent: HTTPClient, args: tuple[str, ...], kind: str, filter: str, form
 @flag("-filename", TEXT, "A file with the entry, instead of -kind and -name.", default="")
 @flag("-cas", BOOL, "Delete only if the entry is still at -modify-index.")
 @flag("-modify-index", UINT, "The ModifyIndex that -cas expects.", default=0)
+@allow_dead_ends_flag
 def delete(
     agent: HTTPClient,
     args: tuple[str, ...],
@@ -213,6 +227,7 @@ def delete(
     filename: str,
     cas: bool,
     modify_index: int,
+    allow_dead_ends: bool,
 ) -> None:
     """Deletes a configuration entry. Deleting a missing entry is not an error.
 
@@ -227,6 +242,7 @@ def delete(
         raise Failure("Error: -cas needs the entry's current index in -modify-index")
     if modify_index and not cas:
         raise Failure("Error: -modify-index has no effect unless you add -cas")
+    check_entry(agent, kind, name, None, is_allowed=allow_dead_ends)
     before = _read_before(agent, kind) if kind == "proxy-defaults" else None
     with error_prefix(f"Error deleting config entry {kind}/{name}"):
         query = {"cas": str(modify_index) if cas else None}

@@ -8,6 +8,7 @@ from typing import Any, Final
 import msgspec
 
 from lictor.cli.api.keys import Entry
+from lictor.cli.api.routing.guard import allow_dead_ends_flag, check_entry
 from lictor.cli.api.settings import Http
 from lictor.cli.api.write_warnings import echo_warnings
 from lictor.cli.console.columns import columns
@@ -248,6 +249,7 @@ def entry_diff(
 @command("rollback", http=Http.SERVER, summary="Restore an entry's past content")
 @_entry_flags
 @_rollback_flags
+@allow_dead_ends_flag
 def entry_rollback(
     agent: HTTPClient,
     args: tuple[str, ...],
@@ -256,6 +258,7 @@ def entry_rollback(
     to: str,
     dry_run: bool,
     modify_index: int,
+    allow_dead_ends: bool,
 ) -> None:
     """Writes a configuration entry as it was at -to, or deletes it if it did not exist then.
 
@@ -271,6 +274,8 @@ def entry_rollback(
     if past and HIDDEN in (past.get("PrivateKey"), past.get("Certificate"), _local_jwks(past)):
         raise Failure("Error! That revision has a private key, which needs acl:write to restore")
     index = current.get("ModifyIndex", 0) if current else 0
+    if lines:
+        check_entry(agent, kind, name, past, is_allowed=allow_dead_ends or dry_run)
     if dry_run or not lines:
         echo(_not_written(int(bool(lines)), str(index)))
         return

@@ -17,6 +17,8 @@ from lictor.cli.api.apply.live_state import in_datacenter
 from lictor.cli.api.apply.masking import mask_for
 from lictor.cli.api.apply.ownership import Mode
 from lictor.cli.api.apply.writer import Stale, Writer
+from lictor.cli.api.routing.guard import allow_dead_ends_flag, dead_ends, enforce
+from lictor.cli.api.routing.model import NewDeadEnd
 from lictor.cli.api.settings import Http
 from lictor.cli.console.diff import diff_lines, echo_diff
 from lictor.cli.console.flags import BOOL, TEXT, flag
@@ -89,7 +91,7 @@ def plan(
     check every change, but nothing is written to the cluster.
 
     Exits 0 if there is no difference, 2 if there is, and 1 on an error, also
-    one that apply would meet.
+    one that apply would meet. A dead end is printed, and is no error.
 
     $ lictor plan -prune -out=plan.json production
     """
@@ -100,6 +102,7 @@ def plan(
     if found.is_read_only and found.changes:
         _warn("this token may write nothing of the plan, so apply needs another")
     traffic = _traffic(in_datacenter(agent, ""), found.changes)
+    ends = _dead_ends(agent, found.changes)
     if out:
         try:
             Path(out).write_bytes(msgspec.json.encode(saved))
@@ -116,17 +119,21 @@ def plan(
             "MayBeOthers": found.decision.doubted,
             "Inventory": found.stored.name,
             "Traffic": traffic,
+            "DeadEnds": msgspec.to_builtins(ends),
         }
         echo_data(to_json(result))
     else:
-        _print(found, diffs, traffic and msgspec.convert(traffic, Plan))
+        _print(found, diffs, traffic and msgspec.convert(traffic, Plan), ends)
     return EXIT_DRIFT if found.changes else 0
 
 
 @command("apply", usage="[options] DIR", http=Http.SERVER)
 @_common_flags
 @flag("-plan", TEXT, "Apply this saved plan, with the flags that it was made with.", default="")
-def apply(agent: HTTPClient, args: tuple[str, ...], plan: str, **flags: Any) -> None:
+@allow_dead_ends_flag
+def apply(
+    agent: HTTPClient, args: tuple[str, ...], plan: str, allow_dead_ends: bool, **flags: Any
+) -> None:
     """Writes the keys and config entries of DIR that differ from the cluster's.
 
     It writes nothing if a change would fail, or with -plan if DIR or the cluster
@@ -147,6 +154,7 @@ def apply(agent: HTTPClient, args: tuple[str, ...], plan: str, **flags: Any) -> 
         _warn("this token may not record the folder's items in its inventory")
     elif found.must_save:
         found.require_valid(with_permissions=True)
+        enforce(_dead_ends(agent, found.changes), is_allowed=allow_dead_ends)
         Writer(agent, found, echo).write()
     _print_left(found)
     echo(f"Applied {counted(len(found.changes), 'change')}." if found.changes else "No changes.")
@@ -197,6 +205,11 @@ def _saved_plan(path: str, mode: Mode, flags: Layout) -> SavedPlan:
     return saved
 
 
+def _dead_ends(agent: HTTPClient, changes: Sequence[Change]) -> list[NewDeadEnd]:
+    draft = {(it.item.kind, it.item.name): it.new.document if it.new else None for it in changes}
+    return dead_ends(agent, draft)
+
+
 def _traffic(agent: HTTPClient, changes: Sequence[Change]) -> Any:
     """The response of ``intention plan``; ``None`` if no intentions change."""
     changed = [change for change in changes if change.item.kind == INTENTIONS]
@@ -213,7 +226,9 @@ def _traffic(agent: HTTPClient, changes: Sequence[Change]) -> Any:
         return response.value()
 
 
-def _print(found: Difference, diffs: dict[str, list[str]], traffic: Plan | None) -> None:
+def _print(
+    found: Difference, diffs: dict[str, list[str]], traffic: Plan | None, ends: Sequence[NewDeadEnd]
+) -> None:
     for change in found.changes:
         echo_styled(f"{change.action} {change.id}", bold=True)
         echo_diff(diffs[change.id])
@@ -222,6 +237,10 @@ def _print(found: Difference, diffs: dict[str, list[str]], traffic: Plan | None)
         for flow in traffic.changes:
             echo(*flow.lines, "")
         echo(traffic.summary)
+    for each in ends:
+        echo_styled(f"Dead end: {each.summary}", bold=True)
+    if any(each.is_served for each in ends):
+        echo("apply refuses this plan, unless you add -allow-dead-ends.")
     for id_ in found.decision.not_pruned:
         echo(f"Not in the folder; -prune would delete it: {id_}")
     _print_left(found)

@@ -27,6 +27,8 @@ from .narrator import say, show, title, wait_for
 from .topology import APPS, LOOPBACK, SERVERS, App
 
 LEADER_TIMEOUT: Final = 60.0
+OLD_VERSION: Final = "1.0.0"
+NEW_VERSION: Final = "1.1.0"
 HEALTH_TIMEOUT: Final = 30.0
 DNS_TIMEOUT: Final = 5.0
 """Seconds that each step may take before the demo gives up."""
@@ -65,8 +67,11 @@ class DemoContext:
         return [service for service in self.services.values() if service.name == name]
 
     def definition(self, app: App) -> dict[str, object]:
-        """The body that registers an instance."""
-        return self.services[app.identity].definition(sidecar=self.sidecars.get(app.identity))
+        """The body that registers an instance. The last of several replicas has a newer version."""
+        service, replicas = self.services[app.identity], self.instances(app.name)
+        version = NEW_VERSION if len(replicas) > 1 and service is replicas[-1] else OLD_VERSION
+        body = service.definition(sidecar=self.sidecars.get(app.identity))
+        return body | {"Meta": {"version": version}}
 
     def client_of(self, member: str) -> HTTPClient:
         """A client of one member's own agent."""

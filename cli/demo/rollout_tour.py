@@ -7,11 +7,11 @@ from typing import Final
 from lictor.client.errors import NotFound
 from lictor.process.errors import Failure
 
+from .context import NEW_VERSION
 from .load import loading
 from .mesh_tour import MeshTour
 from .narrator import say, show
 
-INSTANCE: Final = "Service.Proxy.DestinationServiceID"
 RESOLVER: Final = "/v1/config/service-resolver/api"
 REJECTED: Final = 2
 """The exit code of a rollout whose step failed."""
@@ -27,21 +27,16 @@ def show_rollout(mesh: MeshTour) -> None:
         return
     context.title(
         "A bad release undoes itself",
-        f"{canary.identity} plays a version v2 that passes its health check but fails requests.",
+        f"{canary.identity} runs {NEW_VERSION}, which passes its health check but fails requests.",
     )
     before = context.client.get(RESOLVER).body
-    subsets = {
-        "v1": {"Filter": f"{INSTANCE} != `{canary.identity}`"},
-        "v2": {"Filter": f"{INSTANCE} == `{canary.identity}`"},
-    }
-    entry = {"Kind": "service-resolver", "Name": "api", "DefaultSubset": "v1", "Subsets": subsets}
-    context.run("config write", str(mesh.write(entry, "versions.json")))
     show(f"curl -X POST {context.url(canary)}/fail")
     canary.failing = True
     with loading(context.url(mesh.web)):
-        code = context.run("rollout", "api", "-to=v2", "-steps=10,50,100", negative=True)
+        code = context.run("rollout", "api", f"-to={NEW_VERSION}", negative=True)
     if code != REJECTED:
-        raise Failure(f"The rollout ended with exit code {code}, without rejecting v2.")
+        raise Failure(f"The rollout ended with exit code {code}, without rejecting {NEW_VERSION}.")
+    context.run("rollout", "api")
     show(f"curl -X POST {context.url(canary)}/mend")
     canary.failing = False
     context.client.put("/v1/config", body=before)

@@ -159,7 +159,7 @@ class Chain(Record, frozen=True, kw_only=True):
     manual_virtual_ips: tuple[str, ...] = msgspec.field(name="ManualVirtualIPs", default=())
     """The virtual IP addresses that an operator gave it."""
     service_meta: dict[str, str] | None = None
-    """The ``Meta`` of the service's defaults, for clients of the API."""
+    """The ``Meta`` of the service's defaults. A rollout can add ``lictor-sticky-splits``."""
 
     @property
     def is_default(self) -> bool:

@@ -48,6 +48,12 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     max_latency_ratio: Amount = 2
     latency_tolerance: Amount = 0.001
     allow_unmeasured: bool = False
+    warm_up: Amount | None = None
+
+    @property
+    def time_to_warm_up(self) -> float:
+        """For how long the new subset may be slow in the first step."""
+        return self.interval / 2 if self.warm_up is None else self.warm_up
 
     @property
     def timeout(self) -> float:

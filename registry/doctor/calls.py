@@ -6,7 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from typing import Any, Final, NamedTuple
 
-from lictor.connect.discovery.chain import Target
+from lictor.connect.discovery.chain import Chain, ChainRoute, ChainSplit, Target
 from lictor.connect.discovery.compiler import NoChain, compile_chain
 from lictor.connect.discovery.config_entries import (
     WILDCARD,
@@ -15,7 +15,12 @@ from lictor.connect.discovery.config_entries import (
     ServiceDefaults,
 )
 from lictor.connect.discovery.gateway_entries import AnyRoute, HTTPRoute
-from lictor.connect.discovery.traffic_entries import ServiceResolver, ServiceRouter, ServiceSplitter
+from lictor.connect.discovery.traffic_entries import (
+    Route,
+    ServiceResolver,
+    ServiceRouter,
+    ServiceSplitter,
+)
 from lictor.registry.limits.budget import metered
 from lictor.registry.model.records import AnyConfigEntry
 from lictor.registry.queries.handlers.central_config import mode_of
@@ -39,6 +44,17 @@ class Call(NamedTuple):
     def subject(self) -> str:
         """As the subject of a finding."""
         return f"{self.source} => {self.destination}"
+
+
+class Branch(NamedTuple):
+    """Where a share of a route's requests ends."""
+
+    targets: tuple[Target, ...]
+    """The target, then its failover targets."""
+    weight: float
+    """In percent."""
+    chosen_by: str
+    """The entry that leads there, as ``KIND/NAME``; empty if the caller names the target."""
 
 
 class ListedEntries:
@@ -131,7 +147,34 @@ def _served(route: AnyRoute) -> Iterator[str]:
         yield from (each.name for each in weighted or rule.services)
 
 
-def branches(facts: Facts, calls: Iterable[Call]) -> Iterator[tuple[Call, list[Target]]]:
+def routes_of(chain: Chain) -> tuple[ChainRoute, ...]:
+    """The routes of ``chain``. Without a router, one route takes every request."""
+    only = ChainRoute(definition=Route(), next_node=chain.start_node)
+    return chain.nodes[chain.start_node].routes or (only,)
+
+
+def branches_of(chain: Chain, route: ChainRoute) -> Iterator[Branch]:
+    """The branches that get some of the requests of ``route``."""
+    node, destination = chain.nodes[route.next_node], route.definition.destination
+    service = (destination.service if destination else "") or chain.service_name
+    for leg in node.splits or (ChainSplit(weight=100, next_node=route.next_node),):
+        resolver = chain.nodes[leg.next_node].resolver
+        assert resolver is not None, "the compiler flattens splitters"
+        targets = tuple(chain.targets[each] for each in resolver.targets)
+        subset = destination.service_subset if destination else ""
+        end = targets[0].service, targets[0].service_subset, targets[0].datacenter
+        chosen_by = ""
+        if node.splits:
+            chosen_by = f"service-splitter/{service}"
+        elif end != (service, subset, chain.datacenter):
+            chosen_by = f"service-resolver/{service}"
+        elif subset or service != chain.service_name:
+            chosen_by = f"service-router/{chain.service_name}"
+        if leg.weight:
+            yield Branch(targets, leg.weight, chosen_by)
+
+
+def branches(facts: Facts, calls: Iterable[Call]) -> Iterator[tuple[Call, Branch]]:
     """Each call with the target and failovers of each resolver that gets some of its traffic.
 
     Raises:
@@ -157,16 +200,12 @@ def branches(facts: Facts, calls: Iterable[Call]) -> Iterator[tuple[Call, list[T
         if not all(facts.authorizer.allows("service", each, "read") for each in services):
             unseen += (call.subject for call in callers)
             continue
-        reached = [chain.start_node]
-        for key in reached:
-            node = chain.nodes[key]
-            routes = node.routes if follows_router else node.routes[-1:]
-            below = [each.next_node for each in routes]
-            below += (each.next_node for each in node.splits if each.weight)
-            reached += (each for each in dict.fromkeys(below) if each not in reached)
-            if node.resolver is not None:
-                targets = [chain.targets[each] for each in node.resolver.targets]
-                yield from ((call, targets) for call in metered(callers))
+        routes = routes_of(chain) if follows_router else routes_of(chain)[-1:]
+        reached: dict[str, Branch] = {}
+        for branch in (each for route in routes for each in branches_of(chain, route)):
+            reached.setdefault(branch.targets[0].id, branch)
+        for branch in reached.values():
+            yield from ((call, branch) for call in metered(callers))
     if conflict:
         raise Skipped(conflict)
     if unseen:

@@ -2,6 +2,7 @@
 
 import json
 from bisect import bisect_left
+from collections import Counter, defaultdict
 from dataclasses import dataclass
 from random import Random
 
@@ -38,9 +39,9 @@ class Traffic:
 
     def __init__(self, seed=1, *, rate=50, **versions):
         self.rate = rate
-        self.versions = dict.fromkeys(SUBSETS, Version()) | versions
+        self.versions = defaultdict(Version, versions)
         self._rng = Random(seed)
-        self._open = dict.fromkeys(SUBSETS, 0)
+        self._open = Counter()
 
     def report(self, splitter):
         """The counts of one report, under the weights of ``splitter``."""
@@ -94,8 +95,9 @@ class MemoryAgent:
         self.now = 0.0
         self.events = {}
         self.splitter = None
+        self.resolver = RESOLVER
         self.shares = []
-        """The weight of ``v2`` in each write."""
+        """The weight of ``v2`` after each write of the splitter."""
         self.figures = {"Window": 60, "Truncated": False, "Uncounted": 0, "Epoch": "first"}
         self.rows = {}
 
@@ -113,15 +115,22 @@ class MemoryAgent:
     def request(self, method, path, query=None, *, body=b"", timeout=None):
         if method == "GET":
             return Response(msgspec.json.encode(self._read(path, query)), {})
+        if b"service-resolver" in body:
+            self.resolver = json.loads(body)
+            return Response(b"true", {})
         self.splitter = json.loads(body) if body else None
-        self.shares.append(self.splitter["Splits"][-1]["Weight"] if body else 0)
+        self.shares.append(self.splitter["Splits"][-1]["Weight"] if body else self._by_default)
         return Response(b"true", {})
+
+    @property
+    def _by_default(self):
+        return 100 if self.resolver["DefaultSubset"] == "v2" else 0
 
     def _read(self, path, query):
         if "traffic" in path:
             return self.figures | {"Rows": list(self.rows.values())}
         if "resolver" in path:
-            return RESOLVER | {"CreateIndex": 1, "ModifyIndex": 1}
+            return self.resolver | {"CreateIndex": 1, "ModifyIndex": 1}
         if "health" in path:
             return [{"Node": {"Node": "n"}, "Service": {"ID": query["filter"]}, "Checks": []}]
         if "chain" in path:

@@ -26,6 +26,7 @@ from .ownership import (
     namesakes,
     on_branch,
 )
+from .releases import keep_releases, spare_releases
 from .servers import Servers
 
 
@@ -44,6 +45,7 @@ class Difference:
         self._warn = warn
         inventories = read_inventories(agent, [explicit] if explicit else namesakes(name))
         self._live = live = read_items(agent, desired)
+        desired = keep_releases(desired, live, warn)
         changed = {change.id for change in changes_between(desired, live)}
         if explicit:
             stored = marked = inventories[0]
@@ -74,6 +76,7 @@ class Difference:
         asked = dropped | (desired.keys() - settled)
         self.claims, hidden = self.find_claims(asked, deleted=dropped if mode.prune else ())
         self.decision = decide(desired, live, marked, self.claims, hidden, mode)
+        spare_releases(self.decision, live, warn)
         has_moved = False
         if not explicit and stored.items and stored.origin != origin:
             has_moved = stored.origin != Origin()

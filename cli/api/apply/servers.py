@@ -12,6 +12,7 @@ from typing import Final
 
 import msgspec
 
+from lictor.cli.api.federation import CLAIMS, Claims, probe_federation
 from lictor.client.errors import AgentError, Refused
 from lictor.client.http.blocking import HTTPClient
 from lictor.error_codes import ErrorCode
@@ -24,7 +25,6 @@ from lictor.registry.model.apply import (
     ADOPTED,
     KV,
     DryRun,
-    ItemClaims,
     WriteProblem,
     entry_write,
     is_claimed,
@@ -36,15 +36,9 @@ from .changes import Change, Item, entry_ids
 from .live_state import in_datacenter, list_entries, readable_inventories
 from .ownership import Claim
 
-CLAIMS: Final = "/v1/lictor/apply/claims"
 DRY_RUN: Final = "/v1/lictor/apply/dry-run"
 CHUNK: Final = 1000
 """Keys in one request."""
-
-
-class _Claims(ItemClaims, frozen=True, kw_only=True):
-    datacenter: str = ""
-    primary_datacenter: str = ""
 
 
 class _DryRun(DryRun, frozen=True, kw_only=True):
@@ -67,7 +61,7 @@ class Servers:
         self._warn = warn
         self.max_txn_bytes = input_limits.TXN_BODY.maximum
         with error_prefix("Error reading the inventories"):
-            self._here = _probe(agent)
+            self._here = probe_federation(agent)
         if self._here is None:
             warn(
                 "the agent or a server is of an older release, so permissions, some limits, other"
@@ -101,15 +95,15 @@ class Servers:
         return claims, hidden
 
     def _elsewhere(
-        self, here: _Claims, entries: list[str], *, is_needed: bool
-    ) -> Iterator[tuple[str, _Claims]]:
+        self, here: Claims, entries: list[str], *, is_needed: bool
+    ) -> Iterator[tuple[str, Claims]]:
         """The claims in the datacenters that share these entries, but not the inventories."""
         with error_prefix("Error listing the datacenters"):
             names = self._agent.get("/v1/catalog/datacenters").decode(list[str])
         for name in sorted({*names, here.primary_datacenter} - {here.datacenter}):
             try:
                 there = in_datacenter(self._agent, name)
-                probe = _probe(there)  # an older release does not replicate entries
+                probe = probe_federation(there)  # an older release does not replicate entries
                 if probe is None or probe.federation != here.federation:
                     continue
                 for answer in _claims_in(there, entries, ""):
@@ -166,7 +160,7 @@ class Servers:
             "Delete": [f"{c.item.kind}/{c.item.name}" for c in changes if c.new is None],
         }
         with error_prefix(f"Error checking the config entries in {here.primary_datacenter}"):
-            own = _probe(home) if self._agent.settings.datacenter else here
+            own = probe_federation(home) if self._agent.settings.datacenter else here
             if own is None or own.primary_datacenter != here.primary_datacenter:
                 raise Failure(
                     f"Error: config entries would be written in the agent's datacenter, which does"
@@ -182,20 +176,10 @@ class Servers:
         return _dry_run_here(home, changes)
 
 
-def _probe(agent: HTTPClient) -> _Claims | None:
-    """A datacenter's place in its federation; ``None`` if the agent or the server is too old."""
-    try:
-        return agent.post(CLAIMS, body={}).decode(_Claims)
-    except Refused as error:
-        if error.status == HTTPStatus.NOT_FOUND or error.code is ErrorCode.OLDER_SERVER:
-            return None
-        raise
-
-
-def _claims_in(agent: HTTPClient, ids: Sequence[str], own: str) -> Iterator[_Claims]:
+def _claims_in(agent: HTTPClient, ids: Sequence[str], own: str) -> Iterator[Claims]:
     for start in range(0, len(ids), CHUNK):
         body = {"Items": ids[start : start + CHUNK], "Inventory": own}
-        yield agent.post(CLAIMS, body=body).decode(_Claims)
+        yield agent.post(CLAIMS, body=body).decode(Claims)
 
 
 def _dry_run_here(agent: HTTPClient, changes: Sequence[Change]) -> DryRun:

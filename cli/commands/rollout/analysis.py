@@ -48,6 +48,13 @@ class Sample:
     open: int = 0
     latencies: Counter[int] = field(default_factory=Counter)
     """Requests by the number of their fine bucket."""
+    cold: int = 0
+    """The first requests, whose latencies were dropped."""
+
+    def drop_latencies(self) -> None:
+        """Let only later requests count for the latency."""
+        self.latencies.clear()
+        self.cold = self.requests
 
     def summary(self) -> Summary:
         """The same with percentiles in place of the histogram."""
@@ -166,7 +173,9 @@ def _decisions(old: Summary, new: Sample, recent: Sample, settings: Settings) ->
     if _compare(*retried, max(RETRY_TOLERANCE, settings.max_error_increase / 100)) != "pass":
         yield Decision("wait", "retries", _against(*retried, "needed a retry"))
 
-    if old.percentiles and new.requests >= settings.min_requests:  # the first ones may be cold
+    if new.requests - new.cold < settings.min_requests:
+        yield Decision("wait", "latency", "the new subset was slow, and has had few requests since")
+    elif old.percentiles:
         for share, seconds in zip(LATENCY_TOLERANCES, old.percentiles, strict=True):
             limit = max(seconds * settings.max_latency_ratio, seconds + settings.latency_tolerance)
             slow = _Share(new.slower_than(limit), new.latencies.total())

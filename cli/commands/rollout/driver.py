@@ -15,15 +15,17 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from lictor.cli.commands.operator.deadline import POLL_INTERVAL, Deadline
-from lictor.client.errors import ClientError, OutcomeUnknown
-from lictor.connect.discovery.rollout_state import META_KEY, RolloutState
+from lictor.cli.commands.operator.deadline import POLL_INTERVAL
+from lictor.client.errors import ClientError
+from lictor.connect.discovery import release
+from lictor.connect.discovery.rollout_state import RolloutState
 from lictor.connect.discovery.traffic_entries import ServiceResolver, ServiceSplitter
 from lictor.process.errors import Failure
 from lictor.process.signals import SignalHandler
 
 from . import weights
 from .analysis import Decision
+from .entries import Changed, SplitterWriter, complete
 from .output import Output, Result
 from .service_api import RETRY_TIMEOUT, ServiceAPI
 from .step import Step, time_limit
@@ -32,52 +34,17 @@ GRACE: Final = 2 * RETRY_TIMEOUT
 """Seconds after a step's timeout from which the rollout counts as abandoned."""
 
 
-class Changed(Failure):
-    """Another writer has changed an entry on which the rollout depends."""
-
-    is_abortable = True
-
-
-class Superseded(Changed):
-    """The splitter records another run or none, so that this one has left nothing to abort."""
-
-    is_abortable = False
-
-
-class SplitterWriter:
-    """Replaces the splitter, which had the content ``current``, and keeps I1."""
-
-    def __init__(self, api: ServiceAPI, current: ServiceSplitter | None) -> None:
-        self._api = api
-        self._own = [current]
-        """What the entry may be. A write of unknown outcome leaves more than one possibility."""
-
-    def read(self) -> tuple[ServiceSplitter | None, int]:
-        """The splitter and its index. Raises Changed or AgentError."""
-        found, index = self._api.splitter()
-        if found in self._own:
-            return found, index
-        if not _record(found):
-            raise Superseded("someone else has ended the rollout, or changed the service-splitter")
-        if _record(found) not in map(_record, self._own):
-            raise Superseded("another run of lictor rollout has taken over")
-        raise Changed("someone else has changed the service-splitter")
-
-    def write(self, desired: ServiceSplitter | None) -> None:
-        """Make the splitter ``desired``. Raises Changed or AgentError."""
-
-        def attempt() -> None:
-            found, index = self.read()
-            if found != desired and not self._api.swap(desired, index):
-                raise OutcomeUnknown("the service-splitter keeps being written")
-
-        self._own.append(desired)
-        Deadline(RETRY_TIMEOUT).retry(attempt)
-        self._own = [desired]
-
-
-def _record(splitter: ServiceSplitter | None) -> str | None:
-    return (splitter.meta or {}).get(META_KEY) if splitter else None
+def completed(
+    api: ServiceAPI, splitter: ServiceSplitter, success: Result, *, old: str, new: str
+) -> Result:
+    """``success``, once the release that ``splitter`` has committed is recorded."""
+    try:
+        complete(api, splitter, old=old, new=new)
+    except (ClientError, Changed) as error:
+        reason = f"{success.reason}, but that was not recorded: {error}. Run the command again"
+        code = "changed" if isinstance(error, Changed) else "error"
+        return Result("stopped", code, reason, is_abortable=False)
+    return success
 
 
 class Rollout:
@@ -113,9 +80,10 @@ class Rollout:
         except Exception:
             self._writer.write(self._original(state))  # I2 also holds for a bug
             raise
-        return result if result.outcome == "succeeded" else self._roll_back(state, result)
+        return self._roll_back(state, result) if result.outcome == "rolled-back" else result
 
     def _take_steps(self, state: RolloutState, signals: SignalHandler) -> Result:
+        version = release.label(self._resolver, state.new)
         for percent in state.steps[state.steps.index(state.step) :]:
             deadline = ceil(time() + time_limit(state.settings, after_loss=True) + GRACE)
             state = replace(state, step=percent, deadline=deadline)
@@ -123,22 +91,24 @@ class Rollout:
                 self._writer.write(self._entry(state))
             step = Step(state, now=monotonic())
             self._output.step(state, step)
-            decision = self._watch(step)
+            decision = self._watch(step, state)
             # the subset may have died since the last report
             if decision.action == "pass" and not self._has_instances(state.new):
-                decision = Decision("fail", "unhealthy", f"{state.new} has no healthy instance")
+                decision = Decision("fail", "unhealthy", f"{version} has no healthy instance")
             if decision.action == "fail":
                 return Result("rolled-back", decision.code, decision.reason)
             self._output.passed()
             state = replace(state, baseline=step.reference)
         signals.ignore()
-        self._writer.write(weights.finished(self._entry(state), state))
-        return Result("succeeded", "", f"{state.new} has passed every step, up to {state.step}%")
+        final = weights.finished(self._entry(state), state)
+        self._writer.write(final)
+        success = Result("succeeded", "", f"{version} has passed every step, up to {state.step}%")
+        return completed(self._api, final, success, old=state.old, new=state.new)
 
-    def _watch(self, step: Step) -> Decision:
+    def _watch(self, step: Step, state: RolloutState) -> Decision:
         while True:
             self._writer.read()
-            if self._api.resolver() != self._resolver:
+            if _relevant(self._api.resolver()[0], state) != _relevant(self._resolver, state):
                 raise Changed("someone has changed the service-resolver")
             decision = step.observe(self._api.figures(), now=monotonic())
             if decision.action != "wait":
@@ -149,7 +119,8 @@ class Rollout:
     def _roll_back(self, state: RolloutState, cause: Result) -> Result:
         try:
             if not self._has_instances(state.old) and self._has_instances(state.new):
-                reason = f"{cause.reason}; but {state.old} has no healthy instance to go back to"
+                old = release.label(self._resolver, state.old)
+                reason = f"{cause.reason}; but {old} has no healthy instance to go back to"
                 return Result("stopped", "old-subset-down", reason)
             self._writer.write(self._original(state))
         except Changed as change:
@@ -161,10 +132,17 @@ class Rollout:
         return cause
 
     def _has_instances(self, subset: str) -> bool:
-        return bool(self._api.instances(self._resolver.subsets[subset]))
+        return bool(self._api.healthy(self._resolver.subsets[subset]))
 
     def _entry(self, state: RolloutState) -> ServiceSplitter:
         return weights.at_step(self._api.service, self._splitter, state)
 
     def _original(self, state: RolloutState) -> ServiceSplitter | None:
         return weights.restored(self._entry(state), state)
+
+
+def _relevant(resolver: ServiceResolver, state: RolloutState) -> ServiceResolver:
+    """``resolver`` without what a run adds that then loses the race for the splitter."""
+    for name in release.generated(resolver).keys() - {state.old, state.new}:
+        resolver = release.without_subset(resolver, name)
+    return resolver

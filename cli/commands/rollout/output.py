@@ -7,7 +7,9 @@ from math import inf
 from typing import Final, Literal, NamedTuple
 
 from lictor.cli.console.columns import columns
+from lictor.connect.discovery import release
 from lictor.connect.discovery.rollout_state import RolloutState, Summary
+from lictor.connect.discovery.traffic_entries import ServiceResolver
 from lictor.plurals import counted
 from lictor.process.errors import Failure
 from lictor.process.json_output import to_json
@@ -18,6 +20,7 @@ from .step import Step
 
 PROGRESS_INTERVAL: Final = 10.0
 PERCENTILES: Final = ("P50", "P95", "P99")
+SWITCH_ADVICE: Final = "To move all traffic at once, without a comparison, use -steps=100."
 TITLES: Final = {"succeeded": "Done", "rolled-back": "Rolled back", "stopped": "Stopped"}
 
 
@@ -46,19 +49,22 @@ class Output:
         self._as_json = as_json
         self._current: tuple[RolloutState, Step] | None = None
         self._next_progress = inf
+        self.resolver: ServiceResolver | None = None
+        """Has the versions of the subsets."""
 
     def start(self, state: RolloutState) -> None:
         """The rollout begins, or is resumed."""
         verb = "Resuming the rollout of" if state.run else "Rolling out"
-        line = f"{verb} {self._service} from {state.old} to {state.new}. Ctrl-C rolls back."
-        fields = {"From": state.old, "To": state.new, "Steps": state.steps}
+        old, new = self._label(state.old), self._label(state.new)
+        line = f"{verb} {self._service} from {old} to {new}. Ctrl-C rolls back."
+        fields = {"From": old, "To": new, "Steps": state.steps}
         self._event("start", line, **fields, Resumed=bool(state.run))
 
     def step(self, state: RolloutState, step: Step) -> None:
         """The weights of a step were written."""
         self._current, self._next_progress = (state, step), inf
         number = f"{state.steps.index(state.step) + 1} of {len(state.steps)}"
-        self._event("step", f"Step {number}: {state.step}% to {state.new}")
+        self._event("step", f"Step {number}: {state.step}% to {self._label(state.new)}")
 
     def progress(self, decision: Decision, *, now: float) -> None:
         """The step is undecided; this is printed every :data:`PROGRESS_INTERVAL` seconds."""
@@ -78,7 +84,7 @@ class Output:
         """The run has ended. Unless it succeeded, the last step's figures are the evidence."""
         if warning := self._warning(result):
             echo(f"Warning: {warning}.", err=True)
-        is_refused = result.code == "error" and self._current is None
+        is_refused = result.exit_code == 1 and self._current is None
         line = f"{'Error' if is_refused else TITLES[result.outcome]}: {result.reason}"
         if self._as_json or not result.exit_code:
             fields = {"Outcome": result.outcome, "Code": result.code, "Reason": result.reason}
@@ -91,6 +97,8 @@ class Output:
         if rows := [(name, *_cells(figures)) for name, figures in self._figures()]:
             header = ("Subset", "Requests", "Success", "4xx", "Open", *PERCENTILES)
             echo_block(columns([header, *rows]), err=True)
+        if result.code == "too-little-traffic":
+            echo(SWITCH_ADVICE, err=True)
         if result.outcome == "stopped" and result.is_abortable:
             abort = f"lictor rollout {shlex.quote(self._service)} -abort"
             echo(f'The weights were not restored. "{abort}" ends an unfinished rollout.', err=True)
@@ -102,23 +110,26 @@ class Output:
         state, step = self._current
         if result.outcome == "succeeded" and step.unmoved:
             return (
-                f"{state.old} still got {counted(step.unmoved, 'request')} at 100%, through a "
-                "Redirect or a route that names it; keep it running until you have "
-                "changed DefaultSubset and such routes"
+                f"{self._label(state.old)} still got {counted(step.unmoved, 'request')} at 100%, "
+                "through a Redirect or a route that names it; keep it running while "
+                "DefaultSubset or such a route leads to it"
             )
         if result.outcome == "rolled-back" and step.lacks_reports:
             return (
                 "the figures were incomplete; a proxy whose agent is down keeps sending traffic "
-                f"to {state.new} until the agent is back"
+                f"to {self._label(state.new)} until the agent is back"
             )
         return ""
+
+    def _label(self, subset: str) -> str:
+        return release.label(self.resolver, subset)
 
     def _figures(self) -> list[tuple[str, Summary]]:
         if self._current is None:
             return []
         state, step = self._current
-        old = f"{state.old} (earlier)" if step.uses_baseline else state.old
-        return [(old, step.reference), (state.new, step.new.summary())]
+        old = self._label(state.old) + " (earlier)" * step.uses_baseline
+        return [(old, step.reference), (self._label(state.new), step.new.summary())]
 
     def _brief(self) -> str:
         return "; ".join(

@@ -2,20 +2,22 @@
 
 from __future__ import annotations
 
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
 
+from lictor.cli.api.federation import probe_federation
 from lictor.cli.commands.operator.deadline import Deadline
 from lictor.client.core.response import Response
 from lictor.client.errors import NotFound, parsing_response
 from lictor.client.http.blocking import HTTPClient
 from lictor.connect.discovery.chain import Chain
+from lictor.connect.discovery.release import EntryT
 from lictor.connect.discovery.traffic_entries import ServiceResolver, ServiceSplitter, Subset
 from lictor.connect.traffic.breakdown import Breakdown
 
-EntryT = TypeVar("EntryT", ServiceResolver, ServiceSplitter)
+from .versions import Instance
 
 REQUEST_TIMEOUT: Final = 15.0
 RETRY_TIMEOUT: Final = 60.0
@@ -33,14 +35,32 @@ class ServiceAPI:
         self._agent = agent
         self.service = service
         self._has_answered = False
+        self.has_hidden_instances = False
+        """Whether ACLs have removed an instance from an answer."""
 
     def splitter(self) -> tuple[ServiceSplitter | None, int]:
         """The splitter without its indexes, and the index for :meth:`swap`."""
         return self._entry("service-splitter", ServiceSplitter)
 
-    def resolver(self) -> ServiceResolver | None:
-        """The resolver without its indexes."""
-        return self._entry("service-resolver", ServiceResolver)[0]
+    def resolver(self) -> tuple[ServiceResolver, int]:
+        """As :meth:`splitter`. A resolver that does not exist is an empty one, at index 0."""
+        found, index = self._entry("service-resolver", ServiceResolver)
+        return found or ServiceResolver(name=self.service, create_index=0, modify_index=0), index
+
+    def elsewhere(self, home: str) -> dict[str, ServiceAPI]:
+        """The service in each datacenter other than ``home``."""
+        names = self._get("/v1/catalog/datacenters").decode(list[str])
+        settings = self._agent.settings
+        return {
+            name: ServiceAPI(HTTPClient(replace(settings, datacenter=name)), self.service)
+            for name in names
+            if name != home
+        }
+
+    def federation(self) -> str:
+        """Identifies the datacenters that share this one's entries; empty if none does."""
+        found = probe_federation(self._agent)
+        return found.federation if found else ""
 
     def chain(self) -> Chain:
         """The compiled discovery chain."""
@@ -51,25 +71,33 @@ class ServiceAPI:
         """The leader's counters by subset."""
         return self._get("/v1/lictor/traffic/subsets", service=self.service).decode(Breakdown)
 
-    def instances(self, subset: Subset) -> set[str]:
-        """The healthy instances that ``subset`` selects, as ``NODE/ID``."""
+    def healthy(self, subset: Subset) -> set[str]:
+        """The IDs of the healthy instances that ``subset`` selects."""
+        return {each.id for each in self.instances(subset) if each.is_healthy}
+
+    def instances(self, subset: Subset) -> list[Instance]:
+        """The instances that ``subset`` selects."""
         gateways = 'Service.Kind == "terminating-gateway"'
         is_external = self._get(f"/v1/health/connect/{self.service}", filter=gateways).value()
         path = f"/v1/health/{'service' if is_external else 'connect'}/{self.service}"
         healthy = {"passing"} if subset.only_passing else {"passing", "warning"}
-        rows = self._get(path, filter=subset.filter or None).value()
+        response = self._get(path, filter=subset.filter or None)
+        self.has_hidden_instances |= response.is_filtered
         with parsing_response():
-            return {
-                f"{row['Node']['Node']}/{row['Service']['ID']}"
-                for row in rows
-                if all(check["Status"] in healthy for check in row["Checks"])
-            }
+            return [
+                Instance(
+                    f"{row['Node']['Node']}/{row['Service']['ID']}",
+                    (row["Service"].get("Meta") or {}).get("version", ""),
+                    all(check["Status"] in healthy for check in row["Checks"]),
+                )
+                for row in response.value()
+            ]
 
-    def swap(self, splitter: ServiceSplitter | None, index: int) -> bool:
-        """Write the splitter, or delete it, if it is still at ``index``. It is tried once."""
+    def swap(self, entry: ServiceResolver | ServiceSplitter | None, index: int) -> bool:
+        """Write ``entry``, or delete the splitter, if it is still at ``index``. One attempt."""
         method, path, body = "DELETE", f"/v1/config/service-splitter/{self.service}", b""
-        if splitter is not None:
-            method, path, body = "PUT", "/v1/config", msgspec.json.encode(splitter)
+        if entry is not None:
+            method, path, body = "PUT", "/v1/config", msgspec.json.encode(entry)
         query = {"cas": str(index)}
         response = self._agent.request(method, path, query, body=body, timeout=REQUEST_TIMEOUT)
         return response.decode(bool)

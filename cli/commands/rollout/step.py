@@ -33,7 +33,8 @@ FIGURES_LOST: Final = Decision(
 
 def time_limit(settings: Settings, *, after_loss: bool) -> float:
     """The seconds until a step times out. Lost figures extend it, but only once."""
-    return SETTLE + settings.timeout + (LOSS_WINDOW + settings.interval if after_loss else 0.0)
+    extension = LOSS_WINDOW + settings.interval if after_loss else 0.0
+    return SETTLE + (settings.warm_up or 0.0) + settings.timeout + extension
 
 
 class Step:
@@ -44,6 +45,8 @@ class Step:
         self._settings = state.settings
         self._has_lost = False
         self._began = now
+        self._timed_since = now + SETTLE
+        """Since when ``new`` has its latencies."""
         self._complete_since: float | None = None
         """Since when no figures were lost; ``None`` while the step settles."""
         self._last: Breakdown | None = None
@@ -93,6 +96,10 @@ class Step:
                 self._marks = deque([(now, 0, 0)])
             return Decision("wait", "settling", "the proxies are taking up the weights")
 
+        if decision[:2] == ("fail", "latency") and self._may_be_cold:
+            self.new.drop_latencies()
+            self._timed_since = now
+            decision = Decision("wait", "latency", f"{decision.reason}; it may be warming up")
         if reading.epoch != last.epoch:
             self._complete_since, self._has_lost = now, True
         elif reading.truncated or last.truncated:
@@ -103,6 +110,12 @@ class Step:
             reason = "the requests of some callers are not measured; see -allow-unmeasured"
             decision = Decision("wait", "unmeasured", reason)
         return self._timed(decision, measured, is_fresh=self.new.requests > known, now=now)
+
+    @property
+    def _may_be_cold(self) -> bool:
+        """Whether the latencies of ``new`` reach back into its time to warm up."""
+        end = self._began + SETTLE + self._settings.time_to_warm_up
+        return self._state.step == self._state.steps[0] and self._timed_since < end
 
     def _has_unmeasured(self, reading: Breakdown) -> bool:
         """Whether the new subset may fail requests unseen, and the user has not accepted that."""

@@ -10,6 +10,7 @@ from collections.abc import Mapping
 
 from msgspec.structs import replace
 
+from lictor.connect.discovery import release
 from lictor.connect.discovery.rollout_state import RolloutState, with_state
 from lictor.connect.discovery.traffic_entries import ServiceResolver, ServiceSplitter, Split
 from lictor.process.errors import Failure
@@ -38,11 +39,14 @@ def plan(
     if not old and len(others) == 1:
         old = others[0]
     if old not in others:
-        raise Failure(f"Error: -from must name a subset that has traffic: {', '.join(others)}")
+        names = ", ".join(release.label(resolver, name) for name in others)
+        raise Failure(f"Error: -from must name a version that has traffic: {names}")
     if new not in splits and _has_headers(splits[old]):
         raise Failure(
             f"Error: the split of {old} changes headers, and {new} has no split",
-            f"Add one to the splitter, with Weight = 0 and the headers that {new} needs.",
+            "Move the header changes to a service-router, where they apply to every version."
+            if new in release.generated(resolver)
+            else f"Add one to the splitter, with Weight = 0 and the headers that {new} needs.",
         )
     unnamed = splitter is not None and any(not each.service_subset for each in splits.values())
     return RolloutState(
@@ -61,7 +65,11 @@ def at_step(service: str, splitter: ServiceSplitter | None, state: RolloutState)
     both = state.before[0] + (state.before[1] or 0)
     share = round(both * state.step / 100, 2)
     entry = _weighted(splitter or _empty(service), state, round(both - share, 2), share)
-    return with_state(entry, state)
+    written = release.records(splitter).get(release.REPLACED_KEY)
+    if written is None:
+        before = None if state.created else _weighted(entry, state, *state.before)
+        written = release.splits_digest(before)
+    return with_state(release.with_meta(entry, {release.REPLACED_KEY: written}), state)
 
 
 def finished(splitter: ServiceSplitter, state: RolloutState) -> ServiceSplitter:
@@ -72,19 +80,52 @@ def finished(splitter: ServiceSplitter, state: RolloutState) -> ServiceSplitter:
         for split in splitter.splits or ()
         if split.weight or _has_headers(split) or _subset_of(split, splitter) != old
     )
-    return with_state(replace(splitter, splits=tuple(splits)), None)
+    return _ended(replace(splitter, splits=tuple(splits)))
 
 
 def restored(splitter: ServiceSplitter, state: RolloutState) -> ServiceSplitter | None:
     """``splitter`` as it was before the rollout; ``None`` if there was none."""
-    entry = with_state(_weighted(splitter, state, *state.before), None)
-    is_bare = entry == _weighted(_empty(splitter.name), state, *state.before)
-    return None if state.created and is_bare else entry
+    entry = _ended(_weighted(splitter, state, *state.before))
+    if not state.created:
+        return entry
+    entry = release.with_meta(entry, {release.REPLACED_KEY: None})
+    return None if entry == _weighted(_empty(splitter.name), state, *state.before) else entry
 
 
 def is_intact(splitter: ServiceSplitter, state: RolloutState) -> bool:
     """Whether both subsets still have the weights that the rollout gave them."""
     return at_step(splitter.name, splitter, state).splits == splitter.splits
+
+
+def is_redundant(splitter: ServiceSplitter, default: str) -> bool:
+    """Whether a rollout created ``splitter``, and it does no more than the subset ``default``."""
+    only = Split(weight=100, service_subset=default)
+    return release.is_generated(splitter) and splitter.splits == (only,)
+
+
+def needs_default(splitter: ServiceSplitter | None, resolver: ServiceResolver) -> bool:
+    """Whether a split names no subset, or sends traffic to the default one."""
+    if splitter is None:
+        return False
+    has_unnamed = any(_subset_of(each, splitter) == "" for each in splitter.splits or ())
+    return has_unnamed or resolver.default_subset in shares(splitter, resolver)
+
+
+def shares(splitter: ServiceSplitter | None, resolver: ServiceResolver) -> dict[str, float]:
+    """The weight of each subset that has traffic. The empty name stands for all instances."""
+    found: dict[str, float] = {}
+    for split in splitter.splits or () if splitter else [Split(weight=100)]:
+        if split.weight and split.service in {"", resolver.name}:
+            subset = split.service_subset or resolver.default_subset
+            found[subset] = found.get(subset, 0) + split.weight
+    return found
+
+
+def _ended(splitter: ServiceSplitter) -> ServiceSplitter:
+    """``splitter`` without its state, and without any record if it is as the user wrote it."""
+    if release.records(splitter).get(release.REPLACED_KEY) == release.splits_digest(splitter):
+        splitter = release.with_meta(splitter, {release.REPLACED_KEY: None})
+    return with_state(splitter, None)
 
 
 def _by_subset(splitter: ServiceSplitter | None, resolver: ServiceResolver) -> Mapping[str, Split]:

@@ -6,6 +6,7 @@ Routes match the normalized path. The request keeps the path as it was written.
 from __future__ import annotations
 
 import re
+from bisect import bisect_right
 from dataclasses import dataclass, replace
 from itertools import accumulate
 from random import Random
@@ -15,6 +16,7 @@ from lictor.connect.discovery.chain import Chain, ChainRoute, ChainSplit
 from lictor.connect.discovery.route_header import encoded, reaches_proxy
 from lictor.connect.discovery.route_labels import router_labels
 from lictor.connect.discovery.route_rules import REWRITE
+from lictor.connect.discovery.sticky_splits import split_hash
 from lictor.connect.discovery.traffic_entries import (
     Fault,
     HashPolicy,
@@ -37,11 +39,13 @@ from lictor.connect.proxycfg.snapshot import Upstream
 from lictor.connect.traffic.telemetry import DEFAULT_ROUTE
 from lictor.registry.compat import durations
 
-from .attributes import parameters, with_pseudo_headers
+from .attributes import parameters, request_hash, with_pseudo_headers
 from .headers import HeaderEdits, edits_of
 from .interfaces import DEFAULT_TIMEOUTS, NO_TIMEOUT, REQUEST_TIMEOUT, Timeouts
 from .parser import RequestHead
 
+_POINTS: Final = 10_000
+"""Weights are percentages with two decimals."""
 _DOT_SEGMENT: Final = re.compile(r"/(?:\.|%2e){1,2}(?:/|$)", re.IGNORECASE)
 
 
@@ -152,6 +156,7 @@ class _Route:
         )
         self.actions = [_action(chain, route, leg, self.match, label) for leg in legs]
         self.weights = list(accumulate(max(leg.weight, 0) for leg in legs))
+        self.split_hash = split_hash(chain, chain.nodes[route.next_node])
 
 
 class RouteTable:
@@ -183,6 +188,11 @@ class RouteTable:
                 break
         if len(route.actions) == 1:
             return route.actions[0]
+        if route.split_hash:
+            hashed, _ = request_hash(route.split_hash, head, lambda: "", rng)
+            if hashed is not None:
+                point = (hashed % _POINTS + 0.5) / _POINTS * route.weights[-1]
+                return route.actions[bisect_right(route.weights, point)]
         return rng.choices(route.actions, cum_weights=route.weights)[0]
 
 

@@ -17,6 +17,7 @@ from lictor.connect.discovery.route_rules import (
     header_problem,
     match_problems,
 )
+from lictor.connect.discovery.sticky_splits import split_hash
 from lictor.connect.discovery.traffic_entries import (
     Fault,
     HashPolicy,
@@ -225,7 +226,10 @@ def _clusters(upstream: Upstream, node: Node | None) -> JSON:
         if (own := split.definition) is not None:
             leg |= header_changes(own.request_headers, own.response_headers)
         legs.append(leg)
-    return {"weighted_clusters": {"clusters": [leg for leg in legs if leg["weight"] > 0]}}
+    weighted: JSON = {"clusters": [leg for leg in legs if leg["weight"] > 0]}
+    if split_hash(upstream.chain, node):
+        weighted["use_hash_policy"] = True
+    return {"weighted_clusters": weighted}
 
 
 def _retry_policy(destination: RouteDestination) -> JSON:

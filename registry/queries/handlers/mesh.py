@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from lictor.connect.discovery import sticky_splits
 from lictor.connect.discovery.chain import Chain
 from lictor.connect.discovery.config_entries import WILDCARD
 from lictor.connect.intentions.flows import Flow
@@ -185,8 +186,10 @@ def compile_chain(view: View, question: CompileChain) -> Chain:
         overrides=question.overrides,
         home=question.home,
     )
-    defaults = mesh_config.ViewEntries(view).defaults(question.service)
-    return replace(chain, service_meta=defaults.meta) if defaults and defaults.meta else chain
+    entries = mesh_config.ViewEntries(view)
+    defaults = entries.defaults(question.service)
+    meta = sticky_splits.meta_of(chain, entries) | ((defaults.meta if defaults else None) or {})
+    return replace(chain, service_meta=meta) if meta else chain
 
 
 def _linked(caller: Caller, question: ListGatewayServices, value: list[Any]) -> list[Any]:

@@ -4,6 +4,7 @@ It records every request and echoes it as JSON. Request headers choose other beh
 
     X-Test-Id       names the request; its attempts are counted over all instances
     X-Test-Attempts what each attempt gets, as in ``503,reset,200``; the last one repeats
+    X-Test-Broken   the instance that answers with 500
     X-Test-Reply    a response header, as ``name: value``
     X-Test-Sleep    seconds before the response
     X-Test-Drip     seconds between the five chunks of the response, which ends with a trailer
@@ -52,6 +53,8 @@ class _Handler(BaseHTTPRequestHandler):
         attempts.append(seen)
         plan = self.headers.get("X-Test-Attempts", "200").split(",")
         outcome = plan[min(len(attempts), len(plan)) - 1]
+        if self.headers.get("X-Test-Broken") == self.server.instance:
+            outcome = "500"
         if outcome == "reset":
             self.close_connection = True
             return

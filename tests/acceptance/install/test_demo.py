@@ -36,7 +36,7 @@ MESH_STEPS = [
     r"breaks: api => db, GET /",
     r"round_robin .* 0 of \d+ failed\n",
     r"peak_ewma .* 0 of \d+ failed\n",
-    r"Step 1 of 3: 10% to v2\n(?s:.*)Rolled back: ",
+    r"Step 1 of 3: 10% to 1\.1\.0\n(?s:.*)Rolled back: ",
     r"Configuration updated!\n(?s:.*)Meanwhile .* 0 of \d+ failed\n",
 ]
 

@@ -161,7 +161,8 @@ def test_delete_takes_kind_and_name_from_a_file(lictor, agent, tmp_path):
     agent.answers["DELETE /v1/config/service-router/web"] = {}
     words = ("config", "delete", f"-filename={tmp_path}/r.hcl")
     assert lictor(*words).stdout == "Config entry deleted: service-router/web\n"
-    assert (lictor(*words, "-name=other").code, len(agent.requests)) == (1, 1)
+    agent.requests.clear()
+    assert (lictor(*words, "-name=other").code, agent.requests) == (1, [])
 
 
 def test_write_names_the_route_that_it_breaks(lictor, agent, tmp_path):

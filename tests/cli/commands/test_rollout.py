@@ -82,9 +82,8 @@ def test_a_bad_version_never_passes_its_first_step(roll_out, bad, seeds):
 def test_a_good_version_gets_all_traffic(roll_out, old, new):
     agent = MemoryAgent(Traffic(v1=old, v2=new))
     code, result = roll_out(agent)
-    assert (code, result["Outcome"], agent.shares) == (0, "succeeded", [10, 50, 100, 100])
-    assert agent.splitter["Splits"] == [{"ServiceSubset": "v2", "Weight": 100}]
-    assert "Meta" not in agent.splitter
+    assert (code, result["Outcome"], agent.shares) == (0, "succeeded", [10, 50, 100, 100, 100])
+    assert (agent.splitter, agent.resolver["DefaultSubset"]) == (None, "v2")
     assert agent.now >= 180
 
 
@@ -94,7 +93,7 @@ def test_a_good_version_gets_all_traffic(roll_out, old, new):
         ({"v2": Version(errors=1)}, "errors", 5),
         ({"v2": Version(errors=0.2)}, "errors", 60),
         ({"v2": Version(not_found=1)}, "client-errors", 5),
-        ({"v2": Version(median=0.1)}, "latency", 60),
+        ({"v2": Version(median=0.1)}, "latency", 90),  # 30 s of it to warm up
         ({"v2": Version(slow=0.1)}, "latency", 120),
         ({"v1": Version(errors=1), "v2": Version(errors=1)}, "min-success", 5),
         ({"v2": Version(errors=0, retried=0.2)}, "retries", 306),
@@ -141,6 +140,27 @@ def test_a_few_requests_without_retries_do_not_pass_a_step(roll_out):
     _, result = roll_out(agent, "-interval=5s", "-min-requests=10", "-step-timeout=110s")
     assert result["Code"] == "retries"
     assert result["New"]["Retried"] > result["Old"]["Retried"] == 0
+
+
+@pytest.mark.parametrize(
+    ("rate", "cold_for", "flags", "code"),
+    [
+        (30, 20, [], 0),
+        (300, 35, [], 0),
+        (30, 20, ["-warm-up=0s"], 2),
+        (30, 400, [], 2),
+        (30, 400, ["-warm-up=7m"], 0),
+    ],
+)
+def test_a_version_may_be_slow_while_it_warms_up(roll_out, rate, cold_for, flags, code):
+    agent = MemoryAgent(Traffic(rate=rate, v2=Version(errors=0, median=0.32)))
+    agent.events[cold_for] = partial(agent.traffic.versions.update, v2=Version(errors=0))
+    assert roll_out(agent, "-steps=10", *flags)[0] == code
+
+
+def test_a_slow_version_does_not_pass_within_a_long_warm_up(roll_out):
+    agent = MemoryAgent(Traffic(v2=Version(median=0.1)))
+    assert (roll_out(agent, "-warm-up=5m")[1]["Code"], agent.shares) == ("latency", [10, 0])
 
 
 def test_a_step_waits_for_enough_requests(roll_out):
@@ -298,10 +318,11 @@ def test_an_outage_of_the_agent(roll_out, outage, code, share):
 @pytest.mark.parametrize(
     "flag",
     [
-        "-steps=", "-steps=100", "-steps=0,50", "-steps=50,10", "-steps=10,10", "-steps=10,101",
+        "-steps=", "-undo", "-steps=0,50", "-steps=50,10", "-steps=10,10", "-steps=10,101",
         "-steps=x", "-interval=1s", "-step-timeout=1m", "-min-requests=0", "-min-success=nan",
         "-max-error-increase=101", "-max-latency-ratio=0.5", "-latency-tolerance=-1s", "-abort",
         "-from=v2", "-from=v3", "-to=", "-to=v9", "-stale", "-format=xml", "another",
+        "-warm-up=-1s",
     ],
 )  # fmt: skip
 def test_a_bad_flag_writes_nothing(roll_out, flag):

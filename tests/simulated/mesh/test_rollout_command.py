@@ -1,127 +1,19 @@
 """``lictor rollout`` against whole agents, with a team's token: what it writes and restores."""
 
 import asyncio
-from contextlib import asynccontextmanager, suppress
 
-import msgspec
 import pytest
-from support.canary import RESOLVER, SUBSETS, Traffic, Version, use_clock
-from support.simulated_acl import ROOT, form_with_acls
-from support.simulated_cli import SimulatedCLI
-from support.simulated_cluster import CALLER, simulated
+from support.canary import RESOLVER, SUBSETS, Version
+from support.rollout_team import BAD, GOOD, HEADERS, START, TEAM, secured, split, teams
 
-from lictor.client.http.blocking import HTTPClient
-from lictor.client.http.settings import ConnectionSettings
 from lictor.connect.discovery.rollout_state import META_KEY
-from lictor.connect.traffic.telemetry import REPORT_INTERVAL
 
 pytestmark = pytest.mark.slow
-
-SPLITTER = "/v1/config/service-splitter/api"
-TEAM = 'service "api" { policy = "write" } node_prefix "" { policy = "read" }'
-START = ("-to=v2", "-interval=5s", "-step-timeout=1m", "-min-requests=20")
-GOOD, BAD = Version(errors=0), Version(errors=1)
-HEADERS = {"ResponseHeaders": {"Set": {"x-a": "b"}}}
-
-
-def split(subset, weight, **fields):
-    return {"Weight": weight, **({"ServiceSubset": subset} if subset else {}), **fields}
-
-
-class Team:
-    """Owns ``api``, which ``web`` calls, and runs the command at the client agent."""
-
-    def __init__(self, cluster, cli):
-        self.cluster, self._cli = cluster, cli
-        self.traffic = Traffic(v2=GOOD)
-        self.token = ""
-        self.is_cut_off = False
-        """Whether no request arrives any more, which leaves what a killed command does."""
-
-    async def put(self, path, body):
-        await self.cluster.call("c", "PUT", f"/v1/{path}", body, token=ROOT)
-
-    async def write(self, kind, name="api", **fields):
-        await self.put("config", {"Kind": f"service-{kind}", "Name": name, **fields})
-
-    async def set_up(self):
-        self.token = await self.cluster.create_token(TEAM)
-        await self.write("defaults", Protocol="http")
-        await self.write("intentions", Sources=[{"Name": "web", "Action": "allow"}])
-        await self.put("config", RESOLVER)
-        for name in ("v1", "v2"):
-            service = {"ID": name, "Service": "api", "Port": 80, "Meta": {"version": name}}
-            service["Connect"] = {"Native": True}
-            await self.put("catalog/register", {"Node": "n", "Address": "n", "Service": service})
-
-    async def stop_instance(self, name):
-        await self.put("catalog/deregister", {"Node": "n", "ServiceID": name})
-
-    async def splitter(self):
-        response = await self.cluster.response("c", "GET", SPLITTER, token=ROOT)
-        if response.status == 404:
-            return None
-        assert response.status == 200
-        return {key: value for key, value in response.json().items() if "Index" not in key}
-
-    async def weights(self):
-        return [each["Weight"] for each in (await self.splitter() or {"Splits": []})["Splits"]]
-
-    async def abandoned(self):
-        checks = (await self.cluster.get("c", "/v1/lictor/doctor", token=self.token))["Checks"]
-        return next(each["Findings"] for each in checks if each["Code"] == "rollout-abandoned")
-
-    async def report(self):
-        while True:
-            await asyncio.sleep(REPORT_INTERVAL)
-            with suppress(OSError, AssertionError):  # a proxy loses reports during a fault
-                routes = msgspec.to_builtins(self.traffic.report(await self.splitter()))
-                proxy = {"ProxyID": "web-proxy", "Service": "web", "DataPlane": "builtin"}
-                await self.put("lictor/proxies", proxy | {"Routes": routes})
-
-    async def kill(self):
-        self.is_cut_off = True
-
-    async def run(self, *flags, at=None, request=None):
-        """``at`` has a coroutine function for the time after a write, by its number from 1."""
-        events, writes, self.is_cut_off = dict(at or {}), 0, False
-
-        async def through(send, method, target):
-            nonlocal writes
-            if target == "/sleep":
-                await asyncio.sleep(1)
-                if event := events.pop(writes, None):
-                    await event()
-                return 200, b""
-            writes += method != "GET"
-            if not self.is_cut_off:
-                with suppress(OSError):
-                    return await (request(send, method, target) if request else send())
-            return None
-
-        words = ("rollout", "api", *flags)
-        return await self._cli(self.cluster, *words, at="c", token=self.token, through=through)
 
 
 @pytest.fixture
 def team_of(monkeypatch, capfd):
-    cli = SimulatedCLI(monkeypatch, capfd)
-
-    @asynccontextmanager
-    async def team_of(cluster):
-        clock, client = cluster.world.host(CALLER).runtime.clock, HTTPClient(ConnectionSettings())
-        use_clock(monkeypatch, now=clock.now, wall=clock.wall, sleep=lambda _: client.get("/sleep"))
-        team = Team(cluster, cli)
-        await team.set_up()
-        reports = asyncio.create_task(team.report())
-        yield team
-        reports.cancel()
-
-    return team_of
-
-
-def secured(servers=1):
-    return simulated(servers, form=form_with_acls, **{"connect.enabled": True})
+    return teams(monkeypatch, capfd)
 
 
 @secured(3)
@@ -132,11 +24,11 @@ async def test_it_outlasts_an_election_and_a_restart_of_its_agent(cluster, team_
     async with team_of(cluster) as team:
         done = await team.run(*START, at={1: lambda: cluster.restart("c"), 2: crash_leader})
         assert done.code == 0, done.text
-        final = {"Kind": "service-splitter", "Name": "api", "Splits": [split("v2", 100)]}
-        assert await team.splitter() == final
+        assert (await team.splitter(), await team.serving()) == (None, {"v2"})
+        final = await team.resolver()
         assert (await team.run(*START)).code == 0
         assert (await team.run("-abort")).code == 1
-        assert await team.splitter() == final
+        assert (await team.splitter(), await team.resolver()) == (None, final)
 
 
 @pytest.mark.parametrize(
@@ -168,7 +60,9 @@ async def test_a_rollback_and_an_abort_restore_the_entry(cluster, team_of, split
 
 
 @pytest.mark.parametrize(("step", "weights"), [(2, [50, 50]), (3, [0, 100])])
-@pytest.mark.parametrize(("version", "end"), [(GOOD, (0, [100])), (Version(median=1), (2, []))])
+@pytest.mark.parametrize(
+    ("version", "end"), [(GOOD, (0, {"v2"})), (Version(median=1), (2, {"v1"}))]
+)
 @secured()
 async def test_a_killed_rollout_is_named_and_resumed(cluster, team_of, step, weights, version, end):
     async def unchanged():
@@ -183,20 +77,22 @@ async def test_a_killed_rollout_is_named_and_resumed(cluster, team_of, step, wei
         assert (await team.run("-to=v3")).code == (await team.run(*START, "-steps=5")).code == 1
         team.traffic.versions["v2"] = version
         done = await team.run(*START, at={1: unchanged})
-        assert (done.code, await team.weights()) == end, done.text
+        assert (done.code, await team.serving()) == end, done.text
         assert not await team.abandoned()
 
 
-@pytest.mark.parametrize(("second", "weights"), [(START, [100]), (["-abort"], [])])
+@pytest.mark.parametrize(
+    ("second", "version"), [(START, "v2"), (["-to=v2", "-steps=100"], "v2"), (["-abort"], "v1")]
+)
 @secured()
-async def test_a_second_run_takes_over(cluster, team_of, second, weights):
+async def test_a_second_run_takes_over(cluster, team_of, second, version):
     async def run_again():
         assert (await team.run(*second)).code == 0
 
     async with team_of(cluster) as team:
         done = await team.run(*START, at={1: run_again})
         assert (done.code, "-abort" in done.text) == (3, False)
-        assert await team.weights() == weights
+        assert (await team.splitter(), await team.serving()) == (None, {version})
 
 
 @pytest.mark.parametrize("version", [GOOD, BAD])
@@ -227,7 +123,7 @@ async def test_only_a_real_change_of_the_resolver_stops_it(cluster, team_of):
 
 
 @pytest.mark.parametrize("is_applied", [True, False])
-@pytest.mark.parametrize(("version", "end"), [(GOOD, (0, [100])), (BAD, (2, []))])
+@pytest.mark.parametrize(("version", "end"), [(GOOD, (0, {"v2"})), (BAD, (2, {"v1"}))])
 @secured()
 async def test_writes_of_unknown_outcome(cluster, team_of, is_applied, version, end):
     seen = set()
@@ -242,7 +138,8 @@ async def test_writes_of_unknown_outcome(cluster, team_of, is_applied, version, 
 
     async with team_of(cluster) as team:
         team.traffic.versions["v2"] = version
-        assert ((await team.run(*START, request=lose)).code, await team.weights()) == end
+        assert ((await team.run(*START, request=lose)).code, await team.serving()) == end
+        assert await team.splitter() is None
 
 
 @pytest.mark.parametrize(
@@ -268,7 +165,7 @@ async def test_a_revoked_token_stops_it(cluster, team_of):
     ("kind", "fields", "remedy"),
     [
         ("defaults", {"Protocol": "tcp"}, "Protocol"),
-        ("resolver", {}, "service-resolver"),
+        ("resolver", {"Redirect": {"Datacenter": "dc2"}}, "Redirect"),
         ("resolver", {"Subsets": SUBSETS}, "DefaultSubset"),
         ("resolver", RESOLVER | {"Subsets": SUBSETS | {"v1": {}}}, "n/v2"),
         ("resolver", RESOLVER | {"Subsets": SUBSETS | {"v2": SUBSETS["v3"]}}, "Filter"),

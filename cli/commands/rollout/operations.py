@@ -1,0 +1,152 @@
+"""What the flags of ``lictor rollout`` ask for: to start, resume, switch, undo or abort.
+
+Each function raises Failure or AgentError if it cannot begin.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from lictor.client.errors import ClientError
+from lictor.connect.discovery import release
+from lictor.connect.discovery.rollout_state import RolloutState, Settings, with_state
+from lictor.connect.discovery.traffic_entries import ServiceResolver, ServiceSplitter, Subset
+from lictor.process.errors import Failure
+from lictor.process.signals import termination_interrupts
+from lictor.process.terminal import echo
+
+from . import entries, preflight, versions, weights
+from .driver import Rollout, completed
+from .entries import Changed, SplitterWriter
+from .output import Output, Result
+from .service_api import ServiceAPI
+from .versions import Draft
+
+DEFAULT_STEPS: Final = (10, 50, 100)
+AT_ONCE: Final = (100,)
+
+
+def roll_out(
+    api: ServiceAPI,
+    output: Output,
+    given: dict[str, float],
+    *,
+    old: str,
+    new: str,
+    steps: tuple[int, ...],
+) -> Result:
+    """Move the traffic to the version ``new``. ``given`` has the settings that flags have set."""
+    (live, _), (splitter, _) = api.resolver(), api.splitter()
+    preflight.require_no_redirect(live)
+    state = preflight.recorded_state(splitter)
+    settings = preflight.checked(replace(state.settings if state else Settings(), **given))
+    draft = versions.draft(live, splitter, api.instances(Subset()), old=old, new=new)
+    resolver, old, new = draft
+    output.resolver = resolver
+    if resolver.default_subset != live.default_subset:
+        preflight.require_all_instances(api)
+    if splitter is not None and state is not None:
+        preflight.require_resumable(splitter, state, draft, () if steps == AT_ONCE else steps)
+    else:
+        state = weights.plan(splitter, resolver, old=old, new=new, steps=steps or DEFAULT_STEPS)
+    if state is None and resolver == live:
+        name = release.label(resolver, new)
+        result = Result("succeeded", "unchanged", f"{name} already has the traffic")
+        if splitter is not None and release.records(splitter):
+            result = completed(api, splitter, result, old="", new=new)
+    elif state is None or steps == AT_ONCE:
+        result = _switch(api, live, splitter, draft, state)
+    else:
+        state = replace(state, settings=settings)
+        _warn(preflight.check_mesh(api, resolver, state))
+        entries.write_resolver(api, live, resolver)
+        driver = Rollout(api, output, splitter=splitter, resolver=resolver)
+        with termination_interrupts(hangup=True) as signals:
+            output.start(state)
+            return _tidied(api, driver.run(state, signals))
+    return _tidied(api, result)
+
+
+def undo(api: ServiceAPI, output: Output, *, old: str) -> Result:
+    """Move the traffic back to the previous version at once."""
+    (resolver, _), (splitter, _) = api.resolver(), api.splitter()
+    if state := preflight.recorded_state(splitter):
+        raise Failure(
+            f"Error: the rollout to {release.label(resolver, state.new)} has not ended",
+            "Take it back with -abort.",
+        )
+    target = release.previous(resolver)
+    if release.is_generated(splitter):  # the last rollout has not reached the resolver
+        target = resolver.default_subset
+    if not target:
+        raise Failure(
+            f"Error: no previous version of {api.service} is recorded",
+            "Name the version with -to=VERSION -steps=100.",
+        )
+    result = roll_out(api, output, {}, old=old, new=target, steps=AT_ONCE)
+    if result.code != "switched":
+        return result
+    return result._replace(reason=f"{result.reason}; another -undo would give it back")
+
+
+def abort(api: ServiceAPI) -> Result:
+    """End an unfinished rollout."""
+    (resolver, _), (splitter, _) = api.resolver(), api.splitter()
+    state = preflight.recorded_state(splitter)
+    if splitter is None or state is None:
+        raise Failure(f"Error: {api.service} has no unfinished rollout")
+    if weights.is_intact(splitter, state):
+        desired, effect = weights.restored(splitter, state), "the former weights are restored"
+    else:
+        desired = release.with_meta(with_state(splitter, None), {release.REPLACED_KEY: None})
+        effect = "the weights that someone else set are kept"
+    try:
+        SplitterWriter(api, splitter).write(desired)
+    except Changed as change:
+        return Result("stopped", "changed", change.message, change.is_abortable)
+    reason = f"the rollout to {release.label(resolver, state.new)} is aborted, and {effect}"
+    return _tidied(api, Result("succeeded", "aborted", reason))
+
+
+def _switch(
+    api: ServiceAPI,
+    live: ServiceResolver,
+    splitter: ServiceSplitter | None,
+    draft: Draft,
+    state: RolloutState | None,
+) -> Result:
+    """Move the traffic without measuring it. There is no ``state`` for a first version."""
+    resolver, old, new = draft.resolver, state.old if state else "", draft.new
+    _warn(preflight.check_switch(api, resolver, old=old, new=new))
+    reason = f"{release.label(resolver, new)} has the traffic"
+    reason += f" that {release.label(resolver, old)} had" if old else ""
+    result, writer = Result("succeeded", "switched", reason), SplitterWriter(api, splitter)
+    if splitter is None or state is None:
+        entries.write_resolver(api, live, versions.released(resolver, splitter, old=old, new=new))
+        try:
+            writer.read()
+        except Changed:
+            reason = "someone else has written a service-splitter meanwhile, which now decides"
+            return Result("stopped", "changed", reason, is_abortable=False)
+        return result
+    entries.write_resolver(api, live, resolver)
+    state = replace(state, steps=AT_ONCE, step=100)
+    final = weights.finished(weights.at_step(api.service, splitter, state), state)
+    writer.write(final)
+    return completed(api, final, result, old=old, new=new)
+
+
+def _tidied(api: ServiceAPI, result: Result) -> Result:
+    """``result``, after removing the subsets that it has outdated."""
+    if result.outcome != "stopped":
+        try:
+            entries.remove_outdated(api)
+        except (ClientError, Changed) as error:
+            _warn([f"outdated subsets stay until the next rollout: {error}"])
+    return result
+
+
+def _warn(warnings: list[str]) -> None:
+    echo(*(f"Warning: {each}." for each in warnings), err=True)

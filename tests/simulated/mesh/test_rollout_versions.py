@@ -1,0 +1,230 @@
+"""``lictor rollout`` with subsets from the instances' versions, and beside a team's own files."""
+
+import json
+from functools import partial
+
+import pytest
+from support.canary import RESOLVER, SUBSETS
+from support.rollout_team import BAD, START, json_of, secured, split, teams
+
+pytestmark = pytest.mark.slow
+
+QUICK = (*START[1:], "-steps=50,100", "-max-error-increase=20")
+variant = partial(pytest.param, marks=pytest.mark.release)
+AT_ONCE = "-steps=100"
+SETTINGS = {"Kind": "service-resolver", "Name": "api", "ConnectTimeout": "3s"}
+SPLITTER = {"Kind": "service-splitter", "Name": "api", "Splits": [split("v1", 100)]}
+STICKY = {"Policy": "ring_hash", "HashPolicies": [{"Field": "header", "FieldValue": "x-user"}]}
+
+
+@pytest.fixture
+def team_of(monkeypatch, capfd):
+    return teams(monkeypatch, capfd)
+
+
+async def release(team, version, *flags, **options):
+    await team.start(version)
+    done = await team.run(f"-to={version}", *(flags or [AT_ONCE]), **options)
+    assert done.code == 0, done.text
+    return done
+
+
+async def apply(team, folder, *entries):
+    (folder / "kv").mkdir(exist_ok=True)
+    (folder / "kv" / "a").write_text("1")
+    (folder / "entries.json").write_text(json.dumps(entries))
+    for command in ("apply", "plan"):
+        done = await team.lictor(command, "-prune", folder)
+        assert done.code == 0, done.text
+
+
+@secured()
+async def test_each_version_of_a_tcp_service_gets_traffic_only_from_its_rollout(cluster, team_of):
+    versions = ["1.2.0", "1-2-0", "1.2.0+b7", "1.2.0-b7", "v1-2-0", "V1-2-0", "3fa9c1e", "007", "7"]
+    async with team_of(cluster, bare=True) as team:
+        await team.write("defaults", Protocol="tcp")
+        await release(team, current := "first", *QUICK)
+        for version in (*versions, '/a "b" \\ é', "+", "x" * 200):
+            await team.start(version)
+            assert await team.serving() == {current}
+            await release(team, current := version)
+        assert AT_ONCE in (await team.run("-to=7")).text
+        assert ((await team.run("-undo")).code, await team.serving()) == (0, {"+"})
+
+
+@secured()
+async def test_the_entries_are_no_larger_after_50_releases_than_after_three(cluster, team_of):
+    async with team_of(cluster, bare=True) as team:
+        sizes = []
+        for number in range(10, 60):
+            await release(team, f"1.{number}.0", *(QUICK if number == 20 else ()))
+            await team.stop_instance(f"1.{number - 1}.0")
+            sizes.append(len(json.dumps([await team.resolver(), await team.splitter()])))
+        assert max(sizes) == sizes[2]
+        assert ((await team.run("-undo")).code, await team.serving()) == (1, {"1.59.0"})
+
+
+@pytest.mark.parametrize("old", [variant([""]), ["", "0.9", "1.0"]])
+@secured()
+async def test_a_first_rollout_starts_from_all_other_instances(cluster, team_of, old):
+    async with team_of(cluster, bare=True) as team:
+        await team.start(*old)
+        before = await team.serving()
+        await team.start("v3")
+        team.traffic.versions["v3"] = BAD
+        assert ((await team.run("-to=v3", *QUICK)).code, await team.serving()) == (2, before)
+        assert len((await team.resolver())["Subsets"]) == 1
+        await release(team, "v2", *QUICK)
+        assert (await team.splitter(), await team.serving()) == (None, {"v2"})
+        assert ((await team.run("-undo")).code, await team.serving()) == (0, before)
+
+
+@secured()
+async def test_a_fix_and_a_quiet_service_are_switched_at_once(cluster, team_of):
+    async with team_of(cluster) as team:
+        team.traffic.rate = 0
+        assert AT_ONCE in (await team.run(*START)).text
+        await team.start("v1", status="critical")
+        assert AT_ONCE in (await team.run(*START)).text
+        await release(team, "v2")
+        assert ((await team.run("-undo")).code, await team.serving()) == (1, {"v2"})
+
+
+@pytest.mark.parametrize("writes", [4, *map(variant, (1, 2, 3, 5, 6))])
+@secured()
+async def test_the_same_command_completes_a_rollout_killed_at_any_write(cluster, team_of, writes):
+    sent = []
+
+    async def die(send, method, _):
+        sent.append(method != "GET")
+        team.is_cut_off = sum(sent) == writes
+        return await send()
+
+    async with team_of(cluster, bare=True) as team:
+        await release(team, "v0")
+        await release(team, "v1")
+        await team.start("v2")
+        await team.run(*START, "-steps=50,100", request=die)
+        await release(team, "v2", *QUICK)
+        assert (await team.splitter(), await team.serving()) == (None, {"v2"})
+        assert (await team.resolver())["Subsets"].keys() == {"v1", "v2"}
+
+
+@pytest.mark.parametrize(("flags", "end"), [(["-undo"], "v1"), (["-to=v2", AT_ONCE], "v2")])
+@secured()
+async def test_a_rollout_that_ended_below_100_leaves_no_splitter(cluster, team_of, flags, end):
+    async with team_of(cluster, bare=True) as team:
+        await release(team, "v1")
+        await release(team, "v2", *QUICK, "-steps=30")
+        assert await team.weights() == [70, 30]
+        assert (await team.run(*flags)).code == 0
+        assert (await team.splitter(), await team.serving()) == (None, {end})
+
+
+@secured()
+async def test_a_running_rollout_is_shown_and_outlasts_other_commands(cluster, team_of, tmp_path):
+    async def meanwhile():
+        await apply(team, tmp_path, SETTINGS | {"LoadBalancer": STICKY})
+        for flags in (["-to=v3"], ["-to=v3", AT_ONCE], ["-undo"]):
+            assert (await team.run(*flags)).code == 1
+        shown.update(json_of(await team.run("-format=json")))
+        chain = await cluster.get("c", "/v1/discovery-chain/api", token=team.token)
+        assert chain["Chain"]["ServiceMeta"] == {"lictor-sticky-splits": "true"}
+
+    shown = {}
+    async with team_of(cluster, bare=True) as team:
+        await apply(team, tmp_path, SETTINGS | {"LoadBalancer": STICKY})
+        await release(team, "1.0")
+        await team.start("v3", status="critical")
+        await release(team, "2.0", *QUICK, at={2: meanwhile})
+    rows = [(it["Version"], it["Healthy"], it["Weight"], it["State"]) for it in shown["Versions"]]
+    assert rows == [("1.0", 1, 50, "current"), ("2.0", 1, 50, "canary"), ("v3", 0, 0, "")]
+    assert shown["Rollout"]["To"] == "2.0"
+
+
+@pytest.mark.parametrize("write", [1, 2])
+@secured()
+async def test_of_two_rollouts_that_start_together_one_wins(cluster, team_of, write):
+    sent = []
+
+    async def overtake(send, method, _):
+        sent.append(method != "GET")
+        if sent[-1] and sum(sent) == write:
+            await release(team, "v3")
+        return await send()
+
+    async with team_of(cluster, bare=True) as team:
+        await release(team, "v1")
+        await team.start("v2")
+        assert (await team.run(*START, request=overtake)).code == 1
+        assert (await team.splitter(), await team.serving()) == (None, {"v3"})
+
+
+@secured()
+async def test_a_subset_stays_while_another_teams_router_names_it(cluster, team_of):
+    async with team_of(cluster, bare=True) as team:
+        await release(team, "v1")
+        team.agent = "s0"  # the simulated CLI drops the header with a forwarded error's code
+        await team.write("defaults", "edge", Protocol="http")
+        route = {"Destination": {"Service": "api", "ServiceSubset": "v1"}}
+        await team.write("router", "edge", Routes=[route])
+        for version in ("v2", "v3", "v4"):
+            done = await release(team, version)
+        assert (await team.resolver())["Subsets"].keys() == {"v1", "v3", "v4"}, done.text
+
+
+@secured()
+async def test_a_folder_changes_and_prunes_only_its_own_settings(cluster, team_of, tmp_path):
+    async with team_of(cluster, bare=True) as team:
+        await apply(team, tmp_path, SETTINGS)
+        await release(team, "1.0")
+        exported = await team.resolver()
+        await release(team, "2.0")
+        for entries in ([SETTINGS | {"ConnectTimeout": "7s"}], [exported], [], []):
+            await apply(team, tmp_path, *entries)
+            timeout = entries[0]["ConnectTimeout"] if entries else None
+            assert (await team.resolver()).get("ConnectTimeout") == timeout
+            assert await team.serving() == {"2.0"}
+        assert ((await team.run("-undo")).code, await team.serving()) == (0, {"1.0"})
+
+
+@pytest.mark.parametrize("version", ["v2", variant("2.0")])
+@pytest.mark.parametrize(
+    ("entries", "edited"),
+    [
+        ([RESOLVER], [RESOLVER | {"DefaultSubset": "v3"}]),
+        ([RESOLVER, SPLITTER], [RESOLVER, SPLITTER | {"Splits": [split("v3", 100)]}]),
+    ],
+)
+@secured()
+async def test_only_an_edited_file_moves_traffic(
+    cluster, team_of, tmp_path, version, entries, edited
+):
+    async with team_of(cluster) as team:
+        again = partial(apply, team, tmp_path, *entries)
+        await again()
+        await release(team, version, *QUICK, at={2: again})
+        await again()
+        assert await team.serving() == {version}
+        await team.start("v3")
+        await apply(team, tmp_path, *edited)
+        assert await team.serving() == {"v3"}
+
+
+@pytest.mark.parametrize(
+    ("version", "written", "end"),
+    [
+        ("2.0", [SETTINGS], "2.0"),
+        ("v2", [RESOLVER | {"Subsets": SUBSETS | {"v4": {}}}], "v2"),
+        ("v2", [RESOLVER], "v1"),
+        ("v2", [RESOLVER | {"DefaultSubset": "v2"}, RESOLVER], "v1"),
+    ],
+)
+@secured()
+async def test_config_write_after_a_release(cluster, team_of, tmp_path, version, written, end):
+    async with team_of(cluster) as team:
+        await release(team, version)
+        for entry in written:
+            (tmp_path / "entry.json").write_text(json.dumps(entry))
+            assert (await team.lictor("config", "write", tmp_path / "entry.json")).code == 0
+        assert await team.serving() == {end}
