@@ -10,6 +10,7 @@ from bisect import bisect_left
 from collections.abc import Iterable, Sequence
 from itertools import pairwise
 from math import ceil, log, sqrt
+from operator import itemgetter
 from typing import Final, NamedTuple, TypeAlias
 
 from lictor.connect.records import Record
@@ -107,8 +108,23 @@ def estimate(latencies: Sequence[int], fine: FineLatencies | None, share: float)
             lower, upper = _range(FINE_BOUNDS, _STARTS[bucket] + _bucket_of(counts, rank)[0])
             if upper is None:
                 return Percentile(lower, (lower, None))
-            return Percentile(round(sqrt(lower * upper) or upper / 2, 6))
+            return Percentile(_middle(lower, upper))
     return Percentile(percentile(latencies, share), _range(LATENCY_BOUNDS, bucket))
+
+
+def fine_percentile(counts: Sequence[tuple[int, int]], share: float) -> float | None:
+    """As :func:`estimate`, from pairs of a fine bucket and a count. A bucket may repeat."""
+    total = sum(map(itemgetter(1), counts))
+    slower = total - ceil(round(share * total, 6))
+    for bucket, count in sorted(counts, reverse=True):
+        if (slower := slower - count) < 0:
+            lower, upper = _range(FINE_BOUNDS, bucket)
+            return lower if upper is None else _middle(lower, upper)
+    return None
+
+
+def _middle(lower: float, upper: float) -> float:
+    return round(sqrt(lower * upper) or upper / 2, 6)
 
 
 def _bucket_of(counts: Sequence[int], rank: int) -> tuple[int, int]:

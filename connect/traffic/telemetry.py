@@ -278,7 +278,7 @@ def with_percentiles(edge: Edge) -> Edge:
     )
 
 
-def success_rate(requests: int, failures: int, denied: int) -> float | None:
+def success_rate(requests: float, failures: float, denied: float) -> float | None:
     """The share of ``requests`` that succeeded; ``None`` without requests."""
     return round(max(0, requests - failures - denied) / requests, 6) if requests else None
 

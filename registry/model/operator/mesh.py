@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from lictor.connect.traffic.breakdown import BreakdownRow, Dimension
+from lictor.connect.traffic.service_figures import ServiceTraffic, TrafficHistory
 from lictor.connect.traffic.tap import TapAssignment, TapReport
 from lictor.connect.traffic.telemetry import Edge, ProxyReport, ProxyStatus
 from lictor.registry.model.commands.base import Origin
@@ -43,6 +44,14 @@ class TrafficRows(msgspec.Struct, frozen=True):
     """The services whose rows have lost counts."""
     uncounted: tuple[tuple[str, str], ...]
     """Source and destination of the traffic that no proxy counts by subset and route."""
+    hidden: str = ""
+    """As in :class:`Traffic`."""
+
+
+class VisibleServiceTraffic(msgspec.Struct, frozen=True):
+    """The figures of the services that a token may read."""
+
+    traffic: ServiceTraffic
     hidden: str = ""
     """As in :class:`Traffic`."""
 
@@ -123,6 +132,25 @@ class ReadTrafficRows(OperatorRequest, frozen=True, tag="ReadTrafficRows"):
     by: Dimension
     service: str = ""
     """Only the rows of this service."""
+
+
+class ReadServiceTraffic(OperatorRequest, frozen=True, tag="ReadServiceTraffic"):
+    """Read the recent traffic of each service."""
+
+    result = VisibleServiceTraffic
+    since_rpc = 13
+
+    service: str = ""
+    """Only this service."""
+
+
+class ReadTrafficHistory(OperatorRequest, frozen=True, tag="ReadTrafficHistory"):
+    """Read the traffic of a service over time."""
+
+    result = TrafficHistory
+    since_rpc = 13
+
+    service: str
 
 
 class ReadTap(OperatorRequest, frozen=True, tag="ReadTap"):

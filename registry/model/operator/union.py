@@ -35,8 +35,10 @@ from .mesh import (
     FeedTaps,
     ListProxies,
     ReadMeshRotation,
+    ReadServiceTraffic,
     ReadTap,
     ReadTraffic,
+    ReadTrafficHistory,
     ReadTrafficRows,
     ReportProxy,
     RetireMeshRoots,
@@ -84,6 +86,8 @@ AnyOperatorRequest: TypeAlias = (
     | ListProxies
     | ReadTraffic
     | ReadTrafficRows
+    | ReadServiceTraffic
+    | ReadTrafficHistory
     | ReadStanding
     | Promote
     | DescribeSite

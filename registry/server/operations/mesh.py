@@ -9,17 +9,21 @@ from msgspec.structs import replace
 
 from lictor.connect.discovery.route_labels import is_gateway_label
 from lictor.connect.traffic.breakdown import BreakdownRow
+from lictor.connect.traffic.service_figures import TrafficHistory
 from lictor.registry.acl.agent_health import hidden_share
 from lictor.registry.acl.authorizer import Authorizer
 from lictor.registry.limits.budget import metered
 from lictor.registry.model.operator.mesh import (
     ListProxies,
     Proxies,
+    ReadServiceTraffic,
     ReadTraffic,
+    ReadTrafficHistory,
     ReadTrafficRows,
     ReportProxy,
     Traffic,
     TrafficRows,
+    VisibleServiceTraffic,
 )
 from lictor.registry.server.replica import Replica
 from lictor.registry.server.traffic.permitted_calls import IntentionIndex, PermittedCalls
@@ -56,7 +60,7 @@ def _visible_traffic(authorizer: Authorizer, result: Traffic) -> Traffic:
     return replace(result, edges=tuple(edges), hidden=hidden_share(authorizer, "service"))
 
 
-def _may_read_rows(acl: PermissionCheck, request: ReadTrafficRows) -> None:
+def _may_read_rows(acl: PermissionCheck, request: ReadTrafficRows | ReadServiceTraffic) -> None:
     if request.service:
         acl.require("service", request.service, "read")
 
@@ -94,6 +98,19 @@ def _visible_rows(authorizer: Authorizer, result: TrafficRows) -> TrafficRows:
         ),
         hidden=hidden_share(authorizer, "service"),
     )
+
+
+def _visible_services(
+    authorizer: Authorizer, result: VisibleServiceTraffic
+) -> VisibleServiceTraffic:
+    services = metered(result.traffic.services)
+    readable = tuple(it for it in services if authorizer.allows("service", it.service, "read"))
+    traffic = replace(result.traffic, services=readable)
+    return VisibleServiceTraffic(traffic, hidden_share(authorizer, "service"))
+
+
+def _may_read_history(acl: PermissionCheck, request: ReadTrafficHistory) -> None:
+    acl.require("service", request.service, "read")
 
 
 class MeshEndpoint:
@@ -137,3 +154,15 @@ class MeshEndpoint:
     async def read_traffic_rows(self, request: ReadTrafficRows, _: Sender) -> TrafficRows:
         """The recent traffic by subset or by route."""
         return await self._reports.rows(request)
+
+    @operation(acl=_may_read_rows, at="leader", filters=_visible_services)
+    async def read_service_traffic(
+        self, request: ReadServiceTraffic, _: Sender
+    ) -> VisibleServiceTraffic:
+        """The recent traffic of each service."""
+        return VisibleServiceTraffic(await self._reports.services(request.service))
+
+    @operation(acl=_may_read_history, at="leader")
+    async def read_traffic_history(self, request: ReadTrafficHistory, _: Sender) -> TrafficHistory:
+        """The traffic of a service over time."""
+        return await self._reports.history(request.service)

@@ -106,6 +106,10 @@ class BreakdownTable:
         for service in dict.fromkeys(short):
             self._marks.put(("truncated", service), now + WINDOW, owner)
 
+    def has_counting_proxy(self, service: str) -> bool:
+        """Whether a proxy of ``service`` that counts by route has reported lately."""
+        return ("counts", service) in self._marks.rows
+
     def _keys(self, count: RouteCount, calls: PermittedCalls) -> Iterator[RowKey]:
         if count.service:
             if not calls.reaches(count.service):

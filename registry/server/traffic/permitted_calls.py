@@ -84,6 +84,12 @@ class PermittedCalls:
             self._reaches[service] = self._intentions.allows_any(self._state, self._source, service)
         return self._reaches[service]
 
+    def admits(self, source: str, destination: str) -> bool:
+        """As :meth:`reaches`, for the traffic of any ``source``."""
+        if source == self._source:
+            return self.reaches(destination)
+        return self._intentions.allows_any(self._state, source, destination)
+
     def uses_routes_of(self, service: str) -> bool:
         """Whether it reaches ``service``, or one that its discovery chain leads to.
 

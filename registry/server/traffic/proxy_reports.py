@@ -7,13 +7,14 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Final, TypeAlias
 
 from msgspec.structs import replace
 
 from lictor.connect.traffic.breakdown import Dimension
+from lictor.connect.traffic.service_figures import ServiceTraffic, TrafficHistory
 from lictor.connect.traffic.telemetry import (
     MAX_PROBLEM_LENGTH,
     MAX_PROBLEMS,
@@ -39,6 +40,8 @@ from lictor.runtime.interfaces import Clock
 
 from .breakdown import BreakdownTable, summarize_rows
 from .permitted_calls import PermittedCalls
+from .service_samples import samples_of
+from .service_table import ServiceTable, history_of, summarize_services
 from .silent_callers import SilentCallers, short_of_reports
 from .table import (
     MAX_GAUGES,
@@ -50,6 +53,7 @@ from .table import (
     series_key,
     summarize,
 )
+from .time_series import period_of
 
 MAX_PROXIES: Final = 10_000
 
@@ -63,10 +67,12 @@ ProxyKey: TypeAlias = tuple[str, str, str]
 class ProxyReports:
     """Stores reports, and answers with the running proxies and their traffic."""
 
-    def __init__(self, clock: Clock, workers: Workers) -> None:
+    def __init__(self, clock: Clock, workers: Workers, exists: Callable[[str], bool]) -> None:
+        self._exists = exists
         self._clock = clock
         self._workers = workers
         self._summarizing = asyncio.Lock()
+        self._summarizing_services = asyncio.Lock()
         self._index = 0
         self._clear()
 
@@ -83,6 +89,8 @@ class ProxyReports:
         self._silent = SilentCallers(MAX_PROXIES)
         self._all_rows: dict[Dimension, tuple[float, TrafficRows]] = {}
         """Each with the time until which it is reused."""
+        self._services = ServiceTable(self._exists, since=self._clock.now())
+        self._all_services: tuple[float, ServiceTraffic] | None = None
 
     def lead(self) -> None:
         """Start empty, with indexes above those of the previous leader."""
@@ -131,6 +139,8 @@ class ProxyReports:
             self._window.truncated_until = now + WINDOW
         self._breakdown.add(report, key, owner, calls, now)
         self._silent.add(report, owner, now)
+        samples = samples_of(report, calls, self._window.series, self._breakdown.has_counting_proxy)
+        self._services.add(samples, owner, period_of(report.seconds, now=now))
         status = _status(report)
         self._proxies[key] = (status, now + PROXY_TTL, report.trust)
         if report.stopped:
@@ -160,7 +170,9 @@ class ProxyReports:
         self._window.expire(now=now)
         self._breakdown.expire(now=now)
         self._silent.expire(now=now)
+        self._services.expire(now=now)
         self._all_rows.clear()
+        self._all_services = None
         for key in [key for key, (_, until, _) in self._proxies.items() if until <= now]:
             self._remove(key)
 
@@ -203,6 +215,27 @@ class ProxyReports:
             return replace(found, truncated=tuple(sorted({*found.truncated, *short})))
 
         return await self._workers.run(summary)
+
+    async def services(self, service: str) -> ServiceTraffic:
+        """The last minute of ``service``, which is never cached, or of all services."""
+        self._expire()
+        if service:
+            return await self._summarize_services(service)
+        async with self._summarizing_services:
+            if self._all_services is None or self._clock.now() >= self._all_services[0]:
+                found = await self._summarize_services("")
+                self._all_services = (self._clock.now() + REFRESH_INTERVAL, found)
+            return self._all_services[1]
+
+    async def _summarize_services(self, service: str) -> ServiceTraffic:
+        reading = self._services.read(service, now=self._clock.now())
+        return await self._workers.run(partial(summarize_services, reading, dict(self._open.sums)))
+
+    async def history(self, service: str) -> TrafficHistory:
+        """The last 15 minutes of ``service``."""
+        self._expire()
+        reading, wall = self._services.read(service, now=self._clock.now()), self._clock.wall()
+        return await self._workers.run(partial(history_of, reading, service, wall=wall))
 
 
 def _status(report: ProxyReport) -> ProxyStatus:

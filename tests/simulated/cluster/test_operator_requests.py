@@ -18,7 +18,12 @@ from lictor.registry.model.operator.federation import (
     SignIntermediate,
 )
 from lictor.registry.model.operator.hosts import SurveyHosts
-from lictor.registry.model.operator.mesh import ListProxies, ReadTraffic, ReadTrafficRows
+from lictor.registry.model.operator.mesh import (
+    ListProxies,
+    ReadServiceTraffic,
+    ReadTraffic,
+    ReadTrafficRows,
+)
 from lictor.registry.model.operator.migration import ForwardToConsul, RecoverMigration
 from lictor.registry.model.operator.tokens import BootstrapToken, LogIn, LogOut
 from lictor.registry.model.operator.union import RESULTS
@@ -102,6 +107,7 @@ async def test_only_these_requests_need_no_permission(cluster):
         RecoverMigration: False,  # the same
         ReportAgent: False,  # only an empty one
         **dict.fromkeys((ListAgents, ListProxies, ReadTraffic, ReadTrafficRows), True),
+        ReadServiceTraffic: True,
     }
 
 

@@ -1,0 +1,145 @@
+"""The series of all services, for the UI's list and its charts. Pure, and bounded."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Mapping
+from itertools import groupby
+from operator import attrgetter
+from typing import Final, NamedTuple
+
+from lictor.connect.traffic.service_figures import (
+    ServiceFigures,
+    ServiceTraffic,
+    TrafficFigures,
+    TrafficHistory,
+    TrafficSeries,
+)
+from lictor.registry.limits.budget import metered, ordered, spend
+from lictor.registry.limits.shared_table import SharedTable
+from lictor.registry.limits.shares import Owner
+from lictor.registry.state.store import State
+
+from .permitted_calls import CHAIN_KINDS
+from .service_samples import ServiceKey
+from .table import WINDOW, SeriesKey
+from .time_series import (
+    KEPT_STEPS,
+    STEP,
+    Period,
+    Sample,
+    TimeSeries,
+    added,
+    complete_steps,
+    last_minute,
+    over_time,
+    step_of,
+)
+
+MAX_SERIES: Final = 10_000
+"""A series is in the share of the service that reported it first."""
+
+MAX_CHARTED_SUBSETS: Final = 16
+
+
+def is_known(state: State, service: str) -> bool:
+    """Whether ``service`` has an instance, a proxy, or a config entry that defines it."""
+    name, instances = service.lower(), state.services
+    if instances.count("name", name) or instances.count("connect", name):
+        return True
+    kinds = ("service-defaults", *CHAIN_KINDS)
+    return any((kind, name) in state.config_entries.rows for kind in kinds)
+
+
+class Reading(NamedTuple):
+    """A copy of the table, or of one service's part of it, which a thread can summarize."""
+
+    series: Mapping[ServiceKey, TimeSeries]
+    since: float
+    now: float
+    truncated: bool
+
+
+class ServiceTable:
+    """The series of a leader whose term began at ``since``, for the services that exist."""
+
+    def __init__(self, exists: Callable[[str], bool], *, since: float) -> None:
+        self._exists = exists
+        self._since = self._truncated_until = since
+        self._table: SharedTable[ServiceKey, TimeSeries] = SharedTable(MAX_SERIES)
+
+    def add(self, samples: Mapping[ServiceKey, Sample], owner: Owner, period: Period) -> None:
+        """Add the samples of one report."""
+        for key, sample in samples.items():
+            if not self._exists(key.service):
+                continue
+            if self._table.put(key, added(self._table.rows.get(key), sample, period), owner):
+                self._truncated_until = period.ended + WINDOW
+
+    def expire(self, *, now: float) -> None:
+        """Forget the series that have ended. A service that is gone has a minute to come back."""
+        for key, series in list(self._table.rows.items()):
+            idle = now - series.updated
+            if idle >= KEPT_STEPS * STEP or (idle >= WINDOW and not self._exists(key.service)):
+                self._table.remove(key)
+
+    def read(self, service: str, *, now: float) -> Reading:
+        """A copy of the series of ``service``, or of all."""
+        rows = self._table.rows
+        found = {it: rows[it] for it in rows if it.service == service} if service else dict(rows)
+        return Reading(found, self._since, now, now < self._truncated_until)
+
+
+def summarize_services(reading: Reading, opened: Mapping[SeriesKey, int]) -> ServiceTraffic:
+    """The last minute of each service; ``opened`` is what is open at each end of an edge."""
+    spend(2 * len(reading.series))
+    open_to: Counter[str] = Counter()
+    for (_, destination, _, direction), count in metered(opened.items()):
+        if direction == "inbound":
+            open_to[destination] += count
+    services = []
+    for name, keys in groupby(metered(ordered(reading.series)), attrgetter("service")):
+        totals: dict[str, TrafficFigures] = {}
+        subsets = []
+        for key in keys:
+            found = last_minute(reading.series[key], key.subset, key.datacenter, now=reading.now)
+            if found and key.part == "subset":
+                subsets.append(found)
+            elif found:
+                totals[key.part] = found
+        if totals or subsets:
+            services.append(
+                ServiceFigures(
+                    service=name,
+                    inbound=totals.get("inbound"),
+                    outbound=totals.get("outbound"),
+                    subsets=tuple(subsets),
+                    open=open_to.get(name, 0),
+                )
+            )
+    window = min(WINDOW, round(reading.now - reading.since, 0))
+    return ServiceTraffic(window=window, truncated=reading.truncated, services=tuple(services))
+
+
+def history_of(reading: Reading, service: str, *, wall: float) -> TrafficHistory:
+    """The series of ``service`` in ``reading``, which was taken at the Unix time ``wall``."""
+    steps, series = complete_steps(since=reading.since, now=reading.now), reading.series
+
+    def chart(key: ServiceKey) -> TrafficSeries | None:
+        spend(len(steps))
+        return over_time(series[key], key.subset, key.datacenter, steps) if key in series else None
+
+    subsets = ordered(
+        (key for key in metered(series) if key[:2] == (service, "subset")),
+        key=lambda key: -min(step_of(series[key].updated), steps.stop - 1),
+    )
+    oldest_first = sorted(subsets[:MAX_CHARTED_SUBSETS], key=lambda key: (series[key].began, key))
+    return TrafficHistory(
+        end=round(wall - reading.now + steps.stop * STEP, 1),
+        step=STEP,
+        steps=len(steps),
+        truncated=reading.truncated or len(subsets) > MAX_CHARTED_SUBSETS,
+        inbound=chart(ServiceKey(service, "inbound")),
+        outbound=chart(ServiceKey(service, "outbound")),
+        subsets=tuple(filter(None, map(chart, oldest_first))),
+    )
