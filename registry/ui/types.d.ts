@@ -17,10 +17,20 @@ interface Source<T> {
   missing?: T;
   /** The value to go on with if the read fails: the view works without it. */
   fallback?: T;
+  /** The view begins with `fallback`, and does not wait for the read. */
+  background?: boolean;
+  /** For a value that takes several reads; `path` then only identifies it. */
+  load?: (signal: AbortSignal) => Promise<T>;
   /** Keep integers above 2^53 exact, for values that are written back. */
   exact?: boolean;
   /** The permission that the read needs, for the message when it is denied. */
   needs: string;
+}
+
+/** The message and the error code of a failed read. */
+interface Unavailable {
+  unavailable: string;
+  code: string;
 }
 
 interface Column<T> {
@@ -57,6 +67,7 @@ interface ServiceSummary {
   InstanceCount: number;
   Nodes: string[] | null;
   ProxyFor?: string[];
+  JobCount?: number;
   Unhealthy?: { Node: string; ID: string; Status: string }[];
   ChecksPassing: number;
   ChecksWarning: number;
@@ -213,6 +224,9 @@ interface ConfigEntry {
   CreateIndex?: number;
   ModifyIndex?: number;
   Sources?: IntentionSource[];
+  Meta?: Meta;
+  DefaultSubset?: string;
+  Splits?: { Weight?: number; Service?: string; ServiceSubset?: string }[];
 }
 
 interface IntentionExplanation {
@@ -247,10 +261,16 @@ interface Chain {
   Protocol: string;
   StartNode: string;
   Nodes: Record<string, ChainNode>;
-  Targets: Record<
-    string,
-    { ID: string; Service: string; ServiceSubset?: string; Datacenter: string; Subset: { Filter?: string } }
-  >;
+  Targets: Record<string, Target>;
+}
+
+interface Target {
+  ID: string;
+  Service: string;
+  ServiceSubset?: string;
+  Datacenter: string;
+  External?: boolean;
+  Subset: { Filter?: string; OnlyPassing?: boolean };
 }
 
 interface Figures {
@@ -293,6 +313,70 @@ interface Traffic {
   Window: number;
   Truncated: boolean;
   Edges: Edge[];
+}
+
+interface TrafficFigures {
+  Subset?: string;
+  Datacenter?: string;
+  Protocol: string;
+  Requests: number;
+  Failures: number;
+  Denied: number;
+  Rate: number;
+  SuccessRate: number | null;
+  P95: number | null;
+  UsualP95: number | null;
+}
+
+interface ServiceFigures {
+  Service: string;
+  Inbound?: TrafficFigures;
+  Outbound?: TrafficFigures;
+  Subsets?: TrafficFigures[];
+  Open?: number;
+}
+
+interface ServiceTraffic {
+  Window: number;
+  Truncated: boolean;
+  Services: ServiceFigures[];
+}
+
+interface TrafficSeries {
+  Subset?: string;
+  Datacenter?: string;
+  Protocol: string;
+  Rate: number[];
+  SuccessRate: (number | null)[];
+  P95: (number | null)[];
+}
+
+interface ConfigChange {
+  Time: number;
+  Kind: string;
+  Name: string;
+  Action: string;
+  Weights?: Record<string, number>;
+}
+
+interface TrafficHistory {
+  End: number;
+  Step: number;
+  Steps: number;
+  Truncated: boolean;
+  Inbound?: TrafficSeries;
+  Outbound?: TrafficSeries;
+  Subsets?: TrafficSeries[];
+  Changes?: ConfigChange[];
+}
+
+interface Flow {
+  Source: string;
+  Destination: string;
+  Method?: string;
+  Path?: string;
+  Rule?: string;
+  LastSeen: number;
 }
 
 interface ProxyReport {
@@ -437,10 +521,24 @@ interface DoctorCheck {
   Code: string;
   Group: string;
   Title: string;
+  Fault?: string;
   Status: string;
   Reason?: string;
   Omitted?: number;
-  Findings: { Subject: string; Cause: string; Fix: string }[];
+  Findings: Finding[];
+}
+
+/** The doctor's checks, and the running proxies if a finding names one. */
+interface Diagnosis {
+  Checks: DoctorCheck[];
+  proxies: ProxyReport[];
+}
+
+interface Finding {
+  Severity: string;
+  Subject: string;
+  Cause: string;
+  Fix: string;
 }
 
 // -- ACL
@@ -496,6 +594,12 @@ interface TappedRequest {
   Duration?: number;
   Route?: string;
   Intention?: string;
+  Outgoing?: boolean;
+  Version?: string;
+  Subset?: string;
+  Target?: string;
+  Reason?: string;
+  TraceID?: string;
 }
 
 interface TapInstance {

@@ -77,5 +77,6 @@ ALL = (
     Program("intentions", "--rounds 1"),
     Program("xds", "--services 200 --streams 40 --rounds 20", "envoy"),
     Program("request_cost", "--seconds 5 --only splitter", "envoy"),
+    Program("service_figures", "--services 100"),
     Program("ui", "--tries 1 --without-consul", "consul"),
 )

@@ -161,11 +161,13 @@ def filled(agent: Agent) -> Iterator[Agent]:
         agent.kill()
 
 
-def measure(browser: Browser, agent: Agent, rows: Iterable[Row], tries: int) -> dict[Row, float]:
+def measure(
+    browser: Browser, agent: Agent, rows: Iterable[Row], tries: int, *, is_ours: bool = False
+) -> dict[Row, float]:
     found, reported = {}, float("-inf")
     for row in rows:
-        needs_reports = row.path.startswith(("topology", "proxies", "doctor"))
-        if needs_reports and time.monotonic() - reported > 10:
+        needs_reports = row.path.startswith(("services", "topology", "proxies", "doctor"))
+        if needs_reports and is_ours and time.monotonic() - reported > 10:
             report_traffic(agent)
             reported = time.monotonic()
         times = [seconds_until_usable(browser, agent, row) for _ in range(tries)]
@@ -192,7 +194,7 @@ def main() -> int:
     with tempfile.TemporaryDirectory() as directory, chromium() as browser:
         with filled(processes.lictor(Path(directory, "lictor"), arguments=arguments)) as agent:
             allow(agent)
-            ours = measure(browser, agent, ROWS, options.tries)
+            ours = measure(browser, agent, ROWS, options.tries, is_ours=True)
         if processes.consul_binary() and not options.without_consul:
             with filled(processes.consul(Path(directory, "consul"), arguments=arguments)) as agent:
                 theirs = measure(browser, agent, [r for r in ROWS if r.in_consul], options.tries)

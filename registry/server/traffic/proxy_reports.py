@@ -40,7 +40,7 @@ from lictor.runtime.interfaces import Clock
 
 from .breakdown import BreakdownTable, summarize_rows
 from .permitted_calls import PermittedCalls
-from .service_samples import samples_of
+from .service_samples import Sampler
 from .service_table import ServiceTable, history_of, summarize_services
 from .silent_callers import SilentCallers, short_of_reports
 from .table import (
@@ -89,6 +89,7 @@ class ProxyReports:
         self._silent = SilentCallers(MAX_PROXIES)
         self._all_rows: dict[Dimension, tuple[float, TrafficRows]] = {}
         """Each with the time until which it is reused."""
+        self._sampler = Sampler(self._window.series, self._breakdown.has_counting_proxy)
         self._services = ServiceTable(self._exists, since=self._clock.now())
         self._all_services: tuple[float, ServiceTraffic] | None = None
 
@@ -139,7 +140,7 @@ class ProxyReports:
             self._window.truncated_until = now + WINDOW
         self._breakdown.add(report, key, owner, calls, now)
         self._silent.add(report, owner, now)
-        samples = samples_of(report, calls, self._window.series, self._breakdown.has_counting_proxy)
+        samples = self._sampler.samples(report, owner, calls, now)
         self._services.add(samples, owner, period_of(report.seconds, now=now))
         status = _status(report)
         self._proxies[key] = (status, now + PROXY_TTL, report.trust)
@@ -170,6 +171,7 @@ class ProxyReports:
         self._window.expire(now=now)
         self._breakdown.expire(now=now)
         self._silent.expire(now=now)
+        self._sampler.expire(now=now)
         self._services.expire(now=now)
         self._all_rows.clear()
         self._all_services = None

@@ -9,13 +9,17 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping
-from typing import Literal, NamedTuple
+from typing import Final, Literal, NamedTuple
 
 from lictor.connect.traffic.telemetry import EdgeCount, ProxyReport, RouteCount
+from lictor.registry.limits.shared_table import SharedTable
+from lictor.registry.limits.shares import Owner
 
 from .permitted_calls import PermittedCalls
-from .table import Series, SeriesKey, series_key
+from .table import WINDOW, Series, SeriesKey, series_key
 from .time_series import Sample
+
+MAX_REDIRECTS: Final = 10_000
 
 
 class ServiceKey(NamedTuple):
@@ -27,33 +31,45 @@ class ServiceKey(NamedTuple):
     datacenter: str = ""
 
 
-def samples_of(
-    report: ProxyReport,
-    calls: PermittedCalls,
-    edges: Mapping[SeriesKey, Series],
-    has_proxy: Callable[[str], bool],
-) -> dict[ServiceKey, Sample]:
-    """The samples of a valid report, which ``edges`` already include."""
-    samples: dict[ServiceKey, Sample] = defaultdict(Sample)
-    for route in report.routes or ():
-        for key in _route_keys(route, report.service, calls):
-            _add(samples[key], route)
-    routed = {name for it in report.routes or () for name in (it.destination, it.service)}
-    for edge in report.edges:
-        caller, callee = (
-            ServiceKey(edge.source, "outbound"),
-            ServiceKey(edge.destination, "inbound"),
-        )
-        if edge.direction == "outbound":
-            _add(samples[caller], edge)
+class Sampler:
+    """Turns reports into samples, and remembers enough to count each call at only one end."""
+
+    def __init__(self, edges: Mapping[SeriesKey, Series], has_proxy: Callable[[str], bool]) -> None:
+        self._edges = edges
+        self._has_proxy = has_proxy
+        self._redirects: SharedTable[tuple[str, str], float] = SharedTable(MAX_REDIRECTS)
+        """Until when a caller reaches a service by another name, which its edge then has."""
+
+    def samples(
+        self, report: ProxyReport, owner: Owner, calls: PermittedCalls, now: float
+    ) -> dict[ServiceKey, Sample]:
+        """The samples of a valid report, which the edges already include."""
+        samples: dict[ServiceKey, Sample] = defaultdict(Sample)
+        for route in report.routes or ():
+            if route.service not in {"", route.destination}:
+                self._redirects.put((report.service, route.service), now + WINDOW, owner)
+            for key in _route_keys(route, report.service, calls):
+                _add(samples[key], route)
+        routed = {each.destination for each in report.routes or ()}
+        for edge in report.edges:
+            if edge.direction == "inbound":
+                self._add_received(samples, edge, calls)
+                continue
+            _add(samples[ServiceKey(edge.source, "outbound")], edge)
             if edge.destination not in routed and calls.admits(edge.source, edge.destination):
-                _add(samples[callee], edge)
-            continue
-        is_reported = (edge.source, edge.destination, edge.protocol, "outbound") in edges
-        is_new = (own := edges.get(series_key(edge))) is None or len(own.slots) == 1
-        caller_counts = is_reported or (is_new and has_proxy(edge.source))
-        corrected = [caller] if is_reported else []
-        if caller_counts and calls.admits(edge.source, edge.destination):
+                _add(samples[ServiceKey(edge.destination, "inbound")], edge)
+        return samples
+
+    def _add_received(
+        self, samples: dict[ServiceKey, Sample], edge: EdgeCount, calls: PermittedCalls
+    ) -> None:
+        ends, callee = (edge.source, edge.destination), ServiceKey(edge.destination, "inbound")
+        other_end = (*ends, edge.protocol, "outbound")
+        is_reported = other_end in self._edges or ends in self._redirects.rows
+        is_new = (own := self._edges.get(series_key(edge))) is None or len(own.slots) == 1
+        is_expected = is_new and self._has_proxy(edge.source)
+        corrected = [ServiceKey(edge.source, "outbound")] if is_reported else []
+        if (is_reported or is_expected) and calls.admits(*ends):
             corrected.append(callee)
         else:
             _add(samples[callee], edge)
@@ -63,7 +79,10 @@ def samples_of(
         for key in corrected if unseen or edge.denied else ():
             samples[key].failures += unseen
             samples[key].denied += edge.denied
-    return samples
+
+    def expire(self, *, now: float) -> None:
+        """Forget the redirects that were not reported within the window."""
+        self._redirects.remove_if(lambda until: now >= until)
 
 
 def _route_keys(route: RouteCount, source: str, calls: PermittedCalls) -> Iterator[ServiceKey]:

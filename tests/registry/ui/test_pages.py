@@ -152,7 +152,7 @@ def test_search_filter_and_order_are_in_the_address(tab):
     tab.at("Services")
     tab.field("Health").select_option("passing")
     tab.lacks("shop")
-    tab.click("Instances")
+    tab.click("Service")
     tab.search("b")
     tab.shows("2 services")
     tab.page.reload()
@@ -538,7 +538,7 @@ def test_a_services_traffic_is_shown_by_subset_and_route(tab):
         good | {"Subset": "", "Route": "GET /" + "long" * 28, "Datacenter": "dc2"},
     ]
     found = {"Window": 60, "Truncated": False, "Uncounted": 1, "Rows": rows}
-    tab.page.route("**/v1/lictor/traffic/*", lambda route: route.fulfill(json=found))
+    tab.page.route(re.compile("/traffic/(subsets|routes)"), lambda route: route.fulfill(json=found))
     tab.go("services/shop/traffic")
     tab.shows("v2", "50%", HOSTILE, "dc2", "is missing")
     tab.audit("service-traffic")
@@ -599,6 +599,7 @@ def test_a_tap_starts_on_request_and_shows_hostile_paths_as_text(tab, demo):
         delivery = {"ID": tap["ID"], "Service": "api", "Session": "s", "Matched": 3}
         feed(Deliveries=[delivery | {"Requests": [request | {"Path": each} for each in paths]}])
         tab.shows(paths[0], r"/\u202egpj.exe\u001b[2J\u000a", HOSTILE)
+        tab.lacks("Start tap")
         tab.click("Stop")
         tab.shows("Stopped")
         wait_for("the end of the tap", lambda: "Taps" not in feed())

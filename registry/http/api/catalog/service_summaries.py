@@ -10,6 +10,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from lictor.connect.records import OUTBOUND_ONLY
 from lictor.registry.compat.encoding import encode_json
 from lictor.registry.limits.budget import spend
 from lictor.registry.model.records import CRITICAL, PASSING, WARNING, CheckServiceNode, Record
@@ -61,6 +62,8 @@ class ServiceSummary(Record, frozen=True, kw_only=True):
     """Behind an ingress gateway, the ``Addresses`` at which it is reached."""
     unhealthy: tuple[UnhealthyInstance, ...] = ()
     """With ``?unhealthy``, the instances that are not passing."""
+    job_count: int = 0
+    """With ``?unhealthy``, how many instances are the proxy of a job, which gets no traffic."""
 
 
 class _Share(msgspec.Struct, frozen=True, gc=False):
@@ -77,6 +80,7 @@ class _Share(msgspec.Struct, frozen=True, gc=False):
     warning: int
     critical: int
     id: str
+    is_job: bool
 
 
 def _share(instance: CheckServiceNode, key: Key = ()) -> _Share:
@@ -93,6 +97,7 @@ def _share(instance: CheckServiceNode, key: Key = ()) -> _Share:
         count(WARNING),
         count(CRITICAL),
         service.proxy.destination_service_id or service.id,
+        service.kind == CONNECT_PROXY and OUTBOUND_ONLY in (service.meta or ()),
     )
 
 
@@ -126,7 +131,8 @@ def _with_unhealthy(name: str, shares: Sequence[_Share]) -> ServiceSummary:
         for it in shares
         if it.critical or it.warning
     )
-    return msgspec.structs.replace(_total(name, shares), unhealthy=unhealthy)
+    jobs = sum(it.is_job for it in shares)
+    return msgspec.structs.replace(_total(name, shares), unhealthy=unhealthy, job_count=jobs)
 
 
 def summary(

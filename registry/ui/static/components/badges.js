@@ -95,3 +95,10 @@ export const mono = (text) => h("span", { class: "mono" }, text);
 
 /** @param {string} text A host and port. It is not broken into lines unless it is very long. */
 export const address = (text) => h("span", { class: text.length > 48 ? "mono" : "mono unbroken" }, text);
+
+/**
+ * A server's text with a full stop, and with its parts in backticks as code.
+ * @param {string} text
+ */
+export const sentence = (text) =>
+  (/[.!?…]$/.test(text) ? text : `${text}.`).split(/`([^`]*)`/).map((part, index) => (index % 2 ? mono(part) : part));

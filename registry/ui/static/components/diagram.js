@@ -5,7 +5,7 @@ import { truncate } from "../core/format.js";
 import { layered } from "../core/layout.js";
 
 /**
- * @typedef {{id: string, title: string, detail: string, href?: string, tone?: Tone, selected?: boolean, dimmed?: boolean}} Box
+ * @typedef {{id: string, title: string, detail: string, status?: string, href?: string, tone?: Tone, selected?: boolean, dimmed?: boolean}} Box
  * @typedef {{from: string, to: string, lines: string[], tone?: Tone, dashed?: boolean}} Arrow
  */
 
@@ -92,7 +92,8 @@ export function diagram(label, boxes, arrows) {
   const most = narrow.matches ? 116 : 180;
   const sized = boxes.map((box) => {
     const [name, note] = [fitted(box.title, NAME, most), fitted(box.detail, SMALL, most)];
-    return { ...box, name, note, width: Math.max(stepped(Math.max(name.width, note.width) + 38), 112), height: 52 };
+    const widest = Math.max(name.width, note.width, box.status ? fitted(box.status, SMALL, Infinity).width : 0);
+    return { ...box, name, note, width: Math.max(stepped(widest + 38), 112), height: box.status ? 68 : 52 };
   });
   const links = arrows.map((arrow) => {
     const rows = arrow.lines.map((line) => fitted(line, SMALL, most));
@@ -117,7 +118,7 @@ export function diagram(label, boxes, arrows) {
       )
     );
   });
-  const nodes = sized.map(({ title, detail, name, note, href, tone = "plain", selected, dimmed }, index) => {
+  const nodes = sized.map(({ title, detail, status, name, note, href, tone = "plain", selected, dimmed }, index) => {
     const { x, y, width, height } = layout.nodes[index];
     return svg(
       href ? "a" : "g",
@@ -131,6 +132,7 @@ export function diagram(label, boxes, arrows) {
       svg("circle", { cx: 16, cy: 18, r: 4 }),
       svg("text", { x: 27, y: 22.5, class: "name" }, name.text),
       svg("text", { x: 27, y: 40, class: "detail" }, note.text),
+      status && svg("text", { x: 27, y: 56, class: "status" }, status),
     );
   });
   const edges = arrows.map((arrow, index) => edgePath(layout.links[index].path, arrow));

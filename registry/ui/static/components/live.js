@@ -1,6 +1,6 @@
 /** Parts of a page that wait for the API, and those that follow it. */
 
-import { mayWrite } from "../core/api.js";
+import { mayAccess } from "../core/api.js";
 import { h, patch, replace } from "../core/dom.js";
 import { navigation } from "../core/location.js";
 import { watch } from "../core/watch.js";
@@ -20,7 +20,7 @@ export const views = new EventTarget();
 export function live(signal, sources, render) {
   const [status, content] = [h("div", { class: "stack" }), h("div", { class: "stack" }, loading())];
   /** @type {unknown[]} */
-  const values = sources.map(() => undefined);
+  const values = sources.map((source) => (source.background ? source.fallback : undefined));
   /** @type {(import("../core/api.js").APIError | null)[]} */
   const errors = sources.map(() => null);
 
@@ -49,6 +49,7 @@ export function live(signal, sources, render) {
       draw();
     });
   }
+  if (sources.every((source) => source.background)) draw();
   navigation.addEventListener("query", draw, { signal });
   views.addEventListener("redraw", draw, { signal });
   narrow.addEventListener("change", draw, { signal });
@@ -104,7 +105,7 @@ export function once(signal, needs, build) {
 export function ifWritable(signal, [resource, name], ...actions) {
   const element = h("span", { class: "cluster" });
   const note = h("span", { class: "badge plain" }, `Read-only: needs ${resource}:write`);
-  mayWrite(resource, name, signal).then(
+  mayAccess("write", resource, name, signal).then(
     (allowed) => replace(element, allowed ? actions : note),
     () => replace(element, actions), // unknown, so the write itself will tell
   );

@@ -33,7 +33,8 @@ export const writes = new EventTarget();
  * @param {Query} [query]
  */
 export function urlOf(path, query = {}) {
-  const dc = datacenter() === settings.datacenter ? "" : datacenter();
+  const wanted = query.dc ?? datacenter();
+  const dc = wanted === settings.datacenter ? "" : wanted;
   const parts = path.split("/");
   const unfit = parts.findIndex((part, index) => !fitsInURL(part) || (!part && index < parts.length - 1));
   const rest = unfit < 0 ? "" : parts.splice(unfit, Infinity, "(rest)").join("/");
@@ -91,7 +92,8 @@ export async function send(method, path, { query, body, signal, consume, secret 
   if (!response.ok) throw new APIError(response.status, text.trim() || response.statusText, code);
   const warnings = response.headers.get("X-Lictor-Warnings");
   if (warnings) writes.dispatchEvent(new CustomEvent("warnings", { detail: JSON.parse(warnings) }));
-  return { text, index: response.headers.get("X-Consul-Index") ?? "" };
+  const isFiltered = response.headers.get("X-Consul-Results-Filtered-By-Acls") === "true";
+  return { text, index: response.headers.get("X-Consul-Index") ?? "", isFiltered };
 }
 
 /**
@@ -157,15 +159,16 @@ export async function read(source, signal) {
 }
 
 /**
- * Whether the user may write a resource. The servers decide again on the write itself.
+ * Whether the user may read or write a resource. The servers decide again on the request itself.
+ * @param {"read" | "write"} access
  * @param {string} resource
  * @param {string} name
  * @param {AbortSignal} signal
  * @returns {Promise<boolean>}
  */
-export async function mayWrite(resource, name, signal) {
+export async function mayAccess(access, resource, name, signal) {
   if (!settings.aclEnabled) return true;
-  const body = [{ Resource: resource, Segment: name, Access: "write" }];
+  const body = [{ Resource: resource, Segment: name, Access: access }];
   const [decision] = await request("POST", "internal/acl/authorize", { body, signal });
   return decision.Allow;
 }

@@ -51,6 +51,18 @@ export function latency(edge, name) {
   return range ? `${text(from)}–${text(until)} ${unit}` : `${text(from)} ${unit}`;
 }
 
+/** @param {number | null} seconds */
+export function duration(seconds) {
+  if (seconds === null) return NONE;
+  return seconds < 0.995 ? `${rough.format(seconds * 1000)} ms` : `${rough.format(seconds)} s`;
+}
+
+/**
+ * The local time of day, as 14:05:09.
+ * @param {number} seconds Since the Unix epoch.
+ */
+export const clock = (seconds) => new Date(seconds * 1000).toTimeString().slice(0, 8);
+
 /**
  * "3 days ago", "in 2 hours".
  * @param {Date} moment

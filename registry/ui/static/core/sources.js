@@ -1,5 +1,7 @@
 /** The reads of the HTTP API that the views follow, with the type of each response. */
 
+import { APIError, read } from "./api.js";
+
 /** @type {Source<string[]>} */
 export const datacenters = { path: "catalog/datacenters", needs: "no permission", fallback: [] };
 
@@ -14,6 +16,14 @@ export const instances = (name) => ({ path: `health/service/${name}`, needs: "se
 
 /** @type {(name: string) => Source<Instance[]>} */
 export const sidecars = (name) => ({ path: `health/connect/${name}`, needs: "service:read", fallback: [] });
+
+/** @type {(name: string) => Source<Instance[]>} The proxies of `lictor run` without a port. */
+export const jobs = (name) => ({
+  ...instances(`${name}-sidecar-proxy`),
+  query: { filter: '"lictor-outbound-only" in Service.Meta' },
+  poll: 5,
+  fallback: [],
+});
 
 /** @type {(name: string) => Source<{Chain: Chain}>} */
 export const chain = (name) => ({ path: `discovery-chain/${name}`, needs: "service:read" });
@@ -116,6 +126,61 @@ export const breakdown = (by, service) => ({
   needs: "service:read",
 });
 
+/** @type {(service?: string) => Source<ServiceTraffic>} */
+export const serviceTraffic = (service) => ({
+  path: "lictor/traffic/services",
+  query: { service },
+  needs: "service:read",
+});
+
+/** @type {(name: string) => Source<TrafficHistory>} */
+export const trafficHistory = (name) => ({ path: `lictor/traffic/history/${name}`, needs: "service:read" });
+
+/** @type {(end: Query) => Source<Flow[]>} */
+export const denials = (end) => ({
+  path: "lictor/flows",
+  query: { ...end, filter: "Allowed == false" },
+  fallback: [],
+  needs: "intentions:read",
+});
+
+/** @type {(kind: "resolver" | "splitter", name: string) => Source<ConfigEntry | null>} */
+export const releaseEntry = (kind, name) => ({
+  ...configEntry(`service-${kind}`, name),
+  poll: 5,
+  background: true,
+  fallback: null,
+});
+
+/** @type {Source<ConfigEntry[]>} */
+export const splitters = {
+  path: "config/service-splitter",
+  poll: 5,
+  background: true,
+  fallback: [],
+  needs: "service:read",
+};
+
+/**
+ * A background source whose failure is a value, so that no page shows old figures as current ones.
+ * @template T
+ * @param {string} key
+ * @param {(signal: AbortSignal) => Promise<T>} load
+ * @returns {Source<T | Unavailable | null>}
+ */
+export const orUnavailable = (key, load) => ({
+  path: key,
+  load: (signal) =>
+    load(signal).catch((error) => {
+      if (!(error instanceof APIError)) throw error;
+      return { unavailable: error.message, code: error.code };
+    }),
+  poll: 5,
+  background: true,
+  fallback: null,
+  needs: "service:read",
+});
+
 /** @type {Source<ProxyReport[]>} */
 export const proxies = { path: "lictor/proxies", needs: "service:read" };
 
@@ -124,6 +189,20 @@ export const roots = { path: "connect/ca/roots", needs: "no permission" };
 
 /** @type {Source<{Checks: DoctorCheck[]}>} */
 export const doctor = { path: "lictor/doctor", poll: 30, needs: "operator:read" };
+
+/** @type {Source<Diagnosis>} */
+export const findings = {
+  path: doctor.path,
+  poll: doctor.poll,
+  needs: doctor.needs,
+  background: true,
+  fallback: { Checks: [], proxies: [] },
+  async load(signal) {
+    const { Checks } = await read(doctor, signal);
+    const namesProxies = Checks.some((each) => each.Code.startsWith("proxy-") && each.Findings.length);
+    return { Checks, proxies: namesProxies ? await read(proxies, signal) : [] };
+  },
+};
 
 /** @type {Source<{Datacenters: DatacenterStatus[]}>} */
 export const federation = { path: "lictor/datacenters", poll: 5, needs: "operator:read" };

@@ -6,7 +6,8 @@
  * queries. Further reads, and other visible windows, poll; a hidden tab reads once and then waits.
  */
 
-import { APIError, parseExact, send, UNREACHABLE, writes } from "./api.js";
+import { APIError, parseExact, send, UNREACHABLE, urlOf, writes } from "./api.js";
+import { token } from "./session.js";
 
 const MAX_BLOCKING = 3;
 /** Seconds: between polls, at least between two blocking queries, and at most before a retry. */
@@ -15,6 +16,27 @@ const MIN_INTERVAL = 0.5;
 const MAX_RETRY = 10;
 
 let blocking = 0;
+
+/** @type {Map<string, {until: number, response: {text: string, index: string}}>} Of background sources. */
+const recent = new Map();
+writes.addEventListener("write", () => recent.clear());
+
+/**
+ * Read without blocking. The next page reuses the response of a background source until its next poll is due.
+ * @param {Source<unknown>} source
+ * @param {AbortSignal} signal
+ */
+async function poll({ path, query, load, background, poll: seconds = POLL }, signal) {
+  for (const [key, { until }] of recent) if (until <= Date.now()) recent.delete(key);
+  const [key, until] = [`${token()} ${urlOf(path, query)}`, Date.now() + seconds * 1000];
+  const cached = background && recent.get(key);
+  if (cached) return cached.response;
+  const response = load
+    ? { text: JSON.stringify(await load(signal)), index: "" }
+    : await send("GET", path, { query, signal });
+  if (background) recent.set(key, { until, response });
+  return response;
+}
 
 /** Dispatches `lost` when the agent does not respond, and `restored` when it does. */
 export const connection = new EventTarget();
@@ -79,13 +101,10 @@ export async function watch(source, signal, onValue, onError) {
   while (!signal.aborted) {
     let wait = source.poll ?? POLL;
     try {
-      const response =
-        index && mayBlock()
-          ? await block(source, index, signal)
-          : await send("GET", source.path, { query: source.query, signal });
+      const response = index && mayBlock() ? await block(source, index, signal) : await poll(source, signal);
       if (signal.aborted) return;
       if (response) {
-        connection.dispatchEvent(new Event("restored"));
+        if (!source.background) connection.dispatchEvent(new Event("restored"));
         if (response.text !== shown) onValue(source.exact ? parseExact(response.text) : JSON.parse(response.text));
         // After a snapshot restore the index goes back, and the next query must not block on it.
         index = Number(response.index) < Number(index) ? "" : response.index;
@@ -100,7 +119,7 @@ export async function watch(source, signal, onValue, onError) {
       [index, shown] = ["", null];
       if (error.status === 404 && source.missing !== undefined) {
         onValue(source.missing);
-        wait = POLL / 2;
+        wait = source.poll ?? POLL / 2;
       } else {
         onError(error);
         wait = Math.min(2 ** failures++, MAX_RETRY);

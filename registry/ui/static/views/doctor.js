@@ -1,6 +1,6 @@
 /** The checks of `lictor doctor`, the failed ones first, with the cause and the fix of each finding. */
 
-import { badge, mono } from "../components/badges.js";
+import { badge, mono, sentence } from "../components/badges.js";
 import { commandBlock } from "../components/form.js";
 import { live } from "../components/live.js";
 import { figures, heading, section } from "../components/page.js";
@@ -8,28 +8,43 @@ import { h } from "../core/dom.js";
 import { count } from "../core/format.js";
 import { lictor } from "../core/shell.js";
 import * as sources from "../core/sources.js";
+import { serviceLink } from "./services.js";
+import { servicesIn } from "./status/findings.js";
 
 /** @type {Record<string, Tone>} */
 const TONES = { error: "bad", warning: "warn", ok: "good", skipped: "plain" };
 
+/**
+ * @param {DoctorCheck} check
+ * @param {Finding} finding
+ */
+function subject(check, finding) {
+  const services = servicesIn(check, finding);
+  return finding.Subject.split(" => ").map((name, index) => [
+    index > 0 && " → ",
+    services.includes(name) ? serviceLink(name) : name,
+  ]);
+}
+
 /** @param {DoctorCheck} check */
-function item({ Code, Title, Status, Findings, Reason, Omitted = 0 }) {
+function item(check) {
+  const { Code, Title, Fault, Status, Findings, Reason, Omitted = 0 } = check;
   return h(
     "li",
     {},
     h(
       "div",
       { class: "spread" },
-      h("span", {}, badge(Status, TONES[Status]), " ", Title),
+      h("span", {}, badge(Status, TONES[Status]), " ", Fault ?? Title),
       h("span", { class: "muted" }, mono(Code)),
     ),
     Reason && h("p", { class: "hint" }, Reason),
-    Findings.map(({ Subject, Cause, Fix }) =>
+    Findings.map((finding) =>
       h(
         "div",
         { class: "finding" },
-        h("p", {}, Subject && h("strong", {}, `${Subject}: `), Cause),
-        Fix && h("p", { class: "muted" }, `Fix: ${Fix}`),
+        h("p", {}, finding.Subject && h("strong", {}, subject(check, finding), ": "), sentence(finding.Cause)),
+        finding.Fix && h("p", { class: "muted" }, "Fix: ", sentence(finding.Fix)),
       ),
     ),
     Omitted > 0 && h("p", { class: "muted" }, `And ${count(Omitted, "more finding")}.`),

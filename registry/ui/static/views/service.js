@@ -15,6 +15,7 @@ import { dns } from "./dns.js";
 import { timeline } from "./history/timeline.js";
 import { intentionsOf } from "./intentions/list.js";
 import { routing } from "./routing.js";
+import { statusHeader } from "./status/header.js";
 import { tap } from "./tap.js";
 import { serviceTopology } from "./topology/page.js";
 import { traffic } from "./traffic.js";
@@ -37,6 +38,7 @@ export function service(signal, name, tab) {
   const actions = [dashboard(name), linkButton("Config entries", to(["config"], { filter: name }))];
   return [
     heading(name, { parents: [["Services", to(["services"])]], actions }),
+    statusHeader(signal, name, { collapsed: view === tap }),
     tabs(
       TABS.map(([path, text]) => [text, to(["services", name, path])]),
       current,
@@ -66,8 +68,8 @@ function dashboard(name) {
  * @param {string} node
  * @param {{Service: string, ID: string}} service
  */
-export function instanceLink(node, { Service, ID }) {
-  return link(ID, to(["services", Service, "instances", node, ID, "health-checks"]));
+export function instanceLink(node, { Service, ID }, text = ID) {
+  return link(text, to(["services", Service, "instances", node, ID, "health-checks"]));
 }
 
 /** @param {Instance} instance */
@@ -88,8 +90,9 @@ export function sidecarFinder(proxies) {
 /** @type {View} */
 function instances(signal, name) {
   return [
-    toolbar("Search by ID, node, address or tag", healthChoice()),
-    live(signal, [sources.instances(name), sources.sidecars(name)], (found, proxies) => {
+    toolbar("Search by ID, version, node, address or tag", healthChoice()),
+    live(signal, [sources.instances(name), sources.sidecars(name), sources.jobs(name)], (served, proxies, jobs) => {
+      const found = [...served, ...jobs];
       if (!found.length) {
         return empty(
           "No instances",
@@ -104,15 +107,19 @@ function instances(signal, name) {
         return {
           ...each,
           sidecar,
+          isJob: jobs.includes(each),
+          version: each.Service.Meta?.version ?? "",
           counts: countChecks(checks),
           failing: checks.find((check) => check.Status !== "passing"),
         };
       });
       const rows = matching(
         all,
-        (row) => [row.Service.ID, row.Node.Node, addressOf(row), ...(row.Service.Tags ?? [])],
+        (row) => [row.Service.ID, row.version, row.Node.Node, addressOf(row), ...(row.Service.Tags ?? [])],
         (row) => worst(row.counts),
       );
+      /** @type {Column<(typeof all)[number]>} */
+      const version = { name: "Version", cell: (row) => row.version, sort: (row) => row.version };
       return results(
         ["instance", "instances"],
         [
@@ -122,11 +129,17 @@ function instances(signal, name) {
               h(
                 "span",
                 { class: "cluster" },
-                instanceLink(row.Node.Node, row.Service),
+                instanceLink(
+                  row.Node.Node,
+                  row.Service,
+                  row.isJob ? row.Service.ID.replace(/-sidecar-proxy$/, "") : undefined,
+                ),
+                row.isJob && badge("job"),
                 row.sidecar && badge("sidecar", "info"),
               ),
             sort: (row) => row.Service.ID,
           },
+          ...(all.some((row) => row.version) ? [version] : []),
           {
             name: "Health",
             cell: ({ counts, failing }) => [
@@ -140,7 +153,7 @@ function instances(signal, name) {
             cell: (row) => link(row.Node.Node, to(["nodes", row.Node.Node])),
             sort: (row) => row.Node.Node,
           },
-          { name: "Address", cell: (row) => address(addressOf(row)), sort: addressOf },
+          { name: "Address", cell: (row) => !row.isJob && address(addressOf(row)), sort: addressOf },
           { name: "Tags", cell: (row) => tags(row.Service.Tags) },
         ],
         sortBy(rows, (row) => severity(row.counts)),

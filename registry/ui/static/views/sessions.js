@@ -6,7 +6,7 @@ import { confirm, toast } from "../components/form.js";
 import { live, once } from "../components/live.js";
 import { button, facts, link, section } from "../components/page.js";
 import { table } from "../components/table.js";
-import { mayWrite, read, request } from "../core/api.js";
+import { mayAccess, read, request } from "../core/api.js";
 import { h } from "../core/dom.js";
 import { to } from "../core/location.js";
 import { curl } from "../core/shell.js";
@@ -96,7 +96,7 @@ export function lockHolder(signal, id) {
 
   const build = async () => {
     const [first] = await read(sources.session(id), signal);
-    const writable = Boolean(first) && (await mayWrite("session", first.Node, signal));
+    const writable = Boolean(first) && (await mayAccess("write", "session", first.Node, signal));
     return live(signal, [sources.session(id)], ([session]) => show(session, writable));
   };
   return section("Locked", once(signal, "session:read", build));

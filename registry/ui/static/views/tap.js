@@ -1,13 +1,13 @@
 /** The live requests of a service. A tap is audited, so it starts only when the user asks. */
 
 import { badge, mono } from "../components/badges.js";
-import { field, form, input, row, select } from "../components/form.js";
-import { button } from "../components/page.js";
+import { commandBlock, field, input, row, select } from "../components/form.js";
 import { failure, notice, state } from "../components/states.js";
 import { table } from "../components/table.js";
 import { lines } from "../core/api.js";
 import { h, patch } from "../core/dom.js";
 import { count, NONE, number } from "../core/format.js";
+import { param } from "../core/location.js";
 import { lictor } from "../core/shell.js";
 
 const MAX_ROWS = 200;
@@ -24,23 +24,40 @@ function result({ Status, GRPCStatus, Outcome }) {
   return badge(`${code} ${visible(Outcome)}`.trim(), Outcome === "denied" ? "warn" : "bad");
 }
 
-/** @type {(service: string) => Column<TappedRequest>[]} */
-const columns = (service) => [
-  { name: "Time (UTC)", cell: (each) => h("span", { class: "mono unbroken" }, visible(each.Time.slice(11, 23))) },
-  { name: "Source", cell: (each) => visible(each.Source) || NONE },
-  {
-    name: "Instance",
-    cell: ({ Instance, Node, Destination }) => [
-      h("span", { title: Node && `On ${Node}` }, visible(Instance)),
-      Destination && Destination !== service && h("p", { class: "hint" }, `to ${visible(Destination)}`),
-    ],
-  },
-  { name: "Request", cell: (each) => mono(visible(`${each.Method ?? each.Protocol} ${each.Path ?? ""}`)) },
-  { name: "Status", cell: result },
-  { name: "Duration", cell: (each) => `${((each.Duration ?? 0) * 1000).toFixed(1)} ms`, numeric: true },
-  { name: "Route", cell: (each) => visible(each.Route) || NONE },
-  { name: "Intention", cell: (each) => visible(each.Intention) || NONE },
-];
+/** @param {string | false | undefined} text */
+const hint = (text) => text && h("p", { class: "hint" }, visible(text));
+
+/**
+ * The columns that any of `rows` has a value for.
+ * @param {string} service
+ * @param {TappedRequest[]} rows
+ */
+function columns(service, rows) {
+  /** @type {Column<TappedRequest>[]} */
+  const all = [
+    { name: "Time (UTC)", cell: (each) => h("span", { class: "mono unbroken" }, visible(each.Time.slice(11, 23))) },
+    { name: "Source", cell: (each) => !each.Outgoing && (visible(each.Source) || NONE) },
+    { name: "Instance", cell: ({ Instance, Node }) => h("span", { title: Node && `On ${Node}` }, visible(Instance)) },
+    {
+      name: "Destination",
+      cell: ({ Outgoing, Destination = service, Target }) =>
+        (Outgoing || Destination !== service) && [visible(Destination), hint(Target && `sent to ${Target}`)],
+    },
+    { name: "Version", cell: (each) => visible(each.Version ?? each.Subset) },
+    {
+      name: "Request",
+      cell: (each) => [
+        mono(visible(`${each.Method ?? each.Protocol} ${each.Path ?? ""}`)),
+        hint(each.TraceID && `Trace ${each.TraceID}`),
+      ],
+    },
+    { name: "Status", cell: (each) => [result(each), hint(each.Reason)] },
+    { name: "Duration", cell: (each) => `${((each.Duration ?? 0) * 1000).toFixed(1)} ms`, numeric: true },
+    { name: "Route", cell: (each) => visible(each.Route) },
+    { name: "Intention", cell: (each) => visible(each.Intention) },
+  ];
+  return all.filter((column) => rows.some(column.cell));
+}
 
 /**
  * What the user should know besides the requests.
@@ -67,10 +84,10 @@ function notices({ Error: ended, Warning, Interrupted, Incomplete, Omitted }, in
  * @param {AbortSignal} signal
  * @param {string} service
  * @param {Query} query
+ * @param {() => void} onEnd
  */
-function follow(signal, service, query) {
+function follow(signal, service, query, onEnd) {
   const [status, content] = [h("div", { class: "stack" }), h("div", { class: "stack" })];
-  const stop = new AbortController();
   /** @type {TappedRequest[]} */
   let rows = [];
   /** @type {TapInstance[]} */
@@ -88,10 +105,9 @@ function follow(signal, service, query) {
       `${count(received, "request")} received, ${number(last.Dropped ?? 0)} dropped.`,
       received > MAX_ROWS ? `The table keeps the newest ${MAX_ROWS}.` : "",
     ];
-    const control = isRunning && button("Stop", () => stop.abort(), "small");
-    patch(status, h("p", { class: "cluster" }, control, summary.join(" ")), problem, notices(last, instances));
+    patch(status, h("p", { class: "hint" }, summary.join(" ")), problem, notices(last, instances));
     const waiting = isRunning && state("Waiting for requests", "Proxies attach within five seconds.");
-    patch(content, rows.length ? table("requests", columns(service), rows) : waiting);
+    patch(content, rows.length ? table("requests", columns(service, rows), rows) : waiting);
   }
 
   /** @param {TapUpdate} update */
@@ -103,11 +119,19 @@ function follow(signal, service, query) {
     draw(true);
   }
 
-  const either = AbortSignal.any([signal, stop.signal]);
-  lines(`lictor/tap/${service}`, { query, signal: either }, onUpdate).then(
-    () => draw(false),
-    (error) => draw(false, !either.aborted && (error.isDenial ? failure(error, NEEDS) : notice("bad", error.message))),
-  );
+  /** @param {import("../core/api.js").APIError} error */
+  function explained(error) {
+    if (error.isDenial) return failure(error, NEEDS);
+    const mayBeJob = error.status === 404 && !query.outgoing;
+    return notice("bad", error.message, mayBeJob && hint("For a job, choose the outgoing calls."));
+  }
+
+  lines(`lictor/tap/${service}`, { query, signal }, onUpdate)
+    .then(
+      () => draw(false),
+      (error) => draw(false, !signal.aborted && explained(error)),
+    )
+    .finally(onEnd);
   return [status, content];
 }
 
@@ -116,31 +140,73 @@ export function tap(signal, service) {
   const outcomes = ["ok", "failed", "denied"].map((each) => /** @type {[string, string]} */ ([each, each]));
   /** @type {[parameter: string, label: string, control: HTMLInputElement | HTMLSelectElement][]} */
   const filters = [
+    [
+      "outgoing",
+      "Direction",
+      select(
+        [
+          ["", "Incoming calls"],
+          ["true", "Outgoing calls"],
+        ],
+        param("outgoing"),
+      ),
+    ],
+    ["outcome", "Outcome", select([["", "Any outcome"], ...outcomes], param("outcome"))],
+    ["path", "Path prefix", input("", { placeholder: "Path prefix" })],
+    ["status", "Status", input("", { placeholder: "Status, such as 404 or 5xx" })],
     ["source", "Source", input("")],
+    ["destination", "Destination", input("")],
     ["instance", "Instance", input("")],
     ["method", "Method", input("")],
-    ["path", "Path prefix", input("", { placeholder: "/orders" })],
-    ["status", "Status", input("", { placeholder: "404 or 5xx" })],
-    ["outcome", "Outcome", select([["", "Any"], ...outcomes], "")],
     ["route", "Route", input("")],
     ["min-duration", "Minimum duration", input("", { placeholder: "250ms" })],
   ];
+  const [common, further] = [filters.slice(0, 4), filters.slice(4)];
+  for (const [, label, control] of common) control.ariaLabel = label;
   const query = () => Object.fromEntries(filters.map(([name, , control]) => [name, control.value.trim() || null]));
   const advice = "A tap shows each request as it ends, without its query, headers or body. It is audited.";
-  const output = h("div", { class: "stack" }, state("No tap is running", advice));
-  let running = new AbortController();
-  return [
-    form({
-      fields: row(filters.map(([, label, control]) => field(label, control))),
-      action: "Start tap",
-      disposable: true,
-      command: () => lictor("connect tap", query(), service),
-      submit: async () => {
-        running.abort();
-        running = new AbortController();
-        output.replaceChildren(...follow(AbortSignal.any([signal, running.signal]), service, query()));
-      },
-    }),
-    output,
-  ];
+  const output = h("div", { class: "stack tight" }, state("No tap is running", advice));
+  const [toggle, command] = [h("button", { type: "submit" }), h("div")];
+  const more = h(
+    "div",
+    { class: "card form", hidden: true },
+    row(further.map(([, label, control]) => field(label, control))),
+    command,
+  );
+  const expand = h("button", { type: "button", class: "button", "aria-expanded": "false" }, "More filters");
+  expand.onclick = () => {
+    expand.ariaExpanded = String(!more.toggleAttribute("hidden"));
+  };
+  const showCommand = () => patch(command, commandBlock(lictor("connect tap", query(), service)));
+  /** @type {AbortController | null} */
+  let running = null;
+
+  /** @param {AbortController | null} tap The filters of a running tap cannot change. */
+  function setRunning(tap) {
+    running = tap;
+    toggle.textContent = tap ? "Stop" : "Start tap";
+    toggle.className = tap ? "button" : "button primary";
+    for (const [, , control] of filters) control.disabled = Boolean(tap);
+  }
+
+  /** @param {SubmitEvent} event */
+  function onsubmit(event) {
+    event.preventDefault();
+    if (running) return running.abort();
+    const stop = new AbortController();
+    toggle.focus();
+    setRunning(stop);
+    output.replaceChildren(...follow(AbortSignal.any([signal, stop.signal]), service, query(), () => setRunning(null)));
+  }
+
+  setRunning(null);
+  showCommand();
+  const bar = h(
+    "div",
+    { class: "toolbar" },
+    common.map(([, , control]) => control),
+    expand,
+    toggle,
+  );
+  return [h("form", { class: "stack tight", onsubmit, oninput: showCommand }, bar, more), output];
 }

@@ -6,7 +6,7 @@ import { live, once } from "../../components/live.js";
 import { button, link, linkButton } from "../../components/page.js";
 import { empty } from "../../components/states.js";
 import { table } from "../../components/table.js";
-import { mayWrite, read } from "../../core/api.js";
+import { mayAccess, read } from "../../core/api.js";
 import { h } from "../../core/dom.js";
 import { count } from "../../core/format.js";
 import { here, param } from "../../core/location.js";
@@ -87,7 +87,7 @@ export function folderTimeline(signal, prefix) {
   const source = sources.keyEvents("folder", prefix, param("from"));
   const problem = h("div", { class: "stack" });
   return once(signal, source.needs, async () => {
-    const writable = Boolean(prefix) && (await mayWrite("key", prefix, signal));
+    const writable = Boolean(prefix) && (await mayAccess("write", "key", prefix, signal));
     const undo = (/** @type {Write} */ [{ Index }]) =>
       writable &&
       button("Roll back to before this", () => reportTo(problem, rollBack(signal, prefix, Index - 1, true)), "small");

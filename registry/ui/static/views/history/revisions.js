@@ -5,7 +5,7 @@ import { diff } from "../../components/diff.js";
 import { live, once } from "../../components/live.js";
 import { button, linkButton } from "../../components/page.js";
 import { empty, writeFailure } from "../../components/states.js";
-import { mayWrite } from "../../core/api.js";
+import { mayAccess } from "../../core/api.js";
 import { h, replace } from "../../core/dom.js";
 import { here, param } from "../../core/location.js";
 import { tokenName } from "./tokens.js";
@@ -85,7 +85,7 @@ export function revisions(signal, { source, permission, text, rollBack }) {
   }
 
   return once(signal, source.needs, async () => {
-    const writable = await mayWrite(...permission, signal);
+    const writable = await mayAccess("write", ...permission, signal);
     return [problem, live(signal, [source], (all) => list(all, writable))];
   });
 }

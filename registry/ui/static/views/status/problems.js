@@ -1,0 +1,165 @@
+/** Explains what is wrong with one service, from the doctor's findings and from its traffic. */
+
+import { read } from "../../core/api.js";
+import { count, duration, number, percent } from "../../core/format.js";
+import { to } from "../../core/location.js";
+import * as sources from "../../core/sources.js";
+import { isAboutUpstream } from "./findings.js";
+import { subsetName, versionOf } from "./release.js";
+import { successTone, symptomsOf, unitOf } from "./symptoms.js";
+import { deadEnds, readTargets } from "./targets.js";
+
+/** @typedef {import("../../components/page.js").Link} Link */
+/** @typedef {import("./findings.js").ServiceFinding} ServiceFinding */
+/** @typedef {import("./symptoms.js").Symptom} Symptom */
+/** @typedef {{tone: Tone, title: string, cause: string, fix?: string, link: Link}} Problem */
+/** @typedef {Awaited<ReturnType<typeof readEvidence>>} Evidence */
+
+/** Seconds before the newest denial within which another one is recent. */
+const RECENT = 60;
+
+/**
+ * The figures of a service. If they show a symptom, also what may explain it: the doctor knows only the
+ * calls of services that the token may read, and only those that they declare.
+ * @param {string} name
+ * @param {AbortSignal} signal
+ */
+export async function readEvidence(name, signal) {
+  const { Services, Window } = await read(sources.serviceTraffic(name), signal);
+  const symptoms = symptomsOf(Services[0]);
+  /** @type {(kind: string, isUpstream: boolean) => boolean} */
+  const has = (kind, isUpstream) => symptoms.some((it) => it.kind.startsWith(kind) && !!it.isUpstream === isUpstream);
+  return {
+    figures: Services.at(0),
+    window: Window,
+    targets: has("failing", false) ? await readTargets(name, signal) : null,
+    edges: has("failing", true) ? (await read({ ...sources.traffic, query: { service: name } }, signal)).Edges : [],
+    deniedCallers: has("denied", false) ? await read(sources.denials({ destination: name }), signal) : [],
+    deniedCalls: has("denied", true) ? await read(sources.denials({ source: name }), signal) : [],
+  };
+}
+
+/** @type {(name: string) => Link} */
+const open = (name) => [`Open ${name}`, to(["services", name, "instances"])];
+
+/** @type {(name: string) => Link} */
+const showRouting = (name) => [`Routing of ${name}`, to(["services", name, "routing"])];
+
+/** @type {(query: Query) => Link} */
+const explain = (query) => ["Explain the decision", to(["intentions", "explain"], query)];
+
+/**
+ * @param {ServiceFinding} finding
+ * @param {string} name
+ * @returns {Link}
+ */
+function nextStep(finding, name) {
+  const { code, Subject } = finding;
+  const [source, destination] = Subject.split(" => ");
+  if (code.startsWith("proxy-")) return ["Proxies", to(["proxies"], { filter: name })];
+  if (code === "service-no-healthy-instance") return ["Timeline", to(["services", name, "timeline"])];
+  if (!destination) return ["Doctor", to(["doctor"])];
+  if (code.endsWith("-denied")) return explain({ source, destination });
+  if (code.endsWith("-dead-end")) return showRouting(destination);
+  return isAboutUpstream(finding, name) ? open(destination) : ["Tap", to(["services", name, "tap"])];
+}
+
+/**
+ * What a symptom shows by itself.
+ * @param {Symptom} symptom
+ * @param {string} name
+ * @param {ConfigEntry | null} resolver
+ * @returns {Problem}
+ */
+function described({ kind, title, tone, part, isUpstream, usual = 0 }, name, resolver) {
+  const version = part.Subset ? `Version ${subsetName(resolver, part)}` : "Traffic without a subset";
+  if (kind.startsWith("slow")) {
+    const baseline = kind === "slower" ? "in the minutes before" : "for the fastest version";
+    return {
+      tone,
+      title: kind === "slower" ? title : `${version} is slow`,
+      cause: `Its P95 is ${duration(part.P95)}, against ${duration(usual)} ${baseline}`,
+      link: ["Charts and changes", to(["services", name, "traffic"])],
+    };
+  }
+  const [amount, verb, outcome] =
+    kind === "denied" ? [part.Denied, "were denied", kind] : [part.Failures, "failed", "failed"];
+  return {
+    tone,
+    title: kind === "failing-version" ? `${version} fails` : title,
+    cause: `${number(amount)} of ${count(part.Requests, unitOf(part))} ${isUpstream ? "from" : "to"} it ${verb} in the last minute`,
+    link: ["Tap them", to(["services", name, "tap"], isUpstream ? { outgoing: "true" } : { outcome })],
+  };
+}
+
+/**
+ * The causes of a symptom. `isFound` says whether a finding of the doctor states the same.
+ * @param {Symptom} symptom
+ * @param {string} name
+ * @param {Evidence} evidence
+ * @param {ConfigEntry | null} resolver
+ * @returns {(Problem & {isFound: (finding: ServiceFinding) => boolean})[]}
+ */
+function causes({ kind, tone, isUpstream }, name, { targets, edges, deniedCallers, deniedCalls }, resolver) {
+  if (kind === "denied") {
+    const flows = (isUpstream ? deniedCalls : deniedCallers).toSorted((a, b) => b.LastSeen - a.LastSeen);
+    const recent = flows.filter((each) => each.LastSeen >= flows[0].LastSeen - RECENT);
+    return recent.map(({ Source: source, Destination: destination, Method: method, Path: path, Rule }) => ({
+      tone,
+      title: `Calls from ${source} to ${destination} are denied`,
+      cause: `${path ? `${method} ${path}: ` : ""}${Rule ?? "The intentions do not allow them"}`,
+      link: explain({ source, destination, method, path }),
+      isFound: (it) => it.Subject === `${source} => ${destination}` && it.code.endsWith("-denied"),
+    }));
+  }
+  if (isUpstream) {
+    const failing = edges.filter((it) => it.Source === name && it.Failures > it.Denied && successTone(it) !== "plain");
+    return failing.map((edge) => ({
+      tone: successTone(edge),
+      title: `Calls to ${edge.Destination} fail`,
+      cause: `${percent(edge.SuccessRate)} of ${count(edge.Requests, unitOf(edge))} succeeded in the last minute`,
+      link: open(edge.Destination),
+      isFound: (it) => it.Subject === `${name} => ${edge.Destination}`,
+    }));
+  }
+  if (!targets || !kind.startsWith("failing")) return [];
+  return deadEnds(targets.chain, targets.health).map((id) => {
+    const [{ Service, ServiceSubset }, health] = [targets.chain.Targets[id], targets.health[id]];
+    const target = ServiceSubset ? `the subset ${versionOf(resolver, ServiceSubset)} of ${Service}` : Service;
+    return {
+      tone: "bad",
+      title: `Traffic to ${target} reaches no healthy instance`,
+      cause: `Calls are sent there, but ${health?.total ? "all that could take them fail their checks" : "it has no instance in the mesh"}`,
+      link: showRouting(name),
+      isFound: (it) => /-(dead-end|not-found)$/.test(it.code) && !isAboutUpstream(it, name),
+    };
+  });
+}
+
+/**
+ * Errors first, and each problem once.
+ * @param {string} name
+ * @param {ServiceFinding[]} findings
+ * @param {Evidence | null} evidence
+ * @param {ConfigEntry | null} resolver
+ */
+export function problemsOf(name, findings, evidence, resolver) {
+  // a service's own fault is found once for each of its callers
+  const alike = Map.groupBy(findings, (it) => [isAboutUpstream(it, name) ? it.Subject : "", it.Cause, it.Fix].join());
+  /** @type {Problem[]} */
+  const problems = [...alike.values()].map(([it, ...more]) => ({
+    tone: it.tone,
+    title: it.title,
+    cause: `${it.Subject.replace(" => ", " → ")}${more.length ? ` and ${number(more.length)} more` : ""}: ${it.Cause}`,
+    fix: it.Fix,
+    link: nextStep(it, name),
+  }));
+  for (const symptom of symptomsOf(evidence?.figures)) {
+    const known = evidence ? causes(symptom, name, evidence, resolver) : [];
+    const added = known.length
+      ? known.filter((it) => !findings.some(it.isFound))
+      : [described(symptom, name, resolver)];
+    for (const each of added) if (!problems.some((it) => it.title === each.title)) problems.push(each);
+  }
+  return problems.sort((a, b) => Number(b.tone === "bad") - Number(a.tone === "bad"));
+}
