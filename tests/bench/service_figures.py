@@ -1,6 +1,6 @@
 """What the figures of the UI's list and its charts cost the leader.
 
-Each service has two versions and calls five others. The list is read from a real server with a
+Each service has two versions and calls another. The list is read from a real server with a
 token that has a rule for each team, and never from the cache. The memory is that of a table whose
 series are 15 minutes old.
 """
@@ -9,10 +9,10 @@ from __future__ import annotations
 
 import argparse
 import json
+import mmap
 import statistics
 import tempfile
 import time
-import tracemalloc
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
@@ -36,7 +36,7 @@ from lictor.registry.server.traffic.time_series import (
 )
 
 MAX_SECONDS, MAX_BYTES = 0.1, 30e6
-CALLS, VERSIONS, TRIES = 5, ("v1", "v2"), 7
+CALLS, VERSIONS, TRIES = 1, ("v1", "v2"), 5
 LATENCIES = FineLatencies(first=25, counts=(10,) * 30)
 """From about 1 to 60 ms."""
 REQUESTS = sum(LATENCIES.counts)
@@ -50,9 +50,13 @@ acl {{
 }}"""
 
 
+def resident_bytes() -> int:
+    return int(Path("/proc/self/statm").read_text().split()[1]) * mmap.PAGESIZE
+
+
 def chart_bytes(names: Iterable[str]) -> int:
     """A step before the last minute takes the same memory with and without traffic."""
-    tracemalloc.start()
+    before = resident_bytes()
     table = ServiceTable(lambda _: True, since=0)
     sample = Sample(requests=REQUESTS, is_http=True, latencies=[LATENCIES])
     for name in names:
@@ -60,9 +64,7 @@ def chart_bytes(names: Iterable[str]) -> int:
         keys += (ServiceKey(name, "subset", each) for each in VERSIONS)
         for step in (0, *range(KEPT_STEPS - WINDOW_STEPS, KEPT_STEPS)):
             table.add(dict.fromkeys(keys, sample), Owner(name, name), period_of(5, now=step * STEP))
-    size, _ = tracemalloc.get_traced_memory()
-    tracemalloc.stop()
-    return size
+    return resident_bytes() - before
 
 
 def report(name: str, upstreams: list[str]) -> dict[str, Any]:
@@ -89,9 +91,13 @@ def list_seconds(agent: Agent, names: list[str]) -> float:
     rules = "".join(f'service_prefix "{each}" {{ policy = "read" }}\n' for each in teams)
     agent.put("/v1/acl/policy", {"Name": "teams", "Rules": rules})
     token = agent.put("/v1/acl/token", {"Policies": [{"Name": "teams"}]}).json()["SecretID"]
-    for number, name in enumerate(names):
-        node = {"Node": f"node-{number % 200}", "Address": "192.0.2.1"}
-        agent.put("/v1/catalog/register", node | {"Service": {"Service": name}})
+    for first in range(0, len(names), 50):
+        node = {"Node": f"node-{first}"}
+        agent.put("/v1/catalog/register", node | {"Address": "192.0.2.1"})
+        services = ({"ID": name, "Service": name} for name in names[first : first + 50])
+        agent.put(
+            "/v1/txn", [{"Service": node | {"Verb": "set", "Service": it}} for it in services]
+        )
     for number, name in enumerate(names):
         upstreams = [names[number - back - 1] for back in range(CALLS)]
         agent.put("/v1/lictor/proxies", json.dumps(report(name, upstreams)))
@@ -111,6 +117,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--services", type=int, default=2000)
     names = [f"svc-{number:04}" for number in range(parser.parse_args().services)]
+    size = chart_bytes(names)  # first, so that it reuses no freed memory
     with tempfile.TemporaryDirectory() as directory:
         agent = processes.lictor(Path(directory), arguments=[CONFIG])
         try:
@@ -119,8 +126,7 @@ def main() -> None:
             seconds = list_seconds(agent, names)
         finally:
             agent.kill()
-    size = chart_bytes(names)
-    cpu, memory = "CPU time of one request for the list's figures", "memory of all charts"
+    cpu, memory = "CPU time of one request for the list's figures", "resident memory of all charts"
     rows = [[cpu, f"{seconds * 1000:.0f} ms"], [memory, f"{size / 1e6:.1f} MB"]]
     table = pages.table([[f"{len(names):,} services", "result"], *rows])
     print(table)

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from lictor.connect.discovery.route_labels import is_gateway_label
 from lictor.connect.traffic.breakdown import BreakdownRow
-from lictor.connect.traffic.service_figures import TrafficHistory
+from lictor.connect.traffic.service_figures import ServiceTraffic, TrafficHistory
 from lictor.registry.acl.agent_health import hidden_share
 from lictor.registry.acl.authorizer import Authorizer
 from lictor.registry.limits.budget import metered
@@ -28,6 +28,7 @@ from lictor.registry.model.operator.mesh import (
 from lictor.registry.server.replica import Replica
 from lictor.registry.server.traffic.permitted_calls import IntentionIndex, PermittedCalls
 from lictor.registry.server.traffic.proxy_reports import ProxyReports
+from lictor.registry.server.traffic.table import WINDOW
 from lictor.registry.state.permissions.check import PermissionCheck
 
 from .declarations import Sender, operation, public
@@ -103,10 +104,13 @@ def _visible_rows(authorizer: Authorizer, result: TrafficRows) -> TrafficRows:
 def _visible_services(
     authorizer: Authorizer, result: VisibleServiceTraffic
 ) -> VisibleServiceTraffic:
+    if (hidden := hidden_share(authorizer, "service")) == "all":
+        nothing = ServiceTraffic(window=WINDOW, truncated=False, services=())
+        return VisibleServiceTraffic(nothing, hidden)
     services = metered(result.traffic.services)
     readable = tuple(it for it in services if authorizer.allows("service", it.service, "read"))
     traffic = replace(result.traffic, services=readable)
-    return VisibleServiceTraffic(traffic, hidden_share(authorizer, "service"))
+    return VisibleServiceTraffic(traffic, hidden)
 
 
 def _may_read_history(acl: PermissionCheck, request: ReadTrafficHistory) -> None:

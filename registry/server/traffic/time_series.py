@@ -131,7 +131,13 @@ def _p95(histograms: Iterable[bytes]) -> float | None:
 
 
 def _usual_p95(values: Sequence[float]) -> float | None:
-    earlier = list(filter(None, values[_P95 : -WINDOW_STEPS * _WIDTH : _WIDTH]))
+    """Without the steps of an outage, whose quick errors would make the recovery look slow."""
+    columns = (values[column : -WINDOW_STEPS * _WIDTH : _WIDTH] for column in range(_WIDTH))
+    earlier = [
+        p95
+        for requests, failures, denied, p95 in zip(*columns, strict=True)
+        if p95 and failures + denied < requests / 2
+    ]
     return round(median_low(earlier), 6) if len(earlier) >= WINDOW_STEPS else None
 
 

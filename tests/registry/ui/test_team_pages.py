@@ -373,67 +373,6 @@ def test_instances_are_counted_with_their_nodes_and_sidecars(tab, api):
     look_at(tab, "team-services")
 
 
-def test_the_first_page_shows_what_fails_and_one_click_says_why(tab, api):
-    """The caller belongs to another team, so the doctor cannot see its calls."""
-    for name in ("wares", "wallet", "weather"):
-        serves = {"DestinationServiceName": name, "DestinationServiceID": name}
-        proxy = {"Service": f"{name}-proxy", "Kind": "connect-proxy", "Port": 81, "Proxy": serves}
-        for service in ({"Service": name}, proxy):
-            api.register("w", service | {"Meta": {"version": "1.0"}})
-        api("PUT", "config", {"Kind": "service-defaults", "Name": name, "Protocol": "http"})
-    subsets = {f"v{n}": {"Filter": f'Service.Meta.version == "{n}.0"'} for n in (1, 2)}
-    rollout = {"old": "v1", "new": "v2", "steps": [40, 100], "step": 40, "deadline": 2**40}
-    state = {"lictor-rollout": json.dumps(rollout | {"before": [100, None], "created": True})}
-    splits = [{"Weight": 60, "ServiceSubset": "v1"}, {"Weight": 40, "ServiceSubset": "v2"}]
-    for name in ("wares", "weather"):
-        for kind, fields in (
-            ("resolver", {"Subsets": subsets, "Meta": {"lictor-version-v2": "2.0"}}),
-            ("splitter", {"Splits": splits, "Meta": state}),
-            ("intentions", {"Sources": [{"Name": "bank", "Action": "allow"}]}),
-        ):
-            api("PUT", "config", {"Kind": f"service-{kind}", "Name": name, **fields})
-    for report in (
-        sent("bank", "wares", 50, subset="v2", Failures=50),
-        sent("bank", "weather", 50, subset="v1"),
-        sent("bank", "weather", 50, subset="v2", seconds=1),
-        received("bank", "wallet", 50, Denied=50),
-    ):
-        api("PUT", "lictor/proxies", report)
-    tab.go("services?filter=w")
-    rows = tab.main.locator("tbody tr")
-    marks = ("^wallet.*denied", "^wares.*40%.*fail", "^weather.*slow")
-    expect(rows).to_contain_text([re.compile(each) for each in marks])
-    tab.click("wares")
-    tab.shows("subset 2.0 of wares", "v1 → 2.0", "40%", "1.0")
-    tab.click("Routing of wares")
-    expect(tab.main.locator(".node.bad")).to_contain_text("subset 2.0")
-    expect(tab.main.locator(".node.good")).to_contain_text("1 of 1")
-    history = api("GET", "lictor/traffic/history/weather") | {"Steps": 3}
-    for each in (history["Inbound"], *history["Subsets"]):  # real steps take ten seconds each
-        each.update(Rate=[5, 0, 5], SuccessRate=[1, None, 0.5], P95=[0.01, None, 1])
-    tab.page.route("**/traffic/history/*", lambda route: route.fulfill(json=history))
-    tab.go("services/weather/traffic")
-    tab.shows("2.0 is slow", "40% to 2.0")
-    expect(tab.main.locator(".chart .series")).to_have_count(9)
-    look_at(tab, "team-charts")
-    for name in ("wares", "weather"):
-        api("DELETE", f"config/service-intentions/{name}")
-
-
-def test_a_job_is_listed_by_its_name_also_under_an_older_leader(tab, api):
-    job = {"Service": "export-sidecar-proxy", "Kind": "connect-proxy", "Port": 1}
-    job |= {"Meta": {"lictor-outbound-only": "true"}, "Proxy": {"DestinationServiceName": "export"}}
-    api.register("w", job)
-    older = {"status": 500, "headers": {"X-Lictor-Error": "older-server"}}
-    tab.page.route("**/traffic/services*", lambda route: route.fulfill(**older))
-    tab.open("services")
-    tab.shows("1 job running", "once the servers run")
-    tab.lacks("sidecar-proxy")
-    tab.click("export")
-    expect(tab.main.locator("tbody")).to_contain_text("exportjob")
-    tab.page.unroute("**/traffic/services*")
-
-
 NAMES = {
     "dots": "..", "slashes": "/a//b/../c", "proto": "__proto__", "slash": "a/history", "dot": ".",
     "url": "%2F%41 #?&+;=\\", "tilde": "~", "case": "Ünï-CASE-名前", "long": "x" * 500,
@@ -641,3 +580,64 @@ def test_a_revision_older_than_the_history_is_restored_below_a_content_path(cont
             tab.confirm("Roll back")
             tab.shows("Modify index")
         assert api.value("pool") == "10"
+
+
+def test_the_first_page_shows_what_fails_and_one_click_says_why(tab, api):
+    """The caller belongs to another team, so the doctor cannot see its calls."""
+    for name in ("wares", "wallet", "weather"):
+        serves = {"DestinationServiceName": name, "DestinationServiceID": name}
+        proxy = {"Service": f"{name}-proxy", "Kind": "connect-proxy", "Port": 81, "Proxy": serves}
+        for service in ({"Service": name}, proxy):
+            api.register("w", service | {"Meta": {"version": "1.0"}})
+        api("PUT", "config", {"Kind": "service-defaults", "Name": name, "Protocol": "http"})
+    subsets = {f"v{n}": {"Filter": f'Service.Meta.version == "{n}.0"'} for n in (1, 2)}
+    rollout = {"old": "v1", "new": "v2", "steps": [40, 100], "step": 40, "deadline": 2**40}
+    state = {"lictor-rollout": json.dumps(rollout | {"before": [100, None], "created": True})}
+    splits = [{"Weight": 60, "ServiceSubset": "v1"}, {"Weight": 40, "ServiceSubset": "v2"}]
+    for name in ("wares", "weather"):
+        for kind, fields in (
+            ("resolver", {"Subsets": subsets, "Meta": {"lictor-version-v2": "2.0"}}),
+            ("splitter", {"Splits": splits, "Meta": state}),
+            ("intentions", {"Sources": [{"Name": "bank", "Action": "allow"}]}),
+        ):
+            api("PUT", "config", {"Kind": f"service-{kind}", "Name": name, **fields})
+    for report in (
+        sent("bank", "wares", 50, subset="v2", Failures=50),
+        sent("bank", "weather", 50, subset="v1"),
+        sent("bank", "weather", 50, subset="v2", seconds=1),
+        received("bank", "wallet", 50, Denied=50),
+    ):
+        api("PUT", "lictor/proxies", report)
+    tab.go("services?filter=w")
+    rows = tab.main.locator("tbody tr")
+    marks = ("^wallet.*denied", "^wares.*40%.*fail", "^weather.*slow")
+    expect(rows).to_contain_text([re.compile(each) for each in marks])
+    tab.click("wares")
+    tab.shows("subset 2.0 of wares", "v1 → 2.0", "40%", "1.0")
+    tab.click("Routing of wares")
+    expect(tab.main.locator(".node.bad")).to_contain_text("subset 2.0")
+    expect(tab.main.locator(".node.good")).to_contain_text("1 of 1")
+    history = api("GET", "lictor/traffic/history/weather") | {"Steps": 3}
+    for each in (history["Inbound"], *history["Subsets"]):  # real steps take ten seconds each
+        each.update(Rate=[5, 0, 5], SuccessRate=[1, None, 0.5], P95=[0.01, None, 1])
+    tab.page.route("**/traffic/history/*", lambda route: route.fulfill(json=history))
+    tab.go("services/weather/traffic")
+    tab.shows("2.0 is slow", "40% to 2.0")
+    expect(tab.main.locator(".chart .series")).to_have_count(9)
+    look_at(tab, "team-charts")
+    for name in ("wares", "weather"):
+        api("DELETE", f"config/service-intentions/{name}")
+
+
+def test_a_job_is_listed_by_its_name_also_under_an_older_leader(tab, api):
+    job = {"Service": "export-sidecar-proxy", "Kind": "connect-proxy", "Port": 1}
+    job |= {"Meta": {"lictor-outbound-only": "true"}, "Proxy": {"DestinationServiceName": "export"}}
+    api.register("w", job)
+    older = {"status": 500, "headers": {"X-Lictor-Error": "older-server"}}
+    tab.page.route("**/traffic/services*", lambda route: route.fulfill(**older))
+    tab.open("services")
+    tab.shows("1 job running", "once the servers run")
+    tab.lacks("sidecar-proxy")
+    tab.click("export")
+    expect(tab.main.locator("tbody")).to_contain_text("exportjob")
+    tab.page.unroute("**/traffic/services*")

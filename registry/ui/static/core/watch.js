@@ -104,7 +104,8 @@ export async function watch(source, signal, onValue, onError) {
       const response = index && mayBlock() ? await block(source, index, signal) : await poll(source, signal);
       if (signal.aborted) return;
       if (response) {
-        if (!source.background) connection.dispatchEvent(new Event("restored"));
+        // the others may have a value although the agent does not respond
+        if (!source.background && !source.load) connection.dispatchEvent(new Event("restored"));
         if (response.text !== shown) onValue(source.exact ? parseExact(response.text) : JSON.parse(response.text));
         // After a snapshot restore the index goes back, and the next query must not block on it.
         index = Number(response.index) < Number(index) ? "" : response.index;

@@ -121,9 +121,14 @@ function health({ counts, alerts, jobs, InstanceCount, ChecksPassing }) {
   return h(
     "span",
     { class: "cluster" },
-    alerts.map((each) => badge(each.title, each.tone)),
     hasBadge && badge(healthy, toneOf(worst(counts))),
     h("span", { class: "hint" }, hints.filter(Boolean).join(", ")),
+    alerts.length > 0 &&
+      h(
+        "span",
+        { class: "cluster alerts" },
+        alerts.map((each) => badge(each.title, each.tone)),
+      ),
   );
 }
 
@@ -205,7 +210,7 @@ export function serviceList(signal) {
     toolbar("Search by name or tag", healthChoice()),
     live(
       signal,
-      [sources.services, figures, sources.findings, sources.splitters],
+      [sources.services, { ...figures, background: false }, sources.findings, sources.splitters],
       (summaries, found, diagnosis, splitters) => {
         const traffic = found && "Services" in found ? found : null;
         const all = rowsOf(summaries, traffic?.Services ?? [], diagnosis, splitters);

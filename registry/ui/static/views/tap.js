@@ -153,7 +153,7 @@ export function tap(signal, service) {
     ],
     ["outcome", "Outcome", select([["", "Any outcome"], ...outcomes], param("outcome"))],
     ["path", "Path prefix", input("", { placeholder: "Path prefix" })],
-    ["status", "Status", input("", { placeholder: "Status, such as 404 or 5xx" })],
+    ["status", "Status", input("", { placeholder: "Status: 404, 5xx" })],
     ["source", "Source", input("")],
     ["destination", "Destination", input("")],
     ["instance", "Instance", input("")],

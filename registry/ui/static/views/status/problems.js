@@ -57,7 +57,7 @@ function nextStep(finding, name) {
   const { code, Subject } = finding;
   const [source, destination] = Subject.split(" => ");
   if (code.startsWith("proxy-")) return ["Proxies", to(["proxies"], { filter: name })];
-  if (code === "service-no-healthy-instance") return ["Timeline", to(["services", name, "timeline"])];
+  if (code === "service-no-healthy-instance") return ["Changes of health", to(["services", name, "timeline"])];
   if (!destination) return ["Doctor", to(["doctor"])];
   if (code.endsWith("-denied")) return explain({ source, destination });
   if (code.endsWith("-dead-end")) return showRouting(destination);
