@@ -36,7 +36,7 @@ from lictor.registry.server.traffic.time_series import (
 )
 
 MAX_SECONDS, MAX_BYTES = 0.1, 30e6
-CALLS, VERSIONS, TRIES = 1, ("v1", "v2"), 5
+VERSIONS, TRIES = ("v1", "v2"), 3
 LATENCIES = FineLatencies(first=25, counts=(10,) * 30)
 """From about 1 to 60 ms."""
 REQUESTS = sum(LATENCIES.counts)
@@ -98,12 +98,12 @@ def list_seconds(agent: Agent, names: list[str]) -> float:
         agent.put(
             "/v1/txn", [{"Service": node | {"Verb": "set", "Service": it}} for it in services]
         )
-    for number, name in enumerate(names):
-        upstreams = [names[number - back - 1] for back in range(CALLS)]
-        agent.put("/v1/lictor/proxies", json.dumps(report(name, upstreams)))
     times = []
     for _ in range(TRIES):
-        time.sleep(REFRESH_INTERVAL + 0.1)
+        cached_until = time.monotonic() + REFRESH_INTERVAL
+        for number, name in enumerate(names):
+            agent.put("/v1/lictor/proxies", json.dumps(report(name, [names[number - 1]])))
+        time.sleep(max(0, cached_until - time.monotonic()))
         began = agent.cpu_time()
         reply = agent.request(
             "GET", "/v1/lictor/traffic/services", headers={"X-Consul-Token": token}

@@ -8,6 +8,8 @@ from itertools import groupby
 from operator import attrgetter
 from typing import Final, NamedTuple
 
+from msgspec.structs import replace
+
 from lictor.connect.traffic.service_figures import (
     ServiceFigures,
     ServiceTraffic,
@@ -41,6 +43,9 @@ MAX_SERIES: Final = 10_000
 
 MAX_CHARTED_SUBSETS: Final = 16
 
+MAX_AGE: Final = 15.0
+"""Seconds for which a series has the figures of its last report, which makes a read cheap."""
+
 
 def is_known(state: State, service: str) -> bool:
     """Whether ``service`` has an instance, a proxy, or a config entry that defines it."""
@@ -73,7 +78,9 @@ class ServiceTable:
         for key, sample in samples.items():
             if not self._exists(key.service):
                 continue
-            if self._table.put(key, added(self._table.rows.get(key), sample, period), owner):
+            series = added(self._table.rows.get(key), sample, period)
+            figures = last_minute(series, key.subset, key.datacenter, now=period.ended)
+            if self._table.put(key, replace(series, figures=figures), owner):
                 self._truncated_until = period.ended + WINDOW
 
     def expire(self, *, now: float) -> None:
@@ -102,7 +109,10 @@ def summarize_services(reading: Reading, opened: Mapping[SeriesKey, int]) -> Ser
         totals: dict[str, TrafficFigures] = {}
         subsets = []
         for key in keys:
-            found = last_minute(reading.series[key], key.subset, key.datacenter, now=reading.now)
+            series = reading.series[key]
+            found = series.figures
+            if reading.now >= series.updated + MAX_AGE:
+                found = last_minute(series, key.subset, key.datacenter, now=reading.now)
             if found and key.part == "subset":
                 subsets.append(found)
             elif found:

@@ -63,6 +63,8 @@ class TimeSeries(msgspec.Struct, frozen=True, gc=False):
     """Of the newest steps: requests by fine bucket, as MessagePack."""
     p95: float | None
     usual_p95: float | None
+    figures: TrafficFigures | None = None
+    """Those of the minute before ``updated``, if they were computed then."""
 
 
 def step_of(moment: float) -> int:
