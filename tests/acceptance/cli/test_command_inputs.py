@@ -198,6 +198,8 @@ COMMANDS = f"""
     version
 """.strip().split("\n    ")
 SERVING = [
+    "systemd reload BAD",
+    "systemd prepare-stop BAD",
     "agent -config-file=BAD",
     "agent -enroll-file=BAD -data-dir=enrolled",
     "agent -consul-data-dir=BAD -data-dir=swapped -bind=127.0.0.1",
