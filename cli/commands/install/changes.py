@@ -5,7 +5,7 @@ from __future__ import annotations
 import shlex
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TypeAlias
+from typing import TypeAlias, assert_never
 
 from lictor.cli.commands.init.inventory import HostSpec
 
@@ -99,4 +99,6 @@ def describe(change: Change) -> str:
             )
         case Bootstrap():
             text = "Bootstrap the cluster, hold its format, and save the operator's tokens"
+        case _:
+            assert_never(change)
     return text
