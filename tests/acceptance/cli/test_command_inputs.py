@@ -179,6 +179,7 @@ COMMANDS = f"""
     migrate abort -timeout=0s
     operator federation status
     operator federation join -dry-run
+    operator format
     operator promote
     operator quota
     operator rotate gossip-key -timeout=0s
