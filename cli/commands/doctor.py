@@ -9,6 +9,7 @@ from typing import Final
 import msgspec
 
 from lictor.cli.api.settings import Http
+from lictor.cli.console.flags import BOOL, flag
 from lictor.cli.console.formats import format_flag, wants_json
 from lictor.client.errors import AgentError, RateLimited, Unreachable
 from lictor.client.http.blocking import HTTPClient
@@ -45,6 +46,7 @@ class Check(msgspec.Struct, frozen=True, rename="pascal", omit_defaults=True):
     findings: tuple[Finding, ...]
     omitted: int = 0
     reason: str = ""
+    fault: str = ""
 
 
 class Diagnosis(msgspec.Struct, frozen=True, rename="pascal"):
@@ -54,14 +56,17 @@ class Diagnosis(msgspec.Struct, frozen=True, rename="pascal"):
 
 
 @command("doctor", http=Http.SERVER)
+@flag("-all", BOOL, "Also list the checks that passed or were skipped.")
 @format_flag
-def doctor(agent: HTTPClient, args: tuple[str, ...], format: str) -> int:
+def doctor(agent: HTTPClient, args: tuple[str, ...], all: bool, format: str) -> int:
     """Checks the servers, agents, certificates, services and proxies of a datacenter.
 
-    Each finding has a stable code, its cause and a fix. A check that the token
-    may make only in part is skipped, unless it finds a fault; the policy
-    builtin/global-read-only allows all of them. A token that reads nothing is an
-    error.
+    Prints what is wrong, errors first. Each finding has a stable code, its cause
+    and a fix. JSON always has every check.
+
+    A check that the token may make only in part is skipped, unless it finds a
+    fault; the policy builtin/global-read-only allows all of them. A token that
+    reads nothing is an error.
 
     Exits 0 without findings, 1 with warnings only, and 2 with errors, so it can
     run as a script check.
@@ -78,7 +83,7 @@ def doctor(agent: HTTPClient, args: tuple[str, ...], format: str) -> int:
     if as_json:
         echo_data(to_json(msgspec.to_builtins(diagnosis)))
     else:
-        _print(diagnosis)
+        _print(diagnosis.checks, with_all=all)
     statuses = {check.status for check in diagnosis.checks}
     return EXIT_ERROR if "error" in statuses else EXIT_WARNING if "warning" in statuses else 0
 
@@ -88,7 +93,14 @@ def _diagnose(agent: HTTPClient) -> Diagnosis:
         return agent.get(DOCTOR).decode(Diagnosis)
     except AgentError as error:
         finding = Finding("error", "agent", str(error), _fix_for(error))
-        failed = Check("agent-unreachable", "agents", "The agent answers", "error", (finding,))
+        failed = Check(
+            "agent-unreachable",
+            "agents",
+            "The agent answers",
+            "error",
+            (finding,),
+            fault="The request to the agent failed",
+        )
         others = _checks_of_another_server(agent) if isinstance(error, Unreachable) else ()
         return Diagnosis((failed, *others))
 
@@ -120,19 +132,32 @@ def _checks_of_another_server(agent: HTTPClient) -> tuple[Check, ...]:
     return ()
 
 
-def _print(diagnosis: Diagnosis) -> None:
-    for group, checks in groupby(diagnosis.checks, key=lambda check: check.group):
-        echo_styled(group, bold=True)
-        for check in checks:
-            line = f"  {check.status:<8} {check.title} [{check.code}]"
-            echo_styled(line, color=COLORS.get(check.status))
-            if check.reason:
-                echo(f"           {check.reason}")
-            for fix, findings in groupby(check.findings, key=lambda finding: finding.fix):
-                echo(*(f"           {each.subject}: {each.cause}" for each in findings))
-                echo(f"           Fix: {fix}")
-            if check.omitted:
-                echo(f"           and {check.omitted} more")
+def _print(checks: tuple[Check, ...], *, with_all: bool) -> None:
+    failed = sorted((it for it in checks if it.findings), key=lambda it: it.status != "error")
+    for check in failed:
+        _print_check(check)
         echo("")
-    counts = Counter(check.status for check in diagnosis.checks)
+    counts = Counter(check.status for check in checks)
+    if with_all:
+        others = (check for check in checks if not check.findings)
+        for group, members in groupby(others, key=lambda check: check.group):
+            echo_styled(group, bold=True)
+            for check in members:
+                _print_check(check)
+            echo("")
+    elif not failed:
+        echo("No findings." + (" -all says why checks were skipped." if counts["skipped"] else ""))
     echo(", ".join(f"{counts[each]} {each}" for each in (*COLORS, "skipped") if counts[each]))
+
+
+def _print_check(check: Check) -> None:
+    # an older agent sends only the title of a check that passes
+    title = (check.fault or f"Failed check: {check.title}") if check.findings else check.title
+    echo_styled(f"{check.status:<8} {title} [{check.code}]", color=COLORS.get(check.status))
+    for fix, findings in groupby(check.findings, key=lambda finding: finding.fix):
+        echo(*(f"         {each.subject}: {each.cause}" for each in findings))
+        echo(f"         Fix: {fix}")
+    if check.omitted:
+        echo(f"         and {check.omitted} more")
+    if check.reason:
+        echo(f"         {'Incomplete: ' if check.findings else ''}{check.reason}")

@@ -1,4 +1,4 @@
-"""The table of checks. A code never changes; a check's docstring is its title."""
+"""The table of checks. A code never changes; a check's docstring is its title if it passes."""
 
 from __future__ import annotations
 
@@ -26,6 +26,7 @@ from . import (
     traffic,
 )
 from .facts import CheckResult, Facts, Finding, Severity, Skipped
+from .titles import FAULTS
 
 Check: TypeAlias = Callable[[Facts], Iterable[Finding]]
 
@@ -196,6 +197,7 @@ def _run(
         code=code,
         group=group,
         title=(check.__doc__ or code).rstrip("."),
+        fault=FAULTS.get(code, "") if findings else "",
         status=status,
         findings=listed,
         omitted=len(findings) - len(listed),

@@ -173,6 +173,8 @@ class CheckResult(Record, frozen=True, kw_only=True):
     """The part of the cluster that it looks at."""
     title: str
     """What holds if the check passes."""
+    fault: str = ""
+    """What is wrong, as a title. Only a check with findings has it."""
     status: Literal["ok", "warning", "error", "skipped"]
     """The worst of its findings, or that it could not run."""
     findings: tuple[Finding, ...]

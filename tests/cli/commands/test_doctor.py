@@ -6,6 +6,9 @@ import json
 
 import pytest
 
+from lictor.registry.doctor.checks import CHECKS
+from lictor.registry.doctor.titles import FAULTS
+
 DOCTOR, TRAFFIC = "GET /v1/lictor/doctor", "GET /v1/lictor/traffic"
 
 
@@ -42,6 +45,20 @@ def test_the_worst_check_decides_the_exit_code(agent, lictor, status, code):
     assert (r"s\u001b[2J: it lags" in found.stdout and "Fix: Wait." in found.stdout) is bool(code)
     as_json = lictor("doctor", "-format=json")
     assert (as_json.code, json.loads(as_json.stdout)) == (code, agent.answers[DOCTOR])
+
+
+def test_errors_come_first_and_other_checks_only_on_request(agent, lictor):
+    skipped = check("skipped") | {"Reason": "hidden"}
+    faults = [check(each) | {"Fault": f"An {each}"} for each in ("warning", "error")]
+    agent.answers[DOCTOR] = {"Checks": [check("ok"), *[skipped] * 50, *faults]}
+    short, whole = lictor("doctor").stdout, lictor("doctor", "-all").stdout
+    assert all("An error" in text.splitlines()[0] for text in (short, whole))
+    assert ("All is well" in short, "50 skipped" in short) == (False, True)
+    assert (short.count("hidden"), whole.count("hidden")) == (0, 50)
+
+
+def test_every_check_has_a_title_for_its_fault():
+    assert FAULTS.keys() == {code for checks in CHECKS.values() for code in checks}
 
 
 def test_an_agent_that_does_not_answer_is_a_finding(agent, lictor):
