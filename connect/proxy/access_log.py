@@ -94,6 +94,9 @@ def tapped(access: Access, result: Result) -> TappedRequest:
         duration=access.duration,
         route=access.route,
         intention=access.intention,
+        outgoing=access.direction == "outbound",
+        subset=access.subset,
+        reason="" if access.outcome == "ok" else access.reason or access.outcome,
     )
 
 

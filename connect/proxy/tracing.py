@@ -87,5 +87,11 @@ class Tracer:
         return SpanContext(f"{rng.getrandbits(128) or 1:032x}", span_id, decision)
 
 
+def trace_id_of(headers: _Headers) -> str:
+    """The trace ID in a valid ``traceparent``; empty if there is none."""
+    found = _PARENT.fullmatch(",".join(_values(headers, TRACEPARENT)))
+    return found[2] if found else ""
+
+
 def _values(headers: _Headers, name: str) -> list[str]:
     return [value.strip(" \t") for key, value in headers if key.lower() == name]

@@ -26,6 +26,8 @@ LEASE: Final = 15.0
 FEED_PATH: Final = "/v1/lictor/proxies/taps"
 TAPPED_HEADER: Final = "X-Lictor-Tapped"
 """In the response to a proxy's report, if a tap is waiting for that proxy."""
+CALLER_LEFT: Final = "the caller gave up"
+"""The reason of a request whose caller closed its connection before the response ended."""
 
 _MAX_NUMBER: Final = 2**40
 _STATUS: Final = re.compile(r"[1-5]([0-9][0-9]|xx)")
@@ -42,7 +44,7 @@ class TappedRequest(Record, frozen=True, kw_only=True):
     node: str = ""
     """The proxy's node, if the token may read it. The servers set it."""
     instance: str = ""
-    """The ID of the service instance or gateway that received it. The servers set it."""
+    """The ID of the service instance, job or gateway that is tapped. The servers set it."""
     source: str = ""
     """The calling service, from its certificate. Empty for a client outside the mesh."""
     destination: str = ""
@@ -65,6 +67,18 @@ class TappedRequest(Record, frozen=True, kw_only=True):
     """The label of the route that the caller's proxy or the gateway matched."""
     intention: str = ""
     """The intention or default that decided it, where the proxy knows."""
+    outgoing: bool = False
+    """Whether the tapped service made the request."""
+    target: str = ""
+    """The service to which a route or a failover led, if that is not ``Destination``."""
+    subset: str = ""
+    """The subset that the caller's proxy or the gateway chose."""
+    version: str = ""
+    """The version of the called instance, or of a subset that a rollout made."""
+    reason: str = ""
+    """Why the proxy failed or refused it, or that its caller gave up."""
+    trace_id: str = ""
+    """The ID of its W3C trace."""
 
 
 class TapFilter(Record, frozen=True, kw_only=True):
@@ -86,11 +100,14 @@ class TapFilter(Record, frozen=True, kw_only=True):
     """The label of the route."""
     min_duration: float = 0.0
     """The shortest duration, in seconds."""
+    outgoing: bool = False
+    """The requests that the service makes, in place of those that it receives."""
 
     def matches(self, request: TappedRequest) -> bool:
         """Whether ``request`` meets the conditions."""
         return (
-            self.source in {"", request.source}
+            self.outgoing == request.outgoing
+            and self.source in {"", request.source}
             and self.destination in {"", request.destination}
             and self.method in {"", request.method}
             and self.outcome in {"", request.outcome}
@@ -152,6 +169,8 @@ class TapDelivery(Record, frozen=True, kw_only=True):
     requests: tuple[TappedRequest, ...] = ()
     incomplete: bool = False
     """Whether that count may be too low."""
+    outgoing: bool = False
+    """That of the tap's filter. An older proxy ignores it, and collects incoming requests."""
 
 
 class TapReport(Record, frozen=True, kw_only=True):
@@ -187,7 +206,8 @@ class TapAssignment(Record, frozen=True, kw_only=True):
 
 
 _TEXTS: Final = (
-    "time", "source", "destination", "protocol", "method", "path", "outcome", "route", "intention"
+    "time", "source", "destination", "protocol", "method", "path", "outcome", "route", "intention",
+    "target", "subset", "version", "reason", "trace_id",
 )  # fmt: skip
 
 
@@ -221,7 +241,8 @@ class TapBuffer:
 
     def __init__(self) -> None:
         self.taps: tuple[Tap, ...] = ()
-        """Test this before building a record: it is empty while nothing is tapped."""
+        self.directions: frozenset[str] = frozenset()
+        """``inbound`` and ``outbound``, as far as tapped. Test this before building a record."""
         self._matched: dict[str, int] = {}
         self._kept: dict[str, list[TappedRequest]] = {}
         self._incomplete = False
@@ -250,6 +271,9 @@ class TapBuffer:
             if matched or lost
         )
         self.taps = tuple(taps)
+        self.directions = frozenset(
+            "outbound" if tap.filter.outgoing else "inbound" for tap in self.taps
+        )
         self._matched = {tap.id: 0 for tap in self.taps}
         self._kept = {tap.id: [] for tap in self.taps}
         return batches

@@ -60,6 +60,7 @@ class _Session:
             matched=self.matched,
             requests=tuple(kept),
             incomplete=self.incomplete,
+            outgoing=self.tap.filter.outgoing,
         )
 
 

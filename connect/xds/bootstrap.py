@@ -32,6 +32,7 @@ from .client import (
     STANDALONE_KEY,
     STATUS_LAYER,
     TOKEN_HEADER,
+    TRACE_KEY,
 )
 from .resource import JSON, TYPE_PREFIX
 from .resources.base import (
@@ -147,7 +148,7 @@ def bootstrap(options: Options) -> JSON:
             "cluster": options.service,
             "id": options.proxy_id,
             "metadata": {"namespace": "default", "partition": "default", ACCESS_LOG_KEY: "true"}
-            | {RUNTIME_KEY: "true"}
+            | {RUNTIME_KEY: "true", TRACE_KEY: "true"}
             | {LEASE_KEY: str(_lease(options)), GRACE_KEY: str(options.credential_grace)}
             | ({INJECTOR_KEY: "true"} if options.token_path else {})
             | ({STANDALONE_KEY: "true"} if options.is_standalone else {})

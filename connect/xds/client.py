@@ -29,6 +29,7 @@ MIN_LEASE: Final = 5.0
 # keys of the node metadata in our bootstraps
 ACCESS_LOG_KEY: Final = "lictor_access_log_service"
 RUNTIME_KEY: Final = "lictor-runtime"
+TRACE_KEY: Final = "lictor-trace-ids"
 LEASE_KEY: Final = "lictor-fail-closed-after"
 GRACE_KEY: Final = "lictor-credential-grace"
 INJECTOR_KEY: Final = "lictor-injects-token"
@@ -54,6 +55,8 @@ class Client:
     """Whether its bootstrap has :data:`AGENT_CLUSTER`, for the access log service."""
     has_runtime: bool = False
     """Whether its bootstrap has :data:`RUNTIME_LAYER` and :data:`LOG_LAYER`."""
+    logs_traces: bool = False
+    """Whether it logs trace IDs. Adding that to an Envoy from 0.3.0 would drain its listeners."""
     has_lease: bool = False
     """Whether it also has :data:`STATUS_LAYER` and :data:`LEASE_LAYER`, as from release 0.3.0.
 

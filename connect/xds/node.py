@@ -19,6 +19,7 @@ from .client import (
     RUNTIME_KEY,
     STANDALONE_KEY,
     TOKEN_KEY,
+    TRACE_KEY,
     Client,
 )
 from .feed import StreamError
@@ -45,6 +46,7 @@ def client_of(node: Any, token: str) -> Client:
         version=version if any(version) else Feature.ALL,  # gRPC's own client has none
         has_runtime=RUNTIME_KEY in metadata,
         reports_traffic=ACCESS_LOG_KEY in metadata,
+        logs_traces=TRACE_KEY in metadata,
         has_lease=LEASE_KEY in metadata,
         fail_closed_after=lease and max(lease, MIN_LEASE),
         credential_grace=_seconds(metadata, GRACE_KEY, CREDENTIAL_GRACE),

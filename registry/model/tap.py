@@ -76,6 +76,8 @@ class TapUpdate(Record, frozen=True, kw_only=True):
     """Whether a proxy has had to attach again, or Envoy may have discarded access log entries, so
     that ``Dropped`` may be too low.
     """
+    outgoing: bool = False
+    """Whether the stream has the requests that the service makes."""
     warning: str = ""
     """Why the servers cannot be read at present. The agent keeps trying."""
     error: str = ""

@@ -12,6 +12,7 @@ from lictor.registry.model.commands.federation import CopyPolicies, CopyRoles, C
 from lictor.registry.model.commands.mesh import ReplaceIntention
 from lictor.registry.model.format_version import NeedsUpgrade, for_version
 from lictor.registry.model.operator.cluster import ChangeKeyrings, ListKeyrings
+from lictor.registry.model.operator.mesh import ReadTap
 from lictor.registry.model.operator.union import AnyOperatorRequest
 from lictor.registry.model.questions.catalog import (
     ListNodeServices,
@@ -106,8 +107,15 @@ def _since(call: Call) -> int:
     if isinstance(call, Write):
         return SINCE.get(type(call.command), 1)
     request = call.order if isinstance(call, Operate) else call
+    return _request_since(request)
+
+
+def _request_since(request: object) -> int:
+    """Also checks the later fields of an operator request."""
     if isinstance(request, ListKeyrings | ChangeKeyrings) and request.with_wan:
         return 13  # an older server would skip the WAN pool
+    if isinstance(request, ReadTap) and request.spec.filter.outgoing:
+        return 13  # or tap the incoming requests
     return SINCE.get(type(request), 1)
 
 

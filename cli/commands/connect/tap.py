@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Generator, Mapping, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from math import inf
 from time import monotonic, sleep  # noqa: TID251 - a command has no Runtime
 from typing import Final
@@ -13,7 +13,7 @@ import msgspec
 
 from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import command, limit_arguments
-from lictor.cli.console.flags import DURATION, TEXT, UINT, flag
+from lictor.cli.console.flags import BOOL, DURATION, TEXT, UINT, flag
 from lictor.cli.console.formats import format_flag, wants_json
 from lictor.client.core.response import decode
 from lictor.client.errors import AgentError, NotFound
@@ -48,8 +48,9 @@ HEADER: Final = ("Time (UTC)", "Source", "Instance", "Status", "Duration", "Requ
 
 
 @command("tap", usage="[options] SERVICE", http=Http.SERVER, summary="Show live requests")
+@flag("-outgoing", BOOL, "Show the requests that SERVICE makes.")
 @flag("-source", TEXT, "Only requests from this service.")
-@flag("-destination", TEXT, "At a gateway, only requests to this service.")
+@flag("-destination", TEXT, "At a gateway or with -outgoing, only requests to this service.")
 @flag("-instance", TEXT, "Only the instances with this ID.")
 @flag("-method", TEXT, "Only this HTTP method.")
 @flag("-path", TEXT, "Only paths with this prefix.")
@@ -65,6 +66,7 @@ def tap(
     agent: HTTPClient,
     args: tuple[str, ...],
     format: str,
+    outgoing: bool,
     rate: int,
     count: int | None,
     duration: float | None,
@@ -73,11 +75,15 @@ def tap(
 ) -> None:
     """Shows the requests that the instances of SERVICE receive, until Ctrl-C.
 
-    It needs service:write, and is audited. It never shows bodies, headers or
-    queries. Requests go to stdout, one per line. Notices, such as the number of
-    dropped requests, go to stderr.
+    -outgoing shows the requests that they make, including those that reach no
+    instance. A job receives nothing, so it needs no flag.
+
+    It needs service:write, and is audited. It never shows bodies, queries or any
+    header but the trace ID. Requests go to stdout, one per line. Notices, such as
+    the number of dropped requests, go to stderr.
 
     $ lictor connect tap -source=web -status=5xx api
+    $ lictor connect tap -outgoing -outcome=failed web
     """
     limit_arguments(args, 1)
     if not args or not args[0]:
@@ -92,7 +98,7 @@ def tap(
         with (
             until_interrupted(),
             error_prefix("Error tapping the service"),
-            closing(_updates(agent, args[0], query)) as updates,
+            closing(_in_direction(agent, args[0], query, outgoing=outgoing)) as updates,
         ):
             for update in updates:
                 printer.show(update, now=(now := monotonic()))
@@ -103,6 +109,22 @@ def tap(
                 raise Failure("Error: no instance attached to the tap")
     finally:
         printer.summarize()
+
+
+def _in_direction(
+    agent: HTTPClient, service: str, query: Mapping[str, str | None], *, outgoing: bool
+) -> Generator[TapUpdate, None, None]:
+    """:func:`_updates` in one direction. A service without instances may still have jobs."""
+    if not outgoing:
+        with suppress(NotFound):
+            yield from _updates(agent, service, query)
+    with closing(_updates(agent, service, {**query, "outgoing": "true"})) as updates:
+        for number, update in enumerate(updates):
+            if not (update.outgoing or update.warning):
+                raise AgentError("the agent is too old to show outgoing requests")
+            if not (outgoing or number):
+                echo("It has no instance that receives requests. Showing its own calls.", err=True)
+            yield update
 
 
 def _updates(
@@ -182,6 +204,8 @@ class Printer:
             if last.interrupted:
                 gap = " The tap was interrupted, so more may be missing."
             echo(f"{counted(self.shown, 'request')} shown, {last.dropped} dropped.{gap}", err=True)
+            if self.was_attached and not (self.shown or last.outgoing):
+                echo("To see calls that never arrive, tap their caller with -outgoing.", err=True)
 
     def _show_instances(self, instances: Sequence[TapInstance], omitted: int) -> None:
         states = [each.state for each in instances]
@@ -230,8 +254,13 @@ def _cells(request: TappedRequest, service: str) -> tuple[str, ...]:
     path = "".join(f"\\u{ord(char):04x}" if char.isspace() else char for char in request.path)
     labels = {
         "to": "" if request.destination == service else request.destination,
+        "target": request.target,
+        "version": request.version,
+        "subset": "" if request.version else request.subset,
+        "reason": request.reason,
         "route": request.route,
         "intention": request.intention,
+        "trace": request.trace_id,
     }
     details = [f"{name}={quoted(text)}" for name, text in labels.items() if text]
     return (

@@ -181,6 +181,7 @@ class OutboundRequests:
         self.tracer = state.tracer
         self._account = ConnectionStats(state, DIRECTION, upstreams.upstream.name)
         self._account.destination = upstreams.upstream.name
+        self._account.carries_requests = True
         self._outcome = OK
         self._endpoints: Endpoints | None = None
         """Those of the request in flight; there is at most one."""

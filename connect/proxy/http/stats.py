@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from lictor.connect.discovery.route_header import ROUTE_HEADER, decoded
 from lictor.connect.proxy.access_log import Access, tapped, timestamp
 from lictor.connect.proxy.policy.rbac import Admission
 from lictor.connect.proxy.route_counts import RouteKey
 from lictor.connect.proxy.stats import FAILURES, REQUEST_SECONDS, REQUESTS, STREAM_CORRECTION
 from lictor.connect.proxy.tcp.worker_state import OK, WorkerState
+from lictor.connect.proxy.tracing import trace_id_of
 from lictor.connect.traffic.results import LONG_STREAM, classify
+from lictor.connect.traffic.tap import CALLER_LEFT, TappedRequest
 
 from .interfaces import Served
 from .spans import span_of
@@ -65,7 +69,7 @@ def settle(
         has_left = what.left_at is not None and what.status != 101
         state.routes.count(route, result, latency, what.attempts, has_left=has_left)
     is_logged = what.outcome != OK or (state.snapshot and state.snapshot.access_log)
-    is_tapped = state.tap.taps and direction == "inbound"
+    is_tapped = direction in state.tap.directions
     if not (is_logged or is_tapped or what.span):
         return
     # only a caller with a certificate has a proxy that names the route
@@ -100,7 +104,18 @@ def settle(
     if is_logged:
         state.log_access(access)
     if is_tapped:
-        state.tap.offer(tapped(access, result))
+        state.tap.offer(_with_details(tapped(access, result), what, route))
+
+
+def _with_details(record: TappedRequest, what: Served, route: RouteKey | None) -> TappedRequest:
+    """Add what the access log lacks. A request that was counted as cancelled has no ``route``."""
+    if backend := route[2] if route else what.backend:
+        record = replace(record, target=backend.service, subset=backend.subset)
+    if what.left_at is not None and what.status != 101:
+        waited = f"{CALLER_LEFT} after {what.left_at - what.began:.2f}s"
+        record = replace(record, reason="; ".join(filter(None, (waited, record.reason))))
+    trace_id = what.span.trace_id if what.span else trace_id_of(what.request_headers)
+    return replace(record, trace_id=trace_id)
 
 
 def _received_route(what: Served) -> str:

@@ -6,6 +6,8 @@ import errno
 from collections.abc import Callable
 from typing import Final, Protocol
 
+from msgspec.structs import replace
+
 from lictor.connect.intentions.flows import Flows
 from lictor.connect.proxy.access_log import Access, tapped, timestamp
 from lictor.connect.proxy.io.interfaces import Socket, WorkerIO
@@ -193,7 +195,7 @@ class ConnectionStats:
         self.peer = peer
         """The calling service, or the called upstream."""
         self.source = self.destination = state.service
-        self.endpoint = self.subset = ""
+        self.endpoint = self.target = self.subset = ""
         self.admission: Admission | None = None
         self.carries_requests = False
         """Whether it is served as HTTP, so that a tap shows its requests in its place."""
@@ -222,7 +224,7 @@ class ConnectionStats:
             tally.count(BYTES, self.direction, self.peer, "received", by=received)
             tally.count(BYTES, self.direction, self.peer, "sent", by=sent)
         is_logged = outcome not in {OK, SILENT} or (state.snapshot and state.snapshot.access_log)
-        is_tapped = state.tap.taps and self.direction == "inbound" and outcome != SILENT
+        is_tapped = self.direction in state.tap.directions and outcome != SILENT
         if not (is_logged or is_tapped):
             return
         duration = state.io.now - self._began
@@ -247,4 +249,5 @@ class ConnectionStats:
         if is_logged:
             state.log_access(access)
         if is_tapped and not self.carries_requests:
-            state.tap.offer(tapped(access, "ok" if self._open else "failed"))
+            record = tapped(access, "ok" if self._open else "failed")
+            state.tap.offer(replace(record, target=self.target))

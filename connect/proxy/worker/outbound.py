@@ -135,7 +135,7 @@ class Outbound:
         if self._selector.upstream.kind != "service":
             return None
         key = (self._account.peer, "", self._backend)
-        self._account.subset = self._backend.subset
+        self._account.target, self._account.subset = self._backend.service, self._backend.subset
         self._state.routes.count(key, result, seconds)
         return key
 

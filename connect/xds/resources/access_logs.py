@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from lictor.connect.discovery.config_entries import AccessLogs
 from lictor.connect.discovery.envoy_operators import EXPRESSIONS, format_problems
+from lictor.connect.proxy.tracing import TRACEPARENT
 from lictor.connect.traffic.telemetry import Direction
 from lictor.connect.xds.client import AGENT_CLUSTER, LOG_LAYER, TOKEN_HEADER, Client
 from lictor.connect.xds.resource import JSON, RUNTIME, Built, Definition
@@ -206,6 +207,8 @@ def agent_logs(client: Client, direction: Direction, protocol: str, service: str
         "buffer_size_bytes": BUFFER_BYTES,
     }
     members: JSON = {}
+    if is_http and client.logs_traces:
+        members["additional_request_headers_to_log"] = [TRACEPARENT]
     details = _details(direction, protocol) if client.has_lease else ""
     if details and client.formats_tags:
         common["custom_tags"] = [{"tag": DETAILS_TAG, "value": details}]

@@ -180,7 +180,7 @@ class Traffic:
         )
         if duration >= MAY_BE_LISTED:
             counters.closed(fields.stream(common))
-        if observer.is_gateway and observer.tap.taps:
+        if observer.tap.taps and (observer.is_gateway or "outbound" in observer.tap.directions):
             self._tap_request(entry, observer, key, result, grpc_status)
 
     def _inbound_connection(self, common: Any, observer: Observer, wall: int) -> None:
@@ -200,9 +200,10 @@ class Traffic:
         allowed = result != "denied"
         rule = ALLOWED if allowed else DENIED
         self.flows.note(source, service, now=wall, allowed=allowed, rule=rule)
-        observer.counters.count((source, service, "inbound", "tcp", "", None), result, None)
+        key: Key = (source, service, "inbound", "tcp", "", None)
+        observer.counters.count(key, result, None)
         if observer.tap.taps:
-            _tap_connection(common, observer, source, service, result)
+            _tap_connection(common, observer, key, result)
 
     def _outbound_connection(self, common: Any, observer: Observer, now: float) -> None:
         kind, targets, target = common.access_log_type, observer.targets, None
@@ -220,21 +221,23 @@ class Traffic:
                 return
         result = "ok" if kind == TcpUpstreamConnected else "failed"
         observer.counters.count(key, result, None)
-        if observer.is_gateway and observer.tap.taps:
-            _tap_connection(common, observer, "", self.service, result)
+        if observer.tap.taps and (observer.is_gateway or "outbound" in observer.tap.directions):
+            _tap_connection(common, observer, key, result)
 
     def _tap_request(
         self, entry: Any, observer: Observer, key: Key, result: str, grpc_status: int | None
     ) -> None:
         common, request, intention = entry.common_properties, entry.request, ""
-        source, destination, direction, _, route, _ = key
+        source, destination, direction, _, route, target = key
+        is_outgoing = direction == "outbound" and not observer.is_gateway
+        service, subset, _ = target or NO_TARGET
         if direction == "inbound":
             route = fields.received_route(common)
             if result == "denied" or fields.was_routed(common):
                 intention = observer.intention(source, destination, allowed=result != "denied")
         record = TappedRequest(
             time=fields.start_time(common),
-            source=source if direction == "inbound" else "",
+            source=source if direction == "inbound" or is_outgoing else "",
             destination=destination,
             protocol=self.protocol if grpc_status is None else "grpc",
             method=METHODS.get(request.request_method, "OTHER"),
@@ -245,20 +248,33 @@ class Traffic:
             duration=fields.seconds(common.duration),
             route=route,
             intention=intention,
+            outgoing=is_outgoing,
+            target=service,
+            subset=subset,
+            reason=fields.request_reason(entry),
+            trace_id=fields.trace_id(entry),
         )
         observer.tap.offer(record)
 
 
-def _tap_connection(
-    common: Any, observer: Observer, source: str, destination: str, result: str
-) -> None:
+def _tap_connection(common: Any, observer: Observer, key: Key, result: str) -> None:
+    source, destination, direction, _, _, target = key
+    is_outgoing = direction == "outbound" and not observer.is_gateway
+    service, subset, _ = target or NO_TARGET
+    intention = ""
+    if direction == "inbound":
+        intention = observer.intention(source, destination, allowed=result != "denied")
     record = TappedRequest(
         time=fields.start_time(common),
-        source=source,
+        source=source if direction == "inbound" or is_outgoing else "",
         destination=destination,
         protocol=TCP,
         outcome=result,
-        intention=observer.intention(source, destination, allowed=result != "denied"),
+        intention=intention,
+        outgoing=is_outgoing,
+        target=service,
+        subset=subset,
+        reason=fields.connection_reason(common, result),
     )
     observer.tap.offer(record)
 

@@ -10,10 +10,13 @@ from lictor.connect.ca.spiffe import NotAnIdentity, ServiceIdentity, parse
 from lictor.connect.discovery.route_header import decoded
 from lictor.connect.intentions.flows import MAX_NAME
 from lictor.connect.proxy.access_log import timestamp
+from lictor.connect.proxy.tracing import TRACEPARENT, trace_id_of
+from lictor.connect.traffic.tap import CALLER_LEFT
 from lictor.connect.traffic.telemetry import MAX_ROUTE_LABEL
 from lictor.connect.xds.resources import route_labels
 from lictor.connect.xds.resources.access_logs import GRPC_STATUS, LABEL_TAG
 
+DENIED: Final = "intentions deny it"
 MAX_DETAILS: Final = 1024
 MAX_URI: Final = 2048
 _GRPC_UNKNOWN: Final = 2
@@ -83,6 +86,30 @@ def caller_left(common: Any) -> bool:
     """Whether the caller closed its connection or reset the stream."""
     flags = common.response_flags
     return bool(flags.downstream_connection_termination or flags.downstream_remote_reset)
+
+
+def request_reason(entry: Any) -> str:
+    """Why Envoy answered or ended a request itself; empty if it forwarded the whole response."""
+    text: str = entry.response.response_code_details[:MAX_DETAILS]
+    if text == "via_upstream" or entry.response.response_code.value == 101:
+        return ""
+    if caller_left(entry.common_properties):
+        return CALLER_LEFT
+    return DENIED if text.startswith("rbac_access_denied") else text.replace("_", " ")
+
+
+def connection_reason(common: Any, result: str) -> str:
+    """Why a TCP connection was not established; empty if it was."""
+    if result != "failed":
+        return DENIED if result == "denied" else ""
+    flags = (field.name for field, _ in common.response_flags.ListFields())
+    causes = filter(None, (*flags, common.upstream_transport_failure_reason[:MAX_DETAILS]))
+    return ", ".join(causes).replace("_", " ")
+
+
+def trace_id(entry: Any) -> str:
+    """The ID of a request's trace; empty if it has none."""
+    return trace_id_of(((TRACEPARENT, entry.request.request_headers.get(TRACEPARENT, "")),))
 
 
 def connected(common: Any) -> bool:

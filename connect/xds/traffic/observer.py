@@ -59,7 +59,7 @@ class Observer:
     def note_loss(self, direction: str) -> None:
         """Note that an unknown number of entries of ``direction`` will never be read."""
         self.counters.truncated |= direction != "inbound"
-        if direction == "inbound" or self.is_gateway:
+        if self.is_gateway or direction in self.tap.directions:
             self.tap.note_loss()
 
     def intention(self, source: str, service: str, *, allowed: bool) -> str:

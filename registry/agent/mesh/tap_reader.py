@@ -82,6 +82,7 @@ class TapReader:
         self._clock = clock
         self._read = read
         self._progress = TapProgress()
+        self._progress.status = TapUpdate(outgoing=read.spec.filter.outgoing)
         self._progress.add(first)
         self._changed = asyncio.Event()
         self._task: asyncio.Task[None] | None = None

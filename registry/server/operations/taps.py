@@ -10,7 +10,9 @@ from typing import Final
 from msgspec.structs import replace
 
 from lictor.connect.discovery.gateway_entries import API_GATEWAY
-from lictor.connect.traffic.tap import LEASE, TapAssignment
+from lictor.connect.discovery.release import generated
+from lictor.connect.discovery.traffic_entries import ServiceResolver
+from lictor.connect.traffic.tap import LEASE, TapAssignment, TappedRequest
 from lictor.connect.traffic.telemetry import ProxyReport
 from lictor.registry.acl.authorizer import Access, Authorizer
 from lictor.registry.acl.permissions import denial
@@ -40,6 +42,12 @@ def _may_tap(acl: PermissionCheck, request: ReadTap) -> None:
     """A gateway's routes can change during a tap, so they do not narrow what it requires."""
     spec = request.spec
     acl.require("service", spec.service)
+    if spec.filter.outgoing and spec.filter.route:  # a match would confirm a hidden label
+        if spec.filter.destination:
+            acl.require("service", spec.filter.destination, "read")
+        elif not acl.authorizer.allows_all("service", "", "read"):
+            lacking = denial(acl.authorizer, "read", "service")
+            raise lacking.reworded(f"{lacking} on all services; name the route's destination")
     for kind, access in _BEHIND_GATEWAY.items():
         if (kind, spec.service.lower()) not in acl.state.config_entries.rows:
             continue
@@ -59,11 +67,21 @@ def _may_feed(acl: PermissionCheck, request: FeedTaps) -> None:
         acl.require("service", service)
 
 
-def _visible_nodes(authorizer: Authorizer, page: TapPage) -> TapPage:
+def _visible_page(authorizer: Authorizer, page: TapPage) -> TapPage:
     visible = cache(lambda node: node if authorizer.allows("node", node, "read") else "")
+    may_read = cache(lambda service: authorizer.allows("service", service, "read"))
+
+    def shown(request: TappedRequest) -> TappedRequest:
+        """How a service is routed is its own configuration."""
+        if request.outgoing and not may_read(request.destination):
+            request = replace(request, route="", target="", subset="", version="")
+        elif request.target and not may_read(request.target):
+            request = replace(request, target="", subset="", version="")
+        return replace(request, node=visible(request.node))
+
     return replace(
         page,
-        requests=tuple(replace(each, node=visible(each.node)) for each in page.requests),
+        requests=tuple(map(shown, page.requests)),
         instances=tuple(replace(each, node=visible(each.node)) for each in page.instances),
     )
 
@@ -71,6 +89,15 @@ def _visible_nodes(authorizer: Authorizer, page: TapPage) -> TapPage:
 def _visible_taps(authorizer: Authorizer, assignment: TapAssignment) -> TapAssignment:
     taps = (it for it in assignment.taps if authorizer.allows("service", it.service, "write"))
     return replace(assignment, taps=tuple(taps))
+
+
+def _with_version(state: State, request: TappedRequest) -> TappedRequest:
+    """``request`` with the version for which a rollout made its subset."""
+    service = (request.target or request.destination).lower()
+    resolver = state.config_entries.rows.get(("service-resolver", service))
+    if not request.subset or not isinstance(resolver, ServiceResolver):
+        return request
+    return replace(request, version=generated(resolver).get(request.subset, ""))
 
 
 class TapEndpoint:
@@ -100,7 +127,7 @@ class TapEndpoint:
         proxy = ProxyName(report.node, report.proxy_id, report.service)
         return bool(self._table.taps_of(proxy, now=self._clock.now()))
 
-    @operation(acl=_may_tap, at="leader", filters=_visible_nodes)
+    @operation(acl=_may_tap, at="leader", filters=_visible_page)
     async def read_tap(self, request: ReadTap, sender: Sender) -> TapPage:
         """Take a tap's records. A tap that this leader does not have is first audited."""
         spec, accessor = request.spec, sender.accessor or ""
@@ -114,7 +141,8 @@ class TapEndpoint:
             )
             if not await self._history.report([event], left_out=0, sender=accessor):
                 raise Overloaded("this token opens taps faster than the audit log records them")
-        return self._table.read(spec, accessor, now=self._clock.now())
+        page, state = self._table.read(spec, accessor, now=self._clock.now()), self._state()
+        return replace(page, requests=tuple(_with_version(state, it) for it in page.requests))
 
     @operation(acl=_may_close, at="leader")
     async def close_tap(self, request: CloseTap, sender: Sender) -> bool:

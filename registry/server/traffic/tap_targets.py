@@ -7,6 +7,7 @@ from heapq import nsmallest
 from typing import Final, NamedTuple
 
 from lictor.connect.records import OUTBOUND_ONLY
+from lictor.registry.model.records import ServiceInstance
 from lictor.registry.model.tap import TapSpec
 from lictor.registry.state.mesh_config import TERMINATING, gateways_of
 from lictor.registry.state.store import State
@@ -20,6 +21,7 @@ _UNSUPPORTED: Final = {
     "mesh-gateway": "a mesh gateway forwards only encrypted traffic",
 }
 """By the kind of an instance."""
+_GATEWAY: Final = "a gateway makes no calls of its own; tap what it receives"
 _NATIVE: Final = "it is a native service, without a proxy"
 
 
@@ -38,6 +40,8 @@ class Target(NamedTuple):
     """Why it cannot be tapped; empty if it can."""
     instance: str
     proxy: ProxyName
+    version: str = ""
+    """That of the instance, if it receives the tapped requests."""
 
 
 def find_targets(state: State, spec: TapSpec) -> tuple[list[Target], int]:
@@ -49,14 +53,17 @@ def find_targets(state: State, spec: TapSpec) -> tuple[list[Target], int]:
 def _targets(view: View, spec: TapSpec) -> Iterator[Target]:
     """Names must be equal: the catalog ignores their case, but ACLs do not."""
     services, name = view.state.services, spec.service
-    proxied = set()
+    proxied, outgoing = set(), spec.filter.outgoing
     for row in view.by(services, "connect", name.lower()):
         proxy = row.service.proxy
-        if proxy.destination_service_name == name and OUTBOUND_ONLY not in (row.service.meta or ()):
+        is_job = OUTBOUND_ONLY in (row.service.meta or ())
+        if proxy.destination_service_name == name and (outgoing or not is_job):
             proxied.add((row.node, proxy.destination_service_id))
             instance = proxy.destination_service_id or row.service.id
-            yield Target("", instance, ProxyName(row.node, row.service.id, name))
-    gateways = gateways_of(view, name, TERMINATING) if spec.filter.destination in {"", name} else []
+            version = "" if outgoing else _version(view.state, row)
+            yield Target("", instance, ProxyName(row.node, row.service.id, name), version)
+    is_called = not outgoing and spec.filter.destination in {"", name}
+    gateways = gateways_of(view, name, TERMINATING) if is_called else []
     for gateway in gateways:
         for row in view.by(services, "name", gateway.lower()):
             if (service := row.service).kind == TERMINATING:
@@ -66,4 +73,15 @@ def _targets(view: View, spec: TapSpec) -> Iterator[Target]:
         is_covered = gateways or {(row.node, service.id), (row.node, "")} & proxied
         if service.name == name and (service.kind or service.connect.native or not is_covered):
             reason = _NATIVE if service.connect.native else _UNSUPPORTED.get(service.kind, "")
+            reason = reason or (_GATEWAY if outgoing else "")
             yield Target(reason, service.id, ProxyName(row.node, service.id, name))
+
+
+def _version(state: State, sidecar: ServiceInstance) -> str:
+    """Subsets select by the sidecar's ``Meta``, so that comes before the instance's."""
+    proxy = sidecar.service.proxy
+    meta = sidecar.service.meta or {}
+    row = state.services.rows.get((sidecar.node.lower(), proxy.destination_service_id))
+    if row is not None and row.service.name == proxy.destination_service_name:
+        meta = (row.service.meta or {}) | meta
+    return meta.get("version", "")

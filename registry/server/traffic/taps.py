@@ -94,6 +94,8 @@ class _Lease:
         return Tap(id=spec.id, service=spec.service, filter=conditions, limit=limit)
 
     def add(self, proxy: ProxyName, delivery: TapDelivery, now: float) -> None:
+        if delivery.outgoing != self.spec.filter.outgoing:
+            return
         target, known = self.targets[proxy], self._sessions.get(delivery.session)
         first = self._first_sessions.setdefault(proxy, delivery.session)
         self._incomplete |= delivery.incomplete or delivery.session != first
@@ -107,9 +109,14 @@ class _Lease:
         for request in delivery.requests[:new]:
             if len(self._queue) >= 2 * self.bucket.limit.rate or not self.bucket.take(now=now):
                 break
-            self._queue.append(
-                replace(redacted(request), node=proxy.node, instance=target.instance)
+            record = replace(
+                request,
+                node=proxy.node,
+                instance=target.instance,
+                version=target.version,
+                target="" if request.target == request.destination else request.target,
             )
+            self._queue.append(redacted(record))
 
     def drain(self, now: float) -> TapPage:
         sessions, requests, self._queue = self._sessions, self._queue, []

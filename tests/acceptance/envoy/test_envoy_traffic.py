@@ -23,7 +23,7 @@ from support.sidecars import application, register
 from support.soak import sample
 
 from lictor.connect.discovery.route_header import ROUTE_HEADER
-from lictor.connect.traffic.tap import Tap, TapBuffer, redacted
+from lictor.connect.traffic.tap import CALLER_LEFT, Tap, TapBuffer, TapFilter, redacted
 from lictor.connect.traffic.telemetry import report_error
 from lictor.connect.xds import node
 from lictor.connect.xds.traffic import observer, reports
@@ -178,7 +178,8 @@ def mesh(tmp_path_factory, request):
     class Recording(TapBuffer):
         def __init__(self):
             super().__init__()
-            self.collect([Tap(id="all", service="*")])
+            outgoing = Tap(id="out", service="*", filter=TapFilter(outgoing=True))
+            self.collect([Tap(id="all", service="*"), outgoing])
 
         def offer(self, request):
             mesh.tapped.append(redacted(request))
@@ -237,6 +238,8 @@ def counted(mesh, proxy, destination, route, total):
 
 
 def tapped(mesh, **fields):
+    fields.setdefault("outgoing", False)
+
     def matches(record):
         return all(getattr(record, name) == value for name, value in fields.items())
 
@@ -262,6 +265,10 @@ def test_requests_count_for_the_route_and_the_subset_that_answered(mesh):
     }
     for route, sums in expected.items():
         assert counted(mesh, "web", "api", route, sum(it[0] for it in sums.values())) == sums
+    dead_end = tapped(mesh, outgoing=True, source="web", path="/none")
+    assert (dead_end.status, dead_end.reason) == (503, "no healthy upstream")
+    assert tapped(mesh, outgoing=True, path="/failover").subset == "v2"
+    assert not tapped(mesh, outgoing=True, path="/results/500").reason
 
 
 def test_grpc_calls_are_judged_by_their_status(mesh):
@@ -295,6 +302,14 @@ def test_the_callee_taps_the_route_and_the_intention(mesh):
     for path, fields in expected.items():
         found = tapped(mesh, source="web", path=path)
         assert (found.destination, found.route, found.outcome, found.intention) == fields
+
+
+def test_both_sides_tap_a_valid_trace_id(mesh):
+    get(mesh.api, "/untraced", {"traceparent": "secret\xff"})
+    get(mesh.api, "/traced", {"traceparent": f"00-{'a' * 32}-{'b' * 16}-01"})
+    for outgoing in (False, True):
+        assert tapped(mesh, outgoing=outgoing, path="/traced").trace_id == "a" * 32
+        assert not tapped(mesh, outgoing=outgoing, path="/untraced").trace_id
 
 
 def test_gateways_count_and_tap_their_routes(mesh):
@@ -340,3 +355,6 @@ def test_long_connections_count_while_they_are_open_and_outlast_new_weights(mesh
     assert counted(mesh, "web", "db", "", 1) == {"db/v2": (1, 0, 0)}
     assert counted(mesh, "web", "gone", "", 1) == {"/" if mesh.is_older else "gone/": (1, 1, 0)}
     assert tapped(mesh, protocol="tcp", destination="db").intention == "default (allow)"
+    assert "no healthy" in tapped(mesh, outgoing=True, destination="gone").reason
+    for outgoing in (False, True):
+        assert tapped(mesh, outgoing=outgoing, path="/long/hang").reason == CALLER_LEFT

@@ -78,3 +78,18 @@ def test_a_destination_is_shown_unless_it_is_the_tapped_service(agent, lictor):
     agent.answers[TAP] = stream(ATTACHED, {"Requests": requests})
     _, own, linked = lictor("connect", "tap", "-count=2", "api").stdout.splitlines()
     assert ("to=" in own, 'to="db"' in linked) == (False, True)
+
+
+def test_a_job_shows_its_outgoing_calls_without_a_flag(agent, lictor, reply):
+    details = {"Destination": "db", "Version": "1.2.0", "Reason": "timeout", "TraceID": "abc"}
+    lines = stream(ATTACHED | {"Outgoing": True, "Requests": [REQUEST | details]})
+    agent.answers[TAP] = [reply(404, b"no instance"), lines]
+    found = lictor("connect", "tap", "-count=1", "api")
+    assert all(text in found.stdout for text in details.values())
+    assert ["outgoing" in each for each in agent.requests] == [False, True]
+
+
+def test_an_agent_that_ignores_outgoing_is_an_error(agent, lictor):
+    agent.answers[TAP] = stream(ATTACHED, {"Requests": [REQUEST]})
+    found = lictor("connect", "tap", "-outgoing", "-count=1", "api")
+    assert (found.code, found.stdout) == (1, "")

@@ -11,6 +11,8 @@ from support.simulated_acl import READER, accessor, grant, with_tokens
 from support.simulated_cluster import simulated
 from support.simulated_taps import Proxy, Reader
 
+from lictor.connect.discovery.release import VERSION_PREFIX
+from lictor.connect.records import OUTBOUND_ONLY
 from lictor.connect.traffic.tap import FEED_PATH, LEASE
 from lictor.registry.model.commands.acl import DeleteToken
 from lictor.registry.server.traffic.taps import MAX_OWNER_TAPS
@@ -311,3 +313,38 @@ async def test_a_tap_and_the_figures_are_those_of_the_named_datacenter(cluster):
         assert await cluster.status("c", "GET", f"/v1/lictor/{path}?dc=dc2") == 200
         assert await cluster.status("c", "GET", f"/v1/lictor/{path}?dc=dc9") == 500
     assert await cluster.status("c", "GET", "/v1/lictor/tap/api?dc=dc9") == 500
+
+
+@with_tokens(1)
+async def test_a_team_taps_its_job_and_sees_no_routing_that_it_cannot_read(cluster):
+    await teams(cluster)
+    if "c" not in cluster.agents:
+        await cluster.start_client()
+    fields = {"Meta": {OUTBOUND_ONLY: "true"}, "Proxy": {"DestinationServiceName": "api"}}
+    await register(cluster, "job", ADMIN, Kind="connect-proxy", **fields)
+    resolver = {"Kind": "service-resolver", "Name": "db", "Subsets": {"1-2": {}}}
+    resolver["Meta"] = {f"{VERSION_PREFIX}1-2": "1.2"}
+    await cluster.call("c", "PUT", "/v1/config", resolver, token=ADMIN)
+    job = Proxy(cluster, "job", "api", TEAM)
+    for query, token in (("", OTHER), ("&route=r", TEAM), ("&route=r&destination=db", TEAM)):
+        path = f"/v1/lictor/tap/api?outgoing{query}"
+        assert await cluster.status("c", "GET", path, token=token) == 403
+    readers = [
+        await (await Reader.open(cluster, "api?outgoing", it)).attached() for it in (ADMIN, TEAM)
+    ]
+    job.serve(outgoing=True, destination="db", subset="1-2", route="r", reason="timeout")
+    await asyncio.sleep(2)
+    (whole,), (own,) = (each.requests for each in readers)
+    assert (whole["Version"], own["Destination"], own["Reason"]) == ("1.2", "db", "timeout")
+    assert whole.keys() - own.keys() >= {"Route", "Subset", "Version"}
+
+
+@simulated(1)
+async def test_a_request_has_the_version_of_its_instance(cluster):
+    proxy = await sidecar(cluster)
+    await register(cluster, "api", Meta={"version": "1.2.0"}, **SIDECAR)
+    reader = await (await Reader.open(cluster, "api")).attached()
+    proxy.serve(version="forged")
+    proxy.serve(outgoing=True)
+    await asyncio.sleep(2)
+    assert [each["Version"] for each in reader.requests] == ["1.2.0"]

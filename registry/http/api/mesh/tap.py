@@ -28,8 +28,9 @@ WRITE_TIMEOUT: Final = 15.0
 """Seconds for which a client may read nothing, while data waits, before it is disconnected."""
 
 PARAMETERS: Final[dict[str, Parameter]] = {
+    "outgoing": ("flag", "The requests that the service makes, not those that it receives."),
     "source": ("string", "Only requests from this service."),
-    "destination": ("string", "At a gateway, only requests to this service."),
+    "destination": ("string", "At a gateway or with `outgoing`, only requests to this service."),
     "instance": ("string", "Only the instances with this ID."),
     "method": ("string", "Only this HTTP method."),
     "path": ("string", "Only paths with this prefix."),
@@ -45,7 +46,7 @@ route = RouteTable("lictor", PARAMETERS, since="lictor", forward="reads")
 
 @route("GET", TAP_ROUTE, acl="service:write", endless=True, query=tuple(PARAMETERS))
 async def tap_service(request: Request) -> Stream[TapUpdate]:
-    """Stream the requests that a service's instances receive, as lines of JSON."""
+    """Stream the requests that a service's instances receive or make, as lines of JSON."""
     check_datacenter(request.query, request.config.datacenter)
     read = ReadTap(_spec(request), request.config.node_name, request.remote)
     try:
@@ -100,6 +101,7 @@ def _spec(request: Request) -> TapSpec:
             outcome=query.get("outcome"),
             route=query.get("route"),
             min_duration=min_duration,
+            outgoing=request.is_on("outgoing"),
         ),
     )
     if problem := spec.error():

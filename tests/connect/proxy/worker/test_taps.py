@@ -8,9 +8,10 @@ from support.mesh.worker import WorkerHarness
 from lictor.connect.discovery.route_header import ROUTE_HEADER
 from lictor.connect.proxy.ipc import CollectTaps, TapRecords
 from lictor.connect.proxycfg.snapshot import Policy, Rule
-from lictor.connect.traffic.tap import Tap, TapFilter
+from lictor.connect.traffic.tap import CALLER_LEFT, Tap, TapFilter
 
 ALL = Tap(id="all", service="db")
+OUTGOING = Tap(id="out", service="web", filter=TapFilter(outgoing=True))
 
 
 def collect(world, *taps):
@@ -70,3 +71,36 @@ def test_outbound_requests_are_not_shown():
     collect(calling.world, ALL)
     calling.ask(calling.open(), get("/", "Connection: close"))
     assert collect(calling.world) == []
+
+
+def test_an_outgoing_tap_shows_the_reason_and_the_trace():
+    calling = Calling()
+    collect(calling.world, OUTGOING)
+    app = calling.open()
+    calling.ask(app, get("/", f"Traceparent: 00-{'a' * 32}-{'b' * 16}-01"))
+    calling.ask(app, get("/", "Traceparent: secret", "Connection: close"))
+    traced, plain = collect(calling.world)[0].requests
+    assert (traced.source, traced.destination, traced.status) == ("web", "cache", 503)
+    assert "no healthy" in traced.reason
+    assert (traced.trace_id, plain.trace_id) == ("a" * 32, "")
+
+
+def test_a_request_whose_caller_gave_up_says_so():
+    world = serving(WEB)
+    collect(world, ALL, OUTGOING)
+    peer = world.web()
+    answered(world, peer.send(get()))
+    peer.send(get()).goodbye()
+    answered(world, peer)
+    (batch,) = collect(world)
+    assert [each.reason[: len(CALLER_LEFT)] for each in batch.requests] == ["", CALLER_LEFT]
+
+
+def test_the_reason_for_a_malformed_request_has_none_of_its_text():
+    world = serving(WEB)
+    collect(world, ALL)
+    for raw in (get("secret?secret"), get("/", "secret"), get("/", "Content-Length: secret")):
+        world.web().send(raw)
+    assert [bool(it.reason) and "secret" not in it.reason for it in collect(world)[0].requests] == [
+        True
+    ] * 3

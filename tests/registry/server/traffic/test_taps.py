@@ -4,7 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from lictor.connect.traffic.tap import LEASE, MAX_PROXY_TAPS, MAX_RATE
+from lictor.connect.traffic.tap import (
+    LEASE,
+    MAX_PROXY_TAPS,
+    MAX_RATE,
+    TapDelivery,
+    TapFilter,
+    TapReport,
+)
 from lictor.registry.errors import Overloaded, Refused
 from lictor.registry.model.tap import TapSpec
 from lictor.registry.server.traffic.tap_targets import ProxyName, Target
@@ -43,3 +50,13 @@ def test_another_token_cannot_take_the_records_of_a_tap(full):
 def test_taps_that_are_not_read_expire_and_return_their_rate(full):
     full.read(spec(0), "greedy", now=1)
     assert [(tap.id, tap.limit) for tap in full.taps_of(GATEWAY, now=LEASE)] == [("0", MAX_RATE)]
+
+
+def test_a_proxy_that_ignores_the_direction_does_not_attach():
+    table = TapTable(lambda _: ([Target("", "out", GATEWAY)], 0))
+    outgoing = TapSpec(id="a", service="out", filter=TapFilter(outgoing=True))
+    table.read(outgoing, "", now=0)
+    delivery = TapDelivery(id="a", service="out", session="s", matched=1)
+    table.add(TapReport(node="node", proxy_id="out", service="out", deliveries=(delivery,)), now=0)
+    page = table.read(outgoing, "", now=1)
+    assert (page.matched, page.instances[0].state) == ({}, "waiting")
