@@ -289,6 +289,26 @@ def use_virtual_addresses(agent: Agent) -> None:
     call(agent, "PUT", "/v1/agent/service/register", service)
 
 
+def go_back(cluster: UpgradingCluster) -> None:
+    cluster.launch()
+    cluster.wait_until_healthy()
+    first, second, _ = cluster.servers
+    use_virtual_addresses(cluster.clients[0])
+    assert operate_format(first, "hold")["Hold"]
+    with Writers(cluster.agents) as writers:
+        for agent in cluster.agents:
+            cluster.upgrade(agent)
+        cluster.exercise()
+        cluster.make_leader(first)
+        cluster.catch_up_by_snapshot(second, first)
+        saved = send(first, "GET", "/v1/snapshot").body
+        for agent in reversed(cluster.agents):
+            cluster.upgrade(agent, cluster.command)
+        cluster.exercise()
+    assert_nothing_lost(cluster, writers)
+    call(first, "PUT", "/v1/snapshot", saved)
+
+
 def assert_nothing_lost(cluster: UpgradingCluster, writers: Writers) -> None:
     assert writers.acknowledged
     cluster.assert_same_state(REPLICATED)
@@ -315,6 +335,10 @@ def upgrade_from(commit: str, installed: str | None) -> None:
         release = [installed] if installed else install(commit, directory)
         with UpgradingCluster(directory, release) as cluster:
             roll(cluster)
+        if RELEASES[-1].startswith(commit) or commit.startswith(RELEASES[-1]):
+            (held := directory / "held").mkdir()
+            with UpgradingCluster(held, release, clients=1) as cluster:
+                go_back(cluster)
 
 
 def main() -> None:
