@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from lictor.error_codes import ErrorCode
 from lictor.raft.errors import NotLeader
-from lictor.registry.errors import Overloaded, Refused, RegistryError
+from lictor.registry.errors import InvalidRequest, Overloaded, Refused, RegistryError
 from lictor.registry.model.commands.base import SERVER, Origin
 from lictor.registry.model.commands.cluster import SetAutopilot, SetFormat
 from lictor.registry.model.format_hold import MARKED_FORMAT, FormatStatus
@@ -53,6 +53,8 @@ class FormatEndpoint:
     @operation(acl=requires("operator"), at="leader")
     async def change(self, request: ChangeFormat, sender: Sender) -> FormatStatus:
         """Hold the present format, or raise it to that of the servers."""
+        if request.hold is None and not request.release:
+            raise InvalidRequest("the request must set Hold or Release")
         origin = replace(request.origin, accessor=sender.accessor or "")
         async with self._changing:
             await self._replica.confirm()

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from lictor.connect.records import Record
-from lictor.registry.errors import InvalidRequest
 from lictor.registry.http.routing.options import check_datacenter
 from lictor.registry.http.routing.outcomes import Reply
 from lictor.registry.http.routing.request import Request
@@ -38,7 +37,5 @@ async def change_format(request: Request) -> Reply[FormatStatus]:
     """Hold the format so that an upgrade can be undone, or release the hold."""
     check_datacenter(request.query, request.config.datacenter)
     body = request.decode(FormatBody)
-    if body.hold is None and not body.release:
-        raise InvalidRequest("the body must set Hold or Release")
     change = ChangeFormat(body.hold, body.release, request.origin)
     return Reply.of(await request.server.operate(change))
