@@ -20,6 +20,7 @@ POLL = 0.05
 SEEDS_PER_ROUND = 1000
 """A round may use the seeds that follow its own."""
 SOAK_GRACE = 2.0
+LIGHT_AT_ONCE = 3
 
 
 @dataclass(frozen=True)
@@ -32,7 +33,7 @@ class Part:
     needs: str = ""
     """Names from ``support.requirements``, separated by spaces."""
     is_light: bool = False
-    """Whether it needs at most one core, so that another light part can run beside it."""
+    """Whether it needs at most one core, and mostly far less, so that others can run beside it."""
     weight: int = 1
     """Its share of a soak."""
     limit: float = 0
@@ -167,7 +168,8 @@ class Job:
 
 
 def can_start(part, running):
-    return not running or (len(running) == 1 and part.is_light and running[0].is_light)
+    are_light = all(each.is_light for each in (part, *running))
+    return not running or (are_light and len(running) < LIGHT_AT_ONCE)
 
 
 def release_check(report, is_same_tree, *, grace=30.0):

@@ -9,11 +9,13 @@ import pytest
 from support.requirements import REQUIREMENTS
 from support.soak import CANNOT_RUN
 
-from long_runs import parts, selection
+from long_runs import parts, runner, selection
 from long_runs.__main__ import parse
 
 TESTS = Path(__file__).parents[1]
 ALL = [*parts.RELEASE_CHECK, *parts.SOAK]
+CROWDING = 1.2
+"""An allowance for light parts that are busy at the same time."""
 SOURCE = """
 from hypothesis import given
 from support.soak import SOAK, sample
@@ -43,7 +45,12 @@ def test_every_soak_program_is_a_part_and_every_part_exists():
 
 
 def test_the_release_check_is_planned_for_under_two_hours():
-    assert sum(part.seconds / (2 if part.is_light else 1) for part in parts.RELEASE_CHECK) < 7200
+    now, ends = 0, {}
+    for part in parts.RELEASE_CHECK:
+        while not runner.can_start(part, list(ends)):
+            now = ends.pop(min(ends, key=ends.get))
+        ends[part] = now + part.seconds * (CROWDING if part.is_light else 1)
+    assert max(ends.values()) < 7200
 
 
 def test_only_takes_the_names_of_parts(capsys):

@@ -9,7 +9,7 @@ from support.processes import peers
 
 CACHE = peers() / "debian"
 SUITES = {11: "bullseye", 12: "bookworm", 13: "trixie"}
-PACKAGES = "systemd-sysv,dbus,libnss-resolve,ca-certificates,iproute2,procps,curl,sudo,perl"
+PACKAGES = "systemd-sysv,dbus,libnss-resolve,ca-certificates,iproute2,procps,curl,sudo,perl,busybox"
 """What a small server has. libnss-resolve brings systemd-resolved in each version."""
 
 

@@ -9,6 +9,7 @@ import shlex
 import shutil
 import subprocess
 import tempfile
+import time
 import uuid
 from contextlib import ExitStack, closing
 from pathlib import Path
@@ -33,6 +34,11 @@ LINKS = {
     },
     "systemd/system/timers.target": "/dev/null",  # such as apt's daily download
 }
+
+
+def announce(step):
+    """Print a step with the time, as the saved journals and the requests' IDs have it."""
+    print(f"{time.time():.1f} {step}", flush=True)
 
 
 def own_cgroup():
