@@ -5,7 +5,8 @@ set -eu
 mount -t tmpfs tmpfs /run
 mount -t tmpfs tmpfs /sys/fs/cgroup # the kernel refuses to mount cgroup2 directly over itself
 mount -t cgroup2 cgroup2 /sys/fs/cgroup
-mount -t overlay overlay -o "lowerdir=$2,upperdir=disk,workdir=work" root
+# No host loses power, and without `volatile` its `sync` would flush the whole machine's disk.
+mount -t overlay overlay -o "volatile,lowerdir=$2,upperdir=disk,workdir=work" root
 
 REBOOT=133
 for _ in $(seq 100); do
