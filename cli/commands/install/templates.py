@@ -51,6 +51,8 @@ ip link add {DNS_LINK} type dummy 2>/dev/null || ip link add {DNS_LINK} type bri
 # resolved ignores a link without a global address. No program takes this one for the host's.
 ExecStart=ip address replace 127.0.86.1/32 dev {DNS_LINK} scope global
 ExecStart=ip link set {DNS_LINK} multicast off up
+# An older resolved, such as 247, sends even to loopback through the link.
+ExecStart=ip route replace local 127.0.0.0/8 dev {DNS_LINK} metric 8600
 ExecStart=resolvectl domain {DNS_LINK} {routes}
 ExecStart=resolvectl default-route {DNS_LINK} no
 ExecStart=resolvectl dnssec {DNS_LINK} no
