@@ -8,6 +8,7 @@ Each host's journal is saved in build/hosts.
 
 import argparse
 import re
+import signal
 from pathlib import Path
 
 from support.processes import REPOSITORY
@@ -66,6 +67,7 @@ def main():
         "--protocol", choices=("http", "tcp"), default="http", help="of the service"
     )
     options = parser.parse_args()
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
     for version in debian.SUITES:
         debian.root_of(version)
     with Network() as network:
