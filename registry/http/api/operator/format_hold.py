@@ -36,6 +36,6 @@ async def read_format(request: Request) -> Reply[FormatStatus]:
 async def change_format(request: Request) -> Reply[FormatStatus]:
     """Hold the format so that an upgrade can be undone, or release the hold."""
     check_datacenter(request.query, request.config.datacenter)
-    body = request.decode(FormatBody)
+    body = await request.process_body(request.decode, FormatBody)
     change = ChangeFormat(body.hold, body.release, request.origin)
     return Reply.of(await request.server.operate(change))
