@@ -11,7 +11,7 @@ from lictor.client.http.blocking import HTTPClient
 from lictor.process.errors import Failure, error_prefix
 from lictor.process.terminal import echo
 
-from .model import KINDS, Draft, NewDeadEnd
+from .model import KIND_SUFFIXES, Draft, NewDeadEnd
 
 allow_dead_ends_flag: Final = flag(
     "-allow-dead-ends",
@@ -22,7 +22,7 @@ allow_dead_ends_flag: Final = flag(
 
 def dead_ends(agent: HTTPClient, draft: Draft) -> list[NewDeadEnd]:
     """The dead ends that ``draft`` would add. Raises Failure if the agent does not answer."""
-    draft = {key: document for key, document in draft.items() if key[0] in KINDS}
+    draft = {key: document for key, document in draft.items() if key[0].endswith(KIND_SUFFIXES)}
     if not draft:
         return []
     # imported here, so that other commands start faster

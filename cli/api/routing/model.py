@@ -8,8 +8,8 @@ from typing import Any, Final, TypeAlias
 import msgspec
 
 CHAIN_KINDS: Final = ("service-router", "service-splitter", "service-resolver")
-KINDS: Final = (*CHAIN_KINDS, "terminating-gateway", "ingress-gateway", "http-route", "tcp-route")
-"""The entries that decide where traffic goes."""
+KIND_SUFFIXES: Final = (*CHAIN_KINDS, "terminating-gateway", "ingress-gateway", "-route")
+"""Those of the entries that decide where traffic goes."""
 
 Draft: TypeAlias = Mapping[tuple[str, str], Mapping[str, Any] | None]
 """The documents to write, by kind and name. ``None`` deletes the entry."""

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 from lictor.connect.discovery.chain import Chain, Overrides
 from lictor.connect.discovery.compiler import compile_chain
 from lictor.connect.discovery.config_entries import WILDCARD, IngressGateway
-from lictor.connect.discovery.gateway_entries import HTTPRoute, TCPRoute
+from lictor.connect.discovery.gateway_entries import AnyRoute, HTTPRoute
 from lictor.connect.discovery.route_labels import gateway_labels, router_labels
 from lictor.connect.traffic.telemetry import DEFAULT_ROUTE
 from lictor.registry.doctor.calls import Branch, ListedEntries, branches_of, routes_of
@@ -69,7 +69,7 @@ def _backends(entry: AnyConfigEntry | None) -> Iterator[tuple[str, dict[str, int
         for label, rule in zip(gateway_labels(entry), entry.rules, strict=True):
             weighted = {each.name: int(each.weight) for each in rule.services if each.weight}
             yield label, weighted or {each.name: 1 for each in rule.services}
-    elif isinstance(entry, TCPRoute):
+    elif isinstance(entry, AnyRoute):
         yield DEFAULT_ROUTE, dict.fromkeys(entry.service_names, 1)
     elif isinstance(entry, IngressGateway):
         for listener in entry.listeners or ():
