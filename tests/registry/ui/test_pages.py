@@ -60,6 +60,10 @@ def demo(context, tmp_path_factory):
     with demo_cluster(
         tmp_path_factory.mktemp("demo"), mesh=True, arguments=[links, AS_INIT]
     ) as demo:
+        # A request that fails at the start would mark its service in the list for a minute.
+        for name, count in (("web", 1), ("api", 3), ("db", 1)):
+            path = f"health/connect/{name}?passing"
+            wait_for(name, lambda path=path, count=count: len(demo.get(path)) == count)
         for entry in ENTRIES:
             demo.put("config", entry)
         wait_for("history", lambda: demo.get("lictor/history")["Enabled"])
