@@ -11,6 +11,7 @@ from lictor.registry.errors import NoLeader, RegistryError
 from lictor.registry.model.questions.base import Question
 from lictor.registry.queries.answer import Answer
 from lictor.runtime.interfaces import Clock
+from lictor.runtime.tasks import shield
 
 from .backend import DNSBackend
 from .codec.names import Name
@@ -127,7 +128,7 @@ class AsyncQuery:
             found = None
             if unread.sent is not None:
                 with suppress(NoLeader):  # the read below waits for one
-                    found = await asyncio.shield(unread.sent)
+                    found = await shield(unread.sent)
                 if self._source.is_too_stale():
                     found = None
             found = found or await self._source.read(question, datacenter, until=self._until)

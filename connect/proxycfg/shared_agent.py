@@ -13,6 +13,7 @@ from functools import partial
 from typing import Final, Protocol, TypeAlias
 
 from lictor.runtime.interfaces import Clock
+from lictor.runtime.tasks import shield
 
 from .agent_api import FORBIDDEN, GRACE, AgentRefusal, Credential, Query, Reply
 
@@ -109,7 +110,7 @@ class SharedAgent:
             flight = self._flights[key] = _Flight(task)
         flight.waiters += 1
         try:
-            return await asyncio.shield(flight.task)
+            return await shield(flight.task)
         finally:
             flight.waiters -= 1
             if not flight.waiters:

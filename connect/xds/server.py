@@ -23,7 +23,7 @@ from lictor.registry.acl.authorizer import Authorizer
 from lictor.registry.errors import Unavailable
 from lictor.registry.rpc.timeouts import within
 from lictor.runtime.lru import LRUMap
-from lictor.runtime.tasks import TaskSet, cancel_and_wait
+from lictor.runtime.tasks import TaskSet, cancel_and_wait, shield
 
 from . import lease, protos
 from .client import TOKEN_HEADER, Client
@@ -273,7 +273,7 @@ class XDSServer:
             self._preloading = asyncio.ensure_future(
                 self._agent.runtime.offload(lambda _: protos.preload())
             )
-        await asyncio.shield(self._preloading)
+        await shield(self._preloading)
         former, identity = None, ("", "")
         is_envoy = delta and first.node.user_agent_name == "envoy" and not client.proxyless
         if is_envoy:

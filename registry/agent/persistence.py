@@ -31,6 +31,7 @@ from lictor.registry.model.definitions import CheckRules
 from lictor.registry.model.records import HealthCheck, NodeService, Record
 from lictor.runtime.decoding import compiled
 from lictor.runtime.interfaces import Disk
+from lictor.runtime.tasks import shield
 
 from .local_state import LocalCheck, LocalService, Source
 from .mesh.listener_owners import OwnedListeners
@@ -210,7 +211,7 @@ class Persistence:
         due, self._due = self._due, {}
         if not due and not self._write_lock.locked():
             return
-        error = await asyncio.shield(self._write(due))
+        error = await shield(self._write(due))
         if error is not None:
             raise error
 
@@ -221,7 +222,7 @@ class Persistence:
 
     async def retry(self) -> OSError | None:
         """Write the changes that failed before; return the first error."""
-        return await asyncio.shield(self._write(self._failed))
+        return await shield(self._write(self._failed))
 
     async def _write(self, due: dict[Path, Callable[[], None]]) -> OSError | None:
         """Run ``due`` a few at a time: Raft's log shares the storage thread."""

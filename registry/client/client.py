@@ -69,6 +69,7 @@ from lictor.registry.snapshots.losses import LeftOut
 from lictor.registry.snapshots.remote import call_at, open_remote, restore_remote
 from lictor.registry.snapshots.save import ArchiveReader
 from lictor.runtime.interfaces import Runtime
+from lictor.runtime.tasks import shield
 
 from .failover import ServerFailover, rpc_addresses
 from .recent_reads import RecentReads
@@ -345,7 +346,7 @@ class RemoteServers(WriteAPI):
             reading = asyncio.get_running_loop().create_task(begun)
             reading.add_done_callback(retrieve_exception)
             self._reading[question, mode] = reading
-        return await asyncio.shield(reading)
+        return await shield(reading)
 
     async def _read_for_all(self, question: Question, mode: Mode) -> Answer:
         del self._reading[question, mode]  # a later caller must not get an older result

@@ -32,7 +32,7 @@ from lictor.registry.rpc.protocol import (
 )
 from lictor.runtime.interfaces import Clock, Runtime
 from lictor.runtime.logs.throttle import LogThrottle
-from lictor.runtime.tasks import TaskSet, cancel_and_wait
+from lictor.runtime.tasks import TaskSet, cancel_and_wait, shield
 
 from .server_list import ServerList
 from .subscriptions import Subscriptions
@@ -279,7 +279,7 @@ class ServerConnection:
             self._attaching.add_done_callback(retrieve_exception)
         if self._watch is None:
             self._watch = asyncio.get_running_loop().create_task(self._monitor())
-        return await asyncio.shield(self._attaching)
+        return await shield(self._attaching)
 
     async def _attach(self) -> Caller:
         until = self._clock.now() + (self._hold if self._insists else 0.0)

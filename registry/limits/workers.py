@@ -22,6 +22,7 @@ from weakref import WeakValueDictionary
 
 from lictor.registry.errors import Overloaded, Unavailable
 from lictor.runtime.interfaces import Runtime
+from lictor.runtime.tasks import shield
 
 from .budget import LOOP_BUDGET, Budget, OverBudget, offloaded, spent
 from .callers import Callers, Usage
@@ -264,4 +265,4 @@ class Workers:
         # such a thread cannot be stopped, so it keeps its slot when the caller leaves
         task = asyncio.ensure_future(self._offload(lambda _: action()))
         task.add_done_callback(ended)
-        return await asyncio.shield(task)
+        return await shield(task)

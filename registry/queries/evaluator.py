@@ -28,6 +28,7 @@ from lictor.registry.model.questions.wrappers import WithToken
 from lictor.registry.state.store import State
 from lictor.runtime.interfaces import Runtime
 from lictor.runtime.lru import LRUMap
+from lictor.runtime.tasks import shield
 
 from .answer import Answer
 from .answer_cache import AnswerCache, evaluate
@@ -182,7 +183,7 @@ class Evaluator:
         """Wait for ``evaluation``; it is cancelled when its last waiter is."""
         evaluation.waiters += 1
         try:
-            return await asyncio.shield(evaluation.task)
+            return await shield(evaluation.task)
         finally:
             evaluation.waiters -= 1
             if not evaluation.waiters and evaluation.task.cancel():

@@ -15,7 +15,7 @@ from lictor.registry.hosts.admission import ALREADY_RUNNING, REFUSED_KEY
 from lictor.runtime.interfaces import Clock, Network
 from lictor.runtime.logs.throttle import LogThrottle
 from lictor.runtime.rejections import Reason, Rejections
-from lictor.runtime.tasks import cancel_and_wait
+from lictor.runtime.tasks import cancel_and_wait, shield
 
 from .codec import PREFACE
 from .connection import Caller
@@ -153,7 +153,7 @@ class ConnectionPool:
             self._opening[address] = opening
             opening.add_done_callback(partial(self._opened, address))
         try:
-            return await asyncio.shield(opening)
+            return await shield(opening)
         except (TimeoutError, _HandshakeTimeout):
             if caller is None or not caller.is_open:
                 raise

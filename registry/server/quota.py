@@ -37,7 +37,7 @@ from lictor.registry.state.quota.settings import QuotaSettings
 from lictor.registry.state.store import State
 from lictor.registry.state.weights import LOOP_RECORDS
 from lictor.runtime.interfaces import Runtime
-from lictor.runtime.tasks import cancel_and_wait
+from lictor.runtime.tasks import cancel_and_wait, shield
 
 log = structlog.get_logger("registry")
 
@@ -211,7 +211,7 @@ class StateQuota:
         scan = None
         if with_owners or 0 < self.max_bytes * WARN_SHARE <= size_bytes:
             self._refresh_owners(sizes)
-            scan = self._scan if self._scanning is None else await asyncio.shield(self._scanning)
+            scan = self._scan if self._scanning is None else await shield(self._scanning)
         return QuotaStatus(
             size_bytes=size_bytes,
             quota_bytes=self.max_bytes,

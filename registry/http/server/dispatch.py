@@ -34,6 +34,7 @@ from lictor.registry.limits.workers import CHEAP_UNITS
 from lictor.registry.model.commands.base import Command
 from lictor.registry.model.questions.base import Question
 from lictor.runtime.backoff import backoff_delay
+from lictor.runtime.tasks import shield
 
 from . import large_bodies, last_known
 from .admission import operation_of
@@ -353,7 +354,7 @@ class Dispatcher:
         task = asyncio.ensure_future(change)
         self._writes.add(task)
         task.add_done_callback(self._write_done)
-        return asyncio.shield(task)
+        return shield(task)
 
     def _write_done(self, task: asyncio.Task[Any]) -> None:
         self._writes.discard(task)

@@ -45,7 +45,7 @@ from lictor.registry.state.remote_tokens import OUTAGE, RemoteToken, RemoteToken
 from lictor.runtime.backoff import backoff_delay
 from lictor.runtime.cache_budget import CacheBudget
 from lictor.runtime.interfaces import Clock
-from lictor.runtime.tasks import TaskSet, cancel_and_wait
+from lictor.runtime.tasks import TaskSet, cancel_and_wait, shield
 
 log = structlog.get_logger("acl")
 
@@ -182,7 +182,7 @@ class PrimaryTokens:
                 task = asyncio.get_running_loop().create_task(self._fetch(secret, digest))
                 task.add_done_callback(lambda _: turns.release())
                 self._lookups[digest] = task
-        if digest in self._lookups and (error := await asyncio.shield(self._lookups[digest])):
+        if digest in self._lookups and (error := await shield(self._lookups[digest])):
             raise Overloaded(str(error))
 
     def _has(self, digest: str) -> bool:

@@ -34,6 +34,7 @@ from lictor.registry.telemetry.collector import Sample, Telemetry
 from lictor.registry.telemetry.sinks import Sink, push_metrics
 from lictor.runtime.descriptors import Priority
 from lictor.runtime.interfaces import Listener, Runtime
+from lictor.runtime.tasks import shield
 
 from .caches import maintain_caches
 from .grpc_ports import GRPCPorts
@@ -250,7 +251,7 @@ class RunningAgent:
         """Leave the cluster gracefully; call :meth:`close` next. Concurrent callers all wait."""
         if self._leaving is None:
             self._leaving = asyncio.get_running_loop().create_task(self._leave())
-        await asyncio.shield(self._leaving)
+        await shield(self._leaving)
 
     @property
     def leaving(self) -> bool:

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from lictor.client.core.registration import KeptRegistration, is_unknown
 from lictor.client.errors import AgentError, Refused
 from lictor.runtime.interfaces import Runtime
-from lictor.runtime.tasks import cancel_and_wait
+from lictor.runtime.tasks import cancel_and_wait, shield
 
 from .agent import AgentLink
 from .command_check import probe_command
@@ -100,7 +100,7 @@ class Instance:
     async def stop(self) -> None:
         """Leave discovery, let inbound work end, and stop the program. It outlives a cancel."""
         self._stopping = self._stopping or asyncio.ensure_future(self._stop())
-        await asyncio.shield(self._stopping)
+        await shield(self._stopping)
 
     async def restart(self, variables: Mapping[str, str], *, timeout: float) -> bool:
         """Stop and start the program; return whether it became healthy in ``timeout`` seconds.

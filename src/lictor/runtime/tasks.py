@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from abc import abstractmethod
-from collections.abc import Coroutine, Iterator
+from collections.abc import Awaitable, Coroutine, Iterator
 from typing import TypeVar
 
 T = TypeVar("T")
@@ -24,6 +24,33 @@ async def cancel_and_wait(*tasks: asyncio.Task[object] | None) -> None:
     for task in given:
         task.cancel()
     await asyncio.gather(*given, return_exceptions=True)
+
+
+def shield(work: Awaitable[T]) -> asyncio.Future[T]:
+    """The outcome of ``work``, which goes on if the waiter is cancelled.
+
+    In Python 3.14, ``asyncio.shield`` then logs a traceback even for an error that others handle.
+    """
+    shared = asyncio.ensure_future(work)
+    if shared.done():
+        return shared
+    waiter: asyncio.Future[T] = shared.get_loop().create_future()
+
+    def pass_on(_: object) -> None:
+        if shared.cancelled():
+            waiter.cancel()
+            return
+        error = shared.exception()
+        if waiter.done():
+            return
+        if error is None:
+            waiter.set_result(shared.result())
+        else:
+            waiter.set_exception(error)
+
+    shared.add_done_callback(pass_on)
+    waiter.add_done_callback(lambda _: shared.remove_done_callback(pass_on))
+    return waiter
 
 
 class TaskSet:

@@ -14,6 +14,7 @@ import structlog
 from lictor.registry.errors import InvalidConfig
 from lictor.registry.state.history.audit_log import AuditLog
 from lictor.runtime.interfaces import Clock
+from lictor.runtime.tasks import shield
 
 log = structlog.get_logger("audit")
 
@@ -47,7 +48,7 @@ class AuditFile:
                 await clock.sleep(INTERVAL)
                 if audit().last > self._last:
                     writing = asyncio.ensure_future(asyncio.to_thread(self._write, audit()))
-                    if not await asyncio.shield(writing):
+                    if not await shield(writing):
                         await clock.sleep(RETRY_INTERVAL)
         finally:
             if writing is not None:
