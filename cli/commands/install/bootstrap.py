@@ -31,11 +31,19 @@ from lictor.registry.hosts.credentials import FILE, Credentials, Enrollment, rea
 from lictor.runtime.system import SystemDisk
 
 from . import system
-from .layout import AGENT_UNIT, CONFIG, INIT_DIRECTORY, MANAGEMENT_TOKEN, METRICS_TOKEN, USER
+from .layout import (
+    AGENT_UNIT,
+    CONFIG,
+    FIRST_START,
+    INIT_DIRECTORY,
+    MANAGEMENT_TOKEN,
+    METRICS_TOKEN,
+    USER,
+)
 
 FORMAT: Final = "/v1/lictor/operator/format"
-_FIRST_START: Final = CONFIG / "install_bootstrap.hcl"
-"""Is read after ``install.hcl``: this start has a folder from init, and does not enroll."""
+FIRST_SETTINGS: Final = b'enroll_file = ""\nsnapshot_agent { local_storage { path = "" } }\n'
+"""The first start has a folder from init. A snapshot of it could lack the tokens and the host."""
 
 
 def create_secrets(server: HostSpec) -> None:
@@ -68,7 +76,7 @@ def bootstrap(data_dir: Path, timeout: float) -> None:
             held = read_credentials(str(data_dir), disk.read)
             assert held is not None
             save(disk, str(data_dir), as_enrolled(held, inventory.hosts[0]))
-    for path in (*(CONFIG / name for name in HOST_FILES), _FIRST_START):  # I1
+    for path in (*(CONFIG / name for name in HOST_FILES), FIRST_START):  # I1
         system.remove(path)
     if not any((CONFIG / "tls").glob("*")):
         system.remove(CONFIG / "tls")
@@ -95,7 +103,7 @@ def _first_start(
     host = inventory.hosts[0]
     for name in HOST_FILES:
         system.write(CONFIG / name, (directory.path / host.name / name).read_bytes(), 0o640, USER)
-    system.write(_FIRST_START, b'enroll_file = ""\n', 0o640, USER)
+    system.write(FIRST_START, FIRST_SETTINGS, 0o640, USER)
     system.start(AGENT_UNIT)
     secrets = [inventory.management.secret]
     finish(directory, inventory, timeout=timeout, secrets=secrets, recreate=False, rotate=False)

@@ -12,6 +12,8 @@ PROXY_USER: Final = "lictor-proxy"
 
 CONFIG: Final = Path("/etc/lictor")
 SETTINGS: Final = CONFIG / "install.hcl"
+FIRST_START: Final = CONFIG / "install_bootstrap.hcl"
+"""Overrides ``install.hcl`` until ``-new-cluster`` has finished."""
 RUN_CONFIG: Final = Path("/etc/lictor-run")
 DATA: Final = Path("/var/lib/lictor")
 SNAPSHOTS: Final = Path("/var/lib/lictor-snapshots")

@@ -20,6 +20,7 @@ from lictor.registry.hosts.credentials import Credentials, Enrollment
 from lictor.registry.hosts.messages import Grant, Placement
 
 from .facts import Facts, Request
+from .layout import FIRST_START
 from .plan import missing_settings
 from .rules import Source, first_server
 
@@ -28,7 +29,8 @@ def preview(request: Request, facts: Facts, source: Source) -> Loaded:
     """A host that has yet to enroll counts as a client. Raises InvalidConfig or Failure."""
     held = facts.credentials if source is Source.EXISTING else _expected(request, facts, source)
     is_server = held.grant.placement.server if held else bool(facts.given.get("server"))
-    temporary = HOST_FILES if source is Source.NEW_CLUSTER else ()  # of an interrupted run
+    # The files of an interrupted run
+    temporary = (*HOST_FILES, FIRST_START.name) if source is Source.NEW_CLUSTER else ()
     loaded = load(
         files=[path for path in facts.config_paths if path.name not in temporary],
         fragments=[missing_settings(request, facts, source, is_server=is_server)],

@@ -11,7 +11,7 @@ import pytest
 
 from lictor.cli.commands.init.inventory import HostSpec
 from lictor.cli.commands.init.plan import HOST_FILES
-from lictor.cli.commands.install import changes, command, layout, survey, system
+from lictor.cli.commands.install import bootstrap, changes, command, layout, survey, system
 from lictor.cli.commands.install.facts import Entry, Facts, Request, Unit
 from lictor.cli.commands.install.layout import AGENT_UNIT, CONFIG, DATA, DNS_UNIT, SETTINGS, UNITS
 from lictor.cli.commands.install.plan import plan_install, plan_uninstall
@@ -108,6 +108,14 @@ def test_an_interrupted_new_cluster_continues(request_, lictor, tmp_path):
     facts = replace(installed(), unfinished=SERVER, config_paths=[tmp_path / "s1/agent.hcl"])
     rest = [changes.CreateSecrets(SERVER), changes.Bootstrap(DATA), changes.Start(AGENT_UNIT)]
     assert plan(request_, facts) == rest
+
+
+def test_an_interrupted_new_cluster_keeps_its_snapshot_directory(tmp_path):
+    own, first = tmp_path / "backup.hcl", tmp_path / layout.FIRST_START.name
+    own.write_text('snapshot_agent { local_storage { path = "/srv/backup" } }')
+    first.write_bytes(bootstrap.FIRST_SETTINGS)
+    facts = replace(installed(), unfinished=SERVER, config_paths=[own, first])
+    assert b"/srv/backup" in written(plan(NEW, facts))[layout.DROP_IN]
 
 
 def test_a_host_that_has_lost_its_data_can_only_enroll():
