@@ -231,6 +231,23 @@ def restore(
     echo("Restored snapshot")
     if answer.left_out and not report.losses:
         echo(f"Skipped unsupported data: {answer.left_out}", err=True)
+    if _has_unknown_token(agent):
+        echo(
+            "Warning: your token is not in the snapshot, and no longer works.",
+            "The snapshot's tokens are valid again, also those that you replaced or deleted since.",
+            "If you have none of them, see docs/guides/acl.md#resetting-the-bootstrap.",
+            err=True,
+        )
+
+
+def _has_unknown_token(agent: HTTPClient) -> bool:
+    """Whether the cluster rejects the token. Never raises, because the restore has succeeded."""
+    if agent.settings.token or agent.settings.token_file:
+        try:
+            agent.get("/v1/acl/token/self")
+        except AgentError as error:
+            return isinstance(error, Refused) and error.status == 403
+    return False
 
 
 def _is_lictor(agent: HTTPClient) -> bool:

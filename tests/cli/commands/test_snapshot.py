@@ -99,6 +99,14 @@ def test_restore_sends_the_file_and_reports_skipped_data(lictor, agent, reply, t
     assert agent.bodies["PUT /v1/snapshot"] == b"anything"
 
 
+@pytest.mark.parametrize("status", [200, 401, 403, 500])
+def test_restore_warns_if_it_has_removed_the_callers_token(lictor, agent, reply, tmp_path, status):
+    (tmp_path / "x.snap").write_bytes(b"anything")
+    agent.answers = {"PUT /v1/snapshot": b"", "GET /v1/acl/token/self": reply(status, b"")}
+    done = lictor("snapshot", "restore", "-token=new", str(tmp_path / "x.snap"))
+    assert (done.code, bool(done.stderr)) == (0, status == 403)
+
+
 DRY_RUN = "PUT /v1/lictor/snapshot/dry-run"
 
 
