@@ -143,7 +143,8 @@ def _among(instances: Sequence[CheckServiceNode], target: Target) -> DeadEnd | N
     except Refused as refusal:
         return DeadEnd("subset", f"its filter is invalid: {refusal}")
     if not chosen:
-        cause = f"its filter `{target.subset.filter}` matches none of the service's instances"
+        shown = target.subset.filter.replace("`", '"')  # backquotes cannot be nested
+        cause = f"its filter `{shown}` matches none of the service's instances"
         return DeadEnd("subset", f"{cause} ({len(instances)} in the mesh)")
     if any(is_healthy(each, only_passing=target.subset.only_passing) for each in chosen):
         return None
