@@ -143,6 +143,7 @@ def rollout(
     elif undo:
         result = operations.undo(api, output, old=from_)
     elif to:
+        operations.wait_for_version(api, to)
         result = operations.roll_out(api, output, given, old=from_, new=to, steps=steps)
     else:
         status.show(api, as_json=wants_json(format))

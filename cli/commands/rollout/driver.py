@@ -141,8 +141,11 @@ class Rollout:
         return weights.restored(self._entry(state), state)
 
 
-def _relevant(resolver: ServiceResolver, state: RolloutState) -> ServiceResolver:
-    """``resolver`` without what a run adds that then loses the race for the splitter."""
+def _relevant(resolver: ServiceResolver, state: RolloutState) -> tuple[object, ...]:
+    """The fields that decide which version gets a request.
+
+    Subsets of other versions are left out: a run may add one, and then lose the splitter.
+    """
     for name in release.generated(resolver).keys() - {state.old, state.new}:
         resolver = release.without_subset(resolver, name)
-    return resolver
+    return resolver.subsets, resolver.default_subset, resolver.redirect, resolver.failover

@@ -9,6 +9,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from lictor.cli.commands.operator.deadline import Deadline
 from lictor.client.errors import ClientError
 from lictor.connect.discovery import release
 from lictor.connect.discovery.rollout_state import RolloutState, Settings, with_state
@@ -26,6 +27,28 @@ from .versions import Draft
 
 DEFAULT_STEPS: Final = (10, 50, 100)
 AT_ONCE: Final = (100,)
+START_TIMEOUT: Final = 30.0
+
+
+def wait_for_version(api: ServiceAPI, version: str) -> None:
+    """Give a version that was just started the time to become healthy."""
+    (resolver, _), (splitter, _) = api.resolver(), api.splitter()
+    is_subset = version in resolver.subsets and release.generated(resolver).get(version) != version
+    if is_subset or resolver.redirect is not None or preflight.recorded_state(splitter):
+        return
+
+    def healthy() -> set[str]:
+        instances = api.instances(Subset())
+        return {each.version or versions.UNVERSIONED for each in instances if each.is_healthy}
+
+    if version in (found := healthy()):
+        return
+    others = f" Healthy now: {', '.join(sorted(found))}." if found else ""
+    echo(f"Waiting up to {START_TIMEOUT:g}s for a healthy instance of {version}.{others}", err=True)
+    deadline = Deadline(START_TIMEOUT)
+    while deadline.pause():
+        if version in healthy():
+            return
 
 
 def roll_out(

@@ -204,6 +204,12 @@ def _require_healthy(
 ) -> set[str]:
     if found := api.healthy(resolver.subsets[subset]):
         return found
+    if api.has_hidden_instances:
+        raise Failure(
+            f"Error: {release.label(resolver, subset)} has no healthy instance that the token "
+            "may read",
+            f"At least one instance of {api.service} is hidden. {VISIBILITY}",
+        )
     other = "" if subset in release.generated(resolver) else ", or correct the subset's Filter"
     raise Failure(
         f"Error: {release.label(resolver, subset)} has no healthy instance in the mesh",

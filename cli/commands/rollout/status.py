@@ -49,6 +49,8 @@ def show(api: ServiceAPI, *, as_json: bool) -> None:
     rows = sorted(_rows(api, resolver, splitter, roles), key=lambda row: row.version)
     if not rows:
         raise Failure(f"Error: {api.service} has no instance in the mesh that the token may read")
+    if api.has_hidden_instances:
+        echo("Warning: the list leaves out instances that the token may not read.", err=True)
     if as_json:
         result = {"Service": api.service, "Versions": rows, "Rollout": running}
         echo_data(to_json(msgspec.to_builtins(result)))

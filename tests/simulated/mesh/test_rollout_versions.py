@@ -228,3 +228,24 @@ async def test_config_write_after_a_release(cluster, team_of, tmp_path, version,
             (tmp_path / "entry.json").write_text(json.dumps(entry))
             assert (await team.lictor("config", "write", tmp_path / "entry.json")).code == 0
         assert await team.serving() == {end}
+
+
+@secured()
+async def test_it_waits_a_while_for_a_version_that_is_starting(cluster, team_of):
+    async with team_of(cluster, bare=True) as team:
+        await team.start("2.0", status="critical")
+        for version in ("1.0", "2.0"):
+            done = await team.run(f"-to={version}", *QUICK, at={0: partial(team.start, version)})
+            assert (done.code, await team.serving()) == (0, {version}), done.text
+        assert ((await team.run("-to=typo")).code, await team.serving()) == (1, {"2.0"})
+
+
+@secured()
+async def test_a_new_timeout_does_not_keep_a_bad_version_serving(cluster, team_of, tmp_path):
+    async with team_of(cluster, bare=True) as team:
+        await release(team, "v1")
+        await team.start("v2")
+        team.traffic.versions["v2"] = BAD
+        done = await team.run(*START, at={2: partial(apply, team, tmp_path, SETTINGS)})
+        assert (done.code, await team.serving()) == (2, {"v1"}), done.text
+        assert (await team.resolver())["ConnectTimeout"] == "3s"
