@@ -37,6 +37,12 @@ def dead_ends(agent: HTTPClient, draft: Draft) -> list[NewDeadEnd]:
             if here := probe_federation(agent):  # Consul and older releases lack the routes
                 preview = Preview(agent, draft, here.datacenter)
                 found, unknown = preview.dead_ends(), preview.unknown
+                for name in preview.ended_releases():
+                    echo(
+                        f"Warning: every version of {name} gets traffic after this change, also a "
+                        "rejected one, until the next lictor rollout",
+                        err=True,
+                    )
         except Refused as error:
             unknown = str(error)
     if unknown:

@@ -14,9 +14,10 @@ import msgspec
 
 from lictor.client.errors import Refused, parsing_response
 from lictor.client.http.blocking import HTTPClient
+from lictor.connect.discovery import release
 from lictor.connect.discovery.chain import Target
 from lictor.connect.discovery.compiler import NoChain
-from lictor.connect.discovery.config_entries import WILDCARD, TerminatingGateway
+from lictor.connect.discovery.config_entries import WILDCARD, ServiceResolver, TerminatingGateway
 from lictor.connect.traffic.breakdown import Breakdown
 from lictor.connect.traffic.telemetry import DEFAULT_ROUTE
 from lictor.registry.doctor.calls import Branch
@@ -71,6 +72,14 @@ class Preview:
                 before, after = self._before.of_service(name), self._after.of_service(name)
                 found += self._compare(name, before, after, relinked)
         return found
+
+    def ended_releases(self) -> Iterator[str]:
+        """The services whose resolver would no longer keep traffic with the released version."""
+        for key, new in self._changes.items():
+            old = self._live.get(key)
+            is_kept = isinstance(new, ServiceResolver) and (new.default_subset or new.redirect)
+            if isinstance(old, ServiceResolver) and release.records(old) and not is_kept:
+                yield old.name
 
     def _behind(self, gateway: str) -> set[str]:
         rows = self._agent.get(f"/v1/catalog/gateway-services/{gateway}").value()

@@ -136,3 +136,11 @@ async def test_the_doctor_names_the_entry_that_leads_there(cluster, team_of):
             checks = (await cluster.get("c", "/v1/lictor/doctor", token=ROOT))["Checks"]
             [found] = next(it["Findings"] for it in checks if it["Code"] == "upstream-dead-end")
             assert f"{entry['Kind']}/api" in found["Fix"]
+
+
+@secured()
+async def test_deleting_a_released_resolver_warns_that_all_versions_get_traffic(cluster, team_of):
+    async with team_of(cluster) as team:
+        assert (await team.lictor("rollout", "api", "-to=v2", "-steps=100")).code == 0
+        done = await team.lictor("config", "delete", "-kind=service-resolver", "-name=api")
+        assert (done.code, "lictor rollout" in done.text) == (0, True)
