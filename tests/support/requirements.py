@@ -88,7 +88,6 @@ REQUIREMENTS = {
     "systemd": installed("systemd", "systemd-analyze"),
     "nspawn": installed("systemd-container", "systemd-nspawn"),
     "debootstrap": installed("debootstrap"),
-    "micromamba": installed("micromamba"),
     "faketime": Requirement(lambda: programs.FAKETIME, "install libfaketime"),
     "matplotlib": Requirement(
         lambda: find_spec("matplotlib"), "run .venv/bin/pip install -e '.[bench]'"
