@@ -17,7 +17,8 @@ from lictor.client.http.blocking import HTTPClient
 from lictor.connect.discovery import release
 from lictor.connect.discovery.chain import Target
 from lictor.connect.discovery.compiler import NoChain
-from lictor.connect.discovery.config_entries import WILDCARD, ServiceResolver, TerminatingGateway
+from lictor.connect.discovery.config_entries import WILDCARD, TerminatingGateway
+from lictor.connect.discovery.traffic_entries import ServiceResolver
 from lictor.connect.traffic.breakdown import Breakdown
 from lictor.connect.traffic.telemetry import DEFAULT_ROUTE
 from lictor.registry.doctor.calls import Branch
