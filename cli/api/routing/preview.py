@@ -21,6 +21,7 @@ from lictor.connect.discovery.config_entries import WILDCARD, TerminatingGateway
 from lictor.connect.discovery.traffic_entries import ServiceResolver
 from lictor.connect.traffic.breakdown import Breakdown
 from lictor.connect.traffic.telemetry import DEFAULT_ROUTE
+from lictor.error_codes import ErrorCode
 from lictor.registry.doctor.calls import Branch
 from lictor.registry.doctor.dead_ends import Catalog, Fault, fault_of
 from lictor.registry.doctor.facts import Skipped
@@ -148,7 +149,12 @@ class Preview:
 
     def _read_instances(self, source: str, datacenter: str) -> tuple[list[CheckServiceNode], bool]:
         there = HTTPClient(msgspec.structs.replace(self._agent.settings, datacenter=datacenter))
-        response = there.get(f"/v1/health/{source}")
+        try:
+            response = there.get(f"/v1/health/{source}")
+        except Refused as error:
+            if error.code is not ErrorCode.DATACENTER_UNREACHABLE:
+                raise
+            return [], False  # the proxies get no endpoints from it either
         return response.decode(list[CheckServiceNode]), response.is_filtered or response.is_hidden
 
     def _is_served(self, label: str, paths: dict[str, Path]) -> bool:
