@@ -8,6 +8,7 @@ import socket
 import subprocess
 import sys
 import textwrap
+import threading
 import time
 from contextlib import closing
 
@@ -140,10 +141,19 @@ def test_a_session_expires_in_real_time():
         wait_for("the expiry", lambda: "Session" not in call(server, "GET", "kv/lock")[0])
 
 
-def test_a_server_that_left_can_be_restarted(lictor_cluster):
-    c = lictor_cluster
+def test_a_server_that_left_can_be_restarted(lictor_cluster, monkeypatch):
+    c, closing_loop = lictor_cluster, threading.Event()
+    shutdown = asyncio.BaseEventLoop.shutdown_asyncgens
+
+    async def slow_shutdown(loop):
+        closing_loop.set()
+        await asyncio.sleep(0.2)  # the restart's kill arrives now
+        await shutdown(loop)
+
+    monkeypatch.setattr(asyncio.BaseEventLoop, "shutdown_asyncgens", slow_shutdown)
     gone = next(each for each in c.servers if each != c.leader)
     call(gone, "PUT", "agent/leave")
+    assert closing_loop.wait(SECONDS)
     c.restart(gone)
     assert len(call(gone, "GET", "status/peers")) == 3
 

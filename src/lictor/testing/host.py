@@ -85,6 +85,7 @@ class Run:
         self._stop = asyncio.Event()
         self._context = Context()
         self._calls = TaskSet()
+        self._is_closing = False
         self._life: asyncio.Task[Any] | None = None
         self._is_killed = False
         self._thawed = threading.Event()
@@ -196,7 +197,7 @@ class Run:
     # -- in the server's thread --------------------------------------------------------------------
 
     def _crash(self) -> None:
-        if self._log.is_muted:
+        if self._log.is_muted or self._is_closing:  # it would cancel the clean-up
             return
         self._log.is_muted = True
         self._loop.set_exception_handler(lambda *_: None)  # results that a crash leaves unread
@@ -243,11 +244,13 @@ class Run:
             if not self._is_killed:  # /v1/agent/leave
                 with suppress(asyncio.CancelledError):  # by a kill meanwhile
                     await agent.leave()
+            self._is_closing = True
             if self._is_killed:
                 await server_of(agent).raft.halt()
                 await self._network.close()
             await agent.close()
         finally:
+            self._is_closing = True
             await self._network.close()
 
 
