@@ -227,27 +227,35 @@ def restore(
             _echo_revived(report.revived_tokens)
             echo("Dry run: the snapshot can be restored. Nothing was changed.")
             return
+        former_tokens = _tokens(agent)
         answer = _upload(agent, "/v1/snapshot", content, query, label="Restoring")
     echo("Restored snapshot")
     if answer.left_out and not report.losses:
         echo(f"Skipped unsupported data: {answer.left_out}", err=True)
-    if _has_unknown_token(agent):
+    tokens = _tokens(agent)
+    if tokens is not None and former_tokens is not None:
+        present = {token.accessor_id for token in former_tokens}
+        _echo_revived([token for token in tokens if token.accessor_id not in present])
+    else:
         echo(
-            "Warning: your token is not in the snapshot, and no longer works.",
-            "The snapshot's tokens are valid again, also those that you replaced or deleted since.",
+            "Warning: the snapshot's tokens are valid again, also those replaced or deleted since.",
+            "They could not be listed. Your own token no longer works unless it is among them.",
             "If you have none of them, see docs/guides/acl.md#resetting-the-bootstrap.",
             err=True,
         )
 
 
-def _has_unknown_token(agent: HTTPClient) -> bool:
-    """Whether the cluster rejects the token. Never raises, because the restore has succeeded."""
-    if agent.settings.token or agent.settings.token_file:
-        try:
-            agent.get("/v1/acl/token/self")
-        except AgentError as error:
-            return isinstance(error, Refused) and error.status == 403
-    return False
+def _tokens(agent: HTTPClient) -> list[RevivedToken] | None:
+    """The cluster's tokens, or ``None`` after an error, which must not fail a restore."""
+    from lictor.registry.snapshots.losses import RevivedToken
+
+    if not (agent.settings.token or agent.settings.token_file):
+        return []
+    try:
+        return agent.get("/v1/acl/tokens").decode(list[RevivedToken])
+    except AgentError as error:
+        has_no_acls = isinstance(error, Refused) and error.status == 401
+        return [] if has_no_acls else None
 
 
 def _is_lictor(agent: HTTPClient) -> bool:

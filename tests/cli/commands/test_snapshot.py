@@ -100,11 +100,19 @@ def test_restore_sends_the_file_and_reports_skipped_data(lictor, agent, reply, t
 
 
 @pytest.mark.parametrize("status", [200, 401, 403, 500])
-def test_restore_warns_if_it_has_removed_the_callers_token(lictor, agent, reply, tmp_path, status):
+def test_restore_warns_if_it_cannot_list_the_tokens(lictor, agent, reply, tmp_path, status):
     (tmp_path / "x.snap").write_bytes(b"anything")
-    agent.answers = {"PUT /v1/snapshot": b"", "GET /v1/acl/token/self": reply(status, b"")}
+    agent.answers = {"PUT /v1/snapshot": b"", "GET /v1/acl/tokens": reply(status, b"[]")}
     done = lictor("snapshot", "restore", "-token=new", str(tmp_path / "x.snap"))
-    assert (done.code, bool(done.stderr)) == (0, status == 403)
+    assert (done.code, bool(done.stderr)) == (0, status in {403, 500})
+
+
+def test_restore_names_the_tokens_that_it_revived(lictor, agent, tmp_path):
+    (tmp_path / "x.snap").write_bytes(b"anything")
+    kept, back = ({"AccessorID": f"id-{n}", "SecretID": "s3", "Description": ""} for n in (1, 2))
+    agent.answers = {"PUT /v1/snapshot": b"", "GET /v1/acl/tokens": [[kept], [kept, back]]}
+    done = lictor("snapshot", "restore", "-token=t", str(tmp_path / "x.snap"))
+    assert (done.code, [it for it in ("id-1", "id-2", "s3") if it in done.stderr]) == (0, ["id-2"])
 
 
 DRY_RUN = "PUT /v1/lictor/snapshot/dry-run"
