@@ -93,7 +93,6 @@ def test_a_good_version_gets_all_traffic(roll_out, old, new):
         ({"v2": Version(errors=1)}, "errors", 5),
         ({"v2": Version(errors=0.2)}, "errors", 60),
         ({"v2": Version(not_found=1)}, "client-errors", 5),
-        ({"v2": Version(median=0.1)}, "latency", 90),  # 30 s of it to warm up
         ({"v2": Version(slow=0.1)}, "latency", 120),
         ({"v1": Version(errors=1), "v2": Version(errors=1)}, "min-success", 5),
         ({"v2": Version(errors=0, retried=0.2)}, "retries", 306),
@@ -111,6 +110,14 @@ def test_a_rollback_gives_its_cause(roll_out, traffic, cause, within):
     code, result = roll_out(agent)
     assert (code, result["Code"], agent.shares) == (2, cause, [10, 0])
     assert agent.now <= within
+
+
+@pytest.mark.parametrize(("flags", "warm_up"), [(["-warm-up=0"], 0), ([], 30)])
+def test_a_slow_version_is_rolled_back_within_a_minute_of_its_warm_up(roll_out, flags, warm_up):
+    agent = MemoryAgent(Traffic(v2=Version(median=0.1)))
+    code, result = roll_out(agent, *flags)
+    assert (code, result["Code"], agent.shares) == (2, "latency", [10, 0])
+    assert warm_up < agent.now <= warm_up + 60
 
 
 @pytest.mark.parametrize(
