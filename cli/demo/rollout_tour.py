@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Any, Final
 
 from lictor.client.errors import NotFound
 from lictor.process.errors import Failure
@@ -39,5 +39,6 @@ def show_rollout(mesh: MeshTour) -> None:
     context.run("rollout", "api")
     show(f"curl -X POST {context.url(canary)}/mend")
     canary.failing = False
-    context.client.put("/v1/config", body=before)
+    index = context.client.get(RESOLVER).decode(dict[str, Any])["ModifyIndex"]
+    context.client.put("/v1/config", {"cas": str(index)}, body=before)
     say("The former resolver is back, so that all three instances share the traffic again.")

@@ -58,6 +58,13 @@ def previous(resolver: ServiceResolver) -> str:
     return name if name in resolver.subsets else ""
 
 
+def is_erased(live: ServiceResolver, written: ServiceResolver) -> bool:
+    """Whether ``written`` lacks the current version of ``live``, or stops choosing one."""
+    if live.default_subset not in generated(live) or written.redirect is not None:
+        return False
+    return not written.default_subset or live.default_subset not in written.subsets
+
+
 def with_default(resolver: ServiceResolver, subset: str) -> ServiceResolver:
     """``resolver`` with this default subset, and a record of the one that the user wrote."""
     written = records(resolver).get(REPLACED_KEY, resolver.default_subset or NOTHING)

@@ -80,6 +80,21 @@ async def test_a_first_rollout_starts_from_all_other_instances(cluster, team_of,
 
 
 @secured()
+async def test_a_blind_write_of_the_resolver_does_not_erase_the_release(cluster, team_of):
+    async with team_of(cluster, bare=True) as team:
+        send = partial(cluster.response, "c", token=team.token)
+        await release(team, "v1")
+        await team.start("v2")
+        assert (await send("PUT", "/v1/config", SETTINGS)).status == 409
+        assert (await send("PUT", "/v1/config", SETTINGS, token="")).status == 403
+        await team.put("config", await team.resolver() | SETTINGS)
+        assert await team.serving() == {"v1"}
+        index = (await send("GET", "/v1/config/service-resolver/api")).json()["ModifyIndex"]
+        await team.put(f"config?cas={index}", SETTINGS)
+        assert await team.serving() == {"v1", "v2"}
+
+
+@secured()
 async def test_a_fix_and_a_quiet_service_are_switched_at_once(cluster, team_of):
     async with team_of(cluster) as team:
         team.traffic.rate = 0

@@ -8,6 +8,7 @@ from functools import partial
 from typing import Any, Final, TypedDict, cast
 
 from lictor import phrases
+from lictor.connect.discovery import release
 from lictor.connect.discovery.chain import Chain, Overrides
 from lictor.connect.discovery.config_entries import (
     GLOBAL,
@@ -16,6 +17,7 @@ from lictor.connect.discovery.config_entries import (
     AnyEntry,
     ProxyDefaults,
 )
+from lictor.connect.discovery.traffic_entries import ServiceResolver
 from lictor.connect.records import GoDuration, MeshGateway, Record
 from lictor.error_codes import ErrorCode
 from lictor.registry.compat import durations, json_decode
@@ -27,10 +29,10 @@ from lictor.registry.config_entries.kinds import KINDS
 from lictor.registry.config_entries.mesh import check_permissive
 from lictor.registry.config_entries.problems import Nameless
 from lictor.registry.config_entries.validation import kind_of, read_new_entry
-from lictor.registry.errors import InvalidRequest, NotFound, Refused
+from lictor.registry.errors import InvalidRequest, NotFound, Refused, RegistryError
 from lictor.registry.filter import ENTRY_FIELDS
 from lictor.registry.http.api.lists import caseless
-from lictor.registry.http.routing.errors import bad_request
+from lictor.registry.http.routing.errors import StatusError, bad_request
 from lictor.registry.http.routing.options import check_datacenter, refuse_namespace
 from lictor.registry.http.routing.outcomes import JSON, Ask, Reply
 from lictor.registry.http.routing.pagination import Listing
@@ -81,6 +83,8 @@ async def write_entry(request: Request) -> Reply[bool]:
     command = await request.offload(_write_command, request)
     if isinstance(command, SetConfigEntry):
         await require_permissive_allowed(request, command.entry)
+        if isinstance(command.entry, ServiceResolver) and _cas(request) is None:
+            await _require_release_kept(request, command.entry)
     return await write_with_warnings(request, command, partial(_write, request, command))
 
 
@@ -109,6 +113,21 @@ async def require_permissive_allowed(request: Request, entry: AnyEntry) -> None:
     if mesh is None or not mesh.allow_enabling_permissive_mutual_tls:
         old = (await request.server.read(ReadConfigEntry(KIND_OF[type(entry)], entry.name))).value
         check_permissive(entry, old, mesh)
+
+
+async def _require_release_kept(request: Request, entry: ServiceResolver) -> None:
+    """Refuse to give traffic to versions that ``lictor rollout`` has rejected or replaced."""
+    question = ReadConfigEntry(KIND_OF[ServiceResolver], entry.name)
+    try:
+        live = (await request.server.read(question, mode="stale")).value
+    except RegistryError:  # the write reports a missing permission or server
+        return
+    if live is not None and release.is_erased(live, entry):
+        raise StatusError(
+            409,
+            f"this write would undo what lictor rollout released for {entry.name}. Keep the entry's"
+            " Subsets, DefaultSubset and Meta, as lictor config write does, or use ?cas",
+        )
 
 
 def _write_command(request: Request) -> AnyCommand:
