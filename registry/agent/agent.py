@@ -69,8 +69,9 @@ WITHDRAWAL_TIMEOUT: Final = 10.0
 """Seconds that a shutdown of the host waits for the servers."""
 WITHDRAWAL_DELAY: Final = 3.0
 """Seconds in which callers learn of a withdrawal, and their open requests end."""
-MAX_VOIDED_TTL: Final = 300.0
-"""Seconds. A shutdown voids a heartbeat up to this TTL; with a longer one, the next comes late."""
+MAX_VOIDED_NODE_TTL: Final = 300.0
+"""Seconds. A node's check with a longer TTL, as of a nightly job, keeps its status over a shutdown.
+Otherwise all of the host's services would wait for its next heartbeat."""
 SHUTDOWN_REASON: Final = "The host has shut down. The next start of its agent ends this."
 
 DEFAULT_WAIT: Final = 300.0
@@ -141,7 +142,9 @@ class Agent:
         """Until the first sync: the TTL checks that did not fail when the agent stopped."""
         self._syncing: asyncio.Task[None] | None = None
         self._ttl_extension = 0.0
+        self._is_host_stopping = False
         self._is_withdrawn = False
+        """Whether the node's maintenance is that of a shutdown."""
 
     # Lifecycle
 
@@ -195,17 +198,19 @@ class Agent:
 
     def _save_ttl(self, check_id: str, remaining: float) -> None:
         expires = self._clock.wall() + remaining + self._ttl_extension
-        if self._is_withdrawn and self.local.checks[check_id].ttl <= MAX_VOIDED_TTL:
+        check = self.local.checks[check_id]
+        if self._is_host_stopping and (check.record.service_id or check.ttl <= MAX_VOIDED_NODE_TTL):
             expires = 0.0
         self._effects.save_state(check_id, expires=expires)
 
     async def withdraw(self) -> None:
         """Put the node into maintenance until the next start, and wait for callers to notice."""
         clock, now = self._clock, self._clock.now()
+        self._is_host_stopping = True
+        self._save_ttls()
         if not self.local.services or NODE_MAINTENANCE in self.local.checks:
             return
         self._is_withdrawn = True
-        self._save_ttls()
         token = self._tokens.agent if self._tokens is not None else ""
         events = self.local.start_maintenance("", SHUTDOWN_REASON, now=now, token=token)
         self._effects.apply(events, now=now, known=True)  # which keeps it off the disk

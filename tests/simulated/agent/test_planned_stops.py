@@ -76,14 +76,37 @@ async def test_an_operators_maintenance_outlasts_a_reboot(cluster, when):
     assert "_node_maintenance" in await cluster.get("c", "/v1/agent/checks")
 
 
+@pytest.mark.parametrize("maintenance", ["never", "before", "during"])
+@simulated(1)
+async def test_no_heartbeat_of_a_service_outlasts_a_reboot(cluster, maintenance):
+    agent = await start_host(cluster, "TTL")
+    for name, service in (("daily", "web"), ("backup", "")):
+        check = {"Name": name, "ServiceID": service, "TTL": "24h"}
+        await cluster.call("c", "PUT", "/v1/agent/check/register", check)
+        await cluster.call("c", "PUT", f"/v1/agent/check/pass/{name}")
+    if maintenance == "before":
+        await cluster.call("c", "PUT", MAINTENANCE)
+    await agent.host.prepare_shutdown(is_reboot=True)
+    if maintenance == "during":
+        await cluster.call("c", "PUT", MAINTENANCE)
+    await cluster.call("c", "PUT", HEARTBEAT)
+    await cluster.stop("c")
+    await cluster.restart("c")
+    checks = await cluster.get("c", "/v1/agent/checks")
+    assert [name for name, it in checks.items() if it["Status"] == "passing"] == ["backup"]
+
+
 @with_acls(1, **{"acl.enable_token_persistence": True})
 async def test_the_agent_token_is_enough_to_withdraw_and_return(cluster):
     await set_agent_token(cluster, "node identity")
-    await cluster.call("c", "PUT", REGISTER, WEB, token=await cluster.create_token(WRITES_WEB))
+    token = await cluster.create_token(WRITES_WEB)
+    await cluster.call("c", "PUT", REGISTER, WEB, token=token)
     await eventually(lambda: cluster.manage("GET", HEALTHY))
     await cluster.agents["c"].host.prepare_shutdown(is_reboot=False)
     assert await cluster.manage("GET", HEALTHY) == []
     await cluster.restart("c")
+    await eventually(cluster.agents["c"].servers)
+    await cluster.call("c", "PUT", "/v1/agent/check/pass/ttl", token=token)
     await eventually(lambda: cluster.manage("GET", HEALTHY))
 
 
