@@ -64,6 +64,8 @@ class CreateSecrets:
     """Do what ``lictor init`` does, for one server."""
 
     server: HostSpec
+    is_resumed: bool = False
+    """Whether an interrupted run has left the CA, so that only missing files are written."""
 
 
 @dataclass(frozen=True)
@@ -93,10 +95,9 @@ def describe(change: Change) -> str:
             text = f"Move {source} to {target}"
         case Start(unit):
             text = f"Start {unit}"
-        case CreateSecrets(server):
-            text = (
-                f"Create a CA and keys for {server.name} at {server.address} in {server.datacenter}"
-            )
+        case CreateSecrets(server, is_resumed):
+            action = "Continue with the existing CA" if is_resumed else "Create a CA and keys"
+            text = f"{action} for {server.name} at {server.address} in {server.datacenter}"
         case Bootstrap():
             text = "Bootstrap the cluster, hold its format, and save the operator's tokens"
         case _:

@@ -43,7 +43,7 @@ def install(request: Request, enroll_file: str, *, dry_run: bool, timeout: float
                 config, warnings = preview(request, facts, Source.EXISTING)
                 planned = plan_install(request, facts, Source.EXISTING, config)
         elif request.invitation:
-            echo("This host is a member already, so the invitation is not used.")
+            echo(f"This host has the data of {config.node_name}, so the invitation is not used.")
         _carry_out(planned, dry_run=dry_run, timeout=timeout)
         if source is Source.EXISTING:
             echo(*(f"Warning: {each}" for each in warnings), err=True)

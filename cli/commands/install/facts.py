@@ -71,6 +71,8 @@ class Facts:
     data_dir: Path = DATA
     has_data: bool = False
     credentials: Credentials | None = None
+    copy_refusal: str = ""
+    """Why the agent stays out, if it has found that it is a copy of another host."""
     unfinished: HostSpec | None = None
     """The server of an interrupted ``-new-cluster``."""
 

@@ -46,7 +46,8 @@ def plan_install(
     if facts.unfinished is None and layout.INIT_DIRECTORY in facts.directories:
         changes.append(Remove(layout.INIT_DIRECTORY))
     if is_new:  # first, since it marks the other files as those of an unfinished run
-        changes.append(CreateSecrets(first_server(request, facts)))
+        is_resumed = facts.unfinished is not None
+        changes.append(CreateSecrets(first_server(request, facts), is_resumed))
     changes += _configuration(facts)
     if facts.folder_data:
         changes.append(MoveData(facts.folder_data, facts.data_dir))

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from time import monotonic  # noqa: TID251 - a command has no Runtime
 
 from lictor.cli.commands.init.access import retry
 from lictor.client.errors import AgentError
 from lictor.client.http.blocking import HTTPClient
 from lictor.client.http.settings import ConnectionSettings
+from lictor.daemon.hosts.copies import read_refusal
 from lictor.process.errors import Failure
 from lictor.registry.config import AgentConfig, Listen
 
@@ -20,6 +22,8 @@ def await_member(config: AgentConfig, *, resolves: bool, timeout: float) -> None
     """Wait for a leader, a server's place in Raft and, if ``resolves``, a name. Raises Failure."""
 
     def check(request_timeout: float) -> None:
+        if refusal := read_refusal(Path(config.data_dir), Path.read_bytes):
+            raise Failure(f"Error: {refusal}")
         if not system.unit_state(AGENT_UNIT).is_active:
             raise system.unit_failure("Error: the agent has stopped", AGENT_UNIT)
         if config.listeners.http:

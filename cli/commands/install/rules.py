@@ -44,6 +44,8 @@ class Source(Enum):
 def choose_source(request: Request, facts: Facts) -> Source:
     """The source for ``request``. Raises Failure if the host cannot be installed so."""
     _check_unit(facts)
+    if facts.copy_refusal:
+        raise Failure(f"Error: {facts.copy_refusal}")
     if facts.credentials is not None and facts.credentials.is_removed:
         raise Failure(
             "Error: this host was removed from its cluster",
@@ -152,6 +154,11 @@ def _for_invitation(invitation: InvitationText, facts: Facts) -> Source:
         raise Failure(
             f"Error: {CONFIG} has the configuration of a cluster",
             "Remove the files of `lictor init`, and any setting bootstrap or bootstrap_expect.",
+        )
+    if facts.unit(AGENT_UNIT).has_process:
+        raise Failure(
+            "Error: an agent still runs on this host, and would not use the new credentials",
+            f"Run `systemctl stop lictor`, and then empty {facts.data_dir}.",
         )
     return Source.INVITATION
 

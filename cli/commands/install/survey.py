@@ -18,6 +18,7 @@ from typing import Any, Final
 from lictor.cli.commands.init.directory import Directory
 from lictor.cli.commands.init.plan import INVENTORY
 from lictor.daemon.host_env import interface_addresses
+from lictor.daemon.hosts.copies import read_refusal
 from lictor.process.errors import Failure
 from lictor.registry.config import sources
 from lictor.registry.config.legacy import lookup, migrate
@@ -68,6 +69,7 @@ def survey(folder: Path | None) -> Facts:
         data_dir=data_dir,
         has_data=credentials is not None or _has_data(data_dir),
         credentials=credentials,
+        copy_refusal=read_refusal(data_dir, Path.read_bytes),
         unfinished=inventory.hosts[0] if inventory else None,
     )
 

@@ -17,6 +17,7 @@ from lictor.cli.commands.install.layout import AGENT_UNIT, CONFIG, DATA, DNS_UNI
 from lictor.cli.commands.install.plan import plan_install, plan_uninstall
 from lictor.cli.commands.install.preview import port_problems, preview
 from lictor.cli.commands.install.program import obstacle
+from lictor.cli.commands.install.readiness import await_member
 from lictor.cli.commands.install.rules import choose_source, first_server
 from lictor.cli.commands.install.survey import shipped_units
 from lictor.process.errors import Failure
@@ -106,8 +107,10 @@ def test_a_new_version_replaces_units_but_restarts_nothing():
 def test_an_interrupted_new_cluster_continues(request_, lictor, tmp_path):
     lictor("init", str(tmp_path), "-server=s1=10.0.0.1")
     facts = replace(installed(), unfinished=SERVER, config_paths=[tmp_path / "s1/agent.hcl"])
-    rest = [changes.CreateSecrets(SERVER), changes.Bootstrap(DATA), changes.Start(AGENT_UNIT)]
-    assert plan(request_, facts) == rest
+    first, *rest = plan(request_, facts)
+    assert first.server == SERVER
+    assert changes.describe(first) not in map(changes.describe, plan(NEW, BARE))
+    assert rest == [changes.Bootstrap(DATA), changes.Start(AGENT_UNIT)]
 
 
 def test_an_interrupted_new_cluster_keeps_its_snapshot_directory(tmp_path):
@@ -124,6 +127,28 @@ def test_a_host_that_has_lost_its_data_can_only_enroll():
         with pytest.raises(Failure, match="host invite"):
             plan(request, facts)
     assert plan(INVITED, facts)[-1] == changes.Start(AGENT_UNIT)
+
+
+def test_a_host_does_not_enroll_while_its_former_agent_runs():
+    with pytest.raises(Failure, match="systemctl stop"):
+        plan(INVITED, replace(installed(), has_data=False, credentials=None))
+
+
+@pytest.mark.parametrize("request_", [NEW, INVITED, Request()])
+def test_a_refused_copy_is_no_member(request_):
+    with pytest.raises(Failure, match="a copy of s1"):
+        plan(request_, replace(installed(), copy_refusal="It is a copy of s1."))
+
+
+def test_the_wait_ends_when_the_agent_turns_out_to_be_a_copy(tmp_path, monkeypatch):
+    monkeypatch.setattr(system, "unit_state", lambda _: RUNNING)
+    (tmp_path / "host").mkdir()
+    (tmp_path / "host/refused-copy").write_text("It is a copy of s1.")
+    off = Listen("127.0.0.1", -1)
+    listeners = Listeners(rpc=off, serf_lan=off, serf_wan=off, http=())
+    config = AgentConfig(data_dir=str(tmp_path), listeners=listeners)
+    with pytest.raises(Failure, match="a copy of s1"):
+        await_member(config, resolves=False, timeout=1)
 
 
 @pytest.mark.parametrize(

@@ -50,14 +50,19 @@ def copy_refusal(config: AgentConfig, runtime: Runtime) -> str:
     """Why this agent must not start, and what to do; empty unless it is a refused copy."""
     if config.dev or not config.data_dir:
         return ""
-    path = Path(config.data_dir) / FILE
+    return read_refusal(Path(config.data_dir), runtime.disk.read)
+
+
+def read_refusal(data_dir: Path, read: Callable[[Path], bytes]) -> str:
+    """The finding in ``data_dir``, and what to do; empty if it has none."""
+    path = data_dir / FILE
     try:
-        finding = runtime.disk.read(path).decode("utf-8", "replace").strip()
+        finding = read(path).decode("utf-8", "replace").strip()
     except (FileNotFoundError, NotADirectoryError):
         return ""
     return (
-        f"{finding} To make it a new host, empty its data directory and enroll it. To let it "
-        f"replace the original, switch that off, delete {path}, and restart this agent."
+        f"{finding} To make it a new host, stop the agent, empty {data_dir}, and enroll it. "
+        f"To let it replace the original, switch that off, delete {path}, and restart this agent."
     )
 
 
