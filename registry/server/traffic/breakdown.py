@@ -23,6 +23,7 @@ from lictor.registry.limits.shares import Owner
 from lictor.registry.model.operator.mesh import TrafficRows
 
 from .permitted_calls import PermittedCalls
+from .silent_callers import OVERDUE
 from .table import MAX_GAUGES, SLOT, WINDOW, per_second
 
 MAX_ROWS: Final = 20_000
@@ -90,7 +91,9 @@ class BreakdownTable:
     ) -> None:
         """Add what ``calls`` permits of a valid report."""
         ability: Mark = "cannot count" if report.routes is None else "counts"
-        self._marks.put((ability, report.service), now + WINDOW, owner)
+        # the callees of a proxy that stops report its last calls later than it does
+        delay = OVERDUE if ability == "counts" else 0
+        self._marks.put((ability, report.service), now + WINDOW + delay, owner)
         opened: Counter[RowKey] = Counter()
         short = []
         for count in report.routes or ():

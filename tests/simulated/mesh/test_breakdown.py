@@ -215,6 +215,16 @@ async def test_missing_callers_and_lost_counts_are_stated_for_a_minute(cluster):
         assert (found["Uncounted"], found["Truncated"]) == (expected, bool(expected))
 
 
+@simulated(1)
+async def test_a_caller_that_stopped_before_the_callee_reported_is_never_uncounted(cluster):
+    await report(cluster, "job", count(), Stopped=True)
+    await asyncio.sleep(5)
+    await report(cluster, "api", Edges=[edge("job", "inbound", Requests=1)])
+    for _ in range(40):
+        assert (await read(cluster))["Uncounted"] == 0
+        await asyncio.sleep(2)
+
+
 @simulated()
 async def test_a_full_table_costs_the_caller_that_filled_it(cluster, monkeypatch):
     monkeypatch.setattr("lictor.registry.server.traffic.breakdown.MAX_ROWS", 10)
