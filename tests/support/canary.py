@@ -100,6 +100,7 @@ class MemoryAgent:
         """The weight of ``v2`` after each write of the splitter."""
         self.figures = {"Window": 60, "Truncated": False, "Uncounted": 0, "Epoch": "first"}
         self.rows = {}
+        self.token = {}
 
     def sleep(self, seconds):
         self.now += seconds
@@ -127,6 +128,8 @@ class MemoryAgent:
         return 100 if self.resolver["DefaultSubset"] == "v2" else 0
 
     def _read(self, path, query):
+        if "token" in path:
+            return self.token
         if "traffic" in path:
             return self.figures | {"Rows": list(self.rows.values())}
         if "resolver" in path:

@@ -32,6 +32,8 @@ from .step import Step, time_limit
 
 GRACE: Final = 2 * RETRY_TIMEOUT
 """Seconds after a step's timeout from which the rollout counts as abandoned."""
+EXPIRY_MARGIN: Final = 10.0
+"""Seconds before its token expires at which a rollout rolls back, since later it cannot."""
 
 
 def completed(
@@ -41,8 +43,8 @@ def completed(
     try:
         complete(api, splitter, old=old, new=new)
     except (ClientError, Changed) as error:
-        reason = f"{success.reason}, but that was not recorded: {error}. Run the command again"
-        code = "changed" if isinstance(error, Changed) else "error"
+        code, why = ("changed", error.reason) if isinstance(error, Changed) else ("error", error)
+        reason = f"{success.reason}, but that was not recorded: {why}. Run the command again"
         return Result("stopped", code, reason, is_abortable=False)
     return success
 
@@ -63,6 +65,7 @@ class Rollout:
         self._splitter = splitter
         self._resolver = resolver
         self._writer = SplitterWriter(api, splitter)
+        self._token_expiry = api.token_expiry()
 
     def run(self, state: RolloutState, signals: SignalHandler) -> Result:
         """Take the steps from that of ``state`` on."""
@@ -72,7 +75,7 @@ class Rollout:
             finally:
                 signals.ignore()
         except Changed as change:
-            return Result("stopped", "changed", change.message, change.is_abortable)
+            return Result("stopped", "changed", change.reason, change.is_abortable)
         except KeyboardInterrupt:
             result = Result("rolled-back", "interrupted", "the command was interrupted")
         except (ClientError, Failure) as error:
@@ -113,8 +116,16 @@ class Rollout:
             decision = step.observe(self._api.figures(), now=monotonic())
             if decision.action != "wait":
                 return decision
+            self._check_token()
             self._output.progress(decision, now=monotonic())
             sleep(POLL_INTERVAL)
+
+    def _check_token(self) -> None:
+        """A token that works after its expiry was replaced, or the local clock is wrong."""
+        if self._token_expiry - time() < EXPIRY_MARGIN:
+            self._token_expiry = self._api.token_expiry()
+            if 0 < self._token_expiry - time() < EXPIRY_MARGIN:
+                raise Failure("the token expires in a few seconds; use one that lasts longer")
 
     def _roll_back(self, state: RolloutState, cause: Result) -> Result:
         try:
@@ -124,7 +135,7 @@ class Rollout:
                 return Result("stopped", "old-subset-down", reason)
             self._writer.write(self._original(state))
         except Changed as change:
-            reason = f"{cause.reason}; then {change.message}"
+            reason = f"{cause.reason}; then {change.reason}"
             return Result("stopped", "changed", reason, change.is_abortable)
         except ClientError as error:
             reason = f"{cause.reason}; then the rollback failed: {error}"

@@ -24,6 +24,10 @@ class Changed(Failure):
 
     is_abortable = True
 
+    def __init__(self, reason: str) -> None:
+        super().__init__(f"Error: {reason}")
+        self.reason = reason
+
 
 class Superseded(Changed):
     """The splitter records another run or none, so that this one has left nothing to abort."""

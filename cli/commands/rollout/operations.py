@@ -121,6 +121,7 @@ def abort(api: ServiceAPI) -> Result:
     if splitter is None or state is None:
         raise Failure(f"Error: {api.service} has no unfinished rollout")
     if weights.is_intact(splitter, state):
+        _warn(preflight.check_abort(api, resolver, state))
         desired, effect = weights.restored(splitter, state), "the former weights are restored"
     else:
         desired = release.with_meta(with_state(splitter, None), {release.REPLACED_KEY: None})
@@ -128,7 +129,7 @@ def abort(api: ServiceAPI) -> Result:
     try:
         SplitterWriter(api, splitter).write(desired)
     except Changed as change:
-        return Result("stopped", "changed", change.message, change.is_abortable)
+        return Result("stopped", "changed", change.reason, change.is_abortable)
     reason = f"the rollout to {release.label(resolver, state.new)} is aborted, and {effect}"
     return _tidied(api, Result("succeeded", "aborted", reason))
 
@@ -167,7 +168,8 @@ def _tidied(api: ServiceAPI, result: Result) -> Result:
         try:
             entries.remove_outdated(api)
         except (ClientError, Changed) as error:
-            _warn([f"outdated subsets stay until the next rollout: {error}"])
+            why = error.reason if isinstance(error, Changed) else error
+            _warn([f"outdated subsets stay until the next rollout: {why}"])
     return result
 
 

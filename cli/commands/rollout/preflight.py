@@ -7,6 +7,7 @@ from collections.abc import Iterator
 
 import msgspec
 
+from lictor.cli.commands.operator.deadline import Deadline
 from lictor.client.errors import AgentError, NotFound
 from lictor.connect.discovery import release
 from lictor.connect.discovery.chain import Chain
@@ -117,8 +118,12 @@ def check_mesh(api: ServiceAPI, resolver: ServiceResolver, state: RolloutState) 
             "Error: this agent has no figures by subset",
             "Upgrade the servers, the agents and the callers' proxies to Lictor 0.3.0 or later.",
         ) from error
+    needs_all = not (state.settings.allow_unmeasured or state.run)
+    deadline = Deadline(REPORT_INTERVAL + 1)  # a new leader has not heard from every caller yet
+    while needs_all and figures.uncounted and deadline.pause():
+        figures = api.figures()
     unmeasured = list(_unmeasured(figures))
-    if unmeasured and not (state.settings.allow_unmeasured or state.run):
+    if unmeasured and needs_all:
         raise Failure(
             f"Error: {unmeasured[0]}",
             "Pass -allow-unmeasured to judge the version by the other callers alone.",
@@ -135,6 +140,23 @@ def check_switch(api: ServiceAPI, resolver: ServiceResolver, *, old: str, new: s
     chain = api.chain()
     warnings = [*_check_routes(chain, resolver), *_lost_failover(resolver, old, new)]
     return warnings + _check_datacenters(api, chain, resolver, new)
+
+
+def check_abort(api: ServiceAPI, resolver: ServiceResolver, state: RolloutState) -> list[str]:
+    """Check that the old version can take its traffic back. A handwritten subset gets a warning."""
+    has_old, has_new = (
+        name in resolver.subsets and api.healthy(resolver.subsets[name])
+        for name in (state.old, state.new)
+    )
+    if has_old or not has_new or api.has_hidden_instances:
+        return []
+    problem = f"{release.label(resolver, state.old)} has no healthy instance to go back to"
+    if state.old not in release.generated(resolver):
+        return [problem]
+    new = shlex.quote(release.label(resolver, state.new))
+    raise Failure(
+        f"Error: {problem}", f"Start one, or finish the rollout with -to={new} -steps=100."
+    )
 
 
 def _check_datacenters(

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from datetime import datetime
+from math import inf
 from typing import Final
 
 import msgspec
@@ -10,7 +12,7 @@ from msgspec.structs import replace
 from lictor.cli.api.federation import probe_federation
 from lictor.cli.commands.operator.deadline import Deadline
 from lictor.client.core.response import Response
-from lictor.client.errors import NotFound, parsing_response
+from lictor.client.errors import NotFound, Refused, parsing_response
 from lictor.client.http.blocking import HTTPClient
 from lictor.connect.discovery.chain import Chain
 from lictor.connect.discovery.release import EntryT
@@ -26,6 +28,10 @@ RETRY_TIMEOUT: Final = 60.0
 
 class _Compiled(msgspec.Struct, frozen=True, rename="pascal"):
     chain: Chain
+
+
+class _Token(msgspec.Struct, frozen=True, rename="pascal"):
+    expiration_time: datetime | None = None
 
 
 class ServiceAPI:
@@ -61,6 +67,16 @@ class ServiceAPI:
         """Identifies the datacenters that share this one's entries; empty if none does."""
         found = probe_federation(self._agent)
         return found.federation if found else ""
+
+    def token_expiry(self) -> float:
+        """When the token expires, in seconds since the epoch; infinity if it does not."""
+        try:
+            expiry = self._get("/v1/acl/token/self").decode(_Token).expiration_time
+        except Refused as error:
+            if error.is_transient:
+                raise
+            return inf  # ACLs are off, or there is no token
+        return expiry.timestamp() if expiry else inf
 
     def chain(self) -> Chain:
         """The compiled discovery chain."""

@@ -239,6 +239,24 @@ def test_one_request_in_flight_does_not_hold_up_a_short_step(roll_out):
     assert roll_out(agent, "-steps=50", "-interval=5s", "-min-requests=10")[0] == 0
 
 
+@pytest.mark.parametrize(
+    ("replacement", "end"),
+    [(None, (0, 100)), ("1970-01-01T01:00:00Z", (0, 100)), ("1970-01-01T00:02:00Z", (1, 0))],
+)
+def test_the_expiry_of_a_replaced_token_does_not_count(roll_out, replacement, end):
+    agent = MemoryAgent(Traffic())
+    agent.token["ExpirationTime"] = "1970-01-01T00:01:00.123456789Z"
+    agent.events[30] = partial(agent.token.update, ExpirationTime=replacement)
+    assert (roll_out(agent)[0], agent.shares[-1]) == end
+
+
+def test_a_caller_may_report_to_a_new_leader_later_than_the_service(roll_out):
+    agent = MemoryAgent(Traffic())
+    agent.figures["Uncounted"] = 1
+    agent.events[5] = partial(agent.figures.update, Uncounted=0)
+    assert roll_out(agent)[0] == 0
+
+
 def test_an_unmeasured_caller_needs_consent(roll_out):
     agent = MemoryAgent(Traffic())
     agent.figures["Uncounted"] = 1

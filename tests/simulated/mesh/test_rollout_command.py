@@ -154,6 +154,16 @@ async def test_no_traffic_moves_to_a_subset_that_has_died(cluster, team_of, subs
 
 
 @secured()
+async def test_it_rolls_back_before_its_token_expires(cluster, team_of):
+    async with team_of(cluster) as team:
+        body = {"ServiceIdentities": [{"ServiceName": "api"}], "ExpirationTTL": "1m"}
+        team.token = (await cluster.manage("PUT", "/v1/acl/token", body))["SecretID"]
+        done = await team.run("-to=v2")
+        assert (done.code, await team.splitter()) == (1, None), done.text
+        assert "expires" in done.text
+
+
+@secured()
 async def test_a_revoked_token_stops_it(cluster, team_of):
     async with team_of(cluster) as team:
         done = await team.run(*START, at={1: lambda: cluster.revoke_token(team.token)})

@@ -125,6 +125,18 @@ async def test_the_same_command_completes_a_rollout_killed_at_any_write(cluster,
         assert (await team.resolver())["Subsets"].keys() == {"v1", "v2"}
 
 
+@secured()
+async def test_an_abort_moves_no_traffic_to_a_version_that_has_stopped(cluster, team_of):
+    async with team_of(cluster, bare=True) as team:
+        await release(team, "v1")
+        await team.start("v2")
+        await team.run("-to=v2", *QUICK, at={2: team.kill})
+        await team.stop_instance("v1")
+        assert ((await team.run("-abort")).code, await team.weights()) == (1, [50, 50])
+        await team.start("v1")
+        assert ((await team.run("-abort")).code, await team.serving()) == (0, {"v1"})
+
+
 @pytest.mark.parametrize(("flags", "end"), [(["-undo"], "v1"), (["-to=v2", AT_ONCE], "v2")])
 @secured()
 async def test_a_rollout_that_ended_below_100_leaves_no_splitter(cluster, team_of, flags, end):
@@ -171,7 +183,8 @@ async def test_of_two_rollouts_that_start_together_one_wins(cluster, team_of, wr
     async with team_of(cluster, bare=True) as team:
         await release(team, "v1")
         await team.start("v2")
-        assert (await team.run(*START, request=overtake)).code == 1
+        done = await team.run(*START, request=overtake)
+        assert (done.code, "Error: " in done.text) == (1, True)
         assert (await team.splitter(), await team.serving()) == (None, {"v3"})
 
 
