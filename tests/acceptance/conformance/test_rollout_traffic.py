@@ -175,6 +175,8 @@ def test_each_release_takes_one_command_and_only_a_bad_one_fails_requests(mesh, 
         }
         (tmp_path / "api.json").write_text(json.dumps(dead))
         assert lictor(mesh, "config", "write", tmp_path / "api.json") == 1
+        mesh.write("service-resolver", "old")
+        mesh.delete("service-resolver", "api")  # a write may not replace a release
     assert mesh.agent.request("GET", SPLITTER).status == 404
 
 

@@ -305,11 +305,11 @@ def test_the_callee_taps_the_route_and_the_intention(mesh):
 
 
 def test_both_sides_tap_a_valid_trace_id(mesh):
-    get(mesh.api, "/untraced", {"traceparent": "secret\xff"})
-    get(mesh.api, "/traced", {"traceparent": f"00-{'a' * 32}-{'b' * 16}-01"})
+    get(mesh.api, "/a%20b/untraced", {"traceparent": "secret\xff"})
+    get(mesh.api, "/a%20b/traced", {"traceparent": f"00-{'a' * 32}-{'b' * 16}-01"})
     for outgoing in (False, True):
-        assert tapped(mesh, outgoing=outgoing, path="/traced").trace_id == "a" * 32
-        assert not tapped(mesh, outgoing=outgoing, path="/untraced").trace_id
+        assert tapped(mesh, outgoing=outgoing, path="/a%20b/traced").trace_id == "a" * 32
+        assert not tapped(mesh, outgoing=outgoing, path="/a%20b/untraced").trace_id
 
 
 def test_gateways_count_and_tap_their_routes(mesh):

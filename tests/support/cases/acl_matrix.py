@@ -423,6 +423,7 @@ OF_SERVERS: Final = frozenset(
     {
         "/v1/connect/intentions/33333333-0000-0000-0000-000000000000",
         "/v1/config/",
+        "/v1/operator/keyring",  # a client agent of Consul 1.8.7 refuses every token
         "/v1/snapshot",
     }
 )
