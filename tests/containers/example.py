@@ -59,6 +59,7 @@ class ExampleStory(Story):
         """The application cannot start without its greeting."""
         with self.steps("a deleted key stops the rolling restart, and the old value stays"):
             self.operate("kv", "delete", "config/app/greeting")
+            self.operate("kv", "put", "config/app/other", "x")  # an empty folder is ignored
             self.until("a stop", lambda: "stopped the rolling" in self.stack.log("app", lines=200))
             self.until_greeted("Hello")
         with self.steps("a new value resumes it, and no key is left"):
