@@ -12,6 +12,7 @@ from . import (
     agents,
     certificates,
     cluster,
+    external,
     federation,
     gateways,
     history,
@@ -87,6 +88,7 @@ CHECKS: Final[dict[str, dict[str, Check]]] = {
     },
     "services": {
         "service-no-healthy-instance": mesh.unhealthy_services,
+        "external-check-not-run": external.unmonitored_checks,
         "kubernetes-not-synced": kubernetes.stopped_syncs,
         "kubernetes-service-problem": kubernetes.unsynced_services,
     },
@@ -131,6 +133,7 @@ READS: Final[dict[str, tuple[Resource, ...]]] = {
     "gateway-certificate-expiring": ("service", "mesh"),
     "certificate-not-yet-valid": _CATALOG,
     "service-no-healthy-instance": _CATALOG,
+    "external-check-not-run": _CATALOG,
     "kubernetes-not-synced": _CATALOG,
     "kubernetes-service-problem": _CATALOG,
     "upstream-denied": (*_CATALOG, "intentions"),

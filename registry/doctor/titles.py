@@ -42,6 +42,7 @@ FAULTS: Final = {
     "rotation-stuck": "A rotation of the gossip key or the agent CA is stuck",
     "secrets-not-rotated": "A removed server knows a secret that is still valid",
     "service-no-healthy-instance": "A service has no healthy instance",
+    "external-check-not-run": "The health check of an external service is not being run",
     "kubernetes-not-synced": "A Kubernetes cluster is not being synced",
     "kubernetes-service-problem": "A Kubernetes Service is refused, or its name conflicts",
     "upstream-denied": "Intentions deny a declared upstream",
