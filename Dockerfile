@@ -42,7 +42,7 @@ COPY registry registry
 COPY src src
 # setuptools is installed first because pip's isolated builds ignore the lock file.
 RUN pip install --no-cache-dir -c requirements.lock setuptools \
-    && pip install --no-cache-dir --no-build-isolation -c requirements.lock '.[aws,envoy,image,k8s,tracing]'
+    && pip install --no-cache-dir --no-build-isolation -c requirements.lock '.[aws,docker,envoy,image,k8s,tracing]'
 
 # The real command leaves the PATH, and the entry point takes its names. Scripts for Consul's image expect BusyBox's shell.
 RUN script=$(command -v lictor) && bin=/usr/local/bin \

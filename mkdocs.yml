@@ -88,6 +88,7 @@ nav:
           - guides/agents.md
           - guides/dns.md
           - guides/queries.md
+          - guides/docker.md
           - guides/kubernetes.md
           - guides/plan-apply.md
           - guides/history.md
@@ -131,6 +132,7 @@ nav:
       - reference/deviations.md
       - reference/migration.md
       - reference/rollout.md
+      - reference/docker.md
       - reference/formats.md
       - CHANGES.md
       - HTTP API:

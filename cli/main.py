@@ -37,7 +37,7 @@ TASKS: Final[dict[str, dict[str, tuple[str, str]]]] = {
         "catalog": ("catalog", "List the datacenters, nodes and services in the catalog"),
         "services": ("services", "Register and deregister services with the agent"),
         "dns": ("dns", "Explain the response to a DNS query"),
-        "sync": ("sync", "Sync services between Kubernetes and the catalog"),
+        "sync": ("sync", "Sync the catalog with Docker or Kubernetes"),
         "maint": ("maint", "Take a node or service out of discovery, for maintenance"),
         "rtt": ("rtt", "Estimate the network latency from one node to another"),
     },

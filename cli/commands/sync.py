@@ -14,9 +14,50 @@ sync = Group(
     "sync",
     help="""Keep the catalog and another registry in step.
 
+    $ lictor sync docker
+
     $ lictor sync kubernetes -kubeconfig=cluster.yaml
     """,
 )
+
+
+@sync.command("docker", summary="Register the containers of a Docker engine", http=Http.CLIENT)
+@flag("-all", BOOL, "Also register unlabelled containers that have a port, by their Compose name.")
+@flag("-registrator", BOOL, "Also read registrator's SERVICE_* labels and variables.")
+@flag(
+    "-network",
+    TEXT,
+    "Register each container's own address in this network, and not its published port.",
+    default="",
+)
+@flag(
+    "-host-address", TEXT, "The IP address of published ports. By default the agent's.", default=""
+)
+@flag("-engine-id", TEXT, "Marks this engine's instances. By default the engine's ID.", default="")
+@flag(
+    "-critical-after",
+    DURATION,
+    "An instance turns critical when the sync has not confirmed it for this long; by default 1m.",
+)
+@flag("-listen", TEXT, "The address of /ready and /metrics, such as :8080.", default="")
+@flag("-dry-run", BOOL, "Print what would be written and removed, and exit.")
+@flag("-log-level", TEXT, "The log level: trace, debug, info, warn or error.", default="info")
+@flag("-log-json", BOOL, "Log in JSON.")
+def docker(agent: HTTPClient, args: tuple[str, ...], **flags: Any) -> None:
+    """Register the containers of a Docker engine with the local agent, until interrupted.
+
+    A container needs the label lictor.service, and may have lictor.port, lictor.tags,
+    lictor.meta.KEY and lictor.check. The sync follows $DOCKER_HOST, and only reads from the
+    engine. It needs the extra docker.
+
+    $ lictor sync docker -network=shop_default
+    """
+    limit_arguments(args, 0)
+    from lictor.sync.docker.main import run_docker_sync
+
+    if flags["critical_after"] is None:
+        del flags["critical_after"]
+    run_docker_sync(agent.settings, **flags)
 
 
 @sync.command("kubernetes", summary="Sync services with a Kubernetes cluster", http=Http.CLIENT)

@@ -15,7 +15,7 @@ HERE = Path(__file__).resolve().parent
 SOURCE = HERE.parent.parent
 LOCK = SOURCE / "requirements.lock"
 
-EXTRAS = ("aws", "envoy", "k8s", "tracing")
+EXTRAS = ("aws", "docker", "envoy", "k8s", "tracing")
 GLIBC = 31
 """The minor version of the oldest glibc that runs the package: that of Debian 11."""
 PREFIX = "/opt/lictor/package"

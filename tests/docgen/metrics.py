@@ -27,7 +27,7 @@ HEAD = """\
 | `/v1/agent/metrics?format=prometheus` | `telemetry { prometheus_retention_time = "60s" }` |
 | statsd, statsite, DogStatsD | an address in [`telemetry`](configuration.md#telemetry) |
 | `/metrics` of a sidecar | `lictor connect proxy -admin-addr=ADDRESS` |
-| `/metrics` of the Kubernetes sync | `lictor sync kubernetes -listen=ADDRESS` |
+| `/metrics` of a sync | `-listen=ADDRESS` of `lictor sync docker` or `lictor sync kubernetes` |
 
 In JSON, `Counters` and `Samples` cover a recent interval. Prometheus gets totals since start-up.
 `telemetry.prefix_filter` selects metrics by name. An agent exports only the metrics of the
@@ -73,7 +73,7 @@ COMPONENTS = {
     "replication": "Replication between datacenters",
     "rpc": "RPC",
     "snapshot": "Scheduled snapshots",
-    "sync": "Kubernetes sync",
+    "sync": "Syncs",
     "xds": "xDS",
 }
 """Section titles, by the second word of a metric's name."""

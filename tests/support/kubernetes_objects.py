@@ -66,9 +66,9 @@ def write_kubeconfig(path, server, token, ca_file=None):
     return path
 
 
-def documented_policy():
+def documented_policy(guide="kubernetes"):
     return re.search(
-        r"```hcl\n(.*?)```", (ROOT / "docs/guides/kubernetes.md").read_text(), re.DOTALL
+        r"```hcl\n(.*?)```", (ROOT / f"docs/guides/{guide}.md").read_text(), re.DOTALL
     )[1]
 
 

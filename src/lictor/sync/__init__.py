@@ -1,1 +1,1 @@
-"""The sync between Kubernetes and the catalog, which ``lictor sync kubernetes`` runs."""
+"""The syncs that ``lictor sync`` runs. The one for Docker is in ``docker``."""

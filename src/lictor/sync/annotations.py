@@ -82,10 +82,9 @@ class Annotations:
         return ports[0] if ports else Port()
 
     def tags(self) -> tuple[str, ...]:
-        """The sync's tag, and the listed ones. A backslash escapes a comma."""
-        parts = re.split(r"(?<!\\),", self._values.get("tags", ""))
-        listed = (part.replace("\\,", ",").strip() for part in parts)
-        return tuple(dict.fromkeys((self._options.consul_k8s_tag, *filter(None, listed))))
+        """The sync's tag, and the listed ones."""
+        listed = split_tags(self._values.get("tags", ""))
+        return tuple(dict.fromkeys((self._options.consul_k8s_tag, *listed)))
 
     def weight(self) -> int:
         """The weight of a passing instance."""
@@ -115,6 +114,12 @@ class Annotations:
             else:
                 meta[key] = value
         return meta
+
+
+def split_tags(text: str) -> list[str]:
+    """The tags between the commas of ``text``. A backslash escapes a comma."""
+    parts = (part.replace("\\,", ",").strip() for part in re.split(r"(?<!\\),", text))
+    return list(filter(None, parts))
 
 
 def _number(text: str) -> int:

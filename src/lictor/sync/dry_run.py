@@ -10,7 +10,7 @@ from lictor.client import Client
 
 from . import catalog_plan, external_names
 from .api import Kubernetes, decode
-from .errors import KubernetesError, Problem
+from .errors import KubernetesError, Problem, report
 from .informer import T
 from .instances import Translator, source_of
 from .objects import EndpointSlice, Node, Service
@@ -32,14 +32,9 @@ def dry_run(
         found += _to_catalog(client, api, options, now)
     if options.to_k8s:
         found += _to_kubernetes(client, api, options)
-    changes = sorted(each for each in found if isinstance(each, str))
-    problems = sorted({each for each in found if isinstance(each, Problem)})
-    return [
-        *(f"differing flag: {flag}" for flag in flags),
-        *changes,
-        *(f"problem: {subject}: {reason}" for subject, reason in problems),
-        f"Changes: {len(changes)}. Problems: {len(problems)}. Nothing was written.",
-    ]
+    changes = [each for each in found if isinstance(each, str)]
+    problems = [each for each in found if isinstance(each, Problem)]
+    return [*(f"differing flag: {flag}" for flag in flags), *report(changes, problems)]
 
 
 def _list(api: Kubernetes, kind: type[T], namespace: str) -> list[T]:

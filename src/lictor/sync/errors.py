@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 
@@ -22,8 +23,26 @@ class KubernetesError(SyncError):
         return self.status in {0, 408, 429} or self.status >= 500
 
 
+class EngineError(SyncError):
+    """A request to Docker failed. ``status`` is 0 if there was no usable response."""
+
+    def __init__(self, status: int, message: str) -> None:
+        super().__init__(message)
+        self.status = status
+
+
 class Problem(NamedTuple):
     """Why ``subject``, or a part of it, is not synced."""
 
     subject: str
     reason: str
+
+
+def report(changes: Sequence[str], problems: Iterable[Problem]) -> list[str]:
+    """The lines that ``-dry-run`` prints."""
+    distinct = sorted(set(problems))
+    return [
+        *sorted(changes),
+        *(f"problem: {subject}: {reason}" for subject, reason in distinct),
+        f"Changes: {len(changes)}. Problems: {len(distinct)}. Nothing was written.",
+    ]

@@ -26,8 +26,8 @@ class _Failure(NamedTuple):
 class Health:
     """Threads may share it. Times are seconds on a monotonic clock."""
 
-    def __init__(self) -> None:
-        self._untried = {KUBERNETES, CATALOG}
+    def __init__(self, tasks: tuple[str, ...] = (KUBERNETES, CATALOG)) -> None:
+        self._untried = set(tasks)
         self._failures: dict[str, _Failure] = {}
         self.metrics = SyncMetrics()
         self.metrics.ready.set_function(lambda: not self.obstacles())

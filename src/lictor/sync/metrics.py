@@ -12,11 +12,13 @@ class SyncMetrics:
         self.registry = registry = CollectorRegistry()
         self.ready = Gauge("lictor_sync_ready", "1 while this copy can work.", registry=registry)
         self.leader = Gauge(
-            "lictor_sync_leader", "1 while this copy holds the lock.", registry=registry
+            "lictor_sync_leader",
+            "1 while this copy holds the lock (Kubernetes only).",
+            registry=registry,
         )
         self.differing_flags = Gauge(
             "lictor_sync_differing_flags",
-            "Flags in which this waiting copy differs from the worker.",
+            "Flags in which this waiting copy differs from the worker (Kubernetes only).",
             registry=registry,
         )
         self.instances = Gauge(

@@ -1,0 +1,139 @@
+"""The fields that the sync reads from the Docker Engine API, and the health that they imply."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from datetime import datetime
+from typing import Final, NamedTuple
+
+from msgspec import Struct, field
+
+STOP_MARGIN: Final = 60.0
+"""Seconds beyond a container's stop timeout: no event shows the timeout of ``docker stop -t``."""
+_SIGNALS: Final = {
+    "HUP": 1, "INT": 2, "QUIT": 3, "ABRT": 6, "KILL": 9, "USR1": 10, "USR2": 12, "ALRM": 14,
+    "TERM": 15, "CONT": 18, "WINCH": 28, "PWR": 30, "RTMIN+3": 37, "RTMIN+4": 38,
+}  # fmt: skip
+"""The numbers on Linux, where the engine runs even if the sync does not."""
+
+
+class Unusable(Exception):
+    """A container cannot be registered, for the reason in the message."""
+
+
+class Port(NamedTuple):
+    """A port inside a container."""
+
+    number: int
+    protocol: str = "tcp"
+
+
+class _Object(Struct, frozen=True, rename="pascal"):
+    pass
+
+
+class Binding(_Object, frozen=True):
+    """An exposed port. It is published if it has a ``public_port``."""
+
+    private_port: int
+    type: str = "tcp"
+    public_port: int = 0
+    ip: str = field(name="IP", default="")
+
+    @property
+    def port(self) -> Port:
+        """The container's side."""
+        return Port(self.private_port, self.type)
+
+
+class _Network(_Object, frozen=True):
+    ipv4: str = field(name="IPAddress", default="")
+    ipv6: str = field(name="GlobalIPv6Address", default="")
+
+
+class _NetworkSettings(_Object, frozen=True):
+    networks: dict[str, _Network] | None = None
+
+
+class _HostConfig(_Object, frozen=True):
+    network_mode: str = ""
+
+
+class Container(_Object, frozen=True):
+    """An entry of the engine's list."""
+
+    id: str
+    state: str
+    status: str = ""
+    names: list[str] | None = None
+    labels: dict[str, str] | None = None
+    ports: list[Binding] | None = None
+    host_config: _HostConfig = _HostConfig()
+    network_settings: _NetworkSettings | None = None
+
+    @property
+    def name(self) -> str:
+        """Its own name, and not that of a link to it."""
+        names = (each.removeprefix("/") for each in self.names or ())
+        return next((each for each in names if "/" not in each), self.id[:12])
+
+    @property
+    def networks(self) -> Mapping[str, _Network]:
+        """Its addresses, by the network's name."""
+        return (self.network_settings and self.network_settings.networks) or {}
+
+    def compose(self, key: str) -> str:
+        """A label that Compose sets."""
+        return (self.labels or {}).get(f"com.docker.compose.{key}", "")
+
+    def failure(self, *, is_stopping: bool) -> str:
+        """Why it must get no traffic; empty if it may."""
+        if is_stopping:
+            return "The container is being stopped."
+        if self.state != "running":
+            return f"The container is {self.state}."
+        if self.status.endswith("starting)"):
+            return "The container's health check has not passed yet."
+        return "The container is unhealthy." if self.status.endswith("(unhealthy)") else ""
+
+
+class Config(_Object, frozen=True):
+    """What a container was created with. It never changes."""
+
+    image: str = ""
+    env: list[str] | None = None
+    exposed_ports: dict[str, object] | None = None
+    stop_signal: str = ""
+    stop_timeout: int | None = None
+
+
+class _State(_Object, frozen=True):
+    started_at: datetime
+
+
+class Details(_Object, frozen=True):
+    """An inspected container."""
+
+    config: Config
+    state: _State
+
+    def is_stopped_by(self, signal: str, *, sent_at: float, wall: float) -> bool:
+        """Whether ``signal`` began a stop that still lasts. Times are since the Unix epoch."""
+        stop = self.config.stop_signal.upper().removeprefix("SIG") or "TERM"
+        timeout = 10 if self.config.stop_timeout is None else self.config.stop_timeout
+        return (
+            signal in {str(_SIGNALS["KILL"]), str(_SIGNALS.get(stop, stop))}
+            and sent_at > self.state.started_at.timestamp()
+            and (timeout < 0 or wall < sent_at + timeout + STOP_MARGIN)
+        )
+
+
+class Listing(NamedTuple):
+    """The running and paused containers. The other fields are by container ID."""
+
+    containers: list[Container]
+    configs: Mapping[str, Config]
+    """Only with ``-registrator``."""
+    stopping: set[str]
+    errors: Mapping[str, str]
+    """Why a container could not be inspected."""

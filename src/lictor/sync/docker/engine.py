@@ -1,0 +1,129 @@
+"""Reads from a Docker engine, through Docker's SDK."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from typing import Any, Final
+from urllib.parse import urlsplit
+
+import msgspec
+
+from lictor.sync.errors import EngineError, SyncError
+
+from .containers import Container, Details
+
+TIMEOUT: Final = 5
+_EVENTS: Final = {
+    "type": ["container", "network"],
+    "event": [
+        *("start", "kill", "die", "destroy", "pause", "unpause", "rename", "health_status"),
+        *("connect", "disconnect"),
+    ],
+}
+
+
+class _Actor(msgspec.Struct):
+    id: str = msgspec.field(name="ID", default="")
+    attributes: dict[str, str] | None = msgspec.field(name="Attributes", default=None)
+
+
+class Event(msgspec.Struct, rename="pascal"):
+    """Something happened to a container or a network."""
+
+    action: str
+    actor: _Actor
+    time_nano: int = msgspec.field(name="timeNano", default=0)
+
+
+class Engine:
+    """The engine that ``environment`` names, for one thread. Requests raise EngineError.
+
+    Raises:
+        SyncError: the SDK is missing, or the variables are invalid.
+    """
+
+    def __init__(self, environment: Mapping[str, str]) -> None:
+        try:
+            import docker.errors
+            import docker.utils
+        except ImportError as error:
+            raise SyncError("Docker's SDK is missing: install Lictor's extra `docker`") from error
+        self._sdk = docker
+        self._client: Any = None
+        try:
+            self._settings = docker.utils.kwargs_from_env(environment=environment)
+            url = urlsplit(docker.utils.parse_host(self._settings.get("base_url")))
+        except (docker.errors.DockerException, ValueError) as error:
+            raise SyncError(f"DOCKER_HOST or DOCKER_CERT_PATH is invalid: {error}") from error
+        if url.scheme not in {"http+unix", "http", "https"}:
+            raise SyncError("DOCKER_HOST must begin with unix:// or tcp://")
+        self.address = url.netloc.rpartition("@")[2] + url.path
+        is_loopback = re.fullmatch(r"localhost|127\.[0-9.]+|::1", url.hostname or "")
+        self.is_local = url.scheme == "http+unix" or bool(is_loopback)
+
+    def close(self) -> None:
+        """Close the connections. The next request negotiates the API version again."""
+        if self._client is not None:
+            self._client.close()
+            self._client = None
+
+    @contextmanager
+    def _api(self) -> Iterator[Any]:
+        from urllib3.exceptions import HTTPError
+
+        sdk = self._sdk
+        try:
+            if self._client is None:
+                self._client = sdk.APIClient(timeout=TIMEOUT, **self._settings)
+            yield self._client
+        except (
+            sdk.errors.DockerException,
+            sdk.errors.StreamParseError,
+            HTTPError,
+            OSError,
+            ValueError,
+            KeyError,  # this and TypeError: the SDK met an error body without a message
+            TypeError,
+        ) as error:
+            self.close()
+            status = getattr(error, "status_code", 0)
+            raise EngineError(status, f"Docker at {self.address}: {_cause(error)}") from error
+
+    def id(self) -> str:
+        """The engine's ID. Raises SyncError if it has none that lasts."""
+        with self._api() as api:
+            first, second = (msgspec.convert(api.info(), _Actor).id for _ in range(2))
+        if not first or first != second:
+            raise SyncError("the engine has no stable ID: choose one with -engine-id")
+        return first
+
+    def containers(self) -> list[Container]:
+        """The running and paused containers."""
+        with self._api() as api:
+            listed = msgspec.convert(api.containers(), list[Container])
+        return [each for each in listed if each.state in {"running", "paused"}]
+
+    def inspect(self, container_id: str) -> Details:
+        """What the list does not show."""
+        with self._api() as api:
+            return msgspec.convert(api.inspect_container(container_id), Details)
+
+    def events(self, *, since: float) -> Iterator[Event]:
+        """The events from ``since`` seconds after the Unix epoch, until the engine stops."""
+        with self._api() as api:
+            for each in api.events(since=int(since), filters=_EVENTS, decode=True):
+                yield msgspec.convert(each, Event)
+
+
+def _cause(error: BaseException) -> str:
+    """The system's reason, if there is one below the SDK's layers of exceptions."""
+    inner: BaseException | None = error
+    while inner is not None:
+        if isinstance(inner, PermissionError):
+            return "permission denied: add this user to the group that owns the socket"
+        if isinstance(inner, OSError) and inner.strerror and isinstance(inner.errno, int):
+            return inner.strerror
+        inner = inner.__context__
+    return str(error)

@@ -1,0 +1,76 @@
+"""The services that registrator's ``SERVICE_*`` labels and variables ask for."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from .containers import Config, Container, Port, Unusable
+from .labels import Request, parse_port
+
+VARIABLE: Final = re.compile(r"SERVICE_([0-9]+_)?(NAME|TAGS|ID|IGNORE|CHECK_[A-Z_]+)=")
+"""The variables that are read. Another one may hold a secret, even if it has this prefix."""
+NO_EFFECT: Final = re.compile(r"SERVICE_([0-9]+_)?(ID|CHECK_(INITIAL_STATUS|DEREGISTER_AFTER))")
+_SETTING: Final = re.compile(r"SERVICE_(?:([0-9]+)_)?(.+)")
+_LABELS: Final = {
+    "name": "service",
+    "tags": "tags",
+    "check_interval": "check.interval",
+    "check_timeout": "check.timeout",
+    "check_tls_skip_verify": "check.tls-skip-verify",
+}
+_CHECKS: Final = {
+    "check_http": "{}",
+    "check_https": "https:{}",
+    "check_tcp": "tcp",
+    "check_grpc": "grpc",
+}
+
+
+def settings_of(container: Container, config: Config) -> dict[str, str]:
+    """Its ``SERVICE_*`` variables and labels."""
+    variables = dict(each.split("=", 1) for each in config.env or () if VARIABLE.match(each))
+    labels = container.labels or {}
+    return variables | {key: value for key, value in labels.items() if _SETTING.fullmatch(key)}
+
+
+def requests(container: Container, config: Config, ports: Sequence[Port]) -> list[Request]:
+    """One for each port that is not ignored. Raises Unusable."""
+    groups: dict[str, dict[str, str]] = {}
+    for key, value in settings_of(container, config).items():
+        if value and not NO_EFFECT.fullmatch(key) and (match := _SETTING.fullmatch(key)):
+            groups.setdefault(match[1] or "", {})[match[2].lower()] = value
+    general = groups.pop("", {})
+    if "ignore" in general:
+        return []
+    if container.host_config.network_mode == "host":
+        ports = sorted(map(parse_port, config.exposed_ports or ()))
+    if not ports:
+        raise Unusable("it has no port to register: publish one, or with -network expose one")
+    name = general.get("name") or re.split(r"[:@]", config.image.rpartition("/")[2])[0]
+    found = []
+    for port in ports:
+        own = groups.get(str(port.number), {})
+        if "ignore" in own:
+            continue
+        default = {"service": f"{name}-{port.number}" if len(ports) > 1 else name}
+        values = _as_labels(general) | default | _as_labels(own)
+        if port.protocol == "udp":
+            values["tags"] = f"{values.get('tags', '')},udp"
+        found.append(Request(port, values))
+    return found
+
+
+def _as_labels(settings: Mapping[str, str]) -> dict[str, str]:
+    if len(settings.keys() & _CHECKS.keys()) > 1:
+        raise Unusable("a port can have only one kind of SERVICE_CHECK")
+    values = {}
+    for key, value in settings.items():
+        if key in _CHECKS:
+            values["check"] = _CHECKS[key].format(value)
+        elif key.startswith("check_") and key not in _LABELS:
+            raise Unusable(f"{f'SERVICE_{key[:80].upper()}'!r} is not supported: use a HEALTHCHECK")
+        else:
+            values[_LABELS.get(key, f"meta.{key}")] = value
+    return values
