@@ -40,7 +40,8 @@ def test_a_flag_or_variable_turns_it_off(flags_of, value):
 
 def test_no_workload_gets_it(flags_of):
     proxies = (f"connect {it}" for it in ("proxy", "envoy", "node-proxy", "grpc-bootstrap"))
-    for command in (*proxies, "run", "example", "sync kubernetes", "logout", "host adopt"):
+    syncs = "sync docker", "sync kubernetes"
+    for command in (*proxies, *syncs, "run", "example", "logout", "host adopt"):
         assert flags_of(command) == {}
     assert flags_of("kv get", {"LICTOR_SERVICE_ID": "web-1"}) == {}
 
