@@ -27,8 +27,10 @@ import structlog
 from msgspec.structs import replace
 
 from lictor import phrases
+from lictor.registry.compat.encoding import array_header
 from lictor.registry.errors import NoLeader, Overloaded, RegistryError, Unavailable
 from lictor.registry.model.questions.base import Question
+from lictor.registry.model.questions.kv import ListKeys, NameKeys
 from lictor.registry.model.questions.wrappers import plain_question, without_token
 from lictor.registry.queries.answer import Answer, RowAnswer
 from lictor.registry.queries.answer_cache import AnswerCache
@@ -127,6 +129,12 @@ class _Copy:
         """Whether it was read since it arrived, or has a waiter."""
         answer = self.answer
         return answer is None or answer.was_read or answer.watchers > 0
+
+
+def _has_no_keys(copy: _Copy, reading: Reading) -> bool:
+    """Whether it is an empty list of keys, of which a higher index alone must wake the watchers."""
+    is_empty = not copy.shared.rows if copy.shared else memoryview(reading.value) == array_header(0)
+    return is_empty and copy.kind in {ListKeys, NameKeys}
 
 
 class Subscriptions:
@@ -404,7 +412,7 @@ class Subscriptions:
         if (
             old is None
             or reading.index == old.index
-            or (reading.index > old.index and not has_moved)
+            or (reading.index > old.index and (not has_moved or _has_no_keys(copy, reading)))
             or not answer.has_same_value(old)
         ):
             answer.was_read = False

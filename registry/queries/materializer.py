@@ -349,9 +349,10 @@ class Materializer:
                 yield from (each for each in results[within] if join in each.source.joins)
 
     def touch_keys(self, table: str, keys: list[str]) -> None:
-        """Drop the results that have one of very many ``keys``, which are ascending."""
-        for result in self._by_range.touched_by_keys(table, keys):
-            self.drop(result)
+        """Drop the results that depend on one of very many ``keys``, which are ascending."""
+        for dependents in (self._by_range, self._by_topic):
+            for result in dependents.touched_by_keys(table, keys):
+                self.drop(result)
 
     def reset(self) -> None:
         """Drop every result."""

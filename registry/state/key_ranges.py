@@ -7,6 +7,8 @@ from typing import Any
 
 from sortedcontainers import SortedList
 
+from .history.fair_shares import common_prefix
+
 
 def range_end(prefix: str) -> str | None:
     """The first string after all that begin with ``prefix``; ``None`` if there is none."""
@@ -18,6 +20,15 @@ def has_prefix(keys: SortedList[str], prefix: str) -> bool:
     """Whether one of ``keys`` begins with ``prefix``."""
     first = next(keys.irange(prefix), None)
     return first is not None and first.startswith(prefix)
+
+
+def nearest_folder(keys: SortedList[str], prefix: str) -> str:
+    """The deepest folder above ``prefix`` with one of ``keys``, or else its first path segment."""
+    before = next(keys.irange(maximum=prefix, reverse=True), "")
+    after = next(keys.irange(minimum=prefix), "")
+    shared = max(common_prefix(before, prefix), common_prefix(prefix, after))
+    first, slash, _ = prefix.partition("/")
+    return shared[: shared.rfind("/") + 1] or first + slash
 
 
 def count_keys(keys: Any, prefix: str, first: str | None = None, end: str | None = None) -> int:

@@ -333,6 +333,10 @@ class Table(Generic[R]):
         """Absent keys below ``prefix``, ascending: at least those deleted after the horizon."""
         return self._tombstones.below(prefix)
 
+    def remembers_prefix(self, prefix: str) -> bool:
+        """Whether a key or a tombstone begins with ``prefix`` (ordered tables only)."""
+        return has_prefix(self.keys, prefix) or has_prefix(self._tombstones.keys, prefix)
+
     def tombstone_index(self, prefix: str) -> int:
         """The highest tombstone index below ``prefix``; 0 if there is none.
 
@@ -343,7 +347,7 @@ class Table(Generic[R]):
         if (
             self.reaped is not None
             and self.reaped.overlap(prefix_name("", prefix))
-            and not (has_prefix(deleted, prefix) or has_prefix(self.keys, prefix))
+            and not self.remembers_prefix(prefix)
         ):
             return self.index
         if not deleted:

@@ -19,6 +19,7 @@ from lictor.registry.queries.acl_filter import Caller, RowsNamed, requires
 from lictor.registry.queries.declarations import During, Matches, query
 from lictor.registry.queries.row_source import Range, RowSource
 from lictor.registry.queries.rows import Key
+from lictor.registry.state.key_ranges import nearest_folder
 from lictor.registry.state.table import Table
 from lictor.registry.state.view import View
 
@@ -89,7 +90,7 @@ class KeyRows(RowSource):
     def ranges(self, view: View) -> tuple[Range, ...]:
         table = view.state.kv
         view.raise_index(max(table.floor, table.tombstone_index(self.prefix)))
-        _raise_to_restore_index(view)
+        _cover_absence(view, self.prefix)
         return (("kv", "prefix", self.prefix),)
 
     @override
@@ -125,7 +126,7 @@ def _select_entries(
         found = _entries(_watched(view, question), question, sees or _any, matches)
         return _first(found, question.limit)
     entries = view.prefix(view.state.kv, question.prefix)  # all are scanned, so the index is exact
-    _raise_to_restore_index(view)
+    _cover_absence(view, question.prefix)
     if sees:
         entries = [entry for entry in metered(entries) if sees(entry.key)]
     return list(filter(matches, entries)) if matches else entries
@@ -163,13 +164,22 @@ def _first(found: Iterable[T], limit: int) -> list[T]:
 def _watched(view: View, question: ListKeys | NameKeys) -> Table[KVEntry]:
     """The KV table, after making the answer depend on the whole prefix."""
     view.watch_prefix(view.state.kv, question.prefix)
-    _raise_to_restore_index(view)
+    _cover_absence(view, question.prefix)
     return view.state.kv
 
 
-def _raise_to_restore_index(view: View) -> None:
-    if view.index <= view.state.restored_at:
-        view.raise_index(view.state.kv.index)
+def _cover_absence(view: View, prefix: str) -> None:
+    """Give the table's index to a prefix that has none of its own.
+
+    One that never had keys also wakes with its folder. Spring watches its prefixes in turn, and
+    gets to the changed one only when the empty ones have returned (decision 0004).
+    """
+    table = view.state.kv
+    if not table.remembers_prefix(prefix):
+        view.topics.add((table.name, "prefix", nearest_folder(table.keys, prefix)))
+        view.raise_index(table.index)
+    elif view.index <= view.state.restored_at:
+        view.raise_index(table.index)
 
 
 def _entries(
