@@ -131,14 +131,19 @@ class Dispatcher:
         if resolver.has_restrictions or head.from_browser:
             refusal = resolver.refusal(method, path, sent.remote, head.headers)
             if refusal is not None:
-                return self._encoder.wire(sent, refusal)
+                return self._refuse(sent, match, refusal)
         if not raw_query:
             return self._routed(sent, match, path, _NO_QUERY, cached)
         parsed = resolver.with_query(sent, match, raw_query)
         if isinstance(parsed, Reply):
-            return self._encoder.wire(sent, parsed)
+            return self._refuse(sent, match, parsed)
         match, query = parsed
         return self._routed(sent, match, path, query, cached)
+
+    def _refuse(self, sent: Message, match: Match, reply: Reply, *, pretty: bool = False) -> Wire:
+        """The response to a request that reaches no route of its endpoint."""
+        self._responder.failed_writes.note(sent, match.endpoint.path, reply, sent.head.token)
+        return self._encoder.wire(sent, reply, pretty=pretty)
 
     def _routed(
         self, sent: Message, match: Match, path: str, query: Query, cached: Wire | None
@@ -150,7 +155,7 @@ class Dispatcher:
             token, pretty = query.get("token") or token, pretty or "pretty" in query.names
         route = match.endpoint.methods.get(method)
         if route is None:
-            return self._encoder.wire(sent, unsupported_method(method, match), pretty=pretty)
+            return self._refuse(sent, match, unsupported_method(method, match), pretty=pretty)
         if route.endless:
             sent.endless = True
         secret = ""
@@ -285,6 +290,8 @@ class Dispatcher:
         if isinstance(outcome, Stream):
             self._responder.count(exchange, 200)
             return self._encoder.stream(outcome)
+        if isinstance(outcome, Reply) and outcome.status >= 400:
+            self._responder.log_failure(exchange, outcome)
         build = partial(self._encode, exchange, outcome, _reshaped(exchange))
         return self._responder.render(exchange, build)
 

@@ -26,6 +26,7 @@ from lictor.runtime.escaping import escape_error
 
 from .encode import ResponseEncoder, Streamed
 from .exchange import Exchange, Pending, Work, finished
+from .failed_writes import FailedWrites
 from .large_responses import LargeResponses
 from .metrics import HTTPMetrics
 from .request_log import redacted
@@ -56,6 +57,7 @@ class Responder:
         self._forward = forward
         self.encoder = ResponseEncoder(context.config, context.runtime.caches)
         self.large = LargeResponses(self.encoder, context.workers)
+        self.failed_writes = FailedWrites(context.runtime.clock)
         self._config = context.config
         self._counts = metrics.answers
         self._booleans: dict[tuple[bool, bool, bool], Wire] = {}
@@ -78,7 +80,15 @@ class Responder:
     def reply(self, exchange: Exchange, reply: Reply) -> Wire:
         """The response for a short ``reply``."""
         self.count(exchange, reply.status, reply.body, reply.code)
+        if reply.status >= 400:
+            self.log_failure(exchange, reply)
         return self.encode(exchange, reply)
+
+    def log_failure(self, exchange: Exchange, reply: Reply) -> None:
+        """Log the error ``reply``, if the request is a write."""
+        route = exchange.route
+        if route.method != "GET" and not route.read_only:
+            self.failed_writes.note(exchange.sent, route.path, reply, exchange.request.secret)
 
     def result(self, exchange: Exchange, value: object) -> Wire:
         """The response with a write's result as JSON. Most are booleans, which are encoded once."""

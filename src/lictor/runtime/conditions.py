@@ -63,6 +63,7 @@ PROVOKED: Final = frozenset(
         "snapshot record not imported whole",
         "snapshot restore skipped unsupported records",
         "stream closed",
+        "write failed",
         "write stays in this datacenter, which is not federated",
     }
 )

@@ -71,8 +71,9 @@ async def test_written_cached_and_refused_requests_have_one_line_each(agent, cli
     for method, path, _ in sent:
         await client.request(method, path)
     assert agent.http.response_cache.hits == 1
-    assert requests(lines) == sent
-    assert all(line["from"].startswith("127.0.0.1:") for line in lines)
+    debug = [line for line in lines if line["log_level"] == "debug"]
+    assert requests(debug) == sent
+    assert all(line["from"].startswith("127.0.0.1:") for line in debug)
 
 
 @pytest.mark.parametrize(
