@@ -235,3 +235,13 @@ def test_every_change_names_a_route():
     assert CHANGES.keys() <= {f"{row.method} {row.path.partition('{')[0]}" for row in rows}
     gone = {row.handler.__module__ for row in rows if row.path.startswith(REMOVED)}
     assert gone == {"lictor.registry.http.api.acl.legacy"}
+
+
+@pytest.mark.parametrize(
+    ("version", "description"), [("1.8", "Master Token"), ("1.22", "Initial Management Token")]
+)
+@simulated()
+async def test_the_description_of_the_initial_management_token(cluster, version, description):
+    await cluster.form(1, api_compatibility=version, **ACLS)
+    await eventually(lambda: cluster.writes("s0", token=ROOT))
+    assert (await cluster.manage("GET", "/v1/acl/token/self"))["Description"] == description
