@@ -89,6 +89,7 @@ nav:
           - guides/dns.md
           - guides/queries.md
           - guides/docker.md
+          - guides/programs.md
           - guides/kubernetes.md
           - guides/plan-apply.md
           - guides/history.md
