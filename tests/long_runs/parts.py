@@ -50,6 +50,7 @@ RELEASE_CHECK = [
     light("ecosystem", 100, "-m soak.ecosystem"),
     light("small-install", 120, "-m soak.small_install", "history"),
     light("vault-ca", 120, "-m soak.vault_ca"),
+    light("spring", 60, "-m soak.spring", "maven", limit=900),
     light("init-changes", 40, "-m soak.init_changes", "root"),
 ]
 

@@ -47,6 +47,7 @@ def prepare(module: str) -> None:
 
 
 def command(name: str, *words) -> list[str]:
+    """``name`` is one of ``NAMES``, or the absolute path of another program."""
     return [str(peers() / "conda/bin" / name), *map(str, words)]
 
 

@@ -82,6 +82,7 @@ REQUIREMENTS = {
     "atheris": Requirement(lambda: find_spec("atheris"), "run .venv/bin/pip install -e '.[soak]'"),
     "dpkg": Requirement(lambda: shutil.which("dpkg"), "use Debian or Ubuntu", is_program=False),
     "micromamba": installed("micromamba"),
+    "maven": installed("maven and a JDK of version 17 or later", "mvn", "javac"),
     "jq": installed("jq"),
     "openssl": installed("openssl"),
     "strace": installed("strace"),
