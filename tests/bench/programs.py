@@ -65,6 +65,7 @@ ALL = (
     Program("failover", "--tries 1 --without-consul", "consul"),
     Program("python_client", "--rounds 1 --count 200"),
     Program("first_test", "--rounds 3"),
+    Program("docker_sync", "--containers 50 --changes 3 --idle 3"),
     Program("kubernetes_sync", "--services 50 --changes 5 --idle 3"),
     Program("migration", "--instances 200 --keys 2000 --changes 2 --idle 3", "consul"),
     Program("cluster_start", "--rounds 1", "consul"),
