@@ -157,8 +157,10 @@ class Driver:
         )
         self.space = DiskSpace(storage, thread, min_free=config.min_free_bytes)
         self.freshness = Freshness()
-        self.loaded_index = core.log.last_index if core.lost is None else inf
-        """The most that was applied before the start: the end of the log, unless it lost some."""
+        self.loaded_index = (core.log.last_index or inf) if core.lost is None else inf
+        """What stale reads wait for: the end of the loaded log, unless that is empty or damaged.
+
+        It is 0 once the member has been current."""
         self._inbox: deque[AnyMessage] = deque()
         self._tasks = TaskSet()
         self._recovery_warning = 0.0

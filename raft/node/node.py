@@ -525,11 +525,18 @@ class Node:
 
     @property
     def is_replayed(self) -> bool:
-        """Whether the state is at least as new as any that this member served before its start."""
+        """Whether the state is at least as new as any that this member served before its start.
+
+        One that started empty must have been current once, or it would say that nothing exists.
+        """
         driver = self._started
         if driver is None or driver.core.lost is not None:
             return False
-        return driver.applier.index >= driver.loaded_index or self.last_contact() < UNKNOWN_AGE
+        if driver.applier.index < driver.loaded_index:
+            if self.last_contact() >= UNKNOWN_AGE:
+                return False
+            driver.loaded_index = 0
+        return True
 
     @property
     def storage_fault(self) -> str:

@@ -316,7 +316,8 @@ class Subscriber:
         self._table.charge()
         SOURCE.set(watch.source)
         try:
-            answer = watched.evaluator.find(watch.question)
+            waits = not watch.as_of and self._is_catching_up()
+            answer = None if waits else watched.evaluator.find(watch.question)
             if answer is not None:
                 parts = watched.evaluator.workers.attempt(partial(self._encode, watch, answer))
                 if len(parts) < 2:
@@ -348,7 +349,7 @@ class Subscriber:
         watched, evaluator = self._watched, self._watched.evaluator
         as_of = watched.applied_index
         done = asyncio.Event()
-        reading = asyncio.get_running_loop().create_task(evaluator.read(watch.question))
+        reading = asyncio.get_running_loop().create_task(self._read(watch))
         reading.add_done_callback(partial(_set, done))
         try:
             if not await evaluator.clock.wait(
@@ -361,6 +362,15 @@ class Subscriber:
             self._end(watch, failed(error))
         finally:
             reading.cancel()
+
+    def _is_catching_up(self) -> bool:
+        """Whether the state may lack what a leader is about to send, as on a new server."""
+        return not self._watched.may_be_stale() and self._watched.known_leader
+
+    async def _read(self, watch: _Watch) -> Answer:
+        if not watch.as_of and self._is_catching_up():
+            await self._watched.confirm("stale")
+        return await self._watched.evaluator.read(watch.question)
 
     async def _send_long(self, watch: _Watch, answer: Answer, as_of: int) -> None:
         watched = self._watched

@@ -220,7 +220,7 @@ class Replica:
             FarBehind: catching up would take long, and the caller is not ``patient``.
         """
         if mode == "stale" and not self.node.is_replayed:
-            # its state may be older than what it served before
+            # its state may be incomplete, or older than what it served before
             if self.node.leader_id is None:
                 raise NoLeader(phrases.NO_LEADER)
         elif mode == "stale":
