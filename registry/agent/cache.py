@@ -19,13 +19,18 @@ import structlog
 
 from lictor import phrases
 from lictor.registry.backend.interface import StatusReader
-from lictor.registry.errors import PermissionDenied, RegistryError, Unavailable
+from lictor.registry.errors import NoLeader, PermissionDenied, RegistryError, Unavailable
 from lictor.registry.model.questions.base import Question, length_of
 from lictor.registry.model.questions.catalog import ServiceHealth
 from lictor.registry.model.questions.wrappers import Filtered, WithToken
 from lictor.registry.queries.answer import Answer, RowAnswer
 from lictor.registry.queries.answer_cache import AnswerCache
 from lictor.registry.queries.blocking import DEFAULT_WAIT, MAX_WAIT, is_invalidated
+from lictor.registry.queries.lost_permissions import (
+    GRACE_PERIOD,
+    is_confirmed_loss,
+    looks_like_loss,
+)
 from lictor.registry.state.store import State
 from lictor.runtime.backoff import Backoff
 from lictor.runtime.interfaces import Runtime
@@ -130,6 +135,14 @@ class _Entry:
         """Set by a request that finds it failing, to cut the backoff short."""
         self.task: asyncio.Task[None] | None = None
 
+    def retry_or_raise(self) -> None:
+        """Raise the last refresh's error, unless the result can be served through an outage."""
+        if self.error is None:
+            return
+        if self.answer is None or not isinstance(self.error, NoLeader | Unavailable):
+            raise type(self.error)(str(self.error))
+        self.retry_now.set()
+
     def notify(self) -> None:
         """Wake the requests blocked on this entry."""
         changed, self.changed = self.changed, asyncio.Event()
@@ -181,7 +194,7 @@ class Cache:
 
         With an ``index`` it blocks until the result's index exceeds it, for at most ``wait``
         seconds (0: five minutes; capped at ten). An index that goes backwards also ends the wait:
-        the servers' state was reset.
+        the servers' state was reset. An outage does not end it.
 
         Raises:
             RegistryError: nothing is cached, and the read failed.
@@ -190,12 +203,11 @@ class Cache:
         entry = self._entry(whole, token)
         if entry.error is not None:
             entry.retry_now.set()
-        waited = False
+        waited = is_held = False
         last: Answer | None = None
         until = self._clock.now() + (min(wait, MAX_WAIT) if wait > 0 else DEFAULT_WAIT)
         while entry.answer is None or (index and entry.answer.index <= index):
-            if entry.error is not None:
-                raise type(entry.error)(str(entry.error))
+            entry.retry_or_raise()
             if entry.answer is not None:
                 if last and entry.answer.index < last.index:
                     break
@@ -211,15 +223,19 @@ class Cache:
             try:
                 if not await self._clock.wait(entry.changed, until=until):
                     break
+                if last and (new := entry.answer) and new is not last:
+                    is_held = (is_held and new.has_same_value(last)) or await self._is_loss(
+                        last, new
+                    )
+                    if is_held:
+                        index, until = new.index, min(until, self._clock.now() + GRACE_PERIOD)
             finally:
                 entry.waiting -= 1
                 entry.used_at = self._clock.now()
         if entry.answer is None:
             raise Unavailable(f"{phrases.RPC_CALL_FAILED}no answer came in time")
-        if waited:
-            self.misses += 1
-        else:
-            self.hits += 1
+        self.misses += waited
+        self.hits += not waited
         age = self._age(entry)
         return Cached(
             answer=self._passing(entry, question) if only_passing else entry.answer,
@@ -229,6 +245,10 @@ class Cache:
             known_leader=self._servers.known_leader,
             last_contact=max(age, self._servers.last_contact),
         )
+
+    async def _is_loss(self, before: Answer, after: Answer) -> bool:
+        read = self._servers.read
+        return looks_like_loss(before, after) and await is_confirmed_loss(before, after, read)
 
     def _entry(self, question: Question, token: str) -> _Entry:
         key = (question, token)

@@ -60,7 +60,7 @@ class CachedResults:
         """Note that an entry has ``new`` instead of ``old``."""
         if new is not None:
             if new.encodings not in self._held:
-                held = self._held[new.encodings] = _Held(_size_of(new))
+                held = self._held[new.encodings] = _Held(size_of(new))
                 self.size_bytes += held.size_bytes
             self._held[new.encodings].holders += 1
         if old is not None:
@@ -81,7 +81,8 @@ class CachedResults:
         return held.passing
 
 
-def _size_of(answer: Answer) -> int:
+def size_of(answer: Answer) -> int:
+    """The estimated bytes of a result."""
     if answer.rows is not None:
         return answer.rows.size_bytes + ROW_BYTES * len(answer.rows)
     return UNIT_BYTES * answer.weight if answer.is_large else 2 * len(answer.packed)

@@ -9,6 +9,7 @@ Invariants
     I3  It goes back to a lower index only if a leader confirms that: a server can lag.
     I4  The token is followed in the same way. Its copies are of no use once it is gone or expired.
     I5  Serving a copy does not lower its age.
+    I6  An implicit copy, which only stale reads have used, never takes the place of another kind.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
+from heapq import heapify, heappop, heappush
 from math import inf
 from typing import Final, NamedTuple
 
@@ -41,7 +43,7 @@ from lictor.runtime.tasks import TaskSet, cancel_and_wait
 
 from .acl.cache import ACLCache
 from .cache import ENTRY_BYTES, MAX_EVICTION_SKIPS, MAX_LAG, TTL, WATCH_INDEX, watch_age
-from .cached_results import CachedResults
+from .cached_results import CachedResults, size_of
 
 log = structlog.get_logger("cache")
 
@@ -83,6 +85,10 @@ class _Copy:
 class _Token:
     copies: OrderedDict[Key, _Copy] = field(default_factory=OrderedDict)
     """The least recently used first."""
+    implicit: dict[Key, None] = field(default_factory=dict)
+    """The keys of the implicit copies, oldest first."""
+    noted_at: float = -inf
+    """When it last read from the agent cache; until that is idle, it needs no copy to stay."""
     expires_at: float = -inf
     """By the wall clock. The token counts as expired until that is known."""
     task: asyncio.Task[None] | None = None
@@ -100,6 +106,8 @@ class LastKnown:
         self._datacenter = datacenter
         self._acls = acls
         self._tokens: dict[str, _Token] = {}
+        self._largest = _Token()
+        """About the one with the most implicit copies."""
         self._results = CachedResults()
         self._entry_bytes = 0
         self._tasks = TaskSet()
@@ -120,44 +128,72 @@ class LastKnown:
         """See :func:`is_outage`."""
         return is_outage(self._servers)
 
+    @property
+    def denies_in_outage(self) -> bool:
+        """Whether ``acl.down_policy`` forbids the use of copies."""
+        return self._acls is not None and self._acls.denies_in_outage
+
     async def close(self) -> None:
         """End the watches."""
         await cancel_and_wait(*self._tasks)
 
-    def keep(self, secret: str, key: Key, answer: Answer, *, confirmed_at: float) -> None:
+    def keep(
+        self,
+        secret: str,
+        key: Key,
+        answer: Answer,
+        *,
+        confirmed_at: float,
+        is_implicit: bool = False,
+    ) -> None:
         """Note that the token ``secret`` was given ``answer``, as of ``confirmed_at`` or later."""
         now, is_local = self._clock.now(), key.datacenter == self._datacenter
-        token = self._tokens.get(secret) or self._add_token(secret)
-        copy = token.copies.get(key)
+        token = self._tokens.get(secret)
+        copy = None if token is None else token.copies.get(key)
+        if copy is None and is_implicit and not self._admits(token, key, answer):
+            return
+        token = token or self._add_token(secret)
+        if not is_implicit:
+            token.implicit.pop(key, None)
         if copy is None:
+            if is_implicit:
+                token.implicit[key] = None
+                self._largest = max(self._largest, token, key=lambda it: len(it.implicit))
             copy = token.copies[key] = _Copy(answer, confirmed_at, now)
             self._entry_bytes += ENTRY_BYTES + length_of(key.question)
             self._results.replace(None, answer)
             if is_local:
                 copy.task = self._tasks.start(self._follow_copy(secret, key, copy))
-            limit = min(MAX_BYTES, self._account.limit(self.size_bytes))
-            self.trim(limit)
+            limit = self._limit()
+            (self._trim_implicit if is_implicit else self.trim)(limit)
             if self.size_bytes > limit:  # requests wait on the copies that would have made room
                 self.discard(secret, key)
             return
         if answer.index > copy.answer.index or not is_local:
             self._replace(copy, answer)
-        copy.confirmed_at, copy.used_at = max(copy.confirmed_at, confirmed_at), now
+        copy.confirmed_at = max(copy.confirmed_at, confirmed_at)
+        copy.used_at = max(copy.used_at, now)
         token.copies.move_to_end(key)
-        if is_local and copy.unwatched_since < now:
+        if is_local and not is_implicit and copy.unwatched_since < now:
             self._recovered.set()
             self._recovered = asyncio.Event()
+
+    def extend(self, secret: str, key: Key, *, until: float) -> bool:
+        """Whether a copy exists. If so, it outlasts a wait up to ``until`` and a pause after it."""
+        token = self._tokens.get(secret)
+        if token is None or (copy := token.copies.get(key)) is None:
+            return False
+        copy.used_at = max(copy.used_at, self._clock.now(), until - IDLE_TIMEOUT / 2)
+        return True
 
     def find(self, secret: str, key: Key) -> tuple[Answer, float] | None:
         """The copy that the token ``secret`` may have now, and its age in seconds."""
         token, now = self._tokens.get(secret), self._clock.now()
         if token is None or (copy := token.copies.get(key)) is None:
             return None
-        if token.expires_at <= self._clock.wall():
+        if token.expires_at <= self._clock.wall() or self.denies_in_outage:
             return None
-        if self._acls is not None and self._acls.denies_in_outage:
-            return None
-        copy.used_at = now
+        copy.used_at = max(copy.used_at, now)
         unwatched_for = max(now - copy.unwatched_since, watch_age(self._servers))
         return copy.answer, min(now - copy.confirmed_at, unwatched_for)
 
@@ -170,23 +206,25 @@ class LastKnown:
         self._results.replace(copy.answer, None)
         if copy.task is not None:
             copy.task.cancel()
-        if not token.copies:
-            del self._tokens[secret]
-            if token.task is not None:
-                token.task.cancel()
+        token.implicit.pop(key, None)
+        if not token.copies and token.noted_at == -inf:
+            self._forget(secret)
 
     def expire(self) -> None:
         """Drop the copies that are no longer read."""
         oldest = self._clock.now() - (TTL if self.is_outage else IDLE_TIMEOUT)
         for secret, token in list(self._tokens.items()):
             for key, copy in list(token.copies.items()):
-                if copy.used_at < oldest and not _is_awaited(copy):
+                if copy.used_at < oldest and (key in token.implicit or not _is_awaited(copy)):
                     self.discard(secret, key)
+            if not token.copies and token.noted_at + MAX_WAIT < oldest:
+                self._forget(secret)
 
     def trim(self, max_bytes: int) -> None:
         """Evict from the token with the most copies, except those on which a request waits."""
+        self._trim_implicit(max_bytes)
         skips = MAX_EVICTION_SKIPS
-        while self.size_bytes > max_bytes and self._tokens and skips:
+        while self.size_bytes > max_bytes and self._entry_bytes and skips:
             secret, token = max(self._tokens.items(), key=lambda each: len(each[1].copies))
             key, copy = next(iter(token.copies.items()))
             if _is_awaited(copy):
@@ -195,11 +233,52 @@ class LastKnown:
             else:
                 self.discard(secret, key)
 
+    def _trim_implicit(self, max_bytes: int) -> None:
+        """Evict the newest of the tokens with the most, so that lasting watchers keep theirs."""
+        if self.size_bytes <= max_bytes:
+            return
+        holders = [
+            (-len(it.implicit), secret) for secret, it in self._tokens.items() if it.implicit
+        ]
+        heapify(holders)
+        while holders and self.size_bytes > max_bytes:
+            _, secret = heappop(holders)
+            implicit = self._tokens[secret].implicit
+            self.discard(secret, next(reversed(implicit)))
+            if implicit:
+                heappush(holders, (-len(implicit), secret))
+        if holders:
+            self._largest = self._tokens[holders[0][1]]
+
+    def _admits(self, token: _Token | None, key: Key, answer: Answer) -> bool:
+        """Whether a new implicit copy fits, or may displace those of a token that has more."""
+        size, limit = ENTRY_BYTES + length_of(key.question) + size_of(answer), self._limit()
+        if self.size_bytes + size <= limit:
+            return True
+        own = 0 if token is None else len(token.implicit)
+        return size <= limit // 2 and own + 1 < len(self._largest.implicit)
+
+    def _limit(self) -> int:
+        return min(MAX_BYTES, self._account.limit(self.size_bytes))
+
     def _replace(self, copy: _Copy, answer: Answer) -> None:
         self._results.replace(copy.answer, answer)
         copy.answer = answer
 
     # -- tokens ------------------------------------------------------------------------------------
+
+    def note_token(self, secret: str) -> None:
+        """Follow a token that reads from the agent cache, to know when it expires."""
+        token = self._tokens.get(secret)
+        if token is None and secret and len(self._tokens) < MAX_BYTES // ENTRY_BYTES:
+            token = self._add_token(secret)
+        if token is not None:
+            token.noted_at = self._clock.now()
+
+    def has_expired(self, secret: str) -> bool:
+        """Whether the token ``secret`` is known to have expired."""
+        token = self._tokens.get(secret)
+        return token is not None and -inf < token.expires_at <= self._clock.wall()
 
     def _add_token(self, secret: str) -> _Token:
         token = self._tokens[secret] = _Token()
@@ -217,6 +296,8 @@ class LastKnown:
         if (token := self._tokens.get(secret)) is not None:
             for key in list(token.copies):
                 self.discard(secret, key)
+            if self._tokens.pop(secret, None) and token.task is not None:
+                token.task.cancel()
 
     async def _follow_token(self, secret: str, token: _Token, acls: ACLCache) -> None:
         """Keep the token's permissions in ``acls`` current, also while it is not used."""

@@ -34,6 +34,11 @@ class TokenScopedBackend(WriteAPI):
         self._secret = secret
         self._acl_settings = acl_settings
 
+    @property
+    def secret(self) -> str:
+        """The token that is attached now."""
+        return self._secret()
+
     def with_token(self, secret: str) -> Backend:
         """The same servers, scoped to another token."""
         return TokenScopedBackend(self._servers, lambda: secret, self._acl_settings)

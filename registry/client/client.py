@@ -119,7 +119,7 @@ class RemoteServers(WriteAPI):
         self._synced = (NodeServices(node), NodeChecks(node))
         """Anti-entropy's reads. A subscription would resend them whole after each of its writes."""
         self._limiter = limiter or RateLimiter(runtime.clock)
-        self._blocking = BlockingQueries(runtime)
+        self._blocking = BlockingQueries(runtime, read=partial(self._read_together, mode="stale"))
         self._clock = runtime.clock
         self._servers = servers
         self._callers = callers

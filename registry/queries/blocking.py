@@ -14,6 +14,7 @@ from lictor.registry.model.records import KVEntry
 from lictor.runtime.interfaces import Clock, Runtime
 
 from .answer import Answer
+from .lost_permissions import GRACE_PERIOD, Read, is_confirmed_loss, looks_like_loss
 from .wait_wheel import WaitWheel
 
 DEFAULT_WAIT: Final = 300.0
@@ -63,11 +64,12 @@ async def is_invalidated(answer: Answer, clock: Clock, *, until: float) -> bool:
 class BlockingQuery:
     """A query for which :func:`must_block` holds, until its answer changes or it times out."""
 
-    __slots__ = ("_highest", "_waits", "answer", "index", "until")
+    __slots__ = ("_highest", "_is_held", "_waits", "answer", "index", "until")
 
     def __init__(self, waits: WaitWheel, answer: Answer, *, index: int, until: float) -> None:
         self._waits = waits
         self._highest = answer.index
+        self._is_held = False
         self.answer = answer
         """The latest answer."""
         self.index = index
@@ -82,12 +84,19 @@ class BlockingQuery:
         # a large answer may be outdated on arrival every time, so that no wait ever expires
         return not wait.result() or (self.answer.is_large and self._waits.clock.now() >= self.until)
 
-    def update(self, answer: Answer) -> bool:
-        """Take the re-evaluated ``answer``; return whether it ends the query."""
+    def update(self, answer: Answer, *, is_loss: bool = False) -> bool:
+        """Take the re-evaluated ``answer``; return whether it ends the query.
+
+        ``is_loss``: it differs only by lost permissions, which may come back in a moment.
+        """
         before, self.answer, highest = self.answer, answer, self._highest
         if answer.live and answer.index < highest:
             return True  # the servers started a new log; the awaited index may not come for long
         self._highest = max(highest, answer.index)
+        if is_loss or self._is_held:
+            now = self._waits.clock.now()
+            self._is_held, self.until = True, min(self.until, now + GRACE_PERIOD)
+            return now >= self.until or not (is_loss or answer.has_same_value(before))
         # A restored key may have the very index that was seen and yet come from another cluster,
         # so any rise during the wait ends it, as in Consul.
         if answer.index > max(highest, self.index) or not must_block(answer, self.index):
@@ -99,12 +108,16 @@ class BlockingQuery:
 class BlockingQueries:
     """The blocking queries of one server, client agent or HTTP server. They share one timer."""
 
-    def __init__(self, runtime: Runtime, *, staggered: bool = False) -> None:
+    def __init__(
+        self, runtime: Runtime, *, staggered: bool = False, read: Read | None = None
+    ) -> None:
         """``staggered`` wakes many queries in batches, so that responses do not stall the loop.
 
         Otherwise they wake together, and share one fence or read index.
+        ``read`` is needed where the answers come from a server.
         """
         self._runtime = runtime
+        self._read = read
         self._waits = WaitWheel(runtime.clock, staggered=staggered)
 
     def begin(self, answer: Answer, index: int, wait: float) -> BlockingQuery | None:
@@ -123,8 +136,14 @@ class BlockingQueries:
         while True:
             woken = query.wait()
             await woken
-            if query.timed_out(woken) or query.update(await current()):
+            if query.timed_out(woken):
                 return query.answer
+            answer = await current()
+            is_loss = looks_like_loss(query.answer, answer) and await is_confirmed_loss(
+                query.answer, answer, self._read
+            )
+            if query.update(answer, is_loss=is_loss):
+                return answer
 
     async def close(self) -> None:
         """Stop the timer."""

@@ -168,7 +168,7 @@ class Request(msgspec.Struct, eq=False):
     """Whether the handler read the token itself, so that its response is for no other token."""
 
     used_copy: Callable[[], bool] | None = None
-    """With ``?last-known``: tells whether a read has got the agent's copy."""
+    """If the handler's reads may get last known answers: tells whether one has."""
 
     _read_options: ReadOptions | None = None
     _origin: Origin | None = None

@@ -36,7 +36,7 @@ from lictor.registry.model.questions.base import Question
 from lictor.runtime.backoff import backoff_delay
 from lictor.runtime.tasks import shield
 
-from . import large_bodies, last_known
+from . import large_bodies, last_known, stale_reads
 from .admission import operation_of
 from .body import BodyReader
 from .encode import Streamed
@@ -206,6 +206,8 @@ class Dispatcher:
         handle: Callable[[Exchange], Work] = self._handle
         if last_known.PARAMETER in exchange.query.names:
             handle = partial(last_known.handled, handle=handle)
+        elif route.path in stale_reads.READ_BY_HANDLER:
+            handle = partial(stale_reads.handled, handle=handle)
         if secret is None or not route.local_acl:
             return handle(exchange)
         return self._responder.later(exchange, _resolve_token(exchange, secret), handle)

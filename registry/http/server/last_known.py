@@ -66,14 +66,24 @@ def handled(exchange: Exchange, handle: Callable[[Exchange], Work]) -> Work:
     for name in EXCLUDED:
         if name in query:
             raise bad_request(f"?{PARAMETER} and ?{name} exclude each other; remove one")
-    backend = _KeepingBackend(request, may_use_copy=query.get(PARAMETER) == "allow")
+    secret = "" if request.context.tokens is None else request.secret
+    backend = KeepingBackend(request, secret, may_use_copy=query.get(PARAMETER) == "allow")
     request.uses_token = True  # a hit in the response cache would keep nothing
+    return handled_by(backend, exchange, handle)
+
+
+def handled_by(
+    backend: KeepingBackend, exchange: Exchange, handle: Callable[[Exchange], Work]
+) -> Work:
+    """``handle`` a request whose reads all go through ``backend``."""
+    request = exchange.request
     request.used_copy = lambda: backend.age is not None
     request.context = replace(request.context, server=cast(Backend, backend))
-    return _with_age(handle(exchange), backend)
+    return with_age(handle(exchange), backend)
 
 
-async def _with_age(work: Work, backend: _KeepingBackend) -> Wire | Streamed:
+async def with_age(work: Work, backend: KeepingBackend) -> Wire | Streamed:
+    """The response of ``work``, with the age of the copies that ``backend`` has used for it."""
     response = await finished(work)
     if backend.age is None:
         return response
@@ -84,15 +94,15 @@ async def _with_age(work: Work, backend: _KeepingBackend) -> Wire | Streamed:
     return response._replace(head=head)
 
 
-class _KeepingBackend:
+class KeepingBackend:
     """The backend of one request, with every read going through :meth:`read`."""
 
-    def __init__(self, request: Request, *, may_use_copy: bool) -> None:
+    def __init__(self, request: Request, secret: str, *, may_use_copy: bool) -> None:
         context = request.context
         self._backend = context.server
         self._copies: LastKnown = context.last_known
         self._clock = context.runtime.clock
-        self._secret = "" if context.tokens is None else request.secret
+        self._secret = secret
         self._datacenter = context.config.datacenter
         self._kinds = OF_ANY_DATACENTER if context.is_remote else OF_OWN_DATACENTER
         self._may_use_copy = may_use_copy
@@ -103,14 +113,19 @@ class _KeepingBackend:
         return getattr(self._backend, name)
 
     def may_answer(self) -> bool:
+        """Never, so that callers use :meth:`read`."""
         return False
 
-    def try_read(self, question: Question, mode: Mode = "default") -> None:
+    def try_read(
+        self, question: Question, mode: Mode = "default"
+    ) -> Answer | asyncio.Future[Answer | None] | None:
+        """Nothing, for the same reason."""
         return None
 
     async def read(
         self, question: Question, *, mode: Mode = "default", index: int = 0, wait: float = 0.0
     ) -> Answer:
+        """Read from the servers and keep the answer, or return its copy."""
         is_kept = type(plain_question(question)) in self._kinds
         if not is_kept or length_of(question) > MAX_CACHED_LENGTH:
             return await self._backend.read(question, mode=mode, index=index, wait=wait)
@@ -121,6 +136,7 @@ class _KeepingBackend:
         return await self._or_copy(reading, partial(self._copies.find, self._secret, key))
 
     async def areas(self) -> Sequence[Area]:
+        """The datacenters, or the last known ones."""
         copies = self._copies
         copies.areas = await self._or_copy(
             self._backend.areas(),

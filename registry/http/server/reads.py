@@ -8,10 +8,11 @@ from typing import Final
 
 from msgspec import structs
 
-from lictor.registry.agent.cache import Cached
+from lictor import phrases
+from lictor.registry.agent.cache import MAX_LAG, Cached
 from lictor.registry.backend.interface import LocalReader
 from lictor.registry.backend.token_scoped import TokenScopedBackend
-from lictor.registry.errors import MustWait
+from lictor.registry.errors import MustWait, NoLeader
 from lictor.registry.http.routing import options, pagination, past
 from lictor.registry.http.routing.errors import StatusError
 from lictor.registry.http.routing.large_reply import LargeReply
@@ -27,14 +28,14 @@ from lictor.registry.queries.answer import Answer
 from lictor.registry.queries.blocking import BlockingQueries, BlockingQuery
 from lictor.registry.queries.evaluate import FILTERS, LOOKUPS, NEAR
 from lictor.registry.queries.large import large_value
+from lictor.registry.queries.lost_permissions import looks_like_loss
 
 from .encode import ReadStatus, Streamed
 from .exchange import Exchange, Pending, Work
+from .last_known import with_age
 from .responder import Responder
 from .response_cache import Freshness, ResponseCache
-
-MIN_WAIT: Final = 0.001
-"""The wait in seconds of a blocking query at its deadline, since 0 would mean the default."""
+from .stale_reads import MIN_WAIT, StaleBackend
 
 SMALL_RECORD: Final = 8 * 1024
 """Bytes that can be indented and compressed within ``workers.CHEAP_UNITS``."""
@@ -56,6 +57,7 @@ class ReadRunner:
         self._cache = cache
         self._limiter = limiter
         self._relaxes_discovery = bool(context.config.discovery_max_stale)
+        self._is_client = not context.config.server
         self._pages = pagination.PageCache(context.runtime.caches)
         self.blocking = BlockingQueries(context.runtime, staggered=True)
         """The blocking queries on the local state. The HTTP server closes them."""
@@ -129,9 +131,13 @@ class ReadRunner:
 
     def _read(self, exchange: Exchange, ask: Ask, read: ReadOptions, question: Question) -> Work:
         """Read in a task, which can wait for a leader, a worker thread or a change."""
-        server = exchange.request.context.server
+        request, present = exchange.request, partial(self._present, exchange, ask, read)
+        keeps = read.mode == "stale" and self._is_client and request.used_copy is None
+        stale = StaleBackend(request, read.max_stale) if keeps else None
+        server = stale or request.context.server
         reading = server.read(question, mode=read.mode, index=read.index, wait=read.wait)
-        return self._responder.later(exchange, reading, partial(self._present, exchange, ask, read))
+        work = self._responder.later(exchange, reading, present)
+        return work if stale is None else with_age(work, stale)
 
     def _arrived(
         self,
@@ -147,6 +153,8 @@ class ReadRunner:
                 return self._read(exchange, ask, read, question)
             return self._present(exchange, ask, read, answer)
         except Exception as error:  # noqa: BLE001 - becomes a response; logged if unexpected
+            if read.mode == "stale" and isinstance(error, NoLeader):  # there may be a copy
+                return self._read(exchange, ask, read, question)
             return self._responder.failed(exchange, error)
 
     def _woken(
@@ -166,7 +174,7 @@ class ReadRunner:
             left = max(query.until - self._context.runtime.clock.now(), MIN_WAIT)
             again = structs.replace(read, wait=left, index=0 if is_rewound else read.index)
             return self._read(exchange, ask, again, question)
-        if query.update(current):
+        if query.update(current, is_loss=looks_like_loss(query.answer, current)):
             return self._present(exchange, ask, read, current)
         return self._responder.after(exchange, query.wait(), self._woken, ask, read, query)
 
@@ -209,6 +217,8 @@ class ReadRunner:
         if cached.hit and self._limiter.enabled:
             self._limiter.admit("read")
         read, answer = exchange.request.read_options, cached.answer
+        if self._is_client:
+            self._check_token(exchange, read)
         status = (cached.known_leader, cached.last_contact, answer.filtered, read.effective)
         headers = cache_headers(hit=cached.hit, age=cached.age)
         build = partial(self._encode, exchange, ask, answer, status, headers)
@@ -216,6 +226,16 @@ class ReadRunner:
         if cached.repeats and not read.index:
             return self._keep(exchange, cached.rests_on, "cached", work)
         return work
+
+    def _check_token(self, exchange: Exchange, read: ReadOptions) -> None:
+        """Refuse a cached result that the token may not have while no server can check it."""
+        server, copies = exchange.request.server, self._context.last_known
+        if not isinstance(server, TokenScopedBackend):
+            return
+        if server.disconnected_for <= MAX_LAG:
+            copies.note_token(server.secret)
+        elif copies.has_expired(server.secret) or (read.index and copies.denies_in_outage):
+            raise NoLeader(phrases.NO_LEADER)
 
     def _keep(self, exchange: Exchange, answer: Answer, freshness: Freshness, work: Work) -> Work:
         """Put the response of ``work`` in the response cache."""

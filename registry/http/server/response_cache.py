@@ -19,12 +19,14 @@ import asyncio
 import re
 from collections import OrderedDict
 from collections.abc import Hashable
+from math import inf
 from typing import Final, Literal
 
 import msgspec
 
 from lictor.registry.agent.acl.tokens import AgentTokens
 from lictor.registry.agent.cache import watch_age
+from lictor.registry.agent.last_known import IDLE_TIMEOUT
 from lictor.registry.backend.interface import LocalReader
 from lictor.registry.errors import RegistryError
 from lictor.registry.http.routing.response import Wire, contact_lines
@@ -63,6 +65,7 @@ class _Entry(msgspec.Struct):
     wire: Wire
     freshness: Freshness
     size: int
+    expires_at: float = inf
     data_index: int = 0
     around_index: tuple[bytes, bytes] | None = None
     """The head before and after its index, if that differs between the entry's tokens."""
@@ -144,6 +147,9 @@ class ResponseCache:
             return
         self._forget(key)
         entry = self._entries[key] = _Entry(answer, wire, freshness, size)
+        if freshness != "default" and not exchange.request.context.config.server:
+            # only a miss tells the last known answers that they are still read
+            entry.expires_at = self._clock.now() + IDLE_TIMEOUT / 2
         is_shared = acl_index and not exchange.query.get("token")
         if is_shared and answer.data_index is not None and (found := _INDEX.search(wire.head)):
             entry.data_index = answer.data_index
@@ -159,7 +165,10 @@ class ResponseCache:
 
     def expire(self) -> None:
         """Drop the invalid entries, which would keep their answers and authorizers in memory."""
-        for key in [key for key, entry in self._entries.items() if not entry.answer.live]:
+        now = self._clock.now()
+        for key in [
+            key for key, it in self._entries.items() if not it.answer.live or it.expires_at <= now
+        ]:
             self._forget(key)
 
     async def close(self) -> None:

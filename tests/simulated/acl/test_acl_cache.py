@@ -11,6 +11,7 @@ from support.simulated_acl import READER, ROOT, form_with_acls, grant, policy, w
 from support.simulated_cluster import simulated
 
 from lictor.registry.model.commands.catalog import RegisterEntity
+from lictor.registry.queries.lost_permissions import GRACE_PERIOD
 
 READS_A = 'key_prefix "a" { policy = "read" }'
 READS_B = 'key_prefix "b" { policy = "read" }'
@@ -159,5 +160,5 @@ async def test_a_changed_policy_ends_a_blocking_query_and_reaches_the_cache(clus
         await asyncio.sleep(1)
         assert not waiting.done()
         await cluster.apply(policy(READER, 'service "web" { policy = "read" }'))
-        assert await asyncio.wait_for(waiting, 1) == []
+        assert await asyncio.wait_for(waiting, GRACE_PERIOD + 1) == []
         assert await cluster.get(name, path, token=READER) == []

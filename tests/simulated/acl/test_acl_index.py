@@ -10,7 +10,9 @@ from support.simulated_acl import MANAGED, ROOT, with_acls
 from support.simulated_cluster import simulated
 from support.soak import SOAK
 
+from lictor.registry.agent import cache
 from lictor.registry.model.acl import ANONYMOUS_ID
+from lictor.registry.queries import blocking
 
 pytestmark = pytest.mark.slow
 
@@ -30,6 +32,12 @@ PATHS = (
     "/v1/kv/k/?recurse",
     "/v1/kv/k/?keys&consistent",
 )
+
+
+@pytest.fixture(autouse=True)
+def _short_grace_period(monkeypatch):
+    for module in (blocking, cache):
+        monkeypatch.setattr(module, "GRACE_PERIOD", 0.1)
 
 
 class History:

@@ -10,6 +10,7 @@ from support.polling import eventually
 from support.simulated_acl import MANAGED, ROOT
 from support.simulated_cluster import simulated
 
+from lictor.connect.proxycfg import agent_api
 from lictor.connect.xds.client import Client
 from lictor.connect.xds.feed import Feed
 from lictor.connect.xds.local_agent import AgentFacts, LocalAgent, SharedCalls, TokenAPI
@@ -106,6 +107,20 @@ async def test_a_restart_does_not_delay_failing_closed(cluster):
     async with proxy(cluster, token, fail_closed_after=30) as following:
         await eventually(lambda: following.published)
         assert all(each.policy.closed for each in following.published)
+
+
+@pytest.mark.parametrize("is_older", [False, True])
+@simulated()
+async def test_a_proxy_that_reads_stale_fails_closed_on_time(cluster, monkeypatch, is_older):
+    for name in ("KEEP_LAST_KNOWN", "ALLOW_LAST_KNOWN"):
+        usual = {} if is_older else getattr(agent_api, name)
+        monkeypatch.setattr(agent_api, name, usual | {"stale": ""})
+    async with proxy(cluster, await form(cluster), fail_closed_after=30) as following:
+        await asyncio.sleep(3)
+        assert not following.newest.policy.closed
+        cluster.crash("s0")
+        await asyncio.sleep(45)  # the agent takes up to 13 s to fail a waiting query
+        assert following.newest.policy.closed
 
 
 @simulated()

@@ -158,8 +158,6 @@ async def test_a_refresh_that_fails_ages_the_answer_until_one_succeeds(agent, cl
     received = await agent.get(WEB)
     assert cache_headers(received) == ("HIT", "3")
     assert b'"Port":80' in received.body
-    failed = await agent.get(f"{WEB}&index=9999")
-    assert (failed.status, failed.text) == (500, "No cluster leader")
     broken.clear()
     successes.clear()
     clock.advance(2 * MAX_RETRY)
