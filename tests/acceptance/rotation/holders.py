@@ -12,6 +12,7 @@ from pathlib import Path
 
 from support import kubernetes_objects as k8s
 from support.envoy import Envoy, Reflect, get
+from support.fake_docker import FakeDocker, container
 from support.fake_kubernetes import FakeKubernetes
 from support.node_proxy import NodeProxy
 from support.polling import wait_for
@@ -115,10 +116,10 @@ class Holder(ABC):
             "client_key": tls / "key.pem",
         }
 
-    def spawn(self, *command):
+    def spawn(self, *command, **variables):
         names = ("HTTP_TOKEN_FILE", "CACERT", "CLIENT_CERT", "CLIENT_KEY")
         given = {f"CONSUL_{k}": str(v) for k, v in zip(names, self.files().values(), strict=True)}
-        given["CONSUL_HTTP_ADDR"] = self.site.https_url(WORKLOADS)
+        given |= {"CONSUL_HTTP_ADDR": self.site.https_url(WORKLOADS), **variables}
         with self.log_path.open("ab") as log:
             process = subprocess.Popen(command, stdout=log, stderr=log, env=os.environ | given)
         self.hosts.stack.callback(process.wait)
@@ -311,6 +312,24 @@ class KubernetesSync(Holder):
         return succeeds(self._port, "/ready")
 
 
+class DockerSync(Holder):
+    name, rules = "docker", k8s.documented_policy("docker")
+
+    def start(self):
+        self._engine, self._port = FakeDocker(), free_port()
+        self.hosts.stack.callback(self._engine.close)
+        listen = f"-listen=127.0.0.1:{self._port}"
+        self.spawn(*lictor_command(), "sync", "docker", listen, DOCKER_HOST=self._engine.url)
+
+    def works(self, timeout):
+        port = 1000 + next(self.numbers)
+        self._engine.put(container("box", {"service": "box"}, ports={80: port}))
+        return within(timeout, lambda: [it.port for it in self.admin.instances("box")] == [port])
+
+    def is_ready(self):
+        return succeeds(self._port, "/ready")
+
+
 class Status(Reflect):
     def do_GET(self):  # noqa: N802
         self.send_response(self.server.status)
@@ -346,7 +365,7 @@ class AgentSync(Holder):
 
 KINDS = (
     *(AgentSync, NativeService, BuiltInSidecar, NodeProxied, EnvoySidecar, TerminatingGateway),
-    *(KubernetesSync, LockCommand, WatchCommand, PythonClient),
+    *(DockerSync, KubernetesSync, LockCommand, WatchCommand, PythonClient),
 )
 
 
