@@ -203,6 +203,14 @@ def flattened(nodes: Mapping[str, Node], step: Callable[[int], None]) -> dict[st
     return found
 
 
+def heaviest(splits: Iterable[ChainSplit]) -> str:
+    """The node that gets the most traffic. Several splits may lead to one."""
+    weights: dict[str, float] = {}
+    for split in splits:
+        weights[split.next_node] = weights.get(split.next_node, 0) + split.weight
+    return max(weights, key=weights.__getitem__)
+
+
 def _hashing(nodes: Mapping[str, Node], splits: Iterable[ChainSplit]) -> LoadBalancer | None:
     """The first hash-based load balancer below: a splitter needs it before a leg is chosen."""
     for split in splits:

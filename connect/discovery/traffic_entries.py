@@ -236,7 +236,7 @@ class ServiceSplitter(Entry, frozen=True, kw_only=True, tag="service-splitter"):
     name: str
     """Required. The service that callers ask for. Its protocol must not be ``tcp``."""
     splits: tuple[Split, ...] | None
-    """Required. The shares, each with a different destination."""
+    """Required. The shares. Of those with one destination, all but one must change headers."""
     meta: dict[str, str] | None = None
     create_index: int
     modify_index: int

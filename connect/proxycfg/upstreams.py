@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 
 from lictor.connect.ca.spiffe import ServiceIdentity
-from lictor.connect.discovery.chain import Chain, Node, Target
+from lictor.connect.discovery.chain import Chain, Node, Target, heaviest
 
 from . import cookies, external, mesh_gateways
 from .agent_responses import CARoots
@@ -183,7 +183,7 @@ def _default_resolver(chain: Chain) -> Node:
     if node.routes:
         node = chain.nodes[node.routes[-1].next_node]
     if node.splits:
-        node = chain.nodes[max(node.splits, key=lambda split: split.weight).next_node]
+        node = chain.nodes[heaviest(node.splits)]
     return node
 
 

@@ -167,6 +167,8 @@ def check_splitter(entry: ServiceSplitter) -> ServiceSplitter:
     )
     seen: set[tuple[str, str, str]] = set()
     for split in splits:
+        if split.request_headers or split.response_headers:
+            continue
         target = (split.service or entry.name, split.service_subset, split.namespace)
         if target in seen:
             refuse(_twice(*target))
@@ -186,7 +188,7 @@ def check_splitter(entry: ServiceSplitter) -> ServiceSplitter:
 def _twice(service: str, subset: str, namespace: str) -> str:
     return (
         f'two Splits lead to the service "{service}" (subset "{subset}", namespace '
-        f'"{namespace}"); merge them'
+        f'"{namespace}") and change no headers; merge them'
     )
 
 

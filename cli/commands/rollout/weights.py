@@ -141,7 +141,10 @@ def _by_subset(splitter: ServiceSplitter | None, resolver: ServiceResolver) -> M
                 "Set DefaultSubset in its service-resolver to the subset of the old version.",
             )
         if subset in found:
-            raise Failure(f"Error: two splits lead to the subset {subset}; merge them")
+            raise Failure(
+                f"Error: two splits lead to the subset {subset}",
+                "A rollout needs one split for each version. Merge them, or set weights by hand.",
+            )
         found[subset] = split
     return found
 

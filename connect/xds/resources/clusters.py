@@ -8,7 +8,7 @@ from typing import Final, cast
 
 import msgspec
 
-from lictor.connect.discovery.chain import Node
+from lictor.connect.discovery.chain import Node, heaviest
 from lictor.connect.discovery.compiler import is_valid_sni
 from lictor.connect.discovery.hosts import is_ip
 from lictor.connect.discovery.traffic_entries import LoadBalancer
@@ -86,8 +86,8 @@ def resolver_cluster(upstream: Upstream, node: Node | None = None) -> str:
         return cluster_name(upstream, upstream.order[0])
     node = node or upstream.chain.nodes[upstream.chain.start_node]
     while node.resolver is None:
-        following = node.routes[-1] if node.routes else max(node.splits, key=lambda s: s.weight)
-        node = upstream.chain.nodes[following.next_node]
+        following = node.routes[-1].next_node if node.routes else heaviest(node.splits)
+        node = upstream.chain.nodes[following]
     name = cluster_name(upstream, node.resolver.target)
     return FAILOVER_PREFIX + name if len(node.resolver.targets) > 1 else name
 

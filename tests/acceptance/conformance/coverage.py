@@ -137,6 +137,7 @@ BY_CALLER = {
     "routes_match_on_every_attribute",
     "a_prefix_is_rewritten_for_every_kind_of_match",
     "routes_and_splits_change_headers",
+    "splits_to_one_subset_have_their_own_headers",
     "header_values_have_variables",
     "a_request_is_retried_with_its_body",
     "retries_have_a_budget",

@@ -174,6 +174,17 @@ def test_a_splitter_divides_by_weight(mesh):
     assert 5 <= mesh.instances(150)["v2"] <= 60
 
 
+def test_splits_to_one_subset_have_their_own_headers(mesh):
+    mark = {"Set": {"x-beta": "1"}}
+    plain = {"Weight": 50, "ServiceSubset": "v1"}
+    marked = plain | {"RequestHeaders": mark, "ResponseHeaders": mark}
+    mesh.write("service-splitter", Splits=[plain, marked])
+    mesh.route()
+    answers = [mesh.ask("/") for _ in range(40)]
+    marks = {("x-beta" in each.seen.headers, each.headers["x-beta"]) for each in answers}
+    assert marks == {(False, None), (True, "1")}
+
+
 def test_an_empty_subset_fails_over(mesh):
     subsets = {"none": {"Filter": "Service.Meta.version == v0"}}
     subsets |= SUBSETS

@@ -5,7 +5,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from lictor.connect.discovery.chain import Chain, Overrides
+from lictor.connect.discovery.chain import Chain, ChainSplit, Overrides, heaviest
 from lictor.connect.discovery.compiler import NoChain, compile_chain
 from lictor.registry.config_entries.validation import kind_of, read_entry
 
@@ -338,3 +338,8 @@ def test_legs_that_would_multiply_are_refused_before_they_are_copied(monkeypatch
     with pytest.raises(NoChain, match="too large"):
         compiled("above", HTTP, below, above)
     assert len(copied) <= 10_100
+
+
+def test_the_heaviest_target_counts_all_its_splits():
+    shares = ((30, "a"), (40, "b"), (30, "a"))
+    assert heaviest(ChainSplit(weight=weight, next_node=to) for weight, to in shares) == "a"

@@ -277,3 +277,16 @@ async def test_a_new_timeout_does_not_keep_a_bad_version_serving(cluster, team_o
         done = await team.run(*START, at={2: partial(apply, team, tmp_path, SETTINGS)})
         assert (done.code, await team.serving()) == (2, {"v1"}), done.text
         assert (await team.resolver())["ConnectTimeout"] == "3s"
+
+
+@secured()
+async def test_a_version_with_two_splits_is_refused_before_any_write(cluster, team_of):
+    async with team_of(cluster, bare=True) as team:
+        await release(team, "v1")
+        await team.start("v2")
+        marked = {"Weight": 10, "RequestHeaders": {"Set": {"x-beta": "1"}}}
+        await team.write("splitter", Splits=[{"Weight": 90}, marked])
+        before = await team.resolver(), await team.splitter()
+        for flags in (QUICK, [AT_ONCE]):
+            assert (await team.run("-to=v2", *flags)).code == 1
+            assert (await team.resolver(), await team.splitter()) == before
