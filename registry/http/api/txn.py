@@ -111,6 +111,7 @@ class NodeBody(Record, frozen=True, kw_only=True):
     """The node's name. Only a ``get`` by ``ID`` needs none."""
     address: str = ""
     datacenter: str = ""
+    """Only stored with the node. ``?dc`` chooses the datacenter of the whole transaction."""
     tagged_addresses: dict[str, str] | None = None
     meta: dict[str, str] | None = None
     locality: Locality | None = None

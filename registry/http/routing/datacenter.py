@@ -1,7 +1,8 @@
 """Cross-datacenter requests (``?dc=``): the handler runs here, against a remote backend.
 
 Forwarding is transparent to handlers. If there is no path to the datacenter, the handler gets the
-local backend and rejects the request.
+local backend and rejects the request. A handler whose body names the datacenter calls
+:func:`select_datacenter`.
 """
 
 from __future__ import annotations
@@ -15,7 +16,8 @@ from lictor import phrases
 from lictor.registry.compat.url import Query
 from lictor.registry.errors import Refused, RegistryError
 
-from .request import ServerContext
+from .options import UnknownDatacenter
+from .request import Request, ServerContext
 from .routes import Route
 
 RPC_ERROR_PREFIX: Final = phrases.RPC_CALL_FAILED
@@ -36,8 +38,25 @@ def context_for(context: ServerContext, route: Route, query: Query) -> ServerCon
     requested = query.get("dc") or query.get("datacenter")
     if not requested or requested == context.config.datacenter or not route.is_forwarded:
         return context
+    return _remote(context, requested) or context
+
+
+def select_datacenter(request: Request, requested: str) -> None:
+    """Send the rest of ``request`` to the datacenter that its body names, if it names one.
+
+    Raises:
+        UnknownDatacenter: there is no path to it.
+    """
+    if requested and requested != request.config.datacenter:
+        there = _remote(request.context, requested)
+        if there is None:
+            raise UnknownDatacenter(phrases.NO_PATH)
+        request.context = there
+
+
+def _remote(context: ServerContext, requested: str) -> ServerContext | None:
     server = context.server.for_datacenter(requested)
     if server is None:
-        return context
+        return None
     config = structs.replace(context.config, datacenter=requested)
     return replace(context, config=config, server=server, is_remote=True)

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 Handler = Callable[["Request"], "Outcome | Awaitable[Outcome]"]
 HandlerT = TypeVar("HandlerT", bound=Handler)
 
-Forward: TypeAlias = Literal["all", "reads", "none"]
+Forward: TypeAlias = Literal["all", "reads", "none", "body"]
 
 PUBLIC: Final = "public"
 """The ``acl`` of a route that needs no permission."""
@@ -81,7 +81,7 @@ class Route:
     namespaced: bool = True
     """Whether it rejects a namespace; some Consul 1.8 endpoints never check for one."""
     forward: Forward = "none"
-    """Which requests ``?dc`` sends to another datacenter."""
+    """Which requests ``?dc`` sends to another datacenter. With ``body``, its field does that."""
 
     # -- reads
     reads: Reads = NO_READ_OPTIONS

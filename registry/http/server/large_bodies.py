@@ -13,6 +13,8 @@ from collections.abc import Awaitable
 from inspect import iscoroutinefunction
 from typing import Final, get_args
 
+import msgspec
+
 from lictor.registry.acl.authorizer import Authorizer, Resource
 from lictor.registry.acl.permissions import DENIED
 from lictor.registry.backend.interface import Reader
@@ -79,6 +81,8 @@ async def handled(route: Route, handler: Handler, request: Request) -> Outcome:
 async def _may_pass(route: Route, request: Request) -> bool:
     if route.local_acl:
         return may_be_allowed(route, request.authorizer)
+    if route.forward == "body" and (there := await _named_servers(request)) is not None:
+        return may_be_allowed(route, await _authorizer(there))
     if route.acl_optional or may_be_allowed(route, await _authorizer(request.server)):
         return True
     config = request.config
@@ -86,6 +90,25 @@ async def _may_pass(route: Route, request: Request) -> bool:
         return False
     primary = request.server.for_datacenter(config.current_primary)
     return primary is not None and may_be_allowed(route, await _authorizer(primary))
+
+
+class _Destination(msgspec.Struct):
+    """The datacenter in a body, in its two usual spellings. Decoding skips all other fields."""
+
+    name: str | None = msgspec.field(name="Datacenter", default=None)
+    datacenter: str | None = None
+
+
+async def _named_servers(request: Request) -> Reader | None:
+    """The servers of the datacenter that the body names, if that is another one."""
+    try:
+        found = await request.offload(msgspec.json.Decoder(_Destination).decode, request.body)
+    except (ValueError, RecursionError):
+        return None  # the handler reports it
+    name = found.name or found.datacenter
+    if not name or name == request.config.datacenter:
+        return None
+    return request.server.for_datacenter(name)
 
 
 async def _authorizer(servers: Reader) -> Authorizer:

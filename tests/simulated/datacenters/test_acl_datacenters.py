@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
+from functools import partial
+from itertools import product
 
 import pytest
 from structlog.testing import capture_logs
 from support.polling import eventually
 from support.simulated_acl import DEFAULT_DENY, MANAGED, ROOT
 from support.simulated_cluster import simulated
+
+from lictor.registry.http.routing.request import LARGE_BODY
 
 BOTH = MANAGED | {
     "acl.enable_token_replication": True,
@@ -252,3 +257,43 @@ async def test_the_named_datacenter_authorizes_and_stores_its_own_records(cluste
     for name, count in (("s0", 0), ("far", 1)):
         tokens = await cluster.get(name, "/v1/acl/tokens", token=ROOT)
         assert sum(each["Local"] for each in tokens) == count
+
+
+@simulated(1, form=form_both)
+async def test_the_body_chooses_the_catalog_and_who_checks_the_token(cluster):
+    await cluster.start_client("c")
+    await until_known(cluster, "c")
+    tokens = {}
+    for server, name in (("s0", "dc1"), ("far", "dc2")):
+        own = [{"NodeName": "x", "Datacenter": name}]
+        made = await make(cluster, server, "token", NodeIdentities=own)
+        tokens[name] = made["SecretID"]
+
+    async def holders():
+        path = "/v1/catalog/node/x?dc="
+        return [it for it in tokens if await cluster.call("s0", "GET", path + it, token=ROOT)]
+
+    for agent, query, field, padding in product(
+        ("s0", "c"), ("", "?dc=dc1", "?dc=dc2"), ("", "dc1", "dc2"), (0, LARGE_BODY)
+    ):
+        meant, other = ("dc2", "dc1") if field == "dc2" else ("dc1", "dc2")
+        node = {"Datacenter": field, "Node": "x", "Address": "10.0.0.9"}
+        body = json.dumps(node).encode() + b" " * padding
+        for verb, expected in (("register", [meant]), ("deregister", [])):
+            send = partial(cluster.request, agent, "PUT", f"/v1/catalog/{verb}{query}")
+            assert (await send(body, token=tokens[other]))[0] == 403
+            assert (await send(body, token=tokens[meant]))[0] == 200
+            assert await holders() == expected
+            unknown = await send(node | {"Datacenter": "dc9"}, token=ROOT)
+            assert (unknown[0], b"No path to datacenter" in unknown[1]) == (500, True)
+
+
+@simulated(1, form=form_both)
+async def test_a_coordinate_goes_to_the_datacenter_of_the_query_or_else_of_the_body(cluster):
+    put = partial(cluster.call, "s0", "PUT", token=ROOT)
+    for node, query, field in (("x", "", "dc2"), ("y", "?dc=dc2", "dc1")):
+        await put("/v1/catalog/register", {"Datacenter": "dc2", "Node": node, "Address": "::1"})
+        body = {"Datacenter": field, "Node": node, "Coord": {"Vec": [0.5] * 8}}
+        await put(f"/v1/coordinate/update{query}", body)
+        await asyncio.sleep(10)
+        assert await cluster.call("far", "GET", f"/v1/coordinate/node/{node}", token=ROOT)

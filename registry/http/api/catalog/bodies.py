@@ -79,7 +79,9 @@ class RegisterBody(Record, frozen=True, kw_only=True):
     """
 
     datacenter: str = ""
-    """If set, it must be the datacenter of the request. Use ``?dc`` to choose another."""
+    """The datacenter whose catalog changes, and which checks the token. ``?dc`` has no effect on
+    this route. Default: the agent's.
+    """
     id: str = ""
     """A UUID for the node, with which it can be renamed later."""
     node: str = ""
@@ -108,7 +110,9 @@ class DeregisterBody(Record, frozen=True, kw_only=True):
     """The body of ``/v1/catalog/deregister``."""
 
     datacenter: str = ""
-    """If set, it must be the datacenter of the request. Use ``?dc`` to choose another."""
+    """The datacenter whose catalog changes, and which checks the token. ``?dc`` has no effect on
+    this route. Default: the agent's.
+    """
     node: str = ""
     """Required. Without either ID below, this node is removed with its instances and checks."""
     service_id: str = ""

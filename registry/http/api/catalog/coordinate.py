@@ -8,6 +8,7 @@ import msgspec
 
 from lictor.registry.compat.json_encode import go_float
 from lictor.registry.http.api.lists import by, caseless, records
+from lictor.registry.http.routing.datacenter import select_datacenter
 from lictor.registry.http.routing.errors import StatusError, bad_request
 from lictor.registry.http.routing.options import check_datacenter
 from lictor.registry.http.routing.outcomes import Ask, Empty, Reply
@@ -72,13 +73,13 @@ class CoordinateBody(Record, frozen=True, kw_only=True):
 
 
 class UpdateBody(Record, frozen=True, kw_only=True):
-    """The body of ``/v1/coordinate/update``. The request determines the datacenter.
+    """The body of ``/v1/coordinate/update``.
 
     Fields as in :class:`CoordinateEntry`.
     """
 
     datacenter: str = ""
-    """Ignored."""
+    """The node's datacenter, unless ``?dc`` names one. Default: the agent's."""
     node: str = ""
     segment: str = ""
     coord: CoordinateBody | None = None
@@ -162,6 +163,8 @@ async def update(request: Request) -> Reply[Empty]:
     _check_enabled(request)
     body = await request.process_body(request.decode, UpdateBody)
     check_datacenter(request.query, request.config.datacenter)
+    if not (request.query.get("dc") or request.query.get("datacenter")):
+        select_datacenter(request, body.datacenter)
     if body.coord is None:
         raise bad_request("the body needs a Coord")  # Consul 1.8 drops the connection
     sent = body.coord

@@ -10,6 +10,7 @@ from lictor.registry.compat.json_syntax import UnknownField
 from lictor.registry.compat.unsupported import NAMESPACES
 from lictor.registry.filter import CATALOG_SERVICE_FIELDS, NODE_FIELDS, SERVICE_FIELDS
 from lictor.registry.http.api.lists import by, by_text, caseless, records, texts
+from lictor.registry.http.routing.datacenter import select_datacenter
 from lictor.registry.http.routing.errors import StatusError, bad_request
 from lictor.registry.http.routing.options import consistency, node_meta
 from lictor.registry.http.routing.outcomes import JSON, Ask, Reply
@@ -51,12 +52,17 @@ route = RouteTable("catalog", forward="all", audit=AUDIT_DENIED, quirks=RPC_WITH
     acl="node:write",
     query=("dc",),
     body=RegisterBody,
-    forward="none",
+    forward="body",
 )
-def register(request: Request) -> Command:
+def register(request: Request) -> Command | Awaitable[Command]:
     """Register a node in the catalog, optionally with a service instance and checks."""
     request.defer_token_check()
-    return catalog_register.registration(_body(request, RegisterBody), request.config.datacenter)
+    body = _body(request, RegisterBody)
+    if body.datacenter not in {"", request.config.datacenter}:
+        return _elsewhere(
+            request, body.datacenter, lambda: catalog_register.registration(body, body.datacenter)
+        )
+    return catalog_register.registration(body, request.config.datacenter)
 
 
 @route(
@@ -65,13 +71,20 @@ def register(request: Request) -> Command:
     acl="node:write",
     query=("dc",),
     body=DeregisterBody,
-    forward="none",
+    forward="body",
 )
-def deregister(request: Request) -> Command:
+def deregister(request: Request) -> Command | Awaitable[Command]:
     """Deregister a node, a service instance or a check from the catalog."""
-    return catalog_register.deregistration(
-        _body(request, DeregisterBody), request.config.datacenter
-    )
+    body = _body(request, DeregisterBody)
+    if body.datacenter not in {"", request.config.datacenter}:
+        return _elsewhere(request, body.datacenter, lambda: catalog_register.deregistration(body))
+    return catalog_register.deregistration(body)
+
+
+async def _elsewhere(request: Request, datacenter: str, build: Callable[[], Command]) -> Command:
+    """A write for another datacenter. This runs on the loop, even if the handler had a thread."""
+    select_datacenter(request, datacenter)
+    return await request.process_body(build)
 
 
 def _body(request: Request, type_: type[T]) -> T:

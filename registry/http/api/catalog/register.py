@@ -8,14 +8,12 @@ from __future__ import annotations
 
 from typing import Final
 
-from lictor import phrases
 from lictor.connect.records import recast
 from lictor.registry.agent.definitions import proxy_record
 from lictor.registry.agent.validation import MAX_WEIGHT, kind_problems, meta_problem
 from lictor.registry.compat import durations
 from lictor.registry.compat.error_text import problem_list
 from lictor.registry.errors import Refused
-from lictor.registry.http.routing.options import UnknownDatacenter
 from lictor.registry.limits import input_limits
 from lictor.registry.model.commands.catalog import DeregisterEntity, RegisterEntity
 from lictor.registry.model.definitions import ConnectDefinition, ServiceDefinition
@@ -39,7 +37,6 @@ _WILDCARDS: Final = frozenset({"0.0.0.0", "::", "[::]"})  # noqa: S104 - refused
 
 def registration(body: RegisterBody, datacenter: str) -> RegisterEntity:
     """Validate ``body`` and build its register command."""
-    _check_datacenter(body.datacenter, datacenter)
     if not body.node:
         raise Refused("Node needs the name of a node")
     if not body.address and not body.skip_node_update:
@@ -67,17 +64,11 @@ def registration(body: RegisterBody, datacenter: str) -> RegisterEntity:
     )
 
 
-def deregistration(body: DeregisterBody, datacenter: str) -> DeregisterEntity:
-    """Build the deregister command; ``body`` needs a node and, if it has one, this datacenter."""
-    _check_datacenter(body.datacenter, datacenter)
+def deregistration(body: DeregisterBody) -> DeregisterEntity:
+    """Build the deregister command; ``body`` needs a node."""
     if not body.node:
         raise Refused("Node needs the name of a node")
     return DeregisterEntity(node=body.node, service_id=body.service_id, check_id=body.check_id)
-
-
-def _check_datacenter(requested: str, datacenter: str) -> None:
-    if requested and requested != datacenter:
-        raise UnknownDatacenter(phrases.NO_PATH)
 
 
 def check_uuid(text: str) -> None:
