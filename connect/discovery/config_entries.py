@@ -270,6 +270,11 @@ class ServiceDefaults(Entry, frozen=True, kw_only=True, tag="service-defaults"):
 
     It is stored, but clients neither write nor read it.
     """
+    verbatim: dict[str, Any] | None = None
+    """Internal.
+
+    By path, the written values that normalization lost. Clients read them at those paths.
+    """
 
     @override
     def linked_services(self) -> list[str]:
@@ -312,6 +317,11 @@ class ProxyDefaults(Entry, frozen=True, kw_only=True, tag="proxy-defaults"):
     meta: dict[str, str] | None = None
     create_index: int
     modify_index: int
+    verbatim: dict[str, Any] | None = None
+    """Internal.
+
+    By path, the written values that normalization lost. Clients read them at those paths.
+    """
 
 
 # -- gateways --------------------------------------------------------------------------------------
@@ -438,6 +448,11 @@ class IngressGateway(Entry, frozen=True, kw_only=True, tag="ingress-gateway"):
     meta: dict[str, str] | None = None
     create_index: int
     modify_index: int
+    verbatim: dict[str, Any] | None = None
+    """Internal.
+
+    By path, the written values that normalization lost. Clients read them at those paths.
+    """
 
     @override
     def linked_services(self) -> list[str]:

@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from typing import ClassVar, Final, TypeAlias
+from typing import Any, ClassVar, Final, TypeAlias
 
 import msgspec
 from typing_extensions import override
@@ -146,6 +146,11 @@ class APIGateway(Entry, frozen=True, kw_only=True, tag="api-gateway"):
     The paths of the lists that were written as ``[]``, such as ``Rules[0].Matches``.
 
     It is stored, but clients neither write nor read it: they read those lists.
+    """
+    verbatim: dict[str, Any] | None = None
+    """Internal.
+
+    By path, the written values that normalization lost. Clients read them at those paths.
     """
 
     @property
@@ -370,6 +375,11 @@ class HTTPRoute(Entry, frozen=True, kw_only=True, tag="http-route"):
     """Internal.
 
     As in :class:`APIGateway`.
+    """
+    verbatim: dict[str, Any] | None = None
+    """Internal.
+
+    By path, the written values that normalization lost. Clients read them at those paths.
     """
 
     @property

@@ -47,12 +47,14 @@ def decode(
     ignored: frozenset[str] = frozenset(),
     strict: bool = True,
     empty_lists: list[str] | None = None,
+    zeros: list[str] | None = None,
 ) -> T:
     """Converts ``document`` to ``type_``, a msgspec struct.
 
     The top-level keys in ``ignored`` (lower case, no underscores) are skipped. So are unknown keys,
     unless ``strict`` or they ask for a feature in :mod:`.unsupported`. The paths of the lists
-    that are given as ``[]`` are appended to ``empty_lists``.
+    that are given as ``[]`` are appended to ``empty_lists``, and those of the fields that are
+    given as zero or as their default to ``zeros``.
 
     Raises:
         Undecodable: values have the wrong type, or keys are unknown; all of them are listed.
@@ -65,6 +67,8 @@ def decode(
         raise Undecodable(problem_list(decoder.unknown))
     if empty_lists is not None:
         empty_lists += decoder.empty_lists
+    if zeros is not None:
+        zeros += decoder.zeros
     return typing.cast("T", result)
 
 
@@ -86,6 +90,7 @@ class _Decoder:
         self.mismatches: list[str] = []
         self.unknown: list[str] = []
         self.empty_lists: list[str] = []
+        self.zeros: list[str] = []
 
     def struct(
         self, value: Any, type_: type[Any], path: str, ignored: frozenset[str] = frozenset()
@@ -117,12 +122,18 @@ class _Decoder:
                 continue
             inside = f"{path}.{field.encode_name}" if path else field.encode_name
             written = _literal(part) if field.name in getattr(type_, "LITERALS", ()) else part
-            found[field.name] = None if part is None else self.value(written, field.type, inside)
+            found[field.name] = None if part is None else self._field(written, field, inside)
         self.unknown += unknown
         if self.mismatches:
             return None
         given = {name: read for name, read in found.items() if read is not None}
         return build(type_, getattr(type_, "OMITTED", {}) | given)
+
+    def _field(self, written: Any, field: FieldInfo, path: str) -> Any:
+        value = self.value(written, field.type, path)
+        if value is not None and (not value or value == field.default):
+            self.zeros.append(path)
+        return value
 
     def value(self, value: Any, hint: Any, path: str) -> Any:
         """Converts ``value`` to type ``hint``; ``None`` means unset."""

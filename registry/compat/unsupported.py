@@ -41,6 +41,8 @@ SAMENESS_GROUPS: Final = Feature(f"sameness groups are not built (a {phrases.ENT
 MULTIPORT_MESH: Final = Feature("mesh traffic to a named port is not built")
 RESOURCES: Final = Feature("generic resources are not built")
 AWS_IAM: Final = Feature("login with AWS IAM is not built")
+GATEWAY_WIDE_TLS: Final = Feature("TLS for a whole API gateway is not built; set it by listener")
+EXTERNAL_FILTERS: Final = Feature("an API gateway's external filters are not built")
 
 FIELDS: Final[Mapping[str, Feature]] = {
     "Peer": PEERING,
@@ -55,6 +57,9 @@ FIELDS: Final[Mapping[str, Feature]] = {
     "SamenessGroup": SAMENESS_GROUPS,
     "SourceSamenessGroup": SAMENESS_GROUPS,
     "DestinationPort": MULTIPORT_MESH,
+    "APIGateway.TLS": GATEWAY_WIDE_TLS,
+    "HTTPFilters.ExtAuthz": EXTERNAL_FILTERS,
+    "HTTPFilters.ExtProc": EXTERNAL_FILTERS,
 }
 """Fields of request bodies and config entries; ``Struct.Field`` counts in that struct only."""
 

@@ -1,7 +1,7 @@
 """The parts of an entry that mean nothing, and are stored only so that it reads back as written.
 
 They are the ``default`` partition or namespace of a reference, and which lists of an API gateway's
-entries were given as empty. Format versions before 9 drop them.
+entries were given as empty. Format versions before 9 drop them. :mod:`.verbatim` adds more.
 """
 
 from __future__ import annotations
@@ -62,5 +62,5 @@ def _unset(struct: Any) -> dict[str, Any]:
     return {
         each.name: each.default
         for each in fields(struct)
-        if each.type is DefaultName or each.name == "empty_lists"
+        if each.type is DefaultName or each.name in {"empty_lists", "verbatim"}
     }

@@ -25,6 +25,7 @@ from lictor.registry.model.records import AnyConfigEntry, ServiceIntentions
 from .bodies import IntentionsBody
 from .empty_blocks import without_empty_blocks
 from .kinds import KINDS
+from .verbatim import with_verbatim
 
 INDEXES: Final = frozenset({"createindex", "modifyindex", "hash"})
 """Keys that come with an entry that was read, also from Consul, and are ignored in a write."""
@@ -53,8 +54,12 @@ def kind_of(document: Mapping[str, Any]) -> tuple[str, dict[str, Any]]:
     raise InvalidRequest("the entry needs a Kind, such as service-defaults")
 
 
-def decode_entry(kind: str, document: Mapping[str, Any]) -> AnyEntry | IntentionsBody:
+def decode_entry(
+    kind: str, document: Mapping[str, Any], zeros: list[str] | None = None
+) -> AnyEntry | IntentionsBody:
     """Decode ``document`` as an entry of ``kind``, without normalizing or validating it.
+
+    The paths of the fields that are given as zero are appended to ``zeros``.
 
     Raises:
         InvalidRequest: the kind is unknown, or the document cannot be decoded.
@@ -66,7 +71,11 @@ def decode_entry(kind: str, document: Mapping[str, Any]) -> AnyEntry | Intention
     type_ = KINDS[kind].body
     ignored = INDEXES | {"status"} if KINDS[kind].has_status else INDEXES
     empty: list[str] = []
-    entry: AnyEntry | IntentionsBody = decode(document, type_, ignored=ignored, empty_lists=empty)
+    entry: AnyEntry | IntentionsBody = decode(
+        document, type_, ignored=ignored, empty_lists=empty, zeros=zeros
+    )
+    if getattr(entry, "verbatim", None) is not None:
+        raise InvalidRequest('unknown field "Verbatim"')
     if not isinstance(entry, AnyWithStatus):
         return entry
     if entry.empty_lists or "EmptyLists" in empty:
@@ -82,7 +91,11 @@ def read_entry(kind: str, document: Mapping[str, Any]) -> AnyConfigEntry:
         InvalidRequest: the kind is unknown, or the document cannot be decoded.
         Refused: the entry is invalid.
     """
-    entry = without_empty_blocks(decode_entry(kind, document))
+    return _checked(kind, decode_entry(kind, document))
+
+
+def _checked(kind: str, written: AnyEntry | IntentionsBody) -> AnyConfigEntry:
+    entry = without_empty_blocks(written)
     if not isinstance(entry, ServiceSplitter) or entry.splits:  # missing splits are reported first
         check_meta(entry.meta)
     checked = KINDS[kind].check(msgspec.structs.replace(entry, meta=entry.meta or None))
@@ -95,9 +108,12 @@ def read_entry(kind: str, document: Mapping[str, Any]) -> AnyConfigEntry:
 def read_new_entry(kind: str, document: Mapping[str, Any]) -> AnyConfigEntry:
     """:func:`read_entry` for a user's write. It also refuses an extension that would deny everyone.
 
-    An entry that is imported, or that an agent starts with, keeps such an extension.
+    An entry that is imported, or that an agent starts with, keeps such an extension, and has no
+    ``verbatim``.
     """
-    entry = read_entry(kind, document)
+    zeros: list[str] = []
+    written = decode_entry(kind, document, zeros)
+    entry = with_verbatim(_checked(kind, written), written, zeros)
     if problems := list(argument_problems(entry, restricting=True)):
         raise Refused(problem_list(problems))
     return entry

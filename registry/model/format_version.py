@@ -155,9 +155,17 @@ ADDITIONS: Final[dict[int, Additions]] = {
         fields={"EnableEntryVirtualIPs": ("any_mode",)},
         types=frozenset({"RecordHostBaseline", "ClearHostBaseline", "SetFormat"}),
         optional_fields={
+            "APIGateway": ("verbatim",),
             "CARoot": ("connection_epoch",),
             "CompleteRestore": ("recovers_hosts",),
             "HostTrust": ("lost_periods",),
+            "HTTPRoute": ("verbatim",),
+            "IngressGateway": ("verbatim",),
+            "ProxyDefaults": ("verbatim",),
+            "ServiceDefaults": ("verbatim",),
+            "SetConfigEntry": ("exact",),
+            "SetRole": ("keeps_order",),
+            "SetToken": ("keeps_order",),
         },
     ),
 }

@@ -66,7 +66,9 @@ from lictor.registry.queries.answer import Answer
 
 from .acl.routes import stored_record
 from .agent.merged_service import read_merged_service
+from .intentions.crud import refuse_other_namespaces
 from .mesh import entry_durations
+from .mesh.config import entries_query
 
 Change: TypeAlias = Callable[[Handler, Request], "Outcome | Awaitable[Outcome]"]
 """Gives the newer answer to a request, with the help of its route's handler."""
@@ -97,6 +99,7 @@ def adapted_to(minor: int, route: Route) -> Route | None:
     if route.path == "/v1/catalog/services" and minor < NODE_READ_MINOR:
         return route
     is_changed = minor >= ACL_CHANGED_MINOR or route.path.startswith(_CHANGED_EARLY)
+    is_changed |= (route.method, route.path) == ("GET", "/v1/config/{entry}")
     return adapted(route) if is_changed else route
 
 
@@ -263,6 +266,16 @@ async def _write_entry(handler: Handler, request: Request) -> Outcome:
         raise Refused(
             'service-defaults cannot have the Name "*"; use proxy-defaults for all services'
         )
+    return await _outcome(handler, request)
+
+
+def _read_entries(_: Handler, request: Request) -> Outcome:
+    """Our own programs write back what they read, so they get only what was written."""
+    return entries_query(request, always_transparent_proxy=not entry_durations.wants_text(request))
+
+
+async def _write_intention(handler: Handler, request: Request) -> Outcome:
+    await request.process_body(refuse_other_namespaces, request)
     return await _outcome(handler, request)
 
 
@@ -440,6 +453,7 @@ CHANGES: Final[dict[str, Change]] = {
     "DELETE /v1/acl/binding-rule/": partial(_delete_acl, "binding rule", ReadBindingRule),
     "DELETE /v1/acl/auth-method/": partial(_delete_acl, "auth method", ReadAuthMethod),
     "POST /v1/acl/logout": _log_out,
+    "GET /v1/config/": _read_entries,
     "PUT /v1/config": _write_entry,
     "DELETE /v1/config/": _delete_entry,
     "GET /v1/discovery-chain/": _chain,
@@ -448,6 +462,9 @@ CHANGES: Final[dict[str, Change]] = {
     "GET /v1/connect/intentions/": _intentions,
     "GET /v1/connect/intentions/exact": _intentions,
     "GET /v1/connect/intentions/match": _intentions,
+    "POST /v1/connect/intentions": _write_intention,
+    "PUT /v1/connect/intentions/": _write_intention,
+    "PUT /v1/connect/intentions/exact": _write_intention,
     "GET /v1/connect/ca/configuration": partial(_edited, _without_rotation_period),
     "GET /v1/operator/raft/configuration": _raft_configuration,
     "GET /v1/operator/keyring": partial(_needs_keyring, "read"),

@@ -41,6 +41,8 @@ class SetToken(Command, frozen=True, tag="acl-token-set"):
     """The TTL of a new token in nanoseconds; 0 to use its expiration time."""
     long_lived: bool = False
     """Whether it may live longer than 24 hours, which format versions 1 and 2 reject."""
+    keeps_order: bool = False
+    """Whether the identities stay in their order. Format versions before 11 sort them."""
 
     @override
     def targets(self) -> Iterable[str]:
@@ -91,6 +93,8 @@ class SetRole(Command, frozen=True, tag="acl-role-set"):
 
     role: ACLRole
     exists: bool = False
+    keeps_order: bool = False
+    """As in :class:`SetToken`."""
 
     @override
     def targets(self) -> Iterable[str]:

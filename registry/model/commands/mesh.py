@@ -127,6 +127,8 @@ class SetConfigEntry(Command, frozen=True, tag="entry-set"):
     as_written: bool = False
     """Whether it counts as a change if only the parts that mean nothing differ. It does not while
     a server lacks them, or the servers' modify indexes would differ."""
+    exact: bool = False
+    """The same for ``verbatim``, and for values that are equal but are printed differently."""
 
     @override
     def targets(self) -> Iterable[str]:

@@ -77,6 +77,7 @@ from .catalog_rows import (
     dumped_instance,
     has_meta,
     health_of,
+    index_checks,
     instance_ranges,
     merged,
     order_of,
@@ -220,7 +221,7 @@ def _listed_checks(
     view: View, question: NodeChecks | ServiceChecks | ChecksInState, node_meta: Meta = ()
 ) -> list[HealthCheck]:
     table, nodes, entry = view.state.checks, view.state.nodes, check_range(question)[1:]
-    view.raise_index(table.index)
+    index_checks(view, question)
     checks = view.by(table, *entry) if entry else view.all(table)
     if node_meta:
         checks = [c for c in checks if has_meta(view.get(nodes, c.node.lower()), node_meta)]

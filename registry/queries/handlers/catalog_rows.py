@@ -239,7 +239,7 @@ class CheckRows(RowSource):
 
     @override
     def ranges(self, view: View) -> tuple[Range, ...]:
-        view.raise_index(view.state.checks.index)
+        index_checks(view, self.question)
         return (check_range(self.question),)
 
     @override
@@ -248,6 +248,18 @@ class CheckRows(RowSource):
         if check and required and not has_meta(view.get(view.state.nodes, key[0]), required):
             check = None
         yield order_of(*key), check and listed_check(check)
+
+
+def index_checks(view: View, question: Question) -> None:
+    """Give a list of checks its index.
+
+    Load balancers such as fabio watch only the list of all checks, and read the addresses when its
+    index moves. So that index follows instances and nodes too.
+    """
+    view.raise_index(view.state.checks.index)
+    if isinstance(question, ChecksInState) and question.state == "any":
+        view.watch(view.state.services)
+        view.watch(view.state.nodes)
 
 
 def check_range(question: NodeChecks | ServiceChecks | ChecksInState) -> Range:

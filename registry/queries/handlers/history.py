@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from lictor.connect.discovery.gateway_entries import AnyWithStatus
 from lictor.registry.compat.encoding import units_of
 from lictor.registry.config_entries.kinds import require_entry_read
+from lictor.registry.config_entries.verbatim import without_verbatim
 from lictor.registry.errors import NoToken, Refused
 from lictor.registry.limits.budget import metered, ordered, spend
 from lictor.registry.model.history import (
@@ -366,6 +367,7 @@ def clamp_limit(limit: int) -> int:
 
 def _as_revision(entry: AnyConfigEntry) -> AnyConfigEntry:
     """``entry`` without the fields that are only stored."""
+    entry = without_verbatim(entry)
     if isinstance(entry, AnyWithStatus):
         return replace(entry, empty_lists=())
     return as_read(entry)

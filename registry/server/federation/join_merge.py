@@ -17,7 +17,7 @@ from lictor.registry.state.store import State, Transaction
 from lictor.registry.state.table import plain
 
 NOT_SHOWN: Final = frozenset(
-    {"CreateIndex", "ModifyIndex", "SecretID", "EmptyLists", "CreatedAt"}
+    {"CreateIndex", "ModifyIndex", "SecretID", "EmptyLists", "Verbatim", "CreatedAt"}
     | {"LegacyID", "LegacyCreateTime", "LegacyUpdateTime"}
 )
 """Secrets, and bookkeeping that always differs and would bury the difference that matters."""

@@ -116,7 +116,7 @@ def test_acl_roles(play_guarded):
         acl role create
         acl role create -name=r1
         acl role create -name=r1 -description=rd -policy-name=p1 \
-            -service-identity=web:dc1 -service-identity=db -node-identity=n1:dc1
+            -service-identity=db -service-identity=web:dc1 -node-identity=n1:dc1
         acl role create -name=r1 -policy-name=p1
         acl role create -name=r2 -policy-id=zz
         acl role create -name=r2 -policy-name=p1 -meta
@@ -159,7 +159,7 @@ def test_acl_tokens(play_guarded):
         !acl policy create -name=p2
         acl token create
         acl token create -description=td -policy-name=p1 -policy-name=p2 \
-            -service-identity=web:dc1,dc2 -service-identity=db -node-identity=n1:dc1 \
+            -service-identity=db -service-identity=web:dc1,dc2 -node-identity=n1:dc1 \
             -expires-ttl=1h
         acl token create -local -service-identity=web:dc1
         acl token create -policy-name=nope

@@ -2,6 +2,7 @@
 
 from itertools import product
 
+import pytest
 from support.cases.acl_login_cases import method, proof, rule
 from support.newer_api import GUEST, NODE, NODES, ROOT, as_user, reading
 
@@ -419,3 +420,50 @@ ZERO_REQUESTS = [
 async def test_the_zero_values_of_go_structs_are_accepted(user):
     answers = [(path, *await user.send(method, path, body)) for method, path, body in ZERO_REQUESTS]
     assert [each for each in answers if each[1] != 200] == []
+
+
+@as_user()
+async def test_a_policy_is_found_by_a_name_that_is_escaped_twice(user):
+    for slash in ("/", "%2F", "%252F"):
+        found = await user.get(f"/acl/policy/name/builtin{slash}global-read-only")
+        assert found["Name"] == "builtin/global-read-only"
+
+
+@as_user()
+async def test_gateway_fields_that_are_not_built_are_accepted_only_as_zeros(user):
+    listeners = [{"Name": "l", "Port": 80}]
+    for status, kind, fields in (
+        (200, "api-gateway", {"Listeners": listeners, "TLS": {"Enabled": False}}),
+        (400, "api-gateway", {"Listeners": listeners, "TLS": {"Enabled": True}}),
+        (200, "http-route", {"Rules": [{"Filters": {"ExtProc": None, "ExtAuthz": None}}]}),
+        (400, "http-route", {"Rules": [{"Filters": {"ExtAuthz": {"Enabled": True}}}]}),
+    ):
+        entry = {"Kind": kind, "Name": "x", **fields}
+        assert (await user.send("PUT", "/config", entry))[0] == status
+
+
+@pytest.mark.parametrize("checks", [1, 100])
+@as_user()
+async def test_a_new_address_wakes_a_watcher_of_all_checks(user, checks):
+    await user.register("web")
+    own = [{"Name": f"c{n}", "ServiceID": "web"} for n in range(checks)]
+    await user.put("/catalog/register", {**NODE, "Checks": own})
+    await user.woken("/health/state/any", user.register("web", Port=2))
+    await user.woken("/health/state/any", user.register("web", Port=2, Address="10.2.2.2"))
+    await user.woken("/health/state/any", user.put("/catalog/register", NODE | {"Address": "::2"}))
+
+
+@as_user(api_compatibility="1.22")
+async def test_the_later_api_refuses_an_intention_in_another_namespace(user):
+    path = "/connect/intentions"
+    body = {"SourceName": "*", "DestinationName": "b", "Action": "allow"}
+    made = await user.ask("POST", path, body | {"SourceNS": "*", "DestinationNS": "default"})
+    before = await user.get(path)
+    for method_, rest, fields in (
+        ("POST", "", {"SourceNS": "ns"}),
+        ("PUT", f"/{made['ID']}", {"DestinationNS": "ns"}),
+        ("PUT", "/exact?source=ns/a&destination=b", {}),
+    ):
+        response = await user.send(method_, path + rest, body | fields)
+        assert (response[0], b"Enterprise" in response[1]) == (400, True)
+    assert await user.get(path) == before

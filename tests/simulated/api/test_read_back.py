@@ -1,22 +1,28 @@
-"""A config entry reads back as clients wrote it, and their empty blocks count as unset.
+"""Config entries and ACL objects read back as clients wrote them.
 
 Terraform compares Go structs, in which an absent, an empty and a zero value may differ.
 """
 
+import json
 from datetime import datetime
 from ipaddress import ip_address
+from itertools import permutations
 
 import pytest
 from msgspec.structs import replace
-from support.catalog import Log
+from support.cases.acl_login_cases import method
+from support.catalog import Log, token, uid
 from support.newer_api import NODE, ROOT, as_user
 
 from lictor.cli.api.apply.changes import entry_item
 from lictor.registry.config_entries.as_written import bare
-from lictor.registry.config_entries.validation import read_entry
+from lictor.registry.config_entries.kinds import KINDS
+from lictor.registry.config_entries.validation import read_entry, read_new_entry
 from lictor.registry.errors import InvalidRequest, Refused
+from lictor.registry.model.acl import ACLRole, NodeIdentity, ServiceIdentity
 from lictor.registry.model.apply import entry_write
-from lictor.registry.model.commands.mesh import SetIntention
+from lictor.registry.model.commands.acl import SetRole, SetToken
+from lictor.registry.model.commands.mesh import SetConfigEntry, SetIntention
 from lictor.registry.model.format_version import for_version
 from lictor.registry.model.questions.mesh import ReadConfigEntry
 
@@ -73,7 +79,23 @@ EMPTY_LISTS = [
     ("tcp-route", {"Parents": None, "Services": []}),
     ("api-gateway", {"Listeners": [{**LISTENER, "TLS": {"Certificates": []}}]}),
 ]
+NO_EJECTION = {"PassiveHealthCheck": {"BaseEjectionTime": 0, "MaxEjectionPercent": 0}}
+UNLIMITED = {**NO_HEADERS, **NO_EJECTION, "MaxConnections": 0, "MaxPendingRequests": 0}
+VERBATIM = [
+    ("service-defaults", {"TransparentProxy": {}}),
+    ("service-defaults", {"UpstreamConfig": {"Defaults": NO_EJECTION}}),
+    ("service-defaults", {"RateLimits": {"InstanceLevel": {"Routes": []}}}),
+    ("proxy-defaults", {"Config": HTTP["Config"], "TransparentProxy": {}, "AccessLogs": {}}),
+    ("ingress-gateway", {"Listeners": [{"Port": 1, "Protocol": "tcp", "Services": [UNLIMITED]}]}),
+    ("api-gateway", {"Listeners": [{**LISTENER, "Hostname": "*"}]}),
+    ("http-route", {"Hostnames": ["Z.example", "a.example"]}),
+    ("http-route", {"Rules": [{"Filters": {"Headers": [{"Add": {}, "Set": {"a": "b"}}]}}]}),
+]
+MARKED = {"Weight": 10, "RequestHeaders": {"Set": {"x-beta": "1"}}}
+PEERS = [{"Peer": "z"}, {"Peer": "a"}]
+NAMES = {"mesh": "mesh", "proxy-defaults": "global", "exported-services": "default"}
 UNCHANGED = [
+    ("service-splitter", {"Splits": [{"Weight": 90}, MARKED]}),
     *references(),
     *IN_PARTITION,
     *references(Namespace="default"),
@@ -171,6 +193,122 @@ async def test_entries_read_back_alone_and_in_lists(user):
         await user.ask("DELETE", f"/config/{kind}/{name}")
 
 
+@pytest.mark.parametrize("kind", sorted(KINDS.keys() - {"inline-certificate"}))  # it has a secret
+@as_user()
+async def test_an_entry_reads_back_as_last_written_whatever_it_replaced(user, kind):
+    more = [
+        ("service-defaults", {}),
+        ("service-defaults", {"UpstreamConfig": {"Defaults": {"PassiveHealthCheck": {}}}}),
+        *(("proxy-defaults", {"Config": {"a": it}}) for it in (0, False, 1, True)),
+        ("proxy-defaults", {"Config": HTTP["Config"]}),
+        ("exported-services", {"Services": [{"Name": "b", "Consumers": PEERS}]}),
+        ("exported-services", {"Services": [{"Name": "b", "Consumers": PEERS[::-1]}]}),
+        ("file-system-certificate", {"Certificate": "/C", "PrivateKey": "/K"}),
+        ("mesh", {"TLS": {}}),
+    ]
+    forms = [fields for of, fields in (*UNCHANGED, *VERBATIM, *more) if of == kind]
+    assert forms
+    await user.put("/config", HTTP)
+    for name, protocol in (("tcp", "tcp"), ("grpc-a", "grpc"), ("grpc-b", "grpc")):
+        await user.entry("service-defaults", name, Protocol=protocol)
+    name, first_reads = NAMES.get(kind, "x"), {}
+    path = f"/config/{kind}/{name}"
+    for written in (*forms, *(each for pair in permutations(forms, 2) for each in pair)):
+        await user.entry(kind, name, **written)
+        found = await user.get(path)
+        assert text({field: found.get(field) for field in written}) == text(written)
+        if text(written) not in first_reads:
+            await user.entry(kind, name, **written)
+            assert found in await user.get(f"/config/{kind}"), "the same write changes nothing"
+            for other in (f"/config/{kind}?durations=text", f"/lictor/history{path}"):
+                assert "Verbatim" not in text([found, await user.get(other)])
+            await user.ask("DELETE", path)
+        content = text(found | {"CreateIndex": 0, "ModifyIndex": 0})
+        assert first_reads.setdefault(text(written), content) == content
+
+
+def text(value):
+    """For comparing: unlike Python, JSON tells 1 from true."""
+    return json.dumps(value, sort_keys=True)
+
+
+@as_user(api_compatibility="1.22")
+async def test_the_later_api_gives_all_service_defaults_a_transparent_proxy(user):
+    for block in (None, {"DialedDirectly": True}):
+        await user.entry("service-defaults", "x", TransparentProxy=block)
+        found = await user.get("/config/service-defaults/x")
+        assert found["TransparentProxy"] == (block or {})
+        assert await user.get("/config/service-defaults") == [found]
+
+
+@pytest.mark.parametrize(("kind", "written"), VERBATIM)
+def test_format_10_has_no_verbatim_values_and_sees_no_change_in_them(kind, written):
+    document = {"Name": "x", **written}
+    write = SetConfigEntry(read_new_entry(kind, document), as_written=True, exact=True)
+    older = for_version(write, 10)
+    assert older == SetConfigEntry(read_entry(kind, document), as_written=True)
+    log = Log()
+    log.commit(write)
+    log.commit(older)
+    stored = log.value(ReadConfigEntry(kind, write.entry.name))
+    assert stored.modify_index == stored.create_index
+
+
+@as_user()
+async def test_acl_objects_read_back_in_any_order(user):
+    async def stored(kind, **written):
+        made = await user.put(f"/acl/{kind}", written)
+        path = f"/acl/{kind}/{made.get('AccessorID') or made.get('ID') or made['Name']}"
+        assert written.items() <= (await user.get(path)).items()
+        assert written.items() <= (await user.put(path, made)).items()
+        return made
+
+    links = {"policy": {}, "role": {}}
+    for kind, by_name in links.items():
+        for name in "abc":
+            by_name[name] = {"ID": (await stored(kind, Name=name))["ID"], "Name": name}
+    for order in map(list, permutations("abc")):
+        name = "Of-" + "".join(order)
+        grants = {
+            "Policies": [links["policy"][it] for it in order],
+            "ServiceIdentities": [{"ServiceName": it, "Datacenters": order} for it in order],
+            "NodeIdentities": [{"NodeName": it, "Datacenter": "dc1"} for it in order],
+            "TemplatedPolicies": [
+                {
+                    "TemplateName": "builtin/dns",
+                    "TemplateVariables": {"Name": ""},
+                    "Datacenters": [it],
+                }
+                for it in order
+            ],
+        }
+        await stored("policy", Name=name, Rules=' acl="read" # a\n', Datacenters=order)
+        await stored("role", Name=name, **grants)
+        made = await stored("token", Roles=[links["role"][it] for it in order], **grants)
+        clone = await user.put(f"/acl/token/{made['AccessorID']}/clone", {})
+        repeated = await user.put("/acl/token", {key: it * 2 for key, it in grants.items()})
+        assert grants.items() <= clone.items()
+        assert [it["ServiceName"] for it in repeated["ServiceIdentities"]] == order
+        assert repeated["NodeIdentities"] == grants["NodeIdentities"]
+        await stored("auth-method", **method(name, In_BoundAudiences=order))
+        await stored("binding-rule", AuthMethod=name, BindType="role", BindName="A")
+
+
+@pytest.mark.parametrize(("version", "order"), [(10, ("a", "z")), (11, ("z", "a"))])
+def test_format_10_still_sorts_identities(version, order):
+    def identities(names):
+        services = (ServiceIdentity(service_name=it, datacenters=names) for it in names)
+        nodes = (NodeIdentity(node_name=it, datacenter="dc1") for it in names)
+        return {"service_identities": tuple(services), "node_identities": tuple(nodes)}
+
+    log, given = Log(), identities(("z", "a"))
+    role = ACLRole(id=uid(5), name="r", description="", create_index=0, modify_index=0, **given)
+    for write in (SetToken(token(**given), keeps_order=True), SetRole(role, keeps_order=True)):
+        log.commit(for_version(write, version))
+    for stored in (log.state.tokens.rows[uid(1)], log.state.roles.rows[uid(5)]):
+        assert stored == replace(stored, **identities(order))
+
+
 @as_user()
 async def test_our_own_programs_read_a_route_with_its_empty_lists(user):
     await user.entry("http-route", "r", Hostnames=[])
@@ -206,6 +344,7 @@ def test_another_partition_is_refused(kind, written):
         ("service-resolver", {"Failover": {"*": {"Targets": [{"Partition": "default"}]}}}),
         ("tcp-route", {"Services": [{"Name": "b", "Namespace": "other"}]}),
         ("tcp-route", {"EmptyLists": ["Parents"]}),
+        ("service-defaults", {"Verbatim": {"Protocol": "http"}}),
     ],
 )
 def test_what_is_read_back_makes_no_entry_valid(kind, written):

@@ -170,8 +170,8 @@ TOKENS = [
                 "Description": "one",
                 "Policies": [{"Name": "tp2"}, {"ID": "{tp1}"}, {"Name": "tp1"}],
                 "ServiceIdentities": [
-                    {"ServiceName": "web", "Datacenters": ["dc2", "dc1", "dc2"]},
                     {"ServiceName": "db"},
+                    {"ServiceName": "web", "Datacenters": ["dc2", "dc1", "dc2"]},
                     {"ServiceName": "db"},
                     {"ServiceName": "web", "Datacenters": ["dc3"]},
                 ],

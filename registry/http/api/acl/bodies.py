@@ -247,7 +247,9 @@ def templated_policies(
     return tuple(
         acl.TemplatedPolicy(
             template_name=body.template_name,
-            template_variables=variables(body.template_variables),
+            template_variables=None
+            if body.template_variables is None
+            else acl.Variables(name=body.template_variables.name),
             datacenters=body.datacenters,
         )
         for body in bodies

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable
 from typing import Final
+from urllib.parse import unquote
 
 from lictor.registry.acl.authorizer import READ_ONLY
 from lictor.registry.acl.policy import check_size, repeated_key_problem, validate_rules
@@ -88,7 +89,8 @@ def delete_policy(request: Request) -> Command:
 @route("GET", "/v1/acl/policy/name/{name}", acl="acl:read", reads=BLOCKING)
 def read_named_policy(request: Request) -> Ask[Policy]:
     """Read a policy by name."""
-    return one(ReadPolicy(name=request.required("the path must end in a policy's name")), policy)
+    name = request.required("the path must end in a policy's name")
+    return one(ReadPolicy(name=unquote(name)), policy)  # Go's client escapes it twice
 
 
 async def _write_policy(request: Request, body: PolicyBody, id_: str) -> Reply[Policy]:
@@ -174,7 +176,7 @@ def write_role(request: Request) -> Awaitable[Reply[Role]]:
         create_index=0,
         modify_index=0,
     )
-    return written(request, SetRole(record, exists=bool(id_)), ReadRole, role)
+    return written(request, SetRole(record, exists=bool(id_), keeps_order=True), ReadRole, role)
 
 
 @route("DELETE", "/v1/acl/role/{id}", acl="acl:write")

@@ -145,7 +145,7 @@ async def clone_token(request: Request) -> Reply[Token]:
         name=body.name or old.name,
         description=body.description or old.description,
     )
-    command = SetToken(copy, long_lived=_is_long_lived(request, copy, 0))
+    command = SetToken(copy, long_lived=_is_long_lived(request, copy, 0), keeps_order=True)
     return await written(request, command, ReadToken, token)
 
 
@@ -195,5 +195,5 @@ def _write(
         raise Refused("Rules is only for legacy tokens; put them in a policy, and link that")
     ttl = body.expiration_ttl
     long_lived = not old and _is_long_lived(request, record, ttl)
-    command = SetToken(record, exists=old, ttl=ttl, long_lived=long_lived)
+    command = SetToken(record, exists=old, ttl=ttl, long_lived=long_lived, keeps_order=True)
     return written(request, command, ReadToken, token)

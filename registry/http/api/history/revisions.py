@@ -170,7 +170,11 @@ async def roll_back_entry(request: Request) -> Reply[bool]:
         await require_permissive_allowed(request, past)
         restores = _needs_restoring(past, (await request.server.read(question)).value)
         command = SetConfigEntry(
-            past if restores else cast("AnyEntry", plain), cas, restores=restores, as_written=True
+            past if restores else cast("AnyEntry", plain),
+            cas,
+            restores=restores,
+            as_written=True,
+            exact=True,
         )
     return await write_with_warnings(request, command, lambda: request.write(command))
 

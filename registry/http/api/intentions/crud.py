@@ -13,6 +13,7 @@ from lictor.error_codes import ErrorCode
 from lictor.registry.acl.authorizer import Authorizer
 from lictor.registry.acl.permissions import DENIED
 from lictor.registry.compat.error_text import problem_list
+from lictor.registry.compat.unsupported import NAMESPACES
 from lictor.registry.compat.uuids import uuid_problem
 from lictor.registry.config_entries.intentions import check_permissions
 from lictor.registry.errors import NotFound, PermissionDenied, Refused
@@ -290,6 +291,17 @@ def _decode(request: Request, status: int = 400) -> IntentionBody:
         source_ns=body.source_ns or rules.DEFAULT_NS,
         destination_ns=body.destination_ns or rules.DEFAULT_NS,
     )
+
+
+def refuse_other_namespaces(request: Request) -> None:
+    """A 400 for the write of an intention that can match no service of the default namespace."""
+    try:
+        pair = ends(request) if request.path == PATH + "/exact" else _decode(request)
+    except StatusError:
+        return  # the route's handler reports it, with its own status
+    for field, name in (("SourceNS", pair.source_ns), ("DestinationNS", pair.destination_ns)):
+        if name.lower() not in {rules.DEFAULT_NS, "*"}:
+            raise bad_request(f'{field} must be "default" or "*": {NAMESPACES.reason}')
 
 
 async def _validated(request: Request, body: IntentionBody) -> IntentionBody:

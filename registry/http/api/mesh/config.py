@@ -145,7 +145,7 @@ def _write_command(request: Request) -> AnyCommand:
         refuse_namespace(request.query, request.headers)
         if isinstance(entry, ServiceIntentions):
             return SetServiceIntentions(entry, _cas(request), as_written=True)
-        return SetConfigEntry(entry, _cas(request), as_written=True)
+        return SetConfigEntry(entry, _cas(request), as_written=True, exact=True)
 
 
 @route(
@@ -158,6 +158,13 @@ def _write_command(request: Request) -> AnyCommand:
 )
 def read_entries(request: Request) -> Ask[AnyConfigEntry | list[AnyConfigEntry]]:
     """Read a config entry by kind and name, or list the entries of a kind."""
+    return entries_query(request, always_transparent_proxy=False)
+
+
+def entries_query(
+    request: Request, *, always_transparent_proxy: bool
+) -> Ask[AnyConfigEntry | list[AnyConfigEntry]]:
+    """The read of one entry or of a list. The flag gives every ``service-defaults`` that block."""
     refuse_namespace(request.query, request.headers)  # unusually, after the read options
     kind, slash, name = request.rest.partition("/")
     check_datacenter(request.query, request.config.datacenter)
@@ -165,11 +172,14 @@ def read_entries(request: Request) -> Ask[AnyConfigEntry | list[AnyConfigEntry]]
     if kind and kind not in KINDS:
         raise Refused(f"{phrases.UNKNOWN_ENTRY_KIND}: {kind}", code=ErrorCode.UNKNOWN_ENTRY_KIND)
     as_text = entry_durations.wants_text(request)
-    printed = partial(entry_json.printed, for_lictor=as_text)
+    printed = partial(
+        entry_json.printed, for_lictor=as_text, always_transparent_proxy=always_transparent_proxy
+    )
 
     def present_all(answer: Answer) -> Reply[list[AnyConfigEntry]]:
         entries = _shown(answer, as_text=as_text)
-        if entries is answer.value and kind and kind not in entry_json.RESHAPED:
+        is_stored_form = entries is answer.value and not always_transparent_proxy
+        if is_stored_form and not entry_json.is_reshaped(kind, answer.body):
             return Reply(200, answer.body, JSON)
         return Reply(200, encode_json(list(map(printed, entries))), JSON)
 

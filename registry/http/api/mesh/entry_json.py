@@ -12,12 +12,18 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
-from lictor.connect.discovery.config_entries import INTENTIONS, KIND_OF, IngressGateway
+from lictor.connect.discovery.config_entries import (
+    INTENTIONS,
+    KIND_OF,
+    IngressGateway,
+    ServiceDefaults,
+)
 from lictor.connect.discovery.gateway_entries import AnyWithStatus
 from lictor.connect.discovery.traffic_entries import ServiceResolver
 from lictor.connect.records import GoDuration
 from lictor.registry.compat.encoding import encode_json
 from lictor.registry.config_entries.kinds import KINDS
+from lictor.registry.config_entries.verbatim import verbatim_of, without_verbatim
 from lictor.registry.http.api.intentions.responses import go_time
 from lictor.registry.limits.budget import metered
 from lictor.registry.model.records import AnyConfigEntry, ServiceIntentions
@@ -26,14 +32,30 @@ RESHAPED: Final = frozenset(
     {KIND_OF[ServiceResolver], KIND_OF[IngressGateway], INTENTIONS}
     | {kind.name for kind in KINDS.values() if kind.has_status}
 )
-"""The kinds that :func:`printed` may change."""
+"""The kinds that :func:`printed` may change even without ``verbatim``."""
 
 ALWAYS_PRINTED: Final = ("parents", "rules", "services")
 NO_LIMITS: Final = {"MaxConnections": 0, "MaxPendingRequests": 0, "MaxConcurrentRequests": 0}
 
 
-def printed(entry: AnyConfigEntry, *, for_lictor: bool) -> object:
-    """``entry``, ready to encode. Our own programs decode routes as they are stored."""
+def is_reshaped(kind: str, body: bytes) -> bool:
+    """Whether :func:`printed` may change the list ``body`` of ``kind``, which is empty for all."""
+    return not kind or kind in RESHAPED or b'"Verbatim"' in body
+
+
+def printed(
+    entry: AnyConfigEntry, *, for_lictor: bool, always_transparent_proxy: bool = False
+) -> object:
+    """``entry``, ready to encode. Our own programs decode entries as they are stored."""
+    if always_transparent_proxy and isinstance(entry, ServiceDefaults):
+        # only the default object itself is omitted, and not a copy of it
+        entry = replace(entry, transparent_proxy=replace(entry.transparent_proxy))
+    shown = _reshaped(without_verbatim(entry), for_lictor=for_lictor)
+    values = verbatim_of(entry) | dict.fromkeys(getattr(entry, "empty_lists", ()), ())
+    return _with_values(shown, values) if values and not for_lictor else shown
+
+
+def _reshaped(entry: AnyConfigEntry, *, for_lictor: bool) -> object:
     match entry:
         case ServiceResolver() if entry.connect_timeout:  # Consul prints it before the kind
             rest = encode_json(replace(entry, connect_timeout=GoDuration("")))
@@ -44,24 +66,21 @@ def printed(entry: AnyConfigEntry, *, for_lictor: bool) -> object:
         case IngressGateway() if entry.defaults is not None:
             return replace(entry, defaults=NO_LIMITS | msgspec.to_builtins(entry.defaults))
         case _ if isinstance(entry, AnyWithStatus):
-            return replace(entry, empty_lists=()) if for_lictor else _with_lists(entry)
+            missing = {name: None for name in ALWAYS_PRINTED if getattr(entry, name, None) == ()}
+            return replace(entry, empty_lists=(), **({} if for_lictor else missing))
         case _:
             return entry
 
 
-def _with_lists(entry: AnyWithStatus) -> object:
-    """``entry`` with ``[]`` for the lists that were written so, and null for other empty ones."""
-    missing = {name: None for name in ALWAYS_PRINTED if getattr(entry, name, None) == ()}
-    shown = replace(entry, empty_lists=(), **missing)
-    if not entry.empty_lists:
-        return shown
+def _with_values(shown: object, values: dict[str, Any]) -> msgspec.Raw:
+    """``shown``, encoded with each of ``values`` at its path."""
     document = msgspec.json.decode(encode_json(shown))
-    for path in metered(entry.empty_lists):
+    for path in metered(sorted(values)):
         *outer, name = re.findall(r"\w+", path)
         block = document
         for step in outer:
             block = block[int(step)] if step.isdigit() else block.setdefault(step, {})
-        block[name] = []
+        block[name] = values[path]
     return msgspec.Raw(encode_json(document, sort=False))
 
 

@@ -27,7 +27,7 @@ Linked: TypeAlias = ACLPolicy | ACLRole
 Holder: TypeAlias = Literal["token", "role"]
 
 
-def linked_role(state: State, role: ACLRole) -> ACLRole:
+def linked_role(state: State, role: ACLRole, *, keeps_order: bool) -> ACLRole:
     """``role`` with its links and identities in stored form.
 
     Raises:
@@ -36,13 +36,15 @@ def linked_role(state: State, role: ACLRole) -> ACLRole:
     return msgspec.structs.replace(
         role,
         policies=_resolved(role.policies, state.policies, "role"),
-        service_identities=_service_identities(role.service_identities, "role"),
-        node_identities=_node_identities(role.node_identities, "role"),
+        service_identities=_service_identities(
+            role.service_identities, "role", keeps_order=keeps_order
+        ),
+        node_identities=_node_identities(role.node_identities, "role", keeps_order=keeps_order),
         templated_policies=_templated(role.templated_policies),
     )
 
 
-def linked_token(state: State, token: ACLToken) -> ACLToken:
+def linked_token(state: State, token: ACLToken, *, keeps_order: bool) -> ACLToken:
     """``token`` with its links and identities in stored form.
 
     Raises:
@@ -59,8 +61,10 @@ def linked_token(state: State, token: ACLToken) -> ACLToken:
         token,
         policies=_resolved(token.policies, state.policies, "token"),
         roles=_resolved(token.roles, state.roles, "token"),
-        service_identities=_service_identities(token.service_identities, "token"),
-        node_identities=_node_identities(token.node_identities, "token"),
+        service_identities=_service_identities(
+            token.service_identities, "token", keeps_order=keeps_order
+        ),
+        node_identities=_node_identities(token.node_identities, "token", keeps_order=keeps_order),
         templated_policies=_templated(token.templated_policies),
     )
 
@@ -93,10 +97,10 @@ def _check_link(id_: str, what: str, holder: Holder, *, is_there: bool) -> None:
 
 
 def _service_identities(
-    identities: Iterable[ServiceIdentity], holder: Holder
+    identities: Iterable[ServiceIdentity], holder: Holder, *, keeps_order: bool
 ) -> tuple[ServiceIdentity, ...]:
-    """``identities`` by name, each service once."""
-    merged: dict[str, set[str]] = {}
+    """``identities``, each service once; sorted by name unless ``keeps_order``."""
+    merged: dict[str, list[str]] = {}
     for identity in identities:
         name = identity.service_name
         if not name:
@@ -105,21 +109,28 @@ def _service_identities(
             raise Refused(
                 f"invalid ServiceName \"{name}\": use a-z and 0-9, with '-' or '_' between them"
             )
-        datacenters = merged.setdefault(name, set(identity.datacenters))
-        if datacenters and identity.datacenters:
-            datacenters.update(identity.datacenters)
+        if name not in merged:
+            merged[name] = list(identity.datacenters)
+        elif merged[name] and identity.datacenters:
+            merged[name] += identity.datacenters
         else:  # an identity that is valid in all datacenters overrides a restricted one
-            datacenters.clear()
+            merged[name].clear()
     return tuple(
-        ServiceIdentity(service_name=name, datacenters=tuple(sorted(merged[name])))
-        for name in sorted(merged)
+        ServiceIdentity(service_name=name, datacenters=_datacenters(names, keeps_order=keeps_order))
+        for name, names in (merged.items() if keeps_order else sorted(merged.items()))
     )
 
 
+def _datacenters(names: list[str], *, keeps_order: bool) -> tuple[str, ...]:
+    """``names``, each once. With repeats they cannot read back as written, and are sorted."""
+    unique = sorted(set(names))
+    return tuple(names if keeps_order and len(unique) == len(names) else unique)
+
+
 def _node_identities(
-    identities: Iterable[NodeIdentity], holder: Holder
+    identities: Iterable[NodeIdentity], holder: Holder, *, keeps_order: bool
 ) -> tuple[NodeIdentity, ...]:
-    """``identities`` by name, each once."""
+    """``identities``, each once; sorted by name unless ``keeps_order``."""
     for identity in identities:
         for field, value in (
             ("NodeName", identity.node_name),
@@ -132,6 +143,8 @@ def _node_identities(
                 f"invalid NodeName \"{identity.node_name}\": use a-z and 0-9, with '-' or '_' "
                 "between them"
             )
+    if keeps_order:
+        return tuple(dict.fromkeys(identities))
     return tuple(sorted(set(identities), key=lambda one: (one.node_name, one.datacenter)))
 
 

@@ -88,7 +88,8 @@ def set_role(tx: Transaction, command: SetRole) -> str:
         raise Refused(f"there is no role {role.id} to update")
     if any(other.id != role.id for other in roles.by("name", role.name.lower())):
         raise Refused(phrases.NAME_TAKEN.format(kind="Role", name=role.name))
-    return tx.put(roles, linked_role(tx.state, role), anew=True).id
+    role = linked_role(tx.state, role, keeps_order=command.keeps_order)
+    return tx.put(roles, role, anew=True).id
 
 
 @command(acl=management, growth=None, consul_owns=consul_owned.ACLS, timing="acl-other")

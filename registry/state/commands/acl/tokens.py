@@ -137,7 +137,8 @@ def set_token(tx: Transaction, command: SetToken) -> str:
     """
     token, old = command.token, tx.state.tokens.rows.get(command.token.accessor_id)
     token = _changed(old, command) if command.exists else _made(tx, old, command)
-    return tx.put(tx.state.tokens, linked_token(tx.state, token), anew=True).accessor_id
+    token = linked_token(tx.state, token, keeps_order=command.keeps_order)
+    return tx.put(tx.state.tokens, token, anew=True).accessor_id
 
 
 def _made(tx: Transaction, old: ACLToken | None, command: SetToken) -> ACLToken:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import cache, partial
 from typing import Final, TypeVar
 
+from msgspec import json
 from msgspec.structs import replace
 
 from lictor.connect.discovery.config_entries import (
@@ -18,6 +19,7 @@ from lictor.connect.discovery.config_entries import (
 )
 from lictor.connect.discovery.gateway_entries import API_GATEWAY
 from lictor.registry.config_entries.as_written import bare
+from lictor.registry.config_entries.verbatim import verbatim_of, without_verbatim
 from lictor.registry.errors import Refused
 from lictor.registry.limits.budget import metered
 from lictor.registry.model.commands.mesh import (
@@ -107,9 +109,15 @@ def set_entry(tx: Transaction, command: SetConfigEntry) -> bool:
         entry = _with_same_protocol(entry, old)
     if not command.as_written:
         entry = _as_before(entry, old)
+    if old is not None and verbatim_of(old) and not command.exact:  # as an older server compares
+        same = _with_indexes(old, entry)
+        entry = same if without_verbatim(same) == entry else entry
     check_name(tx, key[0], entry.name)
     jwt_providers.check_references(tx, entry)
-    (put_with_age if command.restores else put_as_youngest)(tx, tx.state.config_entries, entry)
+    if command.exact and _is_printed_differently(entry, old):
+        tx.put(tx.state.config_entries, entry, anew=True)
+    else:
+        (put_with_age if command.restores else put_as_youngest)(tx, tx.state.config_entries, entry)
     _check(tx, key, entry)
     virtual_ips.follow_entry(tx, old, entry)
     return True
@@ -122,11 +130,25 @@ def _with_same_protocol(entry: ServiceDefaults, old: ServiceDefaults) -> Service
     return replace(entry, inherits_protocol=old.inherits_protocol)
 
 
+def _is_printed_differently(entry: AnyConfigEntry, old: AnyConfigEntry | None) -> bool:
+    """Equal defaults can differ: 1 equals ``true``, and an empty block equals an absent one."""
+    if old is None or not isinstance(entry, ServiceDefaults | ProxyDefaults):
+        return False
+    return json.encode(entry, order="sorted") != json.encode(
+        _with_indexes(old, entry), order="sorted"
+    )
+
+
+def _with_indexes(old: E, entry: E) -> E:
+    """``old`` with the indexes of ``entry``, for comparing the two."""
+    return replace(old, create_index=entry.create_index, modify_index=entry.modify_index)
+
+
 def _as_before(entry: E, old: E | None) -> E:
     """``old``, if a server without the parts that mean nothing finds ``entry`` unchanged."""
     if old is None:
         return entry
-    same = replace(old, create_index=entry.create_index, modify_index=entry.modify_index)
+    same = _with_indexes(old, entry)
     return same if same == entry or bare(same) == entry else entry
 
 
