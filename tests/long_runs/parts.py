@@ -51,6 +51,7 @@ RELEASE_CHECK = [
     light("small-install", 120, "-m soak.small_install", "history"),
     light("vault-ca", 120, "-m soak.vault_ca"),
     light("spring", 60, "-m soak.spring", "maven", limit=900),
+    light("go-client", 40, "-m soak.go_client", "go", limit=900),
     light("init-changes", 40, "-m soak.init_changes", "root"),
 ]
 

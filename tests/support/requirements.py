@@ -76,6 +76,7 @@ REQUIREMENTS = {
     "npm": installed("npm", "npm", "node"),
     "curl": installed("curl"),
     "git": installed("git"),
+    "go": installed("golang", "go"),
     "history": Requirement(
         releases.has_history, "use a git clone that is not shallow", is_program=False
     ),

@@ -1,0 +1,1 @@
+"""A Go program that reads back what it wrote, and its driver."""
