@@ -74,6 +74,7 @@ ALL = (
     Program("fleet", "--agents 10 --ended 2 --idle 5"),
     Program("detection", "--agents 6 --ended 2 --rounds 1 --settle 2", "consul"),
     Program("watchers", "--watchers 500", command="bench.watchers --client --others 0"),
+    Program("empty_prefixes", "--watchers 500 --writes 200"),
     Program("catchup", "--entries 20000 --rounds 1"),
     Program("intentions", "--rounds 1"),
     Program("xds", "--services 200 --streams 40 --rounds 20", "envoy"),
