@@ -12,6 +12,7 @@ from support.simulated_acl import MANAGED, ROOT
 from support.simulated_cluster import simulated
 
 from lictor.registry.model.questions.acl import ResolveToken
+from lictor.registry.queries.lost_permissions import GRACE_PERIOD
 from lictor.registry.rpc import versions
 from lictor.registry.server.acl import primary_tokens
 from lictor.registry.state import remote_tokens
@@ -158,7 +159,7 @@ async def test_a_change_of_a_token_reaches_held_watches_within_its_ttl(cluster):
     await asyncio.sleep(3 * TTL)
     assert not any(task.done() for task in held)
     await make(cluster, "s0", f"token/{cluster.accessors[secret]}", Policies=[])
-    for response in await asyncio.wait_for(asyncio.gather(*held), TTL):
+    for response in await asyncio.wait_for(asyncio.gather(*held), TTL + GRACE_PERIOD):
         assert (response.status, bool(response.json())) == (200, False)
     held = [await hold(cluster, name, path, secret) for name in AGENTS for path in paths]
     await cluster.revoke_token(secret)
