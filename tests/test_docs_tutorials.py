@@ -70,7 +70,7 @@ def test_a_tutorial_works_word_for_word(name, tmp_path):
 def test_an_agent_resolves_on_port_53_of_the_host_and_of_the_docker_bridge(tmp_path):
     work = tmp_path / "work"
     work.mkdir()
-    for line, text in blocks(ROOT / "docs/guides/dns-forwarding.md", "hcl"):
+    for line, text in blocks(ROOT / "docs/reference/dns-resolvers.md", "hcl"):
         (work / f"{line}.hcl").write_text(text)
     environment = {"PATH": f"{path_with_programs(tmp_path)}{os.pathsep}/usr/sbin"}
     with shell(work, environment) as run:

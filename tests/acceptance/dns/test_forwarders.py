@@ -26,7 +26,7 @@ from support.programs import environment, find
 
 pytestmark = pytest.mark.slow
 
-PAGES = [ROOT / "docs/guides/dns.md", ROOT / "docs/guides/dns-forwarding.md"]
+PAGES = [ROOT / "docs/guides/dns.md", ROOT / "docs/reference/dns-resolvers.md"]
 
 
 def settings(language: str, agent: Agent) -> str:
