@@ -1,4 +1,4 @@
-"""Runs inside the servers of docs/guides/python-recipes.md, and adds probes to their applications.
+"""Runs inside the servers of docs/reference/python-recipes.md, and adds probes to them.
 
 Each probe returns its process's ID, or raises.
 """

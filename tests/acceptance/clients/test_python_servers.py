@@ -28,7 +28,8 @@ from support.source_archive import without_links
 from lictor.client import Client, ClientError
 from lictor.client.requests_adapter import DiscoveryAdapter
 
-PAGE = ROOT / "docs/guides/python-recipes.md"
+PAGE = ROOT / "docs/reference/python-recipes.md"
+GUIDE = ROOT / "docs/guides/python.md"
 OPERATOR = "0e5f4c1a-6a53-4b0c-9d55-3f2f6c0b7a11"
 PATIENCE = 120
 
@@ -116,7 +117,7 @@ def agent(tmp_path_factory):
 def operator(agent):
     with Client(agent.address, token=OPERATOR, timeout=60) as client:
         start(agent, client)
-        ((_, rules),) = blocks(PAGE, "hcl")
+        ((_, rules),) = blocks(GUIDE, "hcl")
         client.http.put("/v1/acl/policy", body={"Name": "shop", "Rules": rules})
         client.agent.register("stock", port=agent.ports.http)
         yield client
