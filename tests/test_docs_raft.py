@@ -1,4 +1,4 @@
-"""The example of docs/guides/raft.md works."""
+"""The example of docs/design/raft.md works."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from support.processes import free_port
 
 from lictor.raft.simulation.world import World
 
-PAGE = ROOT / "docs/guides/raft.md"
+PAGE = ROOT / "docs/design/raft.md"
 EXAMPLE = ROOT / "examples" / "raft_dictionary.py"
 
 
