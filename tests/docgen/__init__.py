@@ -32,6 +32,10 @@ GENERATED = {
     "reference/config-entries.md": definitions.kinds_page,
     "reference/envoy-extensions.md": definitions.extensions_page,
     **{
+        f"reference/{page}": partial(commands.command_page, name)
+        for name, page in commands.PAGES.items()
+    },
+    **{
         f"reference/{page}": partial(definitions.kind_page, kind)
         for kind, page in definitions.KIND_PAGES.items()
     },
