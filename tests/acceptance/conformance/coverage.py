@@ -87,7 +87,7 @@ EXEMPT = [
         {"sigterm_to_the_last_proxy_before_a_failover_costs_nothing"},
     ),
     (
-        "a linked service's RateLimits do not apply (docs/guides/gateways.md)",
+        "a linked service's RateLimits do not apply (docs/reference/gateways.md)",
         {TERMINATING},
         {"a_rate_limit_holds_for_the_whole_instance"},
     ),

@@ -1,4 +1,4 @@
-"""envoy.md and gateways.md carry traffic, run as written on a secured cluster.
+"""The pages on Envoy and gateways carry traffic, run as written on a secured cluster.
 
 The pages become one shell script. An ``hcl`` block that begins with ``# name.hcl`` is saved under
 that name, and ``sh`` blocks run in order. A command that ends with ``# reaches name`` is repeated
@@ -35,7 +35,7 @@ pytestmark = [
     pytest.mark.needs_openssl,
 ]
 
-PAGES = ("envoy.md", "gateways.md")
+PAGES = ("guides/envoy.md", "guides/gateways.md", "reference/gateways.md")
 FILE_NAME = re.compile(r"# ([\w-]+\.hcl)\n")
 CALL = re.compile(r"^(.*?) +# reaches (\S+)$", re.MULTILINE)
 PORT = re.compile(r"(?:(?<=[:=] )|(?<=:)(?<!rsa:))\d{4,5}\b")
@@ -52,7 +52,7 @@ class Guide:
         """The port in use, by the one in the pages."""
         self.settings, self.script, self.calls = "", "", []
         for page in PAGES:
-            text = (ROOT / "docs/guides" / page).read_text()
+            text = (ROOT / "docs" / page).read_text()
             for language, block in FENCE.findall(text):
                 local = PORT.sub(lambda found: str(self.ports[int(found[0])]), block)
                 local = ADDRESS.sub("127.0.0.1", local).replace("/etc/ssl/", f"{directory}/")
