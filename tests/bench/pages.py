@@ -18,6 +18,7 @@ from lictor import __version__
 RESULTS = REPOSITORY / ".bench/results"
 PAGES = [REPOSITORY / "docs/design" / name for name in ("bench.md", "bench-sidecars.md")]
 PLACE = re.compile(r"(<!-- results: ([\w-]+) -->\n).*?(<!-- end -->)", re.DOTALL)
+USUAL_CONDITIONS = re.compile(r"(?m)^Unless a result names other conditions, they were: (.*)$")
 RATIO = re.compile(r"\b\d+\.\d+(?=x\b)")
 TARGET = re.compile(r" \(target [^)]*\)")
 
@@ -51,11 +52,14 @@ def record(name: str, results: str) -> None:
 
 
 def with_results(page: str, results: Mapping[str, str]) -> str:
-    """``page`` with each of ``results`` in its place."""
+    """``page`` with each of ``results`` in its place, less the conditions that the page states."""
+    usual = f"\n\n{found[1]}" if (found := USUAL_CONDITIONS.search(page)) else ""
 
     def filled(place: re.Match[str]) -> str:
         begin, name, end = place.groups()
-        return f"{begin}\n{results[name]}\n\n{end}" if name in results else place[0]
+        if name not in results:
+            return place[0]
+        return f"{begin}\n{results[name].removesuffix(usual)}\n\n{end}"
 
     return PLACE.sub(filled, page)
 

@@ -327,6 +327,14 @@ def test_new_results_replace_only_the_old_ones_in_a_page(name):
     assert written.endswith(page[place.start(3) :])
 
 
+@pytest.mark.parametrize("path", pages.PAGES, ids=lambda path: path.name)
+def test_a_result_names_its_conditions_only_if_they_differ_from_the_pages(path):
+    page = path.read_text()
+    name, usual = pages.PLACE.search(page)[2], pages.USUAL_CONDITIONS.search(page)[1]
+    assert pages.with_results(page, {name: f"- a\n\n{usual}"}).count(usual) == 1
+    assert "- a\n\n64 CPUs.\n" in pages.with_results(page, {name: "- a\n\n64 CPUs."})
+
+
 def test_a_page_has_ratios_of_two_digits_and_no_targets(tmp_path, monkeypatch):
     monkeypatch.setattr(pages, "RESULTS", tmp_path)
     rows = [["", "ratio", "target"], ["a", "0.73x 2.00x 9.97x 1234.50x 1.25 s", ">= 2x"]]
