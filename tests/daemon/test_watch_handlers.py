@@ -1,4 +1,4 @@
-"""Configured watches: handlers, and validation errors in Consul's wording."""
+"""Configured watches: handlers and validation errors."""
 
 from __future__ import annotations
 

@@ -3,7 +3,7 @@
 Each watch has a thread that queries the agent as ``lictor watch`` does. A handler's failure is
 logged, and the watch continues.
 
-Source: texts and defaults of Consul 1.8.7.
+Source: the settings and defaults of Consul 1.8.7. The error messages are our own.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The loop of a watch, with the retries and messages of Consul's."""
+"""The loop of a watch, with Consul's delays between retries."""
 
 from __future__ import annotations
 
