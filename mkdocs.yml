@@ -11,8 +11,13 @@ extra_css: [site.css]
 not_in_nav: |
   # decisions/index.md lists them
   /decisions/0*.md
+  # reference/cli.md lists them
+  /reference/cli/*.md
   # pointers from the addresses that earlier releases print
   /*.md
+  /guides/clusters.md
+  /guides/storage.md
+  /guides/vault.md
 
 validation:
   omitted_files: warn
@@ -35,107 +40,141 @@ markdown_extensions:
   - toc: {permalink: true, toc_depth: 3}
 
 nav:
-  - Home: index.md
-  - Tutorials:
-      - tutorials/discovery.md
-      - tutorials/mesh.md
-      - tutorials/production.md
-      - tutorials/init.md
-  - How-to guides:
-      - Basics:
-          - guides/concepts.md
+  - Start:
+      - index.md
+      - guides/install.md
+      - guides/concepts.md
+      - known-limits.md
+      - Tutorials:
+          - tutorials/discovery.md
+          - tutorials/mesh.md
+          - tutorials/production.md
+          - tutorials/init.md
+  - Guides:
+      - Services:
           - guides/services.md
-          - guides/kv.md
-          - guides/sessions.md
-          - guides/blocking-queries.md
-          - guides/dns-forwarding.md
-      - Run a cluster:
-          - guides/install.md
-          - guides/production.md
-          - guides/systemd.md
-          - guides/containers.md
-          - guides/clusters.md
-          - guides/membership.md
-          - guides/datacenters.md
-          - guides/datacenter-join.md
-          - guides/migrating.md
-          - guides/migrating-offline.md
-          - guides/snapshot-import.md
-      - Secure it:
-          - guides/acl.md
-          - guides/agent-tokens.md
-          - guides/acl-login.md
-          - guides/acl-enforcement.md
-          - guides/tls.md
-          - guides/hosts.md
-          - guides/init.md
-          - guides/credentials.md
-          - guides/outages.md
-          - guides/rotation.md
-      - Keep it running:
-          - guides/upgrading.md
-          - guides/observability.md
-          - guides/tap.md
-          - guides/tracing.md
-          - guides/alerts.md
-          - guides/troubleshooting.md
-          - guides/ui.md
-          - guides/snapshots.md
-          - guides/storage.md
-          - guides/quota.md
-          - guides/rate-limits.md
-      - Discovery and configuration:
-          - guides/agents.md
+          - guides/run.md
+          - guides/docker.md
           - guides/dns.md
           - guides/queries.md
-          - guides/docker.md
-          - guides/programs.md
           - guides/kubernetes.md
-          - guides/plan-apply.md
-          - guides/history.md
+      - Configuration:
+          - guides/kv.md
+          - guides/blocking-queries.md
           - guides/locks.md
-      - Service mesh:
+          - guides/history.md
+          - guides/plan-apply.md
+      - Mesh:
           - guides/connect.md
-          - guides/run.md
-          - guides/node-proxy.md
-          - guides/replace-proxy.md
+          - guides/envoy.md
           - guides/intentions.md
-          - guides/request-validation.md
-          - guides/mesh-ca.md
           - guides/traffic.md
           - guides/rollout.md
-          - guides/envoy.md
-          - guides/envoy-settings.md
-          - guides/nomad.md
-          - guides/proxyless-grpc.md
           - guides/gateways.md
-          - guides/gateway-filters.md
           - guides/transparent-proxy.md
-          - guides/sidecar-listeners.md
-          - guides/jwt.md
-          - guides/vault.md
+          - guides/tap.md
+      - Secure:
+          - guides/acl.md
+          - guides/tls.md
+          - guides/rotation.md
+      - Operate:
+          - guides/production.md
+          - guides/hosts.md
+          - guides/observability.md
+          - guides/snapshots.md
+          - guides/upgrading.md
+          - guides/datacenters.md
+          - guides/outages.md
+          - guides/troubleshooting.md
+      - From Consul:
+          - guides/containers.md
+          - guides/programs.md
+          - guides/nomad.md
+          - guides/migrating.md
+          - guides/snapshot-import.md
       - Python:
           - guides/python.md
-          - guides/python-recipes.md
           - guides/python-mesh.md
           - guides/python-testing.md
-          - guides/raft.md
   - Reference:
       - reference/cli.md
       - reference/configuration.md
-      - reference/services.md
-      - reference/checks.md
-      - reference/acl-rules.md
-      - reference/python-reference.md
       - reference/metrics.md
       - reference/limits.md
-      - reference/data-planes.md
-      - reference/deviations.md
-      - reference/migration.md
-      - reference/rollout.md
-      - reference/docker.md
-      - reference/formats.md
-      - CHANGES.md
+      - Services:
+          - reference/services.md
+          - reference/checks.md
+          - reference/registration.md
+          - reference/run.md
+          - reference/docker.md
+          - reference/dns.md
+          - reference/dns-resolvers.md
+          - reference/kubernetes.md
+      - Configuration:
+          - reference/reads.md
+          - reference/locks.md
+          - reference/history.md
+          - reference/audit-log.md
+          - reference/plan-apply.md
+      - Mesh:
+          - reference/data-planes.md
+          - reference/proxy.md
+          - reference/node-proxy.md
+          - reference/replace-proxy.md
+          - reference/sidecar-listeners.md
+          - reference/envoy.md
+          - reference/envoy-settings.md
+          - reference/envoy-versions.md
+          - reference/intentions.md
+          - reference/request-validation.md
+          - reference/routing.md
+          - reference/rollout.md
+          - reference/gateways.md
+          - reference/gateway-filters.md
+          - reference/transparent-proxy.md
+          - reference/traffic-figures.md
+          - reference/tap.md
+          - reference/tracing.md
+      - Secure:
+          - reference/acl-rules.md
+          - reference/tokens.md
+          - reference/acl-enforcement.md
+          - reference/acl-login.md
+          - reference/mesh-ca.md
+          - reference/vault.md
+          - reference/rotation.md
+      - Operate:
+          - reference/installation.md
+          - reference/systemd.md
+          - reference/init.md
+          - reference/hosts.md
+          - reference/clusters.md
+          - reference/membership.md
+          - reference/datacenters.md
+          - reference/datacenter-join.md
+          - reference/resources.md
+          - reference/quota.md
+          - reference/rate-limits.md
+          - reference/snapshots.md
+          - reference/storage.md
+          - reference/alerts.md
+          - reference/ui.md
+          - reference/doctor.md
+          - reference/symptoms.md
+      - From Consul:
+          - reference/consul-features.md
+          - reference/deviations.md
+          - reference/migration.md
+          - reference/snapshot-import.md
+      - Python:
+          - reference/python-reference.md
+          - reference/python-client.md
+          - reference/python-recipes.md
+          - reference/python-mesh.md
+      - Releases:
+          - CHANGES.md
+          - reference/older-releases.md
+          - reference/formats.md
       - HTTP API:
           - Overview: reference/http-api.md
           - reference/errors.md
@@ -182,11 +221,14 @@ nav:
           - reference/config-entries/tcp-route.md
           - reference/config-entries/terminating-gateway.md
           - reference/envoy-extensions.md
-          - reference/envoy-versions.md
   - Design:
       - design/architecture.md
       - design/caches.md
       - design/proxy-design.md
+      - design/raft.md
+      - design/dns.md
+      - design/history.md
+      - design/ui.md
       - design/security.md
       - design/bench.md
       - design/bench-sidecars.md
