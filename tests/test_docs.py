@@ -42,14 +42,17 @@ MKDOCS = ROOT / "mkdocs.yml"
 PAGES = sorted([ROOT / "README.md", *(ROOT / "docs").rglob("*.md")])
 
 MOVED_PAGES = {
-    "clusters.md": "guides/clusters.md",
+    "clusters.md": "guides/hosts.md",
     "datacenters.md": "guides/datacenters.md",
+    "guides/clusters.md": "hosts.md",
+    "guides/storage.md": "../reference/storage.md",
+    "guides/vault.md": "../reference/vault.md",
     "kubernetes.md": "guides/kubernetes.md",
     "production.md": "guides/production.md",
     "security.md": "design/security.md",
-    "storage.md": "guides/storage.md",
-    "ui.md": "guides/ui.md",
-    "vault.md": "guides/vault.md",
+    "storage.md": "reference/storage.md",
+    "ui.md": "reference/ui.md",
+    "vault.md": "reference/vault.md",
 }
 """Addresses that releases name in the doctor's fixes, deployment files or the OpenAPI document."""
 SHIPPED_FOLDERS = (
@@ -94,6 +97,7 @@ def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Agent]:
         name="handbook",
         arguments=[
             MESH,
+            "-hcl=ports { sidecar_min_port = 21800, sidecar_max_port = 21899 }",  # no other test's
             '-hcl=telemetry { prometheus_retention_time = "60s" }',
         ],
     )
@@ -247,6 +251,8 @@ def test_every_page_is_in_the_navigation():
     listed = set(re.findall(r"[\w/.-]+\.md", str(yaml.safe_load(MKDOCS.read_text())["nav"])))
     decisions = re.findall(r"\]\((.*)\)", (ROOT / "docs/decisions/index.md").read_text())
     listed.update(f"decisions/{name}" for name in decisions)
+    index = (ROOT / "docs/reference/cli.md").read_text()
+    listed.update(f"reference/{name}" for name in re.findall(r"\]\((cli/.*?)\)", index))
     listed.update(MOVED_PAGES)
     pages = {page.relative_to(ROOT / "docs").as_posix() for page in ROOT.glob("docs/**/*.md")}
     assert pages - listed == set(), "add a line to `nav` in mkdocs.yml, or to decisions/index.md"
@@ -255,7 +261,7 @@ def test_every_page_is_in_the_navigation():
 @pytest.mark.parametrize(("old", "new"), MOVED_PAGES.items())
 def test_an_address_that_a_release_prints_leads_to_its_page(old, new):
     assert f"]({new})" in (ROOT / "docs" / old).read_text()
-    assert (ROOT / "docs" / new).is_file()
+    assert ((ROOT / "docs" / old).parent / new).is_file()
 
 
 def shipped_files() -> list[Path]:

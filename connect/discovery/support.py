@@ -91,7 +91,7 @@ _row(_SPLITTER, "`Splits`")
 _row(_ROUTING, "`RequestHeaders`, `ResponseHeaders`")
 _row(
     _ROUTING,
-    "the [header variables](../guides/traffic.md#variables-in-header-values) of the built-in proxy",
+    "the [header variables](routing.md#variables-in-header-values) of the built-in proxy",
 )
 HEADER_VARIABLE: Final = _row(
     _ROUTING, "any other `%VARIABLE%` of Envoy", IGNORED, note="it is sent as written"
@@ -181,7 +181,7 @@ MESH_GATEWAY: Final = _row(
 _row(
     "`http` services",
     "upgrades, such as WebSocket",
-    note="Envoy needs an uncommon protocol [by name](../guides/envoy-settings.md#upgrades), or "
+    note="Envoy needs an uncommon protocol [by name](../reference/envoy-settings.md#upgrades), or "
     "it answers 403",
 )
 BALANCE: Final = _row(

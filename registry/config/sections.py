@@ -133,7 +133,7 @@ class HTTPConfig(Section, frozen=True):
     path_prefix: Annotated[
         str,
         Key(
-            "A prefix that a [reverse proxy](../guides/ui.md#behind-a-reverse-proxy) "
+            "A prefix that a [reverse proxy](../reference/ui.md#behind-a-reverse-proxy) "
             "leaves on paths."
         ),
     ] = ""
@@ -141,7 +141,7 @@ class HTTPConfig(Section, frozen=True):
         tuple[str, ...],
         Key(
             "Origins of web pages that [may "
-            "write](../guides/ui.md#writes-from-other-sites) to this agent."
+            "write](../reference/ui.md#writes-from-other-sites) to this agent."
         ),
     ] = ()
     use_cache: Annotated[bool, Key("Honour `?cached`.")] = True
@@ -161,7 +161,7 @@ class RequestLimits(Section, frozen=True):
         str,
         Key(
             "Servers: `disabled`, `permissive` (log and count) or `enforcing` (answer 429); see "
-            "[rate limits](../guides/rate-limits.md).",
+            "[rate limits](../reference/rate-limits.md).",
             reload=True,
         ),
     ] = "disabled"
@@ -316,7 +316,7 @@ class UIConfig(Section, frozen=True):
     enabled: Annotated[
         bool,
         Key(
-            "Serve the [web UI](../guides/ui.md), or else the files of `dir`.",
+            "Serve the [web UI](../reference/ui.md), or else the files of `dir`.",
             default="false; true in dev mode",
         ),
     ] = False

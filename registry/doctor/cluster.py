@@ -47,7 +47,7 @@ def no_leader(facts: Facts) -> Iterator[Finding]:
             facts.node,
             f"this agent reaches no leader: {facts.no_leader}",
             "Start a majority of the servers and check that they reach each other's server port. "
-            "If a majority is lost for good, recover with peers.json (docs/guides/clusters.md).",
+            "If a majority is lost for good, recover with peers.json (docs/guides/hosts.md).",
         )
 
 
@@ -111,7 +111,7 @@ def storage_faults(facts: Facts) -> Iterator[Finding]:
                 server.name or server.address,
                 server.storage_fault,
                 "Free space in its data_dir. A damaged log is repaired from the leader "
-                "(docs/guides/storage.md).",
+                "(docs/reference/storage.md).",
             )
 
 
@@ -124,7 +124,7 @@ def diverged_logs(facts: Facts) -> Iterator[Finding]:
                 "its committed log conflicted with the leader's, so acknowledged writes may be "
                 "lost: a data directory was rolled back, or peers.json left out the newest server",
                 f"Its former state is in {directory}. Copy out what you need "
-                "(docs/guides/storage.md), "
+                "(docs/reference/storage.md), "
                 "then delete that directory.",
             )
 

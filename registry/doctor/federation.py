@@ -42,7 +42,7 @@ REACH_PRIMARY: Final = (
 )
 REMEDIES: Final = {
     ErrorCode.VAULT_FAILED: (
-        "Check Vault, and the CA's credentials and policy for it (docs/guides/vault.md)."
+        "Check Vault, and the CA's credentials and policy for it (docs/reference/vault.md)."
     ),
     ErrorCode.NO_REPLICATION_TOKEN: REPLICATION_SETUP,
     ErrorCode.ACL_NOT_FOUND: REPLICATION_SETUP,

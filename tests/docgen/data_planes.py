@@ -14,7 +14,7 @@ each other. A setting that one of them lacks is stored, and is named in three pl
   logs it. `PUT /v1/config` returns a JSON list of warnings in the header `X-Lictor-Warnings`.
 - The proxy logs a warning, once.
 - The built-in proxy lists it under `Unsupported` in
-  [`/ready`](../guides/connect.md#running-the-proxy).
+  [`/ready`](../reference/proxy.md#readiness).
 
 If such a setting restricts access, the proxy **fails closed**: it denies the connections that the
 setting would have checked. For an extension or a public listener these are all inbound

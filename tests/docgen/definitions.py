@@ -164,6 +164,6 @@ def _permissions(kind: Kind) -> str:
     if kind.write == "service" and kind.name != "service-defaults":
         write += ", and `service:read` on the services that it sends traffic to"
     if setting := _PRIVILEGED.get(kind.name):
-        guide = "../../guides/acl-enforcement.md#code-and-paths-in-proxy-settings"
+        guide = "../../reference/acl-enforcement.md#code-and-paths-in-proxy-settings"
         write += f". [{setting}]({guide}) also need `mesh:write`"
     return f"Reading this [config entry](../config-entries.md) needs {read}. Writing needs {write}."

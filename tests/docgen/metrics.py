@@ -31,7 +31,7 @@ HEAD = """\
 
 In JSON, `Counters` and `Samples` cover a recent interval. Prometheus gets totals since start-up.
 `telemetry.prefix_filter` selects metrics by name. An agent exports only the metrics of the
-components that it runs. See [what to alert on](../guides/production.md#monitoring).
+components that it runs. See [what to alert on](../guides/observability.md).
 """
 
 CONSUL = """\
@@ -39,8 +39,7 @@ CONSUL = """\
 
 These are computed from the metrics above, for dashboards and alerts that were written for Consul.
 Every format has them, together with the `runtime.*` gauges; Prometheus also gets `process_*` on
-Linux. [Moving from Consul](../guides/migrating.md#monitoring) says which are missing or differ in
-meaning.
+Linux. [Consul's metrics](consul-features.md#metrics) says which are missing or differ in meaning.
 
 - Names begin with `telemetry.metrics_prefix`. In a gauge's name the host name follows, unless
   `telemetry.disable_hostname` is set, or `api_compatibility` is not `1.22` and neither Prometheus

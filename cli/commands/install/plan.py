@@ -127,7 +127,7 @@ def notes(facts: Facts, config: AgentConfig, changes: Sequence[Change]) -> Itera
     if obstacle := resolver_obstacle(facts, config):
         yield (
             f"Programs do not resolve .{config.domain.strip('.')} names by themselves, because "
-            f"{obstacle}. See docs/guides/dns-forwarding.md."
+            f"{obstacle}. See docs/guides/dns.md#make-consul-names-resolve."
         )
     written = (it.path for it in changes if isinstance(it, Write))
     inputs = (CONFIG, UNITS / AGENT_UNIT, layout.DROP_IN)

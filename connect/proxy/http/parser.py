@@ -3,7 +3,7 @@
 The grammar is llhttp's (``httptools``) with no lenient flags. Anything else that two parsers might
 read differently is refused, to prevent request smuggling.
 
-Source: RFC 9112; for what is refused, section 11.2 and ``docs/guides/request-validation.md``.
+Source: RFC 9112; for what is refused, section 11.2 and ``docs/reference/request-validation.md``.
 """
 
 from __future__ import annotations

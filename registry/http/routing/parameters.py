@@ -40,7 +40,7 @@ UNLISTED: Final[Mapping[str, str]] = {
     "own-program), or also accept the kept one.",
     "dry-run": "Refused by a snapshot restore, whose dry run has its own route.",
     "seperator": "The same as `separator`.",
-    "path-rest": "The end of a [name that no path can hold](../guides/ui.md#names), in "
+    "path-rest": "The end of a [name that no path can hold](../reference/ui.md#names), in "
     "place of `(rest)`.",
     "segment": "A network segment. Only the default one exists.",
     "source-type": "The type of an intention's source. Only `consul` exists.",

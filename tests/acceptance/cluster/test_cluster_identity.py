@@ -81,7 +81,7 @@ def test_writes_that_a_rollback_loses_are_reported_and_can_be_read_again(
     [finding] = wait_for("the doctor", lambda: findings(down, "server-log-diverged"))
     assert finding["Subject"] == leader.name
 
-    # as docs/guides/storage.md describes it
+    # as docs/reference/storage.md describes it
     reader = processes.lictor(tmp_path / "reader", name="reader")
     shutil.copytree(leader.data_dir / "raft" / "diverged-1", reader.data_dir / "raft")
     shutil.copy(leader.data_dir / "raft" / "peers.info", reader.data_dir / "raft")
