@@ -39,7 +39,7 @@ def with_verbatim(entry: E, written: object, zeros: Iterable[str]) -> E:
     for (path, given), (_, stored) in zip(_hostnames(written), _hostnames(entry), strict=True):
         if given != stored:
             lost[path] = given
-    return cast("E", replace(entry, verbatim=lost or None))
+    return cast("E", replace(cast("Any", entry), verbatim=lost or None))
 
 
 def _hostnames(entry: object) -> Iterator[tuple[str, object]]:
