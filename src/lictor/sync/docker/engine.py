@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from pathlib import Path
 from typing import Any, Final
 from urllib.parse import urlsplit
 
@@ -88,8 +89,18 @@ class Engine:
             TypeError,
         ) as error:
             self.close()
+            self._require_live_socket()
             status = getattr(error, "status_code", 0)
             raise EngineError(status, f"Docker at {self.address}: {_cause(error)}") from error
+
+    def _require_live_socket(self) -> None:
+        """Raise SyncError if no retry can help: a mount keeps the file that it began with."""
+        with suppress(OSError):
+            if self.address.startswith("/") and Path(self.address).stat().st_nlink == 0:
+                raise SyncError(
+                    f"Docker has deleted the socket that is mounted at {self.address}:"
+                    " restart this container to mount the new one"
+                )
 
     def id(self) -> str:
         """The engine's ID. Raises SyncError if it has none that lasts."""
@@ -122,7 +133,7 @@ def _cause(error: BaseException) -> str:
     inner: BaseException | None = error
     while inner is not None:
         if isinstance(inner, PermissionError):
-            return "permission denied: add this user to the group that owns the socket"
+            return "permission denied: run as root, or in the group that owns the socket"
         if isinstance(inner, OSError) and inner.strerror and isinstance(inner.errno, int):
             return inner.strerror
         inner = inner.__context__

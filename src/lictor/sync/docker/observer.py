@@ -8,7 +8,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from lictor.sync.errors import EngineError
+from lictor.sync.errors import EngineError, SyncError
 from lictor.sync.term import Retries
 
 from .containers import Config, Listing
@@ -43,7 +43,7 @@ class Observer:
                 for event in engine.events(since=self._wall() - REPLAY):
                     retries.succeeded()
                     self.receive(event)
-            except EngineError as error:
+            except SyncError as error:
                 retries.failed(error)
             stop.wait(1)
         engine.close()
