@@ -15,9 +15,9 @@ EMPTY = AgentState({}, {}, HOST)
 PASSING = Check("passing")
 
 
-def planned(*entries, agent=EMPTY, env=None, **flags):
+def planned(*entries, agent=EMPTY, env=None, image="registry:5000/team/redis:7", **flags):
     containers = msgspec.convert(entries, list[Container])
-    config = Config(image="registry:5000/team/redis:7", env=env)
+    config = Config(image=image, env=env)
     configs = {} if env is None else {each.id: config for each in containers}
     listing = Listing(containers, configs, set(), {})
     return plan(listing, agent, Options(**{"engine_id": "one"} | flags))
@@ -127,6 +127,20 @@ def test_all_does_not_merge_the_services_of_two_projects():
 def test_registrators_variables_name_the_ports(env, names, problems):
     found, reported = outcome(container("a", ports={80: 1, 90: 2}), env=env)
     assert ([name for name, *_ in found], len(reported)) == (names, problems)
+
+
+@pytest.mark.parametrize("image", ["sha256:" + "1f" * 32, "1f" * 32, "1f" * 6])
+def test_an_image_id_does_not_name_a_service(image):
+    found, _ = outcome(composed("db"), container("plain"), env=["SERVICE_TAGS=a"], image=image)
+    assert [name for name, *_ in found] == ["db", "plain"]
+
+
+def test_registrators_check_skips_the_udp_port_of_a_container_with_both_kinds():
+    dns = container("dns", ports={53: 53})
+    dns["Ports"] += [each | {"Type": "udp"} for each in dns["Ports"]]
+    steps, _ = planned(dns, env=["SERVICE_53_CHECK_TCP=true", "SERVICE_CHECK_INTERVAL=2s"])
+    found = [(step.instance.service.tags, len(step.instance.checks)) for step in steps]
+    assert found == [((), 2), (("udp",), 1)]
 
 
 def test_only_registrators_labels_become_metadata():

@@ -47,8 +47,12 @@ def requests(container: Container, config: Config, ports: Sequence[Port]) -> lis
     if container.host_config.network_mode == "host":
         ports = sorted(map(parse_port, config.exposed_ports or ()))
     if not ports:
-        raise Unusable("it has no port to register: publish one, or with -network expose one")
-    name = general.get("name") or re.split(r"[:@]", config.image.rpartition("/")[2])[0]
+        raise Unusable(
+            "it has no port to register: publish one, or expose one with -network or in the"
+            " host's network"
+        )
+    name = general.get("name") or _default_name(container, config.image)
+    has_tcp = any(port.protocol == "tcp" for port in ports)
     found = []
     for port in ports:
         own = groups.get(str(port.number), {})
@@ -58,8 +62,16 @@ def requests(container: Container, config: Config, ports: Sequence[Port]) -> lis
         values = _as_labels(general) | default | _as_labels(own)
         if port.protocol == "udp":
             values["tags"] = f"{values.get('tags', '')},udp"
+            if has_tcp:  # the check is meant for that port
+                values.pop("check", None)
         found.append(Request(port, values))
     return found
+
+
+def _default_name(container: Container, image: str) -> str:
+    if re.fullmatch(r"(sha256:)?[0-9a-f]{12,64}", image):  # an ID, and not a name
+        return container.compose("service") or container.name
+    return re.split(r"[:@]", image.rpartition("/")[2])[0]
 
 
 def _as_labels(settings: Mapping[str, str]) -> dict[str, str]:
