@@ -407,7 +407,13 @@ def test_containers_run_commands_with_flags_they_have():
 @pytest.mark.acceptance
 @pytest.mark.needs_compose
 @pytest.mark.parametrize(
-    "file", ["docker-compose.yml", "docker-compose.secure.yml", "examples/compose/compose.yml"]
+    "file",
+    [
+        "docker-compose.yml",
+        "docker-compose.secure.yml",
+        "examples/compose/compose.yml",
+        "examples/docker/compose.yml",
+    ],
 )
 def test_the_compose_file_is_valid(file):
     command = [*programs.compose(), "--file", file, "--profile", "*", "config", "--quiet"]

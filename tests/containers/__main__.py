@@ -14,13 +14,14 @@ from support.soak import cannot_run
 
 from containers import engine, image, patterns
 from containers.example import ExampleStory
+from containers.labels import LabelsStory
 from containers.secured import SecuredStory
 from containers.shell import CommandFailed, Steps
 from containers.story import Story, StoryFailed, play
 
 FAILED = 1
 
-STORIES = {"plain": Story, "secured": SecuredStory, "example": ExampleStory}
+STORIES = {"plain": Story, "secured": SecuredStory, "example": ExampleStory, "labels": LabelsStory}
 
 
 def main() -> int:

@@ -21,6 +21,7 @@ from containers.shell import CommandFailed, Steps, run, works
 
 CONTROL_GROUP = "lictor-compose-test"
 UNSHARE = ["unshare", "--net", "--mount", "--pid", "--fork", "--mount-proc", "--kill-child"]
+ADDRESS = "unix:///run/docker.sock"
 START_SECONDS = 60.0
 ASK_SECONDS = 20.0
 
@@ -68,41 +69,62 @@ def isolated(arguments: Sequence[str]) -> int:
         _remove_control_groups()
 
 
-@contextmanager
-def started(directory: Path, steps: Steps) -> Iterator[None]:
-    """An engine in the namespaces we are in; its images are below ``directory``."""
-    run("ip", "link", "set", "lo", "up", seconds=ASK_SECONDS)
-    # the daemon and what it starts share /run; the host's is not theirs to write to
-    run("mount", "-t", "tmpfs", "none", "/run", seconds=ASK_SECONDS)
-    address = "unix:///run/docker.sock"
-    log = directory / "dockerd.log"
-    with steps("A docker daemon of our own"), log.open("wb") as sink:
-        daemon = subprocess.Popen(
-            [
-                "dockerd",
-                *("--host", address),
-                *("--data-root", str(directory / "images")),
-                *("--exec-root", "/run/docker"),
-                *("--pidfile", "/run/docker.pid"),
-                *("--cgroup-parent", f"/{CONTROL_GROUP}"),
-            ],
-            stdin=subprocess.DEVNULL,
-            stdout=sink,
-            stderr=sink,
-        )
-        # the engines that this machine may know otherwise are none of ours
-        os.environ |= {"DOCKER_HOST": address, "DOCKER_BUILDKIT": "0"}
-        os.environ.pop("DOCKER_CONTEXT", None)
+class Daemon:
+    """A docker daemon in the namespaces we are in; its images are below ``directory``."""
+
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+
+    def start(self, *flags: str) -> None:
+        """Return once it answers."""
+        log = self._directory / "dockerd.log"
+        with log.open("ab") as sink:
+            self._process = subprocess.Popen(
+                [
+                    *("dockerd", *flags),
+                    *("--host", ADDRESS),
+                    *("--data-root", str(self._directory / "images")),
+                    *("--exec-root", "/run/docker"),
+                    *("--pidfile", "/run/docker.pid"),
+                    *("--cgroup-parent", f"/{CONTROL_GROUP}"),
+                ],
+                stdin=subprocess.DEVNULL,
+                stdout=sink,
+                stderr=sink,
+            )
         for _ in attempts("the docker daemon", seconds=START_SECONDS, interval=0.2):
-            if daemon.poll() is not None:
+            if self._process.poll() is not None:
                 raise CommandFailed(f"dockerd ended:\n{log.read_text()[-4000:]}")
             if runs():
                 break
+
+    def stop(self) -> None:
+        """Return once it has ended."""
+        self._process.terminate()
+        self._process.wait(START_SECONDS)
+
+
+own: Daemon | None = None
+"""The daemon that :func:`started` runs. No other one may be restarted."""
+
+
+@contextmanager
+def started(directory: Path, steps: Steps) -> Iterator[None]:
+    """An engine in the namespaces we are in; its images are below ``directory``."""
+    global own
+    run("ip", "link", "set", "lo", "up", seconds=ASK_SECONDS)
+    # the daemon and what it starts share /run; the host's is not theirs to write to
+    run("mount", "-t", "tmpfs", "none", "/run", seconds=ASK_SECONDS)
+    # the engines that this machine may know otherwise are none of ours
+    os.environ |= {"DOCKER_HOST": ADDRESS, "DOCKER_BUILDKIT": "0"}
+    os.environ.pop("DOCKER_CONTEXT", None)
+    own = Daemon(directory)
+    with steps("A docker daemon of our own"):
+        own.start()
     try:
         yield
     finally:
-        daemon.terminate()
-        daemon.wait(START_SECONDS)
+        own.stop()
 
 
 def _remove_control_groups() -> None:

@@ -66,9 +66,10 @@ class Stack:
         pairs = [f"--build-arg={name}={value}" for name, value in arguments.items()]
         self._call("build", *pairs, seconds=BUILD_SECONDS)
 
-    def up(self, *, dc2: bool = False) -> None:
+    def up(self, *words: str, dc2: bool = False) -> None:
         """Start what does not run, also of the profile if ``dc2``; the image is there."""
-        self._call(*(DC2 if dc2 else ()), "up", "--detach", "--no-build", seconds=UP_SECONDS)
+        profile = DC2 if dc2 else ()
+        self._call(*profile, "up", "--detach", "--no-build", *words, seconds=UP_SECONDS)
         # an agent's container may be another one than last time
         self._containers = {}
 

@@ -267,6 +267,7 @@ class Story:
         *,
         seconds: float = HEAL_SECONDS,
         source: Callable[[], object] | None = None,
+        interval: float = 0.5,
     ) -> None:
         """Ask until it holds. An agent that does not answer yet is asked again.
 
@@ -275,7 +276,7 @@ class Story:
         """
         last: object = "nothing was answered"
         try:
-            for _ in attempts(what, seconds=seconds, interval=0.5):
+            for _ in attempts(what, seconds=seconds, interval=interval):
                 try:
                     if holds():
                         return
