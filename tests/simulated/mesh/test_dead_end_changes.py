@@ -87,7 +87,7 @@ async def test_failing_served_traffic_needs_a_flag(cluster, team_of, tmp_path, c
         (RESOLVER, RESOLVER | {"Subsets": SUBSETS | {"v1": SUBSETS["v3"]}}, REFUSED),
         (RESOLVER, RESOLVER | {"Redirect": {"Service": "gone"}}, REFUSED),
         (RESOLVER, router("/"), REFUSED),
-        (RESOLVER, router("/new"), WARNED),
+        (RESOLVER, router("/orders"), REFUSED),
         (http_route("api"), http_route("gone"), REFUSED),
         (ingress("api"), ingress("gone"), REFUSED),
     ],
@@ -108,6 +108,7 @@ async def test_without_traffic_a_script_keeps_its_exit_code(cluster, team_of, tm
         assert await write(team, tmp_path, RESOLVER) == SILENT
         assert await write(team, tmp_path, splitter(v1=90, v2=10)) == SILENT
         await team.start("v1")
+        assert await write(team, tmp_path, router("/orders")) == WARNED
         assert await write(team, tmp_path, splitter(v2=100)) == WARNED
 
 
