@@ -93,13 +93,13 @@ CHECKS: Final[dict[str, dict[str, Check]]] = {
         "kubernetes-service-problem": kubernetes.unsynced_services,
     },
     "mesh": {
-        "upstream-denied": outcomes.denied_upstreams,
         "upstream-not-found": outcomes.missing_upstreams,
         "upstream-dead-end": outcomes.dead_upstreams,
+        "upstream-denied": outcomes.denied_upstreams,
         "intention-needs-http": mesh.permissions_on_tcp,
         "gateway-entry-invalid": gateways.invalid_entries,
-        "gateway-denied": outcomes.denied_backends,
         "gateway-dead-end": outcomes.dead_backends,
+        "gateway-denied": outcomes.denied_backends,
         "proxy-unsupported-setting": mesh.unsupported_settings,
         "proxy-rejected-config": mesh.rejected_configuration,
         "proxy-token-denied": mesh.denied_proxies,
@@ -121,7 +121,7 @@ CHECKS: Final[dict[str, dict[str, Check]]] = {
         "mesh-gateway-missing": remote_upstreams.missing_gateways,
     },
 }
-"""By group and code."""
+"""By group and code. A dead end comes before a denial, since no intention can mend it."""
 
 _CATALOG: Final[tuple[Resource, ...]] = ("service", "node")
 

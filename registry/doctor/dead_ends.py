@@ -121,7 +121,7 @@ def fault_of(
 def _fix(branch: Branch, end: DeadEnd) -> str:
     target = branch.targets[0]
     fix = {
-        "missing": "Register it with a sidecar_service",
+        "missing": "Start it, or register it with a sidecar_service",
         "subset": "Start an instance whose sidecar's registration matches the filter",
         "unhealthy": "Start an instance and its sidecar, or correct their checks",
     }[end.kind]

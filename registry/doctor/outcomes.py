@@ -95,8 +95,9 @@ def missing_upstreams(facts: Facts) -> Iterator[Finding]:
             where = "" if datacenter == facts.datacenter else f" in {datacenter}"
             yield warning(
                 call.subject,
-                f"no instance of the upstream{where} has a sidecar or is mesh-native",
-                "Register it with a sidecar_service, or correct destination_name.",
+                f"{call.destination}{where} has no instance in the mesh",
+                f"Start {call.destination}. If it runs, register it with a sidecar_service, or "
+                "correct the upstream's name.",
             )
 
 
@@ -148,11 +149,14 @@ def _denials(facts: Facts, calls: list[Call], caller: str, other_fix: str) -> It
             if reason := _denial(rules.verdict(source, service), default=facts.default_allow):
                 is_failover = service != branch.targets[0].service
                 verb = "fails over" if is_failover else "leads"
-                way = "" if service == call.destination else f"it {verb} to {service}, and "
+                way, allow = "", "Allow"
+                if service != call.destination:
+                    way = f"it {verb} to {service}, and "  # the UI's link reads the target here
+                    allow = f"If {service} is the right target and runs, allow"
                 yield (warning if is_failover else error)(
                     call.subject,
                     f"{way}the {caller} is denied: {reason}",
-                    f"Allow it with `lictor intention create -replace {source} {service}`"
+                    f"{allow} it with `lictor intention create -replace {source} {service}`"
                     f"{other_fix}.",
                 )
     if unknown:

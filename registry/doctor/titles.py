@@ -46,7 +46,7 @@ FAULTS: Final = {
     "kubernetes-not-synced": "A Kubernetes cluster is not being synced",
     "kubernetes-service-problem": "A Kubernetes Service is refused, or its name conflicts",
     "upstream-denied": "Intentions deny a declared upstream",
-    "upstream-not-found": "A declared upstream is not in the mesh",
+    "upstream-not-found": "A declared upstream has no instance in the mesh",
     "upstream-dead-end": "Calls to an upstream reach no healthy instance",
     "intention-needs-http": "An intention has HTTP permissions for a TCP service",
     "gateway-entry-invalid": "An API gateway or a route is invalid or not bound",

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import Final
 
 from lictor.connect.traffic.telemetry import Edge
@@ -10,7 +11,7 @@ from lictor.registry.limits.budget import metered
 
 from .facts import Facts, Finding, Skipped, error, known, warning
 from .mesh import require_all_proxies
-from .outcomes import RuleIndex
+from .outcomes import RuleIndex, missing_upstreams
 
 MIN_REQUESTS: Final = 3
 """Fewer failures or denials on an edge are no finding."""
@@ -24,21 +25,32 @@ NOTABLE: Final = 0.1
 
 def failing_edges(facts: Facts) -> Iterator[Finding]:
     """Recent calls between services do not all fail."""
-    for edge in _edges(facts):
-        allowed = edge.requests - edge.denied
-        if edge.failures >= max(MIN_REQUESTS, NEARLY_ALL * allowed):
+    failing = [
+        (f"{edge.source} => {edge.destination}", f"{edge.failures} of {_recent(edge)} failed")
+        for edge in metered(known(facts.traffic).edges)
+        if edge.failures >= max(MIN_REQUESTS, NEARLY_ALL * (edge.requests - edge.denied))
+    ]
+    # a missing upstream is only a warning, and so would be listed after the errors that it causes
+    causes: dict[str, Finding] = {}
+    with suppress(Skipped):  # its own check says so
+        causes.update((it.subject, it) for it in (missing_upstreams(facts) if failing else ()))
+    for subject, count in sorted(failing, key=lambda it: it[0] not in causes):
+        if found := causes.get(subject):
+            yield error(subject, f"{found.cause}; {count}", found.fix)
+        else:
             yield error(
-                f"{edge.source} => {edge.destination}",
-                f"{edge.failures} of {_recent(edge)} failed",
-                "If the service has a healthy instance, check that the application listens at its "
-                "sidecar's local_service_port, and read the logs of both.",
+                subject,
+                count,
+                "If the service and its upstreams have healthy instances, check that the "
+                "application listens at its sidecar's local_service_port, and read their logs.",
             )
+    _require_all_edges(facts)
 
 
 def denied_edges(facts: Facts) -> Iterator[Finding]:
     """The permissions of intentions allow the requests that services make."""
     rules = RuleIndex(facts)
-    for edge in _edges(facts):
+    for edge in metered(known(facts.traffic).edges):
         is_notable = edge.denied >= max(MIN_REQUESTS, NOTABLE * edge.requests)
         # a caller that is denied as a whole is a fault only if it is declared: upstream-denied
         if is_notable and rules.verdict(edge.source, edge.destination).layer == 7:
@@ -48,6 +60,7 @@ def denied_edges(facts: Facts) -> Iterator[Finding]:
                 "Compare the intention's permissions and JWT requirements with the paths that the "
                 "caller sends, after any rewrite by a route.",
             )
+    _require_all_edges(facts)
 
 
 def _recent(edge: Edge) -> str:
@@ -55,10 +68,8 @@ def _recent(edge: Edge) -> str:
     return f"the {max(edge.requests, edge.denied)} {unit} of the last minute"
 
 
-def _edges(facts: Facts) -> Iterator[Edge]:
-    """Raises Skipped after the last, if some traffic was not counted."""
-    traffic = known(facts.traffic)
-    yield from metered(traffic.edges)
-    if traffic.truncated:
+def _require_all_edges(facts: Facts) -> None:
+    """Raise Skipped if some traffic was not counted."""
+    if known(facts.traffic).truncated:
         raise Skipped("there are more edges than the leader keeps")
     require_all_proxies(facts)

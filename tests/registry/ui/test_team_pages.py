@@ -629,6 +629,35 @@ def test_the_first_page_shows_what_fails_and_one_click_says_why(tab, api):
         api("DELETE", f"config/service-intentions/{name}")
 
 
+def test_a_cause_comes_before_its_symptom_and_links_to_the_real_target(tab, api):
+    def register(name, *upstreams):
+        declared = [{"DestinationName": each, "LocalBindPort": 9000} for each in upstreams]
+        serves = {"DestinationServiceName": name, "Upstreams": declared}
+        proxy = {"Service": f"{name}-proxy", "Kind": "connect-proxy", "Port": 81, "Proxy": serves}
+        api.register("m", proxy)
+
+    register("mail", "store")
+    register("till", "stock")
+    for source, name in (("till", "mail"), ("mail", "store")):
+        sources = [{"Name": source, "Action": "allow"}]
+        api("PUT", "config", {"Kind": "service-intentions", "Name": name, "Sources": sources})
+        api("PUT", "lictor/proxies", sent(source, name, 50, Failures=50))
+    redirect = {"Kind": "service-resolver", "Name": "stock", "Redirect": {"Service": "orders"}}
+    api("PUT", "config", redirect)
+    wait_for("the edges", lambda: "store" in str(api("GET", "lictor/traffic")))
+    problems = tab.main.locator(".problems > *")
+    tab.open("services/mail/instances")
+    expect(problems).to_have_text([re.compile("Start store"), re.compile("50 of 50.*them$")])
+    tab.go("services/stock/instances")
+    expect(problems).to_contain_text(["no instance", "denied"])
+    tab.click("Explain the decision")
+    tab.shows("Denied: ")
+    assert "destination=orders" in tab.page.url
+    for entry in ("intentions/mail", "intentions/store", "resolver/stock"):
+        api("DELETE", f"config/service-{entry}")
+    api("PUT", "catalog/deregister", {"Node": "m"})
+
+
 def test_a_job_is_listed_by_its_name_also_under_an_older_leader(tab, api):
     job = {"Service": "export-sidecar-proxy", "Kind": "connect-proxy", "Port": 1}
     job |= {"Meta": {"lictor-outbound-only": "true"}, "Proxy": {"DestinationServiceName": "export"}}

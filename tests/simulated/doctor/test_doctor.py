@@ -15,6 +15,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from support import doctor_faults
 from support.polling import eventually
+from support.proxy_reports import sent
 from support.simulated_acl import READER, WRITER, with_tokens
 from support.simulated_cluster import simulated
 
@@ -158,6 +159,27 @@ async def test_faults_that_only_the_traffic_shows(cluster):
     assert (await finds(cluster, "traffic-denied"))[0]["Severity"] == "warning"
     await count("http", {}, {"Denied": 20})
     assert (await finds(cluster, "traffic-denied"))[0]["Severity"] == "error"
+
+
+@simulated(1, **SAFE)
+async def test_failing_calls_begin_with_the_upstream_that_has_no_instance(cluster):
+    await register(cluster, "web", "store")
+    for source, destination in (("front", "web"), ("web", "store")):
+        await put(cluster, "lictor/proxies", sent(source, destination, 20, Failures=20))
+    first, second = await finds(cluster, "traffic-failing", "upstream-not-found")
+    assert (first["Subject"], second["Subject"]) == ("web => store", "front => web")
+    assert "store has no instance" in first["Cause"]
+    assert first["Fix"].startswith("Start store")
+
+
+@simulated(1, **SAFE, default_intention_policy="deny")
+async def test_a_dead_end_comes_before_the_denial_at_its_end(cluster):
+    await register(cluster, "api")
+    await register(cluster, "web", "api")
+    await intend(cluster, "web", "api", "allow")
+    redirect = {"Kind": "service-resolver", "Name": "api", "Redirect": {"Service": "orders"}}
+    await put(cluster, "config", redirect)
+    assert list(await findings(cluster)) == ["upstream-dead-end", "upstream-denied"]
 
 
 @simulated(3, **SAFE, **{"autopilot.max_trailing_logs": 10})

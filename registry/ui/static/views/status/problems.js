@@ -54,12 +54,14 @@ const explain = (query) => ["Explain the decision", to(["intentions", "explain"]
  * @returns {Link}
  */
 function nextStep(finding, name) {
-  const { code, Subject } = finding;
+  const { code, Subject, Cause } = finding;
   const [source, destination] = Subject.split(" => ");
   if (code.startsWith("proxy-")) return ["Proxies", to(["proxies"], { filter: name })];
   if (code === "service-no-healthy-instance") return ["Changes of health", to(["services", name, "timeline"])];
   if (!destination) return ["Doctor", to(["doctor"])];
-  if (code.endsWith("-denied")) return explain({ source, destination });
+  // the intentions of the service at which a route ends decide
+  const target = Cause.match(/^it (?:leads|fails over) to (.+?), and the /)?.[1] ?? destination;
+  if (code.endsWith("-denied")) return explain({ source, destination: target });
   if (code.endsWith("-dead-end")) return showRouting(destination);
   return isAboutUpstream(finding, name) ? open(destination) : ["Tap", to(["services", name, "tap"])];
 }
@@ -137,28 +139,39 @@ function causes({ kind, tone, isUpstream }, name, { targets, edges, deniedCaller
 }
 
 /**
- * Errors first, and each problem once.
+ * Errors first, causes before their symptoms, and each problem once.
  * @param {string} name
  * @param {ServiceFinding[]} findings
  * @param {Evidence | null} evidence
  * @param {ConfigEntry | null} resolver
  */
 export function problemsOf(name, findings, evidence, resolver) {
+  const symptoms = symptomsOf(evidence?.figures).map((symptom) => ({
+    symptom,
+    known: evidence ? causes(symptom, name, evidence, resolver) : [],
+  }));
+  const severe = symptoms.flatMap(({ known }) => known).filter((it) => it.tone === "bad");
+  // the doctor counts the same failures, by caller and less recently
+  const failing = symptoms.find(({ symptom: it }) => it.kind === "failing" && it.tone === "bad" && !it.isUpstream);
+  const repeated = findings.filter((it) => failing && it.code === "traffic-failing" && !isAboutUpstream(it, name));
   // a service's own fault is found once for each of its callers
-  const alike = Map.groupBy(findings, (it) => [isAboutUpstream(it, name) ? it.Subject : "", it.Cause, it.Fix].join());
+  const alike = Map.groupBy(
+    findings.filter((it) => !repeated.includes(it)),
+    (it) => [isAboutUpstream(it, name) ? it.Subject : "", it.Cause, it.Fix].join(),
+  );
   /** @type {Problem[]} */
   const problems = [...alike.values()].map(([it, ...more]) => ({
-    tone: it.tone,
+    tone: severe.some((each) => each.isFound(it)) ? "bad" : it.tone,
     title: it.title,
     cause: `${it.Subject.replace(" => ", " → ")}${more.length ? ` and ${number(more.length)} more` : ""}: ${it.Cause}`,
     fix: it.Fix,
     link: nextStep(it, name),
   }));
-  for (const symptom of symptomsOf(evidence?.figures)) {
-    const known = evidence ? causes(symptom, name, evidence, resolver) : [];
+  for (const { symptom, known } of symptoms) {
+    const isUnexplained = symptom === failing?.symptom && !problems.some((it) => it.tone === "bad");
     const added = known.length
       ? known.filter((it) => !findings.some(it.isFound))
-      : [described(symptom, name, resolver)];
+      : [{ ...described(symptom, name, resolver), fix: isUnexplained ? repeated[0]?.Fix : undefined }];
     for (const each of added) if (!problems.some((it) => it.title === each.title)) problems.push(each);
   }
   return problems.sort((a, b) => Number(b.tone === "bad") - Number(a.tone === "bad"));
