@@ -114,9 +114,7 @@ class BreakdownTable:
         return ("counts", service) in self._marks.rows
 
     def _keys(self, count: RouteCount, calls: PermittedCalls) -> Iterator[RowKey]:
-        if count.service:
-            if not calls.reaches(count.service):
-                return
+        if count.service and calls.reaches(count.service):
             datacenter = "" if count.datacenter == calls.datacenter else count.datacenter
             yield RowKey("subset", count.service, datacenter, count.subset, count.protocol)
         if calls.uses_routes_of(count.destination):

@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
+from lictor.connect.intentions.match import WILDCARD
 from lictor.connect.traffic.service_figures import (
     ServiceFigures,
     ServiceTraffic,
@@ -48,9 +49,11 @@ MAX_AGE: Final = 15.0
 
 
 def is_known(state: State, service: str) -> bool:
-    """Whether ``service`` has an instance, a proxy, or a config entry that defines it."""
+    """Whether ``service`` has an instance, a proxy, or a config entry of its own."""
     name, instances = service.lower(), state.services
     if instances.count("name", name) or instances.count("connect", name):
+        return True
+    if name != WILDCARD and name in state.intentions.rows:
         return True
     kinds = ("service-defaults", *CHAIN_KINDS)
     return any((kind, name) in state.config_entries.rows for kind in kinds)
@@ -74,9 +77,9 @@ class ServiceTable:
         self._table: SharedTable[ServiceKey, TimeSeries] = SharedTable(MAX_SERIES)
 
     def add(self, samples: Mapping[ServiceKey, Sample], owner: Owner, period: Period) -> None:
-        """Add the samples of one report."""
+        """Add the samples of one report. A series outlives its service while calls go on."""
         for key, sample in samples.items():
-            if not self._exists(key.service):
+            if key not in self._table.rows and not self._exists(key.service):
                 continue
             series = added(self._table.rows.get(key), sample, period)
             figures = last_minute(series, key.subset, key.datacenter, now=period.ended)

@@ -164,6 +164,14 @@ async def test_a_virtual_service_has_routes_without_intentions(cluster):
     assert cells(await read(cluster, "routes", ""), "Service") == [("front",)]
 
 
+@simulated(1, default_intention_policy="deny")
+async def test_a_route_counts_even_if_its_target_does_not_admit_the_caller(cluster):
+    await intend(cluster, "api", web="allow")
+    await report(cluster, "web", count(Route="/orders*", Service="orders", Failures=1))
+    assert cells(await read(cluster, "routes"), "Route", "SuccessRate") == [("/orders*", 0)]
+    assert (await read(cluster, service=""))["Rows"] == []
+
+
 @simulated()
 async def test_a_team_reads_its_rows_without_rights_on_the_callers(cluster):
     await form_with_acls(cluster, 1)

@@ -116,6 +116,25 @@ async def test_series_end_with_their_service_or_their_traffic(cluster):
     assert await charted() == []
 
 
+@pytest.mark.parametrize("known_by", ["its series", "an intention"])
+@simulated(1)
+async def test_calls_to_a_service_that_has_stopped_count_as_its_failures(cluster, known_by):
+    await intend(cluster, "rogue", "*", "deny")
+    if known_by == "an intention":
+        await intend(cluster, "web", "db", "allow")
+    else:
+        await register(cluster, "db")
+        await report(cluster, sent("web", "db", 1, Protocol="tcp"))
+        await put(cluster, "catalog/deregister", {"Node": "db"})
+    for _ in range(20):
+        await asyncio.sleep(5)
+        for ends in (("web", "db"), ("web", "unknown"), ("web", "*")):
+            await report(cluster, sent(*ends, 1, Protocol="tcp", Failures=1))
+        await report(cluster, sent("rogue", "db", 9, Protocol="tcp"))
+    found = (await cluster.get("s0", SERVICES))["Services"]
+    assert [(it["Service"], it["Inbound"]["SuccessRate"]) for it in found] == [("db", 0)]
+
+
 @simulated(3)
 async def test_a_new_leader_starts_again_and_still_lists_the_changes(cluster):
     at = await cluster.follower()
