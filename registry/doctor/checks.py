@@ -121,7 +121,7 @@ CHECKS: Final[dict[str, dict[str, Check]]] = {
         "mesh-gateway-missing": remote_upstreams.missing_gateways,
     },
 }
-"""By group and code. A dead end comes before a denial, since no intention can mend it."""
+"""By group and code. A dead end comes before a denial, since no intention can fix it."""
 
 _CATALOG: Final[tuple[Resource, ...]] = ("service", "node")
 
