@@ -12,8 +12,10 @@ PROXY_USER: Final = "lictor-proxy"
 
 CONFIG: Final = Path("/etc/lictor")
 SETTINGS: Final = CONFIG / "install.hcl"
+DEFAULTS: Final = CONFIG / "00-defaults.hcl"
+"""Files are read in the order of their names, so the operator's override this one."""
 FIRST_START: Final = CONFIG / "install_bootstrap.hcl"
-"""Overrides ``install.hcl`` until ``-new-cluster`` has finished."""
+"""Overrides both until ``-new-cluster`` has finished."""
 RUN_CONFIG: Final = Path("/etc/lictor-run")
 DATA: Final = Path("/var/lib/lictor")
 SNAPSHOTS: Final = Path("/var/lib/lictor-snapshots")

@@ -51,8 +51,8 @@ def plan_install(
     changes += _configuration(facts)
     if facts.folder_data:
         changes.append(MoveData(facts.folder_data, facts.data_dir))
-    if text := missing_settings(request, facts, source, is_server=config.server):
-        changes.append(Write(layout.SETTINGS, text.encode(), 0o640, USER))
+    for path, text in missing_settings(request, facts, source, is_server=config.server).items():
+        changes.append(Write(path, text.encode(), 0o640, USER))
     changes += _agent_directories(facts, config)
     changes += _local_agent(facts, source, config)
     units = list(_units(facts, config))
@@ -88,10 +88,12 @@ def plan_uninstall(files: Mapping[Path, bytes], links: Sequence[str] = ()) -> li
     return changes
 
 
-def missing_settings(request: Request, facts: Facts, source: Source, *, is_server: bool) -> str:
-    """The text of ``install.hcl``; empty if the host has that file, or needs none."""
+def missing_settings(
+    request: Request, facts: Facts, source: Source, *, is_server: bool
+) -> dict[Path, str]:
+    """The configuration files to write; none if the host has ``install.hcl``, or needs none."""
     if layout.SETTINGS in facts.files:
-        return ""
+        return {}
     is_enrolled = source is not Source.EXISTING or facts.is_enrolled
     values = {}
     if is_enrolled or Path(facts.given.get("data_dir", "")) != facts.data_dir:
@@ -102,7 +104,8 @@ def missing_settings(request: Request, facts: Facts, source: Source, *, is_serve
         values["enroll_file"] = str(facts.data_dir / "invitation")
     is_ours = is_enrolled or facts.is_from_init
     snapshots = is_server and is_ours and "snapshot_agent" not in facts.given
-    return templates.settings(values, snapshots=snapshots) if values else ""
+    defaults = {layout.DEFAULTS: templates.DEFAULT_SNAPSHOTS} if snapshots else {}
+    return defaults | {layout.SETTINGS: templates.settings(values)} if values else {}
 
 
 def resolver_obstacle(facts: Facts, config: AgentConfig) -> str:

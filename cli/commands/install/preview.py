@@ -33,7 +33,7 @@ def preview(request: Request, facts: Facts, source: Source) -> Loaded:
     temporary = (*HOST_FILES, FIRST_START.name) if source is Source.NEW_CLUSTER else ()
     loaded = load(
         files=[path for path in facts.config_paths if path.name not in temporary],
-        fragments=[missing_settings(request, facts, source, is_server=is_server)],
+        fragments=list(missing_settings(request, facts, source, is_server=is_server).values()),
         flags={**request.settings, "data_dir": str(facts.data_dir)},
         read=Path.read_bytes,
         names=os.listdir,

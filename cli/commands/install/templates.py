@@ -15,6 +15,20 @@ _MARK: Final = "# Written by `lictor install`"
 _HEADER: Final = f"{_MARK}, which replaces it. Make changes with `systemctl edit`.\n"
 _SHIPPED_PROGRAM: Final = "/usr/local/bin/lictor"
 
+DEFAULT_SNAPSHOTS: Final = f"""\
+# Edit this file, or override it in one of your own.
+# The leader saves these snapshots. Copy them to another place.
+snapshot_agent {{
+  snapshot {{
+    interval = "1h"
+    retain   = 24
+  }}
+  local_storage {{
+    path = "{SNAPSHOTS}"
+  }}
+}}
+"""
+
 
 def is_generated(unit: bytes) -> bool:
     """Whether this module has made the file ``unit``."""
@@ -78,7 +92,7 @@ WantedBy={RESOLVED_UNIT}
 """
 
 
-def settings(values: Mapping[str, str], *, snapshots: bool) -> str:
+def settings(values: Mapping[str, str]) -> str:
     """``install.hcl``."""
     lines = ["# Edit this file freely: `lictor install` never writes it again."]
     for name, value in values.items():
@@ -88,16 +102,4 @@ def settings(values: Mapping[str, str], *, snapshots: bool) -> str:
                 "# It is normally absent, so an agent that has lost its data does not start.",
             ]
         lines.append(f"{name} = {json.dumps(value, ensure_ascii=False)}")
-    if snapshots:
-        lines.append(f"""
-# The leader saves these. Copy them to another place.
-snapshot_agent {{
-  snapshot {{
-    interval = "1h"
-    retain   = 24
-  }}
-  local_storage {{
-    path = "{SNAPSHOTS}"
-  }}
-}}""")
     return "\n".join(lines) + "\n"

@@ -121,6 +121,17 @@ def test_an_interrupted_new_cluster_keeps_its_snapshot_directory(tmp_path):
     assert b"/srv/backup" in written(plan(NEW, facts))[layout.DROP_IN]
 
 
+def test_a_file_of_the_operator_overrides_the_default_snapshots(tmp_path):
+    for path, content in installed().files.items():
+        if path.parent == CONFIG:
+            (tmp_path / path.name).write_bytes(content)
+    (tmp_path / "backup.hcl").write_text(
+        'snapshot_agent { local_storage { path = "/srv/backup" } }'
+    )
+    facts = replace(installed(), config_paths=sorted(tmp_path.iterdir()))
+    assert b"/srv/backup" in written(plan(Request(), facts))[layout.DROP_IN]
+
+
 def test_a_host_that_has_lost_its_data_can_only_enroll():
     facts = replace(installed(), has_data=False, credentials=None, units={})
     for request in (NEW, Request()):
@@ -197,7 +208,7 @@ def test_a_folder_from_init_is_copied_and_its_data_moved(lictor, tmp_path, monke
     monkeypatch.setattr(system, "unit_state", lambda _: Unit())
     planned = plan(Request(folder=folder), survey.survey(folder))
     copied = {it for it in written(planned) if it.is_relative_to(CONFIG)}
-    assert copied == {SETTINGS, *(CONFIG / name for name in HOST_FILES)}
+    assert copied == {SETTINGS, layout.DEFAULTS, *(CONFIG / name for name in HOST_FILES)}
     assert f'data_dir = "{DATA}"'.encode() in written(planned)[SETTINGS]
     assert changes.MoveData(folder / "data", DATA) in planned
 
@@ -235,7 +246,8 @@ def test_uninstall_removes_only_generated_files():
     files = installed().files
     planned = plan_uninstall(files | {UNITS / "lictor-backup.service": b"[Unit]"})
     assert {it.path for it in planned if isinstance(it, changes.Remove)} == files.keys() - {
-        SETTINGS
+        SETTINGS,
+        layout.DEFAULTS,
     }
     assert "backup" not in str(planned)
     assert plan_uninstall({}) == []
