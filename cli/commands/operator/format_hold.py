@@ -64,7 +64,9 @@ def cluster_format(
     if permanently and args != ("release",):
         raise Failure('Error: -permanently goes only with "release"')
     with error_prefix("Error changing the format" if args else "Error reading the format"):
+        former = None
         if args == ("release",):
+            former = _read(agent)
             status = _release(agent, permanently=permanently)
         else:
             status = hold_format(agent) if args else _read(agent)
@@ -72,6 +74,8 @@ def cluster_format(
         echo_data(to_json(msgspec.to_builtins(status)))
     else:
         _print(status)
+    if status == former:
+        echo("Warning: nothing changed. The format rises once every server is upgraded.", err=True)
 
 
 def hold_format(agent: HTTPClient) -> FormatStatus:

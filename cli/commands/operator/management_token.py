@@ -85,6 +85,7 @@ def management_token(
             echo(f"Saved the new token {journal.new.accessor} in {file.path}")
             deadline.retry(lambda: _delete(settings, journal))
             echo(f"Deleted the old token {journal.old.accessor}")
+            echo("Run `lictor snapshot save` now: an older snapshot has only the old token.")
             if file.is_shell:
                 echo(f"Load the file again in each shell: . {file.path}")
             deadline.retry(lambda: _list_others(settings, journal))

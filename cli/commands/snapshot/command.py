@@ -225,6 +225,8 @@ def restore(
             title = "A restore interrupts Consul's hosts, which `lictor migrate` avoids:"
             _echo_section(title, report.interruptions)
             _echo_revived(report.revived_tokens)
+            if report.revived_tokens:
+                echo("Tokens that are newer than the snapshot stop working. Yours may be one.")
             echo("Dry run: the snapshot can be restored. Nothing was changed.")
             return
         former_tokens = _tokens(agent)

@@ -117,6 +117,8 @@ async def test_an_older_agent_can_hold_and_autopilot_settings_keep_it(cluster, m
     for mistake in (["relase"], ["hold", "-permanently"]):
         assert (await cli(cluster, "operator", "format", *mistake)).code == 1
     await assert_held(cluster)
+    releases = [await cli(cluster, "operator", "format", "release") for _ in range(2)]
+    assert [(it.code, "Warning" in it.text) for it in releases] == [(0, False), (0, True)]
     assert (await cli(cluster, "operator", "format", "release", "-permanently")).code == 0
     assert (await cluster.get("s0", AUTOPILOT))["UpgradeVersionTag"] == "own"
     assert (await hold()).code == 1
