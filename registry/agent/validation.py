@@ -100,13 +100,13 @@ def validate_check(definition: CheckDefinition) -> None:
         raise InvalidRequest("the check needs a Name")
     if definition.status not in STATUSES:
         raise InvalidRequest(f'Status is "{definition.status}"; use passing, warning or critical')
-    _check_rules(definition)
+    _check_rules(definition, definition.name)
 
 
-def _check_rules(rules: CheckRules) -> None:
+def _check_rules(rules: CheckRules, name: str) -> None:
     problem = check_problem(rules)
     if problem:
-        raise InvalidRequest(f"invalid check: {problem}")
+        raise InvalidRequest(f'invalid check in "{name}": {problem}')
 
 
 def validate_service(definition: ServiceDefinition) -> None:
@@ -126,7 +126,7 @@ def validate_service(definition: ServiceDefinition) -> None:
     if problems:
         raise InvalidRequest(problem_list(problems))
     for rules in definition.all_checks:
-        _check_rules(rules)
+        _check_rules(rules, definition.name)
     for rules in definition.all_checks:
         if rules.status not in STATUSES:
             raise InvalidRequest(BAD_STATUS)
