@@ -112,6 +112,12 @@ def test_all_does_not_merge_the_services_of_two_projects():
     assert outcome(shop, blog, all=True, agent=agent) == ([("db", HOST, 1)], ["shop-db"])
 
 
+def test_all_does_not_add_a_container_to_another_projects_labelled_service():
+    shop, blog = composed("db"), composed("db", "blog", ports={80: 1})
+    blog["Labels"]["lictor.service"] = "db"
+    assert outcome(shop, blog, all=True) == ([("db", HOST, 1)], ["shop-db"])
+
+
 @pytest.mark.parametrize(
     ("env", "names", "problems"),
     [
@@ -119,6 +125,7 @@ def test_all_does_not_merge_the_services_of_two_projects():
         (["SERVICE_TAGS=a"], ["redis-80", "redis-90"], 0),
         (["SERVICE_NAME=db", "SERVICE_90_NAME=stats"], ["db-80", "stats"], 0),
         (["SERVICE_80_IGNORE=1", "SERVICE_ID=taken"], ["redis-90"], 1),
+        (["SERVICE_8080_NAME=web"], ["redis-80", "redis-90"], 1),
         (["SERVICE_IGNORE=1"], [], 0),
         (["SERVICE_CHECK_SCRIPT=true"], [], 1),
         (["SERVICE_80_CHECK_HTTP=@a.test/"], [], 1),

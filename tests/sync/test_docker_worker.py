@@ -190,3 +190,23 @@ def test_the_command_follows_events_and_leaves_its_instances(host, server, tmp_p
     finally:
         sync.stop()
         print(sync.log())
+
+
+def test_a_restart_does_not_hand_a_name_to_another_project(host):
+    def api(project):
+        labels = {"com.docker.compose.service": "api", "com.docker.compose.project": project}
+        return container(project, labels=labels)
+
+    def owners():
+        host.worker.sync()
+        services = host.admin.http.get("/v1/agent/services").value().values()
+        return [it["Meta"]["external-docker-name"] for it in services if it["Service"] == "api"]
+
+    host.restart(all=True)
+    for project in ("live", "staging"):
+        host.docker.put(api(project))
+        assert owners() == ["live"]
+    host.docker.remove(api("live"))
+    assert owners() == []
+    host.docker.put(api("live"))
+    assert owners() == ["live"]

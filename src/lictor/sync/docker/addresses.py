@@ -62,7 +62,10 @@ class Addresses:
         subject, host = f"port {port.number}/{port.protocol}", ip_address(self._host)
         bindings = [it for it in container.ports or () if it.port == port and it.public_port]
         if not bindings:
-            raise Unusable(f"{subject} is not published: publish it, or set -network")
+            raise Unusable(
+                f"the container's own {subject} is not published: name the port inside the"
+                " container and publish it, or set -network"
+            )
         found = set()
         for each in bindings:
             bound = ip_address(each.ip) if each.ip else None

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Set
 from typing import Any, Final, NamedTuple
 
@@ -54,11 +55,17 @@ class Instance(NamedTuple):
 class Desired:
     """The ``instances`` of ``listing`` by ID, and its ``problems``.
 
-    ``registered`` has the IDs of the containers that have an instance now.
+    ``registered`` has the IDs of the containers that have an instance now, and ``reported`` the
+    problems of the last listing.
     """
 
     def __init__(
-        self, listing: Listing, options: Options, agent_address: str, registered: Set[str]
+        self,
+        listing: Listing,
+        options: Options,
+        agent_address: str,
+        registered: Set[str],
+        reported: Set[Problem],
     ) -> None:
         self._listing, self._options, self._sync_id = listing, options, options.sync_id
         self._addresses = Addresses(listing.containers, options, agent_address)
@@ -74,11 +81,22 @@ class Desired:
                 found[each.id] = [self._instance(each, request) for request in requests]
             except Unusable as error:
                 self.problems.append(Problem(each.name, str(error)))
-        for name, containers in self._unnamed.items():
-            for each in _contenders([it for it in containers if it.id in found], registered):
-                del found[each.id]
-                reason = f"another Compose project also has {name}: set the label lictor.service"
-                self.problems.append(Problem(each.name, reason))
+        holders = defaultdict(list)
+        for each in listing.containers:
+            for name in {it.service.name.lower() for it in found.get(each.id, ())}:
+                holders[name].append(each)
+        for name, unnamed in self._unnamed.items():
+            reason = f"another Compose project also uses {name}: set lictor.service to another name"
+            # a refusal lasts, or the name would change hands while its owner restarts
+            refused = {it.id for it in unnamed if Problem(it.name, reason) in reported}
+            others = [it for it in holders[name] if it.id not in refused]
+            labelled = [it for it in others if it not in unnamed]
+            owners = labelled or [it for it in others if it.id in registered] or others
+            projects = {it.compose("project") for it in owners}
+            for each in unnamed:
+                if each.id in found and {each.compose("project")} != projects:
+                    del found[each.id]
+                    self.problems.append(Problem(each.name, reason))
         self.instances = {it.service.id: it for each in found.values() for it in each}
 
     def _requests(self, container: Container) -> list[labels.Request]:
@@ -90,7 +108,7 @@ class Desired:
         own.pop("lictor.ignore", None)
         ports, config = self._addresses.ports(container), self._listing.configs.get(container.id)
         if not own and config and (settings := registrator.settings_of(container, config)):
-            for key in filter(registrator.NO_EFFECT.fullmatch, settings):
+            for key in registrator.without_effect(settings, config, ports):
                 self.problems.append(Problem(container.name, f"{key} has no effect"))
             return registrator.requests(container, config, ports)
         is_candidate = self._options.all and (own or self._addresses.has_own_port(container))
@@ -124,10 +142,3 @@ class Desired:
         if check := request.check(authority(address, port)):
             checks.append({"CheckID": f"service:{id_}:port", "Name": "Container port", **check})
         return Instance(service, tuple(checks), failure)
-
-
-def _contenders(containers: list[Container], registered: Set[str]) -> list[Container]:
-    """Those of ``containers`` that cannot have their common name, as two projects' ``db``."""
-    owners = [each for each in containers if each.id in registered] or containers
-    projects = {each.compose("project") for each in owners}
-    return [each for each in containers if {each.compose("project")} != projects]

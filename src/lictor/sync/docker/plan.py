@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Final, Literal, NamedTuple, TypeAlias, get_args
 
 from msgspec import Struct
@@ -45,12 +45,14 @@ class Step(NamedTuple):
     instance: Instance
 
 
-def plan(listing: Listing, agent: AgentState, options: Options) -> tuple[list[Step], list[Problem]]:
-    """A step for each instance, the most urgent first."""
+def plan(
+    listing: Listing, agent: AgentState, options: Options, reported: Iterable[Problem] = ()
+) -> tuple[list[Step], list[Problem]]:
+    """A step for each instance, the most urgent first. The last plan had ``reported``."""
     sync_id = options.sync_id
     own = {id_: it for id_, it in agent.services.items() if it.meta.get(SYNC) == sync_id}
     registered = {each.meta.get(CONTAINER_ID, "") for each in agent.services.values()}
-    desired = Desired(listing, options, agent.address, registered)
+    desired = Desired(listing, options, agent.address, registered, set(reported))
     steps = [Step("remove", Instance(it)) for it in _obsolete(listing, agent, desired, options)]
     for id_, instance in desired.instances.items():
         if id_ in own:

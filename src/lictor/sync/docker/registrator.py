@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
 from .containers import Config, Container, Port, Unusable
@@ -33,6 +33,16 @@ def settings_of(container: Container, config: Config) -> dict[str, str]:
     variables = dict(each.split("=", 1) for each in config.env or () if VARIABLE.match(each))
     labels = container.labels or {}
     return variables | {key: value for key, value in labels.items() if _SETTING.fullmatch(key)}
+
+
+def without_effect(settings: Iterable[str], config: Config, ports: Sequence[Port]) -> Iterator[str]:
+    """The ``settings`` that are ignored. One for a port must name the port inside the container."""
+    numbers = {str(it.number) for it in ports}
+    numbers.update(it.partition("/")[0] for it in config.exposed_ports or ())
+    for key in settings:
+        match = _SETTING.fullmatch(key)
+        if NO_EFFECT.fullmatch(key) or (match and match[1] and match[1] not in numbers):
+            yield key
 
 
 def requests(container: Container, config: Config, ports: Sequence[Port]) -> list[Request]:

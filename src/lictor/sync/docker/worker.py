@@ -24,7 +24,7 @@ from .options import Options
 from .plan import CHECK_INTERVAL, START_INTERVAL, AgentState, Check, Step, plan
 
 DOCKER: Final = "reach Docker"
-AGENT: Final = "reach the agent"
+AGENT: Final = "use the agent"
 
 INTERVAL: Final = 3.0
 """Seconds between two lists without an event."""
@@ -46,6 +46,7 @@ class Worker:
         self._reporter = Reporter("catalog", self.health.metrics)
         self._retries = {task: Retries(task) for task in (DOCKER, AGENT)}
         self._token = ""
+        self._problems: list[Problem] = []
         self._renewals: dict[str, tuple[float, str]] = {}
         """When the TTL check of each instance is due, and its last output."""
         self._refusals: dict[tuple[str, str], tuple[float, Problem]] = {}
@@ -100,7 +101,8 @@ class Worker:
             self._options = replace(self._options, engine_id=self._observer.engine.id())
         listing = self._observer.listing(with_configs=self._options.registrator)
         self._succeeded(DOCKER)
-        return plan(listing, agent, self._options)
+        steps, self._problems = plan(listing, agent, self._options, self._problems)
+        return steps, list(self._problems)
 
     def _read_agent(self) -> AgentState:
         get, address = self._client.http.get, ""
