@@ -183,7 +183,7 @@ async def test_a_revoked_token_stops_it(cluster, team_of):
         ("resolver", RESOLVER | {"Failover": {"*": {"Datacenters": ["dc2"]}}}, "Failover"),
         ("router", {"Routes": [{"Destination": {"ServiceSubset": "v1"}}]}, "service-router"),
         ("splitter", {"Splits": [split("v1", 50), split("v3", 50)]}, "-from"),
-        ("splitter", {"Splits": [split("v1", 50), split("", 50)]}, "merge"),
+        ("splitter", {"Splits": [split("v1", 50), split("", 50)]}, "Merge"),
         ("splitter", {"Splits": [split("v1", 100, **HEADERS)]}, "Weight = 0"),
         ("splitter", {"Splits": [split("v1", 100)], "Meta": {META_KEY: "x"}}, META_KEY),
     ],
