@@ -81,8 +81,15 @@ class Desired:
                 found[each.id] = [self._instance(each, request) for request in requests]
             except Unusable as error:
                 self.problems.append(Problem(each.name, str(error)))
+        self._drop_contenders(found, registered, reported)
+        self.instances = {it.service.id: it for each in found.values() for it in each}
+
+    def _drop_contenders(
+        self, found: dict[str, list[Instance]], registered: Set[str], reported: Set[Problem]
+    ) -> None:
+        """Leave each name that ``-all`` gave to one Compose project."""
         holders = defaultdict(list)
-        for each in listing.containers:
+        for each in self._listing.containers:
             for name in {it.service.name.lower() for it in found.get(each.id, ())}:
                 holders[name].append(each)
         for name, unnamed in self._unnamed.items():
@@ -90,14 +97,14 @@ class Desired:
             # a refusal lasts, or the name would change hands while its owner restarts
             refused = {it.id for it in unnamed if Problem(it.name, reason) in reported}
             others = [it for it in holders[name] if it.id not in refused]
-            labelled = [it for it in others if it not in unnamed]
+            unnamed_ids = {it.id for it in unnamed}
+            labelled = [it for it in others if it.id not in unnamed_ids]
             owners = labelled or [it for it in others if it.id in registered] or others
             projects = {it.compose("project") for it in owners}
             for each in unnamed:
                 if each.id in found and {each.compose("project")} != projects:
                     del found[each.id]
                     self.problems.append(Problem(each.name, reason))
-        self.instances = {it.service.id: it for each in found.values() for it in each}
 
     def _requests(self, container: Container) -> list[labels.Request]:
         own = {key: it for key, it in (container.labels or {}).items() if key.startswith("lictor.")}
