@@ -101,5 +101,11 @@ function route() {
 
 navigation.addEventListener("navigate", route);
 interceptLinks(hasUnsaved, askToDiscard);
-if (segments()[1] !== "login" && (await seesNothing())) navigate(to(["login"], { next: here() }), { replace: true });
-else route();
+
+// Without a leader the answer takes long. The page is shown meanwhile, and a late answer still leads to the login.
+const isAtLogin = () => segments()[1] === "login";
+const leadsToLogin = (isAtLogin() ? Promise.resolve(false) : seesNothing()).then((isNeeded) => {
+  if (isNeeded && !isAtLogin()) navigate(to(["login"], { next: here() }), { replace: true });
+  return isNeeded;
+});
+if (!(await Promise.race([leadsToLogin, new Promise((resolve) => setTimeout(resolve, 2000))]))) route();

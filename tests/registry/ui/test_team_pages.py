@@ -163,6 +163,17 @@ def test_a_deep_link_leads_through_the_login_with_the_prefix_left_on(context, pr
         tab.lacks("<html>")
 
 
+def test_a_late_answer_still_leads_a_visitor_without_a_token_to_the_login(context, proxy):
+    with new_tab(context, f"{proxy}/consul") as tab:
+        held = []
+        tab.page.route("**/internal/acl/authorize*", lambda route: held.append(route))
+        tab.open("services")
+        tab.at("Services")
+        for route in held:
+            route.continue_()
+        tab.at("Log in")
+
+
 def test_a_changed_form_asks_before_every_way_out(tab, api):
     api.put("draft", "stored")
     tab.go("kv/teams/pay/draft/edit")

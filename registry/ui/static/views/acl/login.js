@@ -110,10 +110,9 @@ async function account() {
 /** Whether the visitor has no token, and may read nothing without one. In doubt, the pages tell. */
 export async function seesNothing() {
   if (!settings.aclEnabled || token()) return false;
-  const signal = AbortSignal.timeout(2000);
   /** @type {(path: string, query: Query) => Promise<boolean>} */
   const isEmpty = (path, query) =>
-    request("GET", path, { query, signal }).then(
+    request("GET", path, { query }).then(
       (found) => !Object.keys(found ?? {}).length,
       (error) => [403, 404].includes(error.status),
     );
@@ -122,12 +121,12 @@ export async function seesNothing() {
     isEmpty("catalog/services", {}),
     isEmpty("catalog/nodes", { limit: 1 }),
     isEmpty("kv/", { keys: true, separator: "/", limit: 1 }),
-    request("POST", "internal/acl/authorize", { body, signal }).then(
+    request("POST", "internal/acl/authorize", { body }).then(
       (decisions) => !decisions.some((/** @type {{Allow: boolean}} */ each) => each.Allow),
       () => false,
     ),
   ]);
-  return answers.every(Boolean);
+  return answers.every(Boolean) && !token();
 }
 
 /** @type {View} */
