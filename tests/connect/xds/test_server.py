@@ -22,7 +22,12 @@ from lictor.testing import running_agent
 pytestmark = pytest.mark.acceptance
 
 from lictor.connect.xds import feed, server, session, shares  # noqa: E402
-from lictor.connect.xds.traffic import backlog, denied_callers, reports  # noqa: E402
+from lictor.connect.xds.traffic import (  # noqa: E402
+    access_log_service,
+    backlog,
+    denied_callers,
+    reports,
+)
 
 ROOT = "00000000-0000-0000-0000-000000000001"
 PROXY = "web-sidecar-proxy"
@@ -367,10 +372,17 @@ async def test_access_logs_that_a_deleted_token_leaves_unread_mark_a_tap_as_inco
     from envoy.service.accesslog.v3.als_pb2 import StreamAccessLogsMessage
 
     async def messages():
-        for _ in range(3000):
-            yield StreamAccessLogsMessage(identifier=identifier).SerializeToString()
-            await asyncio.sleep(0.01)
+        """Nothing is written to a closed stream: gRPC's client would report INTERNAL for it."""
+        message = StreamAccessLogsMessage(identifier=identifier).SerializeToString()
+        yield message
+        await was_deleted.wait()
+        was_read.clear()
+        yield message
+        await was_read.wait()
+        yield message  # left unread
+        await asyncio.Event().wait()
 
+    monkeypatch.setattr(access_log_service, "LAST_READ_TIMEOUT", 15)
     monkeypatch.setattr(reports, "REPORT_INTERVAL", 0.1)
     monkeypatch.setattr(feed.Feed, "reports_traffic", True)
     send = agent.channel.stream_unary(
@@ -380,7 +392,7 @@ async def test_access_logs_that_a_deleted_token_leaves_unread_mark_a_tap_as_inco
     proxy, old, root = agent.client(), await agent.token("web"), [("x-consul-token", ROOT)]
     await proxy.warm_up()
     await eventually(lambda: agent.ask("GET", "/v1/catalog/connect/web"), interval=0.02)
-    was_read = asyncio.Event()
+    was_read, was_deleted = asyncio.Event(), asyncio.Event()
     monkeypatch.setattr(backlog.Backlog, "may_have_dropped", lambda *_, **__: was_read.set())
     call = send(messages(), metadata=[("x-consul-token", old["SecretID"])])
     await asyncio.wait_for(was_read.wait(), 30)  # a stream that is refused at once marks no tap
@@ -388,6 +400,7 @@ async def test_access_logs_that_a_deleted_token_leaves_unread_mark_a_tap_as_inco
         while b"attached" not in (line := await tap.content.readline()):
             assert b"Incomplete" not in line
         await agent.ask("DELETE", f"/v1/acl/token/{old['AccessorID']}")
+        was_deleted.set()
         assert await call.code() is grpc.StatusCode.UNAUTHENTICATED
         while b"Incomplete" not in await tap.content.readline():
             pass
