@@ -25,7 +25,7 @@ class NewDeadEnd(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
     percent: float
     cause: str
     is_served: bool = msgspec.field(name="Served")
-    """Whether traffic that succeeded within the last minute would fail. On a new route, it may."""
+    """Whether traffic that succeeded within the last minute would fail."""
 
     @property
     def summary(self) -> str:

@@ -107,8 +107,8 @@ class Preview:
             already = [branch for branch, _ in self._faults(self._before, old)]
             growth = sum(it.weight for it, _ in dead) - sum(it.weight for it in already)
             is_worse = round(growth, 4) > 0 and bool(old.branches)
-            source = label if label in before else DEFAULT_ROUTE
-            is_served = is_worse and self._is_served(source, before)
+            # the figures do not say whether a new route matches any request that is served now
+            is_served = is_worse and label in before and self._is_served(label, before)
             for branch, fault in dead:
                 is_new = all(branch.targets[0].id != it.targets[0].id for it in already)
                 # entries are often written before the service is first started

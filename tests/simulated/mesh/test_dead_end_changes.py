@@ -87,7 +87,7 @@ async def test_failing_served_traffic_needs_a_flag(cluster, team_of, tmp_path, c
         (RESOLVER, RESOLVER | {"Subsets": SUBSETS | {"v1": SUBSETS["v3"]}}, REFUSED),
         (RESOLVER, RESOLVER | {"Redirect": {"Service": "gone"}}, REFUSED),
         (RESOLVER, router("/"), REFUSED),
-        (RESOLVER, router("/orders"), REFUSED),
+        (RESOLVER, router("/orders"), WARNED),
         (http_route("api"), http_route("gone"), REFUSED),
         (ingress("api"), ingress("gone"), REFUSED),
     ],
