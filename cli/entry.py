@@ -1,6 +1,6 @@
-"""The ``lictor`` script: makes the interpreter ignore ``PYTHON*`` variables, and runs the command.
+"""The ``lictor`` script: runs the command, and makes ``lictor run`` ignore ``PYTHON*`` variables.
 
-The variables are meant for the programs that Lictor starts, so they stay in the environment. No
+There, the variables are meant for the program that it starts, so they stay in the environment. No
 library may be imported before that step, because ``PYTHONPATH`` could replace it.
 ``python -m lictor.cli.main`` skips the step.
 """
@@ -26,7 +26,7 @@ def main() -> None:
     """The entry point of the ``lictor`` script."""
     if sys.flags.ignore_environment:
         _name_process()
-    elif _has_variables() and not _is_on_python_path():
+    elif sys.argv[1:2] == ["run"] and _has_variables() and not _is_on_python_path():
         os.execv(sys.executable, [*python_command(), "-E", *sys.orig_argv[1:]])  # noqa: S606
 
     if sys.argv[1:2] == ["-complete"]:

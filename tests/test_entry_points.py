@@ -52,10 +52,19 @@ def test_an_entry_point_does_not_load_libraries_it_may_not_need(module, unwanted
 
 
 @pytest.mark.slow
+def test_python_variables_apply_to_commands_other_than_run(tmp_path):
+    (tmp_path / "click.py").write_text("raise SystemExit(7)")
+    script = [sys.executable, "-P", "-c", "from lictor.cli.entry import main; main()"]
+    for command, code in (("agent", 7), ("run", 0)):
+        words, env = [*script, command, "-h"], {"PYTHONPATH": str(tmp_path)}
+        assert subprocess.run(words, env=env, check=False, timeout=60).returncode == code
+
+
+@pytest.mark.slow
 def test_the_script_keeps_a_python_path_that_has_lictor_itself():
     path = f"{REPOSITORY / 'src'}:{sysconfig.get_path('purelib')}"
     script = [sys.executable, "-S", "-c", "from lictor.cli.entry import main; main()"]
-    subprocess.run([*script, "version"], env={"PYTHONPATH": path}, check=True, timeout=60)
+    subprocess.run([*script, "run", "-h"], env={"PYTHONPATH": path}, check=True, timeout=60)
 
 
 def imported_by(agent):

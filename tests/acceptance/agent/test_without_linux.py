@@ -9,10 +9,9 @@ from support.dns.responder import question, short
 from support.dns_client import exchange
 from support.polling import wait_for
 from support.process_cluster import ProcessCluster
-from support.processes import MESH, REPOSITORY
+from support.processes import MESH, REPOSITORY, lictor_command
 
 HIDE = ["env", f"PYTHONPATH={REPOSITORY / 'tests/support/without_linux'}"]
-LICTOR = [sys.executable, "-P", "-m", "lictor.cli.main"]  # the script ignores PYTHONPATH
 
 
 def run(*words):
@@ -22,7 +21,7 @@ def run(*words):
 
 def test_a_durable_server_a_client_agent_and_the_cli(tmp_path):
     syncs = tmp_path / "syncs"
-    command = [*HIDE, f"FULLFSYNC_LOG={syncs}", *LICTOR]
+    command = [*HIDE, f"FULLFSYNC_LOG={syncs}", *lictor_command()]
     arguments = (MESH, "-enable-script-checks")
     with ProcessCluster(tmp_path, 1, *arguments, clients=1, command=command) as cluster:
         server, client = cluster.start().agents
@@ -40,7 +39,7 @@ def test_a_durable_server_a_client_agent_and_the_cli(tmp_path):
             ["snapshot", "save", str(tmp_path / "a.snap")],
             ["snapshot", "restore", str(tmp_path / "a.snap")],
         ):
-            code, output = run(f"CONSUL_HTTP_ADDR={client.address}", *LICTOR, *words)
+            code, output = run(f"CONSUL_HTTP_ADDR={client.address}", *lictor_command(), *words)
             assert code == 0, output
         server.kill()
         server.restart()
@@ -66,5 +65,5 @@ with lictor.testing.background_agent() as agent:
 
 @pytest.mark.parametrize("words", [["connect", "proxy", "-service", "web"], ["demo"]])
 def test_linux_only_features_report_it(words):
-    code, output = run(*LICTOR, *words)
+    code, output = run(*lictor_command(), *words)
     assert (code, len(output.splitlines()), "needs Linux" in output) == (1, 1, True), output

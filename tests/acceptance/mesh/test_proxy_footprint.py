@@ -30,10 +30,10 @@ def agent(tmp_path_factory):
 
 
 @contextmanager
-def serving(agent, directory, *flags, **options):
+def serving(agent, directory, *flags):
     """A proxy that has carried a connection to itself, and the port of that upstream."""
     port = processes.free_port()
-    sidecar = Sidecar(agent, ["-sidecar-for=web", *flags], directory, **options)
+    sidecar = Sidecar(agent, ["-sidecar-for=web", *flags], directory)
     with application() as app:
         register(agent, "web", app.port, upstreams={"web": port})
         try:
@@ -46,8 +46,7 @@ def serving(agent, directory, *flags, **options):
 
 def test_an_idle_proxy_is_two_processes_with_few_libraries(agent, tmp_path, monkeypatch):
     monkeypatch.setenv("PYTHONVERBOSE", "1")
-    command = [sys.executable, "-P", "-m", "lictor.cli.main"]  # the script ignores the variable
-    with serving(agent, tmp_path, command=command) as (sidecar, _):
+    with serving(agent, tmp_path) as (sidecar, _):
         assert len(sidecar.workers()) == 1
         # both processes write to the log; the first interpreter only parsed the command line
         log = sidecar.log_path.read_text().rpartition("import _frozen_importlib # frozen")[2]
