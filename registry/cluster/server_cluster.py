@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from typing import Final
 
 import structlog
@@ -17,6 +18,7 @@ from typing_extensions import override
 from lictor.raft.errors import RaftError
 from lictor.registry.config import AgentConfig
 from lictor.registry.errors import RegistryError
+from lictor.registry.membership.errors import MembershipError
 from lictor.registry.membership.events import (
     Event,
     MemberEvent,
@@ -44,6 +46,7 @@ from .agent_reports import AgentReports
 from .autopilot import LEFT, ServerMember
 from .autopilot_loop import AutopilotLoop
 from .bootstrap import BootstrapPeers, bootstrap_peers
+from .cloud_join import join_addresses
 from .cluster import Cluster, ClusterParts
 from .host_eviction import HostEviction
 from .host_removal import HostRemovalEndpoint
@@ -59,6 +62,8 @@ log = structlog.get_logger("cluster")
 RECONCILE_INTERVAL: Final = 60.0
 """Seconds between two full reconciliations of catalog and gossip. Source: Consul."""
 
+LAST_JOIN_TIME: Final = 1.0
+"""Seconds for the last attempt of a dev server to reach its join addresses."""
 BOOTSTRAP_INTERVAL: Final = 0.25
 """Seconds between two bootstrap attempts."""
 
@@ -154,6 +159,8 @@ class ServerCluster(Cluster):
             self.federation.start(give_up=give_up)
         if self._retry_entries:
             self._begin(self._retry_join(give_up))
+            if self._config.dev_join_timeout:
+                self._begin(self._stop_waiting_for_joins())
         if self._needs_bootstrap and not (
             self._config.bootstrap_expect or self._config.retry_join or self._config.start_join
         ):
@@ -328,6 +335,17 @@ class ServerCluster(Cluster):
             name = self._config.node_name
             self._pool.user_event(NEW_LEADER, name.encode(), coalesce=False)
         self._announced = leads
+
+    async def _stop_waiting_for_joins(self) -> None:
+        await self._clock.sleep(self._config.dev_join_timeout - LAST_JOIN_TIME)
+        if self._needs_bootstrap and not self._has_joined_all:
+            with suppress(MembershipError, OSError):  # the retries may be pausing
+                async with self._clock.timeout(LAST_JOIN_TIME):
+                    await self.join(await join_addresses(self._retry_entries, self._offload))
+        if self._needs_bootstrap and not self._has_joined_all:
+            log.warning("a join address has not answered: this dev agent stops waiting for it")
+            self._has_joined_all = True
+            self._changed.set()
 
     async def _maybe_bootstrap(self, server: Server) -> None:
         if self._config.read_replica or server.raft.is_recovering:

@@ -365,6 +365,9 @@ class AgentConfig(Section, frozen=True):
     dev: bool = False
     """Dev mode: state is in memory only, and optional features are enabled."""
 
+    dev_join_timeout: float = 0.0
+    """Seconds after which a dev server bootstraps without its silent join addresses; 0 is never."""
+
     has_api_compatibility: bool = False
     """Whether ``api_compatibility`` was set, so that an import from Consul does not select it."""
 

@@ -41,7 +41,7 @@ def _run(args: tuple[str, ...], **values: Any) -> int:
         from lictor.registry.config import AgentConfig, Loaded
         from lictor.registry.errors import InvalidConfig
 
-        from .consul_rules import require_known_formats, with_retried_joins
+        from .consul_rules import require_known_formats, with_join_rules
 
     if args:
         raise Failure(
@@ -65,7 +65,7 @@ def _run(args: tuple[str, ...], **values: Any) -> int:
             config_format=values["config_format"],
             defaults=defaults,
         )
-        config = with_retried_joins(loaded.config)
+        config = with_join_rules(loaded.config)
         check_settings(config)
         warnings = (*loaded.warnings, *startup_warnings(config), *snapshot_warnings(config))
         return Loaded(config, warnings)

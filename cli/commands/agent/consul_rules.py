@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from pathlib import Path
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -14,6 +15,9 @@ from lictor.cli.console.program_name import is_called_as_consul
 from lictor.registry.config import AgentConfig
 from lictor.registry.config.sources import path_format
 from lictor.registry.errors import InvalidConfig
+
+DEV_JOIN_TIMEOUT: Final = 5.0
+"""Seconds; less than the time for which a request waits for a leader."""
 
 
 def require_known_formats(paths: Iterable[Path], config_format: str | None) -> None:
@@ -24,9 +28,15 @@ def require_known_formats(paths: Iterable[Path], config_format: str | None) -> N
                 raise InvalidConfig(f"{path}: rename it to *.hcl or *.json, or give -config-format")
 
 
-def with_retried_joins(config: AgentConfig) -> AgentConfig:
-    """``config`` with ``-join`` as an alias of ``-retry-join``, and the same for the WAN."""
-    if not is_called_as_consul() or config.consul_data_dir:  # there it may name Consul's agents
+def with_join_rules(config: AgentConfig) -> AgentConfig:
+    """``config`` with the rules of the program's name.
+
+    As ``consul``, ``-join`` is an alias of ``-retry-join``, also for the WAN, and a dev agent waits
+    for its join addresses without a limit.
+    """
+    if not is_called_as_consul():
+        return replace(config, dev_join_timeout=DEV_JOIN_TIMEOUT) if config.dev else config
+    if config.consul_data_dir:  # there it may name Consul's agents
         return config
     return replace(
         config,

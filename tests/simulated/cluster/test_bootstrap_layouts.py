@@ -1,11 +1,14 @@
 """Each usual way to start several servers gives one cluster, whatever fails meanwhile."""
 
 import asyncio
+import sys
 
 import pytest
 from support.polling import eventually
 from support.simulated_cluster import simulated
 from support.soak import SOAK, sample
+
+from lictor.cli.commands.agent.consul_rules import with_join_rules
 
 pytestmark = pytest.mark.slow
 
@@ -142,6 +145,25 @@ async def test_servers_do_not_bootstrap_unless_one_is_told_to(cluster):
 @simulated()
 async def test_a_dev_agent_with_no_other_to_wait_for_elects_itself(cluster, settings):
     await cluster.start("s0", **DEV, **QUIET, **settings)
+    assert await cluster.status("s0", "PUT", "/v1/kv/k") == 200
+
+
+@pytest.mark.parametrize(
+    ("program", "late", "before"), [("lictor", 2, 0), ("lictor", 8, 1), ("consul", 30, 0)]
+)
+@simulated()
+async def test_only_as_consul_a_dev_agent_waits_long_for_a_join_address(
+    cluster, monkeypatch, program, late, before
+):
+    loaded = cluster.config
+    monkeypatch.setattr(sys, "argv", [program])
+    monkeypatch.setattr(cluster, "config", lambda *a, **k: with_join_rules(loaded(*a, **k)))
+    await cluster.start("s0", **DEV, **QUIET, **joins("s1"))
+    await asyncio.sleep(late)
+    assert len(cluster_ids(cluster)) == before
+    if not before:
+        await cluster.start("s1", **DEV, **QUIET)
+        await until_united(cluster)
     assert await cluster.status("s0", "PUT", "/v1/kv/k") == 200
 
 
