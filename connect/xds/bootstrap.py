@@ -29,6 +29,7 @@ from .client import (
     MIN_LEASE,
     RUNTIME_KEY,
     RUNTIME_LAYER,
+    SCHEDULED_KEY,
     STANDALONE_KEY,
     STATUS_LAYER,
     TOKEN_HEADER,
@@ -109,6 +110,8 @@ class Options:
     """``None`` leaves it to ``config``."""
     is_standalone: bool = False
     """Whether somebody else starts Envoy."""
+    is_scheduled: bool = False
+    """Whether that is a scheduler, which deregisters a proxy before it drains it."""
     agent: Address
     """The agent's gRPC port."""
     agent_tls: AgentTLS | None = None
@@ -152,6 +155,7 @@ def bootstrap(options: Options) -> JSON:
             | {LEASE_KEY: str(_lease(options)), GRACE_KEY: str(options.credential_grace)}
             | ({INJECTOR_KEY: "true"} if options.token_path else {})
             | ({STANDALONE_KEY: "true"} if options.is_standalone else {})
+            | ({SCHEDULED_KEY: "true"} if options.is_scheduled else {})
             | ({IPV6_KEY: "true"} if options.has_ipv6 else {})
             | ({"node_name": options.node_name} if options.node_name else {}),
         },

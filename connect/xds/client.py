@@ -34,6 +34,7 @@ LEASE_KEY: Final = "lictor-fail-closed-after"
 GRACE_KEY: Final = "lictor-credential-grace"
 INJECTOR_KEY: Final = "lictor-injects-token"
 STANDALONE_KEY: Final = "lictor-standalone"
+SCHEDULED_KEY: Final = "lictor-scheduled"
 IPV6_KEY: Final = "lictor_ipv6"
 PROXYLESS_KEY: Final = "lictor_proxyless"
 IDENTITY_KEY: Final = "lictor_service"
@@ -68,6 +69,8 @@ class Client:
     """Seconds for which it serves on after the agent has rejected it."""
     injects_token: bool = False
     """Whether :data:`AGENT_CLUSTER` adds the token to each call, so that no listener has it."""
+    is_scheduled: bool = False
+    """Whether a scheduler runs it, which deregisters a proxy before it drains it."""
     is_standalone: bool = False
     """Whether it runs from a printed bootstrap.
 

@@ -5,8 +5,8 @@ lists the resources that it holds, with their versions. So the time of the first
 in Envoy, as the version of an empty cluster. It survives a restart of the agent, no other caller
 can change it, and the next authorized stream removes it like any cluster that does not exist.
 
-A scheduler deregisters a proxy before it drains it. So a missing registration has a marker of its
-own, and as much time as an unreachable agent.
+A scheduler deregisters a proxy before it drains it. So for such a proxy, a missing registration
+has a marker of its own, and as much time as an unreachable agent.
 
 The client is not authorized: a response contains only what it has listed, and the reason.
 """
@@ -75,7 +75,7 @@ class RejectedStream:
         is_deregistered = self.code == DEREGISTERED_CODE
         if self.code == OUTAGE_CODE:
             is_deregistered = MARKER not in self.held.get(CLUSTER, {})
-        return DEREGISTERED_MARKER if is_deregistered else MARKER
+        return DEREGISTERED_MARKER if is_deregistered and self.client.is_scheduled else MARKER
 
     @property
     def _grace(self) -> float:
@@ -111,7 +111,7 @@ class RejectedStream:
             (marker,) = _compiled([Definition(CLUSTER, {"name": self._marker})])
             yield Response(CLUSTER, "marker", (replace(marker, version=str(int(now * 1000))),))
             since = now
-        if self.code == DEREGISTERED_CODE and MARKER in self.held.get(CLUSTER, {}):
+        if self._marker == DEREGISTERED_MARKER and MARKER in self.held.get(CLUSTER, {}):
             yield Response(CLUSTER, "token", (), removed=(MARKER,))  # it is valid again
         is_due = now >= since + self._grace
         if is_due or now >= since + ROTATION_TIME:

@@ -17,6 +17,7 @@ from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import Command
 from lictor.cli.console.flags import BOOL, DURATION, INT, PAIR, TEXT, Flag
 from lictor.cli.console.formats import read_file
+from lictor.cli.console.program_name import is_called_as_consul
 from lictor.client.errors import Refused
 from lictor.client.http.blocking import HTTPClient
 from lictor.connect.envoy.application import runtime_layer
@@ -157,6 +158,7 @@ def _options(agent: HTTPClient, kind: str, values: Mapping[str, Any]) -> Options
         node_name=values["node_name"],
         has_ipv6=not values["bootstrap"] and has_ipv6(),
         is_standalone=values["bootstrap"],
+        is_scheduled=values["bootstrap"] and is_called_as_consul(),  # as Nomad calls it
         token=agent.credentials.token(),
         credential_grace=values["credential_grace"],
         fail_closed_after=values["fail_closed_after"],

@@ -9,7 +9,7 @@ from support.mentions import Mentions
 from support.processes import lictor_command
 
 from lictor.connect.envoy.launch import packaged_binary
-from lictor.connect.xds.client import LEASE_KEY
+from lictor.connect.xds.client import LEASE_KEY, SCHEDULED_KEY
 
 PROXY = "_nomad-task-1-group-web-web-9001-sidecar-proxy"
 NOMAD = (
@@ -48,6 +48,14 @@ def test_the_command_line_that_nomad_uses_is_accepted(lictor, config):
     assert document["admin"]["address"]["socket_address"]["address"] == "127.0.0.2"
     (service,) = document["dynamic_resources"]["ads_config"]["grpc_services"]
     assert service["initial_metadata"] == [{"key": "x-consul-token", "value": "secret"}]
+
+
+@pytest.mark.parametrize("program", ["lictor", "consul"])
+def test_only_a_bootstrap_for_consul_outlasts_its_registration(
+    lictor, config, monkeypatch, program
+):
+    monkeypatch.setattr(sys, "argv", [program])
+    assert (SCHEDULED_KEY in printed(lictor, *NOMAD)["node"]["metadata"]) == (program == "consul")
 
 
 def test_a_string_counts_as_a_list_of_one_stats_tag(lictor, config):

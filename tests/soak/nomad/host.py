@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from support.hosts import hosts
-from support.processes import peers
+from support.processes import lictor_command, peers
 
 from soak import programs
 from soak.adoption import start
@@ -53,6 +53,7 @@ sidecar_task {
 def adapt(text):
     """A command, a setting or a job, with this host's folders and ``raw_exec`` for Docker."""
     text = text.replace("/etc/nomad.d", str(CONFIG)).replace("/usr/local/bin", "/run/bin")
+    text = text.replace("$(command -v lictor)", lictor_command()[0])  # a wrapper loses the name
     text = re.sub(r" *image +=.*\n", "", text).replace('"docker"', '"raw_exec"')
     if "sidecar_task" not in text:
         text = text.replace("connect {", "connect {" + DEFAULT_SIDECAR_TASK)
