@@ -60,6 +60,19 @@ SHIPPED_FOLDERS = (
 )  # fmt: skip
 MANUAL_ADDRESS = re.compile(r"(?<![\w/])docs/([\w/.-]*\w)(?:#([\w-]+))?")
 
+RUN_ELSEWHERE = {
+    "docker.md": "acceptance/cli/test_sync_guides.py",
+    "envoy.md": "acceptance/envoy/test_guides.py",
+    "gateways.md": "acceptance/envoy/test_guides.py",
+    "kubernetes.md": "acceptance/cli/test_sync_guides.py",
+    "nomad.md": "soak/nomad/__main__.py",
+    "rollout.md": "simulated/mesh/test_rollout_versions.py",
+    "rotation.md": "acceptance/install/test_hosts_and_rotation.py",
+    "snapshot-import.md": "acceptance/recovery/test_migration.py",
+    "transparent-proxy.md": "acceptance/mesh/test_transparent_proxy.py",
+}
+"""The guides whose commands need more than this file's agent, and the tests that read them."""
+
 PROXIES = ("proxy", "node-proxy")
 LISTENING_PORTS = {"README.md": ("8080", "9191")}
 """The ports that a page's commands open."""
@@ -229,6 +242,15 @@ def test_python_blocks(page, agent, tmp_path):
         assert done.returncode == 0, f"{titled(page)}:{first}: {done.stderr}"
         promised = re.findall(r"^ *print\(.*\)  # (.*)$", block, re.MULTILINE)
         assert done.stdout.splitlines() == promised
+
+
+def test_every_guide_with_commands_is_run():
+    run_here = {*WITH_PYTHON, *(each.values[0] for each in WITH_COMMANDS)}
+    code = re.compile(r"^```(sh|bash|shell|console|python)$|^\$ ", re.MULTILINE)
+    guides = {page for page in ROOT.glob("docs/guides/*.md") if code.search(page.read_text())}
+    assert {page.name for page in guides - run_here} == RUN_ELSEWHERE.keys()
+    for name, test in RUN_ELSEWHERE.items():
+        assert f'guides/{name}"' in (ROOT / "tests" / test).read_text()
 
 
 def anchors(page: Path) -> set[str]:

@@ -18,9 +18,11 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from support.processes import free_port, lictor_command, peers
 
 from .kubernetes_objects import ROOT, write_kubeconfig
+from .markdown import blocks
 from .polling import wait_for
 
 BIN = peers() / "kubernetes" / "bin"
+GUIDE = ROOT / "docs/guides/kubernetes.md"
 ACCOUNT = "system:serviceaccount:lictor:lictor-sync"
 
 
@@ -98,9 +100,20 @@ class KubernetesCluster:
         self.start_api_server()
         server = f"https://127.0.0.1:{self._port}"
         write_kubeconfig(here / "admin", server, self._token, self._ca)
-        self.kubectl("apply", "--warnings-as-errors", "-k", ROOT / "deploy/kubernetes")
+        self._follow_guide()
         write_kubeconfig(here / "sync", server, {"tokenFile": "account-token"}, self._ca)
         self.issue_token()
+
+    def _follow_guide(self):
+        """Apply the manifests and create the Secret. No pod runs that would read it."""
+        here = self.directory
+        (script,) = (text for _, text in blocks(GUIDE, "sh") if text.startswith("kubectl"))
+        (here / "deploy").symlink_to(ROOT / "deploy")
+        (here / "token").touch()
+        (here / "ca.pem").symlink_to(self._ca)
+        kubectl = f"{BIN}/kubectl --kubeconfig=admin --cache-dir=cache --warnings-as-errors"
+        command = ["bash", "-ec", script.replace("kubectl", kubectl)]
+        subprocess.run(command, cwd=here, check=True, timeout=120)
 
     def issue_token(self):
         token = self.kubectl("-n", "lictor", "create", "token", "lictor-sync")

@@ -4,6 +4,7 @@
 runs as the proxies' user, except the sockets that stand for the application of ``web``.
 """
 
+import os
 import socket
 import ssl
 import subprocess
@@ -17,9 +18,11 @@ import pytest
 from support import processes
 from support.agent_pair import has_root, running
 from support.envoy import HAS_ENVOY, Envoy, Reflect
+from support.markdown import ROOT, blocks
 from support.namespaces import Namespace
 from support.polling import wait_for
 from support.processes import MESH
+from support.shell_path import path_with_programs
 from support.sidecars import ALWAYS_PASSING, Sidecar, forget_intention, intend
 
 pytestmark = [
@@ -166,6 +169,50 @@ def test_a_virtual_address_reaches_what_intentions_allow(mesh):
     mesh.until("8080 sidecar", mesh.api, 80)
     assert mesh.call("240.0.0.1", 80) == ""
     assert mesh.call("127.0.0.1", 15001) == ""
+
+
+def test_the_guides_commands_send_an_application_through_its_sidecar(tmp_path):
+    guide = ROOT / "docs/guides/transparent-proxy.md"
+    (_, defaults), _ = blocks(guide, "hcl")
+    ((_, block),) = blocks(guide, "sh")
+    with ExitStack() as stack:
+        front, back = connect(stack)
+        start = contextmanager(running)
+        flags = ("-client=0.0.0.0", MESH)
+        agent = back(stack.enter_context, start(processes.lictor, tmp_path, *flags, ready=has_root))
+        for name, address in (("api", BACK), ("web", FRONT)):
+            service = {"Name": name, "Address": address, "Port": API_PORT}
+            service["Connect"] = {"SidecarService": {"Checks": ALWAYS_PASSING}}
+            back(agent.put, "/v1/agent/service/register", service)
+        api = Sidecar(agent, ["-sidecar-for=api"], tmp_path)
+        stack.callback(api.stop)
+        back(api.start)
+        back(serve, stack, API_PORT)
+
+        *setup, proxy = block.replace(" mesh", " nobody").splitlines()
+        # pytest's folders, and perhaps Python, are private to root
+        may_read = "--inh-caps=+dac_read_search --ambient-caps=+dac_read_search"
+        proxy = proxy.replace("setpriv", f"setpriv {may_read}")
+        script = "\n".join(
+            [f"lictor config write - <<'END'\n{defaults}END", *setup, f"exec {proxy}"]
+        )
+        script = script.replace("8500", str(agent.ports.http)).replace("10.0.0.1", BACK)
+        (programs := tmp_path / "bin").mkdir()
+        variables = {
+            "PATH": path_with_programs(programs),
+            "CONSUL_HTTP_ADDR": f"{BACK}:{agent.ports.http}",
+        }
+        shell = front(subprocess.Popen, ["bash", "-ec", script], env=os.environ | variables)
+        stack.callback(stack.enter_context(shell).terminate)
+
+        def answer():
+            assert shell.poll() is None
+            (instance,) = back(agent.get, "/v1/health/connect/api")
+            virtual = instance["Service"]["TaggedAddresses"].get("consul-virtual")
+            with suppress(OSError):  # no route before the rules are in place
+                return virtual and front.as_user(APPLICATION, read_banner, virtual["Address"], 80)
+
+        wait_for("an answer of api", lambda: answer() == "8080 sidecar", seconds=90)
 
 
 def virtual_address(mesh, name):

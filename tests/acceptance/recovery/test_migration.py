@@ -1,5 +1,6 @@
 """Moving from Consul with real processes: the command line, DNS, and leaves of both CAs."""
 
+import shlex
 import socket
 import ssl
 import subprocess
@@ -9,6 +10,7 @@ import pytest
 from dnslib import DNSRecord
 from support import processes
 from support.consul_snapshots import INDEXES, NODE, SERVICE, archive, entry, intentions, record
+from support.markdown import ROOT, blocks
 from support.polling import wait_for
 from support.processes import MESH
 
@@ -79,6 +81,20 @@ def test_a_modern_snapshot_is_refused_and_then_accepted(ours):
     assert addresses(ours, "db.service.consul") == ["10.0.0.9"]
     assert addresses(ours, "db.virtual.consul") == ["240.0.0.7"]
     assert ours.get("/v1/connect/intentions/check?source=x&destination=db") == {"Allowed": False}
+
+
+def test_the_guides_commands_try_an_import_and_then_make_it(ours, start_consul, tmp_path):
+    theirs = start_consul()
+    theirs.put("/v1/kv/color", "blue")
+    ((_, block),) = blocks(ROOT / "docs/guides/snapshot-import.md", "sh")
+    block = block.replace("OLD_SERVER:8500", theirs.address).replace(
+        "NEW_SERVER:8500", ours.address
+    )
+    programs = {"consul": [processes.consul_binary()], "lictor": processes.lictor_command()}
+    for text, status in ((block, 404), (block.replace(" -dry-run", ""), 200)):
+        for program, *words in map(shlex.split, text.splitlines()):
+            subprocess.run([*programs[program], *words], cwd=tmp_path, check=True, timeout=60)
+        assert ours.request("GET", "/v1/kv/color").status == status
 
 
 def identity(agent, service):

@@ -5,7 +5,8 @@ from functools import partial
 
 import pytest
 from support.canary import RESOLVER, SUBSETS
-from support.rollout_team import BAD, START, json_of, secured, split, teams
+from support.markdown import ROOT, blocks
+from support.rollout_team import BAD, GOOD, START, json_of, secured, split, teams
 
 pytestmark = pytest.mark.slow
 
@@ -36,6 +37,19 @@ async def apply(team, folder, *entries):
     for command in ("apply", "plan"):
         done = await team.lictor(command, "-prune", folder)
         assert done.code == 0, done.text
+
+
+@secured()
+async def test_the_guides_commands_release_switch_and_go_back(cluster, team_of):
+    lines = "".join(text for _, text in blocks(ROOT / "docs/guides/rollout.md", "sh")).splitlines()
+    rollouts = [line.split()[3:] for line in lines if line.startswith("lictor rollout api ")]
+    async with team_of(cluster, bare=True) as team:
+        await release(team, "1.1.0")
+        await team.start("1.2.0", "1.2.1")
+        team.traffic.versions |= dict.fromkeys(("v1-1-0", "v1-2-0"), GOOD)
+        for flags, version in zip(rollouts, ("1.2.0", "1.2.1", "1.2.0"), strict=True):
+            done = await team.run(*flags)
+            assert (done.code, await team.serving()) == (0, {version}), done.text
 
 
 @secured()
