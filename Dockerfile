@@ -1,4 +1,4 @@
-# Any Debian image with Python 3.11 or newer works. A tag moves: for a repeatable build, pass one with its digest.
+# Any image with Python 3.11 or newer works. A tag moves: for a repeatable build, pass one with its digest.
 ARG PYTHON_IMAGE=python:3.14-slim
 FROM ${PYTHON_IMAGE}
 
@@ -10,23 +10,11 @@ ARG PIP_FIND_LINKS
 # Keep the current directory off the import path: `dns` and `cli` would shadow libraries.
 ENV PYTHONSAFEPATH=1 PYTHONUNBUFFERED=1
 
-# The tools that health checks and scripts find in Consul's image. Debian's BusyBox has no `nc -z`.
-RUN tools="busybox curl jq netcat-openbsd" \
-    && if ! dpkg --status $tools >/dev/null 2>&1; then \
-        apt-get update && apt-get install --yes --no-install-recommends $tools && rm -rf /var/lib/apt/lists/*; \
-    fi \
-    && mkdir /usr/local/busybox \
-    && busybox --install -s /usr/local/busybox \
-    && ln -s busybox /bin/ash
-ENV PATH=$PATH:/usr/local/busybox
-
-# Volumes store these IDs, and cli/image/users.py has them too. root-setup is root with another group, by which the entry
-# point tells the default from `--user root`.
+# Volumes store these IDs, and cli/image/users.py has them too.
 RUN groupadd --non-unique --gid 999 lictor \
     && groupadd --non-unique --gid 1000 consul \
     && useradd --system --non-unique --uid 999 --gid lictor --home-dir /data lictor \
     && useradd --system --non-unique --uid 100 --gid consul --home-dir /data consul \
-    && useradd --system --non-unique --uid 0 --gid lictor --home-dir /root root-setup \
     && install --directory --owner lictor --group consul --mode 0775 /consul /consul/config \
     && install --directory --owner lictor --group consul --mode 0770 /data /consul/data
 
@@ -44,10 +32,9 @@ COPY src src
 RUN pip install --no-cache-dir -c requirements.lock setuptools \
     && pip install --no-cache-dir --no-build-isolation -c requirements.lock '.[aws,docker,envoy,image,k8s,tracing]'
 
-# The real command leaves the PATH, and the entry point takes its names. Scripts for Consul's image expect BusyBox's shell.
+# The real command leaves the PATH, and the entry point takes its names.
 RUN script=$(command -v lictor) && bin=/usr/local/bin \
     && install -D "$script" /usr/local/libexec/lictor/lictor \
-    && ln -s lictor /usr/local/libexec/lictor/consul \
     && sed '1s/$/ -E/; s/lictor\.cli\.entry/lictor.cli.image.main/' "$script" >$bin/lictor-entrypoint \
     && chmod 0755 $bin/lictor-entrypoint deploy/docker-entrypoint.sh \
     && rm "$script" \
@@ -55,16 +42,34 @@ RUN script=$(command -v lictor) && bin=/usr/local/bin \
     && ln -s lictor-entrypoint $bin/consul \
     && ln -s /usr/src/lictor/deploy/docker-entrypoint.sh $bin/ \
     && install deploy/bin-consul.sh /bin/consul \
-    && ln -sf "$(command -v dumb-init)" /usr/bin/dumb-init \
-    && ln -sf busybox /bin/sh
+    && ln -sf "$(command -v dumb-init)" /usr/bin/dumb-init
 
-# The entry point takes over mounted folders, and then drops root.
-USER root-setup
+# With REPLACE_CONSUL=1 the image replaces Consul's, and PYTHON_IMAGE must be based on Debian. It then has that image's
+# tools and shell; Debian's BusyBox has no `nc -z`. The entry point recognizes it by the link named consul.
+# root-setup is root with another group, by which the entry point tells the default from `--user root`.
+ARG REPLACE_CONSUL
+RUN [ -n "$REPLACE_CONSUL" ] || exit 0; \
+    [ "$REPLACE_CONSUL" = 1 ] || { echo "REPLACE_CONSUL must be 1, or empty." >&2; exit 1; }; \
+    tools="busybox curl jq netcat-openbsd" \
+    && if ! dpkg --status $tools >/dev/null 2>&1; then \
+        apt-get update && apt-get install --yes --no-install-recommends $tools && rm -rf /var/lib/apt/lists/*; \
+    fi \
+    && mkdir /usr/local/busybox \
+    && busybox --install -s /usr/local/busybox \
+    && ln -s busybox /bin/ash \
+    && ln -sf busybox /bin/sh \
+    && ln -s lictor /usr/local/libexec/lictor/consul \
+    && useradd --system --non-unique --uid 0 --gid lictor --home-dir /root root-setup
+ENV PATH=$PATH:/usr/local/busybox
+
+# As root-setup, the entry point takes over mounted folders, and then drops root.
+ARG SETUP_USER=${REPLACE_CONSUL:+root-setup}
+USER ${SETUP_USER:-lictor}
 WORKDIR /data
 VOLUME /data /consul/data
 EXPOSE 8300 8301/tcp 8301/udp 8302/tcp 8302/udp 8500 8600/tcp 8600/udp
 ENTRYPOINT ["docker-entrypoint.sh"]
 
 # An image that is built on this one has Debian's shell. It may replace the entry point, so it does not start as root.
-ONBUILD RUN ln -sf dash /bin/sh
+ONBUILD RUN [ ! -e /usr/local/libexec/lictor/consul ] || ln -sf dash /bin/sh
 ONBUILD USER lictor

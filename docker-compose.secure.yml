@@ -12,7 +12,6 @@ name: lictor-secure
 x-lictor: &lictor
   image: lictor
   pull_policy: never
-  user: lictor # also for health checks and replaced entry points
   restart: unless-stopped
 x-setup: &setup
   <<: *lictor

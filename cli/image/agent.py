@@ -27,7 +27,7 @@ SINGLE_SERVER: Final = {
     "connect.enabled": "-hcl=connect { enabled = true }",
     "ports.grpc": "-grpc-port=8502",
 }
-"""The flags of a container without a command. Each is left out if a file has its setting."""
+"""What the replacement for Consul's image adds without a command, unless a file has the setting."""
 
 
 class Agent(NamedTuple):
@@ -56,18 +56,25 @@ def plan_agent(
 def _plan(
     words: Sequence[str] | None, folders: Folders, env: Mapping[str, str], *, names_program: bool
 ) -> Agent:
+    if words is None and not folders.replaces_consul:
+        words = ["-server", "-bootstrap-expect=1", "-bind=127.0.0.1", "-client=0.0.0.0"]
+        words.append(f"-data-dir={folders.home}")
+    is_as_given = names_program and not folders.replaces_consul
     values: dict[str, Any] = parse(flags(), words or ())[0]
     paths = [Path(path) for path in values[PATHS]]
     named = {path.resolve() for path in paths}
     names_folder = folders.config.resolve() in named
     # Such a command may pick one file from a folder that has those of several agents.
-    has_own_files = names_program and bool(paths) and not names_folder
-    added = []
-    if not (names_folder or has_own_files):
-        added = [folders.config]
-    elif has_own_files and env.get("CONSUL_LOCAL_CONFIG"):
-        added = [] if folders.local_config.resolve() in named else [folders.local_config]
-    settings = _read([*added, *paths], values["config_format"])
+    has_own_files = (is_as_given or (names_program and bool(paths))) and not names_folder
+    added = [] if names_folder or has_own_files else [folders.config]
+    last: list[Path] = []
+    local = folders.local_config
+    is_read = local.resolve() in named or (local.parent == folders.config and not has_own_files)
+    if env.get("CONSUL_LOCAL_CONFIG") and not is_read:
+        # a local.json that could not be replaced must not override the variable
+        is_outdated = local.parent != folders.config and (folders.config / "local.json").exists()
+        (last if is_outdated else added).append(local)
+    settings = _read([*added, *paths, *last], values["config_format"])
     inline = _merge(
         sources.parse(text, source="-hcl", kind="hcl", warn=_ignore) for text in values["hcl"]
     )
@@ -79,16 +86,23 @@ def _plan(
         data = _single_server_data(folders, env)
     elif given := values["data_dir"] or inline.get("data_dir"):
         data = Path(given)
-    else:
+    elif folders.replaces_consul:
         data = _data(settings.get("data_dir"), folders, env, has_own_files=has_own_files)
-    first += [f"-data-dir={data}", *_address_flags(env, keeps_loopback=words is None)]
+    elif env.get("CONSUL_DATA_DIR") and not is_as_given:
+        data = folders.data
+    else:
+        data = Path(settings.get("data_dir") or folders.data)
+    first.append(f"-data-dir={data}")
+    if not is_as_given:
+        first += _address_flags(env, keeps_loopback=words is None)
     if not values["dev"]:
         refuse_consul_server_data(str(data), SystemDisk())  # before any owner changes
-    return Agent([*first, *(words or ())], None if values["dev"] else data)
+    whole = [*first, *(words or ()), *(f"-config-file={path}" for path in last)]
+    return Agent(whole, None if values["dev"] else data)
 
 
 def _single_server_data(folders: Folders, env: Mapping[str, str]) -> Path:
-    """Releases up to 0.3 kept this server's data in ``/data``, whatever else was set."""
+    """The default image keeps this server's data in ``/data``, whatever else is set."""
     if has_data(folders.home):
         return folders.home
     if has_data(folders.data) or env.get("CONSUL_DATA_DIR"):

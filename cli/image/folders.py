@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import tempfile
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -20,6 +21,9 @@ WRITE: Final = READ | os.W_OK
 
 NODE_ID: Final = "node-id"
 """Every data directory that an agent has used has this file."""
+
+PROGRAMS: Final = "usr/local/libexec/lictor"
+"""The folder with the real command. Only the replacement for Consul's image has ``consul`` too."""
 
 _SYSTEM: Final = ("/dev", "/etc", "/root", "/usr")
 
@@ -46,6 +50,9 @@ class Folders:
         self.data = Path(env.get("CONSUL_DATA_DIR") or root / "consul/data")
         self.config = Path(env.get("CONSUL_CONFIG_DIR") or root / "consul/config")
         self.local_config = self.config / "local.json"
+        """The file of ``CONSUL_LOCAL_CONFIG``. It moves if the folder cannot take it."""
+        self.replaces_consul = (root / PROGRAMS / "consul").exists()
+        """Whether the image was built with ``REPLACE_CONSUL``."""
         self._consul = root / "consul"
 
     def owners(self, data: Path) -> set[int]:
@@ -57,20 +64,33 @@ class Folders:
         return {uid for path in (data, self.config, *files) if (uid := owner_of(path)) is not None}
 
     def save_local_config(self, text: str) -> None:
-        """Write ``local.json``. Raises Failure, since the text may be what turns ACLs on."""
+        """Write ``local.json``, or else a temporary file.
+
+        Raises Failure if neither works, since the text may be what turns ACLs on.
+        """
         content = os.fsencode(f"{text}\n")
         with suppress(OSError):  # the write reports it
             if self.local_config.read_bytes() == content:
                 return
         try:
-            flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW
-            with os.fdopen(os.open(self.local_config, flags, 0o600), "wb") as file:
+            with os.fdopen(self._open_local_config(), "wb") as file:
                 file.write(content)
         except OSError as error:
             raise Failure(
                 f"==> User {os.geteuid()} cannot save CONSUL_LOCAL_CONFIG as {self.local_config}: "
                 f"{os_reason(error)}. Make the folder writable, or move the settings to a file."
             ) from error
+
+    def _open_local_config(self) -> int:
+        flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW
+        try:
+            return os.open(self.local_config, flags, 0o600)
+        except OSError as error:
+            descriptor, name = tempfile.mkstemp(prefix="local-", suffix=".json")
+            cause = f"Cannot write {self.local_config}: {os_reason(error)}"
+            echo(f"==> {cause}. CONSUL_LOCAL_CONFIG is saved as {name}.", err=True)
+            self.local_config = Path(name)
+            return descriptor
 
     def take_over(self, folder: Path, user: User, access: int) -> None:
         """Give ``user`` the folder itself, unless it has ``access`` already."""

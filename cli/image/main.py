@@ -1,7 +1,8 @@
 """Prepares a container's folders, drops root, and runs the command.
 
 The image installs this as ``lictor-entrypoint``, and also as ``lictor`` and ``consul``, so a
-script or a replaced entry point takes the same path.
+script or a replaced entry point takes the same path. Only the replacement for Consul's image
+changes users and owners, and runs the command under the name ``consul``.
 """
 
 from __future__ import annotations
@@ -17,12 +18,10 @@ from lictor.process.errors import Failure
 from lictor.process.terminal import echo
 
 from . import users
-from .folders import READ, WRITE, Folders, owner_of, require_writable
+from .folders import PROGRAMS, READ, WRITE, Folders, owner_of, require_writable
 from .mounts import Mounts
 
 NAMES: Final = ("lictor", "consul")
-PROGRAMS: Final = "usr/local/libexec/lictor"
-"""The folder with the real command under both names."""
 
 INIT: Final = ("/usr/bin/dumb-init", "--single-child", "--")
 """Reaps what script checks leave behind, and passes signals to its child alone."""
@@ -51,7 +50,8 @@ def _prepare(root: Path, called: str, words: list[str]) -> list[str]:
     program, *arguments = _command(words) if is_entry else [called, *words]
     is_ours = program in NAMES
     is_agent = is_ours and arguments[:1] == ["agent"]
-    keeps_user = called == "consul" and not FILE_COMMANDS.isdisjoint(arguments[:1])
+    writes_files = called == "consul" and not FILE_COMMANDS.isdisjoint(arguments[:1])
+    keeps_user = writes_files or not folders.replaces_consul
     switches = not keeps_user and users.choose_user(users.current_user(), env, ()) is not None
     if switches:
         users.require_right_to_switch()
@@ -62,11 +62,12 @@ def _prepare(root: Path, called: str, words: list[str]) -> list[str]:
     if is_agent:
         from .agent import plan_agent  # slow to import, and a health check needs none of it
 
-        names_program = not is_entry or words[:1] != ["agent"]
+        names_program = not is_entry or words[:1] not in ([], ["agent"])
         given = arguments[1:] if words else None
         arguments[1:], data = plan_agent(given, folders, env, names_program=names_program)
 
-    command = [str(root / PROGRAMS / program) if is_ours else program, *arguments]
+    name = program if folders.replaces_consul else "lictor"
+    command = [str(root / PROGRAMS / name) if is_ours else program, *arguments]
     if os.getpid() == 1:
         command = [*INIT, *command]
     user = users.choose_user(users.current_user(), env, folders.owners(data or folders.data))

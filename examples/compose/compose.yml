@@ -10,7 +10,6 @@ name: lictor-example
 x-lictor: &lictor
   image: lictor
   pull_policy: never
-  user: lictor # also for health checks and replaced entry points
   restart: unless-stopped
 x-run: &run
   <<: *lictor

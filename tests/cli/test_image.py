@@ -1,7 +1,9 @@
 """The decisions of the image's entry point. tests/containers runs it in real containers."""
 
+import errno
 import json
 import os
+import tempfile
 from pathlib import Path
 
 import pytest
@@ -9,7 +11,7 @@ import pytest
 from lictor.cli.commands.agent.flags import PATHS, flags
 from lictor.cli.console.flags import parse
 from lictor.cli.image.agent import plan_agent
-from lictor.cli.image.folders import Folders
+from lictor.cli.image.folders import PROGRAMS, Folders
 from lictor.cli.image.mounts import Mounts
 from lictor.cli.image.users import CONSUL, LICTOR, ROOT, User, choose_user
 from lictor.process.errors import Failure
@@ -21,7 +23,16 @@ VOLUME = "consul/data"
 @pytest.fixture(autouse=True)
 def _in_an_image(tmp_path, monkeypatch):
     (tmp_path / "consul/config").mkdir(parents=True)
+    (tmp_path / PROGRAMS).mkdir(parents=True)
+    (tmp_path / PROGRAMS / "consul").touch()
     monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+
+
+@pytest.fixture
+def default_image(tmp_path):
+    """The image that is built without ``REPLACE_CONSUL``."""
+    (tmp_path / PROGRAMS / "consul").unlink()
 
 
 def folders(mounted="", **env):
@@ -99,9 +110,71 @@ def test_the_local_config_is_read_once(line):
 
 def test_the_local_config_is_not_written_through_a_link():
     folders().local_config.symlink_to(Path.cwd() / "other")
-    with pytest.raises(Failure, match="CONSUL_LOCAL_CONFIG"):
-        folders().save_local_config("{}")
+    folders().save_local_config("{}")
     assert not Path("other").exists()
+
+
+@pytest.mark.parametrize(
+    "line",
+    ["agent", "agent -config-dir consul/config", "consul agent", "consul agent -config-dir ."],
+)
+@pytest.mark.parametrize("has_own", [False, True])
+def test_the_local_config_applies_if_its_folder_is_read_only(monkeypatch, line, has_own):
+    env, image, real_open = {"CONSUL_LOCAL_CONFIG": '{"datacenter": "new"}'}, folders(), os.open
+    if has_own:
+        image.local_config.write_text('{"datacenter": "old"}')
+
+    def read_only(path, *rest):
+        if Path(path).parent == image.config:
+            raise OSError(errno.EROFS, "read-only")
+        return real_open(path, *rest)
+
+    monkeypatch.setattr(os, "open", read_only)
+    image.save_local_config(env["CONSUL_LOCAL_CONFIG"])
+    words = line.partition("agent")[2].split()
+    agent = plan_agent(words, image, env, names_program=line.startswith("consul"))
+    paths = [Path(path) for path in parse(flags(), agent.flags)[0][PATHS]]
+    files = [file for path in paths for file in ([path] if path.is_file() else path.glob("lo*"))]
+    assert json.loads(files[-1].read_text()) == {"datacenter": "new"}
+    assert files[-1].stat().st_mode & 0o777 == 0o600
+
+
+def test_a_local_config_that_cannot_be_saved_anywhere_is_refused(monkeypatch):
+    monkeypatch.setattr(tempfile, "tempdir", "missing")
+    with pytest.raises(Failure, match="CONSUL_LOCAL_CONFIG"):
+        folders(CONSUL_CONFIG_DIR="missing").save_local_config("{}")
+
+
+@pytest.mark.usefixtures("default_image")
+@pytest.mark.parametrize(
+    ("line", "variable", "expected"),
+    [
+        ("", "other", "data"),
+        ("agent", "", "own"),
+        ("agent", "other", "other"),
+        ("consul agent -config-dir consul/config", "other", "own"),
+    ],
+)
+def test_the_default_image_keeps_the_data_where_it_is_told_to(line, variable, expected):
+    Path("consul/config/a.json").write_text('{"data_dir": "own"}')
+    found = planned(line, VOLUME, CONSUL_DATA_DIR=variable)["data_dir"]
+    assert Path(found).absolute() == Path(expected).absolute()
+
+
+@pytest.mark.usefixtures("default_image")
+def test_the_default_image_opens_no_more_ports_without_a_command():
+    folders().save_local_config('{"bind_addr": "0.0.0.0"}')
+    found = planned("", CONSUL_BIND_INTERFACE="lo")
+    assert (found["bind"], found["hcl"], found["grpc_port"]) == ("127.0.0.1", (), None)
+
+
+@pytest.mark.usefixtures("default_image")
+def test_the_default_image_adds_only_the_local_config_to_a_named_program():
+    found = planned("consul agent -dev", CONSUL_CLIENT_INTERFACE="lo")
+    assert (list(found[PATHS]), found["client"]) == ([], None)
+    folders().save_local_config("{}")
+    found = planned("consul agent -dev", CONSUL_LOCAL_CONFIG="{}")
+    assert [Path(path) for path in found[PATHS]] == [folders().local_config]
 
 
 @pytest.mark.parametrize("value", ["10.0.0.5", "-bind=10.0.0.5", "-bind 10.0.0.5"])

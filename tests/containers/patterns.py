@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import tempfile
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +18,8 @@ from containers.story import HEALTHY_SECONDS, expect
 
 FILES = Path(__file__).with_name("consul_style")
 API = "http://127.0.0.1:8500"
+FOR_CONSUL = ("--tag=lictor", "--build-arg=REPLACE_CONSUL=1")
+DEFAULT = ("--tag=lictor-default",)
 
 
 class Project:
@@ -84,11 +86,10 @@ def dev_join(project: Project) -> None:
 
 
 def local_config(project: Project) -> None:
-    for service in ("command", "script", "entrypoint"):
+    for service in ("command", "script", "entrypoint", "read-only"):
         project.serves(service)
         answer = project.shell(service, f"curl -s -X PUT -w ' %{{http_code}}' {API}/v1/kv/a")
         expect(answer.endswith(" 403"), f"{service} denies a write: {answer}")
-    project.exits("read-only", 1, "CONSUL_LOCAL_CONFIG")
 
 
 def used_volumes(project: Project) -> None:
@@ -135,7 +136,20 @@ def users(project: Project) -> None:
     for service in ("default", "root", "restricted"):
         project.exits(service, 0)
     project.exits("no-capabilities", 1, "--user")
-    dockerfile = 'FROM lictor\nENTRYPOINT ["id", "-u"]\n'
+    expect_derived_user("lictor")
+
+
+def default_image(project: Project) -> None:
+    for service in ("no-command", "restricted"):
+        project.until(service, "consul catalog nodes | grep -q dc1")
+        expect(project.shell(service, "id -u") == "999", f"{service} runs nothing as root")
+    expect("local" in project.shell("restricted", "consul catalog nodes"), "the variable applies")
+    expect(project.shell("restricted", "consul version").startswith("Lictor"), "consul is lictor")
+    expect_derived_user("lictor-default")
+
+
+def expect_derived_user(image: str) -> None:
+    dockerfile = f'FROM {image}\nENTRYPOINT ["id", "-u"]\n'
     built = run("docker", "build", "--quiet", "-", stdin=dockerfile, seconds=BUILD_SECONDS).strip()
     try:
         uid = int(run("docker", "run", "--rm", built, seconds=ASK_SECONDS))
@@ -148,17 +162,18 @@ PATTERNS = {
     check.__name__.replace("_", "-"): check
     for check in (
         *(users, tools, local_config, mounted_data, used_volumes),
-        *(no_command, data_dir_in_file, low_port, one_expects, dev_join),
+        *(no_command, data_dir_in_file, low_port, one_expects, dev_join, default_image),
     )
 }
 """The check of each file."""
 
 
-def play(names: Iterable[str], build_arguments: Mapping[str, str], steps: Steps) -> None:
-    """Build the image, and check the files one after the other."""
-    with steps("The image"):
+def play(names: Collection[str], build_arguments: Mapping[str, str], steps: Steps) -> None:
+    """Build the images that the files need, and check the files one after the other."""
+    with steps("The images"):
         pairs = [f"--build-arg={name}={value}" for name, value in build_arguments.items()]
-        run("docker", "build", "--tag=lictor", *pairs, REPOSITORY, seconds=BUILD_SECONDS)
+        for words in sorted({DEFAULT if name == "default-image" else FOR_CONSUL for name in names}):
+            run("docker", "build", *words, *pairs, REPOSITORY, seconds=BUILD_SECONDS)
     for name in names:
         with steps(f"{name}.yml"):
             check_file(name)

@@ -2,6 +2,7 @@
 
 import configparser
 import json
+import os
 import shlex
 import signal
 import socket
@@ -13,7 +14,7 @@ from support.polling import wait_for
 from support.processes import REPOSITORY, Agent, Ports, lictor_command
 
 from lictor import phrases
-from lictor.cli.image.main import PROGRAMS
+from lictor.cli.image.folders import PROGRAMS
 
 UNIT = REPOSITORY / "deploy/lictor.service"
 
@@ -179,6 +180,14 @@ def test_only_the_agent_runs_as_consul_by_default(tmp_path, image, line, name):
     for program in (tmp_path / PROGRAMS).iterdir():
         program.write_text('#!/bin/sh\nbasename "$0"\n')
     assert subprocess.check_output(image(*line.split()), text=True, timeout=30).strip() == name
+
+
+@pytest.mark.parametrize("line", ["agent -join=server", "consul agent", "consul acl token list"])
+def test_the_default_image_runs_everything_as_lictor_and_keeps_its_user(tmp_path, image, line):
+    (tmp_path / PROGRAMS / "consul").unlink()
+    (tmp_path / PROGRAMS / "lictor").write_text('#!/bin/sh\nbasename "$0"; id -u\n')
+    output = subprocess.check_output(image(*line.split(), CONSUL_UID="5"), text=True, timeout=30)
+    assert output.split() == ["lictor", str(os.geteuid())]
 
 
 def test_a_server_leaves_the_volume_of_a_consul_server_unchanged(tmp_path, image):
