@@ -1,7 +1,8 @@
 """The Python calls of the plainest requests stay within ``call_budgets.toml``.
 
 Each is counted from its bytes to those of its response, in every agent that takes part, on an open
-connection and with ACLs. ``pytest -s`` prints the calls by file.
+connection and with ACLs. An operation on many keys handles them in batches. ``pytest -s``
+prints the calls by file.
 """
 
 import asyncio
@@ -17,6 +18,7 @@ from support.mesh import http_callee, http_caller
 from support.simulated_acl import AGENT, READER, WRITER, form_with_tokens
 from support.simulated_cluster import simulate
 
+from lictor.registry.state.store import State
 from lictor.runtime.logs.debug_log import DEBUG_LOG
 
 BUDGETS = tomllib.loads(Path(__file__).with_name("call_budgets.toml").read_text())
@@ -29,6 +31,8 @@ SAMPLES = 12
 
 PAUSE = 0.137
 """Seconds between them, in which the followers finish a write. No multiple of a Raft tick."""
+
+FOLDER = 1000
 
 LATENCY = (0.0001, 0.0001)
 DISK_DELAY = (0.00035, 0.00035)
@@ -104,6 +108,33 @@ async def count_writes(cluster):
     }
 
 
+async def count_many_keys(cluster):
+    """With one server, and a folder of ``FOLDER`` keys for each sample."""
+    await form_with_tokens(cluster, 1)
+    cluster.world.host("s0").disk.delay = DISK_DELAY
+
+    async def set_keys(folder, numbers):
+        steps = [{"KV": {"Verb": "set", "Key": f"{folder}/{n}", "Value": "eA=="}} for n in numbers]
+        await cluster.call("s0", "PUT", "/v1/txn", steps, token=WRITER)
+
+    for number in range(SAMPLES):
+        for start in range(0, FOLDER, 100):
+            await set_keys(f"a/{number}", range(start, start + 100))
+    frames = list(cluster.servers["s0"].machine.state.snapshot().frames())
+    with counted_calls() as loading:
+        State.restored(frames)
+    read = partial(count_http, cluster, "s0", method="GET", expected=b"/%d" % (FOLDER - 1))
+    return {
+        "snapshot_load": loading,
+        "transaction_of_64_keys": await cheapest(lambda n: set_keys(f"b/{n}", range(64))),
+        "folder_list": await read("/v1/kv/a/{}/?keys"),
+        "folder_read": await read("/v1/kv/a/{}/?recurse"),
+        "folder_delete": await count_http(
+            cluster, "s0", "/v1/kv/a/{}/?recurse", method="DELETE", expected=b"true"
+        ),
+    }
+
+
 async def count_in_sidecars():
     """One HTTP request in the caller's sidecar, and one in the callee's."""
     caller, callee = http_caller.Calling(http_caller.ONE), http_callee.serving(http_callee.WEB)
@@ -134,7 +165,7 @@ def counts():
     found = {}
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(DEBUG_LOG, "is_read", False)
-        for scenario in (count_reads, count_writes, lambda _: count_in_sidecars()):
+        for scenario in (count_reads, count_writes, count_many_keys, lambda _: count_in_sidecars()):
             found |= simulate(scenario, latency=LATENCY)
     return found
 

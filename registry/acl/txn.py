@@ -8,10 +8,11 @@ Source: observed on Consul 1.8.7.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from os.path import commonprefix
 from typing import Any, Final, TypeVar
 
 from lictor.registry.errors import PermissionDenied
-from lictor.registry.limits.budget import metered
+from lictor.registry.limits.budget import batches
 from lictor.registry.model.commands.txn import (
     KeyOperation,
     NodeOperation,
@@ -54,6 +55,11 @@ def require_key(authorizer: Authorizer, step: KeyOperation) -> None:
         require(authorizer, "key", step.key, KEY_ACCESS.get(step.verb, "write"))
 
 
+def allows_folder_of(authorizer: Authorizer, keys: Sequence[str], access: Access) -> bool:
+    """Whether ``access`` is allowed to all below the common prefix of ``keys``, and so to each."""
+    return authorizer.allows_all("key", commonprefix(keys), access)  # noqa: RUF071
+
+
 def require_reading(authorizer: Authorizer, step: Operation) -> None:
     """Authorize a read-only operation. Its results are filtered afterwards.
 
@@ -74,7 +80,14 @@ def visible_records(
     authorizer: Authorizer, found: Iterable[dict[str, Any]]
 ) -> tuple[dict[str, Any], ...]:
     """Filter a transaction's results, each a record keyed by its kind, by ``authorizer``."""
-    return tuple(one for one in metered(found) if _may_see(authorizer, *one.items()))
+    visible: list[dict[str, Any]] = []
+    for some in batches(found):
+        keys = [one["KV"].key for one in some if "KV" in one]
+        if len(keys) == len(some) and allows_folder_of(authorizer, keys, "read"):
+            visible += some
+        else:
+            visible += (one for one in some if _may_see(authorizer, *one.items()))
+    return tuple(visible)
 
 
 def _may_see(authorizer: Authorizer, found: tuple[str, Any]) -> bool:

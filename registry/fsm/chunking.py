@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
+from math import ceil
 from typing import Final
 
 from lictor.registry.model.commands.kv import DeleteKeys, DeleteTree
@@ -20,6 +21,7 @@ from lictor.registry.model.commands.log_entry import AnyCommand
 from lictor.registry.state.history.changes import sifted_budget
 from lictor.registry.state.history.records import VERSION_COST
 from lictor.registry.state.history.thinning import prefixes_over_share
+from lictor.registry.state.sorted_keys import range_end
 from lictor.registry.state.store import State
 
 KEYS_PER_COMMAND: Final = 1_024
@@ -34,9 +36,7 @@ MAX_PREFIX: Final = 256
 
 def takes_steps(state: State, command: AnyCommand) -> bool:
     """Whether :func:`steps` splits ``command``."""
-    return type(command) is DeleteTree and bool(
-        state.kv.prefix_cuts(command.prefix, KEYS_PER_COMMAND)
-    )
+    return type(command) is DeleteTree and state.kv.count_prefix(command.prefix) > KEYS_PER_COMMAND
 
 
 def steps(state: State, command: AnyCommand) -> Iterator[AnyCommand]:
@@ -69,7 +69,7 @@ def _crowded(state: State, prefix: str) -> tuple[list[str], int]:
         return [], 0
     budget = sifted_budget(retention.max_bytes)
     count -= (retention.max_bytes - budget) // VERSION_COST
-    start, step = state.kv.keys.bisect_left(prefix), count // SAMPLES + 1
-    names = state.kv.keys[start : start + count : step]
+    step = count // SAMPLES + 1
+    names = state.kv.keys.every(step, prefix, range_end(prefix))[: ceil(count / step)]
     found = prefixes_over_share(names, step * VERSION_COST, budget)
     return [each for each in found if len(each) <= MAX_PREFIX], count

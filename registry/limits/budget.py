@@ -10,8 +10,8 @@ a whole list. :func:`batches` and :func:`ordered` keep those calls short.
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator
-from heapq import merge
 from itertools import chain, islice
 from math import inf
 from threading import local
@@ -148,10 +148,21 @@ def truncate(items: list[T], keep: int = 0) -> None:
 
 
 def ordered(items: Iterable[T], key: Callable[[T], Any] | None = None) -> list[T]:
-    """As ``sorted``; a long list is sorted in batches, which are merged."""
+    """As ``sorted``; a long list is sorted in batches, which are merged in batches."""
     listed: list[Any] = list(items)
     if len(listed) <= SORT_BATCH:
         listed.sort(key=key)
         return listed
     runs = [sorted(batch, key=key) for batch in batches(listed, SORT_BATCH)]
-    return list(metered(merge(*runs, key=key)))
+    step = max(1, SORT_BATCH // len(runs))
+    samples = sorted(chain.from_iterable(run[step::step] for run in runs), key=key)
+    listed = []
+    for pivot in samples[len(runs) :: len(runs)]:  # each ends about one batch of the result
+        part, last = [], pivot if key is None else key(pivot)
+        for run in runs:
+            end = bisect_right(run, last, key=key)
+            part += run[:end]
+            del run[:end]
+        spend(len(part))
+        listed += sorted(part, key=key)
+    return listed + sorted(chain.from_iterable(runs), key=key)

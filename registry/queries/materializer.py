@@ -44,6 +44,9 @@ MANY_RECORDS: Final = 512
 """A watched question is materialized at once if it has more than a few records, and else when it is
 evaluated again. For an unwatched one the same holds with many, and a few are never enough."""
 
+WHOLE_KEYS: Final = 2048
+"""Takes the place of ``MANY_RECORDS`` for keys: a whole list costs a tenth of making its rows."""
+
 RECORD_COST: Final = 1024
 """Estimated bytes that a record adds to a result, before that is built."""
 
@@ -246,7 +249,8 @@ class Materializer:
             return count > FEW_RECORDS or self._is_repeat(plan.whole)
         if count <= FEW_RECORDS or count * RECORD_COST > self._residents.max_bytes():
             return False
-        return count > MANY_RECORDS or self._is_repeat(plan.whole)
+        many = WHOLE_KEYS if isinstance(plan.plain, ListKeys | NameKeys) else MANY_RECORDS
+        return count > many or self._is_repeat(plan.whole)
 
     def _depend(self, result: Result) -> None:
         self._topics[result] = result.range_topics | result.row_topics

@@ -12,11 +12,10 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from sortedcontainers import SortedList
-
 from lictor.registry.limits.budget import metered, ordered
 
 from .history.fair_shares import common_prefix, oversized_groups
+from .sorted_keys import SortedKeys
 
 MAX_FLOORS: Final = 512
 """Per table. Beyond it the most crowded names give way to their common prefix."""
@@ -60,7 +59,7 @@ class Floors:
         return Floors(indexes.items())
 
 
-def deciding_tombstones(tombstones: Mapping[str, int], live: SortedList[str]) -> set[str]:
+def deciding_tombstones(tombstones: Mapping[str, int], live: SortedKeys) -> set[str]:
     """Those of ``tombstones`` that may be the newest below a prefix of a ``live`` key.
 
     Tombstones whose longest such prefix is the same count for the same prefixes, so one is enough.
@@ -69,18 +68,16 @@ def deciding_tombstones(tombstones: Mapping[str, int], live: SortedList[str]) ->
     shared, dead = "", ""
     for key, index in metered(tombstones.items()):
         if not (dead and key.startswith(dead)):  # else it is like the one before
-            before = next(live.irange(maximum=key, reverse=True), "")
-            after = next(live.irange(minimum=key), "")
-            shared = max(common_prefix(before, key), common_prefix(key, after))
+            shared = live.shared_prefix(key)
             dead = "" if shared == key else key[: len(shared) + 1]
         if (index, key) > newest.get(shared, (0, "")):
             newest[shared] = index, key
     return {key for _, key in newest.values()}
 
 
-def crowded_prefixes(keys: SortedList[str], limit: int) -> list[str]:
+def crowded_prefixes(keys: SortedKeys, limit: int) -> list[str]:
     """Prefixes with about ``limit`` of ``keys``. Any with more is a prefix of one of them."""
     step = limit // 16 + 1
-    samples = keys[::step]
+    samples = keys.every(step)
     later = samples[(limit + 1) // step - 1 :]
     return sorted(set(metered(map(common_prefix, samples, later))))

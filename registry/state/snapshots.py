@@ -489,10 +489,9 @@ class Loader(Generic[StoreT]):
             state.history.sifted, state.history.holes = content.sifted, Holes(content.holes.items())
             self.format_version = max(self.format_version, Since.FAIR_RETENTION)
         elif isinstance(content, Commits):
-            for index, time, accessor, cost, stored in _STORED_COMMITS.decode(content.commits):
-                versions = tuple(map(self._version, stored))
-                if self._store_records:
-                    state.history.extend([Commit(index, time, accessor, cost, versions)])
+            commits = self._commits(content)
+            if self._store_records:
+                state.history.extend(commits)
         elif isinstance(content, AuditHead):
             state.audit.resume(content)
             self.format_version = max(self.format_version, Since.FAIR_RETENTION)
@@ -503,12 +502,25 @@ class Loader(Generic[StoreT]):
             message = f"unexpected {type(content).__name__} frame in the snapshot"
             raise ValueError(message)  # noqa: TRY004 - the stream is wrong, not our types
 
-    def _version(self, stored: tuple[str, Any, int, msgspec.Raw, bool]) -> Version:
-        table, key, index, old, purged = stored
-        if table not in self._past_decoders:
-            raise ValueError(f"the snapshot has a history of {table!r}, which this version lacks")
-        name = self._tables[table].name  # one string for all versions
-        return Version(name, _key(key), index, self._past_decoders[table].decode(old), purged)
+    def _commits(self, frame: Commits) -> list[Commit]:
+        stored, decoders = _STORED_COMMITS.decode(frame.commits), self._past_decoders
+        if unknown := {each[0] for commit in stored for each in commit[4]} - decoders.keys():
+            message = f"the snapshot has a history of {min(unknown)!r}, which this version lacks"
+            raise ValueError(message)
+        commits = []
+        for index, time, accessor, cost, changes in stored:
+            versions = [
+                Version(
+                    self._tables[table].name,  # one string for all versions
+                    key if type(key) is str else _key(key),
+                    at,
+                    decoders[table].decode(old),
+                    purged,
+                )
+                for table, key, at, old, purged in changes
+            ]
+            commits.append(Commit(index, time, accessor, cost, tuple(versions)))
+        return commits
 
     def _named(self, table: str) -> Table[Any]:
         found = self._tables.get(table)

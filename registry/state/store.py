@@ -553,6 +553,15 @@ class Transaction:
         self.changes.append((table, key, old, tombstone, table.index))
         self._topics += table.replace(key, old, new, self.index)
 
+    def replace_all(
+        self, table: Table[R], keys: list[str], olds: list[R | None], news: list[R]
+    ) -> None:
+        """:meth:`replace` for distinct ``keys``; see :meth:`Table.replace_all`."""
+        if keys:
+            tombstones = table.tombstones_of(keys)
+            self.changes += zip(repeat(table), keys, olds, tombstones, repeat(table.index))
+            self._topics += table.replace_all(keys, olds, news, self.index)
+
     def delete(self, table: Table[R], key: Hashable) -> R | None:
         """Remove the record under ``key`` and return it; ``None`` when there was none."""
         old = table.rows.get(key)

@@ -22,7 +22,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Mapping
 from copy import copy
-from itertools import chain, islice, repeat, takewhile
+from itertools import chain, compress, filterfalse, islice, repeat, takewhile
 from operator import attrgetter
 from typing import Any, Final, Generic, TypeAlias, TypeVar
 
@@ -32,9 +32,9 @@ from sortedcontainers import SortedList
 from lictor.registry.limits.budget import metered, spend
 
 from .history.holes import entry_name, key_name, prefix_name
-from .key_ranges import count_keys, has_prefix, range_end, remove_keys
 from .reaping import Floors, crowded_prefixes, deciding_tombstones
 from .sizes import size_of_entry, size_of_record
+from .sorted_keys import SortedKeys, range_end
 from .tombstones import Tombstones
 
 R = TypeVar("R")
@@ -122,7 +122,7 @@ class Table(Generic[R]):
         self.reaped: Floors | None = None
         """Upper bounds on the indexes that :meth:`reap` dropped."""
         self.rows: dict[Hashable, R] = {}
-        self.keys: SortedList[str] = SortedList()
+        self.keys = SortedKeys()
         self._rank = rank
         self.ranking: SortedList[tuple[Any, ...]] = SortedList()
         """The rank and the key of each record that has a rank, ascending."""
@@ -150,10 +150,8 @@ class Table(Generic[R]):
 
     def fork(self) -> Table[R]:
         """A copy, in constant time. It may be used by another thread; :meth:`release` it after."""
-        lists: list[SortedList[Any]] = [self.keys, self._tombstones.keys, self.ranking]
-        for keys in lists:
-            if keys:  # SortedList builds an index on first use, which two threads must not race for
-                keys.bisect_left(keys[-1])
+        if self.ranking:  # it builds an index on first use, which two threads must not race for
+            self.ranking.bisect_left(self.ranking[-1])
         self._owned = set()
         fork = copy(self)
         fork._share()  # noqa: SLF001 - another of the same
@@ -289,40 +287,33 @@ class Table(Generic[R]):
 
         ``first`` and ``end``, both under ``prefix``, restrict them to the range [first, end).
         """
-        if first is None:
-            first = prefix
-        if end is None:
-            end = range_end(prefix)
-        return self.keys.irange(first, end, inclusive=(True, False))
+        return self.keys.between(*_bounds(prefix, first, end))
 
     def count_prefix(self, prefix: str, *, first: str | None = None, end: str | None = None) -> int:
         """How many keys :meth:`prefix_keys` gives, without reading them."""
-        return count_keys(self.keys, prefix, first, end)
+        return self.keys.count(*_bounds(prefix, first, end))
 
     def prefix_cuts(self, prefix: str, every: int) -> list[str]:
         """The keys that split ``prefix`` into ranges of ``every`` keys; each starts a range.
 
         The first range has no cut, so the list is empty if one range suffices.
         """
-        start: int = self.keys.bisect_left(prefix)
-        size = count_keys(self.keys, prefix)
-        return [self.keys[at] for at in range(start + every, start + size, every)]
+        return self.keys.every(every, prefix, range_end(prefix))[1:]
 
     def has_many(self, prefix: str) -> bool:
         """Whether more than :data:`MANY_KEYS` keys begin with ``prefix`` (ordered tables only)."""
-        return len(self.keys) > MANY_KEYS and count_keys(self.keys, prefix) > MANY_KEYS
+        return len(self.keys) > MANY_KEYS and self.count_prefix(prefix) > MANY_KEYS
 
     def names(self, prefix: str, separator: str, *, first: str | None = None) -> Iterator[str]:
         """The keys that begin with ``prefix``, cut after the next ``separator``, each name once.
 
         Takes time in proportion to the names, not to the keys. ``first`` leaves out keys before it.
         """
-        end = range_end(prefix)
         start: str | None = prefix if first is None else first
         while start is not None:
             spend(1)
-            key = next(self.keys.irange(start, end, inclusive=(True, False)), None)
-            if key is None:
+            key = self.keys.first_from(start)
+            if key is None or not key.startswith(prefix):
                 break
             cut = key.find(separator, len(prefix))
             name = key if cut < 0 else key[: cut + len(separator)]
@@ -335,7 +326,7 @@ class Table(Generic[R]):
 
     def remembers_prefix(self, prefix: str) -> bool:
         """Whether a key or a tombstone begins with ``prefix`` (ordered tables only)."""
-        return has_prefix(self.keys, prefix) or has_prefix(self._tombstones.keys, prefix)
+        return self.keys.has_prefix(prefix) or self._tombstones.keys.has_prefix(prefix)
 
     def tombstone_index(self, prefix: str) -> int:
         """The highest tombstone index below ``prefix``; 0 if there is none.
@@ -352,10 +343,10 @@ class Table(Generic[R]):
             return self.index
         if not deleted:
             return 0
-        if len(deleted) > MANY_KEYS and count_keys(deleted, prefix) > MANY_KEYS:
+        if len(deleted) > MANY_KEYS and deleted.count(prefix, range_end(prefix)) > MANY_KEYS:
             return self.index
         below = self._tombstones.below(prefix)
-        return max((self._tombstones.deleted_at[key] for key in below), default=0)
+        return max(map(self._tombstones.deleted_at.__getitem__, below), default=0)
 
     # -- writing; a Transaction's part ------------------------------------------------------------
 
@@ -381,6 +372,26 @@ class Table(Generic[R]):
             if key in self._tombstones.deleted_at:
                 self._tombstones.discard(key)
         return self._reindex(key, old, record, index)
+
+    def replace_all(
+        self, keys: list[str], olds: list[R | None], records: list[R], index: int
+    ) -> list[Topic]:
+        """:meth:`replace` for one or more distinct ``keys``.
+
+        Only for a table as in :meth:`delete_all`, and for records that are in no index.
+        """
+        if len(self._sharers) > 1:
+            self._detach()
+        added = sorted(filterfalse(self.rows.__contains__, keys))
+        self.size_bytes += self._size_of_all(records)
+        if len(added) < len(keys):
+            self.size_bytes -= self._size_of_all(list(filter(None, olds)))
+        self.rows.update(zip(keys, records, strict=True))
+        self.index = index
+        self.keys.add_all(added)
+        for key in filter(self._tombstones.deleted_at.__contains__, added):
+            self._tombstones.discard(key)
+        return [self._topic, *zip(repeat(self.name), repeat("key"), keys)]
 
     def _rerank(self, key: Hashable, old: R | None, new: R | None) -> None:
         assert self._rank is not None
@@ -433,7 +444,7 @@ class Table(Generic[R]):
             self._note(key, index)
         self.index = index
         if self.ordered:
-            self.keys.remove(key)  # type: ignore[arg-type]
+            self.keys.remove_all([key])  # type: ignore[list-item]
         self._add_tombstone(key, index)
         touched: list[Topic] = [self._topic, (self.name, "key", key)]
         for name, entries_of in self._indexes.items():
@@ -457,7 +468,7 @@ class Table(Generic[R]):
         records = list(map(self.rows.pop, keys))
         self.size_bytes -= self._size_of_all(records)
         self.index = index
-        remove_keys(self.keys, keys)
+        self.keys.remove_all(keys)
         for name, entries_of in self._indexes.items():
             for record in filter(entries_of, records) if self._entries[name] else ():
                 for entry in set(entries_of(record)):
@@ -480,6 +491,10 @@ class Table(Generic[R]):
     def tombstone_of(self, key: Hashable) -> int | None:
         """The index at which ``key`` was deleted, if its tombstone still exists."""
         return self._tombstones.deleted_at.get(key)
+
+    def tombstones_of(self, keys: Iterable[Hashable]) -> Iterator[int | None]:
+        """:meth:`tombstone_of` each of ``keys``."""
+        return map(self._tombstones.deleted_at.get, keys)
 
     def _leave(self, index: str, entry: Hashable, key: Hashable) -> None:
         rows = self._writable(index, entry)
@@ -583,15 +598,17 @@ class Table(Generic[R]):
                 self._rerank(key, None, record)
         for name, entries_of in self._indexes.items():
             entries = self._entries[name]
-            for key, record in zip(keys, records, strict=True):
-                for entry in entries_of(record):
+            of_each = list(map(entries_of, records))
+            for key, record, its in compress(zip(keys, records, of_each, strict=True), of_each):
+                for entry in its:
                     if entry not in entries and (name, entry) in self._changed:
                         self._emptied_entry_bytes -= size_of_entry(entry)
                     entries.setdefault(entry, {})[key] = record
 
     def settle(self) -> None:
         """Sort the keys that :meth:`extend` left unsorted."""
-        self.keys.update(self._unsorted)
+        self._unsorted.sort()
+        self.keys.add_all(self._unsorted)
         self._unsorted.clear()
 
     def load_changes(
@@ -612,6 +629,10 @@ class Table(Generic[R]):
         self._tombstones = Tombstones(ordered=self.ordered)
         self._emptied_entry_bytes = 0
         self._changed.clear()
+
+
+def _bounds(prefix: str, first: str | None, end: str | None) -> tuple[str, str | None]:
+    return prefix if first is None else first, range_end(prefix) if end is None else end
 
 
 def _name_of(key: Hashable) -> str:

@@ -8,12 +8,10 @@ from itertools import islice, repeat
 from operator import itemgetter
 from typing import Any, Final
 
-from sortedcontainers import SortedList
-
 from lictor.registry.limits.budget import batches, metered
 
-from .key_ranges import range_end, remove_keys
 from .sizes import size_of_long_name
+from .sorted_keys import SortedKeys, range_end
 
 BATCH: Final = 1_024
 """The oldest tombstones that are fetched together."""
@@ -27,7 +25,7 @@ class Tombstones:
         self._size_of: Callable[[Any], int] = len if ordered else size_of_long_name
         self.deleted_at: dict[Any, int] = {}
         """The deletion index of each key, oldest first."""
-        self.keys: SortedList[str] = SortedList()
+        self.keys = SortedKeys()
         """The keys of ``deleted_at``, ascending (ordered tables only)."""
         self.size_bytes = 0
         self._oldest: OrderedDict[Any, int] = OrderedDict()
@@ -43,7 +41,7 @@ class Tombstones:
 
     def below(self, prefix: str) -> Iterator[str]:
         """The keys that begin with ``prefix``, ascending."""
-        return self.keys.irange(prefix, range_end(prefix), inclusive=(True, False))
+        return self.keys.between(prefix, range_end(prefix))
 
     def add(self, key: Any, index: int) -> None:
         """Add the tombstone of a key that has none."""
@@ -53,16 +51,16 @@ class Tombstones:
         self.size_bytes += self._size_of(key)
 
     def add_all(self, keys: list[str], index: int) -> None:
-        """:meth:`add` for many keys of an ordered table."""
+        """:meth:`add` for many ascending keys of an ordered table."""
         self.deleted_at.update(zip(keys, repeat(index)))
-        self.keys.update(keys)
+        self.keys.add_all(keys)
         self.size_bytes += sum(map(len, keys))
 
     def load(self, deleted_at: Mapping[Any, int]) -> None:
         """Add the tombstones of a snapshot."""
         self.deleted_at.update(sorted(deleted_at.items(), key=itemgetter(1)))
         if self._ordered:
-            self.keys.update(deleted_at)
+            self.keys.add_all(sorted(deleted_at))
         self.size_bytes += sum(map(self._size_of, deleted_at))
 
     def discard(self, key: Hashable) -> None:
@@ -71,7 +69,7 @@ class Tombstones:
         if self.deleted_at.pop(key, None) is not None:
             self.size_bytes -= self._size_of(key)
             if self._ordered:
-                self.keys.remove(key)  # type: ignore[arg-type]  # keys of ordered tables are text
+                self.keys.remove_all([key])  # type: ignore[list-item]  # it is text
 
     def remove_all(self, keys: Collection[Any]) -> None:
         """Remove the tombstones of ``keys``, and free their memory."""
@@ -79,7 +77,7 @@ class Tombstones:
         self.deleted_at = {k: at for k, at in metered(self.deleted_at.items()) if k not in keys}
         self._oldest.clear()
         for batch in batches(keys) if self._ordered else ():
-            remove_keys(self.keys, batch)
+            self.keys.remove_all(sorted(batch))
         self.size_bytes -= sum(map(self._size_of, metered(keys)))
 
     def pop_oldest(self) -> int:
@@ -93,7 +91,7 @@ class Tombstones:
     def pop_many(self, count: int) -> int:
         """Remove the oldest ``count`` of an ordered table; return their highest index."""
         oldest = list(islice(self.deleted_at, count))
-        remove_keys(self.keys, oldest)
+        self.keys.remove_all(sorted(oldest))
         self.size_bytes -= sum(map(len, oldest))
         self._oldest.clear()
         return max(map(self.deleted_at.pop, oldest))

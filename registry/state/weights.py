@@ -137,4 +137,6 @@ def _operation(state: State, step: Operation) -> int:
 
 def of_operations(state: State, command: ApplyOperations) -> int:
     """The sum over a transaction's operations."""
+    if command.key_sets():
+        return 0
     return sum(_operation(state, step) for step in command.operations)

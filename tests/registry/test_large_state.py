@@ -345,7 +345,7 @@ def test_deleting_a_tree_in_bulk_ends_in_the_same_state(last, tombstones, monkey
         expected = [do(plain, each) for each in commands]
     assert [do(made, each) for each in commands] == expected
     assert frames(made.state) == frames(plain.state)
-    assert made.state.kv.keys == plain.state.kv.keys
+    assert list(made.state.kv.keys) == list(plain.state.kv.keys)
     assert list(made.state.kv.deleted_keys("")) == list(plain.state.kv.deleted_keys(""))
 
 

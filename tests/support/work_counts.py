@@ -10,9 +10,8 @@ from collections import Counter
 from collections.abc import ItemsView, KeysView, ValuesView
 from contextlib import contextmanager
 
-from sortedcontainers import SortedList
-
 from lictor.raft.simulation.streams import SimulatedStream
+from lictor.registry.state.sorted_keys import SortedKeys
 
 _TIMER_DRIVEN = ("lictor.raft.", "lictor.registry.membership.")
 _visits = Counter()
@@ -41,12 +40,13 @@ class CountingDict(dict):
         return CountingDict(self.items())
 
 
-class CountingKeys(SortedList):
-    def __iter__(self):
-        return _visited(super().__iter__())
+class CountingKeys(SortedKeys):
+    def __init__(self, keys=()):
+        super().__init__()
+        self.add_all(list(keys))
 
-    def irange(self, *bounds, **options):
-        return _visited(super().irange(*bounds, **options))
+    def between(self, first, end):
+        return _visited(super().between(first, end))
 
 
 def count_visits(state):

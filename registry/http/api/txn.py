@@ -259,15 +259,19 @@ def _with_records(
     """The reply for ``body``, whose results take ``size_bytes``; 0 if that is not known yet."""
     results, errors = body.results, body.errors and tuple(body.errors)
     if results is not None:
-        size_bytes = size_bytes or sum(
-            len(it["KV"].value or b"") + ENTRY_BYTES for it in metered(results) if _is_entry(it)
-        )
+        values = [
+            entry.value or b""
+            for it in (() if size_bytes else metered(results))
+            if type(entry := it.get("KV")) is KVEntry
+        ]
+        size_bytes += ENTRY_BYTES * len(values) + sum(map(len, values))
         spend(units_of(size_bytes))
         if size_bytes > large.MAX_WHOLE_VALUES and not errors:
             lazy = LazyList(len(results), partial(map, _recorded, results))
             value = msgspec.structs.replace(body, results=lazy)
             return LargeReply.around(large.LargeValue(value, size_bytes, lazy), headers)
-        results = tuple(map(_recorded, metered(results)))
+        if len(values) < len(results):  # else all are records already
+            results = tuple(map(_recorded, metered(results)))
     return _reply(msgspec.structs.replace(body, results=results, errors=errors), errors, headers)
 
 
@@ -279,10 +283,6 @@ def _reply(
         return Reply.of(body, headers=headers)
     code = code_of_transaction(each.what for each in errors)
     return Reply.of(body, status=409, headers=headers, code=code)
-
-
-def _is_entry(found: Mapping[str, Any]) -> bool:
-    return type(found.get("KV")) is KVEntry
 
 
 def _recorded(found: Mapping[str, Any]) -> dict[str, Any]:
@@ -345,13 +345,12 @@ def _steps(request: Request) -> list[StepBody]:
 
 def _key_writes(steps: list[StepBody]) -> list[KeyOperation] | None:
     """The fast path: the operations if all are valid KV writes, the common case."""
-    operations = []
-    for step in steps:
-        body = step.kv
-        if body is None or not body.key or body.verb not in KEY_WRITES:
-            return None
-        operations.append(_key(body))
-    return operations or None
+    operations = [
+        KeyOperation(body.verb, body.key, body.value or b"", body.flags, body.index, body.session)
+        for step in steps
+        if (body := step.kv) is not None and body.key and body.verb in KEY_WRITES
+    ]
+    return operations if steps and len(operations) == len(steps) else None
 
 
 def _reading(step: StepBody) -> Reading | None:

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TypeAlias
+from operator import attrgetter
+from typing import TypeAlias, cast
 
 import msgspec
 from typing_extensions import override
@@ -72,6 +73,13 @@ class ApplyOperations(Command, frozen=True, tag="txn"):
     @override
     def targets(self) -> Iterable[str]:
         return map(_target, self.operations)
+
+    def key_sets(self) -> tuple[KeyOperation, ...]:
+        """The operations if each sets a key, as when data is loaded; otherwise none."""
+        steps = self.operations
+        verbs = set(map(attrgetter("verb"), steps))
+        is_so = verbs == {"set"} and set(map(type, steps)) == {KeyOperation}
+        return cast("tuple[KeyOperation, ...]", steps) if is_so else ()
 
 
 class GetNode(msgspec.Struct, frozen=True, tag="get-node"):

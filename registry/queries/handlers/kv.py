@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from itertools import islice
 from operator import attrgetter
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
 from typing_extensions import override
 
@@ -19,11 +19,12 @@ from lictor.registry.queries.acl_filter import Caller, RowsNamed, requires
 from lictor.registry.queries.declarations import During, Matches, query
 from lictor.registry.queries.row_source import Range, RowSource
 from lictor.registry.queries.rows import Key
-from lictor.registry.state.key_ranges import nearest_folder
 from lictor.registry.state.table import Table
 from lictor.registry.state.view import View
 
 T = TypeVar("T")
+
+_KEY: Final = attrgetter("key")
 
 
 @query(acl=requires("key", attrgetter("key")), lookup=True)
@@ -57,7 +58,9 @@ def key_filter(caller: Caller, prefix: str) -> Callable[[str], bool]:
 def _readable_keys(
     view: View, caller: Caller, question: ListKeys | NameKeys, matches: Matches
 ) -> list[KVEntry] | list[str]:
-    sees = key_filter(caller, question.prefix)
+    sees: Callable[[str], bool] | None = key_filter(caller, question.prefix)
+    if caller.authorizer.readable("key").has_all(question.prefix):
+        sees = None
     if isinstance(question, ListKeys):
         return _select_entries(view, question, sees, matches)
 
@@ -145,7 +148,7 @@ def _select_names(
     not scanned.
     """
     if not (question.separator or question.limit or question.after or matches):
-        return [entry.key for entry in _select_entries(view, ListKeys(question.prefix), sees, None)]
+        return list(map(_KEY, _select_entries(view, ListKeys(question.prefix), sees, None)))
     table = _watched(view, question)
     names = _names(table, question)
     if sees or matches:
@@ -176,10 +179,17 @@ def _cover_absence(view: View, prefix: str) -> None:
     """
     table = view.state.kv
     if not table.remembers_prefix(prefix):
-        view.topics.add((table.name, "prefix", nearest_folder(table.keys, prefix)))
+        view.topics.add((table.name, "prefix", _nearest_folder(table, prefix)))
         view.raise_index(table.index)
     elif view.index <= view.state.restored_at:
         view.raise_index(table.index)
+
+
+def _nearest_folder(table: Table[KVEntry], prefix: str) -> str:
+    """The deepest folder above ``prefix`` that has a key, or else its first path segment."""
+    shared = table.keys.shared_prefix(prefix)
+    first, slash, _ = prefix.partition("/")
+    return shared[: shared.rfind("/") + 1] or first + slash
 
 
 def _entries(

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from functools import partial
-from itertools import takewhile
-from operator import attrgetter
+from itertools import compress, takewhile
+from operator import attrgetter, is_not
 from typing import Final
 
 from lictor import phrases
@@ -50,6 +51,39 @@ def set_key(tx: Transaction, command: SetKey | KeyOperation) -> bool:
     old = tx.state.kv.rows.get(command.key)
     _write(tx, command, old, session=old.session if old else "", lock_index=0)
     return True
+
+
+def set_keys(tx: Transaction, steps: Sequence[KeyOperation]) -> list[KVEntry] | None:
+    """:func:`set_key` for each of ``steps``, at once; return their entries.
+
+    Returns ``None`` and writes nothing if a key repeats or is locked.
+    """
+    table, index = tx.state.kv, tx.index
+    keys = list(map(attrgetter("key"), steps))
+    olds = list(map(table.rows.get, keys))
+    if len(set(keys)) < len(keys) or any(map(attrgetter("session"), filter(None, olds))):
+        return None
+    news = [
+        old
+        if old and (old.value, old.flags, old.lock_index) == (step.value or None, step.flags, 0)
+        else KVEntry(
+            lock_index=0,
+            key=step.key,
+            flags=step.flags,
+            value=step.value or None,
+            create_index=old.create_index if old else index,
+            modify_index=index,
+        )
+        for step, old in zip(steps, olds, strict=True)
+    ]
+    is_changed = list(map(is_not, olds, news))
+    tx.replace_all(
+        table,
+        list(compress(keys, is_changed)),
+        list(compress(olds, is_changed)),
+        list(compress(news, is_changed)),
+    )
+    return news
 
 
 @_one_key(growth=growth.of_key)

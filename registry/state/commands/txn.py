@@ -9,7 +9,7 @@ from typing import Final
 
 from lictor import phrases
 from lictor.error_codes import ErrorCode
-from lictor.registry.acl.txn import denied, require_key
+from lictor.registry.acl.txn import allows_folder_of, denied, require_key
 from lictor.registry.errors import Refused
 from lictor.registry.model.commands.catalog import RegisterEntity
 from lictor.registry.model.commands.kv import DeleteTree
@@ -35,7 +35,7 @@ from lictor.registry.state.store import Transaction
 from lictor.registry.state.view import View
 
 from . import catalog, kv
-from .txn_reads import KEY_WRITES, StepResult, bare, check_lookup, read, settle
+from .txn_reads import KEY_WRITES, StepResult, bare, bare_all, check_lookup, read, settle
 
 
 def _per_operation(_acl: PermissionCheck, _: ApplyOperations) -> None:
@@ -52,6 +52,9 @@ STEPS: Final[dict[type[Operation], Requirement]] = {
 
 def denied_steps(acl: PermissionCheck, command: ApplyOperations) -> Settled | None:
     """The result of a transaction with denied operations; ``None`` if all are allowed."""
+    keys = [step.key for step in command.key_sets()]
+    if keys and allows_folder_of(acl.authorizer, keys, "write"):
+        return None
     return denied(command.operations, lambda step: STEPS[type(step)](acl, step))
 
 
@@ -74,6 +77,8 @@ def apply_operations(tx: Transaction, command: ApplyOperations) -> Settled:
 
     A lock delay fails the transaction before any operation runs, and no other error is reported.
     """
+    if (sets := command.key_sets()) and (entries := kv.set_keys(tx, sets)) is not None:
+        return Settled(results=bare_all(entries), errors=None)
     if tx.state.node_owners.rows:
         _refuse_copies(tx, command)
     delayed = tuple(

@@ -112,6 +112,12 @@ def bare(entry: KVEntry) -> StepResult:
     return {"KV": msgspec.structs.replace(entry, value=None)}
 
 
+def bare_all(entries: Iterable[KVEntry]) -> tuple[StepResult, ...]:
+    """:func:`bare` of each, without a Python call."""
+    replace = msgspec.structs.replace
+    return tuple([{"KV": replace(entry, value=None)} for entry in entries])
+
+
 def _missing(step: KeyOperation) -> KVEntry:
     """The result of ``get`` for a missing key."""
     if not step.or_empty:

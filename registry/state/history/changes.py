@@ -389,7 +389,12 @@ class History:
         lost.sort(reverse=True)  # in the order of their allocation, which caches like
         self._note_dropped(versions[lost[0]].index if lost else 0)
         gone = self._cut(list(map(versions.__getitem__, lost)))
-        return _without(sifted, gone)
+        if len(gone) > len(lost):  # earlier versions of their records went with them
+            return _without(sifted, gone)
+        stays = [True] * len(sifted)
+        for at in lost:
+            stays[at] = False
+        return list(compress(sifted, stays))
 
     def _note_dropped(self, index: int) -> None:
         if index > self.sifted.dropped and (commit := self.commit_at(index)):

@@ -80,6 +80,8 @@ def costs_of(versions: list[Version]) -> list[int]:
     return [
         VERSION_COST + 2 * len(old.key) + len(old.value or b"")
         if type(old := version.old) is KVEntry
+        else VERSION_COST + len(version.key)
+        if old is None and type(version.key) is str
         else cost_of(version.key, old)
         for version in versions
     ]

@@ -1,13 +1,17 @@
 """Transactions: atomicity and error texts."""
 
+from unittest.mock import patch
+
 import msgspec
 import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
 from support.catalog import SESSION, Log, check, node, service, session
 from support.mentions import Mentions
 
 from lictor.registry.model.commands.base import SERVER
 from lictor.registry.model.commands.catalog import RegisterEntity
-from lictor.registry.model.commands.kv import LockKey, SetKey
+from lictor.registry.model.commands.kv import DeleteKey, LockKey, SetKey, UnlockKey
 from lictor.registry.model.commands.log_entry import Entry, encode
 from lictor.registry.model.commands.sessions import CreateSession, DestroySession
 from lictor.registry.model.commands.txn import (
@@ -20,6 +24,7 @@ from lictor.registry.model.commands.txn import (
 )
 from lictor.registry.model.questions.txn import ReadOperations
 from lictor.registry.model.records import Weights
+from lictor.registry.state.commands import kv
 
 
 @pytest.fixture
@@ -169,3 +174,35 @@ def test_an_undecodable_command_is_never_proposed():
     entry = Entry(1, SERVER, ApplyOperations((ServiceOperation("set", "n1", odd),)))
     with pytest.raises(msgspec.ValidationError):
         encode(entry)
+
+
+names = st.sampled_from("abcdefghijkl")
+sets = st.builds(
+    KeyOperation, st.just("set"), names, st.sampled_from([b"", b"1"]), st.integers(0, 1)
+)
+writes = st.one_of(
+    st.builds(ApplyOperations, st.lists(sets, max_size=3).map(tuple)),
+    st.builds(ApplyOperations, st.lists(sets, unique_by=lambda step: step.key).map(tuple)),
+    st.builds(DeleteKey, names),
+    st.builds(LockKey, key=names, value=st.just(b"1"), session=st.just(SESSION)),
+    st.builds(UnlockKey, key=names, value=st.just(b"1"), session=st.just(SESSION)),
+)
+
+
+@given(st.lists(writes, max_size=12))
+@settings(derandomize=True, max_examples=150)
+def test_keys_that_are_set_at_once_equal_those_set_one_by_one(writes):
+    def outcomes():
+        log = Log().with_history(8 << 10)
+        log.commit(
+            RegisterEntity(node("n1")), CreateSession(session(SESSION, "n1", node_checks=None))
+        )
+        table = log.state.kv
+        return [
+            (log.do(write), log.touched, log.frames(), list(table.keys), table.size_bytes)
+            for write in writes
+        ]
+
+    with patch.object(kv, "set_keys", return_value=None):
+        one_by_one = outcomes()
+    assert outcomes() == one_by_one
