@@ -28,7 +28,7 @@ from lictor.raft.core.raft import Core
 from lictor.raft.errors import DiskFull, OutcomeUnknown, OutOfResources, RaftError
 from lictor.raft.machine import StateMachine
 from lictor.raft.membership import Configuration
-from lictor.raft.messages import AnyMessage, Entry, InstallSnapshot, SnapshotHeader
+from lictor.raft.messages import AnyMessage, Entry, InstallSnapshot, SnapshotHeader, size_of
 from lictor.raft.storage.interfaces import Storage
 from lictor.raft.storage.thread import StorageThread
 from lictor.raft.transport.interfaces import Transport
@@ -386,6 +386,7 @@ class Driver:
             self._transfer_away()
         if self.space.is_due(now):
             self._spawn(self._check_disk(now))
+            self.snapshots.bound_replay(self.core, self.applier.index, now)
             if self._eraser.is_due(self.applier.index):
                 self._spawn(self._eraser.run(self.core, self.applier.index))
         if self.core.lost is not None and now >= self._recovery_warning:
@@ -441,6 +442,7 @@ class Driver:
             if self._timings.batches:
                 self._timings.committed(self.core.log.committed, now=self._clock.now())
             await self.applier.apply(self.core, entries)
+            self.snapshots.new_bytes += size_of(entries)
             self._maybe_snapshot()
 
     def _keep_alive(self) -> None:

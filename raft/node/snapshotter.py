@@ -15,7 +15,7 @@ from functools import partial
 
 import structlog
 
-from lictor.raft.config import RaftConfig
+from lictor.raft.config import MIB, RaftConfig
 from lictor.raft.core.progress import ProgressState
 from lictor.raft.core.raft import Core
 from lictor.raft.errors import CorruptStorage, DiskFull, StorageError
@@ -47,6 +47,15 @@ LOG_SHARE = 4
 """A snapshot is worth taking once the log reaches the last one's size divided by this.
 
 A longer log would mean fewer writes to the disk, but the log is also in memory.
+"""
+
+REPLAY_BYTES = 4 * MIB
+REPLAY_SHARE = 16
+REPLAY_SECONDS = 30
+"""A restart applies the log again, which takes far longer for each byte than loading a snapshot.
+
+So one is taken, but not more often than this, once the new entries have that size, and that of the
+last snapshot divided by that share.
 """
 
 
@@ -115,6 +124,9 @@ class Snapshotter:
         """The current backoff in seconds; 0 unless the last snapshot failed."""
         self.is_postponed = False
         """Whether that time has yet to pass. The driver clears it."""
+        self.new_bytes = 0
+        """The size of the entries that were applied after the last copy. The driver adds to it."""
+        self._new_since: float | None = None
 
     @property
     def index(self) -> int:
@@ -150,6 +162,18 @@ class Snapshotter:
             and not _has_lagging_follower(core, lag=config.trailing_logs)
         )
 
+    def bound_replay(self, core: Core, applied: int, now: float) -> None:
+        """Request a snapshot if a restart would take long to apply the log."""
+        if self._new_since is None:
+            self._new_since = now
+        size = self.latest.size if self.latest is not None else 0
+        if (
+            self.new_bytes >= max(REPLAY_BYTES, size // REPLAY_SHARE)
+            and now >= self._new_since + REPLAY_SECONDS + _stagger(core, REPLAY_SECONDS)
+            and not _has_lagging_follower(core, lag=self._config.trailing_logs)
+        ):
+            self.requested_index = max(self.requested_index, applied)
+
     def take(self, core: Core, index: int) -> Callable[[], Awaitable[bool]]:
         """Copy the state at ``index`` now; return the coroutine function that writes it.
 
@@ -157,6 +181,7 @@ class Snapshotter:
         disk postpones it; any other failure of the log's database raises StorageError.
         """
         self.is_taking = True
+        self.new_bytes, self._new_since = 0, None
         term = core.log.term(index)
         assert term is not None
         encoder = self._machine.snapshot()
@@ -215,6 +240,7 @@ class Snapshotter:
             StorageError: it cannot be read.
         """
         self.adopt(header)
+        self.new_bytes, self._new_since = 0, None
         throttled = partial(self._throttle.through, index=header.index)
         await load_snapshot(self._storage, self._thread, self._machine, header, throttled)
 

@@ -1,15 +1,17 @@
 """When a snapshot is due."""
 
+import asyncio
 from types import SimpleNamespace
 
 import pytest
+from support.polling import eventually
 from support.raft_cluster import PORT, RaftGroup
 from support.scenarios import in_world
 
 from lictor.raft.config import MIB, RaftConfig
 from lictor.raft.errors import OutOfResources
 from lictor.raft.membership import ChangeKind
-from lictor.raft.node.snapshotter import Snapshotter
+from lictor.raft.node.snapshotter import REPLAY_BYTES, REPLAY_SECONDS, Snapshotter
 from lictor.raft.storage.memory import MemoryStorage
 
 
@@ -54,3 +56,29 @@ async def test_a_follower_without_descriptors_installs_the_snapshot_later(
     assert not errors
     for node in cluster.nodes.values():
         await node.close()
+
+
+@in_world()
+async def test_few_large_entries_are_followed_by_a_snapshot_but_not_at_once(world):
+    cluster = RaftGroup(world)
+    await cluster.form(1)
+    node = cluster.nodes["n1"]
+
+    async def write_much():
+        for _ in range(10):
+            await cluster.write(bytes(REPLAY_BYTES // 10))
+
+    async def has_all():
+        return node.snapshot_index == cluster.acknowledged_index
+
+    await cluster.write(b"small")
+    await asyncio.sleep(2 * REPLAY_SECONDS)
+    assert not await has_all()
+    await write_much()
+    await eventually(has_all)
+    await write_much()
+    await asyncio.sleep(REPLAY_SECONDS - 1)
+    assert not await has_all()
+    await asyncio.sleep(REPLAY_SECONDS)
+    assert await has_all()
+    await node.close()
