@@ -9,8 +9,10 @@ from __future__ import annotations
 
 import json
 import re
+from codecs import iterdecode
+from collections.abc import Iterator
 from itertools import accumulate
-from typing import Final, NoReturn, TypeAlias
+from typing import AnyStr, Final, NoReturn, TypeAlias
 
 from lictor.registry.errors import InvalidRequest
 from lictor.registry.limits.input_limits import JSON_DEPTH, JSON_VALUES
@@ -63,7 +65,7 @@ def parse(body: bytes) -> Value:
         TooLarge: it has too many values.
     """
     check_structure(body)
-    text = body.decode("utf-8", "replace")
+    text = "".join(iterdecode(_slices(body), "utf-8", "replace"))
     start = len(text) - len(text.lstrip(" \t\r\n"))
     if start == len(text):
         raise InvalidJson("expected JSON, but it is empty")
@@ -91,10 +93,12 @@ def check_structure(body: bytes) -> None:
         and body.count(b"[") + body.count(b"{") <= JSON_DEPTH.maximum
     ):
         return
-    marks = body.replace(b"\\\\", b"").replace(b'\\"', b"").translate(None, _NOT_STRUCTURE)
     values = depth = in_string = 0
-    for start in range(0, len(marks), _SLICE):
-        parts = marks[start : start + _SLICE].split(b'"')
+    escape = b""
+    for part in _slices(body):
+        unpaired = (escape + part).replace(b"\\\\", b"")
+        escape = b"\\" if unpaired.endswith(b"\\") else b""
+        parts = unpaired.replace(b'\\"', b"").translate(None, _NOT_STRUCTURE).split(b'"')
         outside = b"".join(parts[in_string::2])
         in_string = (in_string + len(parts) - 1) % 2
         depths = list(accumulate(map(_STEPS.__getitem__, outside), initial=depth))
@@ -120,8 +124,11 @@ def _without_surrogates(value: Value) -> Value:
 
 
 def _replaced(text: str) -> str:
-    slices = (text[start : start + _SLICE] for start in range(0, len(text), _SLICE))
-    return "".join(_SURROGATE.sub("\N{REPLACEMENT CHARACTER}", part) for part in slices)
+    return "".join(_SURROGATE.sub("\N{REPLACEMENT CHARACTER}", part) for part in _slices(text))
+
+
+def _slices(whole: AnyStr) -> Iterator[AnyStr]:
+    return (whole[start : start + _SLICE] for start in range(0, len(whole), _SLICE))
 
 
 def _refuse_constant(word: str) -> NoReturn:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable
 from typing import Final
 from urllib.parse import quote, quote_plus
@@ -13,7 +12,6 @@ from lictor.registry.limits import input_limits
 
 from . import strconv
 
-_BAD_ESCAPE: Final = re.compile(rb"%(?![0-9a-fA-F]{2})")
 _PATH_SAFE: Final = "/$&+,:;=@!'()*~"
 
 MAX_QUOTED: Final = 8192
@@ -103,11 +101,13 @@ def decode_path(raw: str) -> str:
     if "%" not in raw:
         return raw
     encoded = raw.encode("utf-8", "surrogateescape")
-    if _BAD_ESCAPE.search(encoded):
-        raise BadEscape(raw)
     # as \\xNN, which a codec resolves ten times faster than urllib does percent escapes
     escaped = encoded.replace(b"\\", b"\\\\").replace(b"%", b"\\x")
-    return escaped.decode("unicode_escape").encode("latin-1").decode("utf-8", "surrogateescape")
+    try:
+        octets = escaped.decode("unicode_escape")
+    except UnicodeDecodeError:
+        raise BadEscape(raw) from None
+    return octets.encode("latin-1").decode("utf-8", "surrogateescape")
 
 
 def encode_path(path: str) -> str:
