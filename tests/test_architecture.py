@@ -76,6 +76,8 @@ ALLOWED_CALLS = {
     "src/lictor/daemon/logs/log_file.py": FILES,
     "src/lictor/process/files.py": FILES | {"os.urandom"},
     "src/lictor/process/terminal.py": FILES,
+    # it waits for another thread, not for a time
+    "src/lictor/runtime/gil.py": {"time.sleep"},
     # Unix sockets, and descriptors that pass between processes
     "connect/sidecar/admin.py": {"asyncio.open_connection", "asyncio.timeout"},
     "connect/sidecar/handover/channel.py": {"asyncio.timeout"},

@@ -13,6 +13,7 @@ from typing import Final, NamedTuple, TypeAlias
 import msgspec
 
 from lictor.connect.records import Record
+from lictor.runtime.gil import share_gil
 
 from .jwt_config import JWTRequirement
 from .overrides import overrides_of
@@ -316,6 +317,7 @@ def compiled_pattern(expression: str) -> Callable[[str], object] | None:
 
     if len(expression) > MAX_REGEX:
         return None
+    share_gil()
     options = re2.Options()
     options.log_errors = False
     options.never_capture = True
