@@ -46,7 +46,7 @@ class SortedKeys:
 
     def copy(self) -> SortedKeys:
         """A copy that shares no container."""
-        other = type(self)()
+        other = SortedKeys()
         other._pages = list(map(list.copy, self._pages))
         other._lasts, other._count = self._lasts.copy(), self._count
         return other

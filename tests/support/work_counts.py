@@ -45,6 +45,9 @@ class CountingKeys(SortedKeys):
         super().__init__()
         self.add_all(list(keys))
 
+    def copy(self):
+        return CountingKeys(super().between("", None))
+
     def between(self, first, end):
         return _visited(super().between(first, end))
 

@@ -1,12 +1,12 @@
 """The sorted keys of a table, compared with a plain set."""
 
-from os.path import commonprefix
 from unittest.mock import patch
 
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from lictor.registry.state import sorted_keys
+from lictor.registry.state.history.fair_shares import common_prefix
 from lictor.registry.state.sorted_keys import SortedKeys
 
 names = st.text("ab/\U0010ffff", max_size=4)
@@ -42,5 +42,5 @@ def test_every_read_agrees_with_a_set_and_a_copy_stays(changes, first, end, step
         assert keys.every(step, first, end) == within[::step]
         assert keys.first_from(first) == min((key for key in model if key >= first), default=None)
         assert keys.has_prefix(first) == any(key.startswith(first) for key in model)
-        shared = max((commonprefix([key, first]) for key in model), default="")
+        shared = max((common_prefix(key, first) for key in model), default="")
         assert keys.shared_prefix(first) == shared
