@@ -4,6 +4,7 @@ PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
 STAMP := $(VENV)/.installed
+BENCH := .bench/venv
 SEED ?= 0
 SECONDS ?= 600
 COUNT ?= 1000
@@ -50,10 +51,9 @@ docs-site: $(STAMP)  ## Build the manual as a site in build/site; `.venv/bin/mkd
 	@$(BIN)/pip install --quiet --disable-pip-version-check -c requirements.lock -e '.[docs]'
 	NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build
 
-bench: $(STAMP)  ## Run the README's benchmarks beside Consul; fails on a regression (ONLY=writes,bigstate ARGS=--all)
+bench: $(STAMP) $(BENCH)/.installed  ## Run the README's benchmarks beside Consul; fails on a regression (ONLY=writes,bigstate ARGS=--all)
 	@tests/acceptance/get_peers.sh || true
-	@$(BIN)/pip install --quiet --disable-pip-version-check -c requirements.lock -e '.[bench]'
-	PYTHONPATH=tests $(BIN)/python -m bench.suite --only "$(ONLY)" $(ARGS)
+	PYTHONPATH=tests $(BENCH)/bin/python -m bench.suite --only "$(ONLY)" $(ARGS)
 
 bench-proxy: $(STAMP)  ## Benchmark sidecar pairs: Lictor, Consul, Envoy and no proxy (needs wrk)
 	@tests/acceptance/get_peers.sh || true
@@ -98,4 +98,15 @@ $(STAMP): pyproject.toml requirements.lock
 	@test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
 	@$(BIN)/pip install --quiet --disable-pip-version-check --no-compile -c requirements.lock -e '.[dev]'
 	@$(BIN)/python -m compileall -q cli connect dns raft registry src
+	@touch $@
+
+# Benchmarks run on the package's Python, which is optimized.
+$(BENCH)/.installed: pyproject.toml requirements.lock deploy/package/conda.lock
+	@command -v micromamba >/dev/null || { echo "make bench needs micromamba, to fetch the package's Python" >&2; exit 1; }
+	@echo "Setting up $(BENCH)"
+	@rm -rf $(BENCH) $(BENCH)-python
+	@micromamba create --quiet --yes --override-channels --channel conda-forge --prefix $(CURDIR)/$(BENCH)-python \
+		$$(grep -v '^#' deploy/package/conda.lock)
+	@$(BENCH)-python/bin/python -m venv $(BENCH)
+	@$(BENCH)/bin/pip install --quiet --disable-pip-version-check -c requirements.lock -e '.[dev,bench]'
 	@touch $@

@@ -170,8 +170,8 @@ def page_text(lines: list[report.Line], plan: Plan) -> str:
 def parse(arguments: list[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="bench", description=__doc__)
     parser.add_argument("--quick", action="store_true", help="one short round: a rough look")
-    parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--seconds", type=float, default=5.0, help="of each run")
+    parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--seconds", type=float, default=3.0, help="of each run")
     parser.add_argument("--only", default="", help="rows whose name matches this expression")
     parser.add_argument("--generator", choices=["auto", "tools", "asyncio"], default="auto")
     parser.add_argument("--without-consul", action="store_true")

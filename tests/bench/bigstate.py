@@ -1,6 +1,6 @@
 """A state of many small keys, in ours and in a real Consul: memory, snapshots, restarts, reads.
 
-    python -m bench.bigstate [--keys 1000000] [--without-consul] [--json FILE]
+    python -m bench.bigstate [--keys 1000000] [--rounds 5] [--without-consul] [--json FILE]
 
 Both get the same keys by the same requests: transactions of 64 writes. How long the loop of ours
 stalls is measured by its own ticks, which come each 25 ms or late, and for both by a client
@@ -17,6 +17,8 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from statistics import median
 
@@ -26,7 +28,7 @@ from support.processes import Agent, ProcessFailed
 
 from bench import pages, results
 from bench.load import HTTPLoad, Measured, get_requests
-from bench.report import aligned
+from bench.report import aligned, spread
 
 KEYS_PER_FOLDER = 1000
 AT_ONCE = 64
@@ -50,6 +52,13 @@ class Line(msgspec.Struct, frozen=True):
     unit: str
     sides: dict[str, float]
     limit: float | None = None
+    spreads: dict[str, str] = {}
+
+    @classmethod
+    def of(cls, name: str, unit: str, runs: dict[str, list[float]], limit: float | None) -> Line:
+        """The medians of each side's ``runs``."""
+        medians = {side: median(figures) for side, figures in runs.items()}
+        return cls(name, unit, medians, limit, {side: spread(runs[side]) for side in runs})
 
     def is_short(self) -> bool:
         """Whether ours missed the limit."""
@@ -70,7 +79,8 @@ class Line(msgspec.Struct, frozen=True):
         if self.limit is not None and ours is not None:
             verdict = "short" if self.is_short() else "ok"
         shown = [
-            f"{value:,.4g} {self.unit}" if value is not None else "-" for value in (ours, theirs)
+            "-" if value is None else f"{value:,.4g} {self.unit}{self.spreads.get(side, '')}"
+            for side, value in (("lictor", ours), ("consul", theirs))
         ]
         return [self.name, *shown, ratio, result.goal, verdict]
 
@@ -204,15 +214,38 @@ async def reading_anew(agent: Agent, path: str, numbers: range) -> float:
     return median(latencies) * 1e3
 
 
-def measure(agents: dict[str, Agent], keys: int) -> list[Line]:
+@contextmanager
+def new_agents(
+    rounds: int, *arguments: str, with_consul: bool
+) -> Iterator[list[tuple[str, Agent]]]:
+    """For each round a new agent of each side, not yet started. Ours get ``arguments``."""
+    scratch = processes.REPOSITORY / ".bench"
+    scratch.mkdir(exist_ok=True)
+    sides = {"lictor": partial(processes.lictor, arguments=arguments)}
+    if with_consul and processes.consul_binary() is not None:
+        sides["consul"] = partial(processes.consul)
+    with tempfile.TemporaryDirectory(dir=scratch) as directory:
+        agents = [
+            (side, new(Path(directory) / f"{side}-{number}", name="bench"))
+            for number in range(rounds)
+            for side, new in sides.items()
+        ]
+        try:
+            yield agents
+        finally:
+            for _, agent in agents:
+                agent.kill()
+
+
+def measure(agents: list[tuple[str, Agent]], keys: int) -> list[Line]:
     """Every row."""
-    found: dict[str, dict[str, float]] = {}
+    found: dict[str, dict[str, list[float]]] = {}
 
     def note(name: str, side: str, value: float) -> None:
-        found.setdefault(name, {})[side] = value
+        found.setdefault(name, {}).setdefault(side, []).append(value)
         print(f"  {side}: {name}: {value:,.4g}", file=sys.stderr, flush=True)
 
-    for side, agent in agents.items():
+    for side, agent in agents:
         agent.start()
         time.sleep(2.0)
         idle = agent.resident_bytes()
@@ -255,7 +288,7 @@ def measure(agents: dict[str, Agent], keys: int) -> list[Line]:
         "names at the top, anew": FEW_LIMIT,
     }
     return [
-        Line(name, units.get(name, "ms"), sides, limits.get(name)) for name, sides in found.items()
+        Line.of(name, units.get(name, "ms"), runs, limits.get(name)) for name, runs in found.items()
     ]
 
 
@@ -265,26 +298,17 @@ HEAD = ["", "lictor", "consul", "ratio", "target", "verdict"]
 def main(arguments: list[str]) -> int:
     parser = argparse.ArgumentParser(prog="bench.bigstate", description=__doc__)
     parser.add_argument("--keys", type=int, default=1_000_000)
+    parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--without-consul", action="store_true")
     parser.add_argument("--json", type=Path, metavar="FILE")
     options = parser.parse_args(arguments)
-    scratch = processes.REPOSITORY / ".bench"
-    scratch.mkdir(exist_ok=True)
-    with tempfile.TemporaryDirectory(dir=scratch) as directory:
-        ours = processes.lictor(
-            Path(directory) / "lictor", name="bench", arguments=[processes.METRICS]
-        )
-        agents = {"lictor": ours}
-        if not options.without_consul and processes.consul_binary() is not None:
-            agents["consul"] = processes.consul(Path(directory) / "consul", name="bench")
-        try:
+    try:
+        with_consul = not options.without_consul
+        with new_agents(options.rounds, processes.METRICS, with_consul=with_consul) as agents:
             lines = measure(agents, options.keys)
-        except ProcessFailed as error:
-            print(f"bench: {error}", file=sys.stderr)
-            return 1
-        finally:
-            for agent in agents.values():
-                agent.kill()
+    except ProcessFailed as error:
+        print(f"bench: {error}", file=sys.stderr)
+        return 1
     rows = [HEAD, *(line.cells() for line in lines)]
     print(aligned(rows, words={0, 4, 5}))
     pages.record("million-keys", pages.table(rows))

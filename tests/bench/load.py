@@ -25,6 +25,8 @@ class Measured(msgspec.Struct, frozen=True):
     errors: int = 0
     cost: float = 0.0
     """Seconds of the server's processor time for each request; 0 where nobody looked."""
+    spread: str = ""
+    """Of the rate, if that is the median of several runs."""
 
     @classmethod
     def of(cls, latencies: Iterable[float], duration: float, errors: int) -> Measured:

@@ -251,12 +251,12 @@ def main(arguments: list[str]) -> int:
     parser = argparse.ArgumentParser(prog="bench.production", description=__doc__)
     parser.add_argument("--short", action="store_true", help="three minutes; no tenfold data")
     parser.add_argument("--without-tenfold", action="store_true")
-    parser.add_argument("--rounds", type=int, help="default 3; 2 with --short")
-    parser.add_argument("--seconds", type=int, help="of each run; default 5; 2 with --short")
+    parser.add_argument("--rounds", type=int, help="default 5; 2 with --short")
+    parser.add_argument("--seconds", type=int, help="of each run; default 3; 2 with --short")
     parser.add_argument("--only", default="", help="rows whose name matches this expression")
     options = parser.parse_args(arguments)
-    rounds = options.rounds or (2 if options.short else 3)
-    seconds = options.seconds or (2 if options.short else 5)
+    rounds = options.rounds or (2 if options.short else 5)
+    seconds = options.seconds or (2 if options.short else 3)
     if not tools.available():
         print("bench.production: needs wrk and dnsperf", file=sys.stderr)
         return 1
@@ -268,13 +268,13 @@ def main(arguments: list[str]) -> int:
     rows = [row for row in ROWS if re.search(options.only, row.name)]
     tables = []
     for scale in (1,) if options.short or options.without_tenfold else (1, 10):
-        warm_up = 2 if options.short else max(seconds, scale)  # to read all the data twice
+        warm_up = 2 if options.short else max(5, scale)  # to read all the data twice
         plan = {"rounds": rounds, "seconds": seconds, "warm_up": warm_up}
         try:
             with deployed(commands, scale) as sides:
                 selected = rows if scale == 1 else [row._replace(target=None) for row in rows]
                 lines = [measure(sides, row, **plan) for row in selected]
-                lines += [] if options.only else memory(sides, seconds)
+                lines += [] if options.only else memory(sides, 2 if options.short else 5)
         except (ProcessFailed, TimeoutError, tools.ToolFailed) as error:
             print(f"bench.production: {error}", file=sys.stderr)
             return 1

@@ -21,11 +21,13 @@ class Program(NamedTuple):
     cited_rows: str = ""
     """A regular expression for the rows of a default run, if that omits any."""
     cited_arguments: str = ""
+    """The arguments that shorten a default run."""
 
     def arguments(self, *, quick: bool, all_rows: bool) -> list[str]:
         words = (self.command or f"bench.{self.name}").split()
-        if self.cited_rows and not all_rows:
-            words += ["--only", self.cited_rows, *self.cited_arguments.split()]
+        if not all_rows:
+            words += ["--only", self.cited_rows] if self.cited_rows else []
+            words += self.cited_arguments.split()
         return [*words, *self.quick.split()] if quick else words
 
     def missing(self) -> list[str]:
@@ -50,14 +52,17 @@ DEFAULT = (
         cited_rows="^KV PUT, 1 connection|^idle memory",
     ),
     Program("writes", "--quick", "consul wrk", "bench.fleet_load writes"),
-    Program("bigstate", "--keys 20000", "consul"),
-    Program("tree_delete", "--keys 50000 --after 2", "consul"),
+    Program("bigstate", "--keys 20000 --rounds 1", "consul", cited_arguments="--rounds 1"),
+    Program(
+        "tree_delete", "--keys 50000 --after 2 --rounds 1", "consul", cited_arguments="--rounds 1"
+    ),
     Program("client_agent", "--rounds 1 --idle 1", "consul"),
 )
 """What the README cites."""
 
 ALL = (
     *DEFAULT,
+    Program("big_cluster", "--keys 20000 --after 2"),
     Program("fleet_load", "--quick", "consul wrk", "bench.fleet_load --skip writes"),
     Program("dns", "--rounds 1 --seconds 1", "consul wrk dnsperf"),
     Program("clusters", "--quick", "consul etcd wrk"),

@@ -54,6 +54,13 @@ class Line(msgspec.Struct, frozen=True):
         return "ok" if ratio >= self.row.target else "short"
 
 
+def spread(figures: list[float]) -> str:
+    """How far the lowest and the highest are from the median, to follow that in a cell."""
+    if len(figures) < 2 or not (usual := median(figures)):
+        return ""
+    return f" (-{100 - 100 * min(figures) / usual:.0f} +{100 * max(figures) / usual - 100:.0f} %)"
+
+
 def middle(runs: list[Measured]) -> Measured:
     """The median of every number over ``runs``; errors are added up."""
     return Measured(
@@ -62,6 +69,7 @@ def middle(runs: list[Measured]) -> Measured:
         median(run.p99 for run in runs),
         sum(run.errors for run in runs),
         median(run.cost for run in runs),
+        spread([run.rate for run in runs]),
     )
 
 
@@ -70,13 +78,14 @@ def cells(line: Line, side: str) -> list[str]:
     if measured is None:
         return ["-", "-", "-"]
     if line.row.kind == "memory":
-        return [f"{measured.rate / 1e6:.0f} MB", "", ""]
+        return [f"{measured.rate / 1e6:.0f} MB{measured.spread}", "", ""]
     if line.row.kind == "start":
-        return [f"{measured.rate:.2f} s", "", ""]
+        return [f"{measured.rate:.2f} s{measured.spread}", "", ""]
     if line.row.kind == "figure":
-        return [formatted(measured.rate, line.row.unit), "", ""]
+        return [formatted(measured.rate, line.row.unit) + measured.spread, "", ""]
     mark = f" ({measured.errors} errors)" if measured.errors else ""
-    return [f"{measured.rate:,.0f}/s{mark}", in_ms(measured.p50), in_ms(measured.p99)]
+    rate = f"{measured.rate:,.0f}/s{measured.spread}{mark}"
+    return [rate, in_ms(measured.p50), in_ms(measured.p99)]
 
 
 def formatted(figure: float, unit: str) -> str:

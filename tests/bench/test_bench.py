@@ -173,7 +173,7 @@ def test_a_requests_cost_is_reported_beside_its_rate():
 
 def test_runs_are_summarized_by_median_and_errors_are_summed():
     runs = [Measured(3.0, 1.0, 5.0), Measured(1.0, 3.0, 7.0, 2), Measured(2.0, 2.0, 9.0, 1)]
-    assert report.middle(runs) == Measured(2.0, 2.0, 7.0, 3)
+    assert report.middle(runs) == Measured(2.0, 2.0, 7.0, 3, spread=" (-50 +50 %)")
 
 
 def test_tables_have_as_many_cells_in_every_row():

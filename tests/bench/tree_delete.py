@@ -1,6 +1,6 @@
 """The CPU time of one recursive delete, in ours with the history on and in a real Consul.
 
-    python -m bench.tree_delete [--keys 500000] [--after 100] [--without-consul]
+    python -m bench.tree_delete [--keys 500000] [--after 100] [--rounds 5] [--without-consul]
 
 What a server does in the seconds after its response counts too, such as collecting garbage and
 reaping tombstones. What it uses while idle is subtracted.
@@ -11,16 +11,15 @@ from __future__ import annotations
 import argparse
 import asyncio
 import sys
-import tempfile
 import time
+from collections import defaultdict
 from http.client import HTTPConnection
-from pathlib import Path
+from statistics import median
 
-from support import processes
 from support.processes import Agent, ProcessFailed
 
 from bench import pages, results
-from bench.bigstate import HEAD, Line, fill
+from bench.bigstate import HEAD, Line, fill, new_agents
 from bench.report import aligned
 from lictor.registry.server.leader import tombstones
 
@@ -40,33 +39,30 @@ def status_of(agent: Agent, method: str, path: str) -> int:
         connection.close()
 
 
-def cpu_during(agents: dict[str, Agent], seconds: float) -> dict[str, float]:
-    """The CPU time of each agent in the next ``seconds``."""
-    before = {side: agent.cpu_time() for side, agent in agents.items()}
-    time.sleep(seconds)
-    return {side: agent.cpu_time() - before[side] for side, agent in agents.items()}
-
-
-def measure(agents: dict[str, Agent], keys: int, after: float) -> list[Line]:
-    for agent in agents.values():
+def measure(agents: list[tuple[str, Agent]], keys: int, after: float) -> list[Line]:
+    """The agents work one after another, and wait together."""
+    for _, agent in agents:
         agent.start()
         asyncio.run(fill(agent.ports.http, keys))
-    time.sleep(after / 10)  # for what the writes have deferred
-    before, answered = {}, {}
-    for side, agent in agents.items():
-        before[side] = agent.cpu_time()
+    time.sleep(after / 3)  # for what the writes have deferred
+    starts, answered, total = [], defaultdict(list), defaultdict(list)
+    for side, agent in agents:
+        began, before = time.monotonic(), agent.cpu_time()
         status = status_of(agent, "DELETE", "/v1/kv/big/?recurse")
-        answered[side] = agent.cpu_time() - before[side]
+        answered[side].append(agent.cpu_time() - before)
+        starts.append((began, before, answered[side][-1]))
         if status != 200 or status_of(agent, "GET", "/v1/kv/big/?keys") != 404:
             raise ProcessFailed(f"{side} has not deleted the keys")
     time.sleep(after)
-    spent = {side: agent.cpu_time() - before[side] for side, agent in agents.items()}
-    idle = cpu_during(agents, after / 2)
-    total = {side: max(answered[side], spent[side] - 2 * idle[side]) for side in agents}
-    limit = round(MAX_RATIO * total["consul"], 2) if "consul" in total else None
+    ended, ends = time.monotonic(), [agent.cpu_time() for _, agent in agents]
+    time.sleep(after / 2)
+    for (side, agent), (began, before, least), end in zip(agents, starts, ends, strict=True):
+        idle = (agent.cpu_time() - end) / (after / 2) * (ended - began)
+        total[side].append(max(least, end - before - idle))
+    limit = round(MAX_RATIO * median(total["consul"]), 2) if "consul" in total else None
     return [
-        Line(f"recursive delete of {keys:,} keys, CPU time", "s", total, limit),
-        Line("of that, before the response", "s", answered),
+        Line.of(f"recursive delete of {keys:,} keys, CPU time", "s", total, limit),
+        Line.of("of that, before the response", "s", answered, None),
     ]
 
 
@@ -74,22 +70,15 @@ def main(arguments: list[str]) -> int:
     parser = argparse.ArgumentParser(prog="bench.tree_delete", description=__doc__)
     parser.add_argument("--keys", type=int, default=500_000)
     parser.add_argument("--after", type=float, default=AFTER, help="seconds that count too")
+    parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--without-consul", action="store_true")
     options = parser.parse_args(arguments)
-    scratch = processes.REPOSITORY / ".bench"
-    scratch.mkdir(exist_ok=True)
-    with tempfile.TemporaryDirectory(dir=scratch) as directory:
-        agents = {"lictor": processes.lictor(Path(directory) / "lictor", name="bench")}
-        if not options.without_consul and processes.consul_binary() is not None:
-            agents["consul"] = processes.consul(Path(directory) / "consul", name="bench")
-        try:
+    try:
+        with new_agents(options.rounds, with_consul=not options.without_consul) as agents:
             lines = measure(agents, options.keys, options.after)
-        except ProcessFailed as error:
-            print(f"bench: {error}", file=sys.stderr)
-            return 1
-        finally:
-            for agent in agents.values():
-                agent.kill()
+    except ProcessFailed as error:
+        print(f"bench: {error}", file=sys.stderr)
+        return 1
     rows = [HEAD, *(line.cells() for line in lines)]
     print(aligned(rows, words={0, 4, 5}))
     pages.record("tree-delete", pages.table(rows))

@@ -11,7 +11,6 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from statistics import median
 from typing import Any
 
 from support import processes
@@ -22,7 +21,7 @@ from support.processes import Agent
 from bench import stalls, tools
 from bench.deployment import MANAGEMENT, await_read, put_all
 from bench.load import Measured
-from bench.report import Line
+from bench.report import Line, middle
 from bench.rows import Row
 
 OURS, PEER = "lictor", "consul"
@@ -189,6 +188,6 @@ def line(name: str, unit: str, value: float, **targets: float) -> Line:
 def lines_of(rows: Iterable[Row], runs: Mapping[str, Sequence[Sequence[float]]]) -> list[Line]:
     """The median of each side's runs, each of which has one figure for each of ``rows``."""
     return [
-        Line(row, {side: Measured(median(run[at] for run in runs[side]), 0, 0) for side in runs})
+        Line(row, {side: middle([Measured(run[at], 0, 0) for run in runs[side]]) for side in runs})
         for at, row in enumerate(rows)
     ]

@@ -7,7 +7,7 @@ from bench.fleet_load.sides import Plan, figure, lines_of, running
 from bench.report import Line
 
 CONNECTIONS = 32
-ROUNDS = 3
+ROUNDS = 5
 SECONDS = 4
 
 
@@ -29,7 +29,7 @@ async def measure(plan: Plan) -> list[Line]:
                 done = clusters.wrk(url, scripts[name], connections=CONNECTIONS, seconds=seconds)
                 runs[name].append(done)
                 await side.settle()
-    middles = {name: report.middle(each) for name, each in runs.items()}
+    errors = {name: report.middle(each).errors for name, each in runs.items()}
     name = f"writes on three servers, history on, {CONNECTIONS} clients"
     rows = (
         figure(name, "", target=clusters.TARGET),
@@ -38,5 +38,6 @@ async def measure(plan: Plan) -> list[Line]:
         figure("the same: errors", "count", at_most=0),
     )
     return lines_of(
-        rows, {side: [(it.rate, it.p50, it.p99, it.errors)] for side, it in middles.items()}
+        rows,
+        {side: [(it.rate, it.p50, it.p99, errors[side]) for it in runs[side]] for side in runs},
     )
