@@ -77,7 +77,9 @@ class SortedKeys:
     def count(self, first: str, end: str | None) -> int:
         """How many keys a range has, without reading them."""
         (number, start), (last, stop) = self._locate(first), self._locate(end)
-        return max(0, sum(map(len, self._pages[number:last])) - start + stop)
+        if (number, start) >= (last, stop):
+            return 0
+        return sum(map(len, self._pages[number:last])) - start + stop
 
     def every(self, step: int, first: str = "", end: str | None = None) -> list[str]:
         """The first key of a range and every ``step``-th after it, without reading the others."""
