@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import get_args
+from math import inf
+from typing import Final, get_args
 
 import structlog
 
@@ -25,6 +26,9 @@ from .audit import describe
 
 log = structlog.get_logger("registry")
 
+HISTORY_STEP: Final = 8_192
+"""Changes that the history goes through to make room, for each batch on the event loop."""
+
 import_submodules("lictor.registry.state.commands")
 
 if _undeclared := set(get_args(log_entry.AnyCommand)) ^ COMMANDS.keys():
@@ -40,7 +44,8 @@ def apply(
     result is the error. The same holds for an unexpected exception: it occurs on every server, and
     must not crash them one after another.
 
-    With a ``limit``, stops before the entry that would touch more records than that.
+    With a ``limit``, stops before the entry that would touch more records than that, and may
+    leave a part of the history's work to later calls.
 
     Raises:
         msgspec.DecodeError: a newer server wrote an unknown command. The process must stop,
@@ -58,12 +63,13 @@ def apply_in_order(
     tx = Transaction(state)
     results: list[object] = []
     unrecorded: list[Applied] = []
+    step = inf if limit is None else HISTORY_STEP
     for index, data in entries:
         entry = log_entry.decode(data)
         command = entry.command
         declared = COMMANDS[type(command)]
         if not declared.tables_only:
-            _record(tx, unrecorded)
+            _record(tx, unrecorded, step)
             unrecorded = []
         if limit is not None and declared.weight is not None:
             limit -= declared.weight(state, command)
@@ -88,18 +94,20 @@ def apply_in_order(
         results.append(result)
         refused = isinstance(result, RegistryError)
         unrecorded.append(Applied(tx.index, state.time, entry, tx.changes, refused))
-    _record(tx, unrecorded)
+    _record(tx, unrecorded, step)
     return results, tx.commit()
 
 
-def _record(tx: Transaction, batch: list[Applied]) -> None:
+def _record(tx: Transaction, batch: list[Applied], step: float) -> None:
     """Add ``batch`` to the history and to the audit log, and evict what exceeds their limits."""
     if not batch:
         return
     state = tx.state
     retention = state.retention
-    if retention.max_bytes and state.history.record(batch, retention, state.time):
-        tx.touch(history.TOPIC)
+    if retention.max_bytes:
+        state.backlog.work.append(state.partial_history.record(batch, retention, state.time))
+        if state.backlog.advance(step):
+            tx.touch(history.TOPIC)
     if retention.audit_max_bytes:
         if retention.fair:
             state.audit.protect()

@@ -131,7 +131,7 @@ class FSM:
         is staged would be in the snapshot, with all its data, so its end is awaited.
         """
         state = self.state
-        last = max(state.history.extent.purged_at, state.restored_at)
+        last = max(state.partial_history.extent.purged_at, state.restored_at)
         return last - state.offset if last and state.staged is None else 0
 
     def snapshot(self) -> Callable[[Callable[[bytes], None]], None]:

@@ -197,8 +197,11 @@ class Store(Protocol):
     time: int
     lock_delays: dict[str, int]
     retention: Retention
-    history: History
     audit: AuditLog
+
+    @property
+    def history(self) -> History:
+        """The past versions of records."""
 
     @property
     def tables(self) -> Sequence[Table[Any]]:

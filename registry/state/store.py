@@ -71,6 +71,7 @@ from lictor.runtime.histogram import Stopwatch
 from . import index_keys
 from .history.applied import Change
 from .history.audit_log import AuditLog
+from .history.backlog import Backlog
 from .history.changes import History
 from .history.records import Gap
 from .remote_tokens import RemoteTokens
@@ -394,7 +395,9 @@ class State:
         self.lock_delay_ends: list[tuple[int, str]] | None = None
         """A heap with at least each of them. ``None`` while a fork may share ``lock_delays``."""
         self.retention = Retention()
-        self.history = History(table for table in self.tables if table.has_history)
+        self.partial_history = History(table for table in self.tables if table.has_history)
+        """:attr:`history`, without the work that is left in ``backlog``."""
+        self.backlog = Backlog()
         self.audit = AuditLog()
         self.remote_tokens: RemoteTokens | None = None
         """Only in a secondary datacenter. It is not replicated, so no command may read it."""
@@ -410,6 +413,13 @@ class State:
         """Every table, in the order of its declaration above, which is that of a snapshot."""
         return tuple(each for each in vars(self).values() if isinstance(each, Table))
 
+    @property
+    def history(self) -> History:
+        """The history, with every applied entry."""
+        if self.backlog.work:
+            self.backlog.finish()
+        return self.partial_history
+
     # -- copy on write ----------------------------------------------------------------------------
 
     def fork(self) -> State:
@@ -420,7 +430,9 @@ class State:
         may change them.
         """
         self.lock_delay_ends = None
+        self.backlog.finish()
         fork = copy(self)
+        fork.backlog = Backlog()
         for name, table in vars(self).items():
             if isinstance(table, Table):
                 setattr(fork, name, table.fork())
@@ -618,5 +630,6 @@ class Transaction:
 
     def commit(self) -> list[Topic]:
         """Commit all entries; return the topics that they touched, in order and with repeats."""
-        truncate(self.changes)
+        if not self.state.backlog.work:  # else they are yet to be recorded
+            truncate(self.changes)
         return self._topics

@@ -19,7 +19,7 @@ Invariants
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Hashable, Iterable, Iterator
+from collections.abc import Generator, Hashable, Iterable, Iterator
 from itertools import chain, compress, islice, repeat
 from math import inf
 from operator import attrgetter, itemgetter
@@ -188,13 +188,14 @@ class History:
 
     # -- writing ----------------------------------------------------------------------------------
 
-    def record(self, batch: Iterable[Applied], retention: Retention, now: int) -> bool:
-        """Add the changes of ``batch``, and evict; return whether any of the past was dropped.
+    def record(self, batch: Iterable[Applied], retention: Retention, now: int) -> Iterator[int]:
+        """Add the changes of ``batch``, and evict. It yields only if any of the past is dropped.
 
         The result does not depend on how the log is split into batches: room is made after the
         very entry that exceeds the limit, and what one entry would have evicted, a later one does.
+        The history is not to be read until this has ended (``backlog.py``).
         """
-        commits, keys, has_dropped = self.commits, self.versions[KV], False
+        commits, keys = self.commits, self.versions[KV]
         is_plain, added, room = not retention.exclude, 0, retention.max_bytes - self.size_bytes
         for applied in batch:
             changes = applied.changes
@@ -217,15 +218,17 @@ class History:
             else:
                 write = applied.entry.command
                 if type(write) is DeleteKeys and write.crowded and retention.fair:
-                    changes, has_dropped = self._skip_crowded(applied, write.crowded), True
+                    changes = self._skip_crowded(applied, write.crowded)
+                    yield 0
                 cost = self._add(applied, changes, retention.exclude)
             self._commit_bytes += added
             if cost > MAX_COMMIT_COST or self.size_bytes > retention.max_bytes:
-                has_dropped |= self._fit(applied, retention, is_huge=cost > MAX_COMMIT_COST)
+                yield from self._fit(applied, retention, is_huge=cost > MAX_COMMIT_COST)
                 commits, keys = self.commits, self.versions[KV]
             added, room = 0, retention.max_bytes - self.size_bytes
         self._commit_bytes += added
-        return self._evict(retention, now) or has_dropped
+        if self._evict(retention, now):
+            yield 0
 
     def _skip_crowded(self, applied: Applied, prefixes: tuple[str, ...]) -> list[Change]:
         """Make holes for the deletions below ``prefixes``; return those that are to be added.
@@ -271,16 +274,17 @@ class History:
             self.extend([Commit(index, applied.time, accessor, cost, tuple(versions))])
         return cost
 
-    def _fit(self, applied: Applied, retention: Retention, *, is_huge: bool) -> bool:
-        """Restore the bounds after ``applied``; return whether any of the past was dropped."""
-        if not retention.fair:  # size is then left to the end of the batch
-            if is_huge:
-                self.clear(applied.index, applied.time)
-            return is_huge
-        self._evict(retention, applied.time)
-        if is_huge or self.size_bytes > retention.max_bytes:
-            self._make_room(retention.max_bytes, through=applied.index if is_huge else 0)
-        return True
+    def _fit(self, applied: Applied, retention: Retention, *, is_huge: bool) -> Iterator[int]:
+        """Restore the bounds after ``applied``."""
+        if retention.fair:
+            self._evict(retention, applied.time)
+            yield 0
+            if is_huge or self.size_bytes > retention.max_bytes:
+                through = applied.index if is_huge else 0
+                yield from self._make_room(retention.max_bytes, through=through)
+        elif is_huge:  # else size is left to the end of the batch
+            self.clear(applied.index, applied.time)
+            yield 0
 
     def extend(self, commits: list[Commit]) -> None:
         """Append ``commits``, which may come from a snapshot."""
@@ -324,7 +328,7 @@ class History:
             self.commits, self._evicted = untracked(commits[end:]), 0
         return True
 
-    def _make_room(self, max_bytes: int, *, through: int) -> None:
+    def _make_room(self, max_bytes: int, *, through: int) -> Iterator[int]:
         """Sift and thin until the history fits in ``max_bytes``, and at least up to ``through``."""
         step, part = min(max_bytes // 16, MAX_STEP), sifted_budget(max_bytes)
         commits, room = self.commits, min(max_bytes // 8, MAX_HOLES)
@@ -339,13 +343,14 @@ class History:
                 end += 1
             whole_bytes -= size
             passed, lost = self._sift(commits[start:end])
+            yield len(passed) + len(lost)
             if sifted and min(map(INDEX, lost), default=inf) <= sifted[-1].index:
                 sifted = _without(sifted, lost)
                 sifted_bytes = sum(map(_COST, sifted))
             sifted += passed
             sifted_bytes += sum(map(_COST, passed))
             if sifted_bytes > part:
-                sifted = self._thin(sifted, part)
+                sifted = yield from self._thin(sifted, part)
                 sifted_bytes = sum(map(_COST, sifted))
             if self.holes.size_bytes > room:
                 self.holes = self.holes.within(room * 3 // 4, floor=self.extent.floor)
@@ -378,17 +383,24 @@ class History:
         self._note_dropped(max(map(INDEX, last), default=0))
         return passed, self._cut(last)
 
-    def _thin(self, sifted: list[Commit], max_bytes: int) -> list[Commit]:
+    def _thin(self, sifted: list[Commit], max_bytes: int) -> Generator[int, None, list[Commit]]:
         """Those of ``sifted`` that get a part of ``max_bytes``."""
         versions = [commit.versions[0] for commit in sifted]
         costs, writers = list(map(_COST, sifted)), list(map(_ACCESSOR, sifted))
+        yield len(sifted)
+        names = key_names(versions)
+        yield len(sifted)
         lost: list[int] = []
-        for name, positions in changes_to_drop(key_names(versions), costs, writers, max_bytes):
+        for name, positions in changes_to_drop(names, costs, writers, max_bytes):
             self.holes.add(name, versions[positions[-1]].index)
             lost += positions
         lost.sort(reverse=True)  # in the order of their allocation, which caches like
         self._note_dropped(versions[lost[0]].index if lost else 0)
-        gone = self._cut(list(map(versions.__getitem__, lost)))
+        yield len(sifted)
+        gone: list[Version] = []
+        for some in batches(map(versions.__getitem__, lost)):
+            gone += self._cut(some)
+            yield len(some)
         if len(gone) > len(lost):  # earlier versions of their records went with them
             return _without(sifted, gone)
         stays = [True] * len(sifted)
