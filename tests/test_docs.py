@@ -36,6 +36,7 @@ from support.processes import MESH, Agent, free_port, lictor_command, new_agent
 from support.shell_path import path_with_programs
 
 from lictor import __version__
+from lictor.registry.doctor.titles import FAULTS
 from lictor.registry.model.format_version import FORMAT_VERSION
 
 MKDOCS = ROOT / "mkdocs.yml"
@@ -458,3 +459,9 @@ def test_every_security_promise_has_a_test():
     assert len(tests) == len(promises)
     for file, name in (test.split("::") for named in tests.values() for test in named):
         assert f"def {name}(" in (ROOT / "tests" / file).read_text()
+
+
+def test_the_reference_has_every_code_of_the_doctor():
+    page = (ROOT / "docs/reference/doctor.md").read_text()
+    listed = re.findall(r"(?m)^\| `([a-z0-9-]+)` \|", page)
+    assert sorted(listed) == sorted([*FAULTS, "agent-unreachable"])
