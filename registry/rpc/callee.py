@@ -35,6 +35,7 @@ from .protocol import (
     AuthenticatedCall,
     Call,
     Fence,
+    Redirect,
     Response,
     Returned,
     Unwatch,
@@ -100,6 +101,22 @@ class Callee(Framed):
             send = partial(self._reply, may_split=False)
             self._subscriber = Subscriber(watched, send)  # a fence relies on the order of updates
             self._results = ResultSender(watched.evaluator, send, self._subscriber.writable)
+
+    def go_away(self) -> None:
+        """Ask the caller to send its next calls to another server."""
+        if self.handshake_done:
+            self._reply(0, Redirect(""))
+
+    @property
+    def is_writing(self) -> bool:
+        """Whether a call other than a read is running, which its caller may be unable to repeat."""
+        return len(self._tasks) > len(self._cancellable)
+
+    def close(self) -> None:
+        """Close the connection, after the responses so far."""
+        self._flush()
+        if self.transport is not None:
+            close_gracefully(self.transport)
 
     @override
     def data_received(self, data: bytes) -> None:

@@ -36,6 +36,7 @@ from .protocol import (
     AcceptResult,
     Call,
     Outcome,
+    Redirect,
     Response,
     ResultOffer,
     ResultPart,
@@ -345,6 +346,8 @@ class Caller(Framed):
                 done.set_result(outcome)
         elif (receive := self._watches.get(call_id)) is not None:
             receive(outcome)
+        elif not call_id and isinstance(outcome, Redirect):
+            self.retire()
 
     def _received_partial(self, call_id: int, response: Response) -> None:
         incoming = self._incoming.get(call_id)

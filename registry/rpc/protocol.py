@@ -468,7 +468,11 @@ class Failed(msgspec.Struct, frozen=True, array_like=True, tag=2):
 
 
 class Redirect(msgspec.Struct, frozen=True, array_like=True, tag=3):
-    """A redirect: the call was not executed, because this server is not the leader."""
+    """A redirect: the call was not executed, because this server is not the leader.
+
+    With call id 0 it is like HTTP/2's GOAWAY: the server stops, and new calls belong elsewhere.
+    Releases up to 0.3.0 ignore that.
+    """
 
     leader: str
     """``host:port`` of the leader; empty while none is known."""

@@ -381,6 +381,8 @@ class RunningAgent:
             await self.auto_encrypt.close()
         if self._rpc is not None:
             await self._rpc.close()
+        if self.role is not None:
+            await self.role.drain()
         for step in steps:
             await step()
 

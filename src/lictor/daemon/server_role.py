@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from pathlib import Path
+from typing import Final
+from weakref import WeakKeyDictionary
 
 import re2  # noqa: F401 - applying a log entry must not depend on a later import
 
@@ -37,6 +39,11 @@ from lictor.runtime.interfaces import Runtime
 
 from .assemble_server import assemble_server
 from .rpc_port import RPC, RPCPort
+
+DRAIN_STEP: Final = 0.1
+"""Seconds that a stopping server waits at least, for the calls that are already on their way."""
+
+DRAIN_STEPS: Final = 10
 
 # Otherwise the first log entry and the first call would stall the event loop.
 compiled(Entry)
@@ -70,6 +77,8 @@ class ServerRole:
         self._storage = storage
         self._port = port
         self._node_id = node_id
+        self._callees: WeakKeyDictionary[Callee, None] = WeakKeyDictionary()
+        """The RPC connections of other agents, as an ordered set."""
         self.server, self._transport = assemble_server(
             config,
             runtime,
@@ -128,6 +137,21 @@ class ServerRole:
         endpoint.start()
         return endpoint
 
+    async def drain(self) -> None:
+        """Send the other agents elsewhere, answer the writes on their way, and disconnect.
+
+        A caller repeats a read that loses its connection, but it cannot repeat a write.
+        """
+        callees = [callee for callee in self._callees if callee.transport is not None]
+        for callee in callees:
+            callee.go_away()
+        for _ in range(DRAIN_STEPS if callees else 0):
+            await self._runtime.clock.sleep(DRAIN_STEP)
+            if not any(callee.is_writing for callee in callees):
+                break
+        for callee in callees:
+            callee.close()
+
     def _open_rpc(self) -> None:
         server, port = self.server, self._port
         port.gate.records = ServerHostRecords(server, self._runtime.clock, self._config.datacenter)
@@ -135,7 +159,9 @@ class ServerRole:
         begin = limited(server.rpc.begin, port.limiter, is_leader=lambda: server.raft.is_leader)
 
         def calls(arrival: AdmittedConnection) -> Callee:
-            return Callee(server.rpc.handle, handshake, arrival, server, begin)
+            callee = Callee(server.rpc.handle, handshake, arrival, server, begin)
+            self._callees[callee] = None
+            return callee
 
         signing = self._serve_auto_encrypt() if self._config.auto_encrypt.allow_tls else None
         port.multiplexer.open(raft=self._transport.accept, calls=calls, auto_encrypt=signing)

@@ -5,11 +5,13 @@ from __future__ import annotations
 import asyncio
 import base64
 import json
+from collections import Counter
 from itertools import pairwise
 
 import pytest
 from soak.__main__ import play
 from support.polling import eventually
+from support.simulated_acl import MANAGED, ROOT
 from support.simulated_cluster import CALLER, FEW, simulated
 from support.soak import SOAK
 
@@ -514,3 +516,25 @@ async def test_flows_reported_to_any_agent_are_on_every_server_and_outlive_the_l
     cluster.crash(leader)
     for name in cluster.agents:
         await eventually(lambda name=name: known(name))
+
+
+@simulated(3, **MANAGED)
+async def test_a_rolling_restart_fails_no_request_at_a_client_agent(cluster):
+    await cluster.start_client()
+    await cluster.manage("PUT", "/v1/kv/k", b"0")
+    statuses, done = Counter(), asyncio.Event()
+
+    async def repeat(method, path, body=b""):
+        while not done.is_set():
+            statuses[await cluster.request("c", method, path, body, token=ROOT)] += 1
+
+    requests = asyncio.gather(repeat("PUT", "/v1/kv/w", b"1"), repeat("GET", "/v1/kv/k?raw"))
+    for _ in range(3):
+        name = await cluster.leader()
+        await cluster.stop(name)
+        cluster.crash(name)  # the process ends, and with it its connections
+        await cluster.start(name, **cluster._own_settings[name])
+        await asyncio.sleep(0.5)
+    done.set()
+    await requests
+    assert set(statuses) == {(200, b"true"), (200, b"0")}
