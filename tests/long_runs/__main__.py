@@ -25,6 +25,8 @@ def install(target):
     pip += ["-c", "requirements.lock", "--only-binary", "atheris", "-e"]
     extras = ".[soak]" if target == "soak" else ".[bench,docs,test-uwsgi]"
     commands = [[*pip, extras], ["tests/acceptance/get_peers.sh"]]
+    if target == "release-check":
+        commands.append(["make", "--no-print-directory", ".bench/venv/.installed"])
     if shutil.which("npm"):
         commands.append(["tests/registry/ui/lint.sh", "--install"])
     print("Installing what the parts need", flush=True)

@@ -27,9 +27,9 @@ RELEASE_CHECK = [
     Part("first-calls", 70, "-m soak.first_calls --jobs 6", "envoy"),
     Part("jobs", 430, "-m soak.jobs --jobs 6000", "envoy"),
     Part("sidecars", 45, "-m soak.sidecars"),
-    Part("worst-inputs", 410, "-m bench.worst_inputs", limit=1800),
-    Part("worst-wire", 205, "-m bench.worst_wire"),
-    Part("large-state", 190, "-m bench.large_state", limit=1800),
+    Part("worst-inputs", 410, "-m bench.worst_inputs", "package_python", limit=1800),
+    Part("worst-wire", 205, "-m bench.worst_wire", "package_python"),
+    Part("large-state", 190, "-m bench.large_state", "package_python", limit=1800),
     # Its first run also fetches three versions of Debian, and Python.
     light("hosts", 480, "-m soak.hosts", "nspawn debootstrap micromamba root", limit=2700),
     # Consul corrects its catalog once a minute, so one run has hosts on both sides for longer.

@@ -12,7 +12,7 @@ from enum import StrEnum
 from pathlib import Path
 
 import msgspec
-from support.requirements import REQUIREMENTS, is_met
+from support.requirements import PACKAGE_PYTHON, REQUIREMENTS, is_met
 from support.soak import CANNOT_RUN
 
 SUPERVISOR = Path(__file__).with_name("supervisor.py")
@@ -38,6 +38,10 @@ class Part:
     """Its share of a soak."""
     limit: float = 0
     """Seconds until it is killed. By default two minutes more than three times ``seconds``."""
+
+    @property
+    def python(self):
+        return str(PACKAGE_PYTHON) if "package_python" in self.needs.split() else sys.executable
 
     def unmet_need(self):
         for name in self.needs.split():
@@ -131,7 +135,7 @@ class Job:
 
     def __init__(self, part, log, *, grace, seed=0):
         self.part, self._log, self._began = part, log, time.monotonic()
-        command = [sys.executable, "-P", *shlex.split(part.command.replace("{seed}", str(seed)))]
+        command = [part.python, "-P", *shlex.split(part.command.replace("{seed}", str(seed)))]
         environment = os.environ | {"PYTHONUNBUFFERED": "1", "SEED": str(seed), "LICTOR_SOAK": "0"}
         with log.open("w") as output:
             print(shlex.join(command), file=output, flush=True)

@@ -26,6 +26,8 @@ from .envoy import HAS_ENVOY, oldest_envoy
 from .namespaces import Namespace
 
 GET_PEERS = "run tests/acceptance/get_peers.sh"
+PACKAGE_PYTHON = processes.REPOSITORY / ".bench/venv/bin/python"
+"""The optimized interpreter that the package ships. Published figures are measured on it."""
 
 
 @dataclass(frozen=True)
@@ -83,6 +85,9 @@ REQUIREMENTS = {
     "atheris": Requirement(lambda: find_spec("atheris"), "run .venv/bin/pip install -e '.[soak]'"),
     "dpkg": Requirement(lambda: shutil.which("dpkg"), "use Debian or Ubuntu", is_program=False),
     "micromamba": installed("micromamba"),
+    "package_python": Requirement(
+        PACKAGE_PYTHON.exists, "install micromamba, and run make .bench/venv/.installed"
+    ),
     "maven": installed("maven and a JDK of version 17 or later", "mvn", "javac"),
     "jq": installed("jq"),
     "openssl": installed("openssl"),
