@@ -39,8 +39,9 @@ UNFILLED_TABLES = (
     *("primary-identity", "replication", "replication-parts", "ca-domains", "token-versions"),
     *("hosts", "host-*", "invitations", "removed-keys"),
     *("promotion", "migration", "migration-*", "node-owners"),
+    "cluster-format",
 )
-"""Patterns of the tables that need a second datacenter, managed hosts or a migration from Consul.
+"""Patterns of the tables that need another datacenter, managed hosts, a migration or a format hold.
 
 The fixture cluster leaves them empty. A test requires rows of each in ``wire.jsonl``.
 """
