@@ -23,7 +23,7 @@ def parents(names: Iterable[str]) -> Iterator[str]:
 
 
 _NAMES: Final[dict[type[Question], Callable[[Any], Iterable[str]]]] = {
-    ListNodes: lambda nodes: parents(node.name for node in nodes),
+    ListNodes: lambda nodes: parents([node.name for node in nodes if "." in node.name]),
     ListQueries: lambda queries: parents(query.name for query in queries),
     NameServices: lambda names: (f"_{tag.lower()}" for tags in names.values() for tag in tags),
 }
