@@ -15,6 +15,7 @@ from support.call_counts import counted_calls
 from lictor.raft.simulation.world import World
 from lictor.registry import queries as q
 from lictor.registry.compat import encoding
+from lictor.registry.config_entries.validation import read_new_entry
 from lictor.registry.errors import NoToken, PermissionDenied, TooLarge
 from lictor.registry.fsm import fsm
 from lictor.registry.fsm.fsm import FSM
@@ -27,7 +28,7 @@ from lictor.registry.model.commands.base import SERVER
 from lictor.registry.model.commands.catalog import DeregisterEntity
 from lictor.registry.model.commands.kv import DeleteKey, DeleteTree, SetKey
 from lictor.registry.model.commands.log_entry import Entry
-from lictor.registry.model.commands.mesh import DeleteConfigEntry
+from lictor.registry.model.commands.mesh import DeleteConfigEntry, SetConfigEntry
 from lictor.registry.model.commands.sessions import DestroySession
 from lictor.registry.model.commands.txn import ApplyOperations, KeyOperation
 from lictor.registry.queries import answer as answers
@@ -306,6 +307,21 @@ def test_a_long_command_is_unseen_until_it_is_whole_and_ends_in_the_same_state(c
     assert [ours.live for ours, _ in watched] == [theirs.live for _, theirs in watched]
     for question in questions:
         assert made.answers.get(question).value == q.ask(answer_cache.View(made.state), question)
+
+
+def test_the_chains_behind_a_large_gateway_are_checked_off_the_loop():
+    made = fsm.FSM()
+    services = [{"Name": f"s{number}"} for number in range(20)]
+    listener = {"Port": 1, "Protocol": "http", "Services": services}
+    bodies = {
+        "ingress-gateway": {"Name": "edge", "Listeners": [listener]},
+        "proxy-defaults": {"Name": "global", "Config": {"protocol": "http"}},
+        "service-defaults": {"Name": "s0", "Protocol": "http"},
+    }
+    writes = [SetConfigEntry(read_new_entry(*each)) for each in bodies.items()]
+    assert do(made, writes[1]) is True
+    for write in writes:
+        assert made.apply_some([entry(made, write)])(lambda: None)() is True
 
 
 async def test_a_long_command_costs_the_loop_nothing_for_each_record_of_a_materialized_list():

@@ -74,9 +74,14 @@ def _claims(_state: State, _: InFlight, write: SetConfigEntry | DeleteConfigEntr
 def _weight(state: State, write: SetConfigEntry | DeleteConfigEntry) -> int:
     (kind, name), entries = _named(write), state.config_entries
     if kind == "proxy-defaults":
-        return CHAIN * len(entries.rows) + len(state.services.rows)
+        chains = max(len(entries.rows), len(entries.entries("link")))
+        return CHAIN * chains + len(state.services.rows)
+    checked = list(entries.by("link", name.lower()))
+    if isinstance(write, SetConfigEntry) and kind == INGRESS:
+        checked.append(write.entry)
+    chains = sum(len(links(row)) if isinstance(row, IngressGateway) else 1 for row in checked)
     wildcard = len(state.services.rows) if kind == TERMINATING else 0  # virtual IPs
-    return CHAIN * entries.count("link", name.lower()) + wildcard
+    return CHAIN * chains + wildcard
 
 
 _entry_write: Final = partial(
