@@ -91,9 +91,7 @@ def plan_uninstall(files: Mapping[Path, bytes], links: Sequence[str] = ()) -> li
 def missing_settings(
     request: Request, facts: Facts, source: Source, *, is_server: bool
 ) -> dict[Path, str]:
-    """The configuration files to write; none if the host has ``install.hcl``, or needs none."""
-    if layout.SETTINGS in facts.files:
-        return {}
+    """The configuration files that the host needs and lacks."""
     is_enrolled = source is not Source.EXISTING or facts.is_enrolled
     values = {}
     if is_enrolled or Path(facts.given.get("data_dir", "")) != facts.data_dir:
@@ -105,7 +103,8 @@ def missing_settings(
     is_ours = is_enrolled or facts.is_from_init
     snapshots = is_server and is_ours and "snapshot_agent" not in facts.given
     defaults = {layout.DEFAULTS: templates.DEFAULT_SNAPSHOTS} if snapshots else {}
-    return defaults | {layout.SETTINGS: templates.settings(values)} if values else {}
+    files = defaults | {layout.SETTINGS: templates.settings(values)} if values else {}
+    return {path: text for path, text in files.items() if path not in facts.files}
 
 
 def resolver_obstacle(facts: Facts, config: AgentConfig) -> str:

@@ -140,6 +140,12 @@ def test_a_host_that_has_lost_its_data_can_only_enroll():
     assert plan(INVITED, facts)[-1] == changes.Start(AGENT_UNIT)
 
 
+def test_a_former_client_that_enrolls_as_a_server_gets_the_snapshot_schedule():
+    facts = installed()
+    del facts.files[layout.DEFAULTS]
+    assert written(plan(Request(), facts)).keys() == {layout.DEFAULTS}
+
+
 def test_a_host_does_not_enroll_while_its_former_agent_runs():
     with pytest.raises(Failure, match="systemctl stop"):
         plan(INVITED, replace(installed(), has_data=False, credentials=None))
