@@ -3,6 +3,7 @@
 import pytest
 
 from lictor.cli.commands.agent.systemd import planned_stop
+from lictor.daemon.supervision.control import ControlSocket
 
 
 @pytest.mark.parametrize(
@@ -32,3 +33,14 @@ def test_a_permanent_error_has_its_own_code_only_on_request(lictor, monkeypatch,
     assert lictor(*line.split()).code == 1
     monkeypatch.setenv("LICTOR_EXIT_CODES", "detailed")
     assert lictor(*line.split()).code == 78
+
+
+async def test_an_agent_does_not_take_the_control_socket_of_a_running_one(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)  # a socket's path must be short
+    first, second = ControlSocket("socket"), ControlSocket("socket")
+    await first.open(None)
+    with pytest.raises(OSError, match="in use"):
+        await second.open(None)
+    first.close()
+    await second.open(None)
+    second.close()

@@ -63,13 +63,18 @@ class ControlSocket:
 
 
 def _bind(path: Path) -> socket.socket:
-    """A socket that is private before it listens."""
+    """A socket that is private before it listens. It replaces only one that nobody serves."""
     with (
         listener_errors("the control socket", Listen(str(path.absolute()), 0)),
         socket.socket(socket.AF_UNIX) as bound,
     ):
-        if path.is_socket():
+        if path.is_socket() and not _is_served(path):
             path.unlink()
         bound.bind(str(path))
         path.chmod(0o600)
         return bound.dup()
+
+
+def _is_served(path: Path) -> bool:
+    with socket.socket(socket.AF_UNIX) as probe:
+        return probe.connect_ex(str(path)) == 0
