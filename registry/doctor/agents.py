@@ -46,7 +46,8 @@ SYNC_FAULTS: Final = {
     "rejected": (
         "the servers reject its sync",
         "Correct the registration, or the node's name or ID, that the error names. If it names the "
-        "quota, make room: see `lictor operator quota`.",
+        "quota, make room: see `lictor operator quota`. An agent that has lost its data directory "
+        "regains its name within about two minutes.",
     ),
 }
 """The cause and the fix, by kind."""

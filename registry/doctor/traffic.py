@@ -41,8 +41,9 @@ def failing_edges(facts: Facts) -> Iterator[Finding]:
             yield error(
                 subject,
                 count,
-                "If the service and its upstreams have healthy instances, check that the "
-                "application listens at its sidecar's local_service_port, and read their logs.",
+                "If this began with a rollout, `lictor rollout SERVICE -undo` goes "
+                "back. Otherwise tap the calls, and read the application's logs. If it gets no "
+                "calls, check that it listens at its sidecar's local_service_port.",
             )
     _require_all_edges(facts)
 

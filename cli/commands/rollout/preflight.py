@@ -202,7 +202,7 @@ def _unmeasured(figures: Breakdown) -> Iterator[str]:
     if any(row.protocol == "tcp" for row in figures.rows):
         yield (
             "some callers send plain TCP, which is neither split nor measured; "
-            "callers by HTTP/2 or gRPC need Envoy"
+            "a new protocol shows after a minute, and callers by HTTP/2 or gRPC need Envoy"
         )
     if uncounted := figures.uncounted:
         yield (

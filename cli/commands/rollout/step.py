@@ -148,7 +148,7 @@ class Step:
             elif is_short:
                 decision = Decision("wait", "interval", "within the limits so far")
             elif not is_fresh:
-                reason = "no further requests to the new subset were reported"
+                reason = "the next report of requests to the new subset has not arrived"
                 decision = Decision("wait", "too-little-traffic", reason)
         if decision.action == "wait" and is_late:  # I3
             return Decision("fail", decision.code, f"the step timed out: {decision.reason}")
