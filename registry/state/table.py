@@ -528,6 +528,10 @@ class Table(Generic[R]):
 
     # -- reaping ----------------------------------------------------------------------------------
 
+    def tombstone_cuts(self, every: int) -> set[int]:
+        """The deletion indexes that split the tombstones into parts of about ``every``."""
+        return set(islice(self._tombstones.deleted_at.values(), every, None, every))
+
     def reap(self, *, through: int) -> None:
         """Replace tombstones and emptied index entries up to the index ``through`` by floors.
 

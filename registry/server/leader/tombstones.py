@@ -29,6 +29,9 @@ ALLOWED_PER_RECORD: Final = 4
 ALLOWED_BYTES: Final = 1 << 20
 """Of deleted names, beyond a small part of the table. They count against the quota."""
 
+TOMBSTONES_PER_COMMAND: Final = 4_096
+"""A consistent read waits for the command that is being applied, so each must be short."""
+
 
 def overgrown_tables(state: State, reaped_through: dict[str, int]) -> tuple[str, ...]:
     """The tables with too many tombstones that have changed since they were last reaped."""
@@ -41,6 +44,20 @@ def overgrown_tables(state: State, reaped_through: dict[str, int]) -> tuple[str,
             or table.tombstone_bytes > ALLOWED_BYTES + table.size_bytes // 16
         )
     )
+
+
+def reaping_steps(state: State, tables: tuple[str, ...], through: int) -> list[ReapTombstones]:
+    """The commands that reap ``tables`` up to the index ``through``, oldest tombstones first."""
+    return [
+        *(
+            ReapTombstones((table.name,), cut)
+            for table in state.tables
+            if table.name in tables
+            for cut in sorted(table.tombstone_cuts(TOMBSTONES_PER_COMMAND))
+            if cut < through
+        ),
+        ReapTombstones(tables, through),
+    ]
 
 
 class TombstoneReaper(StateRoutine):
@@ -60,7 +77,8 @@ class TombstoneReaper(StateRoutine):
             through = indexes.popleft()
             if tables := overgrown_tables(self._machine.state, reaped_through):
                 try:
-                    await self._submit(ReapTombstones(tables, through))
+                    for step in reaping_steps(self._machine.state, tables, through):
+                        await self._submit(step)
                 except RegistryError as error:
                     log.debug("tombstones not reaped", error=str(error))
                 else:

@@ -2,7 +2,7 @@
 
 import asyncio
 import random
-from itertools import product
+from itertools import pairwise, product
 
 import pytest
 from support.catalog import Log, check, node, service, source_intention
@@ -19,6 +19,7 @@ from lictor.registry.model.questions.kv import ListKeys
 from lictor.registry.model.questions.wrappers import At
 from lictor.registry.queries.evaluate import ask
 from lictor.registry.server.leader import tombstones
+from lictor.registry.server.leader.tombstones import reaping_steps
 from lictor.registry.state import reaping, table
 from lictor.registry.state.commands.federation.replication import was_written_here
 from lictor.registry.state.store import State
@@ -143,3 +144,17 @@ async def test_the_leader_reaps_old_tombstones_and_then_rests(cluster):
     await asyncio.sleep(2 * tombstones.INTERVAL)
     assert state.kv.count_departed() == 1
     assert not tombstones.overgrown_tables(state, {})
+
+
+def test_many_tombstones_are_reaped_in_short_steps(monkeypatch):
+    monkeypatch.setattr("lictor.registry.server.leader.tombstones.TOMBSTONES_PER_COMMAND", 10)
+    log = Log()
+    for number in range(50):
+        log.do(SetKey(f"a/{number}", b""))
+        log.do(DeleteKey(f"a/{number}"))
+    left = [50]
+    for step in reaping_steps(log.state, ("kv",), log.index):
+        log.do(step)
+        left.append(len(list(log.state.kv.deleted_keys(""))))
+    assert left[-1] <= 1
+    assert max(before - after for before, after in pairwise(left)) <= 11
