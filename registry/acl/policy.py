@@ -162,8 +162,6 @@ def check_size(text: str) -> None:
 
 
 def _in_lower_case(items: dict[str, Any]) -> dict[str, Any]:
-    if "".join(items).islower():
-        return items
     found: dict[str, Any] = {}
     for key, value in items.items():
         put(found, key.lower(), value)
