@@ -17,14 +17,17 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from copy import copy
-from itertools import accumulate
+from itertools import accumulate, repeat
+from operator import attrgetter
 from struct import Struct
 from typing import TYPE_CHECKING, Any, Final, Generic, Protocol, TypeVar
 
 import msgspec
+from msgspec.structs import force_setattr
 
 from lictor.registry.model.format_version import NewerFormat, Since
 from lictor.registry.model.history import Retention
+from lictor.registry.model.records import KVEntry
 from lictor.runtime.decoding import compiled
 
 from .history.audit_log import AuditHead, AuditLine, AuditLog
@@ -456,6 +459,7 @@ class Loader(Generic[StoreT]):
         if isinstance(content, Rows):
             rows = self._decoders[self._named(content.table).name].decode(content.rows)
             if self._store_records or content.table in self._always:
+                _share_indexes(rows)
                 self._tables[content.table].extend(rows, at_once=self._incremental)
         elif isinstance(content, Tombstones):
             table = self._named(content.table)
@@ -571,6 +575,19 @@ def with_rows(chunks: Iterable[bytes], table: str, rows: list[Any]) -> Iterator[
                 yield frame
     yield framed(Rows(table, msgspec.Raw(_encoder.encode(rows))))
     yield framed(End(count + 1))
+
+
+def _share_indexes(rows: list[Any]) -> None:
+    """Let newly decoded keys share equal Raft indexes, as they did when they were written.
+
+    The decoder makes an object of 32 bytes for each number: a sixth of a small key's memory.
+    """
+    if not rows or type(rows[0]) is not KVEntry:
+        return
+    shared: dict[int, int] = {}
+    for field in ("create_index", "modify_index"):
+        indexes = list(map(attrgetter(field), rows))
+        list(map(force_setattr, rows, repeat(field), map(shared.setdefault, indexes, indexes)))
 
 
 def _key(decoded: Any) -> Hashable:

@@ -241,3 +241,15 @@ def test_an_older_server_reads_a_snapshot_until_a_new_table_is_used():
     change.begin(7, 0)
     change.delete(state.later, "a")
     assert LaterState.restored(state.snapshot().frames()).later.index == 7
+
+
+def test_loaded_keys_share_the_memory_of_equal_indexes():
+    state = State()
+    change = Transaction(state)
+    change.begin(2000, 0)
+    for key, created in (("a", 1000), ("b", 2000)):
+        record = msgspec.structs.replace(KEY, key=key, create_index=created, modify_index=2000)
+        change.put(state.kv, record)
+    loaded = State.restored(state.snapshot().frames()).kv.rows
+    assert loaded == state.kv.rows
+    assert loaded["a"].modify_index is loaded["b"].modify_index is loaded["b"].create_index
