@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import suppress
-from typing import Any, Final, Literal, NamedTuple, TypeAlias
+from typing import Any, Final, Literal, TypeAlias
 
 import msgspec
 from typing_extensions import override
@@ -74,7 +74,7 @@ OPERATOR_PARTS: Final[tuple[Resource, ...]] = ("mesh", "peering")
 """Resources for which the ``operator`` rule holds unless a policy has a rule of their own."""
 
 
-class Rule(NamedTuple):
+class Rule(msgspec.Struct, frozen=True, gc=False):
     """One rule, for an exact name or a prefix."""
 
     resource: Resource
@@ -194,19 +194,31 @@ def _single(resource: Resource, items: dict[str, Any]) -> Iterator[Rule]:
 
 def _named(kind: str, resource: Resource, blocks: Any, *, is_prefix: bool) -> Iterator[Rule]:
     for name, body in _bodies(kind, blocks):
-        level = _text(body.get("policy"), f"{kind}.policy")
-        intentions = ""
-        if resource == "service":
-            intentions = _text(body.get("intentions"), f"{kind}.intentions")
-        access = _access(level, resource)
-        about_them = _access(intentions, "intentions") if intentions else None
-        if access is None or (intentions and about_them is None):
-            field, value = ("intentions", intentions) if access else ("policy", level)
-            levels = "read, list, write" if resource == "key" else "read, write"
-            raise Refused(
-                f"Rules: {kind} {_quoted(name)}: {field} is {_quoted(value)}; use {levels} or deny"
-            )
-        yield Rule(resource, name, is_prefix, access, about_them)
+        level: Any = body.get("policy")
+        if len(body) == 1 and level in ("read", "write", "deny"):  # almost every rule
+            yield Rule(resource, name, is_prefix, level)
+        else:
+            yield Rule(resource, name, is_prefix, *_levels(kind, resource, name, body))
+
+
+def _levels(
+    kind: str, resource: Resource, name: str, body: dict[str, Any]
+) -> tuple[Access, Access | None]:
+    """The access that a block gives to its resource, and to a service's intentions."""
+    body = _in_lower_case(body)
+    level = _text(body.get("policy"), f"{kind}.policy")
+    intentions = ""
+    if resource == "service":
+        intentions = _text(body.get("intentions"), f"{kind}.intentions")
+    access = _access(level, resource)
+    about_them = _access(intentions, "intentions") if intentions else None
+    if access is None or (intentions and about_them is None):
+        field, value = ("intentions", intentions) if access else ("policy", level)
+        levels = "read, list, write" if resource == "key" else "read, write"
+        raise Refused(
+            f"Rules: {kind} {_quoted(name)}: {field} is {_quoted(value)}; use {levels} or deny"
+        )
+    return access, about_them
 
 
 def _bodies(kind: str, blocks: Any) -> Iterator[tuple[str, dict[str, Any]]]:
@@ -221,10 +233,10 @@ def _bodies(kind: str, blocks: Any) -> Iterator[tuple[str, dict[str, Any]]]:
         for name, bodies in block.items():
             if isinstance(bodies, Blocks):
                 for body in bodies:
-                    yield name, _in_lower_case(body)
+                    yield name, body
             else:
                 # without a label, Consul takes the key for the name
-                yield name, {name.lower(): bodies}
+                yield name, {name: bodies}
 
 
 def _text(value: Any, where: str) -> str:

@@ -17,8 +17,9 @@ from copy import copy
 from functools import cached_property
 from itertools import chain
 from sys import getsizeof
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, TypeAlias
 
+import msgspec
 from typing_extensions import override
 
 from .policy import Access, Rule
@@ -38,7 +39,7 @@ _Readability: TypeAlias = frozenset[tuple[str, bool, bool]]
 """Each rule's name, whether that is a prefix, and whether it allows reading."""
 
 
-class Winner(NamedTuple):
+class Winner(msgspec.Struct, frozen=True, gc=False):
     """The rule that takes precedence for a name or prefix, and its policy."""
 
     access: Access

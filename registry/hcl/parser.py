@@ -32,6 +32,8 @@ MAX_NUMBER_LENGTH: Final = 40
 class Blocks(list[dict[str, Any]]):
     """The objects given under one key, in order. A list literal is an ordinary list."""
 
+    __slots__ = ()
+
 
 class _EndOfText(Exception):
     """The text ended where an item could begin."""
@@ -115,7 +117,9 @@ class _Reader:
     def _simple_blocks(self, into: dict[str, Any]) -> None:
         for kind, label, items in self.scanner.simple_blocks(self._ahead):
             self._ahead = None
-            put(into, kind, Blocks([{label: Blocks([items])}]))
+            if not isinstance(blocks := into.get(kind), Blocks):
+                blocks = into[kind] = Blocks()
+            blocks.append({label: Blocks((items,))})
 
     def _item(self, into: dict[str, Any]) -> None:
         keys = self._keys()

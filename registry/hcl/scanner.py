@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from bisect import bisect_right
+from collections.abc import Iterator
 from functools import cached_property
 from typing import Final, NamedTuple
 
@@ -113,12 +114,11 @@ class Scanner:
     def _lines(self) -> list[int]:
         return [0, *(match.end() for match in re.finditer("\n", self._text))]
 
-    def simple_blocks(self, ahead: Token | None) -> list[tuple[str, str, dict[str, str]]]:
+    def simple_blocks(self, ahead: Token | None) -> Iterator[tuple[str, str, dict[str, str]]]:
         """Fast path: reads consecutive simple blocks as their kinds, labels and items.
 
         ``ahead`` is a scanned but unconsumed token, and is part of the first block, if any.
         """
-        found = []
         at = self._at if ahead is None else ahead.at
         while block := _SIMPLE_BLOCK.match(self._text, at):
             kind, label, key, value, other_key, other_value = block.groups()
@@ -126,9 +126,8 @@ class Scanner:
                 break  # the parser reports it
             self._budget.spend()
             items = {key: value, other_key: other_value} if other_key else {key: value}
-            found.append((kind, label, items))
             at = self._at = block.end()
-        return found
+            yield kind, label, items
 
     def position(self, at: int) -> str:
         """The line and column of the offset ``at``, both counted from one."""
