@@ -20,6 +20,7 @@ import structlog
 from lictor import phrases
 from lictor.registry.backend.interface import StatusReader
 from lictor.registry.errors import NoLeader, PermissionDenied, RegistryError, Unavailable
+from lictor.registry.limits.budget import BATCH
 from lictor.registry.model.questions.base import Question, length_of
 from lictor.registry.model.questions.catalog import ServiceHealth
 from lictor.registry.model.questions.wrappers import Filtered, WithToken
@@ -232,6 +233,13 @@ class Cache:
             finally:
                 entry.waiting -= 1
                 entry.used_at = self._clock.now()
+        return await self._result(entry, question, only_passing=only_passing, waited=waited)
+
+    async def _result(
+        self, entry: _Entry, question: Question, *, only_passing: bool, waited: bool
+    ) -> Cached:
+        if only_passing and entry.passing_rows is None:
+            await self._decode(entry)
         if entry.answer is None:
             raise Unavailable(f"{phrases.RPC_CALL_FAILED}no answer came in time")
         self.misses += waited
@@ -268,6 +276,16 @@ class Cache:
         failing = entry.failing_since
         own = 0.0 if failing is None else self._clock.now() - failing
         return max(own, watch_age(self._servers))
+
+    async def _decode(self, entry: _Entry) -> None:
+        """Decode the entry's rows in batches, so that filtering them does not stall the loop."""
+        rows = entry.answer.rows if entry.answer is not None else None
+        for count, row in enumerate(rows or (), 1):
+            row.value  # noqa: B018 - the row keeps it
+            if count % BATCH == 0:
+                await self._clock.sleep(0)
+        if entry.answer is None:  # the token was denied meanwhile
+            entry.retry_or_raise()
 
     def _passing(self, entry: _Entry, question: Question) -> Answer:
         """The entry's result filtered to passing instances; Consul's agent also filters locally."""
