@@ -54,7 +54,7 @@ DEFAULT = (
     Program("writes", "--quick", "consul wrk", "bench.fleet_load writes"),
     Program("bigstate", "--keys 20000 --rounds 1", "consul", cited_arguments="--rounds 1"),
     Program(
-        "tree_delete", "--keys 50000 --after 2 --rounds 1", "consul", cited_arguments="--rounds 1"
+        "tree_delete", "--keys 50000 --after 2 --rounds 1", "consul", cited_arguments="--rounds 3"
     ),
     Program("client_agent", "--rounds 1 --idle 1", "consul"),
 )
