@@ -243,5 +243,7 @@ def _as_of_old(request: GeneratedRequest, unheeded: frozenset[str]) -> Generated
         request.body or b"",
         object_pairs_hook=lambda pairs: {k: v for k, v in pairs if k not in newer},
     )
+    if request.path.startswith("/v1/acl/token") and isinstance(older, dict):
+        older.pop("Name", None)  # its links have names in 1.8.7 too
     body = request.body if older == whole else json.dumps(older).encode()
     return replace(request, query=query, body=body)
