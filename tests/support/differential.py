@@ -153,7 +153,7 @@ class Masks:
             if value.get("Node") == OWN_NODE and "TaggedAddresses" in value:
                 # written once or twice while it starts
                 value = {key: part for key, part in value.items() if key not in INDEX_NAMES}
-            value = _without_server_port(value)
+            value = _without_probe_output(_without_server_port(value))
             if "ProtocolCur" in value:  # a member, whose ports are its own
                 tags = {key: part for key, part in value["Tags"].items() if "port" not in key}
                 value = {**value, "Port": 0, "Tags": tags}
@@ -178,6 +178,13 @@ def _without_server_port(value: dict[str, Any]) -> dict[str, Any]:
     for name, port in (("Service", "Port"), ("ServiceName", "ServicePort")):
         if value.get(name) == "consul" and port in value:
             return {**value, port: 0}
+    return value
+
+
+def _without_probe_output(value: dict[str, Any]) -> dict[str, Any]:
+    """A failing TCP check has no output until its first run, which is at a random time."""
+    if value.get("Type") == "tcp" and value.get("Status") == "critical" and value.get("Output"):
+        return {**value, "Output": ""}
     return value
 
 
