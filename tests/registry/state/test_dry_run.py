@@ -5,9 +5,12 @@ from __future__ import annotations
 from random import Random
 from types import SimpleNamespace
 
+import pytest
+
 from lictor.connect.intentions.match import decide
 from lictor.connect.intentions.permissions import Request
 from lictor.registry.config_entries.validation import kind_of, read_entry
+from lictor.registry.limits.budget import LOOP_BUDGET, Budget, OverBudget
 from lictor.registry.model.apply import entry_write
 from lictor.registry.model.commands.mesh import DeleteConfigEntry
 from lictor.registry.model.records import ServiceIntentions
@@ -57,6 +60,15 @@ def test_an_allow_that_moves_from_the_wildcard_is_never_interrupted():
         changes = [IntentionChange("old", old, None), IntentionChange("new", None, new)]
         before, after = order_intentions(changes, gateways_change=False)
         assert [step.id for step in before + after] == ["new", "old"]
+
+
+@pytest.mark.parametrize("sizes", [(1, 5000), (5000, 1)], ids=["large draft", "large entry"])
+def test_many_sources_take_a_dry_run_off_the_event_loop(sizes):
+    old, new = (intentions("db", **{f"s{at}": "allow" for at in range(size)}) for size in sizes)
+    state, write = State(), entry_write(new)
+    state.intentions.put(old, index=1)
+    with pytest.raises(OverBudget), Budget(LOOP_BUDGET):
+        dry_run(state, [write])
 
 
 def drawn(rng, name):

@@ -15,6 +15,7 @@ from lictor.registry.config_entries.kind import LAST
 from lictor.registry.config_entries.kinds import KINDS
 from lictor.registry.config_entries.mesh import check_permissive
 from lictor.registry.errors import Refused
+from lictor.registry.limits.budget import spend
 from lictor.registry.model.apply import DryRun, EntryWrite, WriteProblem, WriteStep
 from lictor.registry.model.commands.mesh import (
     DeleteConfigEntry,
@@ -113,7 +114,9 @@ def _write(tx: Transaction, write: EntryWrite) -> None:
 def _change(state: State, write: EntryWrite) -> _Change:
     kind, name = target_of(write)
     new = None if isinstance(write, DeleteConfigEntry) else write.entry
-    return _Change(id_of(write), kind, read_entry(View(state), kind, name), new)
+    old = read_entry(View(state), kind, name)
+    spend(2 * sum(len(each.sources) for each in (old, new) if isinstance(each, ServiceIntentions)))
+    return _Change(id_of(write), kind, old, new)
 
 
 def _stages(changes: list[_Change]) -> list[list[WriteStep]]:
