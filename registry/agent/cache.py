@@ -32,6 +32,7 @@ from lictor.registry.queries.lost_permissions import (
     is_confirmed_loss,
     looks_like_loss,
 )
+from lictor.registry.queries.rows import RowList
 from lictor.registry.state.store import State
 from lictor.runtime.backoff import Backoff
 from lictor.runtime.interfaces import Runtime
@@ -238,7 +239,7 @@ class Cache:
     async def _result(
         self, entry: _Entry, question: Question, *, only_passing: bool, waited: bool
     ) -> Cached:
-        if only_passing and entry.passing_rows is None:
+        if only_passing and entry.passing is None:
             await self._decode(entry)
         if entry.answer is None:
             raise Unavailable(f"{phrases.RPC_CALL_FAILED}no answer came in time")
@@ -278,9 +279,11 @@ class Cache:
         return max(own, watch_age(self._servers))
 
     async def _decode(self, entry: _Entry) -> None:
-        """Decode the entry's rows in batches, so that filtering them does not stall the loop."""
+        """Decode the changed rows in batches, so that filtering them does not stall the loop."""
         rows = entry.answer.rows if entry.answer is not None else None
-        for count, row in enumerate(rows or (), 1):
+        seen = entry.passing_rows.source if entry.passing_rows else RowList()
+        changes = rows.changes_since(seen) if rows else {}
+        for count, row in enumerate(filter(None, changes.values()), 1):
             row.value  # noqa: B018 - the row keeps it
             if count % BATCH == 0:
                 await self._clock.sleep(0)

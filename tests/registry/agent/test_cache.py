@@ -41,21 +41,31 @@ class Servers:
             raise PermissionDenied("revoked")
         statuses = enumerate([b"passing", b"critical"] * (INSTANCES // 2))
         rows = {(str(at),): Row((str(at),), each, decode=self.decode) for at, each in statuses}
-        shared = SharedRows(RowList().updated(rows))
-        answer = RowAnswer(question, shared, 7, set(), AnswerCache(State()))
-        answer.live = False
-        return answer
+        return answer_with(question, rows, 7)
+
+
+def answer_with(question, rows, index):
+    shared = SharedRows(RowList().updated(rows))
+    answer = RowAnswer(question, shared, index, set(), AnswerCache(State()))
+    answer.live = False
+    return answer
+
+
+@asynccontextmanager
+async def cache_of(servers):
+    cache = Cache(servers, system_runtime())
+    try:
+        yield cache
+    finally:
+        await cache.close()
 
 
 @asynccontextmanager
 async def decoding_request(servers):
-    cache = Cache(servers, system_runtime())
-    task = asyncio.ensure_future(cache.get(PASSING))
-    try:
+    async with cache_of(servers) as cache:
+        task = asyncio.ensure_future(cache.get(PASSING))
         await servers.decoding.wait()
         yield task
-    finally:
-        await cache.close()
 
 
 async def test_the_event_loop_runs_while_many_instances_are_decoded():
@@ -70,3 +80,23 @@ async def test_a_token_that_is_revoked_during_the_decoding_is_denied():
         servers.revoked.set()
         with pytest.raises(PermissionDenied):
             await request
+
+
+async def test_the_event_loop_runs_while_a_large_change_is_decoded():
+    restored = asyncio.Event()
+
+    class Restored(Servers):
+        async def read(self, question, *, index, **_):
+            if index == 6:
+                await restored.wait()
+            if restored.is_set():
+                return await super().read(question, index=index)
+            return answer_with(question, {}, 6)
+
+    async with cache_of(servers := Restored()) as cache:
+        assert not (await cache.get(PASSING)).answer.rows
+        request = asyncio.ensure_future(cache.get(PASSING, index=6))
+        restored.set()
+        await servers.decoding.wait()
+        assert servers.decoded <= BATCH
+        assert len((await request).answer.rows) == INSTANCES // 2
