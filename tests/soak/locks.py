@@ -135,11 +135,17 @@ def by_office(servers: list[Agent]) -> list[Agent]:
 
 
 def wait_for_contenders(server: Agent, contests: list[Contest]) -> None:
+    """Until they only read: a contender whose write fails gives up."""
     expected = sum(2 + len(contest.steady) for contest in contests)
     names = {f"'{one.prefix}'" for one in contests}
-    for _ in attempts("the contenders' sessions", seconds=60, interval=0.2):
-        sessions = server.get("/v1/session/list")
-        if sum(one["Name"].rpartition(" ")[2] in names for one in sessions) >= expected:
+    semaphores = {f"'{one.prefix}'" for one in contests if one.kind == "semaphore"}
+    for _ in attempts("the contenders' sessions and keys", seconds=60, interval=0.2):
+        sessions = {one["ID"]: one["Name"].split()[-1] for one in server.get("/v1/session/list")}
+        with_keys = {one.get("Session") for one in server.get("/v1/kv/?recurse")}
+        waiting = [
+            name for id_, name in sessions.items() if id_ in with_keys or name not in semaphores
+        ]
+        if sum(name in names for name in waiting) >= expected:
             return
 
 
