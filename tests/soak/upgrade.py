@@ -6,7 +6,7 @@ are mixed, each version leads in turn, a follower of the other version is killed
 a snapshot, and every agent must serve every kind of request. At the end each server must have
 every acknowledged write, all must have the same state, and the cluster must have an ID.
 
-From the latest release, a second cluster holds its format, is upgraded, and goes back.
+From the last earlier format, a second cluster holds its format, is upgraded, and goes back.
 
     PYTHONPATH=tests python -m soak.upgrade
 """
@@ -32,7 +32,7 @@ from support.background_clients import BackgroundClients
 from support.polling import wait_for
 from support.process_cluster import ProcessCluster
 from support.processes import Agent, lictor_command
-from support.releases import RELEASES, export
+from support.releases import EARLIER_FORMAT, RELEASES, export
 
 from lictor.dns.codec.names import from_text
 from lictor.dns.codec.records import A
@@ -335,7 +335,7 @@ def upgrade_from(commit: str, installed: str | None) -> None:
         release = [installed] if installed else install(commit, directory)
         with UpgradingCluster(directory, release) as cluster:
             roll(cluster)
-        if RELEASES[-1].startswith(commit) or commit.startswith(RELEASES[-1]):
+        if EARLIER_FORMAT.startswith(commit) or commit.startswith(EARLIER_FORMAT):
             (held := directory / "held").mkdir()
             with UpgradingCluster(held, release, clients=1) as cluster:
                 go_back(cluster)

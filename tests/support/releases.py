@@ -5,8 +5,11 @@ import subprocess
 
 from support.processes import REPOSITORY
 
-RELEASES = ("35f9886", "3605bc4c", "ebf9c573", "d5565948")
+RELEASES = ("35f9886", "3605bc4c", "ebf9c573", "d5565948", "e856987b")
 """Oldest first. A clone may have no tags."""
+
+EARLIER_FORMAT = "d5565948"
+"""The latest release whose format version is lower than that of the working tree."""
 
 
 def has_history():

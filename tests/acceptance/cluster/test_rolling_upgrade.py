@@ -1,4 +1,4 @@
-"""The short form of ``soak.upgrade``: from the latest release, with one round of mixed servers."""
+"""The short form of ``soak.upgrade``: from one release, with one round of mixed servers."""
 
 import subprocess
 import sys
@@ -15,13 +15,13 @@ from soak.upgrade import (
 )
 from support.polling import wait_for
 from support.processes import lictor, lictor_command
-from support.releases import RELEASES, export
+from support.releases import EARLIER_FORMAT, export
 
 
 @pytest.fixture
 def release(tmp_path):
-    """The command of the latest release. It uses today's libraries, so nothing is installed."""
-    export(RELEASES[-1], source := tmp_path / "release")
+    """The command of the old release. It uses today's libraries, so nothing is installed."""
+    export(EARLIER_FORMAT, source := tmp_path / "release")
     python = ["env", f"PYTHONPATH={source / 'src'}", sys.executable, "-P"]
     where = [*python, "-c", "import lictor.raft; print(lictor.raft.__file__)"]
     assert subprocess.check_output(where, text=True).startswith(str(source))
