@@ -5,8 +5,8 @@ import subprocess
 
 from support.processes import REPOSITORY
 
-RELEASES = ("35f9886", "3605bc4c", "ebf9c573", "d5565948", "e856987b")
-"""Oldest first. A clone may have no tags."""
+RELEASES = ("35f9886", "3605bc4c", "ebf9c573", "d5565948", "e856987b", "98bc20ab")
+"""Oldest first. A clone may have no tags. The last two are both 0.4.0, with the same source."""
 
 EARLIER_FORMAT = "d5565948"
 """The latest release whose format version is lower than that of the working tree."""
