@@ -14,6 +14,7 @@ from typing_extensions import override
 
 from lictor.runtime.interfaces import BoundListener, Listener
 
+from .links import Uplink
 from .streams import Pipe, SimulatedStream
 
 ProtocolT = TypeVar("ProtocolT", bound=asyncio.BaseProtocol)
@@ -54,6 +55,8 @@ class Wire:
         self.reordering = 0.0
         """The fraction of datagrams that takes ten times as long."""
         self.networks: dict[str, SimulatedNetwork] = {}
+        self.uplinks: dict[str, Uplink] = {}
+        """The slow or lossy uplinks, by the address of their host."""
         self.cut: set[tuple[str, str]] = set()
         """Directed links, by address, on which nothing arrives."""
         self.context = contextvars.Context()
@@ -65,6 +68,10 @@ class Wire:
         """A random one-way latency in seconds."""
         delay = self.rng.uniform(*self.latency)
         return delay / 10 if source == target else delay
+
+    def uplink(self, source: str, target: str) -> Uplink | None:
+        """What limits the packets from ``source`` to ``target``, if anything does."""
+        return None if source == target else self.uplinks.get(source)
 
     def heal(self, ways: Iterable[tuple[str, str]]) -> None:
         """Restore the links ``ways``, and deliver what waited for them."""
@@ -102,7 +109,12 @@ class SimulatedDatagrams(asyncio.DatagramTransport):
         if str(target[0]) in LOOPBACK:
             source = (LOOPBACK[0], self.local[1])
         lost = address != network.address and wire.rng.random() < wire.loss
-        if lost or (network.address, address) in wire.cut:
+        uplink = wire.uplink(network.address, address)
+        if (
+            lost
+            or (uplink is not None and uplink.loses())
+            or (network.address, address) in wire.cut
+        ):
             wire.note("lost", network.address, address, len(data))
             return
         copies = 2 if wire.duplication and wire.rng.random() < wire.duplication else 1
@@ -110,6 +122,8 @@ class SimulatedDatagrams(asyncio.DatagramTransport):
             delay = wire.delay(network.address, address)
             if wire.reordering and wire.rng.random() < wire.reordering:
                 delay *= 10
+            if uplink is not None:
+                delay += uplink.enqueue(len(data), now=wire.loop.time())
             wire.loop.call_later(
                 delay,
                 _arrive,

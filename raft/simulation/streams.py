@@ -1,7 +1,7 @@
 """A simulated TCP stream: two ends, and a pipe in each direction.
 
 Bytes stay in order. During a partition they wait, as TCP would retransmit them; if it lasts, the
-stream breaks on both ends.
+stream breaks on both ends. Through an uplink they travel in segments, a window at a time.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from zlib import crc32
 from typing_extensions import override
 
 from .event_loop import RESOLUTION
+from .links import SEGMENT, Uplink
 
 HIGH_WATER = 64 * 1024
 RECEIVE_BUFFER = 6 * 1024 * 1024
@@ -41,6 +42,9 @@ class StreamWire(Protocol):
     def delay(self, source: str, target: str) -> float:
         """A random one-way latency in seconds."""
 
+    def uplink(self, source: str, target: str) -> Uplink | None:
+        """What limits the packets from ``source`` to ``target``, if anything does."""
+
 
 class StreamHost(Protocol):
     """What a stream needs of the network of the host that one end is on."""
@@ -63,15 +67,47 @@ class Pipe:
         self._source = source
         self._target = target
         self._queue: deque[tuple[float, bytes | Exception | None]] = deque()
+        self._ends = (source.network.address, target.network.address)
+        self._unsent: deque[bytes | Exception | None] = deque()
+        """Segments that wait for room in the window."""
+        self._in_flight = 0
         self._last = 0.0
         self._cut_since: float | None = None
 
     def send(self, item: bytes | Exception | None) -> None:
         """Send bytes, ``None`` for EOF, or the exception that breaks the stream."""
+        if isinstance(item, Exception):
+            self._unsent.clear()
+        if isinstance(item, bytes) and self._wire.uplink(*self._ends) is not None:
+            self._unsent.extend(item[at : at + SEGMENT] for at in range(0, len(item), SEGMENT))
+        else:
+            self._unsent.append(item)
+        self._transmit()
+
+    def _transmit(self, acknowledged: int = 0) -> None:
+        """Send what fits the window."""
         wire = self._wire
-        now = wire.loop.time()
-        ends = (self._source.network.address, self._target.network.address)
-        self._last = max(self._last, now + wire.delay(*ends))
+        uplink = wire.uplink(*self._ends)
+        self._in_flight -= acknowledged
+        while self._unsent and (self._cut_since is None or uplink is None):
+            item, delay = self._unsent[0], wire.delay(*self._ends)
+            if uplink is None or not isinstance(item, bytes):
+                self._schedule(item, delay)
+            elif self._in_flight < uplink.window(2 * delay):
+                queued = uplink.enqueue(len(item), now=wire.loop.time())
+                stall = uplink.stall(2 * delay, is_last=len(self._unsent) == 1)
+                self._schedule(item, queued + stall + delay)
+                self._in_flight += len(item)
+                wire.loop.call_at(
+                    self._last + delay, self._transmit, len(item), context=wire.context
+                )
+            else:
+                return
+            self._unsent.popleft()
+
+    def _schedule(self, item: bytes | Exception | None, delay: float) -> None:
+        wire = self._wire
+        self._last = max(self._last, wire.loop.time() + delay)
         self._queue.append((self._last, item))
         if self._cut_since is None:
             wire.loop.call_at(self._last, self._pump, context=wire.context)
@@ -80,6 +116,9 @@ class Pipe:
         """Retry after the link may have healed."""
         self._cut_since = None
         self.retry()
+        if self._last > self._wire.loop.time():  # sent during the cut, and still under way
+            self._wire.loop.call_at(self._last, self._pump, context=self._wire.context)
+        self._transmit()
 
     def retry(self) -> None:
         """Retry after the receiver may have freed buffer space."""
@@ -109,6 +148,7 @@ class Pipe:
     def _break(self, since: float) -> None:
         if self._cut_since == since:
             self._queue.clear()
+            self._unsent.clear()
             for end in (self._source, self._target):
                 end.lose(TimeoutError("the stream was cut off for too long"))
 

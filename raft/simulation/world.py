@@ -18,6 +18,7 @@ from collections.abc import Callable, Coroutine, Iterable, Iterator
 from contextlib import contextmanager
 from hashlib import sha256
 from io import BytesIO
+from math import inf
 from pathlib import Path
 from random import Random
 from types import TracebackType
@@ -28,6 +29,7 @@ from lictor.raft.storage.memory import PLENTY_BYTES, DiskImage, MemoryStorage
 from lictor.runtime.interfaces import Runtime
 
 from .event_loop import Stalled, VirtualLoop
+from .links import Uplink
 from .network import SimulatedNetwork, Wire
 
 T = TypeVar("T")
@@ -506,6 +508,22 @@ class World:
     def crash(self, host: Host | str) -> None:
         """Cut the power of ``host``: unsynced writes and all its tasks are lost."""
         self._host(host).crash()
+
+    def vanish(self, host: Host | str) -> None:
+        """Crash ``host`` so that no reset arrives. It is unreachable until :meth:`heal`."""
+        self.partition([host])
+        self.crash(host)
+
+    def limit(self, *hosts: Host | str, rate: float = inf, loss: float = 0.0) -> None:
+        """Let each of ``hosts`` send ``rate`` bytes a second in all, and lose some of its packets.
+
+        A lost packet stalls its stream. With the defaults, the limits are lifted.
+        """
+        for host in map(self._host, hosts):
+            self.note("limit", host.name, rate, loss)
+            self.wire.uplinks.pop(host.address, None)
+            if loss or rate < inf:
+                self.wire.uplinks[host.address] = Uplink(self.wire.rng, rate=rate, loss=loss)
 
     def pause(self, host: Host | str) -> None:
         """Pause the processes of ``host`` (SIGSTOP)."""

@@ -141,6 +141,41 @@ async def test_bytes_wait_for_a_partition_to_heal_but_not_for_ever(world):
     assert isinstance(near.error, TimeoutError)
 
 
+@in_world()
+async def test_streams_share_the_rate_of_an_uplink_and_arrive_in_segments(world):
+    a = world.host("a")
+    streams = [await connected(a, world.host(name)) for name in "bc"]
+    world.limit(a, rate=100_000)
+    content = world.rng.randbytes(100_000)
+    for near, _ in streams:
+        near.transport.write(content)
+        near.transport.close()
+    await asyncio.sleep(1.0)
+    assert [len(far.received) for _, far in streams] == pytest.approx([50_000] * 2, rel=0.15)
+    await asyncio.sleep(1.1)
+    assert all(far.received == content and far.lost.is_set() for _, far in streams)
+
+
+@in_world(latency=(0.05, 0.05))
+async def test_loss_slows_a_stream_and_loses_none_of_its_bytes(world):
+    near, far = await connected(world.host("a"), world.host("b"))
+    world.limit("a", loss=0.01)
+    content = world.rng.randbytes(1_500_000)
+    near.transport.write(content)
+    near.transport.close()
+    await far.lost.wait()
+    assert far.received == content
+    assert 8.0 < world.now < 12.0
+
+
+@in_world()
+async def test_a_vanished_host_sends_no_reset(world):
+    near, _ = await connected(world.host("a"), world.host("b"))
+    world.vanish("b")
+    await asyncio.sleep(10.0)
+    assert near.events == ["made"]
+
+
 @in_world(seed=1, loss=0.5)
 async def test_datagrams_arrive_with_their_source_or_are_lost(world):
     a, b = world.host("a"), world.host("b")
