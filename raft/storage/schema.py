@@ -53,7 +53,7 @@ def connect(path: Path) -> sqlite3.Connection:
         db.execute("PRAGMA locking_mode=EXCLUSIVE")
         db.execute(f"PRAGMA page_size={PAGE_BYTES}")
         db.execute("PRAGMA journal_mode=WAL")
-        db.execute("PRAGMA synchronous=FULL")
+        db.execute("PRAGMA synchronous=NORMAL")  # the caller flushes each commit
         db.execute("PRAGMA fullfsync=ON")  # F_FULLFSYNC on macOS, no effect elsewhere
         db.execute("PRAGMA wal_autocheckpoint=0")
         db.execute("PRAGMA mmap_size=0")

@@ -107,6 +107,8 @@ class SqliteStorage:
         self._commit = CommitFile(directory)
         self._lock: int | None = None
         self._connection: sqlite3.Connection | None = None
+        self._wal: int | None = None
+        self._flushed_changes = 0
         self._failed = False
         self._summary = Summary(Watermark(0))
         self._unchecked_bytes = 0
@@ -163,6 +165,10 @@ class SqliteStorage:
         schema.upgrade(db)
         schema.forget_snapshots_after(db, recovered.snapshot)
         db.execute("COMMIT")
+        self._wal = os.open(self._directory / WAL, os.O_WRONLY)
+        self._flushed_changes = -1  # a killed process may have left a commit unflushed
+        self._flush(db)
+        sync_directory(self._directory)
         self._files.remove_all_but(schema.snapshots(db))
         self.erased_index = schema.erased_index(db)
 
@@ -262,6 +268,7 @@ class SqliteStorage:
         def write(db: sqlite3.Connection) -> None:
             self._marks.write(self._summary.mark.floor(after.mark))
             action(db)
+            self._flush(db)
             self._summary = after  # even if the next line finds the disk full and is retried
             self._marks.write(after.mark)
 
@@ -385,6 +392,9 @@ class SqliteStorage:
         connection, self._connection = self._connection, None
         if connection is not None:
             connection.close()
+        wal, self._wal = self._wal, None
+        if wal is not None:
+            os.close(wal)
         self._marks.close()
         self._commit.close()
 
@@ -392,7 +402,8 @@ class SqliteStorage:
         if self._connection is None or self._failed:
             raise StorageError("the storage is closed, or has failed before")
         try:
-            return action(self._connection)
+            result = action(self._connection)
+            self._flush(self._connection)
         except (sqlite3.Error, OSError) as error:
             kind = _error_class(error)
             if kind is DiskFull and self._connection.in_transaction:
@@ -403,6 +414,22 @@ class SqliteStorage:
             if self._connection.in_transaction:
                 self._failed = True
                 self._connection.rollback()
+        return result
+
+    def _flush(self, db: sqlite3.Connection) -> None:
+        """Make the commits durable.
+
+        Some builds of SQLite would use fsync, which also writes the file system's journal.
+        """
+        if db.total_changes == self._flushed_changes:
+            return
+        assert self._wal is not None
+        try:
+            sync_file(self._wal, data_only=True)
+        except OSError as error:
+            self._failed = True  # S2, even if the disk is full
+            raise StorageError(f"{self._directory}: disk I/O error: {error}") from error
+        self._flushed_changes = db.total_changes
 
     def _checkpoint(self, db: sqlite3.Connection) -> None:
         db.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchall()

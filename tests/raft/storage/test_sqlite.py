@@ -1,3 +1,5 @@
+import errno
+import os
 import shutil
 import sqlite3
 import stat
@@ -14,7 +16,9 @@ from lictor.raft.membership import Configuration
 from lictor.raft.messages import HardState, SnapshotHeader
 from lictor.raft.storage import sqlite as storage_module
 from lictor.raft.storage.memory import MemoryStorage
+from lictor.raft.storage.schema import WAL
 from lictor.raft.storage.sqlite import SqliteStorage
+from lictor.raft.storage.watermark_files import WatermarkFiles
 
 
 @pytest.fixture(params=["sqlite", "memory"])
@@ -495,3 +499,37 @@ TestStoragesAgreeWithAList.settings = settings(
     suppress_health_check=[HealthCheck.too_slow],
 )
 TestStoragesAgreeWithAList = pytest.mark.slow(TestStoragesAgreeWithAList)
+
+
+def test_a_commit_is_flushed_once_without_timestamps_and_before_the_watermark(
+    tmp_path, monkeypatch
+):
+    def flush(handle, *, data_only=False):
+        mark, _ = WatermarkFiles(tmp_path).read()
+        is_wal = os.path.samestat(os.fstat(handle), wal.stat())
+        flushes.append((is_wal, data_only, mark.position.last_index, wal.read_bytes()))
+
+    flushes, wal = [], tmp_path / WAL
+    with closing(SqliteStorage(tmp_path)) as storage:
+        storage.open(new_node_id=1)
+        monkeypatch.setattr(storage_module, "sync_file", flush)
+        storage.save(HardState(1, 0, 2), entries(1, [1, 1]))
+        storage.free_bytes()
+        assert flushes == [(True, True, 0, wal.read_bytes())]
+        keep(storage, 2, 1, compact_to=2)
+        assert flushes[1:] == [(True, True, 2, wal.read_bytes())]
+
+
+@pytest.mark.parametrize("code", [errno.EIO, errno.ENOSPC])
+def test_nothing_is_written_after_a_failed_flush(tmp_path, monkeypatch, code):
+    def fail(*_, **__):
+        raise OSError(code, os.strerror(code))
+
+    with closing(SqliteStorage(tmp_path)) as storage:
+        storage.open(new_node_id=1)
+        monkeypatch.setattr(storage_module, "sync_file", fail)
+        for _ in range(2):
+            with pytest.raises(StorageError) as raised:
+                storage.save(HardState(1, 0, 0), entries(1, [1]))
+            assert not isinstance(raised.value, DiskFull)
+            monkeypatch.undo()
