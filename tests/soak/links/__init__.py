@@ -1,0 +1,1 @@
+"""Real agents and proxies on slow, lossy and broken links."""
