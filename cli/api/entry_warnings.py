@@ -66,13 +66,22 @@ def chain_of(agent: HTTPClient, service: str) -> Chain | None:
     return None
 
 
-def silent_callers(agent: HTTPClient, service: str) -> list[str]:
-    """The warning for a new deny for ``service``, if the token sees any running Envoy."""
-    proxies: list[ProxyStatus] = []
+def silent_callers(agent: HTTPClient, service: str, protocol: str = "") -> list[str]:
+    """The warning for a new deny for ``service``, if the token sees an Envoy in front of it."""
     with suppress(Failure), error_prefix("Error listing the proxies"):
-        proxies = agent.get("/v1/lictor/proxies").decode(list[ProxyStatus])
-    has_envoy = any(each.data_plane == "envoy" for each in proxies)
-    return support.surviving_streams(service) if has_envoy else []
+        if _has_envoy(agent, service):
+            return support.surviving_streams(service, protocol)
+    return []
+
+
+def _has_envoy(agent: HTTPClient, service: str) -> bool:
+    proxies = agent.get("/v1/lictor/proxies").decode(list[ProxyStatus])
+    envoys = {each.service for each in proxies if each.data_plane == "envoy"}
+    if not envoys or service in {"*", *envoys}:
+        return bool(envoys)
+    # a terminating gateway reports under its own name
+    in_front = agent.get(f"/v1/catalog/connect/{service}").decode(list[dict[str, Any]])
+    return any(each["ServiceName"] in envoys for each in in_front)
 
 
 def read_before(agent: HTTPClient, kind: str, name: str) -> Any:

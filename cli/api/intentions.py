@@ -123,7 +123,9 @@ def refuse_duplicate(among: list[Intention], intention: Intention) -> None:
                 f"the intention {source} => {destination} exists, with the action "
                 f"{one.decision.upper()}"
             )
-            raise Refused(500, f"{message} and the ID {one.id}; add -replace to overwrite it")
+            if one.id:  # one from a config entry has none
+                message += f" and the ID {one.id}"
+            raise Refused(500, f"{message}; add -replace to overwrite it")
 
 
 def _ends(one: Intention) -> dict[str, str]:

@@ -122,7 +122,6 @@ def _warnings(agent: HTTPClient, document: dict[str, Any], before: object) -> li
     """The settings of a written entry that a data plane lacks, and its effects on other entries."""
     # imported here, so that the other commands start faster
     from lictor.cli.api import entry_warnings
-    from lictor.connect.discovery import support
     from lictor.connect.discovery.config_entries import TYPE_OF
     from lictor.registry.compat import mapstructure
 
@@ -130,7 +129,7 @@ def _warnings(agent: HTTPClient, document: dict[str, Any], before: object) -> li
     if name == "service-intentions":
         found = entry_warnings.of_permissions(agent, name, _label(document).partition("/")[2])
         if (service := _denying(document)) and (chain := entry_warnings.chain_of(agent, service)):
-            found += support.surviving_streams(service, chain.protocol)
+            found += entry_warnings.silent_callers(agent, service, chain.protocol)
         return found
     kind = TYPE_OF.get(name)
     if kind is None:

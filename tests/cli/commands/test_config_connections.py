@@ -13,11 +13,20 @@ LOGS = {
 }
 
 
+def proxies(service, plane):
+    proxy = {"Node": "n", "ProxyID": "p", "Service": service, "DataPlane": plane, "Version": ""}
+    proxy |= {"Unsupported": [], "Rejected": [], "CertificateExpiry": 0}
+    return {"GET /v1/lictor/proxies": [[proxy]]}
+
+
+@pytest.mark.parametrize("plane", ["envoy", "builtin"])
 @pytest.mark.parametrize(
     ("protocol", "entry", "warns"),
     [("http", DENY, True), ("http", ALLOW, False), ("tcp", DENY, True), ("tcp", LOGS, True)],
 )
-def test_write_warns_of_open_streams(lictor, agent, tmp_path, protocol, entry, warns):
+def test_write_warns_of_open_streams(lictor, agent, tmp_path, protocol, entry, warns, plane):
+    agent.answers |= proxies("chat", plane)
+    warns = warns and (plane == "envoy" or entry is LOGS)
     (tmp_path / "entry.json").write_text(json.dumps(entry))
     chain = {"ServiceName": "chat", "Namespace": "default", "Datacenter": "dc1"}
     chain |= {
@@ -74,13 +83,28 @@ def test_write_warns_of_a_new_tcp_target(lictor, agent, tmp_path, protocol, befo
 
 
 @pytest.mark.parametrize(
-    ("action", "plane", "warns"),
-    [("-deny", "envoy", True), ("-allow", "envoy", False), ("-deny", "builtin", False)],
+    ("words", "service", "plane", "warns"),
+    [
+        ("-deny web db", "db", "envoy", True),
+        ("-allow web db", "db", "envoy", False),
+        ("-deny web db", "db", "builtin", False),
+        ("-deny web db", "other", "envoy", False),
+        ("-deny web db", "terminating", "envoy", True),
+        ("-deny web *", "other", "envoy", True),
+    ],
 )
-def test_a_new_deny_warns_if_an_envoy_runs(lictor, agent, action, plane, warns):
-    proxy = {"Node": "n", "ProxyID": "p", "Service": "db", "DataPlane": plane, "Version": ""}
-    proxy |= {"Unsupported": [], "Rejected": [], "CertificateExpiry": 0}
+def test_a_new_deny_warns_if_its_service_has_an_envoy(lictor, agent, words, service, plane, warns):
     agent.answers |= {"GET /v1/connect/intentions": [[]], "PUT /v1/connect/intentions/exact": True}
-    agent.answers["GET /v1/lictor/proxies"] = [[proxy]]
-    outcome = lictor("intention", "create", action, "web", "db")
+    agent.answers |= proxies(service, plane)
+    agent.answers["GET /v1/catalog/connect/db"] = [[{"ServiceName": "terminating"}]]
+    outcome = lictor("intention", "create", *words.split())
     assert (outcome.code, "--drain-time-s" in outcome.stderr) == (0, warns)
+
+
+@pytest.mark.parametrize("identity", ["", "1234"])
+def test_a_duplicate_intention_is_named_by_its_id_only_if_it_has_one(lictor, agent, identity):
+    existing = {"ID": identity, "SourceName": "web", "DestinationName": "db", "Action": "allow"}
+    agent.answers["GET /v1/connect/intentions"] = [[existing]]
+    outcome = lictor("intention", "create", "-deny", "web", "db")
+    assert (outcome.code, "-replace" in outcome.stderr) == (1, True)
+    assert (f"ID {identity}" in outcome.stderr) == bool(identity)
