@@ -255,6 +255,12 @@ class DemoCluster:
         here = on_loopback(words, peers=self.ports, directory=self.directory)
         return DemoProcess(name, own_command(), envoy_on_loopback(here, self.envoy), self.directory)
 
+    def add_caller(self, service: str, upstream: str) -> DemoProcess:
+        """Add an unstarted proxy by which the unregistered ``service`` calls ``upstream``."""
+        flags = ["-http-addr=client-1:8500", f"-service={service}", f"-upstream={upstream}"]
+        self.sidecars[service] = self._proxy(service, ["connect", "proxy", *flags])
+        return self.sidecars[service]
+
     @property
     def published(self) -> Ports:
         """The ports of the agent that users talk to."""

@@ -79,6 +79,7 @@ class ExampleService(ThreadingHTTPServer):
     """
 
     daemon_threads = True
+    request_queue_size = 128  # a connection beyond the default of 5 waits for a second
 
     def __init__(
         self, name: str, identity: str, *, host: str = LOOPBACK, port: int = 0, upstream: str = ""

@@ -18,6 +18,8 @@ from lictor.runtime.system import SystemClock
 from .example_service import LOCAL_OPENER
 
 CLIENTS: Final = 8
+MEASURING_CLIENTS: Final = 4
+"""More would queue on a busy machine, which makes every replica look slow."""
 PAUSE: Final = 0.02
 """Seconds between one client's requests, to limit CPU use."""
 
@@ -118,7 +120,7 @@ def light_load(url: str) -> Iterator[None]:
 
 def load_for(url: str, seconds: float, *, min_requests: int = 0) -> Sequence[Request]:
     """Run the load for ``seconds``, or up to three times as long to reach ``min_requests``."""
-    with loading(url) as load:
+    with loading(url, clients=MEASURING_CLIENTS) as load:
         for _ in range(3):
             time.sleep(seconds)
             if len(load.requests) >= min_requests:

@@ -18,24 +18,25 @@ from lictor.plurals import counted
 from lictor.process.errors import Failure
 from lictor.runtime.system import SystemClock
 
+from .cluster import free_ports
 from .context import HEALTH_TIMEOUT, DemoContext
 from .example_service import LOCAL_OPENER, SLOW, ExampleService
 from .load import Request, Tally, load_for, loading, tally_of
 from .narrator import say, show
 from .plot import draw
+from .topology import LOOPBACK
 
 SIDECAR_TIMEOUT: Final = 60.0
 FLOWS_TIMEOUT: Final = 30.0
 """Sidecars report observed flows every ten seconds."""
-LEAF_TIMEOUT: Final = 60.0
-"""Agents fetch leaf certificates from a new root within half a minute."""
 ASK_TIMEOUT: Final = 10.0
 AFTERMATH: Final = 1.0
 
-LOAD_SECONDS: Final = 4.0
-LOAD_REQUESTS: Final = 100
+LOAD_SECONDS: Final = 2.5
+LOAD_REQUESTS: Final = 45
 """The minimum sample size; a busy machine needs longer to reach it."""
-ATTEMPTS: Final = 3
+ATTEMPTS: Final = 12
+"""Measurements under one policy. peak_ewma remembers a stall of a fast replica for some 20 s."""
 MOVED: Final = 0.5
 """The slow replica must get less than this fraction of its round-robin share; 0.1 is typical."""
 
@@ -68,10 +69,24 @@ class MeshTour:
             "web calls api, and api calls db, through sidecars with mutual TLS",
             "Each service calls a local port. The sidecars discover and authenticate each other.",
         )
-        context.wait_for("a response from db", lambda: "db-1" in self._ask(), SIDECAR_TIMEOUT)
-        show(f"curl {context.url(self.web)}/")
-        for line in self._ask().splitlines():
-            say(line)
+        # Not through web: its sidecar would eject a replica that fails for lack of db.
+        context.wait_for(
+            "every api to reach db",
+            lambda: all("db-1" in self._ask(context.url(one)) for one in self.replicas),
+            SIDECAR_TIMEOUT,
+        )
+        self.wait_for_replicas()
+        self._curl(context.url(self.web))
+
+    def wait_for_replicas(self) -> None:
+        """Call web until each replica of api has responded. Raises Failure on a timeout."""
+        missing = {one.identity for one in self.replicas}
+
+        def all_responded() -> bool:
+            missing.difference_update(self._ask(self.context.url(self.web)).split())
+            return not missing
+
+        self.context.wait_for("web to reach every api", all_responded, SIDECAR_TIMEOUT)
 
     def forbid(self) -> None:
         """Deny and allow traffic, and verify each change."""
@@ -112,7 +127,6 @@ class MeshTour:
         )
         show(f"curl -X POST {context.url(slow)}/slow")
         slow.delay = SLOW
-        shares = {}
         for policy in POLICIES:
             entry = {
                 "Kind": "service-resolver",
@@ -120,25 +134,27 @@ class MeshTour:
                 "LoadBalancer": {"Policy": policy},
             }
             context.run("config write", str(self.write(entry, f"{policy}.json")))
-            for _ in range(ATTEMPTS):
-                shares[policy] = self._share_of(slow, policy)
-                if shares[policy] < MOVED * shares["round_robin"] or policy == "round_robin":
-                    break
-                say("Other load on this machine slows all instances; retrying.")
+            self._measure(slow, policy)
         show(f"curl -X POST {context.url(slow)}/fast")
         slow.delay = 0.0
-        if shares["peak_ewma"] >= MOVED * shares["round_robin"]:
-            raise Failure(f"The traffic did not move away from {slow.identity}: {shares}")
 
-    def _share_of(self, slow: ExampleService, policy: str) -> float:
-        """Measure the fraction of requests that ``slow`` receives."""
-        url = self.context.url(self.web)
+    def _measure(self, slow: ExampleService, policy: str) -> None:
+        """Print the replicas' shares. Raises Failure unless they come to fit ``policy``."""
+        url, low = self.context.url(self.web), MOVED / len(self.replicas)
         # Warm up, uncounted, while the new policy reaches the sidecar.
         load_for(url, 1.0)
-        self.measured[policy] = load_for(url, LOAD_SECONDS, min_requests=LOAD_REQUESTS)
-        tally = self._tally(self.measured[policy])
-        say(f"{policy:<12} {tally}")
-        return tally.shares[slow.identity]
+        for _ in range(ATTEMPTS):
+            self.measured[policy] = load_for(url, LOAD_SECONDS, min_requests=LOAD_REQUESTS)
+            tally = self._tally(self.measured[policy])
+            say(f"{policy:<12} {tally}")
+            if policy == "round_robin":
+                fits = min(tally.shares.values()) >= low
+            else:
+                fits = tally.shares[slow.identity] < low
+            if fits and not tally.failed:
+                return
+            say(f"That is not what {policy} should give.")
+        raise Failure(f"None of {ATTEMPTS} measurements under {policy} had the expected result.")
 
     def rotate(self) -> None:
         """Rotate the root certificate under load."""
@@ -147,14 +163,20 @@ class MeshTour:
             "The root certificate is rotated without a failed request",
             "The old root cross-signs the new one, so both are trusted while certificates change.",
         )
-        before = self._serial()
+        before, (port,) = self._active_root(), free_ports(1)
+        url = f"http://{LOOPBACK}:{port}"
         with self.under_load():
             config = {"Provider": "consul", "Config": {"PrivateKeyBits": 384}}
             path = self.write(config, "ca.json")
             context.run("connect ca set-config", f"-config-file={path}")
-            context.wait_for(
-                "web's new certificate", lambda: self._serial() != before, LEAF_TIMEOUT
-            )
+            context.wait_for("the new root", lambda: self._active_root() != before, HEALTH_TIMEOUT)
+            say("Sidecars renew their certificates within 30 s. A new service need not wait:")
+            proxy = context.cluster.add_caller("report", f"api:{port}")
+            show(f"{context.program} {' '.join(proxy.arguments)}")
+            proxy.start()
+            context.wait_for("it to reach api", lambda: "db-1" in self._ask(url), SIDECAR_TIMEOUT)
+            self._curl(url)
+            proxy.kill()
 
     def draw(self, path: Path) -> None:
         """Plot what :meth:`balance` measured."""
@@ -176,15 +198,22 @@ class MeshTour:
     def _tally(self, requests: Sequence[Request]) -> Tally:
         return tally_of(requests, [one.identity for one in self.replicas])
 
-    def _ask(self) -> str:
-        """The response body of web, even if it could not reach api."""
+    def _curl(self, url: str) -> None:
+        show(f"curl {url}/")
+        for line in self._ask(url).splitlines():
+            say(line)
+
+    def _ask(self, url: str) -> str:
+        """The response body, whatever its status, or the error if there is no response."""
         self.context.cluster.check()
         try:
-            with LOCAL_OPENER.open(f"{self.context.url(self.web)}/", timeout=ASK_TIMEOUT) as answer:
+            with LOCAL_OPENER.open(f"{url}/", timeout=ASK_TIMEOUT) as answer:
                 return str(answer.read().decode())
         except urllib.error.HTTPError as refused:
             with refused:
                 return str(refused.read().decode())
+        except OSError as error:
+            return str(error)
 
     def _until_web(self, *, reaches: bool) -> None:
         """Poll until web does or does not reach api, and print how long that took."""
@@ -195,8 +224,8 @@ class MeshTour:
             """Check repeatedly, because each replica's sidecar is updated independently."""
             nonlocal answer
             for _ in self.replicas * 2:
-                answer = self._ask()
-                if ("hello from api" in answer) is not reaches:
+                answer = self._ask(context.url(self.web))
+                if ("hello from api" if reaches else "HTTP Error 403") not in answer:
                     return False
             return True
 
@@ -219,11 +248,9 @@ class MeshTour:
         flows = self.context.client.get("/v1/lictor/flows", {"destination": "db"}).value()
         return bool(flows)
 
-    def _serial(self) -> str:
-        """The serial number of web's leaf certificate."""
-        leaf = self.context.client.get("/v1/agent/connect/ca/leaf/web").decode(_Leaf)
-        return leaf.serial
+    def _active_root(self) -> str:
+        return self.context.client.get("/v1/connect/ca/roots").decode(_Roots).active
 
 
-class _Leaf(msgspec.Struct, frozen=True):
-    serial: str = msgspec.field(name="SerialNumber")
+class _Roots(msgspec.Struct, frozen=True):
+    active: str = msgspec.field(name="ActiveRootID")

@@ -29,7 +29,6 @@ def show_rollout(mesh: MeshTour) -> None:
         "A bad release undoes itself",
         f"{canary.identity} runs {NEW_VERSION}, which passes its health check but fails requests.",
     )
-    before = context.client.get(RESOLVER).body
     show(f"curl -X POST {context.url(canary)}/fail")
     canary.failing = True
     with loading(context.url(mesh.web)):
@@ -40,5 +39,7 @@ def show_rollout(mesh: MeshTour) -> None:
     show(f"curl -X POST {context.url(canary)}/mend")
     canary.failing = False
     index = context.client.get(RESOLVER).decode(dict[str, Any])["ModifyIndex"]
-    context.client.put("/v1/config", {"cas": str(index)}, body=before)
-    say("The former resolver is back, so that all three instances share the traffic again.")
+    plain = {"Kind": "service-resolver", "Name": "api"}
+    context.client.put("/v1/config", {"cas": str(index)}, body=plain)
+    say("The resolver is reset, so that all three instances share the traffic again.")
+    mesh.wait_for_replicas()

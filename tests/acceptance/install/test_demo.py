@@ -34,7 +34,7 @@ MESH_STEPS = [
     r"An API gateway lets(?s:.*)gateway .*synced" if HAS_ENVOY else "Left out: the API gateway",
     r"hello from web-1, cannot reach",
     r"breaks: api => db, GET /",
-    r"round_robin .* 0 of \d+ failed\n",
+    r"round_robin(  api-\d  [1-6]\d%){3} .* 0 of \d+ failed\n",
     r"peak_ewma .* 0 of \d+ failed\n",
     r"Step 1 of 3: 10% to 1\.1\.0\n(?s:.*)Rolled back: ",
     r"Configuration updated!\n(?s:.*)Meanwhile .* 0 of \d+ failed\n",
@@ -122,6 +122,7 @@ def test_the_tour_runs_through_and_ends_with_0(tmp_path, flags, steps, seconds):
     for step in steps:
         assert re.search(step, output), output
     assert "Traceback" not in output
+    assert "--drain-time-s" not in output
 
 
 @pytest.mark.slow
