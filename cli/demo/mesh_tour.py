@@ -186,7 +186,7 @@ class MeshTour:
     @contextmanager
     def under_load(self) -> Iterator[None]:
         """Keep web under load during the block. Raises Failure if any request fails."""
-        with loading(self.context.url(self.web)) as load:
+        with loading(self.context.url(self.web), clients=2) as load:  # leaves CPU for the block
             yield
             # A failure may appear shortly after the change.
             time.sleep(AFTERMATH)
