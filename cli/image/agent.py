@@ -17,6 +17,7 @@ from lictor.registry.config.consul_directory import refuse_consul_server_data
 from lictor.registry.config.legacy import lookup, migrate
 from lictor.runtime.system import SystemDisk
 
+from .bitnami import refuse_bitnami_setup
 from .folders import Folders, has_data, owner_of
 from .mounts import Storage
 
@@ -56,6 +57,7 @@ def plan_agent(
 def _plan(
     words: Sequence[str] | None, folders: Folders, env: Mapping[str, str], *, names_program: bool
 ) -> Agent:
+    has_command = words is not None
     if words is None and not folders.replaces_consul:
         words = ["-server", "-bootstrap-expect=1", "-bind=127.0.0.1", "-client=0.0.0.0"]
         words.append(f"-data-dir={folders.home}")
@@ -92,6 +94,8 @@ def _plan(
         data = folders.data
     else:
         data = Path(settings.get("data_dir") or folders.data)
+    used = [data, *added, *paths, *_named_paths([settings, inline])]
+    refuse_bitnami_setup(folders, env, used, has_command=has_command)
     first.append(f"-data-dir={data}")
     if not is_as_given:
         first += _address_flags(env, keeps_loopback=words is None)
@@ -99,6 +103,17 @@ def _plan(
         refuse_consul_server_data(str(data), SystemDisk())  # before any owner changes
     whole = [*first, *(words or ()), *(f"-config-file={path}" for path in last)]
     return Agent(whole, None if values["dev"] else data)
+
+
+def _named_paths(value: object) -> Iterator[Path]:
+    """The files that settings name, such as certificates."""
+    if isinstance(value, dict):
+        value = list(value.values())
+    if isinstance(value, list):
+        for each in value:
+            yield from _named_paths(each)
+    elif isinstance(value, str) and value.startswith("/") and os.path.isfile(value):  # noqa: PTH113
+        yield Path(value)
 
 
 def _single_server_data(folders: Folders, env: Mapping[str, str]) -> Path:

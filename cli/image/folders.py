@@ -45,6 +45,7 @@ class Folders:
     """The folders of an image whose file system starts at ``root``."""
 
     def __init__(self, root: Path, env: Mapping[str, str], mounts: Mounts) -> None:
+        self.root = root
         self.mounts = mounts
         self.home = root / "data"
         self.data = Path(env.get("CONSUL_DATA_DIR") or root / "consul/data")

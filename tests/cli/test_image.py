@@ -223,3 +223,38 @@ def test_a_takeover_stays_within_the_agents_data():
     taken = [path for path in Path().rglob("*") if path.lstat().st_uid == LICTOR.uid]
     names = {os.path.relpath(path, VOLUME) for path in taken}
     assert names == {".", "node-id", "raft", "raft/node-id", "link"}
+
+
+@pytest.mark.parametrize("is_default", [False, True])
+@pytest.mark.parametrize(
+    ("line", "mounted", "variable", "advice"),
+    [
+        ("", "bitnami", "OTHER", VOLUME),
+        ("agent -server", "bitnami/consul", "OTHER", VOLUME),
+        ("agent -data-dir=bitnami", "bitnami opt/bitnami/consul/conf/a.json", "OTHER", "a.json"),
+        ("", "", "CONSUL_RETRY_JOIN_ADDRESS", "-retry-join"),
+        ("", "", "CONSUL_GOSSIP_ENCRYPTION_KEY_FILE", "-encrypt"),
+        ("", "bitnami", "CONSUL_NODE_NAME", "-node"),
+    ],
+)
+def test_a_setup_for_bitnamis_image_is_refused(
+    request, is_default, line, mounted, variable, advice
+):
+    if is_default:
+        request.getfixturevalue("default_image")
+    with pytest.raises(Failure, match=advice) as refusal:
+        planned(line, mounted, **{variable: "secret"})
+    assert "secret" not in refusal.value.message
+
+
+def test_bitnamis_folders_and_variables_may_be_used_by_a_command():
+    Path("opt/bitnami").mkdir(parents=True)
+    (certificate := Path("opt/bitnami/ca.pem").absolute()).touch()
+    line = f'agent -data-dir=bitnami/lictor -hcl ca_file="{certificate}"'
+    values = planned(line, "bitnami opt/bitnami", CONSUL_BOOTSTRAP_EXPECT="3")
+    assert values["data_dir"] == "bitnami/lictor"
+
+
+def test_a_variable_that_applications_use_too_only_causes_a_warning(capsys):
+    assert planned("", CONSUL_DATACENTER="dc2")["server"]
+    assert "-datacenter" in capsys.readouterr().err
