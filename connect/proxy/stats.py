@@ -123,7 +123,8 @@ STREAM_CORRECTION: Final = Metric(
     "histogram",
 )
 OPEN_REQUESTS: Final = Metric("open_requests", "HTTP requests in flight.", ENDS, "gauge")
-UNEXPORTED: Final = (FAILURES, STREAM_CORRECTION, OPEN_REQUESTS)
+EJECTED: Final = Metric("ejected", "Endpoints that are ejected.", ("service", "address"), "gauge")
+UNEXPORTED: Final = (FAILURES, STREAM_CORRECTION, OPEN_REQUESTS, EJECTED)
 """These are only for the reports to the agent."""
 
 METRICS: Final = {

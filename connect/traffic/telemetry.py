@@ -33,13 +33,15 @@ MAX_NAME: Final = 256
 MAX_COUNT: Final = 2**40
 MAX_PROBLEMS: Final = 8
 MAX_PROBLEM_LENGTH: Final = 300
-"""The servers store this many of ``unsupported`` and of ``rejected``, cut to this length."""
+"""Servers store this many of ``unsupported``, ``rejected`` and ``ejected``, cut to this length."""
 
 ROUTER_IGNORED: Final = phrases.ROUTER_IGNORED
 """How an item of ``unsupported`` ends that is a service-router behind an API gateway."""
 
 TOKEN_DENIED: Final = phrases.PROXY_DENIED
 """How an item of ``rejected`` begins that is a watch which ACLs refuse."""
+EJECTED_AT: Final = " at "
+"""What separates the service and the address in an item of ``ejected``."""
 NODE_PROXY: Final = " (node proxy)"
 """How the ``version`` of a node proxy ends. Older servers refuse a new ``data_plane``."""
 
@@ -149,6 +151,8 @@ class ProxyReport(Record, frozen=True, kw_only=True):
     """
     routes_truncated: bool = False
     """Whether traffic of this period is missing from ``Routes``."""
+    ejected: tuple[str, ...] = ()
+    """The instances that it has ejected, such as ``api at 10.0.0.5:21000``. Envoy reports none."""
 
 
 class ProxyStatus(Record, frozen=True, kw_only=True):
@@ -166,6 +170,7 @@ class ProxyStatus(Record, frozen=True, kw_only=True):
     rejected: tuple[str, ...]
     certificate_expiry: int
     certificate_postdated_to: int = 0
+    ejected: tuple[str, ...] = ()
 
     @property
     def is_node_proxy(self) -> bool:

@@ -163,6 +163,21 @@ def rejected_configuration(facts: Facts) -> Iterator[Finding]:
     require_all_proxies(facts)
 
 
+def ejected_instances(facts: Facts) -> Iterator[Finding]:
+    """No built-in proxy has ejected an instance."""
+    callers: defaultdict[str, list[str]] = defaultdict(list)
+    for proxy in known(facts.proxies):
+        for instance in proxy.ejected:
+            callers[instance].append(_subject(proxy))
+    fix = (
+        "Read the logs of the instance and its sidecar. Callers try it again when the ejection "
+        "ends, by default after 30 s to 5 minutes."
+    )
+    for instance, names in sorted(callers.items()):
+        yield warning(instance, f"ejected after consecutive failures by {first_names(names)}", fix)
+    require_all_proxies(facts)
+
+
 def denied_proxies(facts: Facts) -> Iterator[Finding]:
     """The token of each proxy has the rights that it needs."""
     fix = (

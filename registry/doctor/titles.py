@@ -54,6 +54,7 @@ FAULTS: Final = {
     "gateway-dead-end": "A gateway's route reaches no healthy instance",
     "proxy-unsupported-setting": "A proxy cannot follow one of its settings",
     "proxy-rejected-config": "A proxy has rejected its configuration",
+    "instance-ejected": "Callers have ejected an instance",
     "proxy-token-denied": "A proxy's token lacks a permission",
     "traffic-failing": "Calls between two services are failing",
     "traffic-denied": "Intentions are denying a service's requests",

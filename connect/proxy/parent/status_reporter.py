@@ -22,6 +22,7 @@ from lictor.connect.traffic.latency import coarse, trimmed
 from lictor.connect.traffic.tap import FEED_PATH, TapAssignment, TapReport
 from lictor.connect.traffic.tap_forwarder import SEND_TIMEOUT
 from lictor.connect.traffic.telemetry import (
+    EJECTED_AT,
     MAX_EDGES,
     REPORT_INTERVAL,
     Direction,
@@ -104,6 +105,7 @@ class StatusReporter:
             return "done"
         metrics, now = await self._metrics(), self._clock.now()
         expiry = (s.value for s in metrics.series if s.metric == stats.CERTIFICATE_EXPIRY.name)
+        ejected = (s.labels for s in metrics.series if s.metric == stats.EJECTED.name)
         routes = self._routes.drain()
         report = replace(
             status,
@@ -119,6 +121,7 @@ class StatusReporter:
             )[:MAX_EDGES],
             routes=routes.rows,
             routes_truncated=routes.is_truncated,
+            ejected=tuple(sorted(map(EJECTED_AT.join, ejected))),
         )
         try:
             reply = await self._agent.request(

@@ -111,7 +111,8 @@ class Worker:
             assert self._newest is not None, "the parent sends a whole snapshot first"
             self._apply(updated(self._newest, message))
         elif isinstance(message, ipc.StatsRequest):
-            self._send_message(stats_report(self.state, self._parent.dropped_messages))
+            upstreams = self._upstreams.values()
+            self._send_message(stats_report(self.state, upstreams, self._parent.dropped_messages))
         elif isinstance(message, ipc.CollectTaps):
             for batch in self.state.tap.collect(message.taps):
                 self._send_message(ipc.TapRecords(batch))

@@ -7,27 +7,44 @@ can drift when a fault aborts a connection.
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Iterable, Iterator
 
-from lictor.connect.proxy.http.outbound import OutboundRequests
+from lictor.connect.proxy.http.outbound import OutboundRequests, Upstreams
 from lictor.connect.proxy.ipc import StatsReport
+from lictor.connect.proxy.policy.upstream import EndpointSelector
 from lictor.connect.proxy.route_counts import RouteKey
-from lictor.connect.proxy.stats import OPEN_REQUESTS, Report, Tally
+from lictor.connect.proxy.stats import EJECTED, OPEN_REQUESTS, Report, Tally
 from lictor.connect.proxy.tcp.worker_state import WorkerState
+from lictor.connect.proxycfg.snapshot import Address
 
 from .outbound import Outbound
 
 
-def stats_report(state: WorkerState, dropped_entries: int) -> StatsReport:
+def stats_report(
+    state: WorkerState, upstreams: Iterable[EndpointSelector | Upstreams], dropped_entries: int
+) -> StatsReport:
     """The report for the parent. Drains the counts by route."""
-    requests, routes = Tally(), Counter[RouteKey]()
+    gauges, routes = Tally(), Counter[RouteKey]()
     for inbound in state.inbound:
         if peer := inbound.requesting_peer:
-            requests.count(OPEN_REQUESTS, "inbound", peer)
+            gauges.count(OPEN_REQUESTS, "inbound", peer)
     for one in state.outbound:
         if isinstance(one, OutboundRequests) and one.in_flight is not None:
-            requests.count(OPEN_REQUESTS, "outbound", one.upstreams.upstream.name)
+            gauges.count(OPEN_REQUESTS, "outbound", one.upstreams.upstream.name)
             one.count_if_cancelled()
         if isinstance(one, (Outbound, OutboundRequests)) and (key := one.open_route):
             routes[key] += 1
-    metrics = Report(state.tally.report().series + requests.report().series)
+    for selector in _selectors(upstreams):
+        for key in selector.detector.out(now=state.io.now):
+            address = Address(host=key[0], port=key[1])
+            gauges.count(EJECTED, selector.backend_of(key).service, str(address))
+    metrics = Report(state.tally.report().series + gauges.report().series)
     return StatsReport(metrics, dropped_entries, state.routes.drain(routes.items()))
+
+
+def _selectors(upstreams: Iterable[EndpointSelector | Upstreams]) -> Iterator[EndpointSelector]:
+    for each in upstreams:
+        if isinstance(each, Upstreams):
+            yield from (selector for selector, _ in each.pools.values())
+        else:
+            yield each

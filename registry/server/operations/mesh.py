@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from lictor.connect.discovery.route_labels import is_gateway_label
 from lictor.connect.traffic.breakdown import BreakdownRow
 from lictor.connect.traffic.service_figures import ServiceTraffic, TrafficHistory
+from lictor.connect.traffic.telemetry import EJECTED_AT
 from lictor.registry.acl.agent_health import hidden_share
 from lictor.registry.acl.authorizer import Authorizer
 from lictor.registry.limits.budget import metered
@@ -42,8 +43,11 @@ def _may_report(acl: PermissionCheck, request: ReportProxy) -> None:
 
 
 def _visible_proxies(authorizer: Authorizer, result: Proxies) -> Proxies:
+    def is_visible(instance: str) -> bool:
+        return authorizer.allows("service", instance.rpartition(EJECTED_AT)[0], "read")
+
     proxies = (
-        each
+        replace(each, ejected=tuple(filter(is_visible, each.ejected))) if each.ejected else each
         for each in metered(result.proxies)
         if authorizer.allows("service", each.service, "read")
         and authorizer.allows("node", each.node, "read")

@@ -251,6 +251,7 @@ def _status(report: ProxyReport) -> ProxyStatus:
         rejected=_shortened(report.rejected),
         certificate_expiry=report.certificate_expiry,
         certificate_postdated_to=report.certificate_postdated_to,
+        ejected=_shortened(report.ejected[:MAX_PROBLEMS]),
     )
 
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+from unittest.mock import AsyncMock
 
 import pytest
 from support.manual_clock import ManualClock
@@ -100,3 +101,13 @@ def test_the_last_report_of_a_replaced_proxy_outlasts_a_short_outage(failures, a
     status = ProxyReport(proxy_id="db-proxy", service="db", data_plane="builtin")
     in_virtual_time(main)
     assert [edge["Denied"] for edge in agent.edges] == [1] * attempts
+
+
+async def test_an_instance_that_several_workers_have_ejected_is_reported_once():
+    agent, tally = AsyncMock(), stats.Tally()
+    tally.count(stats.EJECTED, "api", "10.0.0.5:21000")
+    status = ProxyReport(proxy_id="web-proxy", service="web", data_plane="builtin")
+    metrics = AsyncMock(return_value=stats.merge([tally.report()] * 2))
+    await StatusReporter(agent, ManualClock(), lambda: status, metrics, lambda: True).report()
+    sent = json.loads(agent.request.call_args.kwargs["body"])
+    assert (sent["Ejected"], sent.get("Edges")) == (["api at 10.0.0.5:21000"], None)

@@ -113,6 +113,8 @@ async def test_faults_of_services_and_proxies(cluster, world):
     assert "node proxy" in (await finds(cluster, "proxy-unsupported-setting"))[0]["Subject"]
     await report(cluster, Rejected=["listener public: bad address"])
     await finds(cluster, "proxy-rejected-config")
+    await report(cluster, Ejected=["api at 10.0.0.5:21000"])
+    assert "10.0.0.5:21000" in (await finds(cluster, "instance-ejected"))[0]["Subject"]
     await report(cluster, Rejected=denied_watches({"/v1/discovery-chain/api": "Permission denied"}))
     await finds(cluster, "proxy-token-denied")
     await report(cluster, CertificateExpiry=int(world.host("s0").runtime.clock.wall()) + 60)

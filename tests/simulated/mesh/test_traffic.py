@@ -115,6 +115,16 @@ async def test_a_token_reports_and_reads_only_its_services(cluster):
         assert len(await cluster.get("c", PROXIES, token=secret)) == proxies
 
 
+@with_tokens(1)
+async def test_a_token_sees_only_ejected_instances_of_services_that_it_may_read(cluster):
+    rules = 'service "web" { policy = "read" } node_prefix "" { policy = "read" }'
+    await grant(cluster, WEB_ONLY, rules)
+    ejected = ["web at 10.0.0.4:21000", "api at 10.0.0.5:21000"]
+    await cluster.request("c", "PUT", PROXIES, report("web", Ejected=ejected), token=WRITER)
+    for secret, expected in ((READER, ejected), (WEB_ONLY, ejected[:1])):
+        assert (await cluster.get("c", PROXIES, token=secret))[0]["Ejected"] == expected
+
+
 @pytest.mark.parametrize("flood", ["one service", "many services", "one shared token"])
 @simulated()
 async def test_a_full_table_costs_the_owner_that_filled_it(cluster, flood, monkeypatch):

@@ -96,6 +96,7 @@ def test_consecutive_5xx_responses_eject_an_endpoint():
         app.read()
     assert seen == {1: 5, 2: 15}
     assert calling.world.counts("lictor_proxy_ejections_total") == {("cache",): 1}
+    assert calling.world.counts("ejected") == {("cache", f"{ONE.key[0]}:1"): 1}
 
 
 def test_the_circuit_breaker_refuses_requests_over_its_limits():
