@@ -57,6 +57,7 @@ DEFAULT = (
         "tree_delete", "--keys 50000 --after 2 --rounds 1", "consul", cited_arguments="--rounds 3"
     ),
     Program("client_agent", "--rounds 1 --idle 1", "consul"),
+    Program("distance", "--rounds 1", "consul ip"),
 )
 """What the README cites."""
 
