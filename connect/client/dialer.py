@@ -208,6 +208,8 @@ class Dialer:
             )
 
         runtime = state.runtime
-        return await open_secured(
+        stream = await open_secured(
             runtime.network, runtime.clock, secured, endpoint.host, endpoint.port, timeout=timeout
         )
+        stream.watch_peer()
+        return stream

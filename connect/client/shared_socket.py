@@ -18,8 +18,7 @@ def bind(host: str, port: int, *, reuse_port: bool) -> socket.socket:
     bound = socket.create_server(
         (host, port), family=family, backlog=BACKLOG, reuse_port=reuse_port
     )
-    bound.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)  # accepted sockets inherit both
-    bound.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    bound.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # accepted sockets inherit it
     return bound
 
 

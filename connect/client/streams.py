@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 import ssl
 from collections.abc import Callable
+from contextlib import suppress
 from typing import cast
 
 from typing_extensions import override
 
+from lictor.connect import keepalive
 from lictor.runtime.admission import AdmissionControl, AdmittedConnection
 from lictor.runtime.rejections import Reason
 from lictor.runtime.tls import Failed, SecureStream, describe_tls_error
@@ -17,6 +20,27 @@ from .tls import Unwelcome, Verify, authorized
 
 
 class _RevocableStream(SecureStream):
+    _check_timer: asyncio.TimerHandle | None = None
+
+    def watch_peer(self) -> None:
+        """Replace the runtime's TCP timeouts, which are an agent's, with those of the mesh."""
+        if not self.is_closing() and (one := self.get_extra_info("socket")) is not None:
+            with suppress(OSError):  # a Unix socket, or closed
+                keepalive.enable(one)
+                self._check_peer(one)
+
+    def _check_peer(self, one: socket.socket) -> None:
+        loop = asyncio.get_running_loop()
+        self._check_timer = loop.call_later(keepalive.INTERVAL, self._check_peer, one)
+        with suppress(OSError):  # closed in this loop iteration
+            keepalive.check(one)
+
+    @override
+    def connection_lost(self, exc: Exception | None) -> None:
+        if self._check_timer is not None:
+            self._check_timer.cancel()
+        super().connection_lost(exc)
+
     def _cut(self) -> None:
         stream = authorized(self.get_extra_info("ssl_object"))
         self._error = Unwelcome(stream.revoked)
@@ -61,6 +85,7 @@ class Incoming(_RevocableStream):
     def _authorized(self) -> None:
         assert self._arrival is not None
         self._arrival.settle()
+        self.watch_peer()
         authorized(self.get_extra_info("ssl_object")).cut = self._cut
 
     def _refused(self, error: Exception | None) -> None:

@@ -1,7 +1,8 @@
 """Gives a running Envoy its new credentials, and does for the agent what xDS cannot.
 
-That is to fail the admin API's ``/ready``, to close the connection of one denied caller, to close
-all connections when the agent rejects the proxy, and to refuse callers of a stopped application.
+That is to fail the admin API's ``/ready``, to close the connection of a denied caller or to a
+vanished host, to close all connections when the agent rejects the proxy, and to refuse callers of a
+stopped application.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from math import inf
 from pathlib import Path
 from typing import Final, NamedTuple, Protocol
 
+from lictor.connect import keepalive
 from lictor.connect.xds import runtime_keys as keys
 
 from .application import ApplicationProbe
@@ -77,6 +79,7 @@ class Monitor:
         self._handshakes = Handshakes()
         self._application = ApplicationProbe(envoy.admin, settings.parent_layer_path)
         self._status_at = 0.0
+        self._check_at = 0.0
         self._reconnect_at = inf
         self._problem = ""
         self._is_closed = False
@@ -87,6 +90,8 @@ class Monitor:
         """Do what is due."""
         try:
             self._follow_files(now)
+            if self._is_serving and now >= self._check_at:
+                self._check_peers(now)
             if is_due := now >= self._status_at:
                 self._status_at = now + STATUS_INTERVAL
                 self._follow_status(now)
@@ -170,6 +175,19 @@ class Monitor:
             shut_down(self._envoy.pid, matches)
         except (ImportError, OSError) as error:
             self._log_once(f"Cannot close single connections of Envoy, so {otherwise}: {error}")
+
+    def _check_peers(self, now: float) -> None:
+        self._check_at = now + keepalive.INTERVAL
+        try:
+            from .sockets import check_peers
+
+            check_peers(self._envoy.pid)
+        except (ImportError, OSError) as error:
+            self._check_at = inf
+            self._log(
+                "Cannot watch Envoy's connections, so the kernel's settings decide when some to a "
+                f"vanished host end (net.ipv4.tcp_retries2): {error}"
+            )
 
     def _log_once(self, error: str) -> None:
         if error != self._logged_error:

@@ -9,12 +9,16 @@ from __future__ import annotations
 import ctypes
 import errno
 import os
+import resource
 import socket
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from functools import cache
 from pathlib import Path
 from typing import Final
+
+from lictor.connect import keepalive
 
 PIDFD_OPEN: Final = 434
 PIDFD_GETFD: Final = 438
@@ -32,9 +36,36 @@ def shut_down(pid: int, matches: Callable[[socket.socket], bool]) -> int:
     return count
 
 
+def check_peers(pid: int) -> None:
+    """Reset the child's connections to vanished hosts. Raises OSError."""
+    for one in _sockets(pid):
+        with one, suppress(OSError):  # not TCP
+            is_probed = one.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
+            idle = one.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE)
+            if is_probed and idle == keepalive.IDLE:  # or else an operator's JSON chose
+                if one.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL) != keepalive.INTERVAL:
+                    keepalive.enable(one)  # only once: each call would hasten the next probe
+                keepalive.check(one)
+
+
+@cache
+def _is_fatal() -> bool:
+    """Whether seccomp kills a process for these calls, as systemd's filters do by default."""
+    if (child := os.fork()) == 0:
+        try:
+            resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+            for number in (PIDFD_OPEN, PIDFD_GETFD):
+                ctypes.CDLL(None).syscall(number, -1, 0, 0)
+        finally:
+            os._exit(0)
+    return os.waitpid(child, 0)[1] != 0
+
+
 def _sockets(pid: int) -> Iterator[socket.socket]:
     if sys.platform != "linux":
         raise OSError(errno.ENOSYS, os.strerror(errno.ENOSYS))
+    if "Seccomp:\t2" in Path("/proc/self/status").read_text() and _is_fatal():
+        raise OSError(errno.EPERM, os.strerror(errno.EPERM))
     libc = ctypes.CDLL(None, use_errno=True)
     if (process := libc.syscall(PIDFD_OPEN, pid, 0)) < 0:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))

@@ -284,8 +284,6 @@ class Bounds(Part, frozen=True):
     handshake_timeout: float = 10.0
     idle_timeout: float = 0.0
     """For a connection that is idle in both directions; 0 is no timeout."""
-    half_closed_timeout: float = 300.0
-    """For an idle half-closed connection."""
     drain_timeout: float = 10.0
     """How long connections may continue after shutdown begins."""
     max_connections: int = 8192

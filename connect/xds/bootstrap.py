@@ -285,7 +285,7 @@ def _admin(options: Options) -> JSON:
 
 
 def _agent_cluster(options: Options) -> JSON:
-    cluster = static_cluster(AGENT_CLUSTER, options.agent, connect_timeout=1.0, protocol="http2")
+    cluster = static_cluster(AGENT_CLUSTER, options.agent, protocol="http2")
     cluster["upstream_connection_options"] = {
         "tcp_keepalive": {"keepalive_time": 30, "keepalive_interval": 10, "keepalive_probes": 3}
     }

@@ -4,7 +4,8 @@ By default Envoy sets ``SO_REUSEPORT``, so two proxies that are given one port b
 each receives half of the connections. Envoy refuses any update that changes this option on a live
 listener, and without the option also one that changes the others. So the version of a listener
 that has these options ends in :data:`MARK`, and one that was opened without them stays without.
-Other options need another mark.
+Other options would need another mark, and Envoy would then refuse the updates of an agent that
+was rolled back. So Envoy's parent sets the interval and the number of keepalive probes.
 """
 
 from __future__ import annotations
@@ -15,8 +16,9 @@ from typing import Final
 
 from envoy.config.listener.v3.listener_pb2 import Listener
 
+from lictor.connect import keepalive
+
 from .resource import Resource
-from .resources.clusters import KEEPALIVE_IDLE
 
 MARK: Final = "-exclusive"
 
@@ -42,5 +44,5 @@ def _keepalive() -> list[tuple[int, int, int]]:
         return []
     return [
         (socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1),
-        (socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEPALIVE_IDLE),
+        (socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, keepalive.IDLE),
     ]

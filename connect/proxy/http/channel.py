@@ -148,8 +148,11 @@ class Channel:
 
     def _ready(self, events: int) -> None:
         if events & BROKEN:
-            self._lost(f"the connection was reset: {self._io.failure(self.stream.socket)}")
-            return
+            error = self._io.failure(self.stream.socket)
+            # EPIPE is a reset after EOF: what waits for a slow reader is complete
+            if self._reading or not isinstance(error, BrokenPipeError):
+                self._lost(f"the connection was reset: {error}")
+                return
         if events & WRITE:
             self._push()
         if events & (READ | HUNG_UP) and not self.closed:

@@ -20,6 +20,7 @@ from heapq import heapify, heappop, heappush
 from random import Random
 from typing import Final, cast
 
+from lictor.connect import keepalive
 from lictor.connect.proxycfg.snapshot import Address
 from lictor.runtime.linux.memfd import memory_file
 
@@ -32,6 +33,8 @@ MAX_PORT: Final = 65535
 MAX_EVENTS: Final = 64
 """Events per poll. Without a limit, each call allocates space for a thousand."""
 MAX_CANCELLED: Final = 1024
+MAX_CHECKS: Final = 256
+"""Sockets whose peers are checked in one loop iteration."""
 RESET: Final = struct.pack("ii", 1, 0)
 """``SO_LINGER`` with a zero timeout: closing sends a reset."""
 
@@ -84,6 +87,8 @@ class EpollIO:
         self._names = HostResolver(look_up)
         self.now = time.monotonic()  # noqa: TID251 - a worker's only clock
         self.rng = Random(int.from_bytes(os.urandom(32), "big"))  # noqa: S311 - not for keys
+        self._unchecked: list[Socket | Listening] = []
+        self._check_peers()
 
     def wall(self) -> float:
         """Seconds since the Unix epoch."""
@@ -204,6 +209,14 @@ class EpollIO:
                 self.caught(action, error)
 
     # -- sockets -----------------------------------------------------------------------------------
+
+    def _check_peers(self) -> None:
+        unchecked = self._unchecked or list(self._watched.values())
+        self._unchecked = unchecked[MAX_CHECKS:]
+        self.at(self.now + (0.001 if self._unchecked else keepalive.INTERVAL), self._check_peers)
+        for one in unchecked[:MAX_CHECKS]:
+            with suppress(OSError):  # a Unix socket, or closed since the listing
+                keepalive.check(cast("socket.socket", one))
 
     def inherited(self, fd: int) -> Socket:
         """The socket inherited from the parent as ``fd``."""

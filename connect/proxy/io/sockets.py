@@ -15,11 +15,10 @@ from typing import Final
 
 from typing_extensions import override
 
+from lictor.connect import keepalive
 from lictor.connect.proxycfg.snapshot import Address
 
 BACKLOG: Final = 4096
-KEEPALIVE_IDLE: Final = 60
-"""Idle seconds before the kernel sends TCP keepalive probes."""
 LOOPBACK_PREFIXES: Final = ("127.", "::1")
 """Prefixes of loopback addresses."""
 LOOPBACK_RCVBUF: Final = 1024 * 1024
@@ -74,6 +73,8 @@ def adopt(borrowed: socket.socket, address: Address) -> socket.socket:
     if address.path:
         borrowed = _UnixListener(fileno=borrowed.detach())
         borrowed.file = Path(address.path)
+    else:
+        keepalive.enable(borrowed)  # an earlier release may have opened it
     borrowed.settimeout(0.0)
     return borrowed
 
@@ -167,8 +168,7 @@ def _family(host: str) -> socket.AddressFamily:
 def _tune(one: socket.socket, host: str) -> None:
     # otherwise every handshake waits 40 ms for a delayed ACK
     one.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    one.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    one.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEPALIVE_IDLE)
+    keepalive.enable(one)
     if host.startswith(LOOPBACK_PREFIXES):
         one.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, LOOPBACK_RCVBUF)
         with suppress(OSError):  # not every kernel offers or permits it

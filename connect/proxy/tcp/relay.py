@@ -1,15 +1,16 @@
-"""Relays bytes between two streams, with backpressure, half-close and idle timeouts.
+"""Relays bytes between two streams, with backpressure, half-close and an idle timeout.
 
 Invariants
     R1  A stream is not read while the other has a pending write: at most one buffer is held.
     R2  EOF is forwarded after the last byte, and the other direction stays open.
     R3  An error on one stream resets the other, so that truncation never looks like EOF.
+    R4  A reset that follows EOF (``EPIPE``) truncates nothing. It is how a peer that has closed
+        answers a keepalive probe, while a slow reader may still be receiving its data.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import partial
 
 from lictor.connect.proxy.io.interfaces import BROKEN, HUNG_UP, READ, WRITE, Timer
 from lictor.connect.proxy.tls.contexts import error_text
@@ -23,8 +24,8 @@ class _End:
     """One end of a relay, and the direction from it to the other."""
 
     __slots__ = (
-        "bytes_read", "ends", "is_bulk", "load", "mask", "other", "receive", "relay", "secured",
-        "send", "sent_eof", "stream", "target", "watched",
+        "bytes_read", "ends", "hung_up", "is_bulk", "load", "mask", "other", "receive", "relay",
+        "secured", "send", "sent_eof", "stream", "target", "watched",
     )  # fmt: skip
 
     other: _End
@@ -47,7 +48,9 @@ class _End:
         self.ends = False
         """Whether the data written to it has reached EOF."""
         self.sent_eof = False
-        """Whether that EOF was sent."""
+        """Whether that EOF was sent, or cannot be."""
+        self.hung_up = False
+        """Whether it takes nothing more, not even EOF."""
         self.bytes_read = 0
         """Bytes read from it."""
 
@@ -136,7 +139,7 @@ class Relay:
         self.far_left_first = False
         """Whether the far end sent EOF or a reset while the near end was still open."""
         self.last = io.now
-        self._timers: dict[str, Timer] = {}
+        self._timer: Timer | None = None
 
     @property
     def owner(self) -> object:
@@ -161,7 +164,7 @@ class Relay:
                 end.watched, end.mask = True, mask
                 self.io.hand_over(end.stream.socket, end.ready)
         if self._bounds.idle_timeout:
-            self._wait(self._bounds.idle_timeout, "idle")
+            self._check_idle()
         for end in (near, far):
             if end.stream.more and not self._ended:
                 self._relay(end)
@@ -177,8 +180,12 @@ class Relay:
         """Handle any events other than plain readability."""
         if events & BROKEN:
             self.far_left_first |= end is self._far and not end.ends
-            self.abort(f"the connection was reset: {self.io.failure(end.stream.socket)}")
-            return
+            error = self.io.failure(end.stream.socket)
+            if not isinstance(error, BrokenPipeError):  # R4
+                self.abort(f"the connection was reset: {error}")
+                return
+        if events & HUNG_UP:
+            end.hung_up = end.sent_eof = True
         if events & WRITE:
             self._on_writable(end)
         if not self._ended and events & (READ | HUNG_UP):
@@ -220,8 +227,6 @@ class Relay:
         if end.stream.ended and not other.ends:
             other.ends = True
             self.far_left_first |= end is self._far and not end.ends
-            if not end.ends and self._bounds.half_closed_timeout:
-                self._wait(self._bounds.half_closed_timeout, "half closed")
         try:
             for each in (
                 other,
@@ -273,7 +278,7 @@ class Relay:
         if end.watched:
             if mask != end.mask:
                 self.io.change(stream.socket, mask)
-        elif mask:
+        elif mask or not end.hung_up:
             self.io.watch(stream.socket, end.ready, mask)
             end.watched = True
         end.mask = mask
@@ -286,24 +291,19 @@ class Relay:
 
     # -- closing -----------------------------------------------------------------------------------
 
-    def _wait(self, timeout: float, what: str) -> None:
-        """Abort after ``timeout`` idle seconds."""
-        self._timers[what] = self.io.at(
-            self.last + timeout, partial(self._check_timeout, timeout, what)
-        )
-
-    def _check_timeout(self, timeout: float, what: str) -> None:
+    def _check_idle(self) -> None:
+        timeout = self._bounds.idle_timeout
         if self.last + timeout <= self.io.now:
-            self.abort(f"{what} for {timeout:g} seconds")
+            self.abort(f"idle for {timeout:g} seconds")
         else:
-            self._wait(timeout, what)
+            self._timer = self.io.at(self.last + timeout, self._check_idle)
 
     def _finish(self, why: str, *, cut_off: bool) -> None:
         if self._ended:
             return
         self._ended = True
-        for timer in self._timers.values():
-            timer.cancel()
+        if self._timer is not None:
+            self._timer.cancel()
         self._over(why)
         for end in (self._near, self._far):
             self._unwatch(end)

@@ -8,6 +8,7 @@ from typing import Final, cast
 
 import msgspec
 
+from lictor.connect import keepalive
 from lictor.connect.discovery.chain import Node, heaviest
 from lictor.connect.discovery.compiler import is_valid_sni
 from lictor.connect.discovery.hosts import is_ip
@@ -50,10 +51,14 @@ POLICIES: Final = {
 FAILOVER_PREFIX: Final = "failover~"
 MAX_EJECTION_TIME: Final = 300.0
 RETRY_BUDGET: Final[JSON] = {"budget_percent": {"value": 20}, "min_retry_concurrency": 10}
-KEEPALIVE_IDLE: Final = 60
-"""Idle seconds before the kernel sends TCP keepalive probes, as in the built-in proxy."""
 KEEPALIVE: Final[JSON] = {
-    "upstream_connection_options": {"tcp_keepalive": {"keepalive_time": KEEPALIVE_IDLE}}
+    "upstream_connection_options": {
+        "tcp_keepalive": {
+            "keepalive_time": keepalive.IDLE,
+            "keepalive_interval": keepalive.INTERVAL,
+            "keepalive_probes": keepalive.PROBES,
+        }
+    }
 }
 HTTP_OPTIONS: Final[JSON] = {"idle_timeout": "60s", "max_response_headers_kb": 64}
 """An idle connection is closed before the sidecar at its other end would close it."""

@@ -2,6 +2,7 @@
 
 import queue
 import select
+import socket
 import time
 from contextlib import ExitStack, closing
 
@@ -12,6 +13,7 @@ from support.processes import free_port
 from support.sidecars import Sidecar
 
 SHORT_OUTAGE, MAX_HANG = 15, 135
+LAST_BYTES = 1_000_000
 
 
 class Mesh(ExitStack):
@@ -89,6 +91,11 @@ def vanished_host(cluster):
             mesh.start()
             for sender, receiver in (mesh.connect("s1"), reversed(mesh.connect("s1"))):
                 paused.append((receiver, fill(sender)))
+            caller, service = mesh.connect("s1")
+            service.sendall(bytes(LAST_BYTES))
+            service.setsockopt(socket.IPPROTO_TCP, socket.TCP_LINGER2, 1)
+            service.close()  # its kernel forgets it, and answers the next probe with a reset
+            paused.append((caller, LAST_BYTES))
             for action in ("waits", "sends", "sends late"):
                 for role, end in zip(("caller", "service"), mesh.connect("c2"), strict=True):
                     ends[end] = f"{mesh.name}: the {role} {action}"

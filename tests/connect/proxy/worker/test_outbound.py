@@ -290,21 +290,16 @@ def test_a_removed_upstream_is_no_longer_served(world):
     assert world.reports[-1].listening == {}
 
 
-def test_a_half_closed_connection_times_out(world):
-    world.change(bounds=bounds(half_closed_timeout=60.0))
+def test_a_half_closed_connection_waits_for_a_slow_answer(world):
     callers = cache(world)
     app = world.call()
     callers[0].pump()
     app.shutdown(1)
     assert callers[0].pump().closed
-    world.pass_time(50)
-    callers[0].send(b"not silent")
-    world.pass_time(50)
-    assert app.read() == b"not silent"
+    world.pass_time(1000)
+    callers[0].send(b"late")
+    assert app.read() == b"late"
     assert not app.was_reset
-    world.pass_time(20)
-    assert app.was_reset
-    assert outcome(world)[:2] == ("reset", "half closed for 60 seconds")
 
 
 def test_the_idle_timeout_applies_if_set(world):
