@@ -171,7 +171,10 @@ class Heartbeat(Message, frozen=True, tag=7):
 
 
 class HeartbeatReply(Message, frozen=True, tag=8):
-    """Confirms that the receiver was still the sender's leader after it sent ``round``."""
+    """Confirms that the receiver was still the sender's leader after it sent ``round``.
+
+    Round 0 confirms nothing. It says that a message of the leader is still arriving.
+    """
 
     round: int = 0
 
@@ -196,6 +199,8 @@ class ReadIndex(Message, frozen=True, tag=11):
     """A follower's request for the read index of the reads identified by ``context``."""
 
     context: int
+    by_lease: bool = False
+    """Whether the leader may answer from its lease, without a heartbeat round."""
 
 
 class ReadIndexReply(Message, frozen=True, tag=12):

@@ -76,6 +76,12 @@ def on_heartbeat(core: Core, message: Heartbeat) -> None:
     core.send(HeartbeatReply(core.id, message.sender, core.term, message.round))
 
 
+def on_partial_message(core: Core, leader: int) -> None:
+    """Stand in for the heartbeats that wait behind a large message of this term's ``leader``."""
+    _follow_leader(core, leader)
+    core.send(HeartbeatReply(core.id, leader, core.term, round=0))
+
+
 def on_snapshot(core: Core, message: InstallSnapshot) -> None:
     """Accept a snapshot, which is already on this member's disk."""
     _follow_leader(core, message.sender)
@@ -143,4 +149,4 @@ def _follow_leader(core: Core, leader: int) -> None:
     if core.role is not Role.FOLLOWER:
         core.become_follower(core.term, leader)
     core.election_elapsed = 0
-    core.leader = leader
+    core.leader = core.term_leader = leader

@@ -8,6 +8,8 @@ Invariants
     D3  Nothing is proposed during a leadership transfer.
     D4  A leader that has started a transfer, or is retiring, has no lease for the rest of its term:
         TimeoutNow overrides the voters' lease however late it arrives.
+    D5  Nothing is committed before it is on the leader's own disk. The leader could not apply it,
+        so its reads would wait for that disk.
 """
 
 from __future__ import annotations
@@ -39,6 +41,9 @@ from .read_index import ReadRounds, ReadState
 if TYPE_CHECKING:
     from .raft import Core
 
+MAX_PROBE_BYTES = 4096
+"""A larger probe goes without its entries, since every heartbeat reply repeats it."""
+
 
 class Leadership:
     """The state of a leader in one term."""
@@ -64,6 +69,8 @@ class Leadership:
         """Whether this leader is no longer a voter, and looks for a successor."""
         self.is_lease_forfeit = self.is_retiring
         """Whether it may have asked another voter to campaign (D4)."""
+        self.is_lease_current = False
+        """Whether the lease held after the messages being stepped arrived. The driver sets it."""
         self.heartbeat_elapsed = 0
         self.reads = ReadRounds()
         self._early_reads: list[tuple[int, int]] = []
@@ -199,6 +206,8 @@ class Leadership:
             )
         if not entries and not even_empty:
             return False
+        if progress.state is ProgressState.PROBE and size_of(entries) > MAX_PROBE_BYTES:
+            entries, progress.paused = [], True
         core.send(
             AppendEntries(
                 core.id,
@@ -285,7 +294,10 @@ class Leadership:
         configuration = core.configuration
         match = {member: progress.match for member, progress in self.progress.items()}
         index = committed(configuration.voters, configuration.outgoing, match)
-        return index != EVERYTHING and core.log.maybe_commit(index, core.term)  # D1
+        if index == EVERYTHING:
+            return False
+        index = min(index, match.get(core.id, index))  # D5
+        return core.log.maybe_commit(index, core.term)  # D1
 
     def configuration_changed(self) -> None:
         """Update the leader's state for the configuration that was just applied."""
@@ -390,13 +402,14 @@ class Leadership:
             return
         core = self._core
         progress.active = True
+        if not message.round:
+            return
         progress.paused = False
         if progress.match < core.log.last_index or progress.state is ProgressState.PROBE:
             self.send_append(message.sender)
-        if message.round:
-            self._acknowledge_round(message.sender, message.round)
-            if self.reads.start_next():
-                self.broadcast_heartbeat()
+        self._acknowledge_round(message.sender, message.round)
+        if self.reads.start_next():
+            self.broadcast_heartbeat()
 
     def _acknowledge_round(self, member: int, number: int) -> None:
         core = self._core
@@ -437,7 +450,11 @@ class Leadership:
 
     def on_read_index(self, message: ReadIndex) -> None:
         """Handle a follower's request for a read index."""
-        self.read_index(message.context, message.sender)
+        has_lease = self.is_lease_current and not self.is_lease_forfeit and self.has_committed
+        if message.by_lease and has_lease:
+            self._answer_read(message.context, self._core.log.committed, message.sender)
+        else:
+            self.read_index(message.context, message.sender)
 
     def _start_early_reads(self) -> None:
         if self._early_reads and self.has_committed:

@@ -49,7 +49,7 @@ from lictor.raft.messages import (
 )
 
 from .election import Election, Role
-from .follower import on_append, on_heartbeat, on_snapshot
+from .follower import on_append, on_heartbeat, on_partial_message, on_snapshot
 from .leader import Leadership
 from .log import Log
 from .read_index import ReadState
@@ -117,6 +117,8 @@ class Core:
         """The last index at which its log is known to match that of this term's leader."""
         self.role = Role.FOLLOWER
         self.leader: int | None = None
+        self.term_leader: int | None = None
+        """The member that this one has followed in this term, also after an election timeout."""
         self.leadership: Leadership | None = None
         self.election_elapsed = 0
         self.election_timeout = 0
@@ -268,7 +270,7 @@ class Core:
             self.enter_term(before.term)
             self.vote = before.vote
 
-    def read_index(self, context: int) -> None:
+    def read_index(self, context: int, *, by_lease: bool = False) -> None:
         """Request the read index for the reads of ``context``.
 
         It is returned by :meth:`take_reads`, or never if the leader changes or a message is lost.
@@ -281,7 +283,7 @@ class Core:
         elif self.leader is None:
             raise NotLeader(None)
         else:
-            self.send(ReadIndex(self.id, self.leader, self.term, context))
+            self.send(ReadIndex(self.id, self.leader, self.term, context, by_lease))
 
     def forget_leader(self) -> None:
         """Forget the leader, to allow an election at once. No effect with ``lease_reads``."""
@@ -292,6 +294,11 @@ class Core:
         """Report that the last messages to ``member`` may be lost."""
         if self.leadership is not None:
             self.leadership.unreachable(member)
+
+    def report_receiving(self) -> None:
+        """Report that a message of ``term_leader`` is incomplete, and its bytes keep arriving."""
+        if self.term_leader is not None and not self.conflict:
+            on_partial_message(self, self.term_leader)
 
     def report_snapshot(self, member: int, *, installed: bool) -> None:
         """Report whether ``member`` fetched the snapshot that it was offered."""
@@ -456,6 +463,7 @@ class Core:
             self.term = term
             self.vote = 0
             self.matched = 0
+            self.term_leader = None
         self.leader = None
         self.leadership = None
         self.election_elapsed = 0

@@ -28,10 +28,17 @@ from lictor.raft.core.raft import Core
 from lictor.raft.errors import DiskFull, OutcomeUnknown, OutOfResources, RaftError
 from lictor.raft.machine import StateMachine
 from lictor.raft.membership import Configuration
-from lictor.raft.messages import AnyMessage, Entry, InstallSnapshot, SnapshotHeader, size_of
+from lictor.raft.messages import (
+    AnyMessage,
+    Entry,
+    HeartbeatReply,
+    InstallSnapshot,
+    SnapshotHeader,
+    size_of,
+)
 from lictor.raft.storage.interfaces import Storage
 from lictor.raft.storage.thread import StorageThread
-from lictor.raft.transport.interfaces import Transport
+from lictor.raft.transport.interfaces import ProgressTransport, Transport
 from lictor.runtime.interfaces import Runtime
 from lictor.runtime.os_text import fatal_reason
 from lictor.runtime.tasks import TaskSet, cancel_and_wait
@@ -65,6 +72,11 @@ SLOW_WRITE = 0.005
 
 STALLED_WRITE = 5.0
 """Seconds that a write may take before a leader transfers leadership."""
+
+SLOW_LINK_GRACE = 60.0
+"""Seconds by which a read may exceed its timeout, while it waits behind messages that arrive."""
+SLOW_LINK_MEMORY = 2.0
+"""Seconds for which that holds after such a message, for the round trips that follow it."""
 
 RECOVERY_WARNING_INTERVAL = 30.0
 """Seconds between two warnings that the member is recovering."""
@@ -103,6 +115,9 @@ class Driver:
         self._storage = storage
         self._thread = thread = StorageThread(storage, runtime.disk)
         self._transport = transport
+        self._progress = transport if isinstance(transport, ProgressTransport) else None
+        self._slow_link_at = -inf
+        """When a message from the leader to a follower was last known to be arriving."""
         self._leader_state = leader_state
         self._metrics = metrics
         self._timings = LeaderTimings(metrics)
@@ -298,13 +313,7 @@ class Driver:
         core = self.core
         now = self._clock.now()
         self._ticker.count_quiet(now)  # N5
-        for _ in range(min(len(self._inbox), STEP_AT_ONCE)):  # N4
-            message = self._inbox.popleft()
-            core.step(message)
-            if core.leadership is not None:
-                self._timings.heard[message.sender] = now
-            if (commit := core.reported_commit(message)) is not None:
-                self.freshness.observe(commit, applied=self.applier.index, now=now)
+        self._step_messages(now)
         if core.conflict and not self.closing:
             self.closing = True
             self._on_conflict()
@@ -314,15 +323,32 @@ class Driver:
             if core.leadership is not None:
                 voters = (each for each in core.configuration.all_voters if each != core.id)
                 self._timings.sample_contact(voters, now=now)
+            elif self._is_receiving():
+                self._slow_link_at = now
+                core.report_receiving()
             core.tick()
             self._run_periodic_tasks(now)
         self._follow_leadership()
         if core.leader != self._followed:
             self._followed = core.leader
             if core.leader is not None:
-                self.reads.requeue(now, after=-1.0)  # the old leader may be gone
+                self.reads.repeat(core, now, after=-1.0)  # the old leader may be gone
         self.reads.ask(core, now)
         self._follow_lease(now)
+
+    def _step_messages(self, now: float) -> None:
+        core = self.core
+        if core.leadership is not None:
+            core.leadership.is_lease_current = self._leader_state.lease.holds(now)
+        for _ in range(min(len(self._inbox), STEP_AT_ONCE)):  # N4
+            message = self._inbox.popleft()
+            core.step(message)
+            if core.leadership is not None:
+                self._timings.heard[message.sender] = now
+                if type(message) is HeartbeatReply and not message.round:
+                    self._slow_link_at = now
+            if (commit := core.reported_commit(message)) is not None:
+                self.freshness.observe(commit, applied=self.applier.index, now=now)
 
     def _take_outputs(self) -> None:
         if (election := self.core.election).started:
@@ -374,13 +400,20 @@ class Driver:
         if not self.closing and not self.writer.in_flight:  # else sent when the write ends
             self._send(flush=True)
 
+    def _is_receiving(self) -> bool:
+        """Whether a message of the leader is arriving, which its heartbeats wait behind."""
+        leader, progress = self.core.term_leader, self._progress
+        return leader is not None and progress is not None and progress.is_receiving(leader)
+
     def _has_periodic_tasks(self, now: float) -> bool:
-        return bool(self.reads) or bool(self._waiters) or self.space.is_due(now)
+        return bool(self.reads or self._waiters) or self.space.is_due(now) or self._is_receiving()
 
     def _run_periodic_tasks(self, now: float) -> None:
-        self.reads.requeue(now, after=self._config.election_timeout)
+        grace = SLOW_LINK_GRACE if now < self._slow_link_at + SLOW_LINK_MEMORY else 0.0
+        self.reads.expire(now - grace)
+        self.reads.repeat(self.core, now, after=self._config.election_timeout)
         if self._waiters:
-            self._waiters.expire(now)
+            self._waiters.expire(now - grace)
         self.snapshots.expire_offers(self.core, now)
         if self.writer.elapsed(now) > STALLED_WRITE and not self.writer.is_done:
             self._transfer_away()

@@ -118,15 +118,25 @@ class Proposals:
         self.is_queued = False
 
 
-class _Read:
-    """A read that waits for its index."""
+class _Request:
+    """The reads that share one request for a read index."""
 
-    __slots__ = ("deadline", "future", "started")
+    __slots__ = ("by_lease", "deadline", "futures", "sent_at")
 
-    def __init__(self, future: asyncio.Future[int], deadline: float) -> None:
-        self.future = future
+    def __init__(self, deadline: float, *, by_lease: bool) -> None:
+        self.futures: list[asyncio.Future[int]] = []
         self.deadline = deadline
-        self.started = 0.0
+        self.by_lease = by_lease
+        self.sent_at = 0.0
+
+    def send(self, core: Core, context: int, now: float) -> None:
+        self.sent_at = now
+        with suppress(NotLeader):  # there may be a leader before the deadline
+            core.read_index(context, by_lease=self.by_lease)
+
+    def fail(self) -> None:
+        for future in self.futures:
+            _fail(future, NotLeader(None))
 
 
 class Reads:
@@ -138,58 +148,58 @@ class Reads:
 
     def __init__(self, loop: asyncio.AbstractEventLoop, *, first: int) -> None:
         self._loop = loop
-        self._new: list[_Read] = []
-        self._in_flight: dict[int, list[_Read]] = {}
+        self._new: dict[bool, _Request] = {}
+        self._in_flight: dict[int, _Request] = {}
         self._context = first
 
     def __bool__(self) -> bool:
         return bool(self._new or self._in_flight)
 
-    def add(self, deadline: float) -> asyncio.Future[int]:
+    def add(self, deadline: float, *, by_lease: bool) -> asyncio.Future[int]:
         """Queue a read whose index must be known by ``deadline``."""
         future: asyncio.Future[int] = self._loop.create_future()
-        self._new.append(_Read(future, deadline))
+        if by_lease not in self._new:
+            self._new[by_lease] = _Request(deadline, by_lease=by_lease)
+        request = self._new[by_lease]
+        request.deadline = deadline
+        request.futures.append(future)
         return future
 
     def ask(self, core: Core, now: float) -> None:
-        """Request one read index for all queued reads."""
-        if not self._new:
-            return
-        reads, self._new = self._new, []
-        waiting = []
-        for read in reads:
-            if read.future.done():
-                continue
-            if now >= read.deadline:
-                _fail(read.future, NotLeader(None))
-            else:
-                read.started = now
-                waiting.append(read)
-        if waiting:
+        """Request one read index for the queued reads that accept a lease, and one for the rest."""
+        while self._new:
             self._context += 1
-            self._in_flight[self._context] = waiting
-            with suppress(NotLeader):  # there may be a leader before their deadline
-                core.read_index(self._context)
+            request = self._in_flight[self._context] = self._new.popitem()[1]
+            request.send(core, self._context, now)
 
     def answer(self, states: Iterable[ReadState]) -> None:
         """Resolve the reads whose index is known."""
         for state in states:
-            for read in self._in_flight.pop(state.context, ()):
-                if not read.future.done():
-                    read.future.set_result(state.index)
+            request = self._in_flight.pop(state.context, None)
+            for future in request.futures if request is not None else ():
+                if not future.done():
+                    future.set_result(state.index)
 
-    def requeue(self, now: float, *, after: float) -> None:
-        """Requeue the requests that are older than ``after`` seconds: they may be lost."""
-        for context, reads in list(self._in_flight.items()):
-            if now - reads[0].started > after:
-                self._new.extend(self._in_flight.pop(context))
+    def repeat(self, core: Core, now: float, *, after: float) -> None:
+        """Repeat the requests that are older than ``after`` seconds: they may be lost.
+
+        They keep their context, because the first answer may only be slow.
+        """
+        for context, request in self._in_flight.items():
+            if now - request.sent_at > after:
+                request.send(core, context, now)
+
+    def expire(self, now: float) -> None:
+        """Fail the reads past their deadline, and forget the abandoned ones."""
+        for context, request in list(self._in_flight.items()):
+            if now >= request.deadline or all(future.done() for future in request.futures):
+                self._in_flight.pop(context).fail()
 
     def abort(self) -> None:
         """Fail every read with NotLeader."""
-        for reads in [self._new, *self._in_flight.values()]:
-            for read in reads:
-                _fail(read.future, NotLeader(None))
-        self._new = []
+        for request in [*self._new.values(), *self._in_flight.values()]:
+            request.fail()
+        self._new.clear()
         self._in_flight.clear()
 
 

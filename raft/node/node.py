@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from functools import cached_property
 from typing import NoReturn
 
@@ -45,6 +46,8 @@ HAND_OVER_STEP = 0.002
 """Seconds between two checks that the proposals from before a transfer are applied."""
 DEPOSED_CHECK = 0.1
 """Seconds between two checks that a starting sole voter can still become the leader."""
+MAX_DISK_WAIT = 0.25
+"""Seconds of a follower's write after which a read that is not patient stops waiting for it."""
 INTRODUCED_LIMIT = 256
 """Addresses remembered besides those of the configuration; the oldest is evicted first."""
 
@@ -348,7 +351,8 @@ class Node:
 
         Raises:
             NotLeader: no quorum confirmed a leader in time.
-            FarBehind: this follower has a large backlog, and the caller is not ``patient``.
+            FarBehind: this follower has a large backlog or a stalled disk, and the caller is not
+                ``patient``.
         """
         driver = self._started
         if driver is None or driver.closing:
@@ -361,11 +365,24 @@ class Node:
             index = driver.core.log.committed
         else:
             driver.wakeup.set()
-            index = await driver.reads.add(self._clock.now() + self._config.read_timeout)
-        if not patient:
+            deadline = self._clock.now() + self._config.read_timeout
+            index = await driver.reads.add(deadline, by_lease=by_lease)
+        if not patient and index > driver.applier.index:
             self._check_lag(index, within=self._config.max_append_entries)
+            await self._check_disk(driver, index)
         await driver.applier.reach(index, timeout=self._config.read_timeout)
         return index
+
+    async def _check_disk(self, driver: Driver, index: int) -> None:
+        """Raise FarBehind if a slow write keeps this follower from applying ``index``."""
+        writer, clock = driver.writer, self._clock
+        if not writer.in_flight or index <= driver.core.log.stable:
+            return
+        if (left := MAX_DISK_WAIT - writer.elapsed(clock.now())) > 0:
+            with suppress(TimeoutError):
+                async with clock.timeout(left):
+                    await driver.applier.reach(index)
+        self._check_lag(index, within=0)
 
     def _check_lag(self, index: int, *, within: int) -> None:
         lag = index - self.applied_index
@@ -375,7 +392,7 @@ class Node:
     def has_lease(self, *, caught_up: bool = True) -> bool:
         """Whether a default read may be served now: the lease is valid and all commits are applied.
 
-        If the leader's disk is the slowest, a follower may already have served a committed entry.
+        A follower may already have served a committed entry that the leader is still applying.
         Without ``caught_up``, entries of this term may be committed and not applied yet.
         """
         driver = self._started

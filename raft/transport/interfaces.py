@@ -69,3 +69,11 @@ class Transport(Protocol):
 
     async def close(self) -> None:
         """Close every stream."""
+
+
+@runtime_checkable
+class ProgressTransport(Protocol):
+    """Optional member of a :class:`Transport` on which heartbeats wait behind large messages."""
+
+    def is_receiving(self, member: int) -> bool:
+        """Whether a message of ``member`` is incomplete, and its bytes keep arriving."""

@@ -20,7 +20,7 @@ from .stream import Frames, Stream
 CHUNK_BYTES = 256 * 1024
 """Bytes of a snapshot in one frame."""
 FETCH_TIMEOUT = 10.0
-"""Seconds to wait for one piece."""
+"""Seconds to wait for a piece of which nothing is arriving."""
 ATTEMPTS = 4
 """Consecutive streams without progress after which the download fails."""
 PAUSE = 0.5
@@ -96,9 +96,7 @@ class SnapshotFetch:
                 received.clear()
                 if stream.established:
                     stream.send(control_frame(Fetch(self._header, self._offset)))
-                    until = self._clock.now() + FETCH_TIMEOUT
-                    if not await self._clock.wait(received, until=until):
-                        raise TimeoutError("the snapshot download timed out")
+                    await self._wait(stream, received)
                 if not inbox:
                     raise ConnectionError("the stream with the snapshot was lost")
                 if not await self._take(*inbox.pop(0)):
@@ -107,6 +105,11 @@ class SnapshotFetch:
             raise ConnectionError(str(error)) from error
         finally:
             stream.close()
+
+    async def _wait(self, stream: Stream, received: asyncio.Event) -> None:
+        while not await self._clock.wait(received, until=self._clock.now() + FETCH_TIMEOUT):
+            if not stream.is_receiving:
+                raise TimeoutError("the snapshot download timed out")
 
     async def _take(self, kind: int, payload: bytes) -> bool:
         """Handle one piece; return whether more may follow."""

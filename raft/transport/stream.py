@@ -10,6 +10,7 @@ from typing_extensions import override
 
 from lictor.runtime.admission import AdmissionControl, AdmittedConnection, close_gracefully
 from lictor.runtime.rejections import Reason
+from lictor.runtime.tls import ProgressProtocol
 from lictor.runtime.work_queue import Steps, finish
 
 from .frames import FRAME_LIMIT, HANDSHAKE_FRAME_LIMIT, HEAD, VERSION, Refused, control_frame
@@ -20,8 +21,14 @@ Frames: TypeAlias = list[tuple[int, bytes]]
 
 FRAMES_PER_STEP: Final = 256
 
+MAX_STALL: Final = 1.0
+"""Seconds without a byte for which a frame still counts as arriving: TCP may be retransmitting."""
 
-class Stream(asyncio.Protocol):
+MAX_FRAME_TIME: Final = 60.0
+"""Seconds after which it does not, so that a leader whose link only trickles is replaced."""
+
+
+class Stream(ProgressProtocol):
     """Splits a stream into frames. An accepted one is counted in ``arrivals``, as ``arrival``."""
 
     def __init__(
@@ -29,11 +36,16 @@ class Stream(asyncio.Protocol):
         on_frames: Callable[[Stream, Frames], None],
         on_lost: Callable[[Stream], None],
         *,
+        now: Callable[[], float],
         arrivals: AdmissionControl | None = None,
         arrival: AdmittedConnection | None = None,
     ) -> None:
         self._on_frames = on_frames
         self._on_lost = on_lost
+        self._now = now
+        self._read_at = 0.0
+        self._frame_began: float | None = None
+        """When the first bytes of the incomplete frame arrived, if there is one."""
         self._buffer = bytearray()
         self._holds = False
         """Whether part of a frame is in the buffer."""
@@ -70,12 +82,22 @@ class Stream(asyncio.Protocol):
         if self.closed:
             return
         self._buffer += data
+        self._read_at = self._now()
+        if self._frame_began is None:
+            self._frame_began = self._read_at
         if self._arrival is None:
             finish(self._deliver())
         elif not self._is_parsing:
             self._is_parsing = True
             self._arrival.arrivals.raft_work.submit(self._arrival.source, self._deliver())
             self._throttle()
+
+    @property
+    def is_receiving(self) -> bool:
+        """Whether a frame is incomplete, and its bytes keep arriving."""
+        if self._frame_began is None or not self.established:
+            return False
+        return self._now() < min(self._read_at + MAX_STALL, self._frame_began + MAX_FRAME_TIME)
 
     def _deliver(self) -> Steps[None]:
         """Deliver the complete frames in the buffer."""
@@ -118,6 +140,8 @@ class Stream(asyncio.Protocol):
             frames.append((kind, bytes(buffer[at + HEAD.size : end])))
             at = end
         del buffer[:at]
+        if frames:
+            self._frame_began = self._read_at if buffer else None
         if (buffer or self._holds) and not self._hold(len(buffer)):
             self.refuse(Rejected(Reason.CROWDED, "too many bytes of unfinished frames"))
             return []

@@ -47,8 +47,11 @@ from .stream import Frames, Stream
 
 log = structlog.get_logger("raft")
 
-QUEUE_LIMIT = 4 * 1024 * 1024
-"""Bytes queued for one peer before appends are dropped; at twice as many the stream is closed."""
+QUEUE_LIMIT = 10 * 1024 * 1024
+"""Bytes queued for one peer before appends are dropped; at twice as many the stream is closed.
+
+A leader's whole window fits. Otherwise a slow link would have to carry the same entries again.
+"""
 STREAMS_PER_PEER = 4
 """Established inbound streams per peer; one more closes the oldest."""
 PEERS_LIMIT = 128
@@ -114,7 +117,11 @@ class PeerTransport:
     def accept(self, arrival: AdmittedConnection | None = None) -> asyncio.Protocol:
         """The protocol for an accepted stream; it must also be given the first byte."""
         stream = Stream(
-            self._on_accepted, self._on_accepted_lost, arrivals=self._arrivals, arrival=arrival
+            self._on_accepted,
+            self._on_accepted_lost,
+            now=self._clock.now,
+            arrivals=self._arrivals,
+            arrival=arrival,
         )
         self._streams[stream] = None
         return stream
@@ -232,7 +239,10 @@ class PeerTransport:
 
         try:
             _, stream = await self._network.connect_stream(
-                lambda: Stream(frames, gone), host.strip("[]"), int(port), timeout=CONNECT_TIMEOUT
+                lambda: Stream(frames, gone, now=self._clock.now),
+                host.strip("[]"),
+                int(port),
+                timeout=CONNECT_TIMEOUT,
             )
         except (OSError, ValueError) as error:  # ValueError: an invalid address
             self._log_tls_failure(peer, error)
@@ -278,6 +288,10 @@ class PeerTransport:
         return True
 
     # -- receiving -----------------------------------------------------------------------------
+
+    def is_receiving(self, member: int) -> bool:
+        """Whether a message of ``member`` is incomplete, and its bytes keep arriving."""
+        return any(stream.is_receiving for stream in self._established.get(member, ()))
 
     def _on_accepted(self, stream: Stream, frames: Frames) -> None:
         messages: list[AnyMessage] = []
@@ -364,7 +378,7 @@ class PeerTransport:
         if not isinstance(control, Fetch):
             raise MalformedMessage(f"unexpected {type(control).__name__}")
         self._check_cluster(stream.peer, stream.cluster_id)
-        if stream.fetching or stream.queued_bytes > QUEUE_LIMIT:
+        if stream.fetching or stream.queued_bytes > CHUNK_BYTES:
             raise Rejected(Reason.CROWDED, "the previous piece is still being sent")
         stream.fetching = True
         self._tasks.start(self._serve_chunk(stream, control))

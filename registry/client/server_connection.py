@@ -432,14 +432,12 @@ class ServerConnection:
             self._take(found, at)
 
     async def _await_reply(self, answered: asyncio.Event, caller: Caller) -> bool:
-        """Whether a ping is answered in time. A large response in transit extends the time."""
-        reads_received = -1
-        while caller.reads_received != reads_received:
-            reads_received = caller.reads_received
+        """Whether a ping is answered in time. A large message in transit extends the time."""
+        progress = -1
+        while caller.transfer_progress != progress:
+            progress = caller.transfer_progress
             if await self._clock.wait(answered, until=self._clock.now() + PING_TIMEOUT):
                 return True
-            if not caller.is_receiving:
-                break
         return False
 
 

@@ -27,6 +27,7 @@ from .codec import (
     frame,
     handshake_frame,
     next_frame,
+    returned,
 )
 from .connection import BROKEN, Framed, max_calls_with_reserve
 from .limits import MAX_VALUES, check_call, count_values
@@ -54,6 +55,12 @@ MAX_CALL_BYTES: Final = 64 * 1024 * 1024
 
 MAX_UNREAD: Final = RESULT_LIMIT
 """Bytes of responses buffered for a slow peer; beyond it the connection is closed."""
+
+KEEP_ALIVE_AFTER: Final = 0.5
+"""Seconds of receiving without a response, after which the caller gets one that it ignores.
+
+On a slow link its pings wait behind its own large calls.
+"""
 
 _WATCH_CALLS: Final = (Watch, Unwatch)
 
@@ -87,6 +94,8 @@ class Callee(Framed):
         self._arrival = arrival
         self._tasks: set[asyncio.Task[None]] = set()
         self._task_bytes = 0
+        self._keep_alive_at: float | None = None
+        """``None`` while no call has arrived in parts since the last response."""
         self._is_taking = False
         """Whether buffered frames are being processed."""
         self._is_full = False
@@ -120,11 +129,21 @@ class Callee(Framed):
 
     @override
     def data_received(self, data: bytes) -> None:
+        if (self._buffer or not data) and self.handshake_done:
+            self._keep_alive()
         self._buffer += data
         if not self._is_taking:
             self._is_taking = True
             self._arrival.arrivals.call_work.submit(self._arrival.source, self._take_frames())
             self._throttle()
+
+    def _keep_alive(self) -> None:
+        """Respond now and then while a call arrives in parts."""
+        now = self._arrival.arrivals.refusals.clock.now()
+        if self._keep_alive_at is None:
+            self._keep_alive_at = now + KEEP_ALIVE_AFTER
+        elif now >= self._keep_alive_at:
+            self._reply(0, returned(None))
 
     def _take_frames(self) -> Steps[None]:
         """Process the complete frames in the buffer. A step takes one, or a few short writes."""
@@ -313,6 +332,7 @@ class Callee(Framed):
             sent = frame(call_id, outcome, version=self._accepting.version)
         except TooLarge as error:
             sent = frame(call_id, failed(error))
+        self._keep_alive_at = None
         self._send(sent)
 
     @override

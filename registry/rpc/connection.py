@@ -20,6 +20,7 @@ from lictor.registry.errors import Overloaded, Unavailable
 from lictor.registry.limits.callers import SOURCE, Source
 from lictor.runtime.rejections import Reason
 from lictor.runtime.tasks import Abandonable
+from lictor.runtime.tls import ProgressProtocol
 
 from .codec import (
     FRAME_LIMIT,
@@ -80,7 +81,7 @@ def max_calls_with_reserve() -> int:
     return MAX_CALLS + MAX_CALLS // 4
 
 
-class Framed(asyncio.Protocol, ABC):
+class Framed(ProgressProtocol, ABC):
     """Framing on a stream."""
 
     limit = FRAME_LIMIT
@@ -179,16 +180,13 @@ class Caller(Framed):
         """Whether new calls belong on another connection."""
         self.reads_received = 0
         """Count of reads from the socket, for liveness detection."""
+        self.transfer_progress = 0
+        """Grows while a large call or response is in transit, which pings wait behind."""
 
     @property
     def has_pending_calls(self) -> bool:
         """Whether a call is waiting for its response."""
         return bool(self._calls)
-
-    @property
-    def is_receiving(self) -> bool:
-        """Whether a frame is partly received."""
-        return bool(self._buffer)
 
     @property
     def version(self) -> int:
@@ -210,6 +208,8 @@ class Caller(Framed):
                 self._received(*found)
         except BROKEN as error:
             self._end(error)
+        if buffer or not data:
+            self.transfer_progress += 1
 
     @override
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -348,6 +348,8 @@ class Caller(Framed):
             receive(outcome)
         elif not call_id and isinstance(outcome, Redirect):
             self.retire()
+        elif not call_id:  # the server's keep-alive
+            self.transfer_progress += 1
 
     def _received_partial(self, call_id: int, response: Response) -> None:
         incoming = self._incoming.get(call_id)

@@ -196,7 +196,8 @@ class Replica:
         """Read from the local state, possibly blocking. Call :meth:`confirm` first."""
 
         async def current() -> Answer:
-            await self.confirm(mode)
+            # any state after the one that was confirmed for this request is linearizable too
+            await self.confirm("stale" if mode == "default" else mode)
             await self.evaluator.admit()
             return await self.evaluator.read(question)
 

@@ -42,10 +42,7 @@ MAX_LOGGED_LOSSES: Final = 100
 """Losses that are logged by name; the response has all."""
 
 PART_BYTES: Final = 128 * 1024
-"""The target size of one part in bytes; a part has at least one frame unless that is too long."""
-
-PART_LIMIT: Final = 1024 * 1024
-"""The maximum size of one part in bytes; a longer frame is split."""
+"""The maximum size of one part; a longer frame is split. Other writes wait behind a few parts."""
 
 CHECK_STEP_BYTES: Final = 1024 * 1024
 """Bytes of records that are validated in one step."""
@@ -279,8 +276,8 @@ def _whole_frames(buffer: bytearray) -> int:
 
 def _cut(buffer: bytearray, end: int) -> Iterator[bytes]:
     """Remove the first ``end`` bytes from ``buffer``, in parts that fit the log."""
-    for start in range(0, end, PART_LIMIT):
-        yield bytes(buffer[start : min(end, start + PART_LIMIT)])
+    for start in range(0, end, PART_BYTES):
+        yield bytes(buffer[start : min(end, start + PART_BYTES)])
     del buffer[:end]
 
 

@@ -10,7 +10,7 @@ from support.scenarios import in_world, run_by
 from support.tls_contexts import client_context, server_context
 
 from lictor.raft.simulation.world import World
-from lictor.runtime.tls import FIRST_BYTE, Outgoing, SecuredNetwork, SecureStream
+from lictor.runtime.tls import FIRST_BYTE, Outgoing, ProgressProtocol, SecuredNetwork, SecureStream
 
 PORT = 8300
 NAME = "server.dc1.consul"
@@ -214,3 +214,23 @@ async def test_every_stream_begins_with_its_protocol_byte(world):
     with pytest.raises(TimeoutError):
         await connect_to(world, lambda: far, timeout=1.0)
     assert far.received[0] == FIRST_BYTE
+
+
+@in_world()
+async def test_a_protocol_can_learn_that_a_record_is_arriving(world):
+    received = []
+
+    class Reader(ProgressProtocol):
+        def data_received(self, data):
+            received.append(data)
+
+    served, runtime = Served(server_context(CA, NAME)), world.host("client").runtime
+    await world.host("server").runtime.network.serve_stream(served, "0.0.0.0", PORT)
+    network = SecuredNetwork(runtime.network, runtime.clock, lambda: OURS)
+    await network.connect_stream(Reader, "server", PORT, timeout=2.0)
+    await asyncio.sleep(0.1)
+    received.clear()
+    world.limit("server", rate=10_000)
+    served.streams[0].transport.write(bytes(4_000))
+    await asyncio.sleep(1.0)
+    assert received == [b"", b"", bytes(4_000)]

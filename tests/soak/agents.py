@@ -26,7 +26,9 @@ from soak.simulation import (
     check_history,
     forget,
     inject_faults,
+    limit_links,
     pause_host,
+    vanish_host,
 )
 
 SERVERS = ("s0", "s1", "s2")
@@ -34,6 +36,7 @@ CLIENTS_PER_SERVER = 2
 KEYS = 4
 SECONDS = 15.0
 TIMEOUT = 4.0
+LATER_FAULTS = ("full disk", "slow links", "vanished host", "offset clock")
 
 
 class Life:
@@ -49,7 +52,7 @@ class Life:
         self.is_over = False
         self.reviving = {name: asyncio.Lock() for name in SERVERS}
         # the first seeds are examples in tests: they are to go on meaning what they did
-        kinds = [kind for kind in sorted(FAULTS) if seed >= 1_000 or kind != "full disk"]
+        kinds = [kind for kind in sorted(FAULTS) if seed >= 1_000 or kind not in LATER_FAULTS]
         self.faults = [(kind, FAULTS[kind]) for kind in kinds]
         world.wire.loss = self.rng.choice((0.0, 0.05))
         world.wire.duplication = self.rng.choice((0.0, 0.1))
@@ -91,7 +94,9 @@ class Life:
                 await self.change(name, key, value)
             elif draw < 0.85:
                 seen = await self.read(name, key, "")
-                if seen is not None:
+                if seen is not None and draw > 0.82 and self.story.seed >= 1_000:
+                    await self.read(name, key, f"?index={seen[0]}&wait=300ms")
+                elif seen is not None:
                     await self.change(name, key, value, seen=seen)
             elif await self.put(name, f"own/{value}", value):
                 self.promised[f"own/{value}"] = value
@@ -181,6 +186,20 @@ class Life:
         await asyncio.sleep(self.rng.uniform(0.5, 3.0))
         self.world.wire.latency = CALM
 
+    async def slow_links(self) -> None:
+        async def write_large(size: int) -> None:
+            key, value = f"own/large/{self.world.now}", "x" * size
+            if await self.put(self.victim(), key, value):
+                self.promised[key] = value
+
+        await limit_links(self, SERVERS, write_large)
+
+    async def vanish(self) -> None:
+        await vanish_host(self, self.victim())
+
+    async def offset_clock(self) -> None:
+        self.world.host(self.victim()).clock.wall_error = self.rng.uniform(-3600.0, 3600.0)
+
     async def full_disk(self) -> None:
         """Nobody has to come when there is space again."""
         disks = [self.world.host(name).disk for name in SERVERS]
@@ -256,6 +275,9 @@ FAULTS: dict[str, Callable[[Life], Awaitable[None]]] = {
     "isolation": Life.isolate,
     "one-way partition": Life.one_way,
     "slow network": Life.slow_network,
+    "slow links": Life.slow_links,
+    "vanished host": Life.vanish,
+    "offset clock": Life.offset_clock,
     "slow disk": Life.slow_disk,
     "full disk": Life.full_disk,
 }

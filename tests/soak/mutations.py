@@ -409,7 +409,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "a read does not wait until its index is applied",
         "        await driver.applier.reach(index, timeout=self._config.read_timeout)\n",
         "",
-        "test_cluster.py::test_a_leader_whose_disk_is_slow_does_not_read_less_than_its_followers",
+        "node/test_long_commands.py::test_the_term_stays_and_commands_keep_their_order",
     ),
     fault(
         "a lease never expires",
@@ -458,10 +458,16 @@ MUTANTS: tuple[Mutant, ...] = (
         "test_cluster.py::test_a_leader_that_removes_itself_has_no_lease_when_it_hands_over",
     ),
     fault(
+        "a leader confirms a follower's read after its lease has expired",
+        "is_lease_current = self._leader_state.lease.holds(now)",
+        "is_lease_current = True",
+        "test_slow_peers.py::test_a_leader_without_a_lease_confirms_no_read_of_its_follower",
+    ),
+    fault(
         "a leader serves lease reads with unapplied commits",
         "if caught_up and driver.applier.index < driver.core.log.committed:",
         "if False:",
-        "test_cluster.py::test_a_leader_whose_disk_is_slow_does_not_read_less_than_its_followers",
+        "node/test_long_commands.py::test_the_term_stays_and_commands_keep_their_order",
         quick=True,
     ),
     # -- the driver and its disk ---------------------------------------------------------------

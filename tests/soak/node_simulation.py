@@ -31,7 +31,9 @@ from soak.simulation import (
     check_history,
     forget,
     inject_faults,
+    limit_links,
     pause_host,
+    vanish_host,
 )
 
 PORT = 8300
@@ -332,6 +334,17 @@ class NodeSimulation:
         await asyncio.sleep(self.rng.uniform(0.5, 3.0))
         self.world.wire.latency = CALM
 
+    async def slow_links(self) -> None:
+        async def write_large(size: int) -> None:
+            key = f"{int(self.world.now / KEYS_CHANGE_EVERY)}.0"
+            await self.change(self.rng, Command(key, f"at {self.world.now}", padding=bytes(size)))
+
+        await limit_links(self, self.names, write_large)
+
+    async def vanish(self) -> None:
+        if (name := self.anybody()) is not None:
+            await vanish_host(self, name)
+
     async def slow_disk(self) -> None:
         if (name := self.anybody()) is not None:
             disk = self.host(name).disk
@@ -520,6 +533,8 @@ FAULTS: dict[str, Callable[[NodeSimulation], Awaitable[None]]] = {
     "partition": NodeSimulation.partition,
     "one-way partition": NodeSimulation.one_way,
     "slow network": NodeSimulation.slow_network,
+    "slow links": NodeSimulation.slow_links,
+    "vanished host": NodeSimulation.vanish,
     "slow disk": NodeSimulation.slow_disk,
     "failing disk": NodeSimulation.failing_disk,
     "damaged disk": NodeSimulation.damaged_disk,

@@ -15,6 +15,7 @@ class Command(msgspec.Struct, frozen=True, array_like=True):
     value: str
     swaps: bool = False
     expected: str | None = None
+    padding: bytes = b""
 
 
 class RegisterState(msgspec.Struct, array_like=True):

@@ -53,6 +53,24 @@ async def pause_host(host, draw_seconds):
             host.resume()
 
 
+async def limit_links(simulation, names, write_large):
+    """Make some hosts' links slow or lossy for a while, and ``write_large(size)`` meanwhile."""
+    world, rng = simulation.world, simulation.rng
+    names = rng.sample(names, rng.randint(1, len(names)))
+    world.limit(*names, rate=rng.choice((2e5, 1.25e6)), loss=rng.choice((0.0, 0.01, 0.05)))
+    for _ in range(rng.randint(1, 2)):
+        await write_large(rng.choice((20_000, 150_000, 500_000)))
+        await asyncio.sleep(rng.uniform(0.0, 1.0))
+    world.limit(*names)
+
+
+async def vanish_host(simulation, name):
+    """Crash a host without a reset, and start it again."""
+    simulation.world.partition([name])
+    await simulation.revive(name, simulation.rng.uniform(0.5, 4.0))
+    simulation.world.heal()
+
+
 def check_history(story, history):
     """Check each key by itself, so that an undecided one hides no violation of another."""
     story.operations = len(history)

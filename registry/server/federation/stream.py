@@ -53,8 +53,8 @@ HEARTBEAT: Final = 5.0
 TIMEOUT: Final = 10.0
 """Seconds that a small answer may take."""
 
-TRANSFER_TIMEOUT: Final = 120.0
-"""Seconds that an answer with all records may take."""
+TRANSFER_TIMEOUT: Final = 600.0
+"""Seconds that an answer with all records may take. The pool notices a dead server far sooner."""
 
 FIRST_RETRY: Final = 0.25
 SHORT_RETRY: Final = 1.0

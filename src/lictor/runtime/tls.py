@@ -39,6 +39,13 @@ class ObservedContext(ssl.SSLContext):
     """It may raise ``ssl.SSLError``, which fails the handshake."""
 
 
+class ProgressProtocol(asyncio.Protocol):
+    """A protocol that tells a slow peer from a dead one by the bytes that arrive.
+
+    Its ``data_received`` gets empty bytes for a part of a TLS record, which cannot be read yet.
+    """
+
+
 class SecureStream(asyncio.Transport, asyncio.Protocol):
     """A TLS stream: a protocol to the transport below, and a transport to the protocol above.
 
@@ -85,10 +92,10 @@ class SecureStream(asyncio.Transport, asyncio.Protocol):
         if self._closing:
             return
         self._incoming.write(data)
-        if self._handshake_done:
-            self._read()
-        else:
+        if not self._handshake_done:
             self._handshake()
+        elif not self._read() and self.is_reading() and isinstance(self._inner, ProgressProtocol):
+            self._inner.data_received(b"")
 
     @override
     def eof_received(self) -> bool:
@@ -134,13 +141,15 @@ class SecureStream(asyncio.Transport, asyncio.Protocol):
         self._ready()
         self._read()
 
-    def _read(self) -> None:
+    def _read(self) -> bool:
+        """Deliver the complete records; return whether there was one."""
+        content = b""
         try:
             while not self._paused and not self._closing:
                 content = self._tls.read(READ_BYTES)
                 if not content:  # the peer sent close_notify
                     self.eof_received()
-                    return
+                    return True
                 self._inner.data_received(content)
         except ssl.SSLWantReadError:
             self._flush()
@@ -148,6 +157,7 @@ class SecureStream(asyncio.Transport, asyncio.Protocol):
             self.eof_received()
         except ssl.SSLError as error:
             self._fail_stream(error)
+        return bool(content)
 
     def _flush(self) -> None:
         if self._below is not None and self._outgoing.pending:

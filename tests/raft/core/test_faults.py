@@ -132,7 +132,7 @@ async def test_a_read_ignores_replies_from_before_a_restart():
     contexts, futures = [], []
     for _ in range(2):  # two lives
         reads = Reads(loop, first=rng.getrandbits(62))
-        futures.append(reads.add(10.0))
+        futures.append(reads.add(10.0, by_lease=False))
         reads.ask(core, 0.0)
         (question,) = pick(core.take_messages(), ReadIndex)
         contexts.append(question.context)

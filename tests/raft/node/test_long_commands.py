@@ -9,6 +9,7 @@ from support.scenarios import in_world
 from support.state_machines import Ledger
 
 from lictor.raft.config import RaftConfig
+from lictor.raft.errors import NotLeader
 from lictor.raft.membership import Change, ChangeKind, ChangeSet
 from lictor.raft.node.node import Node
 from lictor.raft.transport.handshake import Handshake
@@ -74,7 +75,10 @@ async def test_the_term_stays_and_commands_keep_their_order(world, *, seed):
     assert [future.done() for future in proposed] == [True] * 3 + [False] * 5
     assert not leader.has_lease(), "a follower may have applied the command already"
     commands.append(b"f")
-    indexes = await asyncio.gather(*proposed, leader.propose(b"f"))
+    proposed.append(leader.propose(b"f"))
+    with pytest.raises(NotLeader):  # it outlasts the read's timeout
+        await leader.read_index(by_lease=True)
+    indexes = await asyncio.gather(*proposed)
     await asyncio.sleep(3 * LONG)
     assert [node.term for node in nodes] == [term] * 3
     assert leader.has_lease()

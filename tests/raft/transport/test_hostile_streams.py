@@ -310,7 +310,7 @@ async def test_the_stream_with_the_largest_buffer_is_closed_first(world, me):
 
 def test_more_frames_than_one_step_takes_are_all_handed_on():
     handed = []
-    stream = Stream(lambda _, frames: handed.append(len(frames)), lambda _: None)
+    stream = Stream(lambda _, frames: handed.append(len(frames)), lambda _: None, now=lambda: 0.0)
     stream.data_received(control_frame(Hello("test", 2, 1, "")) * (2 * FRAMES_PER_STEP + 1))
     assert handed == [FRAMES_PER_STEP, FRAMES_PER_STEP, 1]
 

@@ -1,7 +1,6 @@
 """Snapshot uploads are validated completely before they reach the log."""
 
 import asyncio
-import struct
 
 import pytest
 from support.catalog import Log
@@ -15,9 +14,9 @@ from lictor.registry.model.commands.kv import SetKey
 from lictor.registry.model.commands.log_entry import Entry, encode
 from lictor.registry.model.commands.mesh import SetIntention
 from lictor.registry.model.records import SourceIntention
-from lictor.registry.snapshots.restore import PART_BYTES, PART_LIMIT, Upload
+from lictor.registry.snapshots.restore import PART_BYTES, Upload
 from lictor.registry.snapshots.save import Cluster, Export
-from lictor.registry.state.snapshots import BATCH_BYTES, StateCopy
+from lictor.registry.state.snapshots import StateCopy
 from lictor.registry.state.store import State
 
 
@@ -58,18 +57,13 @@ async def sent(host, archive, *, size=1000, **limits):
 
 @pytest.mark.parametrize(("keys", "size"), [(3, 1), (2000, 10), (30, 60_000), (3, 500_000)])
 @run_by(play)
-async def test_an_export_is_imported_in_parts_of_whole_frames(host, *, keys, size):
+async def test_an_export_is_imported_in_small_parts(host, *, keys, size):
     state = filled(keys, size)
     upload = await sent(host, await archived(host, state), size=7777)
     meta = await upload.check()
     assert (meta.index, meta.term) == (keys, 3)
     parts = [part async for part in upload.parts()]
-    for part in parts:
-        at = 0
-        while at < len(part):
-            at += 4 + struct.unpack_from(">I", part, at)[0]
-        assert at == len(part)
-    assert max(map(len, parts)) <= max(PART_BYTES, BATCH_BYTES + 2 * size)
+    assert max(map(len, parts)) <= PART_BYTES
     assert State.restored(parts).kv.rows == state.kv.rows
     await upload.close()
     await upload.close()
@@ -87,7 +81,7 @@ async def test_a_record_that_many_writes_have_made_long_is_imported_in_several_p
     upload = await sent(host, await archived(host, machine.state), size=100_000)
     await upload.check()
     parts = [part async for part in upload.parts()]
-    assert max(map(len, parts)) <= PART_LIMIT
+    assert max(map(len, parts)) <= PART_BYTES
     assert State.restored(parts).intentions.rows == machine.state.intentions.rows
     await upload.close()
 
