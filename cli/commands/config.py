@@ -174,7 +174,7 @@ def read(agent: HTTPClient, args: tuple[str, ...], kind: str, name: str, format:
     wants_json(format)  # the output is always JSON; this only validates the flag
     _needs(kind, name)
     with error_prefix(f"Error reading config entry {kind}/{name}"):
-        entry = agent.get(f"/v1/config/{kind}/{name}").decode(dict[str, Any])
+        entry = agent.get(f"/v1/config/{kind}/{name}", {"durations": "text"}).decode(dict[str, Any])
     echo_data(
         to_json(
             {key: value for key, value in entry.items() if value not in ("", None) or key == "Name"}

@@ -469,7 +469,9 @@ def _print_change(change: KeyChange, old: Entry | None, new: Entry | None) -> No
 def _read_entry(agent: HTTPClient, path: str, at: str = "") -> dict[str, Any] | None:
     with error_prefix("Error reading the config entry"):
         try:
-            return agent.get(f"/v1/{path}", {"at": at or None}).decode(dict[str, Any])
+            return agent.get(f"/v1/{path}", {"at": at or None, "durations": "text"}).decode(
+                dict[str, Any]
+            )
         except Refused as refused:
             if refused.status == 404:
                 return None

@@ -239,7 +239,9 @@ class ConfigWatcher:
         known, watches = self._responses, self._watches
         known.roots = watches.read(ROOTS, api.CARoots)
         if isinstance(self._proxy, str):
-            registration = Question(f"/v1/agent/service/{self._proxy}", by_hash=True)
+            registration = Question(
+                f"/v1/agent/service/{self._proxy}", (("as-registered", ""),), by_hash=True
+            )
             known.spec = watches.read_with(registration, _spec)
             if known.spec is None:
                 self._monitor.update("", (registration,))

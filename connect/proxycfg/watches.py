@@ -143,7 +143,9 @@ def chain_question(service: str, datacenter: str = "") -> Question:
 
 def defaults_question(service: str) -> Question:
     """The watch for the ``service-defaults`` of ``service``."""
-    return Question(f"/v1/config/service-defaults/{service}", optional=True)
+    return Question(
+        f"/v1/config/service-defaults/{service}", (("durations", "text"),), optional=True
+    )
 
 
 def addresses_question(service: str, datacenter: str) -> Question:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import suppress
+from itertools import chain
 from typing import Any, Final, Literal, TypeAlias
 
 import msgspec
@@ -14,6 +15,7 @@ from typing_extensions import override
 
 from lictor.registry.errors import Refused
 from lictor.registry.hcl import Blocks, MalformedHCL, parse, parse_json, put
+from lictor.registry.hcl.parser import replaces
 from lictor.registry.limits import input_limits
 from lictor.runtime.lru import SizedLRU
 
@@ -130,12 +132,22 @@ def validate_rules(text: str) -> None:
             tuple(_single(resource, items))
 
 
-def repeated_key_problem(text: str) -> str:
-    """The error if valid rules in HCL give a key two values, of which only the last counts."""
+def repeated_key(text: str) -> str:
+    """The first key with two values, of which only one counts, in words. Raises MalformedHCL."""
     found: list[str] = []
-    if not text.lstrip().startswith("{"):
-        parse(text, repeated=found.append)
-    return f"Rules: {found[0]}" if found else ""
+    items = (parse_json if text.lstrip().startswith("{") else parse)(text, repeated=found.append)
+    return next(chain(found, _respelled_keys(items)), "")
+
+
+def _respelled_keys(items: dict[str, Any]) -> Iterator[str]:
+    """Rules ignore the case of keys, which the parsers do not."""
+    seen: dict[str, Any] = {}
+    for key, value in items.items():
+        if replaces(value, seen.setdefault(key.lower(), value)):
+            yield f'the key "{key}" is given twice'
+        if isinstance(value, Blocks):
+            for block in value:
+                yield from _respelled_keys(block)
 
 
 def items_of(text: str, limit: input_limits.Limit | None = None) -> dict[str, Any]:

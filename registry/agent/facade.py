@@ -13,7 +13,7 @@ from typing_extensions import override
 
 from lictor.connect.records import READY_CHECK
 from lictor.connect.traffic.telemetry import ProxyReport, StreamStatus
-from lictor.registry.backend.membership import wildcard_rules
+from lictor.registry.backend.membership import wide_servers, wildcard_rules
 from lictor.registry.backend.own_token import OwnTokenBackend
 from lictor.registry.client.client import RemoteServers
 from lictor.registry.cluster.keyring import (
@@ -312,10 +312,15 @@ class AgentFacade(Agent):
         return [self_info.member(member) for member in ordered]
 
     def wildcard_rules(self, datacenter: str) -> frozenset[bool]:
-        """For each known server of ``datacenter``, whether a gateway's ``*`` is narrow there."""
+        """The rules for a gateway's ``*`` that an import cannot change in ``datacenter``."""
         pools = (pool for pool in (self._pool(), self._pool(wan=True)) if pool is not None)
         found = ([it for it in pool.members() if it.tags.get("dc") == datacenter] for pool in pools)
         return wildcard_rules(next(filter(None, found), ()))
+
+    def wide_servers(self) -> list[str]:
+        """The servers of this datacenter at which a gateway's ``*`` is wide."""
+        pool = self._pool()
+        return [] if pool is None else wide_servers(pool.members())
 
     def _pool(self, *, wan: bool = False) -> Pool | None:
         if self.cluster is None:

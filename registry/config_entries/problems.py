@@ -21,6 +21,13 @@ class Nameless(Refused):
         super().__init__("the config entry needs a Name")
 
 
+class Misnamed(Refused):
+    """A kind with one entry for all services was given another name, such as a service's."""
+
+    def __init__(self, kind: str, only: str) -> None:
+        super().__init__(f'the only {kind} entry is "{only}"; use service-defaults for one service')
+
+
 def refuse(text: str) -> NoReturn:
     """Reject the entry with the error ``text``."""
     raise Refused(text)

@@ -12,7 +12,7 @@ from typing import Any, Final
 import msgspec
 
 from lictor import phrases
-from lictor.connect.discovery.config_entries import INTENTIONS, AnyEntry
+from lictor.connect.discovery.config_entries import INTENTIONS, AnyEntry, Mesh, ProxyDefaults
 from lictor.connect.discovery.extension_arguments import argument_problems
 from lictor.connect.discovery.gateway_entries import AnyRoute, AnyWithStatus
 from lictor.connect.discovery.traffic_entries import ServiceSplitter
@@ -25,6 +25,7 @@ from lictor.registry.model.records import AnyConfigEntry, ServiceIntentions
 from .bodies import IntentionsBody
 from .empty_blocks import without_empty_blocks
 from .kinds import KINDS
+from .problems import Misnamed
 from .verbatim import with_verbatim
 
 INDEXES: Final = frozenset({"createindex", "modifyindex", "hash"})
@@ -114,6 +115,8 @@ def read_new_entry(kind: str, document: Mapping[str, Any]) -> AnyConfigEntry:
     zeros: list[str] = []
     written = decode_entry(kind, document, zeros)
     entry = with_verbatim(_checked(kind, written), written, zeros)
+    if isinstance(entry, ProxyDefaults | Mesh) and written.name.lower() not in {"", entry.name}:
+        raise Misnamed(kind, entry.name)
     if problems := list(argument_problems(entry, restricting=True)):
         raise Refused(problem_list(problems))
     return entry

@@ -10,6 +10,7 @@ from lictor.connect.intentions.match import Rule
 from lictor.connect.records import Record
 from lictor.connect.traffic.telemetry import ProxyStatus
 from lictor.registry.acl.authorizer import Authorizer
+from lictor.registry.model.acl import ACLPolicy
 from lictor.registry.model.federation import StreamReport
 from lictor.registry.model.format_hold import FormatStatus
 from lictor.registry.model.history import HistoryStatus
@@ -147,6 +148,9 @@ class Facts:
     format: FormatStatus | Unknown | None = None
     """``None`` under a leader that is too old to report it."""
     is_bootstrap_open: bool | Unknown = False
+    policies: Sequence[ACLPolicy] | Unknown = ()
+    wide_servers: Sequence[str] | Unknown = ()
+    """The servers at which ``*`` in a gateway is wide."""
     hosts: ManagedHosts | Unknown | None = None
     """``None`` if the cluster does not manage its hosts."""
 

@@ -30,6 +30,8 @@ FAULTS: Final = {
     "acl-bootstrap-open": "Anyone can get a management token",
     "http-api-open": "An HTTP API accepts anonymous writes from other hosts",
     "script-checks-open": "Anyone can run commands through script checks",
+    "gateway-wildcard-wide": "A gateway has a wide wildcard",
+    "policy-repeats-key": "A policy gives one key two values",
     "agent-certificate-expiring": "An agent's certificate or CA needs renewal",
     "ca-not-initialized": "The certificate authority has no root",
     "ca-root-expiring": "The mesh's root certificate needs renewal",

@@ -6,6 +6,7 @@ As in Consul, it tolerates missing or extra commas and a truncated end. A repeat
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 from typing import Any, Final
 
 import msgspec
@@ -13,7 +14,7 @@ import msgspec
 from lictor.registry.limits.input_limits import Limit
 from lictor.runtime.text import json_hint
 
-from .parser import MAX_DEPTH, Blocks, put
+from .parser import MAX_DEPTH, Blocks, put, replaces
 from .scanner import Budget, MalformedHCL, describe
 
 _TOKEN: Final = re.compile(
@@ -32,14 +33,18 @@ _SIMPLE_MEMBER: Final = re.compile(
 """``"label": {"a": "b", "c": "d"}`` with one or two pairs, perhaps in a list: an ACL rule."""
 
 
-def parse_json(text: str, limit: Limit | None = None) -> dict[str, Any]:
+def parse_json(
+    text: str, limit: Limit | None = None, *, repeated: Callable[[str], None] | None = None
+) -> dict[str, Any]:
     """Parses the object in ``text`` and ignores what follows it.
+
+    ``repeated`` is called with a message for each key whose earlier value is lost.
 
     Raises:
         MalformedHCL: the syntax is invalid.
         TooLarge: it has more tokens than ``limit``; a simple member counts as one.
     """
-    reader = _Reader(text, limit)
+    reader = _Reader(text, limit, repeated)
     reader.expect("LBRACE")
     return reader.object(1)
 
@@ -47,7 +52,10 @@ def parse_json(text: str, limit: Limit | None = None) -> dict[str, Any]:
 class _Reader:
     """A recursive descent parser. ``kind`` and ``token`` describe the current token."""
 
-    def __init__(self, text: str, limit: Limit | None) -> None:
+    def __init__(
+        self, text: str, limit: Limit | None, repeated: Callable[[str], None] | None
+    ) -> None:
+        self._repeated = repeated
         self._budget = Budget(limit)
         self._text = text
         self._at = 0
@@ -89,16 +97,23 @@ class _Reader:
             key = self.scalar()
             self.expect("COLON")
             self.read()
-            put(found, key, self.value(depth))
+            self._put(found, key, self.value(depth))
         return found
+
+    def _put(self, into: dict[str, Any], key: str, value: Any) -> None:
+        if self._repeated is not None and replaces(value, into.get(key, value)):
+            self._repeated(f'the key "{key}" is given twice')
+        put(into, key, value)
 
     def _past_simple_members(self, into: dict[str, Any], depth: int) -> str:
         """Fast path: adds consecutive simple members, then reads the next token."""
         while depth + 2 <= MAX_DEPTH and (member := _SIMPLE_MEMBER.match(self._text, self._at)):
             self._budget.spend()
             label, _, key, value, other_key, other_value = member.groups()
-            items = {key: value} if other_key is None else {key: value, other_key: other_value}
-            put(into, label, Blocks([items]))
+            items = {key: value}
+            if other_key is not None:
+                self._put(items, other_key, other_value)
+            self._put(into, label, Blocks([items]))
             self._at = member.end()
         return self.read()
 

@@ -133,7 +133,7 @@ class _Reader:
         for label in reversed([*path[1:], name] if path else []):
             value = Blocks([{label: value}])
         name = path[0] if path else name
-        if self._repeated is not None and _replaces(value, into.get(name, value)):
+        if self._repeated is not None and replaces(value, into.get(name, value)):
             self._repeated(str(self._error(keys[0], f'the key "{name}" is given twice')))
         put(into, name, value)
 
@@ -261,7 +261,8 @@ def _key_error(kind: str, keys: int) -> str | None:
             return f'expected a name, "=" or a block, but found {describe(kind)}'
 
 
-def _replaces(value: Any, earlier: Any) -> bool:
+def replaces(value: Any, earlier: Any) -> bool:
+    """Whether :func:`put` of ``value`` would lose the ``earlier`` one."""
     return value != earlier and not (isinstance(value, Blocks) and isinstance(earlier, Blocks))
 
 

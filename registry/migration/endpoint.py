@@ -27,14 +27,16 @@ from lictor.registry.model.operator.migration import (
     RecoverMigration,
     StartMigration,
 )
-from lictor.registry.model.server_tags import IMPORTED
+from lictor.registry.model.server_tags import IMPORTED, NARROW
 from lictor.registry.queries.suspension import is_migration_operator
 from lictor.registry.server.operations.declarations import Sender, ignores_token, operation
 from lictor.registry.server.server import Server
 from lictor.registry.state.commands.migration.lifecycle import migration_of
 from lictor.registry.state.consul_owned import refusal
 from lictor.registry.state.imported_version import imported_minor
+from lictor.registry.state.mesh_config import has_narrow_wildcards
 from lictor.registry.state.permissions.check import PermissionCheck, management
+from lictor.registry.state.view import View
 from lictor.runtime.interfaces import Runtime
 from lictor.runtime.tasks import TaskSet, cancel_and_wait
 
@@ -206,9 +208,12 @@ class MigrationEndpoint:
             )
 
     def _advertise_import(self) -> None:
-        """Tell the agents from which version of Consul a migration or a restore has imported."""
-        tags = {name: value for name, value in self._lan.tags.items() if name != IMPORTED}
-        if minor := imported_minor(self._server.machine.state):
+        """Advertise the imported version of Consul, and wildcards that no setting narrows."""
+        state = self._server.machine.state
+        tags = {key: text for key, text in self._lan.tags.items() if key not in {IMPORTED, NARROW}}
+        if has_narrow_wildcards(View(state)) and not state.narrow_wildcards:
+            tags[NARROW] = "1"
+        if minor := imported_minor(state):
             tags[IMPORTED] = str(minor)
         if tags != self._lan.tags and not self._is_closed:
             try:

@@ -168,6 +168,7 @@ ADDITIONS: Final[dict[int, Additions]] = {
             "SetToken": ("keeps_order",),
         },
     ),
+    12: Additions(types=frozenset({"NarrowWildcards"})),
 }
 """By format version. Versions 1 and 2 have the same commands."""
 
@@ -195,8 +196,8 @@ class Since:
     """A snapshot can have floors by name in place of old tombstones."""
     HOSTS: Final = 10
     """The cluster can manage its hosts."""
-    RECORDED_FORMAT: Final = 12
-    """A cluster without a hold records its format too, for the servers since 11 to check."""
+    RECORDED_WILDCARDS: Final = 12
+    """Servers follow the cluster's record that the wildcards of gateways are narrow."""
 
 
 class NewerFormat(ValueError):

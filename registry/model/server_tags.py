@@ -22,6 +22,8 @@ ACL_CHANGED_MINOR: Final = 15
 LATEST_MINOR: Final = 22
 """Minor versions of Consul 1: the first with a 404 for unknown services and checks, the first with
 one for unknown ACL records, and the last whose responses Lictor gives."""
+NARROW_MINOR: Final = 14
+"""From this version on, every Consul has narrow wildcards in its gateways."""
 
 RAFT_ID: Final = "raft_id"
 FORMAT: Final = "lictor_format"
@@ -35,6 +37,7 @@ RESTARTING: Final = "lictor_restart"
 HOST_GENERATION: Final = "lictor_hosts"
 API_COMPATIBILITY: Final = "lictor_api"
 IMPORTED: Final = "lictor_from"
+NARROW: Final = "lictor_narrow"
 OWN_TAGS: Final = frozenset(
     {
         API_COMPATIBILITY,
@@ -46,6 +49,7 @@ OWN_TAGS: Final = frozenset(
         HOST_KEY,
         IMPORTED,
         MEMORY,
+        NARROW,
         PRIMARY,
         REBOOTING,
         RESTARTING,

@@ -39,7 +39,6 @@ from lictor.registry.model.records import (
     ServiceIntentions,
 )
 
-from .store import ONLY
 from .view import View
 
 INGRESS: Final = "ingress-gateway"
@@ -322,14 +321,12 @@ def external_destinations(view: View) -> list[str]:
     return [each.name for each in entries]
 
 
-def _has_narrow_wildcards(view: View) -> bool:
-    """By the server's setting, or because Consul has them during a live migration."""
+def has_narrow_wildcards(view: View) -> bool:
+    """By the cluster's record. An older format has only the setting, and a migration's record."""
     state = view.state
-    if state.narrow_wildcards or not state.migration.rows:
-        return state.narrow_wildcards
-    migration = view.get(state.migration, ONLY)
-    assert migration is not None
-    return migration.consul_owns and NARROW_WILDCARDS in migration.known_losses
+    if view.get(state.features, NARROW_WILDCARDS) is not None or state.narrow_wildcards:
+        return True
+    return any(NARROW_WILDCARDS in each.known_losses for each in state.migration.rows.values())
 
 
 def _wildcard_services(
@@ -341,7 +338,7 @@ def _wildcard_services(
     an instance that is not native for a terminating gateway. Both have the external destinations.
     """
     if narrow is None:
-        narrow = view.has_narrow_wildcard = _has_narrow_wildcards(view)
+        narrow = view.has_narrow_wildcard = has_narrow_wildcards(view)
     names = _typical_services(view, only, with_native=kind == INGRESS or not narrow)
     if kind == INGRESS:
         if not narrow:

@@ -406,7 +406,7 @@ class State:
         self.resolve_timer: Stopwatch | None = None
         """Times the resolution of tokens on a server. It is not replicated either."""
         self.narrow_wildcards = False
-        """This server's rule for ``*`` in gateways. It is a setting, so no command may read it."""
+        """Whether this server's settings narrow ``*`` in gateways. No command may read it."""
 
     @property
     def tables(self) -> tuple[Table[Any], ...]:

@@ -283,7 +283,7 @@ def operate_format(agent: Agent, action: str) -> dict:
 
 
 def use_virtual_addresses(agent: Agent) -> None:
-    """With these, a leader that is not held writes format 11 by itself."""
+    """With these, a leader writes commands by itself, as far as the hold allows."""
     proxy = {"DestinationServiceName": "open", "Mode": "transparent"}
     service = {"Name": "open-proxy", "Kind": "connect-proxy", "Port": 1, "Proxy": proxy}
     call(agent, "PUT", "/v1/agent/service/register", service)

@@ -27,6 +27,7 @@ NEWER_FIELDS = (
     ({"LeafCertTTL", "RotationPeriod"}, {"RootCertTTL"}),
     ({"StartNode"}, {"Default", "AutoVirtualIPs", "ManualVirtualIPs", "ServiceMeta"}),
     ({"Subset", "SNI"}, {"ConnectTimeout"}),
+    ({"Kind", "Name", "MeshGateway"}, {"TransparentProxy"}),
 )
 """The fields by which an object is recognized, and the fields that it has gained."""
 

@@ -2,13 +2,14 @@
 
 import shutil
 import subprocess
+import sys
 
 from support.processes import REPOSITORY
 
 RELEASES = ("35f9886", "3605bc4c", "ebf9c573", "d5565948", "e856987b", "98bc20ab")
 """Oldest first. A clone may have no tags. The last two are both 0.4.0, with the same source."""
 
-EARLIER_FORMAT = "d5565948"
+EARLIER_FORMAT = "98bc20ab"
 """The latest release whose format version is lower than that of the working tree."""
 
 
@@ -25,3 +26,11 @@ def export(commit, directory):
     archive = subprocess.check_output(["git", "archive", commit], cwd=REPOSITORY)
     directory.mkdir(parents=True)
     subprocess.run(["tar", "-x", "-C", directory], input=archive, check=True)
+
+
+def python_of(source):
+    """The Python command that imports the exported ``source``, with today's libraries."""
+    python = ["env", f"PYTHONPATH={source / 'src'}", sys.executable, "-P"]
+    where = [*python, "-c", "import lictor.raft; print(lictor.raft.__file__)"]
+    assert subprocess.check_output(where, text=True).startswith(str(source))
+    return python

@@ -53,7 +53,7 @@ def read_items(agent: HTTPClient, ids: Collection[str]) -> dict[str, Item]:
 def list_entries(agent: HTTPClient, kind: str) -> list[dict[str, Any]]:
     """The entries of a kind that the token may read."""
     with error_prefix(f"Error listing {kind} entries"):
-        return agent.get(f"/v1/config/{kind}").decode(list[dict[str, Any]])
+        return agent.get(f"/v1/config/{kind}", {"durations": "text"}).decode(list[dict[str, Any]])
 
 
 def _read_entries(agent: HTTPClient, ids: Collection[str]) -> dict[str, Item]:

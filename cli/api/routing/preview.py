@@ -45,7 +45,9 @@ class Preview:
         self._live = {
             (kind, entry.name.lower()): entry
             for kind in sorted(kinds)
-            for document in agent.get(f"/v1/config/{kind}").decode(list[dict[str, Any]])
+            for document in agent.get(f"/v1/config/{kind}", {"durations": "text"}).decode(
+                list[dict[str, Any]]
+            )
             if (entry := parsed(document))
         }
         self._changes = {

@@ -72,7 +72,9 @@ def keeping_release(
         return document, index
     with error_prefix(f"Error writing config entry service-resolver/{written.name}"):
         try:
-            found = agent.get(f"/v1/config/service-resolver/{written.name}").decode(dict[str, Any])
+            found = agent.get(
+                f"/v1/config/service-resolver/{written.name}", {"durations": "text"}
+            ).decode(dict[str, Any])
         except (NotFound, PermissionDenied):  # the write names the permission that it needs
             return document, index
     live = parsed(found)

@@ -1,4 +1,4 @@
-"""How ``agent`` and ``validate`` differ when the program is called as ``consul``.
+"""The rules of today's Consul for ``agent`` and ``validate``. Joins follow the program's name.
 
 Source: Consul 1.15.
 """
@@ -22,7 +22,7 @@ DEV_JOIN_TIMEOUT: Final = 5.0
 
 def require_known_formats(paths: Iterable[Path], config_format: str | None) -> None:
     """Raise InvalidConfig for a named file that would be skipped: it may restrict access."""
-    if is_called_as_consul() and not config_format:
+    if not config_format:
         for path in paths:
             if path.exists() and not path.is_dir() and not path_format(path.name):
                 raise InvalidConfig(f"{path}: rename it to *.hcl or *.json, or give -config-format")

@@ -160,7 +160,9 @@ def _gateway(agent: HTTPClient, name: str) -> tuple[dict[str, Any], int]:
     """The gateway's config entry, or a new one, and the index for check-and-set."""
     try:
         with error_prefix("Error reading the gateway's entry"):
-            entry = agent.get(f"/v1/config/{GATEWAY}/{name}").decode(dict[str, Any])
+            entry = agent.get(f"/v1/config/{GATEWAY}/{name}", {"durations": "text"}).decode(
+                dict[str, Any]
+            )
     except Failure as failure:
         if isinstance(refused := failure.__cause__, Refused) and refused.status == 404:
             return {"Kind": GATEWAY, "Name": name}, 0

@@ -178,7 +178,9 @@ def _options(agent: HTTPClient, kind: str, values: Mapping[str, Any]) -> Options
 def _registration(agent: HTTPClient, proxy_id: str) -> tuple[dict[str, Any], dict[str, Any]]:
     """The proxy's registration, and its ``Config`` merged over that of ``proxy-defaults``."""
     with error_prefix("==> Error reading the proxy's registration"):
-        found = agent.get(f"/v1/agent/service/{proxy_id}").decode(dict[str, Any])
+        found = agent.get(f"/v1/agent/service/{proxy_id}", {"as-registered": ""}).decode(
+            dict[str, Any]
+        )
         if not found.get("Kind"):
             raise Failure(
                 f"==> {proxy_id} is a plain service; to run its sidecar, use -sidecar-for"

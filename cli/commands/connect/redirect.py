@@ -136,7 +136,9 @@ def _ports_of(agent: HTTPClient, proxy_id: str, node: str) -> tuple[int, int, li
 
 def _registration(agent: HTTPClient, proxy_id: str, node: str) -> api.AgentService:
     if not node:
-        return agent.get(f"/v1/agent/service/{proxy_id}").decode(api.AgentService)
+        return agent.get(f"/v1/agent/service/{proxy_id}", {"as-registered": ""}).decode(
+            api.AgentService
+        )
     listed = agent.get(f"/v1/catalog/node-services/{node}").value() or {}
     for each in listed.get("Services") or ():
         if each["ID"] == proxy_id:
@@ -145,7 +147,7 @@ def _registration(agent: HTTPClient, proxy_id: str, node: str) -> api.AgentServi
 
 
 def _entry(agent: HTTPClient, kind: str, name: str) -> dict[str, Any]:
-    entries = agent.get(f"/v1/config/{kind}").decode(list[dict[str, Any]])
+    entries = agent.get(f"/v1/config/{kind}", {"durations": "text"}).decode(list[dict[str, Any]])
     return next((each for each in entries if each["Name"].lower() == name.lower()), {})
 
 

@@ -109,7 +109,9 @@ def _switch(config: Config, name: str) -> bool:
 
 def registration(inputs: Inputs) -> api.AgentService | None:
     """The gateway's registration with the agent."""
-    question = Question(f"/v1/agent/service/{inputs.client.node_id}", by_hash=True)
+    question = Question(
+        f"/v1/agent/service/{inputs.client.node_id}", (("as-registered", ""),), by_hash=True
+    )
     return inputs.read(question, api.AgentService)
 
 

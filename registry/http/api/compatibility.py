@@ -4,6 +4,9 @@ Handlers give the answers of 1.8. With the setting, :func:`adapted` wraps the ro
 :data:`CHANGES` and drops those in :data:`REMOVED`, so the default pays nothing for it, and the
 servers need not know it. ``docs/reference/deviations.md`` has the same rows.
 
+The setting selects only the form of answers, and what a released value means is fixed. A correction
+of access, of lost data or of a client's crash belongs in the handler.
+
 Source: status codes of Consul 1.16 and later.
 """
 
@@ -20,13 +23,7 @@ import msgspec
 from msgspec import structs
 
 from lictor import phrases
-from lictor.connect.discovery.config_entries import (
-    GLOBAL,
-    KIND_OF,
-    WILDCARD,
-    ProxyDefaults,
-    ServiceDefaults,
-)
+from lictor.connect.discovery.config_entries import KIND_OF, WILDCARD, ServiceDefaults
 from lictor.error_codes import ErrorCode
 from lictor.registry.acl.authorizer import Access, Authorizer
 from lictor.registry.agent.acl.cache import DENY_ALL
@@ -60,21 +57,17 @@ from lictor.registry.model.questions.acl import (
     ReadToken,
 )
 from lictor.registry.model.questions.base import Question
-from lictor.registry.model.questions.catalog import NameServices
 from lictor.registry.model.server_tags import ACL_CHANGED_MINOR
 from lictor.registry.queries.answer import Answer
 
 from .acl.routes import stored_record
 from .agent.merged_service import read_merged_service
 from .intentions.crud import refuse_other_namespaces
-from .mesh import entry_durations
-from .mesh.config import entries_query
+from .mesh import own_form
 
 Change: TypeAlias = Callable[[Handler, Request], "Outcome | Awaitable[Outcome]"]
 """Gives the newer answer to a request, with the help of its route's handler."""
 
-NODE_READ_MINOR: Final = 20
-"""The version of Consul in which the list of service names began to need ``node:read``."""
 MAX_EVENT: Final = 300
 MAX_AGENT_BODY: Final = 512 * KIB
 NO_SESSION: Final = "00000000-0000-0000-0000-000000000000"
@@ -96,10 +89,7 @@ def adapted(route: Route) -> Route | None:
 
 def adapted_to(minor: int, route: Route) -> Route | None:
     """``route`` for a fleet that comes from this ``minor`` version of Consul, 11 or later."""
-    if route.path == "/v1/catalog/services" and minor < NODE_READ_MINOR:
-        return route
     is_changed = minor >= ACL_CHANGED_MINOR or route.path.startswith(_CHANGED_EARLY)
-    is_changed |= (route.method, route.path) == ("GET", "/v1/config/{entry}")
     return adapted(route) if is_changed else route
 
 
@@ -125,13 +115,10 @@ async def _needs_service(handler: Handler, request: Request) -> Outcome:
 
 
 def _read_service(handler: Handler, request: Request) -> Outcome | Awaitable[Outcome]:
-    """Our own proxies merge the defaults themselves, and would take these for the registration's.
-
-    The xDS server sends no ``User-Agent``.
-    """
-    program = request.headers.get("User-Agent", "")
-    is_own = not program or program.startswith("lictor-") or entry_durations.wants_text(request)
-    return handler(request) if is_own else read_merged_service(request)
+    """Our own proxies merge the defaults, and would take these for the registration's."""
+    return (
+        handler(request) if own_form.wants_registration(request) else read_merged_service(request)
+    )
 
 
 async def _needs_check(handler: Handler, request: Request) -> Outcome:
@@ -180,12 +167,6 @@ def _needs_read(handler: Handler, request: Request) -> Outcome | Awaitable[Outco
     if isinstance(request.resolved, Authorizer) and request.resolved is not DENY_ALL:
         request.require("service", request.rest, "read")
     return outcome
-
-
-def _needs_node_read(handler: Handler, request: Request) -> Outcome:
-    question = handler(request)
-    assert isinstance(question, NameServices)
-    return structs.replace(question, needs_node_read=True)
 
 
 # -- ACLs ------------------------------------------------------------------------------------------
@@ -260,7 +241,6 @@ async def _any_session_id(handler: Handler, request: Request) -> Outcome:
 
 async def _write_entry(handler: Handler, request: Request) -> Outcome:
     kind, name = await request.process_body(_kind_and_name, request.body)
-    _require_global(request, kind, name)
     if (kind, name) == (KIND_OF[ServiceDefaults], WILDCARD):
         request.defer_authorization("service", WILDCARD)
         raise Refused(
@@ -269,27 +249,9 @@ async def _write_entry(handler: Handler, request: Request) -> Outcome:
     return await _outcome(handler, request)
 
 
-def _read_entries(_: Handler, request: Request) -> Outcome:
-    """Our own programs write back what they read, so they get only what was written."""
-    return entries_query(request, always_transparent_proxy=not entry_durations.wants_text(request))
-
-
 async def _write_intention(handler: Handler, request: Request) -> Outcome:
     await request.process_body(refuse_other_namespaces, request)
     return await _outcome(handler, request)
-
-
-def _delete_entry(handler: Handler, request: Request) -> Outcome | Awaitable[Outcome]:
-    kind, _, name = request.rest.partition("/")
-    _require_global(request, kind, name)
-    return handler(request)
-
-
-def _require_global(request: Request, kind: object, name: object) -> None:
-    """1.8 takes any name of ``proxy-defaults`` for the only entry, which all proxies use."""
-    if kind == KIND_OF[ProxyDefaults] and name and name != GLOBAL:
-        request.defer_authorization("mesh", "")
-        raise Refused(f'the only {kind} entry is "{GLOBAL}"; use service-defaults for one service')
 
 
 def _kind_and_name(body: bytes) -> tuple[object, object]:
@@ -368,7 +330,7 @@ async def _raft_configuration(handler: Handler, request: Request) -> Outcome:
 
 def _chain(handler: Handler, request: Request) -> Outcome | Awaitable[Outcome]:
     """Our own proxies keep their names, which are in their metrics and in their status."""
-    if entry_durations.wants_text(request):
+    if own_form.wants_text(request):
         return handler(request)
     return _edited(_with_partitions, handler, request)
 
@@ -436,7 +398,6 @@ CHANGES: Final[dict[str, Change]] = {
     "PUT /v1/agent/check/update/": _needs_check,
     "POST /v1/agent/connect/authorize": _authorize,
     "PUT /v1/event/fire/": partial(_limited, MAX_EVENT),
-    "GET /v1/catalog/services": _needs_node_read,
     "GET /v1/health/connect/": _needs_read,
     "GET /v1/health/ingress/": _needs_read,
     "GET /v1/session/info/": _any_session_id,
@@ -453,9 +414,7 @@ CHANGES: Final[dict[str, Change]] = {
     "DELETE /v1/acl/binding-rule/": partial(_delete_acl, "binding rule", ReadBindingRule),
     "DELETE /v1/acl/auth-method/": partial(_delete_acl, "auth method", ReadAuthMethod),
     "POST /v1/acl/logout": _log_out,
-    "GET /v1/config/": _read_entries,
     "PUT /v1/config": _write_entry,
-    "DELETE /v1/config/": _delete_entry,
     "GET /v1/discovery-chain/": _chain,
     "POST /v1/discovery-chain/": _chain,
     "GET /v1/connect/intentions": _intentions,

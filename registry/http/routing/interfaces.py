@@ -73,6 +73,8 @@ class HTTPConfig(msgspec.Struct, frozen=True, kw_only=True):
     """The Consul version reported to clients."""
     api_compatibility: str = "1.8"
     """The Consul version whose answers are given where 1.8 and 1.22 differ."""
+    has_api_compatibility: bool = False
+    """Whether that was set."""
     server: bool = True
     """Whether this agent is a server."""
     replaces_consul: bool = False

@@ -29,6 +29,7 @@ COMMON: Final[Mapping[str, Parameter]] = {
     "source": ("string", "The source service."),
     "destination": ("string", "The destination service."),
     "durations": ("string", "`text` prints every duration as text, and none as nanoseconds."),
+    "as-registered": ("flag", "Never merge the central defaults into a proxy."),
 }
 
 UNLISTED: Final[Mapping[str, str]] = {

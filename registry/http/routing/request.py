@@ -126,6 +126,8 @@ class ServerContext:
     audit: AuditReporter | None = None
     scrape_listeners: list[Callable[[], None]] = field(default_factory=list)
     """Called before the metrics are collected for Prometheus."""
+    imported_minor: Callable[[], int] = int
+    """The minor version of the imported Consul that responses follow; 0 if there is none."""
 
 
 def token_of(headers: Mapping[str, str], query: Query | None = None) -> str:

@@ -126,6 +126,7 @@ class HTTPServer:
             process=process,
             names=names,
             openapi=lru_cache(lambda: document(self.router.rows, version=__version__)),
+            imported_minor=lambda: self._imported_minor,
             cache=self.cache,
             last_known=last_known,
             workers=self.workers,

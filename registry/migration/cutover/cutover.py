@@ -220,7 +220,7 @@ class _Attempt:
         readiness.require_accepted(objections, force=self._options.force)
 
     async def _added_links(self) -> list[str]:
-        """What the wildcards of gateways would begin to link, and the start did not accept."""
+        """What wildcards would begin to link at an older server, and the start did not accept."""
         context = self._context
         known = set(context.migration.known_losses)
         if NARROW_WILDCARDS not in known or all(wildcard_rules(context.members())):

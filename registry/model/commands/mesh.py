@@ -114,6 +114,10 @@ class EnableEntryVirtualIPs(Command, frozen=True, tag="virtual-ips-for-entries")
     """Whether services that are not transparent get one too."""
 
 
+class NarrowWildcards(Command, frozen=True, tag="narrow-wildcards"):
+    """From now on, ``*`` in a gateway takes account of whether a service is in the mesh."""
+
+
 class SetConfigEntry(Command, frozen=True, tag="entry-set"):
     """Write a config entry. Result: whether ``cas`` matched."""
 

@@ -27,7 +27,7 @@ LONGEST_MAX_STALE: Final = 30 * 86_400.0
 """Both are seconds."""
 
 NARROW_WILDCARDS: Final = "narrow-wildcards"
-"""Among ``known_losses`` if the ``*`` of Consul's gateways is narrow. It is stored."""
+"""A narrow ``*`` in gateways, as stored: among the features, and for Consul in ``known_losses``."""
 
 MIRROR_CHECK: Final = "lictorHealth"
 """The liveness check, in Consul, of a node whose agent is Lictor's."""

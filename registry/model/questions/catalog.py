@@ -12,7 +12,7 @@ class NameServices(Question, frozen=True, tag="NameServices"):
 
     node_meta: Meta = ()
     needs_node_read: bool = False
-    """Count only readable nodes even without a condition. An older server ignores it."""
+    """Ignored. Agents of 0.4.0 send it."""
 
 
 class ServiceInstances(Question, frozen=True, tag="ServiceInstances"):

@@ -66,7 +66,7 @@ class NameRows(RowSource):
     def __init__(self, question: NameServices, matches: Matches = None) -> None:
         super().__init__(question, matches)
         has_condition = bool(question.node_meta or matches)
-        self.needs_all_nodes = has_condition or question.needs_node_read
+        self.needs_all_nodes = has_condition
         self.joins = ("own", "node") if has_condition else ("own",)
         self._groups: dict[str, dict[Tags, _Group]] = {}
         self._group_of: dict[Hashable, _Group] = {}
@@ -166,7 +166,7 @@ def _readable_names(
 ) -> dict[str, list[str]]:
     caller.require_lists()
     nodes, selects = caller.authorizer.readable("node"), matches
-    if (matches or question.node_meta or question.needs_node_read) and not nodes.has_all():
+    if (matches or question.node_meta) and not nodes.has_all():
         selects = _on_readable_nodes(caller, question, matches)
     names, allows = name_services(view, question, selects), caller.authorizer.allows
     shown = {name: tags for name, tags in names.items() if allows("service", name, "read")}

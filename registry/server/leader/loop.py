@@ -89,6 +89,7 @@ class LeaderLoop:
         to_primary: WriteForwarder | None,
         rotator: Rotator,
         cleanup: HostCleanup,
+        features: FeatureRoutine,
     ) -> None:
         """``submit`` is the server's ``write``; ``schedule`` is that of automatic snapshots.
 
@@ -134,7 +135,6 @@ class LeaderLoop:
             machine, runtime.clock, submit, history, acls_enabled=tokens is not None
         )
         batchers = (self._coordinates, self._flows, self.proxies)
-        features = FeatureRoutine(machine, runtime.clock, submit)
         routines = (
             self.history,
             features,
@@ -217,7 +217,7 @@ class LeaderLoop:
         """Wake the hosts' routines. After a restore, write again what a new leader writes."""
         if not topics or ("promotion",) in topics:
             self.on_promotion()
-        if not topics or ("migration",) in topics:
+        if not topics or ("migration",) in topics or ("features",) in topics:
             self.on_migration()
         if not topics or ("host-trust",) in topics:
             self._rotator.wake()

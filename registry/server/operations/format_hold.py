@@ -11,11 +11,12 @@ from msgspec.structs import replace
 
 from lictor.error_codes import ErrorCode
 from lictor.raft.errors import NotLeader
+from lictor.registry.backend.membership import MembershipView
 from lictor.registry.errors import InvalidRequest, Overloaded, Refused, RegistryError
 from lictor.registry.model.commands.base import SERVER, Origin
 from lictor.registry.model.commands.cluster import SetAutopilot, SetFormat
 from lictor.registry.model.format_hold import MARKED_FORMAT, FormatStatus
-from lictor.registry.model.format_version import FORMAT_VERSION, Since
+from lictor.registry.model.format_version import FORMAT_VERSION
 from lictor.registry.model.operator.cluster import ChangeFormat, ReadFormat
 from lictor.registry.server.format_gate import supported_format
 from lictor.registry.server.leader.routine import LeaderRoutine
@@ -32,12 +33,17 @@ log = structlog.get_logger("leader")
 
 INTERVAL: Final = 2.0
 """Seconds between two checks whether the last server was upgraded."""
+GOSSIP_INTERVAL: Final = 0.05
+"""Seconds between two checks whether gossip has started."""
 
 
 class FormatEndpoint:
     """Changes the format on request. As a leader routine, it records one that rose by itself."""
 
-    def __init__(self, replica: Replica, snapshots: Snapshots, clock: Clock) -> None:
+    def __init__(
+        self, replica: Replica, snapshots: Snapshots, clock: Clock, membership: MembershipView
+    ) -> None:
+        self._membership = membership
         self._replica = replica
         self._snapshots = snapshots
         self._clock = clock
@@ -70,8 +76,7 @@ class FormatEndpoint:
 
     def lead(self) -> None:
         """Start the routine."""
-        if FORMAT_VERSION >= Since.RECORDED_FORMAT:
-            self._routine.begin(self._record_rise)
+        self._routine.begin(self._record_rise)
 
     def step_down(self) -> Coroutine[Any, Any, None]:
         """Stop the routine."""
@@ -105,6 +110,8 @@ class FormatEndpoint:
 
     async def _record_rise(self) -> None:
         """Without the record, an older server could start and silently drop newer fields."""
+        while not self._membership.servers():  # before gossip starts, no server seems older
+            await self._clock.sleep(GOSSIP_INTERVAL)
         while recorded_format(self._replica.machine.state) < FORMAT_VERSION:
             async with self._changing:
                 status = self._status()

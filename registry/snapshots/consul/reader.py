@@ -34,6 +34,7 @@ from .fields import Raw, fit, incomplete, left_out, text, texts
 from .intentions import IntentionImporter
 from .kv import KVImporter
 from .not_built import NOT_BUILT
+from .wildcards import record_rule
 
 MAX_RECORD: Final = 64 * 1024 * 1024
 """The size limit of one record in bytes."""
@@ -121,6 +122,7 @@ class Reader:
             for finish in self._finishers:
                 finish()
             record_version(self.state)
+            record_rule(self.state)
             for table in self.state.tables:
                 table.index = max(map(table.modified, table.rows.values()), default=table.index)
                 self.state.index = max(self.state.index, table.index)

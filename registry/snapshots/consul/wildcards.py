@@ -10,20 +10,23 @@ from collections.abc import Container, Iterator
 from typing import Final
 
 from lictor.connect.discovery.config_entries import KIND_OF, WILDCARD
+from lictor.registry.model.migration.record import NARROW_WILDCARDS
+from lictor.registry.model.records import Feature
+from lictor.registry.model.server_tags import NARROW_MINOR
 from lictor.registry.snapshots.losses import Loss
 from lictor.registry.state.mesh_config import INGRESS, TERMINATING, gateway_services
 from lictor.registry.state.store import State
 from lictor.registry.state.view import View
 
 _FIRST_NARROW: Final = (1, 11, 8)
-_ALWAYS_NARROW: Final = (1, 14, 0)
+_ALWAYS_NARROW: Final = (1, NARROW_MINOR, 0)
 """Between these versions of Consul, the rule depends on the patch release."""
 
 _LEFT_OUT: Final = {
     INGRESS: "services without a sidecar or a native instance",
     TERMINATING: "services with only native instances",
 }
-_REMEDY: Final = 'set api_compatibility = "1.22" on all servers to leave those out'
+_REMEDY: Final = "upgrade all servers first to leave those out"
 
 
 def consul_rules(imported: State) -> set[bool]:
@@ -37,15 +40,21 @@ def consul_rules(imported: State) -> set[bool]:
     return rules or {False, True}
 
 
+def record_rule(imported: State) -> None:
+    """Make the wildcards narrow if they may have been so in Consul."""
+    if True in consul_rules(imported):
+        imported.features.put(Feature(name=NARROW_WILDCARDS), index=imported.index)
+
+
 def wildcard_differences(imported: State, own_rules: Container[bool]) -> Iterator[Loss]:
-    """``own_rules`` says for each of Lictor's servers whether its wildcards are narrow."""
+    """``own_rules`` are those of Lictor's servers that would not adopt Consul's rule."""
     theirs = consul_rules(imported)
     if True in theirs and False in own_rules:
         yield from added_links(imported)
         for kind, gateway in _gateways(imported):
             reason = f"* will also link {_LEFT_OUT[kind]} that register later; {_REMEDY}"
             yield Loss("config entry", f"{kind}/{gateway}", reason)
-    elif False in theirs and True in own_rules:
+    elif False in theirs and (True in theirs or True in own_rules):
         for kind, gateway, service in _broad_links(imported):
             reason = f"* in {kind}/{gateway} leaves out {_LEFT_OUT[kind]}, unlike in older Consuls"
             yield Loss("service", service, f"{reason}; name the service in that entry to link it")

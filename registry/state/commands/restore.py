@@ -19,6 +19,7 @@ from lictor.registry.state.store import Staged, Transaction
 
 from .hosts.rebuild import recover_hosts
 from .hosts.restore import keep_membership
+from .mesh.wildcards import keep_narrow_wildcards
 from .migration.restore import keep_migration
 
 
@@ -64,6 +65,7 @@ def complete(tx: Transaction, command: CompleteRestore) -> bool:
         raise Refused(f"the snapshot was not restored: {error}") from error
     keep_migration(tx.state, restored, time=tx.time)
     keep_promotion(tx.state, restored)
+    keep_narrow_wildcards(tx.state, restored)
     if command.recovers_hosts:
         recover_hosts(tx, restored)
     else:

@@ -37,6 +37,7 @@ from lictor.registry.server.hosts.invitations import InvitationEndpoint
 from lictor.registry.server.hosts.rotation_survey import RotationSurvey
 from lictor.registry.server.hosts.rotator import Rotator
 from lictor.registry.server.leader.coordinates import CoordinateLimits
+from lictor.registry.server.leader.features import FeatureRoutine
 from lictor.registry.server.leader.loop import LeaderLoop
 from lictor.registry.server.operations.audit import AuditEndpoint
 from lictor.registry.server.operations.federation import FederationEndpoint
@@ -211,6 +212,7 @@ def assemble_server(
         authority=authority,
         tokens=lifecycle,
         replicator=replicator,
+        features=FeatureRoutine(machine, runtime.clock, submit, membership.lan_members),
         to_primary=to_primary,
         rotator=rotator,
         cleanup=HostCleanup(
@@ -285,7 +287,7 @@ def assemble_server(
     server.operations.register(
         MeshRootEndpoint(replica, runtime.clock, leader, survey, server.operations)
     )
-    formats = FormatEndpoint(replica, snapshots, runtime.clock)
+    formats = FormatEndpoint(replica, snapshots, runtime.clock, membership)
     leader.add_routine(formats)
     server.operations.register(formats)
     server.operations.register(QuotaEndpoint(replica.quota))

@@ -161,6 +161,7 @@ def http_config(config: AgentConfig, node_id: str, metrics: MetricNames) -> HTTP
         data_dir="" if config.dev else config.data_dir,
         version=config.version,
         api_compatibility=config.api_compatibility,
+        has_api_compatibility=config.has_api_compatibility,
         server=config.server,
         replaces_consul=bool(config.consul_data_dir),
         pretty=config.dev,

@@ -1,8 +1,5 @@
 """The short form of ``soak.upgrade``: from one release, with one round of mixed servers."""
 
-import subprocess
-import sys
-
 import pytest
 from soak.upgrade import (
     UpgradingCluster,
@@ -15,17 +12,14 @@ from soak.upgrade import (
 )
 from support.polling import wait_for
 from support.processes import lictor, lictor_command
-from support.releases import EARLIER_FORMAT, export
+from support.releases import EARLIER_FORMAT, export, python_of
 
 
 @pytest.fixture
 def release(tmp_path):
     """The command of the old release. It uses today's libraries, so nothing is installed."""
     export(EARLIER_FORMAT, source := tmp_path / "release")
-    python = ["env", f"PYTHONPATH={source / 'src'}", sys.executable, "-P"]
-    where = [*python, "-c", "import lictor.raft; print(lictor.raft.__file__)"]
-    assert subprocess.check_output(where, text=True).startswith(str(source))
-    return [*python, "-m", "lictor.cli.main"]
+    return [*python_of(source), "-m", "lictor.cli.main"]
 
 
 @pytest.mark.needs_history

@@ -34,8 +34,9 @@ def test_called_as_consul_a_join_is_retried(lictor, started, monkeypatch):
     assert config.start_join == config.start_join_wan == ()
 
 
-def test_called_as_consul_a_named_file_is_never_skipped(lictor, started, monkeypatch, tmp_path):
-    monkeypatch.setattr(sys, "argv", ["consul"])
+@pytest.mark.parametrize("name", ["lictor", "consul"])
+def test_a_named_file_is_never_skipped(lictor, started, monkeypatch, tmp_path, name):
+    monkeypatch.setattr(sys, "argv", [name])
     file = tmp_path / "acl.conf"
     file.write_text("acl { enabled = true }")
     (tmp_path / "a.hcl").write_text(f'data_dir = "{tmp_path}" bind_addr = "127.0.0.1"')

@@ -501,7 +501,7 @@ async def test_an_unreplicated_record_needs_force_unless_it_was_accepted(world, 
 
 
 @in_world()
-async def test_a_service_that_a_wildcard_would_begin_to_publish_needs_force(world):
+async def test_a_wildcard_stays_narrow_and_needs_force_if_a_server_may_be_older(world):
     async with Leader(world) as leader:
         state, leader.members = leader.state, list
         later = replace(leader.migration, known_losses=(NARROW_WILDCARDS,))
@@ -516,4 +516,4 @@ async def test_a_service_that_a_wildcard_would_begin_to_publish_needs_force(worl
         assert "billing" in await leader.finish()
         assert not gateway_services(View(leader.state), "in")
         assert not await leader.finish(force=True)
-        assert gateway_services(View(leader.state), "in")
+        assert not gateway_services(View(leader.state), "in")

@@ -48,7 +48,7 @@ async def test_the_kubernetes_sync_matches_hidden_instances_by_tag_and_owner(clu
 
 @both_sizes
 @simulated(1, **MANAGED)
-async def test_the_later_api_lists_only_what_is_on_readable_nodes(cluster, instances):
+async def test_without_a_condition_no_mode_needs_node_read(cluster, instances):
     await register(cluster, instances)
     token = await cluster.create_token(RULES)
     await cluster.start_client(api_compatibility="1.22")
@@ -56,7 +56,4 @@ async def test_the_later_api_lists_only_what_is_on_readable_nodes(cluster, insta
     everything = {"consul": [], "web": ["open", "hidden"]}
     for path in (NAMES, f"{NAMES}&cached", "/v1/catalog/services"):
         assert await cluster.get("s0", path, token=token) == everything
-        assert await cluster.get("c", path, token=ROOT) == everything
-        response = await cluster.response("c", "GET", path, token=token)
-        assert response.json() == {"web": ["open"]}
-        assert "filtered-by-acls" in str(response.headers).lower()
+        assert await cluster.get("c", path, token=token) == everything

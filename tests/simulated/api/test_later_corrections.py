@@ -117,22 +117,32 @@ async def test_a_malformed_address_gets_a_warning(cluster, command):
         assert address not in await command(cluster, register + address)
 
 
-@pytest.mark.parametrize(("version", "status"), [("1.8", 200), ("1.22", 500)])
+@pytest.mark.parametrize("version", ["1.8", "1.22"])
 @simulated()
-async def test_ambiguous_writes_are_refused_by_the_later_api(cluster, version, status):
+async def test_ambiguous_writes_are_refused_in_every_mode(cluster, version):
     await cluster.form(1, api_compatibility=version, **MANAGED)
     send = partial(cluster.status, "s0", token=ROOT)
-    for name, rules, expected in (
-        ("a", 'key "a" { policy = "deny" policy = "write" }', status),
-        ("b", 'acl = "deny" acl = "write"', status),
-        ("c", 'key "a" { policy = "deny" } key "a" { policy = "write" }', 200),
+    for rules in (
+        'key "a" { policy = "deny" policy = "write" }',
+        'key "a" {\n  policy = "deny"\n  policy = "write"\n}\n',
+        'key "a" { policy = "deny" Policy = "write" }',
+        'acl = "deny" acl = "write"',
+        '{"key": {"a": {"policy": "deny", "policy": "write"}}}',
+        '{"acl": "deny", "acl": "write"}',
+        '{"acl": "deny", "ACL": "write"}',
     ):
-        assert await send("PUT", "/v1/acl/policy", {"Name": name, "Rules": rules}) == expected
+        assert await send("PUT", "/v1/acl/policy", {"Name": "a", "Rules": rules}) == 500, rules
+        assert await send("PUT", "/v1/acl/create", {"Rules": rules}) in {404, 500}
+    rules = 'key "a" { policy = "deny" } key "a" { policy = "write" } key "A" { policy = "read" }'
+    assert await send("PUT", "/v1/acl/policy", {"Name": "a", "Rules": rules}) == 200
 
     path = "/v1/config/proxy-defaults"
-    assert await send("PUT", "/v1/config", {"Kind": "proxy-defaults"}) == 200
-    assert await send("PUT", "/v1/config", {"Kind": "proxy-defaults", "Name": "web"}) == status
+    for kind in ("proxy-defaults", "mesh"):
+        assert await send("PUT", "/v1/config", {"Kind": kind}) == 200
+        assert await send("PUT", "/v1/config", {"Kind": kind, "Name": "web"}) == 500
     assert await send("DELETE", f"{path}/web", token="") == 403
-    assert await send("DELETE", f"{path}/web") == status
-    assert await send("GET", f"{path}/global") == (404 if status == 200 else 200)
+    assert await send("DELETE", f"{path}/web") == await send("DELETE", f"{path}/") == 500
+    await send("DELETE", "/v1/config/mesh/web")
+    await send("PUT", "/v1/lictor/rollback/config/proxy-defaults/web?to=1&cas=0")
+    assert await send("GET", f"{path}/global") == await send("GET", "/v1/config/mesh/mesh") == 200
     assert await send("DELETE", f"{path}/global") == 200

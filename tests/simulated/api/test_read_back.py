@@ -243,7 +243,7 @@ async def test_the_later_api_gives_all_service_defaults_a_transparent_proxy(user
 
 @pytest.mark.parametrize(("kind", "written"), VERBATIM)
 def test_format_10_has_no_verbatim_values_and_sees_no_change_in_them(kind, written):
-    document = {"Name": "x", **written}
+    document = {"Name": "global", **written}
     write = SetConfigEntry(read_new_entry(kind, document), as_written=True, exact=True)
     older = for_version(write, 10)
     assert older == SetConfigEntry(read_entry(kind, document), as_written=True)

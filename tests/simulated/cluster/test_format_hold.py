@@ -14,7 +14,7 @@ from lictor.registry.fsm.fsm import FSM
 from lictor.registry.model.commands.cluster import SetFormat
 from lictor.registry.model.commands.mesh import EnableEntryVirtualIPs
 from lictor.registry.model.format_hold import MARK
-from lictor.registry.model.format_version import FORMAT_VERSION, Since
+from lictor.registry.model.format_version import FORMAT_VERSION
 from lictor.registry.state.commands import format_hold
 
 FORMAT = "/v1/lictor/operator/format"
@@ -148,12 +148,11 @@ async def test_a_change_needs_operator_write_and_is_audited(cluster):
     assert (await cluster.get("c", FORMAT, token=reader))["Hold"]
     records = await cluster.get("c", "/v1/lictor/audit", token=ROOT)
     authors = [each["Accessor"] for each in records if each["Operation"] == "format-set"]
-    assert authors == [cluster.accessors[writer]]
+    assert authors == ["", cluster.accessors[writer]]  # the leader recorded the format first
 
 
 @simulated()
 async def test_an_older_release_refuses_newer_data_and_leaves_it_intact(cluster, monkeypatch):
-    monkeypatch.setattr(Since, "RECORDED_FORMAT", FORMAT_VERSION)
     await form_older(cluster, monkeypatch)
     await upgrade(cluster)
     await cluster.put("s0", "k")

@@ -7,6 +7,7 @@ from support import consul_snapshots as saved
 from support import scripted_migration as migration
 from support.simulated_cluster import simulated
 
+from lictor.registry.cluster import tags
 from lictor.registry.state.mesh_config import gateway_services
 from lictor.registry.state.view import View
 
@@ -130,18 +131,49 @@ def consul_records(version):
         yield saved.record(0, saved.NODE | {"Service": service})
 
 
+@simulated()
+async def test_one_narrow_server_narrows_the_cluster_for_good(cluster):
+    await deploy(cluster, "1.8")
+    for number in range(20):  # so that the list is materialized
+        await register(cluster, {"Service": "native", "ID": f"n{number}"} | NATIVE)
+    wide = await cluster.snapshot("s0")
+    paths = ("health/ingress/plain", "health/connect/native")
+    tasks = [await watch(cluster, f"/v1/{path}") for path in paths]
+    await cluster.start("s1", bootstrap_expect=None, api_compatibility="1.22")
+    assert [len(await asyncio.wait_for(task, 60)) for task in tasks] == [0, 21]
+    await cluster.until_voters(2)
+    cluster.crash("s1")
+    await cluster.start("s1", bootstrap_expect=None, api_compatibility="1.8")
+    await asyncio.sleep(30)
+    assert await cluster.status("s0", "PUT", "/v1/snapshot", wide) == 200
+    for name in ("s0", "s1"):
+        assert not await cluster.get(name, "/v1/health/ingress/plain")
+
+
+@simulated()
+async def test_an_older_format_keeps_the_rule_of_the_setting(cluster, monkeypatch):
+    monkeypatch.setattr(tags, "FORMAT_VERSION", 11)
+    await deploy(cluster, "1.22")
+    assert await links(cluster) == LINKS["1.22"]
+
+
 @pytest.mark.parametrize(
-    ("version", "settings", "named", "widens"),
+    ("version", "settings", "named", "rule"),
     [
-        ("1.14.0", ("1.8", "1.8"), ["native", "plain"], True),
-        ("", ("1.22", "1.8"), ["native", "plain"], True),
-        ("1.14.0", ("1.22", "1.22"), [], False),
-        ("1.8.7", ("1.8", "1.8"), [], False),
-        ("1.8.7", ("1.22", "1.22"), ["native", "plain"], False),
+        ("1.14.0", ("1.8", "1.8"), [], "1.22"),
+        ("", ("1.8", "1.8"), ["native", "plain"], "1.22"),
+        ("1.14.0", ("1.22", "1.22"), [], "1.22"),
+        ("1.8.7", ("1.8", "1.8"), [], "1.8"),
+        ("1.8.7", ("1.8", "1.22"), ["native", "plain"], "1.22"),
+        ("1.14.0", ("1.8", "1.8"), ["native", "plain"], "older servers"),
     ],
 )
 @simulated()
-async def test_an_import_names_each_service_that_changes(cluster, version, settings, named, widens):
+async def test_an_import_names_each_service_that_changes(
+    cluster, monkeypatch, version, settings, named, rule
+):
+    if widens := rule == "older servers":
+        monkeypatch.setattr(tags, "FORMAT_VERSION", 11)
     cluster.expect(2)
     for number, setting in enumerate(settings):
         await cluster.start(f"s{number}", api_compatibility=setting)
@@ -154,7 +186,7 @@ async def test_an_import_names_each_service_that_changes(cluster, version, setti
     assert found == [(name, widens) for name in named]
     assert await cluster.status("c", "PUT", "/v1/snapshot", archive) == (409 if widens else 200)
     if not widens:
-        assert await links(cluster) == LINKS[settings[0]]
+        assert await links(cluster) == LINKS[rule]
 
 
 @pytest.mark.parametrize(("version", "rule"), [("1.14.0", "1.22"), ("1.8.7", "1.8")])
@@ -163,8 +195,9 @@ async def test_a_live_migration_links_no_more_than_consul(cluster, monkeypatch, 
     migration.replace_parts(monkeypatch)
     cluster.consul.records += consul_records(version)
     plan = (await migration.step(cluster, "plan", token=migration.ROOT)).json()
-    assert bool(plan["Refusals"]) == ("plain" in str(plan["Differences"])) == (rule == "1.22")
-    assert (await migration.step(cluster, "start?accept-loss", token=migration.ROOT)).status == 200
+    assert not plan["Refusals"]
+    assert "plain" not in str(plan["Differences"])
+    assert (await migration.step(cluster, "start", token=migration.ROOT)).status == 200
     await migration.until_phase(cluster, "mirroring")
     view = View(cluster.servers["s0"].machine.state)
     found = [[it.service.name for it in gateway_services(view, name)] for name in ("in", "out")]

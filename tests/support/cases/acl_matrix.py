@@ -323,7 +323,7 @@ WRITES: Final = (
         "Services": [{"Name": "db"}]})),
     ("DELETE", "/v1/config/service-resolver/web", b""),
     ("DELETE", "/v1/config/service-resolver/db", b""),
-    ("DELETE", "/v1/config/proxy-defaults/nope", b""),
+    ("DELETE", "/v1/config/proxy-defaults/global", b""),
     ("PUT", "/v1/connect/ca/configuration", _json({"Provider": "consul", "Config": {}})),
     ("DELETE", "/v1/operator/raft/peer?id=nope", b""),
     ("PUT", "/v1/operator/autopilot/configuration", _json({"CleanupDeadServers": True})),

@@ -111,13 +111,13 @@ ENTRIES = [
         {"Kind": "proxy-defaults", "Name": "global", "config": {"protocol": "http"}},
         {
             "Kind": "proxy-defaults",
-            "Name": "foo",
+            "Name": "global",
             "Config": {"protocol": "http", "a": {"b": [1, 2.5, "x", True]}, "snake_case": 1},
             "MeshGateway": {"Mode": "local"},
             "Expose": {"Checks": True},
         },
         {"Kind": "proxy-defaults", "name": ""},
-        after=(*_delete("proxy-defaults/bar"), Step("GET", "/v1/config/proxy-defaults/global")),
+        after=(*_delete("proxy-defaults/global"), Step("GET", "/v1/config/proxy-defaults/global")),
     ),
     written(
         "what is no entry",

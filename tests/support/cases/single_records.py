@@ -364,6 +364,7 @@ REASONS = {
     "tries a set of writes on a copy of their tables": "TryWrites /v1/lictor/apply/dry-run",
     "saves, replaces or goes through the whole state": """
         BeginRestore StageRestore CompleteRestore AbandonRestore ReapTombstones SetRetention
+        NarrowWildcards
         SetFairRetention EnableEntryVirtualIPs /v1/snapshot /v1/lictor/snapshot/dry-run
     """,
     "joins or replicates a datacenter": """

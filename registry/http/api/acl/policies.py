@@ -7,7 +7,7 @@ from typing import Final
 from urllib.parse import unquote
 
 from lictor.registry.acl.authorizer import READ_ONLY
-from lictor.registry.acl.policy import check_size, repeated_key_problem, validate_rules
+from lictor.registry.acl.policy import check_size, repeated_key, validate_rules
 from lictor.registry.compat.uuids import uuid_problem
 from lictor.registry.errors import Refused
 from lictor.registry.http.api.lists import caseless, records
@@ -106,8 +106,6 @@ async def _write_policy(request: Request, body: PolicyBody, id_: str) -> Reply[P
         modify_index=0,
     )
     problem = _builtin_problem(record) or await request.process_body(rules_problem, body.rules)
-    if not problem and request.config.api_compatibility == "1.22":
-        problem = await request.process_body(repeated_key_problem, body.rules)
     command = SetPolicy(record, exists=bool(id_), problem=problem, allows_slash="/" in body.name)
     return await written(request, command, ReadPolicy, policy)
 
@@ -132,6 +130,8 @@ def rules_problem(rules: str) -> str:
     check_size(rules)
     try:
         validate_rules(rules)
+        if problem := repeated_key(rules):
+            return f"Rules: {problem}"
     except Refused as error:
         return str(error)
     return ""

@@ -225,7 +225,7 @@ def list_services(request: Request) -> Render[dict[str, AgentService]]:
     "/v1/agent/service/{service}",
     acl="service:read",
     namespaced=False,
-    query=("hash", "wait"),
+    query=("hash", "wait", "as-registered"),
 )
 async def read_service(request: Request) -> Reply[AgentService]:
     """Read a local service; ``?hash`` blocks until its content hash changes."""

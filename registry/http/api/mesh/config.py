@@ -27,7 +27,7 @@ from lictor.registry.compat.mapstructure import decode
 from lictor.registry.compat.url import BadNumber, parse_uint, quoted
 from lictor.registry.config_entries.kinds import KINDS
 from lictor.registry.config_entries.mesh import check_permissive
-from lictor.registry.config_entries.problems import Nameless
+from lictor.registry.config_entries.problems import Misnamed, Nameless
 from lictor.registry.config_entries.validation import kind_of, read_new_entry
 from lictor.registry.errors import InvalidRequest, NotFound, Refused, RegistryError
 from lictor.registry.filter import ENTRY_FIELDS
@@ -57,7 +57,7 @@ from lictor.registry.model.questions.mesh import CompileChain, ListConfigEntries
 from lictor.registry.model.records import AnyConfigEntry, ServiceIntentions
 from lictor.registry.queries.answer import Answer
 
-from . import entry_durations, entry_json
+from . import entry_durations, entry_json, own_form
 from .connect import require_connect
 from .entry_warnings import write_with_warnings
 
@@ -139,7 +139,7 @@ def _write_command(request: Request) -> AnyCommand:
             if kind != INTENTIONS:
                 refuse_namespace(request.query, request.headers)
                 request.defer_token_check()
-            if isinstance(error, Nameless):
+            if isinstance(error, Nameless | Misnamed):
                 request.defer_authorization(KINDS[kind].write, "")
             raise
         refuse_namespace(request.query, request.headers)
@@ -158,28 +158,18 @@ def _write_command(request: Request) -> AnyCommand:
 )
 def read_entries(request: Request) -> Ask[AnyConfigEntry | list[AnyConfigEntry]]:
     """Read a config entry by kind and name, or list the entries of a kind."""
-    return entries_query(request, always_transparent_proxy=False)
-
-
-def entries_query(
-    request: Request, *, always_transparent_proxy: bool
-) -> Ask[AnyConfigEntry | list[AnyConfigEntry]]:
-    """The read of one entry or of a list. The flag gives every ``service-defaults`` that block."""
     refuse_namespace(request.query, request.headers)  # unusually, after the read options
     kind, slash, name = request.rest.partition("/")
     check_datacenter(request.query, request.config.datacenter)
     request.defer_token_check()
     if kind and kind not in KINDS:
         raise Refused(f"{phrases.UNKNOWN_ENTRY_KIND}: {kind}", code=ErrorCode.UNKNOWN_ENTRY_KIND)
-    as_text = entry_durations.wants_text(request)
-    printed = partial(
-        entry_json.printed, for_lictor=as_text, always_transparent_proxy=always_transparent_proxy
-    )
+    as_text = own_form.wants_text(request)
+    printed = partial(entry_json.printed, for_lictor=as_text)
 
     def present_all(answer: Answer) -> Reply[list[AnyConfigEntry]]:
         entries = _shown(answer, as_text=as_text)
-        is_stored_form = entries is answer.value and not always_transparent_proxy
-        if is_stored_form and not entry_json.is_reshaped(kind, answer.body):
+        if entries is answer.value and not entry_json.is_reshaped(kind, answer.body):
             return Reply(200, answer.body, JSON)
         return Reply(200, encode_json(list(map(printed, entries))), JSON)
 
@@ -215,7 +205,10 @@ async def delete_entry(request: Request) -> Reply[bool | dict[str, object]]:
     refuse_namespace(request.query, request.headers)
     cas = _cas(request)
     if kind == PROXY_DEFAULTS:
-        name = GLOBAL  # it is stored under this name, whatever name was given
+        if name.lower() != GLOBAL:
+            request.defer_authorization(KINDS[kind].write, "")
+            raise Misnamed(kind, GLOBAL)
+        name = GLOBAL
     done = await _write(request, DeleteConfigEntry(kind, name, cas))
     # without ?cas Consul returns no result; with it, newer versions return a boolean
     return Reply.of({} if cas is None else done)
@@ -299,7 +292,7 @@ def _chain(request: Request, overrides: Overrides) -> Ask[CompiledChain]:
     datacenter = request.query.get("compile-dc") or request.config.datacenter
     input_limits.NAME.check(len(service), "service")  # both are repeated in every target
     input_limits.NAME.check(len(datacenter), "compile-dc")
-    as_text = entry_durations.wants_text(request)
+    as_text = own_form.wants_text(request)
 
     def present(answer: Answer) -> Reply[CompiledChain]:
         body = answer.body

@@ -1,12 +1,10 @@
 """The durations of config entries that Consul prints as nanoseconds, not as text.
 
-Go clients can read them only as numbers. Earlier releases printed text, which a request still gets
-with ``?durations=text``, as do the programs of those releases that read them.
+Go clients can read them only as numbers. :mod:`.own_form` says which requests get text.
 """
 
 from __future__ import annotations
 
-import re
 from typing import Any, Final
 
 import msgspec
@@ -16,7 +14,6 @@ from lictor.connect.discovery.gateway_entries import TimeoutFilter
 from lictor.connect.discovery.traffic_entries import HashCookie
 from lictor.connect.intentions.jwt_config import JWKSCluster, RemoteJWKS, RetryBackOff
 from lictor.registry.compat.durations import parse_ns
-from lictor.registry.http.routing.request import Request
 
 NUMERIC: Final[dict[type, tuple[str, ...]]] = {
     PassiveHealthCheck: ("interval", "base_ejection_time"),
@@ -28,16 +25,6 @@ NUMERIC: Final[dict[type, tuple[str, ...]]] = {
 }
 _BLOCKS: Final = (b'"PassiveHealthCheck"', b'"CookieConfig"', b'"TimeoutFilter"', b'"Remote"')
 """The JSON keys below which these durations are."""
-
-OWN_PROGRAMS: Final = re.compile(r"lictor-cli|Python/\S+ aiohttp/\S+")
-"""The ``User-Agent`` of the CLI, sidecars and native services, which may be older than us."""
-
-
-def wants_text(request: Request) -> bool:
-    """Whether to print text: by ``?durations``, or else for :data:`OWN_PROGRAMS`."""
-    if form := request.query.get("durations"):
-        return form == "text"
-    return OWN_PROGRAMS.fullmatch(request.headers.get("User-Agent", "")) is not None
 
 
 def has_any(body: bytes) -> bool:

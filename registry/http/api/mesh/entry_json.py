@@ -29,7 +29,7 @@ from lictor.registry.limits.budget import metered
 from lictor.registry.model.records import AnyConfigEntry, ServiceIntentions
 
 RESHAPED: Final = frozenset(
-    {KIND_OF[ServiceResolver], KIND_OF[IngressGateway], INTENTIONS}
+    {KIND_OF[ServiceDefaults], KIND_OF[ServiceResolver], KIND_OF[IngressGateway], INTENTIONS}
     | {kind.name for kind in KINDS.values() if kind.has_status}
 )
 """The kinds that :func:`printed` may change even without ``verbatim``."""
@@ -43,12 +43,10 @@ def is_reshaped(kind: str, body: bytes) -> bool:
     return not kind or kind in RESHAPED or b'"Verbatim"' in body
 
 
-def printed(
-    entry: AnyConfigEntry, *, for_lictor: bool, always_transparent_proxy: bool = False
-) -> object:
+def printed(entry: AnyConfigEntry, *, for_lictor: bool) -> object:
     """``entry``, ready to encode. Our own programs decode entries as they are stored."""
-    if always_transparent_proxy and isinstance(entry, ServiceDefaults):
-        # only the default object itself is omitted, and not a copy of it
+    if not for_lictor and isinstance(entry, ServiceDefaults):
+        # Terraform's provider crashes without it. Only the default is omitted, and not its copy.
         entry = replace(entry, transparent_proxy=replace(entry.transparent_proxy))
     shown = _reshaped(without_verbatim(entry), for_lictor=for_lictor)
     values = verbatim_of(entry) | dict.fromkeys(getattr(entry, "empty_lists", ()), ())

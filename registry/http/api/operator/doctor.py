@@ -13,6 +13,7 @@ from lictor.registry.acl.agent_health import visible_report
 from lictor.registry.acl.authorizer import MANAGEMENT, Authorizer, compile_rights
 from lictor.registry.agent.facade import AgentFacade
 from lictor.registry.doctor.checks import run_checks
+from lictor.registry.doctor.compatibility import response_form
 from lictor.registry.doctor.facts import CheckResult, Facts, ManagedHosts, Member, Unknown
 from lictor.registry.doctor.outcomes import called_datacenters
 from lictor.registry.errors import PermissionDenied, RegistryError
@@ -22,6 +23,7 @@ from lictor.registry.http.routing.outcomes import Reply
 from lictor.registry.http.routing.request import Request, ServerContext
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.model import sync_status
+from lictor.registry.model.acl import ACLPolicy
 from lictor.registry.model.format_hold import FormatStatus
 from lictor.registry.model.migration.api import MigrationStatus
 from lictor.registry.model.operator.agents import AgentReport, ListAgents, ReadServers
@@ -29,7 +31,7 @@ from lictor.registry.model.operator.cluster import ReadFormat, ReadQuota
 from lictor.registry.model.operator.hosts import ReadRotation
 from lictor.registry.model.operator.mesh import ListProxies, ReadTraffic
 from lictor.registry.model.operator.migration import ReadMigration
-from lictor.registry.model.questions.acl import IsBootstrapOpen
+from lictor.registry.model.questions.acl import IsBootstrapOpen, ListPolicies
 from lictor.registry.model.questions.base import Question
 from lictor.registry.model.questions.catalog import ChecksInState, DumpServices, ReadNode
 from lictor.registry.model.questions.cluster import ListHosts, ReadAgentCA
@@ -55,6 +57,8 @@ class Diagnosis(TypedDict):
 
     Checks: list[CheckResult]
     """The result of each check, also of those that passed."""
+    ResponseForm: str
+    """Which version of Consul the responses of this agent follow, and why, as a sentence."""
 
 
 @route("GET", "/v1/lictor/doctor", acl="public", local_acl=True, since="lictor", forward="reads")
@@ -64,9 +68,13 @@ async def diagnose(request: Request) -> Reply[Diagnosis]:
     try:
         authorizer = request.authorizer
     except PermissionDenied as denial:
-        return Reply.of({"Checks": await _without_token(request.context, denial)})
-    facts = await _read_facts(request.context, authorizer)
-    return Reply.of({"Checks": await request.offload(run_checks, facts)})
+        checks = await _without_token(request.context, denial)
+    else:
+        checks = await request.offload(run_checks, await _read_facts(request.context, authorizer))
+    config = request.config
+    setting = config.api_compatibility if config.has_api_compatibility else ""
+    form = response_form(config.node_name, setting, request.context.imported_minor())
+    return Reply.of({"Checks": checks, "ResponseForm": form})
 
 
 async def leader_facts(context: ServerContext) -> Facts:
@@ -115,8 +123,9 @@ async def _read_facts(
         _or_unknown(_managed_hosts(context)),
         _or_unknown(_migration(context)),
         _or_unknown(_format(context)),
+        _or_unknown(_policies(context)),
     )
-    leader, servers, instances, roots, rules, entries, proxies, datacenters, *more = found
+    leader, servers, instances, roots, rules, entries, proxies, datacenters, *more, policies = found
     agents, past, traffic, is_bootstrap_open, sync_keys, quota, hosts, migration, format_ = more
     elsewhere = Unknown("it is about the datacenter of the agent that is asked")
     facts = Facts(
@@ -134,6 +143,8 @@ async def _read_facts(
         migration=migration,
         format=format_,
         sync_keys=sync_keys,
+        policies=policies,
+        wide_servers=elsewhere if context.is_remote else _agent(context).wide_servers(),
         intentions=rules
         if isinstance(rules, Unknown)
         else await _offload(context, intentions, rules),
@@ -171,6 +182,12 @@ async def _is_bootstrap_open(context: ServerContext) -> bool:
     if context.acl_cache is None:
         return False
     return bool((await context.server.read(IsBootstrapOpen())).value)
+
+
+async def _policies(context: ServerContext) -> list[ACLPolicy]:
+    if context.acl_cache is None:
+        return []
+    return list((await context.server.read(ListPolicies())).value)
 
 
 async def _managed_hosts(context: ServerContext) -> ManagedHosts | None:
@@ -286,6 +303,7 @@ def _unknown_facts(context: ServerContext, authorizer: Authorizer, hidden: Unkno
         history=hidden,
         traffic=hidden,
         quota=hidden,
+        policies=hidden,
         hosts=hidden,
         migration=hidden,
         format=hidden,

@@ -1,0 +1,61 @@
+"""What follows from older releases and from Consul: the form of responses, and wider access."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from lictor.connect.discovery.config_entries import (
+    KIND_OF,
+    WILDCARD,
+    IngressGateway,
+    TerminatingGateway,
+)
+from lictor.registry.acl.policy import repeated_key
+from lictor.registry.hcl import MalformedHCL
+from lictor.registry.limits.budget import metered
+
+from .facts import Facts, Finding, known, warning
+
+
+def response_form(node: str, setting: str, imported_minor: int) -> str:
+    """Which responses an agent gives, and why. ``setting`` is empty if it was not given."""
+    if setting:
+        version, reason = setting, "its api_compatibility says so"
+    elif imported_minor:
+        version = f"1.{imported_minor}"
+        reason = "the cluster was imported from that version, and api_compatibility is not set"
+    else:
+        version, reason = "1.8", "api_compatibility is not set"
+    return f"The agent {node} responds in the form of Consul {version}, because {reason}."
+
+
+def wide_wildcards(facts: Facts) -> Iterator[Finding]:
+    """No gateway has a wide wildcard."""
+    for entry in metered(known(facts.entries)):
+        if isinstance(entry, IngressGateway):
+            effect = "publishes services that are not in the mesh"
+        elif isinstance(entry, TerminatingGateway):
+            effect = "takes the callers of native services"
+        else:
+            continue
+        if WILDCARD in entry.linked_services() and (servers := known(facts.wide_servers)):
+            yield warning(
+                f"{KIND_OF[type(entry)]}/{entry.name}",
+                f"its * also {effect}, by the rule at {', '.join(servers)}",
+                'Name the services in the entry, or set api_compatibility = "1.22" on the servers.',
+            )
+
+
+def repeated_keys(facts: Facts) -> Iterator[Finding]:
+    """No policy gives one key two values."""
+    for policy in metered(known(facts.policies)):
+        try:
+            problem = repeated_key(policy.rules)
+        except MalformedHCL:  # such rules grant nothing
+            continue
+        if problem:
+            yield warning(
+                policy.name,
+                f"{problem}, and only the last value counts",
+                "Write the rules with one value: lictor acl policy update -name=NAME -rules=@FILE",
+            )

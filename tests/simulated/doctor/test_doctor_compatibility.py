@@ -1,0 +1,66 @@
+"""The doctor on the form of responses, and on what older releases allowed."""
+
+import asyncio
+
+from support import consul_snapshots as saved
+from support.simulated_acl import MANAGED, ROOT
+from support.simulated_cli import SimulatedCLI
+from support.simulated_cluster import simulated
+
+from lictor.registry.model.acl import ACLPolicy
+from lictor.registry.model.commands.acl import SetPolicy
+
+ANY = {"Services": [{"Name": "*"}]}
+GATEWAYS = (
+    {"Kind": "ingress-gateway", "Name": "a", "Listeners": [{"Port": 1, "Protocol": "http"} | ANY]},
+    {"Kind": "terminating-gateway", "Name": "b"} | ANY,
+    {"Kind": "terminating-gateway", "Name": "c", "Services": [{"Name": "db"}]},
+)
+
+
+async def reported(cluster, code, token=""):
+    checks = (await cluster.get("s0", "/v1/lictor/doctor", token=token))["Checks"]
+    [check] = [each for each in checks if each["Code"] == code]
+    return {each["Subject"] for each in check["Findings"]} or check["Status"]
+
+
+@simulated(1)
+async def test_wildcards_are_reported_until_the_cluster_is_narrow(cluster):
+    for entry in GATEWAYS:
+        await cluster.call("s0", "PUT", "/v1/config", entry)
+    wide = {"ingress-gateway/a", "terminating-gateway/b"}
+    assert await reported(cluster, "gateway-wildcard-wide") == wide
+    await cluster.start("s1", bootstrap_expect=None, api_compatibility="1.22")
+    await asyncio.sleep(30)
+    assert await reported(cluster, "gateway-wildcard-wide") == "ok"
+
+
+@simulated(1, **MANAGED)
+async def test_a_stored_policy_with_two_values_stays_valid_and_is_reported(cluster):
+    assert await reported(cluster, "policy-repeats-key", ROOT) == "ok"
+    rules = 'key "a" { policy = "deny" policy = "write" }'
+    old = ACLPolicy(
+        id=ROOT, name="old", description="", rules=rules, create_index=0, modify_index=0
+    )
+    await cluster.apply(SetPolicy(old, exists=False))
+    body = {"Policies": [{"Name": "old"}]}
+    token = (await cluster.call("s0", "PUT", "/v1/acl/token", body, token=ROOT))["SecretID"]
+    assert await cluster.status("s0", "PUT", "/v1/kv/a", token=token) == 200
+    assert await reported(cluster, "policy-repeats-key", ROOT) == {"old"}
+    assert await reported(cluster, "policy-repeats-key", token) == "skipped"
+
+
+@simulated(1)
+async def test_the_full_report_has_the_form_of_the_agent(cluster, monkeypatch, capfd):
+    async def report(name):
+        await asyncio.sleep(5)
+        return (await cli(cluster, "doctor", "-all", at=name)).text
+
+    cli = SimulatedCLI(monkeypatch, capfd)
+    await cluster.start_client(api_compatibility="1.22")
+    assert "Consul 1.8" in await report("s0")
+    server = saved.SERVICE | {"Service": "consul", "Meta": {"version": "1.14.4"}}
+    records = saved.record(0, saved.NODE), saved.record(0, saved.NODE | {"Service": server})
+    assert await cluster.status("s0", "PUT", "/v1/snapshot", saved.archive(*records)) == 200
+    assert "Consul 1.14" in await report("s0")
+    assert "Consul 1.22" in await report("c")
