@@ -21,6 +21,7 @@ from lictor.registry.model.hosts import (
 from lictor.registry.model.records import UUID_TEXT
 
 from . import agent_ca
+from .certificate_names import name_constraints
 from .certificates import CannotIssue
 from .invitation_rules import DATACENTER
 
@@ -29,7 +30,7 @@ _KEY_ID: Final = re.compile(r"[0-9a-f]{64}")
 _ADDRESS: Final = re.compile(r"[\w.:*-]{1,253}", re.ASCII)
 
 
-def adoption_command(wanted: Adoption, *, now: float) -> AdoptHosts:
+def adoption_command(wanted: Adoption, *, now: float, domain: str) -> AdoptHosts:
     """The command for ``wanted``. Raises InvalidRequest.
 
     Without the root's key it adds a second root, to which the next rotation changes.
@@ -38,15 +39,15 @@ def adoption_command(wanted: Adoption, *, now: float) -> AdoptHosts:
         for number, host in enumerate(hosts):
             if problem := _problem(host):
                 raise InvalidRequest(f"{field}[{number}]: {problem}")
-    root = _root(wanted)
+    root, adopted = _root(wanted), tuple(recast(each, Host) for each in wanted.hosts)
     roots, keys = [root], {root.key_id: wanted.root_key}
     if not wanted.root_key:
-        successor, key = agent_ca.make_root(now=now)
+        successor, key = agent_ca.make_root(now=now, constraints=name_constraints(domain, adopted))
         roots, keys = [root, successor], {successor.key_id: key}
     return AdoptHosts(
         HostTrust(generation=1, roots=tuple(roots), signing_key_id=root.key_id),
         HostSecrets(root_keys=keys),
-        hosts=tuple(recast(each, Host) for each in wanted.hosts),
+        hosts=adopted,
         removed=tuple(
             recast(each, RemovedKey, removed_at=int(now), accessors=tuple(each.tokens.values()))
             for each in wanted.removed

@@ -6,7 +6,7 @@ epoch. Malformed input raises ValueError, and an unusable CA raises CannotIssue.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from datetime import UTC, datetime
 from ipaddress import ip_address
 from typing import Final, NamedTuple
@@ -19,6 +19,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, padding, rsa
 from lictor.registry.model.hosts import AgentRoot
 
 from . import certificates
+from .certificate_names import DEFAULT_DOMAIN, is_permitted
 from .certificates import CertificateSpec, Pair, PrivateKey, public_der
 from .identity import HostIdentity, key_id, parse_uri
 
@@ -71,17 +72,28 @@ def root_of(certificate: str) -> AgentRoot:
     return AgentRoot(key_id=facts.key_id, certificate=certificate, expires_at=facts.expires_at)
 
 
-def make_root(*, now: float, days: int = ROOT_DAYS) -> tuple[AgentRoot, str]:
-    """A new root and its private key."""
-    made = certificates.make_authority(days=days, now=_instant(now - CLOCK_SKEW))
+def make_root(
+    *, now: float, days: int = ROOT_DAYS, constraints: Sequence[str] = ()
+) -> tuple[AgentRoot, str]:
+    """A new root and its private key. With ``constraints``, it signs for no other DNS names."""
+    since = _instant(now - CLOCK_SKEW)
+    made = certificates.make_authority(days=days, now=since, constraints=constraints)
     return root_of(made.certificate.decode()), made.key.decode()
 
 
-def make_successor(old: AgentRoot, *, now: float) -> tuple[AgentRoot, str]:
+def make_successor(
+    old: AgentRoot, *, now: float, constraints: Sequence[str]
+) -> tuple[AgentRoot, str]:
     """A new root and its key. It begins when ``old`` did, so it works even if ``now`` is wrong."""
     since = inspect(old.certificate).begins_at
     age_days = max(0, int(now - since) // 86_400)
-    return make_root(now=since + CLOCK_SKEW, days=age_days + ROOT_DAYS)
+    return make_root(now=since + CLOCK_SKEW, days=age_days + ROOT_DAYS, constraints=constraints)
+
+
+def certificate_domain(roots: Iterable[AgentRoot], domain: str) -> str:
+    """The domain of the roles' names: the default one if ``domain`` is newer than a root."""
+    is_usable = all(is_permitted(domain.strip("."), _constraints(root)) for root in roots)
+    return domain if is_usable else DEFAULT_DOMAIN
 
 
 def extend_root(root: AgentRoot, key: str, *, until: float) -> AgentRoot:
@@ -108,8 +120,11 @@ def issue(
 ) -> str:
     """A host's certificate, also for loopback, ``names`` and ``addresses``.
 
-    It expires after ``ttl`` seconds, or with the root if that is earlier.
+    It expires after ``ttl`` seconds, or with the root if that is earlier. It lacks those of
+    ``names`` that the root may not sign for, since one of them would make it invalid as a whole.
     """
+    constraints = _constraints(root)
+    names = [name for name in names if is_permitted(name, constraints)]
     spec = CertificateSpec(
         names=list(dict.fromkeys([identity.role_name(domain), "localhost", *names])),
         addresses=list(dict.fromkeys(map(ip_address, [*addresses, "127.0.0.1"]))),
@@ -176,6 +191,15 @@ def _sans(certificate: x509.Certificate, kind: type[x509.GeneralName]) -> tuple[
     except x509.ExtensionNotFound:
         return ()
     return tuple(str(each.value) for each in names if isinstance(each, kind))
+
+
+def _constraints(root: AgentRoot) -> list[str]:
+    try:
+        found = _load(root.certificate).extensions.get_extension_for_class(x509.NameConstraints)
+    except x509.ExtensionNotFound:
+        return []
+    permitted = found.value.permitted_subtrees or ()
+    return [each.value for each in permitted if isinstance(each, x509.DNSName)]
 
 
 def _is_signed_by(certificate: x509.Certificate, keys: Sequence[bytes]) -> bool:

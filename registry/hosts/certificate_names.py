@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+import re
+from collections.abc import Iterable, Mapping, Sequence
 from ipaddress import ip_address
 from typing import Final, NamedTuple
 
 from lictor.registry.model.hosts import Host
 
 MAX_CLAIMS: Final = 8
+DEFAULT_DOMAIN: Final = "consul"
+_DNS_NAME: Final = re.compile(r"[\w-]+(\.[\w-]+)*", re.ASCII)
 
 
 class CertificateNames(NamedTuple):
@@ -41,6 +44,22 @@ def certificate_names(
     addresses += [each for each in wanted if host.server or each in own - taken]
     names = [name for name, address in recorded.items() if not address]
     return CertificateNames([name for name in names if not _is_role(name, domain)], addresses)
+
+
+def name_constraints(domain: str = DEFAULT_DOMAIN, hosts: Iterable[Host] = ()) -> list[str]:
+    """The DNS names, with all below them, that a new root needs for ``hosts`` and invited ones.
+
+    IP addresses stay unconstrained, because a later host can have any.
+    """
+    names = (each for host in hosts for each in host.addresses if not _normalized(each))
+    needed = (DEFAULT_DOMAIN, "localhost", domain.strip("."), *names)
+    return sorted(filter(_DNS_NAME.fullmatch, {it.lower().removeprefix("*.") for it in needed}))
+
+
+def is_permitted(name: str, constraints: Sequence[str]) -> bool:
+    """Whether a root with ``constraints`` may sign for ``name``. Source: RFC 5280, 4.2.1.10."""
+    suffixes = tuple(f".{each.lower().lstrip('.')}" for each in constraints)
+    return not suffixes or f".{name.lower()}".endswith(suffixes)
 
 
 def _is_role(name: str, domain: str) -> bool:

@@ -125,7 +125,7 @@ def rescued(held: Credentials, *, wall: float) -> Credentials:
         HostIdentity(place.datacenter, place.name, place.server),
         now=wall,
         ttl=RESCUE_TTL,
-        domain=place.domain,
+        domain=agent_ca.certificate_domain(grant.roots, place.domain),
         names=old.names,
         addresses=old.addresses,
     )

@@ -14,7 +14,7 @@ Invariants
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from ipaddress import ip_address
@@ -93,6 +93,7 @@ def plan(
     renew: bool,
     now: datetime,
     days: int = CERTIFICATE_DAYS,
+    constraints: Sequence[str] = (),
 ) -> Plan:
     """What to write into ``directory``, which is absolute.
 
@@ -104,6 +105,7 @@ def plan(
         renew: Whether to renew the certificates that are not due, too.
         now: The time, in UTC.
         days: How long a new certificate is valid.
+        constraints: Those of a new CA. A directory that can get hosts of any name needs none.
 
     Raises:
         Failure: a certificate is needed and cannot be issued.
@@ -111,7 +113,9 @@ def plan(
     planner = _Planner(inventory, read, now, days)
     planner.create(GITIGNORE, IGNORE_ALL, PUBLIC)  # before any secret
     if (stored := read(INVENTORY)) is None:
-        authority = tls_certs.make_authority(days=max(CA_DAYS, days), now=now - CLOCK_SKEW)
+        authority = tls_certs.make_authority(
+            days=max(CA_DAYS, days), now=now - CLOCK_SKEW, constraints=constraints
+        )
         planner.write(CA_KEY, authority.key, SECRET)
         planner.write(CA, authority.certificate, PUBLIC)
     if stored is None or msgspec.json.decode(stored, type=Inventory) != inventory:

@@ -43,8 +43,9 @@ def grant(
     }
     public_key, certificate = request.next_key or request.public_key, ""
     if root_key := secrets.root_keys.get(trust.signing_key_id, ""):
+        domain = agent_ca.certificate_domain(trust.roots, placement.domain)
         names, addresses = certificate_names(
-            host, request.addresses, source=source, members=members, domain=placement.domain
+            host, request.addresses, source=source, members=members, domain=domain
         )
         certificate = agent_ca.issue(
             roots[trust.signing_key_id],
@@ -53,7 +54,7 @@ def grant(
             HostIdentity(host.datacenter, host.name, host.server),
             now=now,
             ttl=trust.certificate_ttl,
-            domain=placement.domain,
+            domain=domain,
             names=names,
             addresses=addresses,
         )

@@ -17,6 +17,7 @@ from lictor.error_codes import ErrorCode
 from lictor.registry.errors import Overloaded, Refused, RegistryError
 from lictor.registry.fsm.fsm import FSM
 from lictor.registry.hosts import rotation as steps
+from lictor.registry.hosts.certificate_names import name_constraints
 from lictor.registry.hosts.rotation import Change
 from lictor.registry.model.commands.base import SERVER, Origin
 from lictor.registry.model.commands.hosts import SetHostTrust
@@ -48,6 +49,7 @@ class Rotator:
         *,
         survey: Callable[[int], Awaitable[tuple[WaitingFor, ...]]],
         is_primary: Callable[[], bool],
+        domain: str,
     ) -> None:
         """``survey`` lists the hosts of all datacenters that have not confirmed a generation."""
         self._machine = machine
@@ -56,6 +58,7 @@ class Rotator:
         self._submit = submit
         self._survey = survey
         self._is_primary = is_primary
+        self._domain = domain
         self._routine = LeaderRoutine("rotation")
         self._changed = asyncio.Event()
         self._progress = (0, 0)
@@ -167,7 +170,9 @@ class Rotator:
             return steps.begin_gossip_key(current, key, now=now, forced=forced)
         from lictor.registry.hosts import agent_ca  # loads cryptography
 
-        root, pem = agent_ca.make_successor(current.trust.roots[-1], now=now)
+        domain = agent_ca.certificate_domain(current.trust.roots, self._domain)
+        names = name_constraints(domain, self._machine.state.hosts.rows.values())
+        root, pem = agent_ca.make_successor(current.trust.roots[-1], now=now, constraints=names)
         change = steps.begin_agent_ca(current, root, pem, now=now, forced=forced)
         removed = self._machine.state.removed_keys.rows.values()
         if steps.next_root(*current) is not None and any(each.server for each in removed):

@@ -30,6 +30,7 @@ from lictor.registry.cluster.identity import ClusterIdentity
 from lictor.registry.cluster.pools import load_keyring
 from lictor.registry.config import AgentConfig, InvalidConfig, Listen
 from lictor.registry.datadir.checksums import ChecksummedDisk
+from lictor.registry.hosts.certificate_names import DEFAULT_DOMAIN
 from lictor.registry.hosts.credentials import Credentials
 from lictor.registry.http.server.server import HTTPServer
 from lictor.registry.model.questions.base import Question
@@ -180,6 +181,11 @@ async def run_refused_copy(config: AgentConfig, runtime: Runtime) -> None:
 
 
 def _rpc_port(config: AgentConfig, runtime: Runtime, issued: Credentials | None) -> RPCPort:
+    domain = config.domain
+    if issued is not None and domain.strip(".") != DEFAULT_DOMAIN:
+        from lictor.registry.hosts.agent_ca import certificate_domain  # loads cryptography
+
+        domain = certificate_domain(issued.grant.roots, domain)
     return RPCPort(
         config,
         runtime,
@@ -187,6 +193,7 @@ def _rpc_port(config: AgentConfig, runtime: Runtime, issued: Credentials | None)
         metrics=CollectorRegistry(),
         identity=_identity(config, runtime),
         substitute=tls_substitute(issued, config),
+        certificate_domain=domain,
     )
 
 

@@ -188,6 +188,7 @@ def assemble_server(
         runtime,
         submit,
         survey=hosts.everywhere,
+        domain=config.domain,
         is_primary=lambda: current_primary() is None,
     )
     leader: LeaderLoop = LeaderLoop(

@@ -51,14 +51,15 @@ class RPCPort:
         metrics: CollectorRegistry,
         identity: ClusterIdentity,
         substitute: Substitute | None = None,
+        certificate_domain: str,
     ) -> None:
         self._config = config
         self.identity = identity
-        self.gate = identity.gate = HostGate(config.domain)
+        self.gate = identity.gate = HostGate(certificate_domain)
         self.security = Security(
             config.tls,
             datacenter=config.datacenter,
-            domain=config.domain,
+            domain=certificate_domain,
             disk=runtime.disk,
             substitute=substitute,
             for_checks=config.enable_agent_tls_for_checks,

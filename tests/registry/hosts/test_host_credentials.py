@@ -11,7 +11,7 @@ from lictor.registry.config import InterfaceAddress, sources
 from lictor.registry.config.enrolled import enrolled_defaults
 from lictor.registry.errors import InvalidConfig, Unavailable
 from lictor.registry.hosts import agent_ca, invitation_text, renewal
-from lictor.registry.hosts.certificate_names import certificate_names
+from lictor.registry.hosts.certificate_names import certificate_names, name_constraints
 from lictor.registry.hosts.configured_files import IssuedFiles, from_files
 from lictor.registry.hosts.credentials import Enrollment, read_credentials
 from lictor.registry.hosts.identity import HostIdentity
@@ -51,6 +51,17 @@ def held():
 def test_a_certificate_never_outlasts_its_root():
     late = issued(OLD, now=OLD[0].expires_at - DAY)
     assert agent_ca.inspect(late).expires_at == OLD[0].expires_at
+
+
+def test_a_new_root_keeps_the_names_of_the_hosts_and_certifies_no_others():
+    own, others = ("Web.example.com", "*.web.example"), ("mail.example.com", "aweb.example.com")
+    host = Host(name="web", datacenter="dc1", server=False, key_id="", addresses=(*own, "10.0.0.1"))
+    ca = agent_ca.make_successor(OLD[0], now=NOW, constraints=name_constraints("corp.", [host]))
+    key, identity = agent_ca.public_key_of(KEY), HostIdentity("dc1", "web", server=False)
+    made = agent_ca.issue(*ca, key, identity, now=NOW, ttl=DAY, domain="corp.", names=own + others)
+    assert agent_ca.inspect(made).names == ("client.dc1.corp", "localhost", *own)
+    assert agent_ca.certificate_domain([OLD[0], ca[0]], "corp.") == "corp."
+    assert agent_ca.certificate_domain([OLD[0], ca[0]], "later.") == "consul"
 
 
 def test_only_cross_signed_roots_link_a_chain():

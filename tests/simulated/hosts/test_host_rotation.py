@@ -11,7 +11,7 @@ from support.simulated_cluster import DAY, WRITTEN, simulated
 from support.simulated_rotation import RotateCommand
 from support.soak import ALL_CASES, sample
 
-from lictor.registry.hosts import rotation
+from lictor.registry.hosts import agent_ca, rotation
 from lictor.registry.state.commands.hosts.lookup import trust_of
 
 pytestmark = pytest.mark.slow
@@ -264,3 +264,16 @@ async def test_a_rotation_needs_the_right_to_its_secret_and_is_audited(cluster, 
         await site.settled()
         records = await site.call("GET", "/v1/lictor/audit?limit=1000")
         assert any("host-trust" in str(it) for it in records if it.get("Accessor") == accessor)
+
+
+@simulated()
+async def test_hosts_connect_with_a_domain_that_is_newer_than_their_constrained_root(cluster, form):
+    site = await form(cluster, clients=["worker"])
+    assert (await site.rotate("agent-ca")).code == 0
+    assert agent_ca.certificate_domain(trust_of(site.state()).roots, "corp") == "consul"
+    for name in ("s0", "worker"):
+        cluster.crash(name)
+        await site.start(name, domain="corp")
+    await site.serves("worker")
+    assert (await site.rotate("agent-ca")).code == 0
+    await site.serves("worker")

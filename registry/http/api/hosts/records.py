@@ -93,7 +93,8 @@ def adopt_hosts(request: Request) -> Propose[AdoptionResult]:
         return Reply.of(AdoptionResult(refused=tuple(refused)))
 
     now = request.context.runtime.clock.wall()
-    return Propose(adoption_command(request.decode(Adoption), now=now), present)
+    command = adoption_command(request.decode(Adoption), now=now, domain=request.config.domain)
+    return Propose(command, present)
 
 
 @route(
