@@ -8,6 +8,7 @@ from typing import Any, Final, NamedTuple
 
 from lictor.cli.console.flags import TEXT, Flag
 from lictor.client.errors import Refused
+from lictor.client.http import agent_socket
 from lictor.client.http.blocking import HTTPClient
 from lictor.client.http.settings import variable
 from lictor.connect.proxycfg.snapshot import Address
@@ -74,6 +75,7 @@ def grpc_address(agent: HTTPClient, values: Mapping[str, Any]) -> GRPCAddress:
     ca = own_ca or agent.settings.ca_file or agent.settings.ca_path
     text = values["grpc_addr"] or variable("GRPC_ADDR")
     usual_port = DEFAULT_TLS_PORT if own_ca else DEFAULT_PORT
+    is_given = bool(text)
     text = text or _advertised(agent, usual_port, has_ca=bool(ca))
     scheme, _, rest = text.rpartition("://")
     scheme = scheme.lower()
@@ -84,6 +86,8 @@ def grpc_address(agent: HTTPClient, values: Mapping[str, Any]) -> GRPCAddress:
     else:
         target = parse_address("-grpc-addr", rest, host="127.0.0.1")
     if scheme == "http" or (scheme != "https" and not own_ca):
+        if not (is_given or target.path) and agent_socket.is_default(agent.endpoint.path):
+            target = Address(host="", port=0, path=agent_socket.grpc_socket(agent.endpoint.path))
         return GRPCAddress(target, ())
     if not ca:
         raise Failure("==> gRPC uses TLS, but there is no CA to trust: set -grpc-ca-file")

@@ -1,8 +1,8 @@
 """The management token that root's commands use on a host from ``lictor install``.
 
 Invariants
-    I1  It goes only to the local agent, over verified TLS: while that agent is down, any user
-        can listen on its ports.
+    I1  It goes only to the local agent, by its Unix socket or over verified TLS: while that
+        agent is down, any user can listen on its ports.
     I2  A flag or variable that names an agent or a credential turns it off, even an empty one.
     I3  No command that runs a workload or contacts other hosts gets it.
 """
@@ -15,6 +15,7 @@ from typing import Final
 
 import msgspec
 
+from lictor.client.http.agent_socket import older_agent_runs
 from lictor.client.http.settings import PREFIXES, SWITCHES, VARIABLES
 from lictor.process.errors import Failure
 
@@ -23,6 +24,8 @@ from .settings import FIELDS
 DIRECTORY: Final = "/etc/lictor-operator"
 AGENT_FILE: Final = "agent.json"
 MANAGEMENT_FILE: Final = "management.token"
+AGENT_SOCKET: Final = "/run/lictor-control/socket.http"
+AGENT_UNIT: Final = "/etc/systemd/system/lictor.service"
 
 _COMMANDS: Final = frozenset(
     {
@@ -51,7 +54,7 @@ _OVERRIDING_VARIABLES: Final = (
 
 
 class LocalAgent(msgspec.Struct, frozen=True):
-    """The content of :data:`AGENT_FILE`: the HTTPS API at 127.0.0.1."""
+    """The content of :data:`AGENT_FILE`: the HTTPS API at 127.0.0.1, for release 0.4.0."""
 
     https_port: int
     ca_file: str
@@ -71,7 +74,8 @@ def default_flags(
     ):
         return {}
     agent_file, token_file = f"{directory}/{AGENT_FILE}", f"{directory}/{MANAGEMENT_FILE}"
-    if not (os.access(agent_file, os.R_OK) and os.access(token_file, os.R_OK)):
+    has_socket = os.access(AGENT_UNIT, os.F_OK) and not older_agent_runs(AGENT_SOCKET)
+    if not ((has_socket or os.access(agent_file, os.R_OK)) and os.access(token_file, os.R_OK)):
         return {}
     from pathlib import Path  # slow to load
 
@@ -80,6 +84,8 @@ def default_flags(
         return {}
     if status.st_mode & 0o077:
         raise Failure(f"Error: {directory} is open to other users; run `chmod 700` on it")
+    if has_socket:
+        return {"http_addr": f"unix://{AGENT_SOCKET}", "token_file": token_file}
     try:
         agent = msgspec.json.decode(Path(agent_file).read_bytes(), type=LocalAgent)
     except (OSError, ValueError) as error:

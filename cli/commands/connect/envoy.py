@@ -106,11 +106,13 @@ def _with_followed_files(
     has_file = Path(token_file).is_file()  # not a pipe, which can be read only once
     if not binary and has_file:
         echo("==> A printed bootstrap has a copy of the token, and follows no file", err=True)
-    store = _store(binary) if binary and (has_file or tls or options.prometheus_tls) else None
+    has_credential = has_file or options.token or tls or options.prometheus_tls
+    store = _store(binary) if binary and has_credential else None
     if store is None:
         return options, monitor
-    if has_file:
+    if has_file or options.token:  # the admin API shows the bootstrap to every local user
         options = replace(options, token_path=store(token_secret(options.token)))
+    if has_file:
         monitor.token_files[str(Path(token_file).absolute())] = options.token_path
     if tls and tls.ca_directory:
         joined = store("\n".join(each.content or "" for each in tls.files.cas).encode())
@@ -124,6 +126,7 @@ def _store(binary: str) -> Store | None:
     if sys.platform == "linux" and can_poll(version_of(binary)):
         return partial(unnamed_file, "envoy-secret")
     echo("==> This Envoy cannot poll files: restart it when a credential changes", err=True)
+    echo("    Its admin API shows the token to every user of this host", err=True)
     return None
 
 

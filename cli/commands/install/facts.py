@@ -32,6 +32,7 @@ class Entry(NamedTuple):
     owner: str
     mode: int
     names: frozenset[str] = frozenset()
+    group: str = "root"
 
 
 class Unit(NamedTuple):

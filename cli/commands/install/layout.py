@@ -17,6 +17,12 @@ DEFAULTS: Final = CONFIG / "00-defaults.hcl"
 FIRST_START: Final = CONFIG / "install_bootstrap.hcl"
 """Overrides both until ``-new-cluster`` has finished."""
 RUN_CONFIG: Final = Path("/etc/lictor-run")
+SHARED_CONFIG: Final = {
+    CONFIG: USER,
+    Path("/etc/lictor-sidecar"): PROXY_USER,
+    Path("/etc/lictor-node-proxy"): PROXY_USER,
+}
+"""Root's directories with tokens, and the group that reads each."""
 DATA: Final = Path("/var/lib/lictor")
 SNAPSHOTS: Final = Path("/var/lib/lictor-snapshots")
 

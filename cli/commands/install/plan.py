@@ -42,7 +42,11 @@ def plan_install(
 ) -> list[Change]:
     """The changes, in order, for an agent with ``config``. Raises Failure."""
     is_new = source is Source.NEW_CLUSTER
-    changes: list[Change] = [*_users(facts), *_private_directories(facts)]
+    changes: list[Change] = [
+        *_users(facts),
+        *_private_directories(facts),
+        *_shared_directories(facts),
+    ]
     if facts.unfinished is None and layout.INIT_DIRECTORY in facts.directories:
         changes.append(Remove(layout.INIT_DIRECTORY))
     if is_new:  # first, since it marks the other files as those of an unfinished run
@@ -103,7 +107,7 @@ def missing_settings(
     is_ours = is_enrolled or facts.is_from_init
     snapshots = is_server and is_ours and "snapshot_agent" not in facts.given
     defaults = {layout.DEFAULTS: templates.DEFAULT_SNAPSHOTS} if snapshots else {}
-    files = defaults | {layout.SETTINGS: templates.settings(values)} if values else {}
+    files = defaults | ({layout.SETTINGS: templates.settings(values)} if values else {})
     return {path: text for path, text in files.items() if path not in facts.files}
 
 
@@ -126,16 +130,31 @@ def notes(facts: Facts, config: AgentConfig, changes: Sequence[Change]) -> Itera
     for name in facts.shipped_units:
         if _is_foreign(facts, UNITS / name):
             yield f"Kept {UNITS / name}, which `lictor install` did not write."
+    for path, group in layout.SHARED_CONFIG.items():
+        if (found := facts.directories.get(path)) and found.names and found.mode & 0o001:
+            yield (
+                f"{path} was open to all users, so replace any token in it. A program that "
+                f"reads a file there needs its own copy, unless it has the group {group}."
+            )
+    if config.server and not config.snapshot_agent.local_storage.path:
+        yield "This server saves no snapshots. See docs/guides/snapshots.md#scheduled-snapshots."
     if obstacle := resolver_obstacle(facts, config):
         yield (
             f"Programs do not resolve .{config.domain.strip('.')} names by themselves, because "
             f"{obstacle}. See docs/guides/dns.md#make-consul-names-resolve."
         )
+    yield from _restart_notes(facts, changes)
+
+
+def _restart_notes(facts: Facts, changes: Sequence[Change]) -> Iterator[str]:
     written = (it.path for it in changes if isinstance(it, Write))
     inputs = (CONFIG, UNITS / AGENT_UNIT, layout.DROP_IN)
     is_affected = any(path.is_relative_to(it) for path in written for it in inputs)
     if is_affected and Start(AGENT_UNIT) not in changes:  # I3
         yield "The agent uses the new files after `systemctl restart lictor`."
+    replaced = {it.path.name for it in changes if isinstance(it, Write) and it.path in facts.files}
+    if replaced & (facts.shipped_units.keys() - {AGENT_UNIT}):
+        yield "Running proxies use the new units after a reload, and `lictor-run@` after a restart."
 
 
 def local(listeners: Sequence[Listen]) -> Listen:
@@ -163,9 +182,18 @@ def _private_directories(facts: Facts) -> Iterator[Change]:
             yield Run(("chmod", "700", str(path)))
 
 
+def _shared_directories(facts: Facts) -> Iterator[Change]:
+    for path, group in layout.SHARED_CONFIG.items():
+        if (found := facts.directories.get(path)) is None:
+            yield MakeDirectory(path, 0o2750, group=group)
+        elif path != CONFIG and found.owner == "root" and not found.mode & 0o077:
+            continue  # stricter, and enough for the files that systemd reads
+        elif (found.owner, found.group, found.mode) != ("root", group, 0o2750):
+            yield Run(("chown", f"root:{group}", str(path)))
+            yield Run(("chmod", "2750", str(path)))
+
+
 def _configuration(facts: Facts) -> Iterator[Change]:
-    if CONFIG not in facts.directories:
-        yield MakeDirectory(CONFIG, 0o2750, group=USER)
     if paths := tuple(map(str, facts.unreadable)):
         yield Run(("chgrp", USER, *paths))
         yield Run(("chmod", "g+rX", *paths))
@@ -197,10 +225,12 @@ def _agent_directories(facts: Facts, config: AgentConfig) -> Iterator[Change]:
             if others and path not in {DATA, SNAPSHOTS} and "node-id" not in others:
                 raise Failure(f"Error: {path} has other files; give the agent its own directory")
             yield from (Run(("chmod", "700", str(path))), chown)
+        elif found.mode & 0o007:
+            yield Run(("chmod", "o=", str(path)))
 
 
 def _local_agent(facts: Facts, source: Source, config: AgentConfig) -> Iterator[Change]:
-    """Root's commands can verify only a certificate that the cluster has issued."""
+    """For a downgrade to 0.4.0, whose commands can verify only a certificate of the cluster."""
     https, tls = config.listeners.https, config.tls
     is_managed = source is not Source.EXISTING or facts.credentials or facts.is_from_init
     is_issued = tls.https.cert_file == tls.internal_rpc.cert_file and not tls.https.verify_incoming

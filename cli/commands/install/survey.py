@@ -45,7 +45,8 @@ def survey(folder: Path | None) -> Facts:
     elif folder and data_dir.is_relative_to(folder):
         raise Failure(f"Error: data_dir is inside {folder}; move it to {DATA}, and set that")
     snapshots = Path(lookup(given, "snapshot_agent.local_storage.path") or layout.SNAPSHOTS)
-    own = (CONFIG, layout.OPERATOR, layout.INIT_DIRECTORY, layout.RUN_CONFIG, data_dir, snapshots)
+    private = (layout.OPERATOR, layout.INIT_DIRECTORY, layout.RUN_CONFIG)
+    own = (*layout.SHARED_CONFIG, *private, data_dir, snapshots)
     units = (layout.AGENT_UNIT, layout.DNS_UNIT, layout.RESOLVED_UNIT)
     init = Directory(layout.INIT_DIRECTORY)
     inventory = init.inventory() if init.read(INVENTORY) else None
@@ -140,11 +141,13 @@ def _known(find: Callable[[str], object]) -> frozenset[str]:
 
 def _entry(path: Path) -> Entry:
     status = path.stat()
-    try:
+    owner, group = str(status.st_uid), str(status.st_gid)
+    with suppress(KeyError):
         owner = path.owner()
-    except KeyError:
-        owner = str(status.st_uid)
-    return Entry(owner, stat.S_IMODE(status.st_mode), frozenset(it.name for it in path.iterdir()))
+    with suppress(KeyError):
+        group = path.group()
+    names = frozenset(it.name for it in path.iterdir())
+    return Entry(owner, stat.S_IMODE(status.st_mode), names, group)
 
 
 def _has_data(path: Path) -> bool:

@@ -15,6 +15,8 @@ import struct
 from pathlib import Path
 from typing import Final
 
+from lictor.client.http import agent_socket
+from lictor.client.http.settings import DEFAULT_ADDRESS
 from lictor.connect.sidecar.options import AgentAddress, NodePlan, Plan
 
 CREDENTIALS: Final = struct.Struct("iII")
@@ -33,7 +35,8 @@ def prefix_of(agent: AgentAddress, plan: Plan | NodePlan) -> str:
     else:
         addresses = [spec.public] if spec.public else [each.bind for each in spec.upstreams]
         parts = ["flags", spec.service, *sorted(map(str, addresses))]
-    identity = "\n".join([agent.path or f"{agent.host}:{agent.port}", *parts])
+    place = DEFAULT_ADDRESS if agent_socket.is_default(agent.path) else agent.path
+    identity = "\n".join([place or f"{agent.host}:{agent.port}", *parts])
     return f"lictor-handover/{hashlib.sha256(identity.encode()).hexdigest()[:32]}/"
 
 

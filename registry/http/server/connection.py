@@ -83,13 +83,15 @@ class Connection(asyncio.Protocol):
         batch: Batch,
         *,
         max_head: int,
+        address: str = "",
     ) -> None:
+        """``address`` stands for a peer that has none, as on a Unix socket."""
         self._batch = batch
         self._handle = handle
         self._limiter = limiter
         self._clock = limiter.clock
         self._parser = RequestParser(max_head)
-        self._address = ""
+        self._address = address
         self._peer: object = None
         self._began = 0.0
         """When the head of the current request was parsed."""
@@ -127,7 +129,7 @@ class Connection(asyncio.Protocol):
         # a cast, since uvloop's transports are not instances of asyncio.Transport
         made = cast(asyncio.Transport, transport)
         self._peer = peer = transport.get_extra_info("peername")
-        self._address = str(peer[0]) if peer else ""
+        self._address = str(peer[0]) if isinstance(peer, tuple) else self._address
         self._transport = made
         self._used_at = self._clock.now()
         own = transport.get_extra_info("sockname")

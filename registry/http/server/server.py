@@ -161,6 +161,11 @@ class HTTPServer:
         self._listeners.append(listener)
         return listener
 
+    async def serve_as_loopback(self, path: str) -> None:
+        """Add a Unix socket whose callers count as 127.0.0.1, for limits, rules and the audit."""
+        factory = partial(self._prepare(), address="127.0.0.1")
+        self._listeners.append(await self._runtime.network.serve_stream(factory, path, 0))
+
     def respond_as(self, minor: int) -> None:
         """Give the responses of this ``minor`` version of Consul from now on; 0 changes nothing."""
         if minor and minor != self._imported_minor:
@@ -193,7 +198,7 @@ class HTTPServer:
             )
         return self._arrivals
 
-    def _prepare(self) -> Callable[[], Connection]:
+    def _prepare(self) -> Callable[..., Connection]:
         if self._connections is None:
             self._connections = partial(
                 Connection,

@@ -188,6 +188,12 @@ class GRPCPorts:
             log.info("grpc listener started", address=address.host, port=address.port)
         return self._xds
 
+    async def serve_socket(self, path: str) -> None:
+        """Serve on a Unix socket what the plaintext port serves. Raises OSError."""
+        assert self._relay is not None
+        factory = partial(self._relay.plain, is_unix=True)
+        self._listeners.append(await self._runtime.network.serve_stream(factory, path, 0))
+
     def announce_removal(self, reason: str) -> None:
         """Make every Envoy of this agent fail closed."""
         if self._xds is not None:

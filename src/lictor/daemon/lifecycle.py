@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 import structlog
 
+from lictor.client.http.agent_socket import GRPC_SUFFIX, HTTP_SUFFIX
 from lictor.dns.server import DNSServer
 from lictor.process.log_output import LOGS
 from lictor.registry.agent.acl.tokens import AgentTokens
@@ -44,7 +45,7 @@ from .listeners import listener_errors, with_ipv4
 from .monitoring import Monitoring
 from .options import dns_options, quota_settings, recursors, rules
 from .rpc_port import RPCPort
-from .unix_socket import remove_stale_socket, set_permissions
+from .unix_socket import open_like, remove_stale_socket, set_permissions
 
 if TYPE_CHECKING:
     from lictor.registry.migration.endpoint import MigrationEndpoint
@@ -317,6 +318,13 @@ class RunningAgent:
             flushing = push_metrics(self._sinks, self._measured, self._runtime)
             self._flushing = asyncio.get_running_loop().create_task(flushing)
         self._watch(self._watches_of(self.config))
+
+    async def listen_beside(self, control: Path) -> None:
+        """Serve HTTP and gRPC on Unix sockets beside the ``control`` socket. Raises OSError."""
+        listeners = self.config.listeners
+        await open_like(listeners.http, f"{control}{HTTP_SUFFIX}", self._http.serve_as_loopback)
+        if listeners.grpc:
+            await open_like(listeners.grpc, f"{control}{GRPC_SUFFIX}", self._grpc.serve_socket)
 
     def _measured(self) -> Iterator[Sample]:
         self._monitoring.note_scrape()

@@ -215,7 +215,8 @@ async def _serve(
     }
     for number, stay in stays.items():  # first, so that a stop during startup is graceful too
         loop.add_signal_handler(number, end.signal, exit_codes.STOPPED if stay else EXIT_LEFT)
-    control = ControlSocket(os.environ.pop(SOCKET_VARIABLE, ""))
+    control_path = os.environ.pop(SOCKET_VARIABLE, "")
+    control = ControlSocket(control_path)
     reloads = Reloads(notifier)
     loop.add_signal_handler(signal.SIGHUP, reloads.ask)
     unblock_reloads()
@@ -252,6 +253,8 @@ async def _serve(
     try:
         _write_pid(config, runtime)
         await control.open(agent.host)
+        if control_path:
+            await agent.listen_beside(Path(control_path))
         for line in banner(config, agent):
             write_stdout(line)
         tasks.append(loop.create_task(_log_readiness(agent)))

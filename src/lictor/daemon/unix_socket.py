@@ -5,13 +5,15 @@ from __future__ import annotations
 import grp
 import os
 import pwd
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 
 import structlog
 
-from lictor.registry.config import InvalidConfig
+from lictor.registry.config import InvalidConfig, Listen
 from lictor.registry.config.sections import UnixSockets
+
+from .listeners import listener_errors
 
 log = structlog.get_logger("agent")
 
@@ -21,6 +23,21 @@ def remove_stale_socket(path: Path) -> None:
     if path.exists() or path.is_symlink():
         log.warning("replacing socket", path=str(path))
         path.unlink()
+
+
+async def open_like(
+    listeners: Sequence[Listen], name: str, serve: Callable[[str], Awaitable[None]]
+) -> None:
+    """Serve the socket ``name``: to all users only if they can reach one of ``listeners`` too.
+
+    Raises:
+        OSError: it cannot be bound.
+    """
+    path = Path.cwd() / name
+    with listener_errors("the agent's socket", Listen(str(path), 0)):
+        remove_stale_socket(path)
+        await serve(str(path))
+        path.chmod(0o600 if all(each.is_unix for each in listeners) else 0o666)
 
 
 def set_permissions(path: Path, rules: UnixSockets) -> None:

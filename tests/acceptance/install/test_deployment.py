@@ -15,6 +15,8 @@ from support.processes import REPOSITORY, Agent, Ports, lictor_command
 
 from lictor import phrases
 from lictor.cli.image.folders import PROGRAMS
+from lictor.client.http.blocking import HTTPClient
+from lictor.client.http.settings import ConnectionSettings
 
 UNIT = REPOSITORY / "deploy/lictor.service"
 
@@ -73,7 +75,9 @@ def test_the_units_commands_reload_the_agent_and_announce_a_restart(tmp_path, mo
     (tmp_path / "systemctl").chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path), prepend=":")
     config = tmp_path / "agent.hcl"
-    config.write_text("leave_on_terminate = true")
+    config.write_text(
+        'leave_on_terminate = true\nhttp_config { allow_write_http_from = ["127.0.0.0/8"] }'
+    )
     agent = Agent("n", lictor_command(), tmp_path / "n", [f"-config-file={config}"])
     request.addfinalizer(agent.kill)
     agent.start()
@@ -83,6 +87,9 @@ def test_the_units_commands_reload_the_agent_and_announce_a_restart(tmp_path, mo
         command = [*lictor_command(), *shlex.split(service[step])[1:]]
         return subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
 
+    by_socket = HTTPClient(ConnectionSettings(address=f"unix://{tmp_path}.socket.http"))
+    by_socket.put("/v1/agent/service/register", body={"Name": "db"})
+    assert "db" in agent.get("/v1/agent/services")
     config.write_text('log_levle = "info"')
     refused = run("ExecReload")
     assert (refused.returncode, "log_levle" in refused.stderr) == (1, True)

@@ -11,7 +11,9 @@ from lictor.process.errors import Failure
 
 
 @pytest.fixture
-def flags_of(tmp_path):
+def flags_of(tmp_path, monkeypatch):
+    monkeypatch.setattr(operator_access, "AGENT_UNIT", str(tmp_path / "unit"))
+    monkeypatch.setattr(operator_access, "AGENT_SOCKET", str(tmp_path / "socket.http"))
     tmp_path.chmod(0o700)
     (tmp_path / "agent.json").write_text('{"https_port": 1, "ca_file": "/ca.pem"}')
     (tmp_path / "management.token").write_text("secret")
@@ -36,6 +38,15 @@ def test_a_flag_or_variable_turns_it_off(flags_of, value):
     for name in ("HTTP_ADDR", "HTTP_TOKEN", "HTTP_TOKEN_FILE", "HTTP_SSL_VERIFY", "SERVER_ADDRS"):
         for prefix in ("CONSUL_", "LICTOR_"):
             assert flags_of("doctor", {prefix + name: value}) == {}
+
+
+def test_an_installed_agent_is_reached_by_its_socket_whatever_its_certificate(flags_of, tmp_path):
+    (tmp_path / "unit").touch()
+    (tmp_path / "agent.json").unlink()
+    assert flags_of("snapshot save") == {
+        "http_addr": f"unix://{tmp_path}/socket.http",
+        "token_file": str(tmp_path / "management.token"),
+    }
 
 
 def test_no_workload_gets_it(flags_of):

@@ -8,17 +8,18 @@ from types import SimpleNamespace
 
 import msgspec
 import pytest
+from cryptography import x509
 
 from lictor.cli.commands.init.inventory import HostSpec
 from lictor.cli.commands.init.plan import HOST_FILES
 from lictor.cli.commands.install import bootstrap, changes, command, layout, survey, system
 from lictor.cli.commands.install.facts import Entry, Facts, Request, Unit
 from lictor.cli.commands.install.layout import AGENT_UNIT, CONFIG, DATA, DNS_UNIT, SETTINGS, UNITS
-from lictor.cli.commands.install.plan import plan_install, plan_uninstall
+from lictor.cli.commands.install.plan import missing_settings, plan_install, plan_uninstall
 from lictor.cli.commands.install.preview import port_problems, preview
 from lictor.cli.commands.install.program import obstacle
 from lictor.cli.commands.install.readiness import await_member
-from lictor.cli.commands.install.rules import choose_source, first_server
+from lictor.cli.commands.install.rules import Source, choose_source, first_server
 from lictor.cli.commands.install.survey import shipped_units
 from lictor.process.errors import Failure
 from lictor.registry.config import AgentConfig, InterfaceAddress, Listen, Listeners
@@ -68,7 +69,7 @@ def installed(**credentials):
         users={"lictor", "lictor-proxy"},
         groups={"lictor", "lictor-proxy"},
         units=dict.fromkeys((layout.RESOLVED_UNIT, AGENT_UNIT, DNS_UNIT), RUNNING),
-        directories={it.path: Entry(it.owner, it.mode) for it in made},
+        directories={it.path: Entry(it.owner, it.mode, group=it.group) for it in made},
         files=written(planned),
         given={"enroll_file": "absent"},
         has_data=True,
@@ -95,6 +96,35 @@ def test_the_units_name_this_hosts_program():
 @pytest.mark.parametrize("request_", [NEW, INVITED, Request()])
 def test_a_repeated_command_changes_nothing(request_):
     assert plan(request_, installed()) == []
+
+
+@pytest.mark.parametrize("name", ["lictor", "lictor-sidecar", "lictor-node-proxy"])
+@pytest.mark.parametrize(
+    "found", [Entry("root", 0o755), Entry("ann", 0o700), Entry("root", 0o2750, group="users")]
+)
+def test_a_folder_for_tokens_is_closed_whoever_created_it(name, found):
+    facts, group = installed(), "lictor" if name == "lictor" else "lictor-proxy"
+    assert facts.directories[Path("/etc", name)] == Entry("root", 0o2750, group=group)
+    facts.directories[Path("/etc", name)] = found
+    assert plan(Request(), facts) == [
+        changes.Run(("chown", f"root:{group}", f"/etc/{name}")),
+        changes.Run(("chmod", "2750", f"/etc/{name}")),
+    ]
+
+
+def test_a_server_from_init_with_its_own_data_dir_gets_the_snapshot_schedule():
+    files = {CONFIG / "agent.hcl": b"# Written by `lictor init`"}
+    facts = replace(BARE, files=files, given={"data_dir": str(DATA)})
+    missing = missing_settings(Request(), facts, Source.EXISTING, is_server=True)
+    assert missing.keys() == {layout.DEFAULTS}
+
+
+def test_the_ca_of_a_new_cluster_signs_for_no_other_site(tmp_path, monkeypatch):
+    monkeypatch.setattr(bootstrap, "INIT_DIRECTORY", tmp_path)
+    bootstrap.create_secrets(SERVER)
+    root = x509.load_pem_x509_certificate((tmp_path / "ca.pem").read_bytes())
+    limits = root.extensions.get_extension_for_class(x509.NameConstraints).value
+    assert limits.permitted_subtrees == [x509.DNSName("consul"), x509.DNSName("localhost")]
 
 
 def test_a_new_version_replaces_units_but_restarts_nothing():

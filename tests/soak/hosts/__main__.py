@@ -13,10 +13,10 @@ from pathlib import Path
 
 from support.processes import REPOSITORY
 
-from . import archive, debian, maintenance, manual
+from . import archive, debian, maintenance, manual, privacy
 from .network import Network, announce
 from .packages import Packages
-from .workload import Workload
+from .workload import CALLERS, Workload
 
 JOURNALS = REPOSITORY / "build/hosts"
 MOST_EXPOSURE = 5.0
@@ -37,10 +37,22 @@ def save_journals(network):
         (JOURNALS / f"{name}.log").write_text(host.attempt("journalctl -o short-unix").stdout)
 
 
+def check_privacy(network):
+    for name, host in network.hosts.items():
+        announce(f"Looking for tokens on {name} without privileges")
+        privacy.check_tokens_are_unreadable(host)
+        if CALLERS.get(name) == "-envoy":
+            privacy.check_envoy_hides_its_token(host)
+        privacy.check_restart(host)
+        host.until(manual.GOAL)
+
+
 def journey(network, packages, protocol):
     announce("Following the tutorial")
     for name in ("s1", "s2", "s3", "app"):
         network.boot(name).copy(packages.deb())
+    for name in ("s1", "app"):
+        privacy.make_open_folders(network.hosts[name])
     manual.follow_tutorial(network)
     report_security(network.hosts["app"])
 
@@ -52,6 +64,7 @@ def journey(network, packages, protocol):
     maintenance.go_back(workload)
     workload.check_writes(maintenance.servers(workload))
     workload.check_calls()
+    check_privacy(network)  # the writers, which use the port, have stopped
 
     archive.join_after_refusals(network, packages.archive)
     for host in network.hosts.values():

@@ -47,7 +47,6 @@ def start_plain_unit(host, name, command):
 
 
 def start_shipped_unit(host, name, file, **variables):
-    host.run(f"mkdir -p $(dirname {file})")
     host.write(file, "".join(f"{key}={value}\n" for key, value in variables.items()))
     host.run(f"systemctl enable --now {name}")
 

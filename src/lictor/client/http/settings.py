@@ -16,7 +16,11 @@ from lictor.client.errors import BadConnectionSettings
 from lictor.runtime.credentials import read_secret
 from lictor.runtime.os_text import open_error, parse_bool
 
-DEFAULT_ADDRESS: Final = "127.0.0.1:8500"
+from . import agent_socket
+
+DEFAULT_HOST: Final = "127.0.0.1"
+DEFAULT_PORT: Final = 8500
+DEFAULT_ADDRESS: Final = f"{DEFAULT_HOST}:{DEFAULT_PORT}"
 
 PREFIXES: Final = ("LICTOR_", "CONSUL_")
 """Environment variable prefixes, in order of precedence."""
@@ -108,4 +112,7 @@ def with_environment(
     if given.get("token") is not None:
         fields.pop("token_file", None)  # an argument wins over any variable
     fields |= {field: value for field, value in given.items() if value is not None}
+    path = (os.environ if environment is None else environment).get(agent_socket.VARIABLE)
+    if path and not fields.get("ssl") and not agent_socket.older_agent_runs(path):
+        fields.setdefault("address", f"unix://{path}")
     return ConnectionSettings(**fields)

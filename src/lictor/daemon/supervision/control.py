@@ -7,6 +7,7 @@ import socket
 from contextlib import closing, suppress
 from pathlib import Path
 
+from lictor.client.http.agent_socket import CONTROL_MODE
 from lictor.daemon.listeners import listener_errors
 from lictor.process.control import DONE, Request
 from lictor.registry.agent.facade import AgentFacade
@@ -71,7 +72,7 @@ def _bind(path: Path) -> socket.socket:
         if path.is_socket() and not _is_served(path):
             path.unlink()
         bound.bind(str(path))
-        path.chmod(0o600)
+        path.chmod(CONTROL_MODE)
         return bound.dup()
 
 

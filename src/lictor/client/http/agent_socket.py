@@ -1,0 +1,41 @@
+"""The Unix sockets that an agent under systemd serves beside its control socket.
+
+While the agent is down, any user can listen on its ports, but none can write to that folder. So a
+missing socket is never a reason to use a port.
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+from typing import Final
+
+VARIABLE: Final = "LICTOR_AGENT_SOCKET"
+"""The HTTP socket, for a process that is given no address. Release 0.4.0 ignores it, so the units
+that set it also work after a downgrade."""
+HTTP_SUFFIX: Final = ".http"
+GRPC_SUFFIX: Final = ".grpc"
+
+CONTROL_MODE: Final = 0o700
+OLDER_CONTROL_MODE: Final = 0o600
+"""The mode tells the releases apart in one system call. Two calls could find the control socket
+without the others while systemd removes the folder of a killed agent."""
+
+
+def is_default(path: str) -> bool:
+    """Whether the socket ``path`` takes the place of this process's default address."""
+    return bool(path) and path == os.environ.get(VARIABLE)
+
+
+def grpc_socket(path: str) -> str:
+    """The gRPC socket beside the HTTP socket ``path``."""
+    return path.removesuffix(HTTP_SUFFIX) + GRPC_SUFFIX
+
+
+def older_agent_runs(path: str) -> bool:
+    """Whether the agent that would serve ``path`` is of release 0.4.0, which has only its ports."""
+    try:
+        mode = os.lstat(path.removesuffix(HTTP_SUFFIX)).st_mode
+    except OSError:
+        return False
+    return path.endswith(HTTP_SUFFIX) and mode == stat.S_IFSOCK | OLDER_CONTROL_MODE

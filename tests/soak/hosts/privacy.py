@@ -1,0 +1,40 @@
+"""A user without privileges learns no token from files, from Envoy, or at the agent's ports."""
+
+from .network import HERE
+
+NOBODY = "setpriv --reuid=nobody --regid=nogroup --clear-groups"
+FOLDERS = "/etc/lictor /etc/lictor-run /etc/lictor-sidecar /etc/lictor-node-proxy"
+PORTS = "8500 8502"
+
+
+def make_open_folders(host):
+    """As an operator does who writes settings before `lictor install`."""
+    host.run(f"mkdir -m 755 {FOLDERS}")
+
+
+def check_tokens_are_unreadable(host):
+    tokens = host.run(f"grep -rhoP '^CONSUL_HTTP_TOKEN=\\K.+' {FOLDERS}")
+    places = "/etc /run /var/lib /var/log /proc/[0-9]*/cmdline /proc/[0-9]*/environ"
+    found = host.attempt(f"{NOBODY} grep -rlsF -f - {places}", input=tokens).stdout
+    assert not found, f"{host.name}: every user can read a token in {found}"
+
+
+def check_envoy_hides_its_token(host):
+    addresses = "ss -Hlntp src 127.0.0.1 | awk '/envoy/ { print $4 }'"
+    shown = host.attempt(f"{addresses} | xargs -I@ {NOBODY} curl -sm 20 @/config_dump").stdout
+    assert "BootstrapConfigDump" in shown
+    for token in host.run(f"grep -rhoP '^CONSUL_HTTP_TOKEN=\\K.+' {FOLDERS}").split():
+        assert token not in shown, f"{host.name}: Envoy's admin API shows its token"
+
+
+def check_restart(host):
+    """No unit calls the ports that another user takes during a restart of the agent."""
+    host.copy(HERE / "listener.pl", "/srv")
+    host.attempt(
+        f"for port in {PORTS}; do {NOBODY} perl /srv/listener.pl $port > heard.$port & done\n"
+        "systemctl restart lictor; lictor members; wait"  # both fail while the ports are taken
+    )
+    for port in PORTS.split():
+        heard = host.run(f"cat heard.{port}")
+        assert heard == "listening", f"{host.name}:{port}: {heard}"
+    host.until("systemctl is-active lictor")
