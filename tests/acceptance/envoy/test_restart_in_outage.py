@@ -82,6 +82,7 @@ def test_a_chain_of_sidecars_restarts_without_the_server(stack, tmp_path):
             job = started.enter_context(subprocess.Popen([*alone, "--config-yaml", bootstrap]))
             started.callback(job.kill)
             run.until("calls", lambda: outcome(from_edge) == outcome(from_job) == b"hello")
+            assert tokens["db"].encode() not in db.ask("/config_dump"), "any local user reads it"
             server.kill()
 
     serve(tmp_path / "before")
