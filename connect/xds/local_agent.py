@@ -25,7 +25,7 @@ from lictor.connect.traffic.telemetry import ProxyReport
 from lictor.registry.acl.authorizer import MANAGEMENT, Authorizer
 from lictor.registry.agent.acl.cache import DENY_ALL, ACLCache
 from lictor.registry.agent.acl.tokens import AgentTokens
-from lictor.registry.agent.last_known import is_outage
+from lictor.registry.agent.cache import is_outage
 from lictor.registry.agent.local_state import LocalState
 from lictor.registry.agent.mesh.lost_streams import LostStreams
 from lictor.registry.agent.mesh.proxy_refusals import ProxyRefusals
@@ -125,7 +125,7 @@ class LocalAgent:
         if self._acls is None:
             return MANAGEMENT
         servers = self.backend(token)
-        found = await self._acls.authorizer(servers, self._secret(token), self.facts.datacenter)
+        found = await self._acls.authorizer(self._secret(token), self.facts.datacenter)
         if found is DENY_ALL and self.facts.down_policy == "deny":  # an outage, or no permissions
             found = (await servers.read(ReadRights(), mode="stale")).value.authorizer
         return found

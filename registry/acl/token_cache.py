@@ -12,9 +12,6 @@ from .authorizer import Authorizer, CompiledPolicy
 
 MAX_BYTES: Final = 128 << 20
 
-ENTRY_BYTES: Final = 1800
-"""Estimated bytes of an entry, besides what it may share with other tokens."""
-
 
 class Resolved(Protocol):
     """An entry."""
@@ -30,6 +27,9 @@ V = TypeVar("V", bound=Resolved)
 
 class TokenCache(Generic[K, V]):
     """The entry that was put longest ago is evicted. What several tokens share counts once."""
+
+    entry_bytes = 1800
+    """Estimated bytes of an entry, besides what it may share with other tokens."""
 
     def __init__(self, name: str, budget: CacheBudget) -> None:
         self.entries: OrderedDict[K, V] = OrderedDict()
@@ -47,7 +47,7 @@ class TokenCache(Generic[K, V]):
             return
         self.discard(key)
         self.entries[key] = entry
-        self.size_bytes += ENTRY_BYTES
+        self.size_bytes += self.entry_bytes
         for part in _parts(entry):
             if not self._holders[part]:
                 self.size_bytes += part.size_bytes
@@ -58,7 +58,7 @@ class TokenCache(Generic[K, V]):
         """Remove an entry if it exists."""
         if (entry := self.entries.pop(key, None)) is None:
             return
-        self.size_bytes -= ENTRY_BYTES
+        self.size_bytes -= self.entry_bytes
         for part in _parts(entry):
             self._holders[part] -= 1
             if not self._holders[part]:

@@ -69,6 +69,9 @@ FIRST_RETRY: Final = 1.0
 MAX_RETRY: Final = 8.0
 """Bounds of the exponential backoff after a failed refresh, in seconds."""
 
+RETRY_INTERVAL: Final = 3.0
+"""The most seconds between two attempts to watch a token or a last known answer again."""
+
 MAX_LAG: Final = 2.0
 """Seconds of ``last_contact`` up to which a watched result counts as current: pings take one."""
 
@@ -77,6 +80,11 @@ def watch_age(servers: StatusReader) -> float:
     """Seconds for which watched results may have missed changes; 0 while they are current."""
     contact = servers.last_contact
     return max(servers.disconnected_for, contact if contact > MAX_LAG else 0.0)
+
+
+def is_outage(servers: StatusReader) -> bool:
+    """Whether the agent has had no contact with a leader for longer than a failover takes."""
+    return watch_age(servers) > MAX_LAG
 
 
 class Cached(msgspec.Struct, frozen=True):

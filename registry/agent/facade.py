@@ -46,6 +46,7 @@ from lictor.runtime.interfaces import Runtime
 from . import self_info
 from .acl.tokens import AgentTokens
 from .agent import MAX_WAIT, Agent
+from .cache import is_outage
 from .checks.dial import SYSTEM_TLS, CheckTLS
 from .checks.probers import real_probers
 from .checks.result import readable
@@ -53,7 +54,6 @@ from .coordinates import send_coordinates
 from .exec_process import RealCommands
 from .health_reporter import HealthReporter
 from .identity import configured_definitions, configured_identity
-from .last_known import is_outage
 from .mesh.leaf_certs import LeafCerts
 from .mesh.proxy_refusals import ProxyRefusals
 from .mesh.route_metrics import RouteMetrics

@@ -4,10 +4,11 @@ A copy is the very answer that a subscription or the local state has, and shares
 an entry of :mod:`.cache`, it can decide who gets access, so it has stricter rules.
 
 Invariants
-    I1  Only a token's own successful read creates a copy, and only that token gets it.
+    I1  Only a token's own successful read creates a copy, and only that token gets it. The CA
+        roots are public, so all callers share one copy of them, which is never idle.
     I2  A copy from this datacenter follows every change, also while nobody reads it, or is dropped.
     I3  It goes back to a lower index only if a leader confirms that: a server can lag.
-    I4  The token is followed in the same way. Its copies are of no use once it is gone or expired.
+    I4  A copy is of use only while the record of its token (:mod:`.acl.cache`) is valid.
     I5  Serving a copy does not lower its age.
     I6  An implicit copy, which only stale reads have used, never takes the place of another kind.
 """
@@ -16,25 +17,23 @@ from __future__ import annotations
 
 import asyncio
 from collections import OrderedDict
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field
-from functools import partial
 from heapq import heapify, heappop, heappush
 from math import inf
 from typing import Final, NamedTuple
 
 import structlog
 
-from lictor.registry.backend.interface import Backend, StatusReader
+from lictor.registry.backend.interface import Backend
 from lictor.registry.errors import (
     NoLeader,
-    NoToken,
     Overloaded,
     RegistryError,
     Unavailable,
 )
-from lictor.registry.model.questions.acl import ReadOwnToken, ReadRights
 from lictor.registry.model.questions.base import Mode, Question, length_of
+from lictor.registry.model.questions.mesh import ReadCARoots
 from lictor.registry.queries.answer import Answer
 from lictor.registry.queries.blocking import MAX_WAIT, is_invalidated
 from lictor.registry.rpc.protocol import Area
@@ -42,7 +41,15 @@ from lictor.runtime.interfaces import Runtime
 from lictor.runtime.tasks import TaskSet, cancel_and_wait
 
 from .acl.cache import ACLCache
-from .cache import ENTRY_BYTES, MAX_EVICTION_SKIPS, MAX_LAG, TTL, WATCH_INDEX, watch_age
+from .cache import (
+    ENTRY_BYTES,
+    MAX_EVICTION_SKIPS,
+    RETRY_INTERVAL,
+    TTL,
+    WATCH_INDEX,
+    is_outage,
+    watch_age,
+)
 from .cached_results import CachedResults, size_of
 
 log = structlog.get_logger("cache")
@@ -52,14 +59,6 @@ IDLE_TIMEOUT: Final = 300.0
 
 MAX_BYTES: Final = 48 * 1024 * 1024
 """With the agent cache, less than a client agent allows for the subscriptions that both hold."""
-
-RETRY_INTERVAL: Final = 3.0
-"""The most seconds between two attempts to watch a copy again."""
-
-
-def is_outage(servers: StatusReader) -> bool:
-    """Whether the agent has had no contact with a leader for longer than a failover takes."""
-    return watch_age(servers) > MAX_LAG
 
 
 class Key(NamedTuple):
@@ -87,11 +86,6 @@ class _Token:
     """The least recently used first."""
     implicit: dict[Key, None] = field(default_factory=dict)
     """The keys of the implicit copies, oldest first."""
-    noted_at: float = -inf
-    """When it last read from the agent cache; until that is idle, it needs no copy to stay."""
-    expires_at: float = -inf
-    """By the wall clock. The token counts as expired until that is known."""
-    task: asyncio.Task[None] | None = None
 
 
 class LastKnown:
@@ -105,6 +99,8 @@ class LastKnown:
         self._rng = runtime.rng
         self._datacenter = datacenter
         self._acls = acls
+        self._roots = Key(datacenter, ReadCARoots())
+        self._reading_roots: asyncio.Task[None] | None = None
         self._tokens: dict[str, _Token] = {}
         self._largest = _Token()
         """About the one with the most implicit copies."""
@@ -116,7 +112,7 @@ class LastKnown:
         self.areas: Sequence[Area] = ()
         """The datacenters, which every caller may list."""
         if acls is not None:
-            acls.on_deleted = self._token_deleted
+            acls.on_change = self._token_changed
 
     @property
     def size_bytes(self) -> int:
@@ -127,11 +123,6 @@ class LastKnown:
     def is_outage(self) -> bool:
         """See :func:`is_outage`."""
         return is_outage(self._servers)
-
-    @property
-    def denies_in_outage(self) -> bool:
-        """Whether ``acl.down_policy`` forbids the use of copies."""
-        return self._acls is not None and self._acls.denies_in_outage
 
     async def close(self) -> None:
         """End the watches."""
@@ -147,12 +138,15 @@ class LastKnown:
         is_implicit: bool = False,
     ) -> None:
         """Note that the token ``secret`` was given ``answer``, as of ``confirmed_at`` or later."""
+        secret = "" if key == self._roots else secret
         now, is_local = self._clock.now(), key.datacenter == self._datacenter
         token = self._tokens.get(secret)
         copy = None if token is None else token.copies.get(key)
         if copy is None and is_implicit and not self._admits(token, key, answer):
             return
-        token = token or self._add_token(secret)
+        token = token or self._tokens.setdefault(secret, _Token())
+        if self._acls is not None and key != self._roots:
+            self._acls.follow(secret)
         if not is_implicit:
             token.implicit.pop(key, None)
         if copy is None:
@@ -180,7 +174,7 @@ class LastKnown:
 
     def extend(self, secret: str, key: Key, *, until: float) -> bool:
         """Whether a copy exists. If so, it outlasts a wait up to ``until`` and a pause after it."""
-        token = self._tokens.get(secret)
+        token = self._tokens.get("" if key == self._roots else secret)
         if token is None or (copy := token.copies.get(key)) is None:
             return False
         copy.used_at = max(copy.used_at, self._clock.now(), until - IDLE_TIMEOUT / 2)
@@ -188,10 +182,12 @@ class LastKnown:
 
     def find(self, secret: str, key: Key) -> tuple[Answer, float] | None:
         """The copy that the token ``secret`` may have now, and its age in seconds."""
-        token, now = self._tokens.get(secret), self._clock.now()
+        is_public = key == self._roots
+        token, now = self._tokens.get("" if is_public else secret), self._clock.now()
         if token is None or (copy := token.copies.get(key)) is None:
             return None
-        if token.expires_at <= self._clock.wall() or self.denies_in_outage:
+        acls = None if is_public else self._acls
+        if acls is not None and (acls.denies_in_outage or not acls.is_valid(secret)):
             return None
         copy.used_at = max(copy.used_at, now)
         unwatched_for = max(now - copy.unwatched_since, watch_age(self._servers))
@@ -207,18 +203,17 @@ class LastKnown:
         if copy.task is not None:
             copy.task.cancel()
         token.implicit.pop(key, None)
-        if not token.copies and token.noted_at == -inf:
-            self._forget(secret)
+        if not token.copies:
+            del self._tokens[secret]
 
     def expire(self) -> None:
         """Drop the copies that are no longer read."""
         oldest = self._clock.now() - (TTL if self.is_outage else IDLE_TIMEOUT)
         for secret, token in list(self._tokens.items()):
             for key, copy in list(token.copies.items()):
-                if copy.used_at < oldest and (key in token.implicit or not _is_awaited(copy)):
+                is_idle = copy.used_at < oldest and key != self._roots
+                if is_idle and (key in token.implicit or not _is_awaited(copy)):
                     self.discard(secret, key)
-            if not token.copies and token.noted_at + MAX_WAIT < oldest:
-                self._forget(secret)
 
     def trim(self, max_bytes: int) -> None:
         """Evict from the token with the most copies, except those on which a request waits."""
@@ -265,72 +260,34 @@ class LastKnown:
         self._results.replace(copy.answer, answer)
         copy.answer = answer
 
-    # -- tokens ------------------------------------------------------------------------------------
-
-    def note_token(self, secret: str) -> None:
-        """Follow a token that reads from the agent cache, to know when it expires."""
-        token = self._tokens.get(secret)
-        if token is None and secret and len(self._tokens) < MAX_BYTES // ENTRY_BYTES:
-            token = self._add_token(secret)
-        if token is not None:
-            token.noted_at = self._clock.now()
-
-    def has_expired(self, secret: str) -> bool:
-        """Whether the token ``secret`` is known to have expired."""
-        token = self._tokens.get(secret)
-        return token is not None and -inf < token.expires_at <= self._clock.wall()
-
-    def _add_token(self, secret: str) -> _Token:
-        token = self._tokens[secret] = _Token()
-        if self._acls is None:
-            token.expires_at = inf
-        else:
-            token.task = self._tasks.start(self._follow_token(secret, token, self._acls))
-        return token
-
-    def _token_deleted(self, datacenter: str, secret: str) -> None:
-        if datacenter == self._datacenter:
-            self._forget(secret)
-
-    def _forget(self, secret: str) -> None:
-        if (token := self._tokens.get(secret)) is not None:
-            for key in list(token.copies):
+    def _token_changed(self, secret: str) -> None:
+        """Drop its copies from other datacenters, which no watch filters again; all if it ended."""
+        has_ended = self._acls is not None and secret in self._acls.ended
+        for key in list(self._tokens[secret].copies) if secret in self._tokens else ():
+            if has_ended or key.datacenter != self._datacenter:
                 self.discard(secret, key)
-            if self._tokens.pop(secret, None) and token.task is not None:
-                token.task.cancel()
-
-    async def _follow_token(self, secret: str, token: _Token, acls: ACLCache) -> None:
-        """Keep the token's permissions in ``acls`` current, also while it is not used."""
-        servers = self._servers.with_token(secret)
-
-        def take(answer: Answer) -> None:
-            if not answer.has_same_value(permissions.answer):  # no watch filters these again
-                for key in [it for it in token.copies if it.datacenter != self._datacenter]:
-                    self.discard(secret, key)
-            permissions.answer = answer
-            acls.remember(servers, secret, self._datacenter, answer)
-
-        try:
-            own = (await servers.read(ReadOwnToken(secret))).value if secret else None
-            permissions = _Copy(await servers.read(ReadRights()), 0.0, 0.0)
-            take(permissions.answer)
-            token.expires_at = own.expires_at / 1e9 if own and own.expires_at else inf
-            await self._follow(servers, ReadRights(), permissions, take)
-        except NoToken:
-            acls.discard((self._datacenter, secret))
-        except RegistryError as error:
-            log.debug("last known answers of a token dropped", error=str(error))
-        finally:
-            token.task = None
-            if self._tokens.get(secret) is token:
-                self._forget(secret)
 
     # -- watches -----------------------------------------------------------------------------------
+
+    def follow_roots(self) -> None:
+        """Get a copy of the CA roots in the background, if there is none."""
+        is_reading = self._reading_roots is not None and not self._reading_roots.done()
+        if not is_reading and self.find("", self._roots) is None:
+            self._reading_roots = self._tasks.start(self._read_roots())
+
+    async def _read_roots(self) -> None:
+        began = self._clock.now()
+        try:
+            answer = await self._servers.with_token("").read(self._roots.question)
+        except RegistryError as error:
+            log.debug("ca roots not read", error=str(error))
+        else:
+            self.keep("", self._roots, answer, confirmed_at=began)
 
     async def _follow_copy(self, secret: str, key: Key, copy: _Copy) -> None:
         servers = self._servers.with_token(secret)
         try:
-            await self._follow(servers, key.question, copy, partial(self._replace, copy))
+            await self._follow(servers, key.question, copy)
         except RegistryError as error:
             log.debug("last known answer dropped", error=str(error))
         finally:
@@ -338,10 +295,8 @@ class LastKnown:
             if (token := self._tokens.get(secret)) and token.copies.get(key) is copy:
                 self.discard(secret, key)
 
-    async def _follow(
-        self, servers: Backend, question: Question, copy: _Copy, take: Callable[[Answer], None]
-    ) -> None:
-        """Pass each answer that replaces ``copy`` to ``take``. Raises what is not an outage."""
+    async def _follow(self, servers: Backend, question: Question, copy: _Copy) -> None:
+        """Keep ``copy`` current. Raises what is not an outage."""
         clock, index = self._clock, WATCH_INDEX
         mode: Mode = "default"  # at first, because a follower may not have a new token yet
         while True:
@@ -359,7 +314,7 @@ class LastKnown:
             if mode == "stale" and answer.index < copy.answer.index:  # I3
                 mode, index = "default", WATCH_INDEX
                 continue
-            take(answer)
+            self._replace(copy, answer)
             copy.unwatched_since, mode = inf, "stale"
             index = WATCH_INDEX if answer.live else max(answer.index, 1)
             if answer.live:

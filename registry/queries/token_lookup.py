@@ -107,8 +107,8 @@ def accessor_of(state: State, secret: str) -> str:
 
 
 def has_expired(state: State, token: ACLToken) -> bool:
-    """Whether the log has passed the token's expiration time."""
-    return 0 < token.expires_at <= state.time
+    """Whether the log, or without a leader the clock, has passed the token's expiration time."""
+    return 0 < token.expires_at <= max(state.time, state.leaderless_time)
 
 
 def token_by_digest(view: View, digest: str) -> ACLToken | None:

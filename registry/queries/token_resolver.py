@@ -36,7 +36,7 @@ from lictor.registry.state.view import View
 from lictor.runtime.cache_budget import CacheBudget
 
 from . import suspension
-from .token_lookup import NOT_FOUND, Found, PrimaryDown, find_token
+from .token_lookup import NOT_FOUND, Found, PrimaryDown, find_token, has_expired
 
 OWN_RULES: Final = "rules of the token"
 """The policy name reported for the embedded rules of a legacy token."""
@@ -49,6 +49,8 @@ class Granted(msgspec.Struct, frozen=True, dict=True):
     """The token's accessor ID; empty if there is no token."""
     grants: tuple[Grant, ...]
     default: Default
+    expires_at: int | None = None
+    """As in the token. Servers up to 0.4.0 do not send it."""
 
     @cached_property
     def authorizer(self) -> Authorizer:
@@ -56,7 +58,7 @@ class Granted(msgspec.Struct, frozen=True, dict=True):
         return compile_rights(self.grants, self.default).for_token(self.accessor or ANONYMOUS_ID)
 
 
-EVERYTHING: Final = Granted("", (Grant("global-management", MANAGEMENT_RULES),), "allow")
+EVERYTHING: Final = Granted("", (Grant("global-management", MANAGEMENT_RULES),), "allow", 0)
 """The grants of the servers themselves, and of every caller when ACLs are disabled."""
 
 
@@ -103,7 +105,8 @@ class _Resolution(msgspec.Struct, eq=False):
         for key, role in self.roles:
             if state.roles.rows.get(key) is not role:
                 return False
-        return not (token and 0 < token.expires_at <= state.time) and settings == self.settings
+        is_expired = token and token.expires_at and has_expired(state, token)
+        return not is_expired and settings == self.settings
 
 
 class ResolvedTokens(TokenCache[str, _Resolution]):
@@ -159,7 +162,7 @@ def resolve(view: View, secret: str, settings: ACLSettings) -> Granted:
         except PrimaryDown as down:
             if not down.allows:
                 raise
-            found, granted = None, Granted(down.accessor or UNKNOWN_TOKEN, (), "allow")
+            found, granted = None, Granted(down.accessor or UNKNOWN_TOKEN, (), "allow", 0)
             own.acl_checksum += 1
         if found is None or OUTAGE in own.topics:
             view.depend_on_acl(own)
@@ -262,7 +265,7 @@ def resolve_accessor(view: View, accessor: str, settings: ACLSettings) -> Grante
 def granted_to(view: View, found: Found | None, settings: ACLSettings) -> Granted:
     """The grants of a token and its roles; dangling links are skipped."""
     if found is None:
-        return Granted("", (), settings.default)
+        return Granted("", (), settings.default, 0)
     token = found.token
     roles = (found.role(view, link.id) for link in token.roles)
     holders: list[ACLToken | ACLRole] = [token, *(role for role in roles if role is not None)]
@@ -276,7 +279,7 @@ def granted_to(view: View, found: Found | None, settings: ACLSettings) -> Grante
     )
     if token.rules:
         grants = (*grants, Grant(OWN_RULES, _own_rules(token.rules)))
-    return Granted(token.accessor_id, grants, settings.default)
+    return Granted(token.accessor_id, grants, settings.default, token.expires_at)
 
 
 def _while_suspended(state: State, granted: Granted) -> Granted:
@@ -288,7 +291,7 @@ def _while_suspended(state: State, granted: Granted) -> Granted:
     if state.hosts.count("token", granted.accessor):  # Lictor's own
         return granted
     if granted.authorizer.allows("acl", "", "write"):
-        return Granted(granted.accessor, (suspension.OPERATOR_GRANT,), "deny")
+        return Granted(granted.accessor, (suspension.OPERATOR_GRANT,), "deny", granted.expires_at)
     raise NoToken(f"{NOT_FOUND}: {suspension.REASON}")
 
 

@@ -65,7 +65,7 @@ class Replica:
         self.older_servers = older_servers
         self.node = node
         self.machine = machine
-        self._clock = runtime.clock
+        self.clock = runtime.clock
         self._address = address
         self.evaluator = Evaluator(machine.answers, runtime)
         self._blocking = BlockingQueries(runtime)
@@ -118,7 +118,7 @@ class Replica:
         command = in_cluster_format(command, self.machine.state, self.older_servers())
         if type(command) is ApplyOperations:
             check_trees(self.machine.state, command.operations)
-        now = self._clock.now()
+        now = self.clock.now()
         self._time, self._time_taken_at = self._log_time_at(now), now
         entry, admitted = encode(Entry(self._time, origin, command)), None
         self.quota.credit -= len(entry)
@@ -144,7 +144,7 @@ class Replica:
 
     def next_log_time(self) -> int:
         """The timestamp that an entry would get now, in nanoseconds since the Unix epoch."""
-        return self._log_time_at(self._clock.now())
+        return self._log_time_at(self.clock.now())
 
     def _log_time_at(self, now: float) -> int:
         """The timestamp of a log entry: wall time, but never going back or standing still.
@@ -152,7 +152,7 @@ class Replica:
         Otherwise a fast clock that is corrected would delay everything that waits for log time.
         """
         passed = int((now - self._time_taken_at) * 1e9)
-        return max(int(self._clock.wall() * 1e9), self._time + passed, self.machine.state.time)
+        return max(int(self.clock.wall() * 1e9), self._time + passed, self.machine.state.time)
 
     def outcome(self, proposed: asyncio.Future[object]) -> object:
         """See :class:`~.interface.Backend`."""

@@ -81,6 +81,7 @@ from lictor.registry.state.consul_owned import CA, SESSIONS, consul_owns, refusa
 from lictor.runtime.tasks import TaskSet, cancel_and_wait
 
 from .acl.enforcer import ACLEnforcer, Authorized
+from .acl.expiry_clock import run_expiry_clock
 from .acl.global_reads import GlobalTokenReads
 from .acl.primary_tokens import PrimaryTokens
 from .datacenters import RemoteDatacenters
@@ -136,7 +137,7 @@ class Server(WriteAPI):
         self._membership = membership
         self._acl = acl
         self._to_primary = to_primary
-        self._retiring = TaskSet()
+        self._tasks = TaskSet()
         self.operations = OperationDispatcher(replica.node)
         self.self_check = self_check
         self.lock_check: LockCheck | None = None
@@ -170,6 +171,8 @@ class Server(WriteAPI):
     async def start(self) -> None:
         """Recover the state and start Raft. A single voter leads when this returns."""
         await self.leader.start()
+        if self._acl is not None:
+            self._tasks.start(run_expiry_clock(self._replica))
 
     async def hand_over(self) -> None:
         """Transfer leadership, if this server has it and there is another voter."""
@@ -179,7 +182,7 @@ class Server(WriteAPI):
         """Stop, and close all collaborators. Every acknowledged write is on disk."""
         await self.leader.close()
         await self.snapshots.close()
-        await cancel_and_wait(*self._retiring)
+        await cancel_and_wait(*self._tasks)
         if self._acl is not None and self._acl.remote is not None:
             await self._acl.remote.close()
         await self.pool.close()
@@ -191,7 +194,7 @@ class Server(WriteAPI):
         self._to_primary = to_primary
         if self._acl is not None:
             if self._acl.remote is not None:
-                self._retiring.start(self._acl.remote.retire())
+                self._tasks.start(self._acl.remote.retire())
             self._acl.use_remote(remote)
             self.answers.reset(self.machine.state)  # some rest on the former primary's tokens
 

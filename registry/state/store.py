@@ -401,6 +401,8 @@ class State:
         self.audit = AuditLog()
         self.remote_tokens: RemoteTokens | None = None
         """Only in a secondary datacenter. It is not replicated, so no command may read it."""
+        self.leaderless_time = 0
+        """This server's clock while it has no leader. It expires tokens; no command may read it."""
         self.resolved_tokens: TokenCache[str, Any] | None = None
         """By secret. Not replicated: the answer cache provides it."""
         self.resolve_timer: Stopwatch | None = None

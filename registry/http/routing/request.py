@@ -261,7 +261,7 @@ class Request(msgspec.Struct, eq=False):
         if (cache := self.context.acl_cache) is None:
             return
         try:
-            self.resolved = await cache.authorizer(self.server, secret, self.config.datacenter)
+            self.resolved = await cache.authorizer(secret, self.config.datacenter)
         except RegistryError as error:  # raised on first use, so that a 400 comes first
             self.resolved = error.detached()
 

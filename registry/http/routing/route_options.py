@@ -25,6 +25,8 @@ class Reads:
     """Whether it takes ``?at``. Only a GET can."""
     discovery: bool = False
     """Whether ``discovery_max_stale`` applies."""
+    last_known: bool = False
+    """Whether a plain read gets the last known answer during an outage."""
 
     @property
     def takes_index(self) -> bool:

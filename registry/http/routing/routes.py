@@ -109,7 +109,12 @@ class Route:
 
     def __post_init__(self) -> None:
         needed = self.local_acl or self.streams_body or self.gate is not None
-        object.__setattr__(self, "needs_admission", needed)
+        object.__setattr__(self, "needs_admission", needed or self.reads.last_known)
+
+    @property
+    def needs_token(self) -> bool:
+        """Whether it refuses a token that does not exist."""
+        return bool(self.acl) or self.path in {"/v1/acl/token/self", "/v1/lictor/acl/explain"}
 
     @property
     def summary(self) -> str:

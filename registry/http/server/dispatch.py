@@ -74,6 +74,7 @@ class Dispatcher:
         config, clock = context.config, context.runtime.clock
         self._context = context
         self._cache = cache
+        self._acls = context.acl_cache
         self._workers = context.workers
         self._enter = context.workers.callers.enter
         self._resolver = RouteResolver(router, config)
@@ -168,6 +169,8 @@ class Dispatcher:
         if cached is not None:
             return self._responder.send(exchange, cached)
         try:
+            if (acls := self._acls) and secret in acls.ended and route.needs_token:
+                acls.refuse_ended(secret)
             if sent.body is not None and (work := self._take_body(exchange)) is not None:
                 return work
             if query.raw or head.has_options or route.needs_admission or self._limiter.enabled:
@@ -208,8 +211,28 @@ class Dispatcher:
             handle = partial(last_known.handled, handle=handle)
         elif route.path in stale_reads.READ_BY_HANDLER:
             handle = partial(stale_reads.handled, handle=handle)
-        if secret is None or not route.local_acl:
+        elif route.reads.last_known:
+            handle = partial(last_known.handled_by_default, handle=handle)
+        return handle(exchange) if secret is None else self._for_token(secret, handle, exchange)
+
+    def _for_token(
+        self, secret: str, handle: Callable[[Exchange], Work], exchange: Exchange
+    ) -> Work:
+        """``handle`` a request with ACLs. If it waits in the agent, it ends with its token."""
+        assert self._acls is not None
+        route = exchange.route
+        if route.local_acl:
+            handle = partial(self._resolved, secret, handle)
+        elif self._context.config.server:  # its state ends the waits of a token
             return handle(exchange)
+        if route.method == "GET" and route.needs_token and exchange.query.any("index", "hash"):
+            waiting = self._acls.while_valid(secret, lambda: finished(handle(exchange)))
+            return self._responder.later(exchange, waiting, lambda response: response)
+        return handle(exchange)
+
+    def _resolved(
+        self, secret: str, handle: Callable[[Exchange], Work], exchange: Exchange
+    ) -> Work:
         return self._responder.later(exchange, _resolve_token(exchange, secret), handle)
 
     def _handle(self, exchange: Exchange) -> Work:

@@ -72,6 +72,13 @@ def handled(exchange: Exchange, handle: Callable[[Exchange], Work]) -> Work:
     return handled_by(backend, exchange, handle)
 
 
+def handled_by_default(exchange: Exchange, handle: Callable[[Exchange], Work]) -> Work:
+    """``handle`` a request for public data as with ``allow``, unless its options say otherwise."""
+    if exchange.query.any("consistent", "max_stale", "index"):
+        return handle(exchange)
+    return handled_by(KeepingBackend(exchange.request, "", may_use_copy=True), exchange, handle)
+
+
 def handled_by(
     backend: KeepingBackend, exchange: Exchange, handle: Callable[[Exchange], Work]
 ) -> Work:

@@ -97,11 +97,7 @@ class ReadRunner:
                 exchange.route.reads.cacheable and config.use_cache and not context.is_remote
             )
             if read.cached and cacheable and not ask.once:
-                if isinstance(server, TokenScopedBackend):
-                    question = server.attach_token(question)
-                found = context.cache.get(
-                    question, token=exchange.token, index=read.index, wait=read.wait
-                )
+                found = self._from_cache(exchange, question, read)
                 return self._responder.later(exchange, found, partial(self._cached, exchange, ask))
         if read.max_stale:
             read = options.fresh_enough(read, server.last_contact)
@@ -217,8 +213,6 @@ class ReadRunner:
         if cached.hit and self._limiter.enabled:
             self._limiter.admit("read")
         read, answer = exchange.request.read_options, cached.answer
-        if self._is_client:
-            self._check_token(exchange, read)
         status = (cached.known_leader, cached.last_contact, answer.filtered, read.effective)
         headers = cache_headers(hit=cached.hit, age=cached.age)
         build = partial(self._encode, exchange, ask, answer, status, headers)
@@ -227,15 +221,20 @@ class ReadRunner:
             return self._keep(exchange, cached.rests_on, "cached", work)
         return work
 
-    def _check_token(self, exchange: Exchange, read: ReadOptions) -> None:
-        """Refuse a cached result that the token may not have while no server can check it."""
-        server, copies = exchange.request.server, self._context.last_known
-        if not isinstance(server, TokenScopedBackend):
-            return
-        if server.disconnected_for <= MAX_LAG:
-            copies.note_token(server.secret)
-        elif copies.has_expired(server.secret) or (read.index and copies.denies_in_outage):
+    async def _from_cache(
+        self, exchange: Exchange, question: Question, read: ReadOptions
+    ) -> Cached:
+        """The result from the agent's cache, if the token may have it without a server."""
+        server, cache = exchange.request.server, self._context.cache
+        acls = self._context.acl_cache if self._is_client else None
+        if isinstance(server, TokenScopedBackend):
+            question = server.attach_token(question)
+            if acls is not None:
+                await acls.require_valid(server.secret)
+        found = await cache.get(question, token=exchange.token, index=read.index, wait=read.wait)
+        if acls and acls.denies_in_outage and read.index and server.disconnected_for > MAX_LAG:
             raise NoLeader(phrases.NO_LEADER)
+        return found
 
     def _keep(self, exchange: Exchange, answer: Answer, freshness: Freshness, work: Work) -> Work:
         """Put the response of ``work`` in the response cache."""

@@ -104,11 +104,14 @@ class HTTPServer:
         if tokens is not None and acl_cache is None:
             acl_cache = ACLCache(
                 tokens,
-                runtime.clock,
+                server,
+                runtime,
                 node=config.node_name,
+                datacenter=config.datacenter,
                 down_policy=config.down_policy,
-                budget=runtime.caches,
             )
+        if acl_cache is not None:
+            acl_cache.response_caches.append(lambda: self.response_cache.trim(0))
         self._acl_cache = acl_cache
         last_known: LastKnown = (
             sibling.context.last_known

@@ -15,9 +15,11 @@ from uuid import UUID
 import msgspec
 from prometheus_client import CollectorRegistry, ProcessCollector
 
+from lictor.dns.backend import Cached
 from lictor.dns.metrics import DNSMetrics
 from lictor.dns.server import DNSServer
 from lictor.raft.config import RaftConfig
+from lictor.registry.agent.acl.cache import ACLCache
 from lictor.registry.agent.acl.tokens import AgentTokens
 from lictor.registry.agent.cache import Cache
 from lictor.registry.agent.facade import AgentFacade
@@ -287,19 +289,7 @@ def _assemble_agent(
     if role is not None:
         role.server.watches.deltas.within(runtime.caches, "deltas")
     cache = Cache(server, runtime)
-    dns_backend: Server | RemoteServers | TokenScopedBackend = server
-    if tokens is not None:
-        dns_backend = TokenScopedBackend(server, tokens.current_dns, server.acl_settings)
-
-    async def cached(question: Question) -> tuple[Answer, float]:
-        scoped = (
-            dns_backend.attach_token(question)
-            if isinstance(dns_backend, TokenScopedBackend)
-            else question
-        )
-        found = await cache.get(scoped)
-        return found.answer, found.age
-
+    dns_backend, cached = _dns_reads(server, cache, tokens, lambda: http.context.acl_cache)
     dns = DNSServer(
         dns_options(config),
         runtime=port.budgeted(runtime, Priority.CLIENT),
@@ -315,7 +305,7 @@ def _assemble_agent(
     )
     process = Diagnostics(runtime.clock)
     telemetry = Telemetry(port.metrics, process.runtime_facts, names(config))
-    http = HTTPServer(
+    http: HTTPServer = HTTPServer(
         msgspec.structs.replace(
             http_config(config, node_id, telemetry.names),
             find_primary=lambda: membership.primary.name,
@@ -333,6 +323,8 @@ def _assemble_agent(
     )
     if tokens is not None:
         tokens.listeners.append(lambda _: dns.forget())
+    if http.context.acl_cache is not None:
+        http.context.acl_cache.response_caches.append(dns.forget)
     ProcessCollector(registry=port.metrics)
     CallerMetrics(port.metrics, http.workers)
     ReadMetrics(
@@ -361,6 +353,35 @@ def _assemble_agent(
         sinks=sinks(config),
     )
     return running
+
+
+def _dns_reads(
+    server: Server | RemoteServers,
+    cache: Cache,
+    tokens: AgentTokens | None,
+    acl_cache: Callable[[], ACLCache | None],
+) -> tuple[Server | RemoteServers | TokenScopedBackend, Cached]:
+    """The backend of DNS and its cached read. On a client agent, both check the token's record."""
+    is_client = isinstance(server, RemoteServers)
+
+    def checked_token() -> str:
+        if (secret := tokens.current_dns() if tokens else "") and (acls := acl_cache()):
+            acls.refuse_ended(secret)
+            acls.follow(secret)
+        return secret
+
+    scoped = None
+    if tokens is not None:
+        token = checked_token if is_client else tokens.current_dns
+        scoped = TokenScopedBackend(server, token, server.acl_settings)
+
+    async def cached(question: Question) -> tuple[Answer, float]:
+        if scoped and is_client and (acls := acl_cache()):
+            await acls.require_valid(scoped.secret)
+        found = await cache.get(scoped.attach_token(question) if scoped else question)
+        return found.answer, found.age
+
+    return scoped or server, cached
 
 
 def _with_rpc_port(config: AgentConfig, port: int) -> AgentConfig:

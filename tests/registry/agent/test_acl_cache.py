@@ -17,6 +17,14 @@ class Servers:
 
     there = True
 
+    other = None
+
+    def with_token(self, _):
+        return self
+
+    def for_datacenter(self, _):
+        return self.other
+
     async def read(self, question, **_):
         if not self.there:
             raise NoLeader("No cluster leader")
@@ -27,12 +35,13 @@ class Servers:
 async def test_an_unreachable_datacenter_does_not_affect_another(world):
     """Otherwise any caller could name it, and get what ``down_policy`` allows on this agent."""
     runtime = world.host("a").runtime
-    known = ACLCache(
-        AgentTokens(ACLTokens(), runtime.disk), runtime.clock, node="a", down_policy="allow"
-    )
-    here, there = Servers(), Servers()
-    for servers, datacenter in ((here, "dc1"), (there, "dc2")):
-        assert not (await known.authorizer(servers, "", datacenter)).allows("agent", "a", "write")
-    there.there = False
-    assert (await known.authorizer(there, "", "dc2")).allows("agent", "a", "write")
-    assert not (await known.authorizer(here, "", "dc1")).allows("agent", "a", "write")
+    here = Servers()
+    here.other = Servers()
+    tokens = AgentTokens(ACLTokens(), runtime.disk)
+    known = ACLCache(tokens, here, runtime, node="a", datacenter="dc1", down_policy="allow")
+    for datacenter in ("dc1", "dc2"):
+        assert not (await known.authorizer("", datacenter)).allows("agent", "a", "write")
+    here.other.there = False
+    assert (await known.authorizer("", "dc2")).allows("agent", "a", "write")
+    assert not (await known.authorizer("", "dc1")).allows("agent", "a", "write")
+    await known.close()

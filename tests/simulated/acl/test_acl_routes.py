@@ -8,6 +8,7 @@ import re
 import sys
 
 import pytest
+from msgspec.structs import replace
 from support.cases.acl_login_cases import method
 from support.host_records import adoption_body
 from support.simulated_acl import ROOT, form_with_acls, with_acls
@@ -23,8 +24,10 @@ from lictor.registry.model.promotion import Promotion
 from lictor.registry.model.questions.acl import IsBootstrapOpen, ResolveToken
 from lictor.registry.model.questions.mesh import ReadCARoots
 from lictor.registry.model.records import CADomains
+from lictor.registry.queries import token_resolver
 from lictor.registry.queries.acl_filter import public
 from lictor.registry.queries.declarations import QUERIES
+from lictor.registry.server.acl import expiry_clock
 
 ROUTES = [row for group in GROUPS for row in group.rows]
 GOSSIP_KEY = "3lg9DxVfKNzI8O+IQ5Ek+Q=="
@@ -149,7 +152,7 @@ async def create_objects(cluster):
     }
 
 
-async def request(cluster, token, route, ids, *, exists, at):
+async def request(cluster, token, route, ids, *, exists, at, query=""):
     """Call ``route`` for an object that exists, or for one that does not."""
     name = part = NAME if exists else "missing"
     id_ = next((id_ for start, id_ in ids.items() if route.path.startswith(start)), None)
@@ -160,7 +163,7 @@ async def request(cluster, token, route, ids, *, exists, at):
     special = {"entry": f"service-defaults/{name}", "profile": "cmdline", "state": "any"}
     path = re.sub(r"\{(\w+)\}", lambda found: special.get(found[1], part), route.path)
     body = b"" if route.method == "GET" else json.dumps(BODIES.get(route.path, {})).encode()
-    path = f"{path}?{PARAMETERS.replace('@', name)}"
+    path = f"{path}?{PARAMETERS.replace('@', name)}{query}"
     return await cluster.request(
         at, route.method, path, body.replace(b"@", name.encode()), token=token
     )
@@ -322,3 +325,91 @@ async def test_a_policy_with_an_invalid_mesh_level_is_refused(cluster):
     status, text = await cluster.request("s0", "PUT", "/v1/acl/policy", body, token=ROOT)
     assert status == 500
     assert b'mesh is "list"' in text
+
+
+def serve_as_0_4_0(monkeypatch):
+    """Those servers send no expiry with the permissions, and expire nothing without a leader."""
+    granted_to = token_resolver.granted_to
+    monkeypatch.setattr(
+        token_resolver, "granted_to", lambda *it: replace(granted_to(*it), expires_at=None)
+    )
+    monkeypatch.setattr(expiry_clock, "_set_time", lambda *_: None)
+
+
+async def start_waits(cluster, at, token):
+    """Blocking queries and a stream that outlast an outage."""
+    health, waits = f"/v1/health/service/{NAME}", {}
+    local = (f"/v1/agent/connect/ca/leaf/{NAME}?", "/v1/event/list?", f"/v1/agent/service/{NAME}?")
+    for path in (f"{health}?stale", f"{health}?cached", *local):
+        for _ in range(3):  # into the response cache
+            seen = await cluster.response(at, "GET", path, token=token)
+            assert seen.status == 200
+        index, hash_ = (seen.headers.get(f"x-consul-{it}") for it in ("index", "contenthash"))
+        waits[path] = f"{path}&wait=5m&" + (f"hash={hash_}" if hash_ else f"index={index}")
+    waits[f"{STREAM}?kv=a"] = f"{STREAM}?kv=a"
+    return {
+        path: asyncio.ensure_future(cluster.request(at, "GET", wait, token=token, timeout=400))
+        for path, wait in waits.items()
+    }
+
+
+@pytest.mark.parametrize(
+    ("at", "servers", "case"),
+    [
+        ("c", 1, "expired"),
+        ("c", 1, "deleted"),
+        ("c", 1, "expired with a leader"),
+        ("c", 2, "expired"),
+        ("c", 2, "expired at 0.4.0"),
+        ("s0", 2, "expired"),
+    ],
+)
+@simulated()
+async def test_a_token_ends_on_every_route_at_once(cluster, monkeypatch, at, servers, case):
+    if "0.4.0" in case:
+        serve_as_0_4_0(monkeypatch)
+    settings = {"acl.tokens.agent": ROOT, "dns_config.use_cache": servers == 1}
+    await form_with_acls(cluster, servers, **FLAGS, **settings)
+    ids, clock = await create_objects(cluster), asyncio.get_running_loop().time
+    await cluster.call(at, "PUT", f"/v1/agent/check/pass/{NAME}", token=ROOT)
+    body = {"Policies": [{"Name": "global-management"}], "ExpirationTTL": "1m"}
+    made, end = await cluster.manage("PUT", "/v1/acl/token", body), clock() + 60
+    token = made["SecretID"]
+    await cluster.call(at, "PUT", "/v1/agent/token/dns", {"Token": token}, token=ROOT)
+    await asyncio.sleep(5)
+    waits = await start_waits(cluster, at, token)
+
+    async def resolves():
+        return bool((await cluster.dns(at, f"{NAME}.service.consul")).rr)
+
+    assert await resolves()
+    await asyncio.sleep(1)
+    if case == "deleted":
+        await cluster.manage("DELETE", f"/v1/acl/token/{made['AccessorID']}")
+        await asyncio.sleep(0.1)
+        assert all(wait.done() for wait in waits.values())
+        cluster.crash("s0")
+        await asyncio.sleep(3)
+    else:
+        if "leader" not in case:
+            cluster.crash(f"s{servers - 1}")
+        await asyncio.sleep(end - 3 - clock())
+        assert await cluster.status(at, "GET", "/v1/agent/services", token=token) == 200
+        assert all([await resolves() for _ in range(4)])
+        assert not [path for path, wait in waits.items() if wait.done()]
+        await asyncio.sleep(end + 0.1 - clock())
+    assert not [path for path, wait in waits.items() if not wait.done()]
+    assert not await resolves()
+    for path, wait in waits.items():
+        assert b"ACL not found" in wait.result()[1], path
+        assert await cluster.status(at, "GET", path, token=token) == 403
+    wrong = []
+    for route in filter(lambda it: it.needs_token, ROUTES):
+        for query in ("", "&stale", "&cached") if route.method == "GET" else ("",):
+            if route.path != STREAM:
+                status, body = await request(
+                    cluster, token, route, ids, exists=True, at=at, query=query
+                )
+                if status != 403:
+                    wrong.append(f"{route.method} {route.path} {query}: {status} {body[:100]}")
+    assert not wrong, "\n".join(wrong)

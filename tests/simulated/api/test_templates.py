@@ -168,7 +168,7 @@ async def test_revocation_expiry_and_the_down_policy_apply(cluster, mode, policy
     assert await sees(valid) == (policy != "deny")
     for each in (deleted, narrowed, unused, expiring, ""):
         assert not await sees(each)
-    assert await cluster.status("c", "GET", f"{WEB}&{mode}", token=expiring) == 500
+    assert await cluster.status("c", "GET", f"{WEB}&{mode}", token=expiring) == 403
 
 
 @with_acls(1)

@@ -189,7 +189,8 @@ async def test_a_copy_is_only_for_its_own_valid_token(cluster, policy):
     assert await cluster.status("c", "GET", KEY, token=expiring) == served
     await asyncio.sleep(60)
     assert await cluster.status("c", "GET", KEY, token=token) == served
-    for each in (other, expiring, ROOT, ""):
+    assert await cluster.status("c", "GET", KEY, token=expiring) == 403
+    for each in (other, ROOT, ""):
         assert await cluster.status("c", "GET", KEY, token=each) == 500
     for path in ("/v1/kv/a", "/v1/kv/a?last-known=keep", f"{KEY}&index=1"):
         assert await cluster.status("c", "GET", path, token=token) == 500
@@ -339,3 +340,21 @@ async def test_a_conflicting_request_is_refused(cluster):
     for more in ("x", "&cached", "&consistent", "&max_stale=1s", "&at=1"):
         assert await cluster.status("s0", "GET", KEY + more) == 400
     assert await cluster.status("s0", "PUT", KEY) == 400
+
+
+@pytest.mark.parametrize(("servers", "at", "pause"), [(1, "c", 0), (1, "c", 30), (2, "s1", 5)])
+@simulated()
+async def test_an_agent_that_has_a_leaf_gives_anybody_the_latest_roots(cluster, servers, at, pause):
+    token, path = await form(cluster, servers, at), "/v1/agent/connect/ca/roots"
+    await cluster.get(at, LEAF, token=token)
+    await asyncio.sleep(last_known.IDLE_TIMEOUT + 31 if at == "c" else 0)
+    config = {"Provider": "consul", "Config": {"PrivateKeyType": "ec", "PrivateKeyBits": 384}}
+    await cluster.manage("PUT", "/v1/connect/ca/configuration", config)
+    await asyncio.sleep(1)
+    roots = await cluster.get("s0", path)
+    cluster.crash("s0")
+    await asyncio.sleep(pause)
+    for query in ("", "?stale", "?cached", "?stale&index=1"):
+        for each in (token, "", "unknown"):
+            assert await cluster.get(at, path + query, token=each) == roots
+    assert await cluster.status(at, "GET", f"{path}?consistent") == 500

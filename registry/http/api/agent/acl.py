@@ -114,8 +114,7 @@ async def sidecar_permissions(request: Request, definition: ServiceDefinition) -
     if sidecar is None or not sidecar.token or acl_cache is None:
         return None
     _require_write(request, "service", definition.name)
-    server = request.server.with_token(sidecar.token)
-    return await acl_cache.authorizer(server, sidecar.token, request.config.datacenter)
+    return await acl_cache.authorizer(sidecar.token, request.config.datacenter)
 
 
 def require_known(request: Request, service_id: str) -> None:

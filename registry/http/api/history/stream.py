@@ -6,6 +6,7 @@ no queue: the history is its buffer, and an index is all that a client needs to 
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Annotated, Final
 
 from msgspec.structs import replace
@@ -101,10 +102,14 @@ class _Events:
     async def _read(self) -> Answer | None:
         """The next changes; ``None`` while the servers cannot answer."""
         question, request = self._question, self._request
+        acls, index = request.context.acl_cache, question.after or 1
+        read = partial(request.server.read, question, index=index, wait=HEARTBEAT_INTERVAL)
         try:
-            return await request.server.read(
-                question, index=question.after or 1, wait=HEARTBEAT_INTERVAL
-            )
+            if acls is None:
+                return await read()
+            acls.refuse_ended(request.secret)
+            acls.follow(request.secret)
+            return await acls.while_valid(request.secret, read)
         except (NoLeader, Unavailable, Overloaded):
             await request.context.runtime.clock.sleep(RETRY_INTERVAL)
             return None

@@ -27,6 +27,7 @@ from lictor.registry.http.routing.route_options import (
     HANDLER_BLOCKS,
     VALIDATES_OPTIONS,
     ConsulQuirks,
+    Reads,
 )
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.model.questions.mesh import MatchIntentions, ReadCAConfiguration, ReadCARoots
@@ -153,7 +154,13 @@ async def set_configuration(request: Request) -> Reply[Empty]:
     return Reply()
 
 
-@local("GET", "/v1/agent/connect/ca/roots", acl="public", reads=BLOCKING, namespaced=False)
+@local(
+    "GET",
+    "/v1/agent/connect/ca/roots",
+    acl="public",
+    reads=Reads(blocking=True, last_known=True),
+    namespaced=False,
+)
 def read_agent_roots(request: Request) -> Ask[CARoots]:
     """List the trusted CA roots, as known to this agent."""
     check_datacenter(request.query, request.config.datacenter)
@@ -186,6 +193,7 @@ async def read_leaf(request: Request) -> Reply[Leaf]:
     if request.rest:
         request.require("service", request.rest, "write")
     request.context.cache_headers.headers(ROOTS)  # fetching a leaf also caches the roots
+    request.context.last_known.follow_roots()
     # the CA signs only those that belong to an ingress gateway with this name
     names = tuple(sorted(set(request.query.get("dns-san").split(",")) - {""}))
     if not all(name.isascii() and name.isprintable() for name in names):
