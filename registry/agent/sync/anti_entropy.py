@@ -48,7 +48,7 @@ from lictor.runtime.conditions import redacted
 from lictor.runtime.interfaces import Clock
 
 from .denied_failures import DeniedFailures
-from .plan import SERVER_SERVICE, Catalog, Changes, differences, note, plan
+from .plan import SERVER_SERVICE, Catalog, Changes, differences, goes_first, note, plan
 from .queue import SyncQueue
 from .removals import Entity, Kind, Removal, Removals
 from .tokens import SyncBatch, Tokens
@@ -395,8 +395,8 @@ class AntiEntropy:
 
         Later changes get their turns meanwhile. What is left of them goes to the next sync.
 
-        The end of the node's maintenance comes last. After a reboot, that check hides the
-        statuses that the instances had before.
+        The node's failing checks and all maintenance come first. The end of the node's maintenance
+        comes last: after a reboot, that check hides the statuses that the instances had before.
         """
         ends_maintenance = (
             self._is_read
@@ -411,25 +411,26 @@ class AntiEntropy:
                 (found.services if kind == "service" else found.checks)[id_] = False
             if ends_maintenance:
                 found.checks.pop(NODE_MAINTENANCE, None)
-            self._enqueue(found)
-        self._enqueue_new()
+            await self._enqueue(found)
+        await self._enqueue_new()
         due = self._queue.waiting or {""}  # the node's record may have changed
         while due:
             service_id, changes = self._queue.take()
             due.discard(service_id)
             await self._write_instance(changes)
-            self._enqueue_new()
+            await self._enqueue_new()
         if ends_maintenance:
             await self._write_instance(Changes(checks={NODE_MAINTENANCE: False}))
         if self._queue.waiting:
             self.request()
 
-    def _enqueue_new(self) -> None:
+    async def _enqueue_new(self) -> None:
         changes, self._changes = self._changes, Changes()
-        self._enqueue(changes)
+        await self._enqueue(changes)
 
-    def _enqueue(self, changes: Changes) -> None:
+    async def _enqueue(self, changes: Changes) -> None:
         """Queue each change for the token that last changed its instance; removals first."""
+        await self._write_first(changes)
         local, pending = self._local, self.removals.pending
         for id_ in sorted(changes.services, key=local.services.__contains__):
             token = self._tokens.caller_of(id_, pending.get(("service", id_)))
@@ -441,6 +442,19 @@ class AntiEntropy:
             if known is not None:
                 token = self._tokens.caller_of(known.service_id, removal)
                 self._queue.add_check(id_, known.service_id, token, is_registered=is_registered)
+
+    async def _write_first(self, changes: Changes) -> None:
+        """Write the checks among ``changes`` that cannot wait for their turn; the node's first."""
+        checks = self._local.checks
+        if NODE_MAINTENANCE in checks and any(changes.services.values()):
+            changes.checks[NODE_MAINTENANCE] = True  # the node may have been removed meanwhile
+        by_instance: dict[str, Changes] = {}
+        for id_, is_registered in changes.checks.items():
+            if id_ in checks and goes_first(check := checks[id_].published):
+                by_instance.setdefault(check.service_id, Changes()).checks[id_] = is_registered
+                changes.checks[id_] = False
+        for service_id in sorted(by_instance):
+            await self._write_instance(by_instance[service_id])
 
     async def _write_instance(self, changes: Changes) -> None:
         """Write the differences among ``changes``, which are those of one instance."""

@@ -16,7 +16,14 @@ import msgspec
 from lictor.registry.agent.local_state import LocalState
 from lictor.registry.model.commands.catalog import DeregisterEntity, RegisterEntity
 from lictor.registry.model.commands.log_entry import AnyCommand
-from lictor.registry.model.records import PASSING, SERF_HEALTH, HealthCheck, Node, NodeService
+from lictor.registry.model.records import (
+    PASSING,
+    SERF_HEALTH,
+    SERVICE_MAINTENANCE_PREFIX,
+    HealthCheck,
+    Node,
+    NodeService,
+)
 
 SERVER_SERVICE: Final = "consul"
 """The service of the servers; the leader registers it."""
@@ -105,6 +112,12 @@ def plan(
     if node_checks or not fresh:
         commands += _registered(node, None, node_checks, fresh=fresh)
     return commands
+
+
+def goes_first(check: HealthCheck) -> bool:
+    """Whether any other write could show an instance as healthy while the catalog lacks it."""
+    is_maintenance = check.check_id == SERVICE_MAINTENANCE_PREFIX + check.service_id
+    return check.status != PASSING and (is_maintenance or not check.service_id)
 
 
 def differences(node: Node, local: LocalState, catalog: Catalog) -> Changes:

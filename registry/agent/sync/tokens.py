@@ -19,7 +19,7 @@ import msgspec
 from lictor.registry.agent.local_state import LocalCheck, LocalState
 from lictor.registry.model.commands.catalog import RegisterEntity
 from lictor.registry.model.commands.log_entry import AnyCommand
-from lictor.registry.model.records import HealthCheck
+from lictor.registry.model.records import PASSING, HealthCheck
 
 from .removals import Entity, Kind, Removal
 
@@ -84,7 +84,10 @@ class Tokens:
         return check.token, *self._caller(owner), *self._service_token(owner)
 
     def batches(self, command: AnyCommand) -> Iterator[SyncBatch]:
-        """``command`` in parts, without what was deregistered since it was planned."""
+        """``command`` in parts, without what was deregistered since it was planned.
+
+        Each part has all the failing checks, so that none makes the instance look healthy.
+        """
         if not isinstance(command, RegisterEntity):
             yield SyncBatch(command, (None,))
             return
@@ -92,15 +95,20 @@ class Tokens:
         if not command.skip_node_update:
             yield SyncBatch(RegisterEntity(node), (None,))
         checks = self._by_token(command.checks)
+        failing = [it for some in checks.values() for it in some if it.status != PASSING]
+
+        def with_failing(own: list[HealthCheck]) -> tuple[HealthCheck, ...]:
+            return tuple({it.check_id: it for it in (*own, *failing)}.values())
+
         if service is not None and service.id in self._local.services:
             token = self._local.services[service.id].token
-            own = tuple(checks.pop(token, ()))
+            own = with_failing(checks.pop(token, []))
             part = RegisterEntity(node, service, own, skip_node_update=True)
             yield SyncBatch(part, (token, *self._caller(service.id)))
         for token, others in checks.items():
             owner = others[0].service_id  # a command has the checks of one instance, or the node's
             last = self._service_token(owner) if owner else (None,)
-            part = RegisterEntity(node, None, tuple(others), skip_node_update=True)
+            part = RegisterEntity(node, None, with_failing(others), skip_node_update=True)
             yield SyncBatch(part, (token, *self._caller(owner), *last))
 
     def _caller(self, service_id: str) -> tuple[str, ...]:

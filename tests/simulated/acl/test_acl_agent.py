@@ -182,3 +182,26 @@ async def test_a_registration_takes_neither_the_checks_nor_the_traffic_of_anothe
     service = {"Service": "web", **proxy}
     body = {"Node": "c", "Address": "10.0.0.9", "SkipNodeUpdate": True, "Service": service}
     assert await cluster.status("c", "PUT", "/v1/catalog/register", body, token=job) == 403
+
+
+@pytest.mark.parametrize("path", ["maintenance", "service/maintenance/web"])
+@pytest.mark.parametrize("web", [WEB, {"Name": "web"}], ids=["checked", "unchecked"])
+@with_acls(1, **{"acl.tokens.agent": ROOT})
+async def test_no_state_of_the_catalog_has_an_instance_without_its_maintenance(cluster, path, web):
+    job, machine = await cluster.create_token(WRITES_WEB), cluster.agents["s0"].server.machine
+    await cluster.call("c", "PUT", REGISTER, web, token=job)
+    await cluster.call("c", "PUT", f"/v1/agent/{path}?enable=true", token=ROOT)
+    hidden = []
+
+    def look(_):
+        if ("c", "web") in machine.state.services.rows:
+            hidden.append(any("maintenance" in id_ for _, id_ in machine.state.checks.rows))
+
+    machine.listen(look)
+    for restarts in (True, False):
+        await cluster.manage("PUT", "/v1/catalog/deregister", {"Node": "c"})
+        await (
+            restart(cluster) if restarts else cluster.call("c", "PUT", REGISTER, web, token=ROOT)
+        )
+        assert await services(cluster) == {"web"}
+    assert set(hidden) == {True}
