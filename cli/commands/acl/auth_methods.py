@@ -21,6 +21,7 @@ from . import output
 from .grants import print_flags
 from .group import acl
 from .lookup import fetch
+from .losses import warn_of_losses
 from .output import Object, show
 
 group: Final = Group(
@@ -178,6 +179,7 @@ def update(agent: HTTPClient, args: tuple[str, ...], meta: bool, format: str, **
             body = now | _words(given) | {"Config": before | config}
     with error_prefix(f'Error updating auth method "{name}"'):
         answer = agent.put(f"/v1/acl/auth-method/{name}", body=body)
+        warn_of_losses(now, answer)
     show(answer, format, partial(output.method, meta=meta))
 
 

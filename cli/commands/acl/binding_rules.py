@@ -17,6 +17,7 @@ from . import output
 from .grants import print_flags
 from .group import acl
 from .lookup import BINDING_RULE, fetch
+from .losses import warn_of_losses
 from .output import Object, show
 from .templated import template_variables
 
@@ -127,6 +128,7 @@ def update(agent: HTTPClient, args: tuple[str, ...], meta: bool, format: str, **
             body.pop("BindVars", None)
     with error_prefix(f'Error updating binding rule "{identity}"'):
         answer = agent.put(f"/v1/acl/binding-rule/{identity}", body=body)
+        warn_of_losses(now, answer)
     show(answer, format, partial(output.binding_rule, meta=meta))
 
 

@@ -120,8 +120,20 @@ def merged(old: list[Object] | None, new: list[Object], keys: tuple[str, ...]) -
         for one in new:
             for at, had in enumerate(result):
                 if any(key in one and one[key] == had.get(key) for key in keys):
-                    result[at] = {key: had[key] for key in keys if key in had} | one
+                    result[at] = {key: had[key] for key in had if key != "Datacenters"} | one
                     break
             else:
                 result.append(one)
+    return result
+
+
+def widened(old: list[Object] | None, new: list[Object]) -> list[Object]:
+    """The service identities ``new``, each also valid wherever it is in ``old``."""
+    result: list[Object] = []
+    with parsing_response():
+        for name in dict.fromkeys(one["ServiceName"] for one in new):
+            same = (one for one in (*(old or ()), *new) if one["ServiceName"] == name)
+            scopes = [one.get("Datacenters") or () for one in same]
+            union = list(dict.fromkeys(each for scope in scopes for each in scope))
+            result.append({"ServiceName": name} | ({"Datacenters": union} if all(scopes) else {}))
     return result

@@ -17,6 +17,7 @@ from . import output
 from .grants import print_flags
 from .group import acl
 from .lookup import POLICY
+from .losses import warn_of_losses
 from .output import Object, show_policies
 
 group: Final = Group(
@@ -126,6 +127,7 @@ def update(agent: HTTPClient, args: tuple[str, ...], meta: bool, format: str, **
     body = base | {key: value for key, value in changes.items() if value}
     with error_prefix(f'Error updating policy "{identity}"'):
         answer = agent.put(f"/v1/acl/policy/{identity}", body=body)
+        warn_of_losses(now, answer)
     show_policies(answer, format, partial(output.policy, meta=meta))
 
 

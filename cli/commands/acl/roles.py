@@ -24,6 +24,7 @@ from .grants import (
 )
 from .group import acl
 from .lookup import ROLE, fetch
+from .losses import warn_of_losses
 from .output import Object, show
 
 group: Final = Group(
@@ -137,6 +138,7 @@ def update(agent: HTTPClient, args: tuple[str, ...], meta: bool, format: str, **
         body |= {key: value for key, value in words.items() if value}
     with error_prefix(f'Error updating role "{identity}"'):
         answer = agent.put(f"/v1/acl/role/{identity}", body=body)
+        warn_of_losses(now, answer)
     show(answer, format, partial(output.role, meta=meta))
 
 

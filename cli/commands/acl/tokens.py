@@ -25,7 +25,8 @@ from .grants import (
     with_grants,
 )
 from .group import acl
-from .lookup import find_token
+from .lookup import find_token, widened
+from .losses import warn_of_losses
 from .output import Object, show_token, show_tokens
 
 group: Final = Group(
@@ -161,15 +162,19 @@ def list_(agent: HTTPClient, args: tuple[str, ...], meta: bool, format: str) -> 
 @flag("-append-role-name", TEXT, "Add a role by name. May be repeated.", multiple=True)
 @flag("-append-service-identity", TEXT, "Add a service identity. May be repeated.", multiple=True)
 @flag("-append-node-identity", TEXT, "Add a node identity. May be repeated.", multiple=True)
+@flag("-no-merge", BOOL, "Remove every grant that is not named; all of them if none is.")
 @templated_update_flags
 @role_flags
 @grant_flags
 @print_flags
 def update(agent: HTTPClient, args: tuple[str, ...], meta: bool, format: str, **given: Any) -> None:
-    """Updates a token. Policies, roles and identities are replaced unless merged or appended.
+    """Updates a token. The -append flags add grants, and remove none.
 
-    With any -append flag, the policies and the roles stay unless you name others.
-    Service and node identities stay only with their own -merge or -append flag.
+    An update that names no grant keeps them all, unless it has -no-merge.
+
+    Without an -append flag, the grants that you name replace all policies, roles and
+    identities, except the kinds that have their -merge flag. Each grant that is
+    removed is named on standard error.
 
     $ lictor acl token update -id=986193 -append-policy-name=deploy
     """
@@ -181,10 +186,19 @@ def update(agent: HTTPClient, args: tuple[str, ...], meta: bool, format: str, **
         now = agent.get(f"/v1/acl/token/{accessor}").decode(Object)
     joined = {name: (*given[name], *given[f"append_{name}"]) for name in GRANT_FLAGS}
     merging = _merged_kinds(given)
-    body = with_grants(now, granted(agent, given | joined), merging=merging)
+    new = granted(agent, given | joined)
+    if given["no_merge"]:
+        new.setdefault("TemplatedPolicies", [])
+    if given["append_service_identity"]:
+        new["ServiceIdentities"] = widened(now.get("ServiceIdentities"), new["ServiceIdentities"])
+    keeps_all = not (given["no_merge"] or any(new.values()))
+    body = with_grants(now, new, merging=set(new) if keeps_all else merging)
     body |= {key: given[key.lower()] for key in ("Name", "Description") if given[key.lower()]}
     with error_prefix(f'Error updating token "{accessor}"'):
         answer = agent.put(f"/v1/acl/token/{accessor}", body=body)
+        warn_of_losses(now, answer)
+    if keeps_all:
+        echo("Note: the token keeps its grants; -no-merge removes them", err=True)
     show_token(answer, format, partial(output.token, meta=meta))
 
 
@@ -195,10 +209,12 @@ def _merged_kinds(given: dict[str, Any]) -> set[str]:
     for kind, (merge, *flags) in KIND_FLAGS.items():
         replaces = any(given[name] for name in flags)
         appends = any(given[f"append_{name}"] for name in flags)
-        stays = kind in {"Policies", "Roles"} and (any_appended or is_called_as_consul())
+        if given["no_merge"] and (any_appended or given[merge]):
+            raise Failure("Error: -no-merge excludes the -append and -merge flags")
+        stays = any_appended or (kind in {"Policies", "Roles"} and is_called_as_consul())
         if given[merge] or appends or (stays and not replaces):
             merging.add(kind)
-    return merging
+    return set() if given["no_merge"] else merging
 
 
 @group.command("clone", http=Http.SERVER, summary="Clone a token")

@@ -137,6 +137,9 @@ def create(
             write(agent, one, existing)
         if existing is None:
             echo(f"Created: {one.sentence}")
+        elif lost := [it for it in existing.permissions or () if it not in (one.permissions or ())]:
+            pair = f"{one.source} => {one.destination}"
+            echo(f"Warning: the update removed {len(lost)} L7 permission(s) of {pair}", err=True)
     _warn_of_denies(agent, intentions)
 
 

@@ -191,8 +191,8 @@ def test_acl_tokens(play_guarded):
             -node-identity=n2:dc1
         acl token update -id={ID}56 -merge-policies -policy-name=p2 \
             -merge-service-identities -service-identity=api
-        acl token update -id={ID}56 -description=xx
-        acl token update -id={ID}56 -format=json
+        acl token update -id={ID}56 -description=xx -policy-name=p1
+        acl token update -id={ID}56 -format=json -merge-policies
         acl token update -id=zz
         acl token update -id={ID}50
         acl token clone

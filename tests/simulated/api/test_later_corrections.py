@@ -46,24 +46,40 @@ async def test_the_token_flag_wins_over_the_environment(cluster, command, tmp_pa
         await command(cluster, f"lictor kv put {flags} k v", code=code, token="")
 
 
+@pytest.mark.parametrize("program", ["lictor", "consul"])
 @simulated(1, **MANAGED)
-async def test_a_token_update_changes_the_grants_that_it_names(cluster, command):
-    run = partial(command, cluster)
+async def test_a_token_update_removes_no_grant_unseen(cluster, command, program):
+    run, update = partial(command, cluster), f"{program} acl token update -id={ID}"
+    names = {'"p"', '"r"', '"a"', '"web"', '"builtin/dns"'}
 
-    async def updated(flags, program="lictor"):
-        return json.loads(await run(f"{program} acl token update -id={ID} -format=json {flags}"))
+    async def removed_by(flags):
+        before = json.dumps(await cluster.manage("GET", f"/v1/acl/token/{ID}"))
+        text = await run(f"{update} {flags}")
+        after = json.dumps(await cluster.manage("GET", f"/v1/acl/token/{ID}"))
+        removed = {it for it in names if it in before and it not in after}
+        assert {it for it in names if it in text} == removed
+        return removed
 
     await run("lictor acl policy create -name=p")
     await run("lictor acl role create -name=r -policy-name=p")
-    await run(f"lictor acl token create -accessor={ID} -name=a -policy-name=p -node-identity=a:dc1")
-    token = await updated("-append-role-name=r -append-node-identity=b:dc1 -service-identity=web")
-    assert [each["Name"] for each in (token, *token["Policies"], *token["Roles"])] == list("apr")
-    assert {each["NodeName"] for each in token["NodeIdentities"]} == {"a", "b"}
-    token = await updated("-append-service-identity=web:dc2")
-    assert token["ServiceIdentities"] == [{"ServiceName": "web", "Datacenters": ["dc2"]}]
-    token = await updated("-name=b", "consul")
-    assert [each["Name"] for each in (token, *token["Policies"], *token["Roles"])] == list("bpr")
-    assert not (await updated("-policy-name=p")).get("Roles")
+    await run(
+        f"lictor acl token create -accessor={ID} -node-identity=a:dc1 -service-identity=web:dc1"
+    )
+    for flags in (
+        "-append-policy-name=p",
+        "-append-role-name=r -append-node-identity=b:dc1",
+        "-append-templated-policy=builtin/dns",
+        "-append-service-identity=web:dc2",
+        "-description=new -name=new",
+        "-merge-policies",
+    ):
+        assert not await removed_by(flags)
+    token = await cluster.manage("GET", f"/v1/acl/token/{ID}")
+    assert (token["Name"], token["ServiceIdentities"][0]["Datacenters"]) == ("new", ["dc1", "dc2"])
+    await run(f"{update} -no-merge -append-role-name=r", code=1)
+    replaced = {'"a"', '"web"'} | ({'"r"'} if program == "lictor" else set())
+    assert await removed_by("-policy-name=p") == replaced
+    assert await removed_by("-no-merge") == names - replaced
 
 
 @simulated(1, **MANAGED)

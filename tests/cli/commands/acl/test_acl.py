@@ -4,6 +4,7 @@ import pytest
 from support.mentions import Mentions
 
 from lictor.cli.commands.acl.lookup import merged, node_identities, service_identities
+from lictor.cli.commands.acl.losses import losses
 from lictor.process.errors import Failure
 
 ACCESSOR = "6a253114-3a2e-4bd0-9a52-7e6f4d8a1c00"
@@ -93,8 +94,12 @@ def test_create_sends_what_the_flags_grant(lictor, agent):
     [
         (["-policy-name=new"], [{"Name": "new"}], []),
         (["-merge-policies", "-policy-name=new"], [*TOKEN["Policies"], {"Name": "new"}], []),
-        (["-append-policy-name=new"], [*TOKEN["Policies"], {"Name": "new"}], []),
-        (["-append-policy-name=one"], TOKEN["Policies"], []),
+        (
+            ["-append-policy-name=new"],
+            [*TOKEN["Policies"], {"Name": "new"}],
+            TOKEN["ServiceIdentities"],
+        ),
+        (["-append-policy-name=one"], TOKEN["Policies"], TOKEN["ServiceIdentities"]),
         (
             ["-append-service-identity=db"],
             TOKEN["Policies"],
@@ -303,3 +308,24 @@ def test_bind_vars_and_previews_send_their_variables(lictor, agent):
         "acl", "templated-policy", "preview", "-name=builtin/node", "-var=name:n1"
     ).stdout
     assert ('node "n1" {}' in shown, json.loads(agent.bodies[preview])) == (True, {"Name": "n1"})
+
+
+def web_in(*datacenters):
+    return {"ServiceIdentities": [{"ServiceName": "web", "Datacenters": datacenters}]}
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "expected"),
+    [
+        (web_in("a"), web_in(), []),
+        (web_in("a", "b"), web_in("a"), ['"web" in b']),
+        (web_in(), web_in("a"), ['"web" outside a']),
+        ({"Rules": ""}, {"Rules": "", "Datacenters": ["a"]}, ["outside a"]),
+        ({"Rules": 'acl = "read"\nmesh = "read"'}, {"Rules": '{"acl": "read"}'}, ["mesh read"]),
+        ({"BindName": "r"}, {"BindName": "r", "Selector": "a == b"}, ['"r" to every login']),
+        ({"Config": {"BoundIssuer": "a"}, "Future": 1}, {"Config": {}}, ["Future", "BoundIssuer"]),
+        (TOKEN, TOKEN | {"Description": "", "Policies": [{"ID": "p1", "Name": "renamed"}]}, []),
+    ],
+)
+def test_losses_are_the_grants_rules_and_settings_that_are_gone(before, after, expected):
+    assert list(losses(before, after)) == [Mentions(each) for each in expected]
