@@ -105,7 +105,7 @@ LAYER_BYTES: Final = 600
 WINNER_BYTES: Final = 250
 """Estimated bytes of an authorizer, of a layer, and of one rule in a layer with its indexes."""
 
-_CASELESS: Final = frozenset({"node", "session", "service", "intentions", "query"})
+CASELESS: Final = frozenset({"node", "session", "service", "intentions", "query"})
 """The resources whose names the store compares without letter case."""
 
 _STRENGTH: Final = {access: strength for strength, access in enumerate(get_args(Access))}
@@ -229,14 +229,17 @@ class Authorizer:
         return _decision(self._find(resource, name, access), access)
 
     def denied_spelling(self, resource: Resource, name: str, access: Access) -> Decision | None:
-        """The denial of a write by a rule for another spelling of ``name``, if there is one.
+        """The denial of ``access`` by a rule for another spelling of ``name``, if there is one.
 
-        Rules match letter case, but the store does not. So a rule that withholds ``write`` covers
+        Rules match letter case, but the store does not. So a rule that withholds access covers
         every spelling, except one whose own rule is at least as specific.
         """
-        if access != "write" or resource not in _CASELESS:
+        if resource not in CASELESS:
             return None
-        other = self._tables[resource].find_other_spelling(name)
+        table = self._tables[resource]
+        if access == "read" and not (table.base.has_denial or table.overlay.has_denial):
+            return None
+        other = table.find_other_spelling(name)
         return None if other is None or other.gives(access) else _decision(other, access)
 
     def _find(self, resource: Resource, name: str, access: Access) -> Winner:

@@ -10,7 +10,7 @@ from lictor.registry.compat.url import quoted
 from lictor.registry.errors import PermissionDenied
 from lictor.registry.model.acl import ANONYMOUS_ID
 
-from .authorizer import Access, Authorizer, Resource
+from .authorizer import CASELESS, Access, Authorizer, Resource
 
 DENIED: Final = phrases.PERMISSION_DENIED
 """Source: Consul."""
@@ -44,9 +44,15 @@ def require(authorizer: Authorizer, resource: Resource, name: str, access: Acces
     """
     if not authorizer.allows(resource, name, access):
         raise denial(authorizer, access, resource, name=name)
-    if access == "write" and (other := authorizer.denied_spelling(resource, name, access)):
+    if resource in CASELESS and (other := authorizer.denied_spelling(resource, name, access)):
         lacking = denial(authorizer, access, resource, name=name)
         raise lacking.reworded(f"{lacking}: the rule {other.rule} applies in any letter case")
+
+
+def is_allowed(authorizer: Authorizer, resource: Resource, name: str, access: Access) -> bool:
+    """Whether :func:`require` passes."""
+    permission = (resource, name, access)
+    return authorizer.allows(*permission) and not authorizer.denied_spelling(*permission)
 
 
 def require_stored(authorizer: Authorizer, resource: Resource, name: str, access: Access) -> None:

@@ -13,6 +13,7 @@ import msgspec
 from lictor.connect.discovery.config_entries import WILDCARD
 from lictor.connect.intentions.match import DEFAULT_NS, precedence
 from lictor.connect.intentions.permissions import METHODS, HTTPPermission, Permission, is_pattern
+from lictor.registry.acl.permissions import is_allowed
 from lictor.registry.model.records import ServiceIntentions, SourceIntention
 
 from .bodies import IntentionsBody, SourceBody
@@ -157,6 +158,6 @@ def _check_wildcard(field: str, name: str) -> None:
         refuse(f'{field}: "*" stands for a whole name, and cannot be part of one')
 
 
-_READ: Final = ReadRule(lambda acl, name: acl.allows("intentions", name, "read"), "intentions")
+_READ: Final = ReadRule(lambda acl, name: is_allowed(acl, "intentions", name, "read"), "intentions")
 
 KINDS: Final = (Kind(IntentionsBody, check_intentions, read=_READ, write="intentions"),)

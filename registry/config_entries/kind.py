@@ -11,6 +11,7 @@ import msgspec
 from lictor.connect.discovery.config_entries import INTENTIONS
 from lictor.connect.discovery.gateway_entries import AnyRoute, AnyWithStatus
 from lictor.registry.acl.authorizer import Authorizer, Resource
+from lictor.registry.acl.permissions import is_allowed
 from lictor.registry.model.records import AnyConfigEntry
 
 E = TypeVar("E", bound=msgspec.Struct)
@@ -31,7 +32,9 @@ class ReadRule:
 
 ANY_TOKEN: Final = ReadRule(lambda _acl, _name: True, "mesh")
 MESH_READ: Final = ReadRule(lambda acl, _name: acl.allows("mesh", "", "read"), "mesh")
-SERVICE_READ: Final = ReadRule(lambda acl, name: acl.allows("service", name, "read"), "service")
+SERVICE_READ: Final = ReadRule(
+    lambda acl, name: is_allowed(acl, "service", name, "read"), "service"
+)
 """For a kind whose entries are named after services."""
 
 

@@ -8,6 +8,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from lictor.registry.acl.permissions import is_allowed
 from lictor.registry.limits.budget import metered
 from lictor.registry.model.questions.catalog import (
     AddressOwner,
@@ -98,7 +99,8 @@ def one_node(caller: Caller, _: ReadNode, node: Node | None) -> Node | None:
 
 def virtual_address(caller: Caller, question: ReadVirtualAddress, address: str) -> str:
     """The address, if its service is readable."""
-    return address if caller.authorizer.allows("service", question.service.lower(), "read") else ""
+    name = question.service.lower()
+    return address if is_allowed(caller.authorizer, "service", name, "read") else ""
 
 
 def node_services(

@@ -14,7 +14,7 @@ from lictor.connect.discovery.config_entries import WILDCARD
 from lictor.connect.intentions.flows import Flow
 from lictor.connect.intentions.match import precedence
 from lictor.registry.acl.authorizer import Authorizer
-from lictor.registry.acl.permissions import denial, require_any
+from lictor.registry.acl.permissions import denial, is_allowed, require_any
 from lictor.registry.config_entries.intentions import CONSUL
 from lictor.registry.config_entries.kinds import may_read_entry, require_entry_read
 from lictor.registry.filter import ENTRY_FIELDS, FLOW_FIELDS
@@ -92,7 +92,7 @@ def _intention(
 
 def _readable_part(authorizer: Authorizer, entry: ServiceIntentions) -> ServiceIntentions | None:
     """The readable intentions of one destination."""
-    if authorizer.allows("intentions", entry.name, "read"):
+    if is_allowed(authorizer, "intentions", entry.name, "read"):
         return entry
     filtered = tuple(
         source for source in entry.sources if authorizer.allows("intentions", source.name, "read")
@@ -127,7 +127,7 @@ def _matching_intentions(
     caller: Caller, question: MatchIntentions, value: list[ServiceIntentions]
 ) -> list[ServiceIntentions]:
     """A destination's intentions, for callers who may read them or authorize connections."""
-    if not caller.authorizer.allows("service", question.destination, "read"):
+    if not is_allowed(caller.authorizer, "service", question.destination, "read"):
         caller.require("intentions", question.destination, "read")
     caller.view.is_same_for_all = True
     return value

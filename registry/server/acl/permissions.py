@@ -14,7 +14,7 @@ import msgspec
 from msgspec.structs import replace
 
 from lictor.registry.acl.authorizer import Authorizer
-from lictor.registry.acl.permissions import require_any
+from lictor.registry.acl.permissions import is_allowed, require_any
 from lictor.registry.acl.txn import visible_records
 from lictor.registry.model.commands.catalog import RegisterEntity
 from lictor.registry.model.commands.log_entry import AnyCommand
@@ -70,7 +70,7 @@ def _report(acl: PermissionCheck, call: Report) -> None:
     """Require write on either end of each flow: proxies report inbound and outbound traffic."""
     require_any(acl.authorizer, "write", "service")
     for flow in call.flows:
-        if not acl.authorizer.allows("service", flow.destination, "write"):
+        if not is_allowed(acl.authorizer, "service", flow.destination, "write"):
             acl.require("service", flow.source)
 
 

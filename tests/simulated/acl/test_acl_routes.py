@@ -413,3 +413,27 @@ async def test_a_token_ends_on_every_route_at_once(cluster, monkeypatch, at, ser
                 if status != 403:
                     wrong.append(f"{route.method} {route.path} {query}: {status} {body[:100]}")
     assert not wrong, "\n".join(wrong)
+
+
+@with_acls(1, **FLAGS)
+async def test_no_route_gives_more_for_another_spelling_of_a_denied_name(cluster):
+    ids = await create_objects(cluster)
+    rules = [f'{kind}_prefix "" {{ policy = "write" }}' for kind in ("node", "session", "query")]
+    rules += ['service_prefix "" { policy = "write" intentions = "write" }']
+    rules += [f'{kind} "{NAME}" {{ policy = "deny" }}' for kind in ("service", "query")]
+    rules += [f'{kind} "c" {{ policy = "deny" }}' for kind in ("node", "session")]
+    token, wrong = await cluster.create_token("\n".join(rules)), []
+
+    class Capitals:
+        @staticmethod
+        def request(at, verb, path, body, **options):
+            path = path.replace(NAME, NAME.upper()).replace("/c?", "/C?")
+            body = body.replace(NAME.encode(), NAME.upper().encode()).replace(b'"c"', b'"C"')
+            return cluster.request(at, verb, path, body, **options)
+
+    for route in filter(lambda it: it.acl and it.path != STREAM, ROUTES):
+        usual = await request(cluster, token, route, ids, exists=True, at="s0")
+        status, body = await request(Capitals, token, route, ids, exists=True, at="s0")
+        if status == 200 and (usual[0] != 200 or len(body) > len(usual[1])):
+            wrong.append(f"{route.method} {route.path}: {body[:100]}, not {usual}")
+    assert not wrong, "\n".join(wrong)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final, cast, get_args
 
 from lictor.registry.acl.authorizer import Access, Resource
+from lictor.registry.acl.permissions import is_allowed
 from lictor.registry.compat.durations import NANOSECONDS
 from lictor.registry.http.api.intentions.responses import go_time
 from lictor.registry.http.routing.errors import bad_request
@@ -135,5 +136,5 @@ def _answered(request: Request, permission: PermissionCheck) -> PermissionDecisi
         resource=permission.resource,
         segment=permission.segment,
         access=permission.access,
-        allow=request.authorizer.allows(resource, permission.segment, access),
+        allow=is_allowed(request.authorizer, resource, permission.segment, access),
     )

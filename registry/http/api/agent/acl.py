@@ -12,7 +12,7 @@ from typing import Any
 from lictor import phrases
 from lictor.error_codes import ErrorCode
 from lictor.registry.acl.authorizer import MANAGEMENT, Access, Authorizer, Resource
-from lictor.registry.acl.permissions import require_any, require_stored
+from lictor.registry.acl.permissions import is_allowed, require_any, require_stored
 from lictor.registry.acl.proxy_settings import require_settings
 from lictor.registry.agent.definitions import node_service, service_checks
 from lictor.registry.agent.mesh.sidecar import with_sidecar
@@ -86,7 +86,7 @@ def require_registration(
     for each in with_sidecar(definition):
         name = each.name or f"{definition.name}-sidecar-proxy"
         own = None if each is definition else sidecar_permissions
-        if own is None or not own.allows("service", name, "write"):
+        if own is None or not is_allowed(own, "service", name, "write"):
             _require_write(request, "service", name)
         known = request.agent.name_of(each.instance_id)
         if known is not None and known != name:
