@@ -225,6 +225,8 @@ class Dispatcher:
             handle = partial(self._resolved, secret, handle)
         elif self._context.config.server:  # its state ends the waits of a token
             return handle(exchange)
+        elif not self._context.server.known_leader:  # then 0.4.0 servers expire no token
+            self._acls.follow(secret)
         if route.method == "GET" and route.needs_token and exchange.query.any("index", "hash"):
             waiting = self._acls.while_valid(secret, lambda: finished(handle(exchange)))
             return self._responder.later(exchange, waiting, lambda response: response)

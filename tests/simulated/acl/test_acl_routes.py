@@ -102,7 +102,7 @@ BODIES = {
 """``@`` stands for the name of an object."""
 PARAMETERS = (
     "enable=true&source=@&destination=@&by=destination&name=@&address=10.0.0.9:8300&seconds=1"
-    "&to=9&cas=9&host=@"
+    "&to=9&cas=9&host=@&resource=key&access=read"
 )
 
 
@@ -406,7 +406,7 @@ async def test_a_token_ends_on_every_route_at_once(cluster, monkeypatch, at, ser
     wrong = []
     for route in filter(lambda it: it.needs_token, ROUTES):
         for query in ("", "&stale", "&cached") if route.method == "GET" else ("",):
-            if route.path != STREAM:
+            if route.path != STREAM and "metrics-proxy" not in route.path:  # none is configured
                 status, body = await request(
                     cluster, token, route, ids, exists=True, at=at, query=query
                 )

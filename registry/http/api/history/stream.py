@@ -6,7 +6,6 @@ no queue: the history is its buffer, and an index is all that a client needs to 
 
 from __future__ import annotations
 
-from functools import partial
 from typing import Annotated, Final
 
 from msgspec.structs import replace
@@ -73,6 +72,7 @@ class _Events:
 
     def __init__(self, request: Request, question: ReadChanges, first: Answer) -> None:
         self._request = request
+        self._secret = request.secret
         self._question = question
         self._first: Answer | None = first
         self._ended = False
@@ -82,7 +82,7 @@ class _Events:
             return b""
         answer, self._first = self._first, None
         try:
-            answer = answer or await self._read()
+            answer = answer or await self._read_while_valid()
             if answer is None:
                 return HEARTBEAT
             through, encoded = (
@@ -99,17 +99,21 @@ class _Events:
         self._question = replace(question, after=max(through, question.after or 0), attempt=attempt)
         return encoded or b"id: %d\n%b" % (self._question.after or 0, HEARTBEAT)
 
+    async def _read_while_valid(self) -> Answer | None:
+        acls, secret = self._request.context.acl_cache, self._secret
+        if acls is None:
+            return await self._read()
+        acls.refuse_ended(secret)
+        acls.follow(secret)
+        return await acls.while_valid(secret, self._read)
+
     async def _read(self) -> Answer | None:
         """The next changes; ``None`` while the servers cannot answer."""
         question, request = self._question, self._request
-        acls, index = request.context.acl_cache, question.after or 1
-        read = partial(request.server.read, question, index=index, wait=HEARTBEAT_INTERVAL)
         try:
-            if acls is None:
-                return await read()
-            acls.refuse_ended(request.secret)
-            acls.follow(request.secret)
-            return await acls.while_valid(request.secret, read)
+            return await request.server.read(
+                question, index=question.after or 1, wait=HEARTBEAT_INTERVAL
+            )
         except (NoLeader, Unavailable, Overloaded):
             await request.context.runtime.clock.sleep(RETRY_INTERVAL)
             return None
