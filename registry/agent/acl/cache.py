@@ -180,7 +180,7 @@ class ACLCache(TokenCache[_Key, _Record]):
                 raise NoToken(NOT_FOUND) from None
             raise
         finally:
-            del requests[scope]
+            del requests[scope], scope  # it refers to the task, whose error refers to this frame
             if not requests:
                 del self._requests[secret]
 
