@@ -213,7 +213,9 @@ class Dispatcher:
             handle = partial(stale_reads.handled, handle=handle)
         elif route.reads.last_known:
             handle = partial(last_known.handled_by_default, handle=handle)
-        return handle(exchange) if secret is None else self._for_token(secret, handle, exchange)
+        if secret is None or (context.config.server and not route.local_acl):
+            return handle(exchange)  # a server's state ends the waits of a token
+        return self._for_token(secret, handle, exchange)
 
     def _for_token(
         self, secret: str, handle: Callable[[Exchange], Work], exchange: Exchange
@@ -223,8 +225,6 @@ class Dispatcher:
         route = exchange.route
         if route.local_acl:
             handle = partial(self._resolved, secret, handle)
-        elif self._context.config.server:  # its state ends the waits of a token
-            return handle(exchange)
         elif not self._context.server.known_leader:  # then 0.4.0 servers expire no token
             self._acls.follow(secret)
         if route.method == "GET" and route.needs_token and exchange.query.any("index", "hash"):
