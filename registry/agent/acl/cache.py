@@ -164,7 +164,7 @@ class ACLCache(TokenCache[_Key, _Record]):
 
     def refuse_ended(self, secret: str) -> None:
         """Raise NoToken for a deleted or expired token, if there is no leader to do that."""
-        if secret in self.ended and is_outage(self._servers):
+        if secret in self.ended and self._has_no_leader():
             self.follow(secret)  # a leader may be back, with a new token of this secret
             raise NoToken(NOT_FOUND)
 
@@ -183,6 +183,11 @@ class ACLCache(TokenCache[_Key, _Record]):
             del requests[scope], scope  # it refers to the task, whose error refers to this frame
             if not requests:
                 del self._requests[secret]
+
+    def _has_no_leader(self) -> bool:
+        """Silence is not enough: a client agent that watches nothing hears from no server."""
+        servers = self._servers
+        return is_outage(servers) and (servers.disconnected_for > 0 or not servers.known_leader)
 
     def _needs_leader(self, key: _Key) -> bool:
         """I2."""
@@ -210,7 +215,9 @@ class ACLCache(TokenCache[_Key, _Record]):
     @override
     def expire(self) -> None:
         """Forget ended tokens, and unused records for other datacenters."""
-        if is_outage(self._servers):
+        if self._has_no_leader():
+            if self.ended:  # nothing else may be watched, and so notice the leader's return
+                self.follow(next(iter(self.ended)))
             return
         now = self._clock.now()
         for secret in [it for it, since in self.ended.items() if since + ENDED_TIMEOUT < now]:

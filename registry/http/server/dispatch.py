@@ -225,8 +225,8 @@ class Dispatcher:
         route = exchange.route
         if route.local_acl:
             handle = partial(self._resolved, secret, handle)
-        elif not self._context.server.known_leader:  # then 0.4.0 servers expire no token
-            self._acls.follow(secret)
+        elif "stale" in exchange.query.names and not self._context.server.known_leader:
+            self._acls.follow(secret)  # without a leader, 0.4.0 servers expire no token
         if route.method == "GET" and route.needs_token and exchange.query.any("index", "hash"):
             waiting = self._acls.while_valid(secret, lambda: finished(handle(exchange)))
             return self._responder.later(exchange, waiting, lambda response: response)

@@ -46,7 +46,7 @@ async def test_an_unused_token_that_is_withdrawn_just_before_an_outage_stays_wit
 async def test_a_secret_works_again_with_a_new_token(cluster):
     token = await cluster.manage("PUT", "/v1/acl/token", EXPIRING)
     assert await registers(cluster, "c", token)
-    await asyncio.sleep(200)
+    await asyncio.sleep(100)
     await cluster.manage("PUT", "/v1/acl/token", EXPIRING | {"SecretID": token["SecretID"]})
     assert await cluster.status("c", "GET", "/v1/catalog/nodes", token=token["SecretID"]) == 200
     assert await registers(cluster, "c", token)
