@@ -22,6 +22,7 @@ from lictor.connect.errors import ConnectError
 
 from . import certificates
 from .certificates import Issuer, Request, Unusable, Validity
+from .clock_skew import CLOCK_SKEW, ca_allowance
 from .spiffe import (
     DEFAULT_NAMESPACE,
     AgentIdentity,
@@ -33,8 +34,8 @@ from .spiffe import (
 )
 
 HOUR: Final = 3600
-BACKDATING: Final = 60
-"""Seconds by which leaves are backdated for clock skew; short-lived ones by a tenth."""
+MARGIN: Final = 60
+"""Seconds before its signing from which a lifetime counts; for a short one, a tenth of it."""
 MIN_LIFETIME: Final = 2
 """Minimum lifetime of a leaf in seconds: X.509 times have a resolution of one second."""
 
@@ -157,6 +158,8 @@ class Leaf:
     serial: int
     uri: str
     validity: Validity
+    lifetime_start: int
+    """The start without the allowance for clocks. Renewals count from it."""
 
 
 def new_root(settings: Settings, *, cluster_id: str, label: str, serial: int, now: int) -> Root:
@@ -174,14 +177,13 @@ def new_root(settings: Settings, *, cluster_id: str, label: str, serial: int, no
         if not certificates.key_matches(certificate, key):
             raise Unusable("the root certificate does not belong to the private key")
         return Root(certificates.certificate_pem(certificate), key_pem)
+    end = now + int(settings.root_ttl) if settings.root_ttl else _ten_years_after(now)
     pem = certificates.make_root(
         key,
         name=f"pri-{label}.consul.ca.{cluster_id[:8]}.consul",
         uri=AuthorityIdentity(trust_domain(cluster_id)).uri,
         serial=serial,
-        validity=Validity(
-            now, now + int(settings.root_ttl) if settings.root_ttl else _ten_years_after(now)
-        ),
+        validity=Validity(now - ca_allowance(end - now), end),
     )
     return Root(pem, key_pem)
 
@@ -207,9 +209,9 @@ def _check_root(certificate: x509.Certificate, *, now: int) -> None:
 
 
 def is_postdated(certificate: str, *, now: float) -> bool:
-    """Whether ``certificate`` begins later than ordinary clock skew explains."""
+    """Whether ``certificate`` is not valid yet, and will not be in a moment."""
     start = certificates.validity_of(certificates.read_certificate(certificate)).not_before
-    return start > now + BACKDATING
+    return start > now + MARGIN
 
 
 def backdated(root: Root, *, cluster_id: str, serial: int, now: int) -> Root:
@@ -225,7 +227,7 @@ def backdated(root: Root, *, cluster_id: str, serial: int, now: int) -> Root:
         identifier=certificates.subject_key_id(old),
         uri=AuthorityIdentity(trust_domain(cluster_id)).uri,
         serial=serial,
-        validity=Validity(now - BACKDATING, certificates.validity_of(old).not_after),
+        validity=Validity(now - CLOCK_SKEW, certificates.validity_of(old).not_after),
     )
     return Root(pem, root.private_key)
 
@@ -236,7 +238,6 @@ def cross_sign(old: Root, new: str, *, cluster_id: str, serial: int, now: int) -
     Peers that trust only ``old`` can then verify what ``new`` signs.
     """
     successor = certificates.read_certificate(new)
-    start = now - BACKDATING
     return certificates.sign_authority(
         _issuer(old),
         subject=successor.subject,
@@ -244,7 +245,7 @@ def cross_sign(old: Root, new: str, *, cluster_id: str, serial: int, now: int) -
         identifier=certificates.subject_key_id(successor),
         uri=AuthorityIdentity(trust_domain(cluster_id)).uri,
         serial=serial,
-        validity=Validity(start, start + CROSS_SIGNING_LIFETIME),
+        validity=Validity(now - CLOCK_SKEW, now - MARGIN + CROSS_SIGNING_LIFETIME),
     )
 
 
@@ -336,9 +337,9 @@ def sign(
     if end <= now:
         raise NotSigned("certificate authority has expired")
     life = max(int(ttl), MIN_LIFETIME)
-    start = now - min(BACKDATING, life // 10)
+    start = now - min(MARGIN, life // 10)
     is_root = certificate.subject == certificate.issuer
-    validity = Validity(start, start + life if is_root else min(start + life, end))
+    validity = Validity(now - CLOCK_SKEW, start + life if is_root else min(start + life, end))
     pem = certificates.sign_leaf(
         _issuer(root),
         request,
@@ -347,7 +348,7 @@ def sign(
         validity=validity,
         extra=request.names,
     )
-    return Leaf(pem, serial, request.uri, validity)
+    return Leaf(pem, serial, request.uri, validity, start)
 
 
 def leaf_name(identity: LeafIdentity) -> str:

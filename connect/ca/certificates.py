@@ -25,6 +25,8 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from lictor.connect.errors import ConnectError
 
+from .clock_skew import CLOCK_SKEW, ca_allowance
+
 PrivateKey: TypeAlias = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
 PublicKey: TypeAlias = ec.EllipticCurvePublicKey | rsa.RSAPublicKey
 
@@ -55,6 +57,11 @@ class Validity:
     def length(self) -> int:
         """Seconds."""
         return self.not_after - self.not_before
+
+    @property
+    def ca_lifetime(self) -> int:
+        """A CA certificate's length without the allowance for clocks. Renewals count by it."""
+        return self.length - ca_allowance(self.length - CLOCK_SKEW)
 
 
 def make_key(kind: str = "ec", bits: int = 256) -> str:

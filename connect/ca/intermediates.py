@@ -5,8 +5,9 @@ from __future__ import annotations
 from cryptography import x509
 
 from . import certificates
-from .authority import BACKDATING, MIN_LIFETIME, NotSigned, Root
+from .authority import MARGIN, MIN_LIFETIME, NotSigned, Root
 from .certificates import Issuer, PublicKey, Unusable, Validity
+from .clock_skew import ca_allowance
 from .spiffe import AuthorityIdentity, trust_domain
 
 
@@ -51,8 +52,8 @@ def validity_under(root: str, *, now: int, ttl: float) -> Validity:
     if end <= now:
         raise NotSigned("certificate authority has expired")
     life = max(int(ttl), MIN_LIFETIME)
-    start = now - min(BACKDATING, life // 10)
-    return Validity(start, min(start + life, end))
+    start = now - min(MARGIN, life // 10)
+    return Validity(start - ca_allowance(life), min(start + life, end))
 
 
 def sign(

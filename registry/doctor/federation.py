@@ -258,7 +258,7 @@ def intermediate_certificates(facts: Facts) -> Iterator[Finding]:
                     facts.now,
                     f"No leaf is signed after that. The log of the leader of {name} says why it "
                     "is not renewed: that needs the primary datacenter, or Vault.",
-                    within=validity.length * INTERMEDIATE_WARNING,
+                    within=validity.ca_lifetime * INTERMEDIATE_WARNING,
                 )
 
 

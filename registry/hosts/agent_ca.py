@@ -16,6 +16,7 @@ from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, padding, rsa
 
+from lictor.connect.ca.clock_skew import CLOCK_SKEW
 from lictor.registry.model.hosts import AgentRoot
 
 from . import certificates
@@ -26,8 +27,6 @@ from .identity import HostIdentity, key_id, parse_uri
 ROOT_DAYS: Final = 3650
 LAST_EXPIRY: Final = 253_402_300_800
 """The year 10000, which no certificate can name."""
-CLOCK_SKEW: Final = 3600
-"""Certificates begin this many seconds early, for hosts whose clocks are behind."""
 
 
 class Facts(NamedTuple):

@@ -57,8 +57,12 @@ def make_authority(
     constraints: Sequence[str] = (),
     common_name: str = "",
     uri: str = "",
+    early: int = 0,
 ) -> Pair:
-    """A new CA, valid for ``days``. ``constraints`` are the DNS names it may sign for."""
+    """A new CA, valid for ``days``. ``constraints`` are the DNS names it may sign for.
+
+    It is also valid for ``early`` seconds before ``now``.
+    """
     key = ec.generate_private_key(ec.SECP256R1())
     serial = x509.random_serial_number()
     name = x509.Name(
@@ -69,7 +73,8 @@ def make_authority(
             ),
         ]
     )
-    builder = _builder(name, name, key.public_key(), serial, now, now + timedelta(days=days))
+    since, until = now - timedelta(seconds=early), now + timedelta(days=days)
+    builder = _builder(name, name, key.public_key(), serial, since, until)
     builder = builder.add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
     usage = _key_usage(signs_certificates=True)
     builder = builder.add_extension(usage, critical=True)
@@ -91,16 +96,19 @@ def issue(
     days: int,
     now: datetime,
     key_pem: bytes | None = None,
+    early: int = 0,
 ) -> Pair:
     """A certificate signed by ``authority``, valid for ``days``, for ``key_pem`` or a new key.
+
+    It is also valid for ``early`` seconds before ``now``.
 
     Raises:
         CannotIssue: the CA cannot be parsed, does not match its key, or is not a CA; or
             ``key_pem`` is unusable.
     """
     key = ec.generate_private_key(ec.SECP256R1()) if key_pem is None else _read_key(key_pem, "its")
-    until = now + timedelta(days=days)
-    return _pair(certify(authority, spec, key.public_key(), since=now, until=until), key)
+    since, until = now - timedelta(seconds=early), now + timedelta(days=days)
+    return _pair(certify(authority, spec, key.public_key(), since=since, until=until), key)
 
 
 def certify(

@@ -10,6 +10,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from lictor.connect.ca.clock_skew import CLOCK_SKEW
 from lictor.registry.errors import Unavailable
 from lictor.registry.model.hosts import AgentRoot
 
@@ -32,7 +33,7 @@ RESCUE_TTL: Final = 30 * DAY
 
 def is_due(held: Credentials, wall: float) -> bool:
     """Whether the certificate is to be renewed, also because the clock was set back."""
-    return not held.renewed_at - agent_ca.CLOCK_SKEW <= wall < held.renew_at
+    return not held.renewed_at - CLOCK_SKEW <= wall < held.renew_at
 
 
 def needs_new_key(held: Credentials) -> bool:
@@ -116,6 +117,8 @@ def rescued(held: Credentials, *, wall: float) -> Credentials:
         return held
     roots = {root.key_id: root for root in grant.roots}
     signer = usable_root(roots[grant.signing_key_id], grant.root_key, wall)
+    if wall < agent_ca.inspect(signer.certificate).begins_at:
+        return held  # the clock is behind, and no certificate under this root is valid by it
     roots[signer.key_id] = signer
     old = agent_ca.inspect(grant.certificate)
     certificate = agent_ca.issue(

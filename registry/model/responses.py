@@ -82,7 +82,10 @@ class IssuedLeaf(Record, frozen=True, kw_only=True):
     root_id: str
     """The root that signed it."""
     not_before: int
-    """Seconds since the Unix epoch, as is ``not_after``."""
+    """Seconds since the Unix epoch, as is ``not_after``. Agents count the time to renew from it.
+
+    The certificate begins earlier, at ``valid_after``.
+    """
     not_after: int
     create_index: int
     modify_index: int

@@ -239,7 +239,7 @@ async def a_server_keeps_failing_to_join_the_wan(site):
 @fault
 async def the_leader_s_clock_is_ahead(site):
     clock = site.world.host(await site.leader()).clock
-    clock.wall_error = 3600
+    clock.wall_error = 7200
     await site.api("c1", "management").get("/v1/agent/connect/ca/leaf/late")
     yield "certificate-not-yet-valid", "c1: leaf of late"
     clock.wall_error = 0

@@ -19,6 +19,7 @@ class FakeVault:
         self.denied = ()
         """Parts of paths that the policy does not allow."""
         self.clock_error = 0
+        self._nests_periods = False
         self.secret_id = None
         """The valid one; ``None`` for any."""
         self.failed_logins = []
@@ -73,7 +74,17 @@ class FakeVault:
             return self.ok(data=self.inventory(mount, method, action))
         if action == "sign/leaf-cert" and now + int(body["ttl"][:-1]) > self.end(mount):
             return 400, b'{"errors": ["the TTL is beyond the expiration of the CA certificate"]}'
-        return self.ok(data=self.pki(mount, action, body, now))
+        data = self.pki(mount, action, body, now)
+        if "certificate" in data and self._nests_periods and self.start(data) < self.start(mount):
+            return 400, json.dumps({"errors": ["notBefore before signer's notBefore"]}).encode()
+        return self.ok(data=data)
+
+    def nest_periods(self):
+        self._nests_periods = True
+
+    @staticmethod
+    def start(mount):
+        return certs.validity_of(certs.read_certificate(mount["certificate"])).not_before
 
     @staticmethod
     def end(mount):
@@ -99,10 +110,14 @@ class FakeVault:
 
     def pki(self, mount, action, body, now):
         options = {"serial": next(self.serials)}
-        options["validity"] = certs.Validity(now, now + int(body.get("ttl", "604800s")[:-1]))
+        if action.startswith("roles/"):
+            mount["role"] = body
+        terms = mount.get("role", {}) if action == "sign/leaf-cert" else body
+        start = now - int(terms.get("not_before_duration", "30s")[:-1])
+        options["validity"] = certs.Validity(start, now + int(body.get("ttl", "604800s")[:-1]))
         if action == "root/sign-intermediate":
             end = min(options["validity"].not_after, self.end(mount))
-            options["validity"] = certs.Validity(now, end)
+            options["validity"] = certs.Validity(start, end)
         if action.endswith("generate/internal"):
             mount["next_id"] = f"key-{options['serial']}"
             mount.setdefault("keys", {})[mount["next_id"]] = {"key_name": body.get("key_name", "")}

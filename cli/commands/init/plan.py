@@ -23,6 +23,7 @@ from typing import Final
 
 import msgspec
 
+from lictor.connect.ca.clock_skew import CLOCK_SKEW
 from lictor.process.errors import Failure
 from lictor.process.files import GITIGNORE, IGNORE_ALL
 from lictor.registry.hosts import certificates as tls_certs
@@ -52,8 +53,7 @@ PUBLIC: Final = 0o644
 CA_DAYS: Final = 3650
 CERTIFICATE_DAYS: Final = 365
 RENEW_WITHIN: Final = timedelta(days=90)
-CLOCK_SKEW: Final = timedelta(hours=1)
-"""Certificates begin this much earlier, for hosts whose clocks are behind."""
+BACKDATING: Final = timedelta(seconds=CLOCK_SKEW)
 
 WITHOUT_CA: Final = (
     "A cluster that manages its hosts needs no CA here: see `lictor host invite` and "
@@ -114,7 +114,7 @@ def plan(
     planner.create(GITIGNORE, IGNORE_ALL, PUBLIC)  # before any secret
     if (stored := read(INVENTORY)) is None:
         authority = tls_certs.make_authority(
-            days=max(CA_DAYS, days), now=now - CLOCK_SKEW, constraints=constraints
+            days=max(CA_DAYS, days), now=now - BACKDATING, constraints=constraints
         )
         planner.write(CA_KEY, authority.key, SECRET)
         planner.write(CA, authority.certificate, PUBLIC)
@@ -221,7 +221,7 @@ class _Planner:
                 authority,
                 spec,
                 days=self._days,
-                now=self._now - CLOCK_SKEW,
+                now=self._now - BACKDATING,
                 key_pem=self._content(key_path),
             )
         except tls_certs.CannotIssue as error:

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from lictor.cli.commands.base import Group
 from lictor.cli.console.flags import BOOL, INT, TEXT, VALUE, flag
+from lictor.connect.ca.clock_skew import CLOCK_SKEW
 from lictor.process.errors import Failure
 from lictor.process.files import saving
 from lictor.process.terminal import echo, echo_block
@@ -99,7 +100,12 @@ def create_ca(
         raise Failure(f"{uri} is not a valid SPIFFE ID")
     now = datetime.now(UTC)
     made = make_authority(
-        days=days, now=now, constraints=constraints, common_name=common_name, uri=uri
+        days=days,
+        now=now,
+        constraints=constraints,
+        common_name=common_name,
+        uri=uri,
+        early=CLOCK_SKEW,
     )
     _save(made, certificate, key)
 
@@ -167,7 +173,7 @@ def create_cert(
     if len(spec.names[0]) > MAX_COMMON_NAME:
         raise Failure(f"{spec.names[0]} is longer than {MAX_COMMON_NAME} characters")
     try:
-        pair = issue(signer, spec, days=days, now=datetime.now(UTC))
+        pair = issue(signer, spec, days=days, now=datetime.now(UTC), early=CLOCK_SKEW)
     except CannotIssue as error:
         raise Failure(str(error)) from error
     _save(pair, certificate, private)

@@ -11,6 +11,7 @@ Invariants
 from __future__ import annotations
 
 from dataclasses import dataclass
+from datetime import datetime
 from math import inf
 from random import Random
 from typing import Final, Generic, TypeVar
@@ -63,7 +64,8 @@ class Renewal(Generic[T]):
         renew_at = issued.not_before + (issued.not_after - issued.not_before) * part
         if renew_at <= wall:  # I2: the signer's clock is behind
             renew_at = wall + max((issued.not_after - wall) / 2, 1.0)
-        new = HeldLeaf(value, issued.root_id, issued.not_before, issued.not_after, renew_at)
+        start = datetime.fromisoformat(issued.valid_after).timestamp()
+        new = HeldLeaf(value, issued.root_id, start, issued.not_after, renew_at)
         is_valid = new.is_valid(wall)
         self._retry_at = -inf if is_valid else now + skew_pause(self._rng)
         if is_valid or not self._outranks(new, wall):

@@ -219,8 +219,11 @@ class CAManager:
                 else:
                     root, signer = self._store.require_active()
                     issuers = (root.root_cert, *(root.intermediate_certs or ())[-1:])
-                    left = time_left(*issuers, now=self._store.now())
-                    leaf, issuer = await vault.sign(request_pem, request, identity, left=left)
+                    now = self._store.now()
+                    left = time_left(*issuers, now=now)
+                    leaf, issuer = await vault.sign(
+                        request_pem, request, identity, left=left, now=now
+                    )
                     if not is_issued_by(issuer, root.root_cert):
                         self._recheck.set()
                         raise Refused("Vault's intermediate is not signed by the active root")
@@ -245,7 +248,7 @@ class CAManager:
             valid_after=rfc3339(leaf.validity.not_before),
             valid_before=rfc3339(leaf.validity.not_after),
             root_id=root.id,
-            not_before=leaf.validity.not_before,
+            not_before=leaf.lifetime_start,
             not_after=leaf.validity.not_after,
             create_index=index,
             modify_index=index,

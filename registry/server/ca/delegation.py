@@ -42,7 +42,7 @@ async def sign_intermediate(
             ttl = min(ttl, order.ttl) if order.ttl > 0 else ttl
             validity = intermediates.validity_under(root.root_cert, now=now, ttl=ttl)
             if (vault := store.active_vault()) is not None:
-                left = min(ttl, validity.not_after - now + rules.BACKDATING)
+                left = min(ttl, validity.not_after - now + rules.MARGIN)
                 signed = await vault.sign_intermediate(order.request, cluster_id, label, ttl=left)
             else:
                 _, serial, _ = await store.serial(cluster_id)

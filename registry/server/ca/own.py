@@ -269,7 +269,7 @@ class OwnCA:
                 self.is_root_needed = False
                 return inf
             life = certificates.validity_of(certificates.read_certificate(active[1].intermediate))
-            left = life.not_after - life.length / 4 - self._store.runtime.clock.wall()
+            left = life.not_after - life.ca_lifetime / 4 - self._store.runtime.clock.wall()
             if left > 0 and not self.is_root_needed:
                 return left
             await self.configure(without_root_settings(current), current, SERVER, rotates=True)

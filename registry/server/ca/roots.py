@@ -116,7 +116,8 @@ def retirable_roots(state: State, successor: CARoot, *, now: float) -> set[str]:
 def is_due(root: CARoot, *, now: float) -> bool:
     """Whether ``root`` is in the last quarter of its life, and in its last year."""
     end = expiry_of(root)
-    life = end - datetime.fromisoformat(root.not_before).timestamp()
+    start = datetime.fromisoformat(root.not_before).timestamp()
+    life = certificates.Validity(int(start), int(end)).ca_lifetime
     return end - now <= min(life / 4, MAX_RENEWAL_LEAD)
 
 

@@ -17,6 +17,7 @@ from cryptography import x509
 
 from lictor.connect.ca import authority as rules
 from lictor.connect.ca import certificates, intermediates
+from lictor.connect.ca.clock_skew import CLOCK_SKEW, ca_allowance
 from lictor.connect.ca.spiffe import AuthorityIdentity, trust_domain
 
 from .config import ProviderConfig
@@ -29,6 +30,10 @@ log = structlog.get_logger("connect")
 
 ROLE: Final = "leaf-cert"
 TEN_YEARS: Final = 87600 * 3600.0
+DEFAULT_BACKDATING: Final = 30
+"""Seconds. Source: Vault's default of ``not_before_duration``."""
+OLDER_THAN_ISSUER: Final = "notBefore before signer"
+"""In the error of those versions of Vault that let no certificate begin before its issuer."""
 DENIED_RETRY: Final = 60.0
 """Seconds until the next try to renew a token, after a denial."""
 
@@ -43,6 +48,8 @@ class VaultCA:
         self.client = client
         self._settings = settings
         self._warned_at = 0.0
+        self._role_due = 0.0
+        """When to give the role the allowance for clocks, which it may lack."""
         self._pending: tuple[str, dict[str, Any]] | None = None
         """The cluster ID and the CSR of an intermediate that is not signed yet, for retries."""
 
@@ -80,9 +87,9 @@ class VaultCA:
         """The root. A missing engine is mounted and an empty one gets a root; none is replaced."""
         if existing := await self.root():
             return existing
-        ttl = _duration(self._settings.root_ttl or TEN_YEARS)
-        await self._mount(self.config.root, "root", ttl)
-        body = {**self._subject(cluster_id, label), **self._key(), "ttl": ttl}
+        ttl = self._settings.root_ttl or TEN_YEARS
+        await self._mount(self.config.root, "root", _duration(ttl))
+        body = {**self._subject(cluster_id, label), **self._key(), **_ca_period(ttl)}
         await self._post(self.config.root, "root/generate/internal", body)
         if generated := await self.root():
             return generated
@@ -100,19 +107,24 @@ class VaultCA:
                 )
             except VaultError as error:  # a policy for engines that Vault's operators manage
                 log.info("vault engine not tuned", error=str(error))
+        await self._write_role(CLOCK_SKEW)
+        self._role_due = inf
+
+    async def _write_role(self, backdating: int) -> None:
         role = {
             "allow_any_name": True,
             "allowed_uri_sans": "spiffe://*",
             "enforce_hostnames": False,
             "key_type": "any",
-            "max_ttl": _duration(settings.leaf_ttl),
+            "max_ttl": _duration(self._settings.leaf_ttl),
             "no_store": True,
+            "not_before_duration": _duration(backdating),
             "require_cn": False,
             # only the names that we authorized, which are passed beside the CSR
             "use_csr_common_name": False,
             "use_csr_sans": False,
         }
-        await self._post(mount, f"roles/{ROLE}", role)
+        await self._post(self.config.intermediate, f"roles/{ROLE}", role)
 
     async def new_intermediate(
         self, cluster_id: str, label: str, *, root: str, current: str, now: float
@@ -125,7 +137,7 @@ class VaultCA:
         request = await self.intermediate_request(cluster_id, label)
         subject = self._subject(cluster_id, label)
         signed = await self._sign_ca(request, subject, self._settings.intermediate_ttl)
-        is_unfit = renewal_time(signed, root, now=now) < now - rules.BACKDATING
+        is_unfit = renewal_time(signed, root, now=now) < now - rules.MARGIN
         if is_unfit and is_issued_by(current, root) and not _end(current) <= now < _end(signed):
             raise VaultError(
                 "Vault's new intermediate is not valid yet or already due for renewal; compare"
@@ -172,7 +184,13 @@ class VaultCA:
         return await self._sign_ca(request, self._subject(cluster_id, label) | name, ttl)
 
     async def _sign_ca(self, request: str, subject: Mapping[str, Any], ttl: float) -> str:
-        body = {**subject, "csr": request, "ttl": _duration(ttl), "max_path_length": 0}
+        body = {**subject, "csr": request, **_ca_period(ttl), "max_path_length": 0}
+        try:
+            return _pem(await self._post(self.config.root, "root/sign-intermediate", body))
+        except VaultError as error:
+            if OLDER_THAN_ISSUER not in str(error):
+                raise
+        del body["not_before_duration"]
         return _pem(await self._post(self.config.root, "root/sign-intermediate", body))
 
     async def keep_token_valid(self, *, now: float) -> float:
@@ -217,6 +235,7 @@ class VaultCA:
         identity: rules.LeafIdentity,
         *,
         left: float,
+        now: float,
     ) -> tuple[rules.Leaf, str]:
         """A leaf for the checked CSR, and the intermediate that signed it.
 
@@ -227,6 +246,7 @@ class VaultCA:
         for host in hosts:  # Vault would split at a comma, and sign names that nobody checked
             if not _HOST_NAME.fullmatch(host):
                 raise rules.NotSigned(f"the name {host!r} is not a host name")
+        ttl = capped_ttl(self._settings.leaf_ttl, left)
         body = {
             "csr": request_pem,
             "common_name": rules.leaf_name(identity),
@@ -234,9 +254,9 @@ class VaultCA:
             "uri_sans": [request.uri],
             "alt_names": ",".join(hosts),
             "ip_sans": [str(it.value) for it in names if isinstance(it, x509.IPAddress)],
-            "ttl": _duration(capped_ttl(self._settings.leaf_ttl, left)),
+            "ttl": _duration(ttl),
         }
-        signed = await self._post(self.config.intermediate, f"sign/{ROLE}", body)
+        signed = await self._sign_leaf(body, now)
         pem = _pem(signed)
         leaf = certificates.read_certificate(pem)
         with _readable():
@@ -245,9 +265,27 @@ class VaultCA:
         if uris != [request.uri] or leaf.public_key() != request.key:
             raise VaultError("Vault: the certificate is not for the requested identity and key")
         validity = certificates.validity_of(leaf)
-        return rules.Leaf(pem, leaf.serial_number, request.uri, validity), _pem(
-            signed, "issuing_ca"
-        )
+        start = max(validity.not_before, validity.not_after - int(ttl) - DEFAULT_BACKDATING)
+        issuer = _pem(signed, "issuing_ca")
+        return rules.Leaf(pem, leaf.serial_number, request.uri, validity, start), issuer
+
+    async def _sign_leaf(self, body: Mapping[str, Any], now: float) -> dict[str, Any]:
+        """Sign with the allowance for clocks, or without it while the intermediate is too new."""
+        if now >= self._role_due:
+            self._role_due = now + CLOCK_SKEW
+            try:
+                await self._write_role(CLOCK_SKEW)
+                self._role_due = inf
+            except VaultError as error:  # the role as it is may still sign
+                log.info("vault role not updated", error=str(error))
+        try:
+            return await self._post(self.config.intermediate, f"sign/{ROLE}", body)
+        except VaultError as error:
+            if OLDER_THAN_ISSUER not in str(error):
+                raise
+        self._role_due = now + CLOCK_SKEW
+        await self._write_role(DEFAULT_BACKDATING)
+        return await self._post(self.config.intermediate, f"sign/{ROLE}", body)
 
     async def _certificate(self, mount: Mount) -> str:
         try:
@@ -319,7 +357,7 @@ def capped_ttl(ttl: float, left: float) -> float:
 
     A margin allows for clock skew. If the issuer seems to have expired, Vault's clock decides.
     """
-    return min(ttl, left - min(rules.BACKDATING, left / 10)) if left > 0 else ttl
+    return min(ttl, left - min(rules.MARGIN, left / 10)) if left > 0 else ttl
 
 
 def time_left(*chain: str, now: float) -> float:
@@ -342,7 +380,7 @@ def renewal_time(intermediate: str, root: str, *, now: float) -> float:
     own, above = (
         certificates.validity_of(certificates.read_certificate(pem)) for pem in (intermediate, root)
     )
-    return own.not_before + own.length / 2 if own.not_after < above.not_after else inf
+    return own.not_after - own.ca_lifetime / 2 if own.not_after < above.not_after else inf
 
 
 def _pem(data: Mapping[str, Any], name: str = "certificate") -> str:
@@ -359,6 +397,11 @@ def _readable() -> Iterator[None]:
         yield
     except (ValueError, x509.ExtensionNotFound) as error:
         raise VaultError(f"Vault sent an unusable certificate: {error}") from error
+
+
+def _ca_period(ttl: float) -> dict[str, str]:
+    early = ca_allowance(ttl) or DEFAULT_BACKDATING
+    return {"ttl": _duration(ttl), "not_before_duration": _duration(early)}
 
 
 def _duration(seconds: float) -> str:

@@ -63,7 +63,7 @@ async def remove_replaced(
     due = inf
     for name in sorted(starts.keys() - {default}):
         replaced = min([starts[default], *(it for it in starts.values() if it > starts[name])])
-        unused_from = replaced + rules.BACKDATING + leaf_ttl  # Vault backdates by 30 s
+        unused_from = replaced + rules.MARGIN + leaf_ttl  # Vault backdates by 30 s
         if now < unused_from:
             due = min(due, unused_from)
         else:
@@ -93,4 +93,5 @@ def _start(issuer: dict[str, Any]) -> int:
         certificate = certificates.read_certificate(str(issuer.get("certificate")))
     except certificates.Unusable as error:
         raise VaultError(f"Vault sent an unusable certificate: {error}") from error
-    return certificates.validity_of(certificate).not_before
+    validity = certificates.validity_of(certificate)
+    return validity.not_after - validity.ca_lifetime

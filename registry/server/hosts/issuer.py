@@ -20,6 +20,7 @@ import structlog
 from msgspec.structs import replace
 
 from lictor import phrases
+from lictor.connect.ca.clock_skew import CLOCK_SKEW
 from lictor.error_codes import ErrorCode
 from lictor.raft.errors import HandingOver, NotLeader
 from lictor.registry.backend.membership import MembershipView
@@ -237,7 +238,7 @@ class Issuer:
     def _is_news(self, expiry: int, known: int) -> bool:
         """Whether ``expiry`` is possible, and clearly later than ``known`` or corrects it (I4)."""
         ttl = self._trust().certificate_ttl
-        latest = self._clock.wall() + ttl + agent_ca.CLOCK_SKEW
+        latest = self._clock.wall() + ttl + CLOCK_SKEW
         return expiry <= latest and (known > latest or expiry >= known + ttl / STATUSES_PER_TTL)
 
     def _grant(self, host: Host, proven: Proven) -> Grant:

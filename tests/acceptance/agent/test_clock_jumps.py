@@ -83,7 +83,7 @@ def test_a_client_agent_replaces_a_leaf_from_a_server_that_was_ahead(tmp_path):
             words = [*processes.lictor_command(), "doctor", f"-http-addr={client.address}"]
             return subprocess.run(words, capture_output=True, text=True, timeout=30, check=False)
 
-        set_clock("+1h")
+        set_clock("+2h")
         postdated, report = leaf(), doctor()
         assert report.returncode
         assert "leaf of web" in report.stdout

@@ -45,6 +45,16 @@ def test_ca_create_writes_a_certificate_and_a_private_key(lictor, home):
     assert (outcome.code, outcome.stderr) == (1, Mentions("consul-agent-ca.pem ... exists"))
 
 
+def test_certificates_begin_an_hour_early_and_last_their_days(lictor, authority):
+    before = datetime.now(UTC).timestamp()
+    lictor("tls", "ca", "create", "-domain=x", "-days=2")
+    lictor("tls", "cert", "create", "-client", "-days=2")
+    for name in ("x-agent-ca.pem", "dc1-client-consul-0.pem"):
+        made = x509.load_pem_x509_certificate((authority / name).read_bytes())
+        start, end = made.not_valid_before_utc.timestamp(), made.not_valid_after_utc.timestamp()
+        assert before - 1 <= start + 3600 == end - 2 * 86_400 <= datetime.now(UTC).timestamp()
+
+
 def test_an_authority_may_be_constrained(lictor, home):
     lictor(
         "tls", "ca", "create", "-domain=nc", "-name-constraint", "-additional-name-constraint=foo"

@@ -48,7 +48,7 @@ def test_root_matches_consuls_fields(root):
     assert certificate.subject.rfc4514_string() == "CN=pri-abcd1234.consul.ca.11111111.consul"
     assert certificate.issuer == certificate.subject
     assert certificate.serial_number == 7
-    assert certificates.validity_of(certificate) == Validity(NOW, NOW + 3653 * 24 * HOUR)
+    assert certificates.validity_of(certificate) == Validity(NOW - HOUR, NOW + 3653 * 24 * HOUR)
     assert extensions(root.certificate) == [
         ("keyUsage", True),
         ("basicConstraints", True),
@@ -65,7 +65,8 @@ def test_leaf_matches_consuls_fields(root):
     leaf = signed(root)
     certificate = certificates.read_certificate(leaf.certificate)
     assert certificate.subject.rfc4514_string() == "CN=web.svc.default.11111111.consul"
-    assert leaf.validity == Validity(NOW - 60, NOW - 60 + 72 * HOUR)
+    assert leaf.validity == Validity(NOW - HOUR, NOW - 60 + 72 * HOUR)
+    assert leaf.lifetime_start == NOW - 60
     assert extensions(leaf.certificate) == [
         ("keyUsage", True),
         ("extendedKeyUsage", False),

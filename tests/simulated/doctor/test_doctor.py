@@ -343,7 +343,7 @@ async def test_a_ca_file_expires_with_the_ca_that_the_agent_needs(cluster, world
 async def test_a_leaf_from_a_leader_whose_clock_is_ahead(cluster, world):
     await cluster.start_client()
     await finds(cluster, at="c")
-    world.host("s0").clock.wall_error = 3600
+    world.host("s0").clock.wall_error = 7200
     await cluster.get("c", "/v1/agent/connect/ca/leaf/web")
     (found,) = await finds(cluster, "certificate-not-yet-valid", at="c")
     assert (found["Subject"], found["Severity"]) == ("c: leaf of web", "error")

@@ -167,6 +167,20 @@ async def test_a_server_recovers_from_a_clock_that_was_a_year_ahead(cluster, tmp
 
 
 @simulated()
+async def test_servers_that_boot_with_last_years_date_recover_with_their_clocks(cluster, tmp_path):
+    site = await Managed(cluster, tmp_path).form(3)
+    await site.until_confirmed()
+    cluster.crash(*cluster.names)
+    for name in cluster.names:
+        cluster.world.host(name).clock.wall_error -= 365 * DAY
+        await cluster.restart(name)
+    await asyncio.sleep(70)
+    for name in cluster.names:
+        cluster.world.host(name).clock.wall_error += 365 * DAY
+    await eventually(lambda: any(it.raft.is_leader for it in cluster.servers.values()), within=6)
+
+
+@simulated()
 async def test_only_a_removal_stops_an_agent(cluster, tmp_path):
     site = await Managed(cluster, tmp_path).form()
     web = await site.enroll("web")

@@ -184,7 +184,7 @@ async def test_a_rotated_root_goes_on_signing_for_peers_of_both_roots(cluster, k
     losses, roots, chain = await migrated(cluster, snapshot)
     assert (losses, roots["ActiveRootID"], len(roots["Roots"])) == ([], new.id, 2)
     assert (leads_to(chain, new), leads_to(chain, old), len(chain)) == (True, True, 2)
-    assert certificates.validity_of(chain[0]).length == 7200
+    assert certificates.validity_of(chain[0]).length == 3600 + 7200 - 60
     signers = cluster.agents["s0"].server.machine.state.ca_signers.rows
     assert (signers[old.id].private_key, signers[old.id].rotated_out_at // 10**9) == ("", now)
 

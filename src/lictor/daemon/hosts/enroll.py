@@ -10,6 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
+from lictor.connect.ca.clock_skew import CLOCK_SKEW
 from lictor.registry.cluster.cloud_join import join_addresses
 from lictor.registry.config import Listen
 from lictor.registry.config.enrolled import given_addresses
@@ -94,7 +95,7 @@ async def redeem(
     servers = [*invitation.servers, *await _configured_servers(given, runtime, report)]
     grant = await _ask(channel, servers, request, runtime, report)
     wall = runtime.clock.wall()
-    if abs(wall - grant.issued_at) > agent_ca.CLOCK_SKEW:
+    if abs(wall - grant.issued_at) > CLOCK_SKEW:
         report(f"Warning: {renewal.describe_skew(grant, wall)}, so TLS may fail")
     enrollment = Enrollment(address=channel.local_address, bootstrap_expect=grant.bootstrap_expect)
     new = Credentials(key=key, key_root_id=grant.signing_key_id, grant=grant, enrollment=enrollment)

@@ -60,6 +60,7 @@ class Refresher:
         self._seen: tuple[int, frozenset[str]] = (0, frozenset())
         self._backoff = Backoff(FIRST_RETRY, MAX_RETRY)
         self._not_before = -inf
+        self._epoch = self._clock.wall() - self._clock.now()
         self._failures = 0
         self._remind_at = -inf
 
@@ -80,6 +81,7 @@ class Refresher:
                 self._woken.clear()
                 self._host.review_connections()
                 self._notice_servers()
+                self._notice_clock()
                 until = clock.now() + LOOK_INTERVAL
                 if not self._has_reason():
                     self._backoff.reset()
@@ -102,6 +104,13 @@ class Refresher:
             self._is_wanted |= generation != self._host.generation or not is_known
             self._backoff.reset()
             self._not_before = min(self._not_before, self._clock.now() + FIRST_RETRY)
+
+    def _notice_clock(self) -> None:
+        """A step of the clock ends the backoff: the wrong time may have caused the failures."""
+        before, self._epoch = self._epoch, self._clock.wall() - self._clock.now()
+        if abs(self._epoch - before) > MAX_RETRY:
+            self._backoff.reset()
+            self._not_before = -inf
 
     def _has_reason(self) -> bool:
         host = self._host

@@ -1,6 +1,7 @@
 """Leaves and roots while a wall clock is wrong, and after its correction."""
 
 import asyncio
+from itertools import pairwise
 
 import pytest
 from prometheus_client import CollectorRegistry
@@ -108,7 +109,7 @@ def test_a_watched_leaf_follows_a_jump_and_its_correction(jump):
     assert any(each.get("service") == "web" for each in play(story))
 
 
-@pytest.mark.parametrize("error", [HOUR, -4 * DAY])
+@pytest.mark.parametrize("error", [2 * HOUR, -4 * DAY])
 def test_a_leader_with_a_wrong_clock_is_asked_slowly_until_it_is_corrected(error):
     async def story(mesh):
         await mesh.set_clocks(error, 0)
@@ -140,7 +141,7 @@ async def test_a_leaf_that_works_is_not_replaced_by_one_that_does_not(mesh, *, e
     assert mesh.is_valid()
 
 
-@pytest.mark.parametrize("error", [600, -68 * HOUR])
+@pytest.mark.parametrize("error", [600, HOUR + 600, -68 * HOUR])
 @run_by(play)
 async def test_with_a_constant_skew_there_is_always_a_valid_leaf(mesh, *, error):
     await mesh.watch()
@@ -199,3 +200,29 @@ def test_the_mesh_heals_after_a_leader_has_renewed_the_root_ten_years_early():
         assert certificates.is_signed_by(*map(certificates.read_certificate, pems))
 
     play(story)
+
+
+@pytest.mark.parametrize("error", [120, HOUR - 30])
+def test_a_new_chain_is_valid_by_a_clock_that_is_under_an_hour_behind(error):
+    async def story(mesh):
+        await mesh.set_clocks(0, -error)
+        await mesh.configure(PrivateKeyBits=384)
+        await mesh.watch()
+        (root,) = (root for root in mesh.roots if root.active)
+        (cross_signed,) = root.intermediate_certs
+        assert all(map(mesh.is_valid, (mesh.watched[-1].cert_pem, cross_signed, root.root_cert)))
+        assert not mesh.leaves.postdated()
+
+    assert not play(story)
+
+
+@run_by(play)
+async def test_the_allowance_moves_neither_expiry_nor_renewal(mesh):
+    await mesh.configure(LeafCertTTL="1h")
+    await mesh.watch()
+    end = certificates.chain_validity(mesh.watched[0].cert_pem.encode()).not_after
+    assert end - mesh.leader.wall() == pytest.approx(HOUR - 60, abs=3)
+    await asyncio.sleep(20 * HOUR)
+    ends = [certificates.chain_validity(it.cert_pem.encode()).not_after for it in mesh.watched]
+    gaps = [later - earlier + 60 for earlier, later in pairwise(ends)]
+    assert 0.6 * HOUR - 1 <= min(gaps) <= max(gaps) <= 0.9 * HOUR + 1

@@ -266,7 +266,8 @@ def test_the_primary_checks_the_request(provider):
             (await one.ca.sign_intermediate(order, "")).certificate
         )
         names = signed.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-        assert ([it.value for it in names], certificates.validity_of(signed).length) == ([uri], 400)
+        assert [it.value for it in names] == [uri]
+        assert certificates.validity_of(signed).length == (430 if provider == "vault" else 400)
         with pytest.raises(Refused, match="secondary"):
             await pair.two.ca.sign_intermediate(order, "")
 

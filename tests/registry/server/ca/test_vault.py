@@ -56,7 +56,7 @@ class Mesh:
         key = certificates.read_key(certificates.make_key())
         leaf = await self.ca.sign(certificates.make_request(key, uri=uri, name="web"))
         assert (leaf.service_uri, leaf.root_id) == (uri, self.root.id)
-        chain = x509.load_pem_x509_certificates(leaf.cert_pem.encode())
+        chain = self.chain = x509.load_pem_x509_certificates(leaf.cert_pem.encode())
         assert all(certificates.is_signed_by(*pair) for pair in pairwise(chain))
         assert all(it.not_valid_after_utc.timestamp() > self.runtime.clock.wall() for it in chain)
         anchors = [certificates.read_certificate(root.root_cert) for root in roots]
@@ -218,7 +218,7 @@ async def test_only_our_replaced_issuers_are_removed_once_their_leaves_have_expi
     assert await mesh.trusted_by(mesh.root)
 
 
-@pytest.mark.parametrize("error", [HOUR, -3 * HOUR])
+@pytest.mark.parametrize("error", [2 * HOUR, -3 * HOUR])
 @run_by(play, config=SHORT)
 async def test_an_intermediate_is_kept_while_the_clock_of_vault_is_wrong(mesh, *, error):
     first, mesh.vault.clock_error = mesh.root, error
@@ -356,3 +356,21 @@ async def test_the_engine_of_another_pki_is_not_taken_over(mesh):
 def test_invalid_settings_are_refused_by_name(changed, message):
     with pytest.raises(Refused, match=message):
         checked("vault", VAULT | changed)
+
+
+async def ages(mesh):
+    """Seconds since a new leaf and its intermediate began."""
+    assert await mesh.trusted_by(mesh.root)
+    return [mesh.runtime.clock.wall() - it.not_valid_before_utc.timestamp() for it in mesh.chain]
+
+
+@run_by(play)
+async def test_certificates_begin_an_hour_early(mesh):
+    assert await ages(mesh) == pytest.approx([HOUR, HOUR], abs=5)
+
+
+@run_by(play, config={**VAULT, "root_cert_ttl": "170m"}, prepare=lambda it: it.vault.nest_periods())
+async def test_a_vault_that_refuses_to_begin_before_a_new_issuer_still_signs(mesh):
+    assert await ages(mesh) == pytest.approx([30, 30], abs=5)
+    await asyncio.sleep(HOUR + 1)
+    assert (await ages(mesh))[0] == pytest.approx(HOUR, abs=5)
