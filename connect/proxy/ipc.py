@@ -128,6 +128,8 @@ class StatsReport(msgspec.Struct, frozen=True, tag="counted"):
     """Access log entries dropped because the parent was not reading."""
     routes: RouteCounts = RouteCounts()
     """Only those since its last report."""
+    unreached: tuple[tuple[str, int, str], ...] = ()
+    """The host, port and last error of each endpoint that it keeps failing to reach."""
 
 
 class FlowReport(msgspec.Struct, frozen=True, tag="noted"):

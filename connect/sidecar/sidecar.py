@@ -36,7 +36,13 @@ from lictor.connect.proxycfg.agent_api import (
 from lictor.connect.proxycfg.snapshot import HTTP, Bounds, Snapshot
 from lictor.connect.proxycfg.watcher import ConfigWatcher
 from lictor.connect.traffic.tap_forwarder import TapForwarder
-from lictor.connect.traffic.telemetry import ProxyReport, denied_watches, trust_digest
+from lictor.connect.traffic.telemetry import (
+    MAX_PROBLEMS,
+    ProxyReport,
+    UnreachedInstance,
+    denied_watches,
+    trust_digest,
+)
 from lictor.error_codes import ErrorCode
 from lictor.process.log_output import LOGS, write_stdout
 from lictor.process.terminal import echo_error, finish_streams, prepare_streams
@@ -386,6 +392,7 @@ def _status(feed: ConfigWatcher, supervisor: Supervisor) -> ProxyReport | None:
     listeners = (each for it in supervisor.configured.values() for each in it.failing.items())
     failing = sorted({f"listener {name}: {why}" for name, why in listeners})
     denied = denied_watches(status.denials)
+    errors = {(host, port): why for it in supervisor.unreached.values() for host, port, why in it}
     return ProxyReport(
         proxy_id=feed.snapshot.proxy_id,
         service=feed.snapshot.service,
@@ -394,6 +401,10 @@ def _status(feed: ConfigWatcher, supervisor: Supervisor) -> ProxyReport | None:
         unsupported=(*status.unsupported, *supervisor.spans.unsupported),
         rejected=(*status.rejected, *failing, *denied),
         trust=trust_digest(feed.snapshot.roots_pem, feed.snapshot.trust_domains),
+        unreached=tuple(
+            UnreachedInstance(address=host, port=port, error=why)
+            for (host, port), why in sorted(errors.items())[:MAX_PROBLEMS]
+        ),
     )
 
 

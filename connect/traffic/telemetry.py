@@ -113,6 +113,17 @@ class RouteCount(Record, frozen=True, kw_only=True):
     """How many HTTP requests did not fail, but their caller left before the response ended."""
 
 
+class UnreachedInstance(Record, frozen=True, kw_only=True):
+    """An instance of an upstream to which a proxy's latest connections have all failed."""
+
+    address: str
+    """The host that the proxy connects to."""
+    port: int
+    """The port that it connects to."""
+    error: str
+    """Why the last attempt failed."""
+
+
 class ProxyReport(Record, frozen=True, kw_only=True):
     """A proxy's status, and its traffic since its last report."""
 
@@ -153,6 +164,10 @@ class ProxyReport(Record, frozen=True, kw_only=True):
     """Whether traffic of this period is missing from ``Routes``."""
     ejected: tuple[str, ...] = ()
     """The instances that it has ejected, such as ``api at 10.0.0.5:21000``. Envoy reports none."""
+    unreached: tuple[UnreachedInstance, ...] | None = None
+    """Up to eight instances that it fails to reach. Absent if the proxy cannot tell, or if your
+    token may not read all services and nodes.
+    """
 
 
 class ProxyStatus(Record, frozen=True, kw_only=True):
@@ -171,6 +186,7 @@ class ProxyStatus(Record, frozen=True, kw_only=True):
     certificate_expiry: int
     certificate_postdated_to: int = 0
     ejected: tuple[str, ...] = ()
+    unreached: tuple[UnreachedInstance, ...] | None = None
 
     @property
     def is_node_proxy(self) -> bool:
@@ -234,6 +250,8 @@ def report_error(report: ProxyReport) -> str:
         return f"a proxy ID or service name must have 1 to {MAX_NAME} characters"
     if max(len(report.node), len(report.version), len(report.trust)) > MAX_NAME:
         return f"Node, Version and Trust must have at most {MAX_NAME} characters"
+    if not all(0 <= each.port < 2**16 for each in report.unreached or ()):
+        return "a Port must be between 0 and 65535"
     if len(report.edges) > MAX_EDGES:
         return f"{len(report.edges)} edges in one report, the limit is {MAX_EDGES}"
     if not 0 < report.seconds < MAX_COUNT or not 0 <= report.certificate_expiry < MAX_COUNT:

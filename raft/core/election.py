@@ -52,6 +52,8 @@ class Election:
         """Whether a leader replied that this member is not in its cluster."""
         self.started = 0
         """Elections started since the driver last took this count. A pre-vote starts one."""
+        self.transfer_term = 0
+        """The last term that is known to have begun with a leadership transfer."""
         self._votes: dict[int, bool] = {}
         """Vote replies in this term."""
         self._pre_votes: dict[int, bool] = {}
@@ -115,6 +117,8 @@ class Election:
             core.vote = core.id
             self._was_candidate = True
             term = core.term
+        if transfer:
+            self.transfer_term = term
         core.role = role
         last_index, last_term = core.log.last_index, core.log.last_term
         for member in core.configuration.all_voters:
@@ -178,6 +182,8 @@ class Election:
     def on_vote_request(self, message: RequestVote | PreVote) -> None:
         """Grant or refuse a vote. Learners vote too: they may have been promoted unknowingly."""
         core = self._core
+        if isinstance(message, RequestVote) and message.transfer:
+            self.transfer_term = message.term
         free = core.vote == 0 and core.leader is None
         later = isinstance(message, PreVote) and message.term > core.term
         granted = (core.vote == message.sender or free or later) and core.log.is_up_to_date(

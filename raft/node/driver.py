@@ -241,6 +241,10 @@ class Driver:
             self.core.report_snapshot(member, installed=False)  # the offer may be lost, too
         self.wakeup.set()
 
+    def silence_of(self, member: int) -> float:
+        """On the leader, seconds since the last message of ``member``."""
+        return self._clock.now() - self._timings.heard.get(member, -inf)
+
     # -- the loop --------------------------------------------------------------------------------
 
     async def _run(self) -> None:
@@ -351,6 +355,10 @@ class Driver:
                 self.freshness.observe(commit, applied=self.applier.index, now=now)
 
     def _take_outputs(self) -> None:
+        core, recent = self.core, self._metrics.recent
+        if core.term != recent.term and core.leader is not None:
+            is_transfer = core.term == core.election.transfer_term
+            recent.note_leader(core.term, is_transfer=is_transfer, now=self._clock.now())
         if (election := self.core.election).started:
             self._metrics.elections += election.started
             election.started = 0

@@ -209,5 +209,6 @@ class LogWriter:
         self.in_flight = False
         self.last = self._clock.now()
         self._metrics.write_seconds.observe(self.last - self._began)
+        self._metrics.recent.flushes.append((self._began, self.last))
         self._metrics.write_entries.observe(len(ready.entries))
         return ready

@@ -12,6 +12,8 @@ from typing_extensions import override
 from lictor.runtime.histogram import Buckets, cumulated
 from lictor.runtime.histogram_family import FineHistogram
 
+from .recent import RecentEvents
+
 _SECONDS = (0.0002, 0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.5, 1.0, 5.0)
 _ENTRIES = (1, 4, 16, 64, 256, 1024, 4096)
 
@@ -58,6 +60,7 @@ class RaftMetrics(Collector):
         self.proposals = 0
         self.applied = 0
         self.elections = 0
+        self.recent = RecentEvents()
         self.commit_seconds = Buckets()
         self.contact_seconds = Buckets()
         self.write_seconds = Buckets()

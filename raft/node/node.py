@@ -38,6 +38,7 @@ from .futures import Reads
 from .leadership import LeadershipState
 from .lease import Lease
 from .metrics import RaftMetrics
+from .recent import RecentEvents
 from .recovery import core_of, load_snapshot, recover
 
 log = structlog.get_logger("raft")
@@ -573,6 +574,15 @@ class Node:
         driver.freshness.confirm(self._leader_state.lease.confirmed_at)
         age = driver.freshness.age(applied=driver.applier.index, now=self._clock.now())
         return 0.0 if is_held and age < self._config.election_timeout else age
+
+    @property
+    def recent(self) -> RecentEvents:
+        """This member's latest flushes and elections."""
+        return self._metrics.recent
+
+    def hears(self, member: int) -> bool:
+        """On the leader, whether ``member`` answers Raft's messages."""
+        return self._driver.silence_of(member) <= 2 * self._config.election_timeout
 
     def progress(self) -> dict[int, tuple[int, bool]]:
         """Each follower's match index and whether it is active; empty on a follower."""

@@ -38,8 +38,12 @@ def visible_report(authorizer: Authorizer, report: AgentReport) -> AgentReport |
     if health is None or reads_catalog(authorizer):
         return report
     hidden = "the token cannot read all services and nodes" if health.dns_rules else ""
+    measured = health.measured
+    if measured is not None and not authorizer.allows_all("node", "", "read"):
+        measured = replace(measured, paths=(), lost_quorum=None)
     bare = replace(
         health,
+        measured=measured,
         conditions=tuple(replace(each, detail="") for each in health.conditions),
         unconfirmed=tuple(("an instance", age) for _, age in health.unconfirmed),
         sync=health.sync and replace(health.sync, detail=""),

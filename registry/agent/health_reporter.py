@@ -21,6 +21,7 @@ from lictor.registry.model.agent_health import (
     MAX_UNCONFIRMED,
     AgentHealth,
     LoggedCondition,
+    Measurements,
     ReadRule,
     SyncFault,
     report_interval,
@@ -43,6 +44,9 @@ POLLS: Final = 6
 """How often it polls for a change within one interval; a change is reported early."""
 
 NODE_DENIED: Final = SyncFault(kind="denied", detail="it has no agent token with node:write")
+
+CLOCK_STEP: Final = 10.0
+"""Seconds. A larger step of the clock is a change."""
 
 MAX_RULE_NAME: Final = 128
 MAX_FOREIGN_AGENTS: Final = 4
@@ -81,6 +85,8 @@ class HealthReporter:
     ) -> None:
         """``tokens`` is ``None`` without ACLs, ``self_check`` on a server, which is asked."""
         self.conditions = Conditions(clock.now)
+        self.measure: Callable[[], Measurements | None] = lambda: None
+        """Set once gossip runs."""
         self._servers = servers
         self._clock = clock
         self._sync = sync
@@ -117,6 +123,7 @@ class HealthReporter:
             conditions=tuple(conditions),
             leaf_roots=self._leaves.root_ids(),
             tokens=self._token_uses(),
+            measured=self.measure(),
             omitted=max(0, len(active) - MAX_CONDITIONS),
             sync=self._sync.fault or (NODE_DENIED if self._is_denied else None),
         )
@@ -149,17 +156,17 @@ class HealthReporter:
         while self._tokens is not None or self._self_check is not None:
             interval = report_interval(self._sync.cluster_size)
             await self._clock.sleep(interval / POLLS)
-            if self._clock.now() < self._due and _summary(self.health()) == reported:
+            if self._clock.now() < self._due and self._summary() == reported:
                 continue
             self._due = self._clock.now() + interval
             try:
                 await self.check_tokens()
                 await self._check_instances()
-                reported = _summary(self.health())
+                reported = self._summary()
                 await self._report()
             except RegistryError as error:  # the doctor notices the silence
                 log.debug("agent health not reported", error=str(error))
-                reported = _summary(self.health())
+                reported = self._summary()
 
     async def check_tokens(self) -> None:
         """Read the rights of the agent's tokens. Raises RegistryError if no server answers."""
@@ -221,10 +228,11 @@ class HealthReporter:
             token = "" if self._tokens is None else self._tokens.agent
             await self._servers.with_token(token).operate(report)
 
-
-def _summary(health: AgentHealth) -> object:
-    """What must differ for a report to be sent early."""
-    sync = health.sync and (health.sync.kind, health.sync.instances)
-    messages = [each.message for each in health.conditions]
-    leaves = bool(health.postdated_leaves), health.leaf_roots
-    return messages, sync, health.dns_fault, leaves, len(health.unconfirmed)
+    def _summary(self) -> object:
+        """What must differ for a report to be sent early."""
+        health = self.health()
+        epoch = round((self._clock.wall() - self._clock.now()) / CLOCK_STEP)
+        sync = health.sync and (health.sync.kind, health.sync.instances)
+        messages = [each.message for each in health.conditions]
+        leaves = bool(health.postdated_leaves), health.leaf_roots
+        return messages, sync, health.dns_fault, leaves, len(health.unconfirmed), epoch

@@ -6,6 +6,8 @@ import asyncio
 from collections.abc import Callable
 from typing import Final, cast
 
+from msgspec.structs import replace
+
 from lictor.error_codes import ErrorCode
 from lictor.registry.acl.agent_health import visible_report
 from lictor.registry.acl.authorizer import Authorizer
@@ -79,7 +81,12 @@ class AgentEndpoint:
         clients = tuple(self._clients.listed(leading_for=self._autopilot.leading_for))
         peers = sorted(self._peers(), key=lambda each: each.node)
         servers = await asyncio.gather(*(self._ask(peer, sender.secret) for peer in peers))
-        return Agents((*(one for each in servers for one in each), *clients))
+        return Agents((*(self._with_offset(one) for each in servers for one in each), *clients))
+
+    def _with_offset(self, report: AgentReport) -> AgentReport:
+        if report.node == self._node:
+            return replace(report, is_leader=True, clock_offset=0.0)
+        return replace(report, clock_offset=self._autopilot.clock_offset(report.node))
 
     def _own_report(self) -> AgentReport:
         return AgentReport(node=self._node, state="reported", health=self._health())

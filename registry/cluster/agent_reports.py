@@ -94,6 +94,10 @@ class AgentReports:
             return AgentReport(node=name, state="older")
         if client.report is not None and age <= timeout:
             check, health = client.report.self_check, client.report.health
-            return AgentReport(node=name, state="reported", self_check=check, health=health)
+            measured = health.measured if health else None
+            offset = measured.wall + age - self._clock.wall() if measured else None
+            return AgentReport(
+                node=name, state="reported", self_check=check, health=health, clock_offset=offset
+            )
         is_new = min(leading_for, now - client.joined_at) <= timeout
         return AgentReport(node=name, state="pending" if is_new else "silent")

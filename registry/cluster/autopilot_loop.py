@@ -24,6 +24,7 @@ from lictor.runtime.interfaces import Runtime
 from lictor.runtime.tasks import cancel_and_wait
 
 from .autopilot import (
+    ALIVE,
     FAILED,
     Health,
     ServerMember,
@@ -87,6 +88,8 @@ class AutopilotLoop:
         self._metrics = metrics
         self.health: dict[int, Health] = {}
         """By Raft id, as of the last round."""
+        self._epochs: dict[str, float] = {}
+        """By name, a server's wall clock minus our monotonic one, which no step of ours changes."""
         self._dismissed: dict[int, float] = {}
         self._missing: dict[int, float] = {}
         self._next_cleanup: float | None = None
@@ -98,10 +101,16 @@ class AutopilotLoop:
         """Seconds since the first round of this leadership."""
         return 0.0 if self._first_round is None else self._clock.now() - self._first_round
 
+    def clock_offset(self, name: str) -> float | None:
+        """Seconds by which a live server's clock is ahead of ours, going by its last status."""
+        epoch = self._epochs.get(name)
+        return None if epoch is None else epoch + self._clock.now() - self._clock.wall()
+
     def reset(self) -> None:
         """Forget everything: this server is not the leader."""
         self._first_round = None
         self.health.clear()
+        self._epochs.clear()
         self._dismissed.clear()
         self._missing.clear()
         self._identified.clear()
@@ -176,7 +185,12 @@ class AutopilotLoop:
             for member in raft.configuration.members
             if member != raft.node_id
         }
-        statuses = await self._statuses({each: at for each, at in addresses.items() if at})
+        statuses = await self.statuses({each: at for each, at in addresses.items() if at})
+        alive = {it.raft_id: it.name for it in seen if it.status == ALIVE}
+        self._epochs = {name: at for name, at in self._epochs.items() if name in alive.values()}
+        for member, status in statuses.items():
+            if status.wall and member in alive:
+                self._epochs[alive[member]] = status.wall - self._clock.now()
         stats = {
             member: Stats(each.last_contact, each.last_term, each.last_index, each.storage_fault)
             for member, each in statuses.items()
@@ -197,7 +211,7 @@ class AutopilotLoop:
             tolerance=failure_tolerance(self.health.values()),
         )
 
-    async def _statuses(self, addresses: dict[int, str]) -> dict[int, ServerStatus]:
+    async def statuses(self, addresses: dict[int, str]) -> dict[int, ServerStatus]:
         """The status of the servers at ``addresses`` that answer in time."""
         found: dict[int, ServerStatus] = {}
         done = asyncio.Event()
@@ -245,7 +259,7 @@ class AutopilotLoop:
         raft = self._server.raft
         configuration, ids = raft.configuration, {each.raft_id for each in alive}
         unproven = [each for each in alive if each.raft_id not in configuration.members]
-        statuses = await self._statuses({each.raft_id: each.rpc_address for each in unproven})
+        statuses = await self.statuses({each.raft_id: each.rpc_address for each in unproven})
         accepted = [each for each in alive if each not in unproven]
         for server in unproven:
             if (status := statuses.get(server.raft_id)) is None or not self._may_join(server):

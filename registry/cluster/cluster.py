@@ -24,6 +24,7 @@ from lictor.registry.membership.events import (
 )
 from lictor.registry.membership.events import Member as PoolMember
 from lictor.registry.membership.pool import Pool
+from lictor.registry.model.agent_health import Measurements
 from lictor.registry.model.server_tags import (
     CLUSTER_ID,
     HOST_KEY,
@@ -34,9 +35,11 @@ from lictor.registry.model.server_tags import (
 from lictor.registry.rpc.protocol import Area
 from lictor.runtime.backoff import backoff_delay
 from lictor.runtime.interfaces import Runtime
+from lictor.runtime.logs.path_failures import PathFailures
 from lictor.runtime.tasks import cancel_and_wait
 
 from .cloud_join import join_addresses
+from .failing_paths import Port, addresses_of, failing_paths
 from .identity import ClusterIdentity
 from .primary_tag import PrimaryTag
 
@@ -62,6 +65,7 @@ class ClusterParts(msgspec.Struct, frozen=True, kw_only=True):
     """Gets the LAN's member count."""
     met_server: Callable[[], None]
     """Called when a server joins."""
+    rpc_failures: PathFailures
 
 
 class Cluster(ABC):
@@ -79,6 +83,10 @@ class Cluster(ABC):
         self._clock = runtime.clock
         self._offload = runtime.offload
         self._pool = parts.pool
+        self._failures: dict[Port, PathFailures] = {
+            "server": parts.rpc_failures,
+            "gossip": parts.pool.failures,
+        }
         self._membership = parts.membership
         self.identity = parts.identity
         self.identity.on_change = self._on_adoption
@@ -107,6 +115,9 @@ class Cluster(ABC):
             member = event.member
             self.identity.observe(event)
             self._servers = None
+            if event.change in {MemberChange.JOIN, MemberChange.UPDATE}:  # as after a restart
+                for port, address in addresses_of(member).items():
+                    self._failures[port].forget(address)
             self._note(event)
             self._resized(self._pool.size)
             if RAFT_ID in member.tags:
@@ -259,6 +270,13 @@ class Cluster(ABC):
         if self._servers is None:
             self._servers = self.identity.servers()
         return list(self._servers)
+
+    def measurements(self) -> Measurements:
+        """What this agent has seen, for ``lictor doctor``."""
+        failures = {port: each.recent() for port, each in self._failures.items()}
+        members = self._pool.members() if any(failures.values()) else ()
+        paths = failing_paths(failures, members, now=self._clock.now())
+        return Measurements(wall=self._clock.wall(), paths=paths)
 
     def areas(self) -> list[Area]:
         """The known datacenters, nearest first."""

@@ -210,6 +210,7 @@ class Operator:
                 storage_fault=health.stats.storage_fault if health.stats else "",
                 format_version=health.server.format_version,
                 self_check=check,
+                answers_raft=health.leader or self._server.raft.hears(health.server.raft_id),
             )
             for health, check in zip(found, checks, strict=True)
         ]

@@ -12,6 +12,7 @@ from contextlib import suppress
 from typing import Final
 
 import structlog
+from msgspec.structs import replace
 from prometheus_client import CollectorRegistry
 from typing_extensions import override
 
@@ -27,7 +28,7 @@ from lictor.registry.membership.events import (
 )
 from lictor.registry.membership.events import Member as PoolMember
 from lictor.registry.membership.pool import Pool
-from lictor.registry.model.agent_health import AgentHealth
+from lictor.registry.model.agent_health import AgentHealth, LostQuorum, Measurements
 from lictor.registry.model.server_tags import (
     HOST_GENERATION,
     RAFT_ID,
@@ -51,6 +52,7 @@ from .cluster import Cluster, ClusterParts
 from .host_eviction import HostEviction
 from .host_removal import HostRemovalEndpoint
 from .keyring import keyring_pools
+from .lost_quorum import lost_quorum
 from .metrics import AutopilotMetrics
 from .operator import Operator
 from .reconciler import ALIVE, Reconciler
@@ -66,6 +68,9 @@ LAST_JOIN_TIME: Final = 1.0
 """Seconds for the last attempt of a dev server to reach its join addresses."""
 BOOTSTRAP_INTERVAL: Final = 0.25
 """Seconds between two bootstrap attempts."""
+
+SURVEY_INTERVAL: Final = 3.0
+"""Seconds between two looks at the other servers while there is no leader."""
 
 NEW_LEADER: Final = "consul:new-leader"
 """The user event that names the new leader. Source: Consul."""
@@ -121,6 +126,7 @@ class ServerCluster(Cluster):
         )
         self._waiting_for = ""
         self._announced = False
+        self._lost_quorum: LostQuorum | None = None
 
     # -- lifecycle ---------------------------------------------------------------------------------
 
@@ -170,6 +176,7 @@ class ServerCluster(Cluster):
             )
         self._server.raft.on_leadership(lambda _: self._changed.set())
         self._begin(self._run())
+        self._begin(self._survey_without_leader())
 
     def _register_endpoints(self, server: Server) -> None:
         """Serve the operator requests that need gossip."""
@@ -233,6 +240,16 @@ class ServerCluster(Cluster):
         if self.federation is None:
             return []
         return self._eviction.without_removed(self.federation.servers(datacenter))
+
+    @override
+    def measurements(self) -> Measurements:
+        recent, now = self._server.raft.recent, self._clock.now()
+        return replace(
+            super().measurements(),
+            flush_seconds=recent.flush_seconds(now),
+            elections=recent.elections(now),
+            lost_quorum=self._lost_quorum,
+        )
 
     def _server_memory(self) -> list[int]:
         """That of each server which has not left: a failed one must fit the state to come back."""
@@ -314,6 +331,27 @@ class ServerCluster(Cluster):
             except (RaftError, RegistryError) as error:
                 log.warning("cluster maintenance failed", error=str(error))
             await self._clock.wait(self._changed, until=self._clock.now() + wait)
+
+    async def _survey_without_leader(self) -> None:
+        """Poll the servers as a leader would, which also finds the paths that fail."""
+        while True:
+            await self._clock.sleep(SURVEY_INTERVAL)
+            found = None if self._server.known_leader else await self._find_lost_quorum()
+            if found is not None and found != self._lost_quorum:
+                log.error("no leader can be elected", reason=found.cause, fix=found.fix)
+            self._lost_quorum = found
+
+    async def _find_lost_quorum(self) -> LostQuorum | None:
+        raft, alive = self._server.raft, self.servers()
+        others = {it.raft_id: it.rpc_address for it in alive if it.raft_id != raft.node_id}
+        statuses = await self._autopilot.statuses(others)
+        if self._server.known_leader or any(it.leader for it in statuses.values()):
+            return None
+        voters = {member: it.voters or it.members for member, it in statuses.items()}
+        voters[raft.node_id] = raft.configuration.all_voters
+        known = {it.raft_id for it in self._seen()}
+        own = self._config.data_dir if voters[raft.node_id] else ""
+        return lost_quorum(alive, voters, known=known, data_dir=own or "DATA_DIR")
 
     def _advertise_generation(self, server: Server) -> None:
         """Let the hosts, and the other datacenters, see when there are new credentials to fetch."""

@@ -61,6 +61,7 @@ CHECKED_ELSEWHERE: Final = (
     "credential expires soon",
     "credential has expired",
     "datacenter is not federated",
+    "no leader can be elected",
     "no token may confirm the health",
     "node info update blocked by ACLs",
     "replication failed",

@@ -7,11 +7,14 @@ from collections.abc import Iterator
 from functools import partial
 from typing import Final
 
+from lictor.registry.compat.timestamps import rfc3339
+from lictor.registry.model.agent_health import Measurements
 from lictor.registry.model.format_hold import RELEASE_COMMAND
 from lictor.registry.model.format_version import FORMAT_VERSION
 from lictor.registry.model.operator.agents import SelfCheck
 from lictor.registry.model.server_tags import CONSUL_SERVER
 
+from . import paths
 from .facts import Facts, Finding, Skipped, Unknown, error, known, warning
 from .host_advice import removal
 
@@ -26,6 +29,14 @@ UNSEEN: Final = {
 }
 """By the state of an agent's report."""
 
+WITH_ACCESS: Final = (
+    "To see why, read the servers' logs, or ask a server with a token that has agent:read and "
+    "node:read. If it has an acl.tokens.agent_recovery, that token works without a leader."
+)
+LAST_RESORT: Final = (
+    "If a majority is lost for good, recover with peers.json (docs/guides/hosts.md)."
+)
+
 
 def token_without_access(facts: Facts) -> Iterator[Finding]:
     """The token can read something to check."""
@@ -33,6 +44,8 @@ def token_without_access(facts: Facts) -> Iterator[Finding]:
     if not (
         reads("operator") or reads("mesh") or reads("agent") or (reads("service") and reads("node"))
     ):
+        if facts.no_leader:
+            raise Skipped("the token reads nothing, or cannot be checked without a leader")
         yield error(
             "token",
             "it may read no server, agent or service instance, so this run says nothing of them",
@@ -42,13 +55,48 @@ def token_without_access(facts: Facts) -> Iterator[Finding]:
 
 def no_leader(facts: Facts) -> Iterator[Finding]:
     """The cluster has a leader."""
-    if facts.no_leader:
-        yield error(
-            facts.node,
-            f"this agent reaches no leader: {facts.no_leader}",
-            "Start a majority of the servers and check that they reach each other's server port. "
-            "If a majority is lost for good, recover with peers.json (docs/guides/hosts.md).",
+    if not facts.no_leader:
+        return
+    measured = dict(paths.measurements(facts))
+    if lost := next(filter(None, (each.lost_quorum for each in measured.values())), None):
+        yield error(facts.node, f"there is no leader: {lost.cause}", lost.fix)
+    else:
+        yield _without_leader(facts, measured)
+
+
+def _without_leader(facts: Facts, measured: dict[str, Measurements]) -> Finding:
+    """What is known of the servers and of the paths to them."""
+    causes, fixes = [f"this agent reaches no leader: {facts.no_leader}"], []
+    members = () if isinstance(facts.members, Unknown) else facts.members
+    alive = [it.name for it in members if it.is_server and not it.is_failed]
+    failed = [it.name for it in members if it.is_server and it.is_failed]
+    if alive:
+        causes.append(f"servers alive in gossip: {first_names(alive)}")
+    for node, each in measured.items():
+        for path in each.paths:
+            if path.port == "server" or path.peer in failed or not path.peer:
+                causes.append(paths.describe(node, path))
+                fixes += [paths.advice(path)] if path.is_alive or path.is_stalled else []
+    if facts.is_own_certificate_early:
+        causes.append("its own certificate is not valid yet")
+        fixes.insert(0, "Correct its clock if that is behind.")
+    if any("clock" in each for each in fixes):
+        causes.append(f"the clock of {facts.node} reads {rfc3339(facts.now)}")
+    if facts.node not in measured or not facts.authorizer.allows_all("node", "", "read"):
+        fixes.append(WITH_ACCESS)
+    elif failed:
+        fixes.append(
+            f"Gossip does not reach {first_names(failed)}: start what is stopped there, or repair "
+            "the network."
         )
+        fixes += [LAST_RESORT] if len(failed) >= len(alive) else []
+    elif not fixes:
+        fixes.append(
+            "If a server is missing from gossip, start it and check the join addresses. "
+            "Otherwise run `lictor doctor` on each server, and read its log."
+        )
+        fixes += [LAST_RESORT] if len(alive) < 3 else []
+    return error(facts.node, "; ".join(causes), " ".join(dict.fromkeys(fixes)))
 
 
 def quorum_margin(facts: Facts) -> Iterator[Finding]:
@@ -56,13 +104,14 @@ def quorum_margin(facts: Facts) -> Iterator[Finding]:
     voters = [server for server in known(facts.servers) if server.voter]
     if len(voters) == 1:
         raise Skipped("the cluster has one voter; production needs three or five")
-    healthy, quorum = sum(server.healthy for server in voters), len(voters) // 2 + 1
+    healthy = sum(it.healthy or (it.answers_raft and not it.reachable) for it in voters)
+    quorum = len(voters) // 2 + 1
     if healthy <= quorum:
         is_degraded = healthy < len(voters)
         yield (error if is_degraded else warning)(
             "raft",
             f"{healthy} of {len(voters)} voters are healthy, and a quorum needs {quorum}",
-            "Repair or replace the unhealthy servers before you stop another."
+            "Stop no server until the findings about the unhealthy ones are resolved."
             if is_degraded
             else "Add a third server.",
         )
@@ -81,15 +130,24 @@ def even_voters(facts: Facts) -> Iterator[Finding]:
 
 def unreachable_servers(facts: Facts) -> Iterator[Finding]:
     """The leader reaches every server."""
+    failing = paths.latest_by_peer(facts, "server")
     for server in known(facts.servers):
-        if not server.reachable:
+        if server.reachable:
+            continue
+        seen = failing.get(server.name)
+        cause = paths.describe(*seen) if seen else f"it does not answer at {server.address}"
+        cause += f"; gossip has it as {server.serf_status}"
+        if server.answers_raft:
+            cause += ", and Raft's open connection to it still works"
+        if server.serf_status == "alive" or server.answers_raft or (seen and seen[1].is_stalled):
+            fix = paths.advice(seen[1]) if seen else "Read its log, and run `lictor doctor` there."
+        else:
             remove_peer = f"`lictor operator raft remove-peer -address={server.address}`"
-            yield error(
-                server.name or server.address,
-                f"it does not answer at {server.address}; gossip has it as {server.serf_status}",
-                "Start it or a replacement. To shrink the cluster instead, remove it with "
-                f"{removal(facts, server.name, remove_peer)}.",
+            fix = (
+                "If it runs, check the network. Otherwise start it or a replacement. To shrink "
+                f"the cluster instead, remove it with {removal(facts, server.name, remove_peer)}."
             )
+        yield error(server.name or server.address, cause, fix)
 
 
 def lagging_servers(facts: Facts) -> Iterator[Finding]:
@@ -152,14 +210,19 @@ def foreign_agents(facts: Facts) -> Iterator[Finding]:
 
 def failed_members(facts: Facts) -> Iterator[Finding]:
     """No client agent has failed."""
+    failing = paths.latest_by_peer(facts, "gossip")
     for member in known(facts.members):
         if member.is_failed and not member.is_server:
-            yield warning(
-                member.name,
-                "it does not answer gossip, and has not left",
-                "Start it and open its gossip port for TCP and UDP, or remove it with "
-                f"{removal(facts, member.name, '`lictor force-leave`')}.",
+            cause = "it does not answer gossip, and has not left"
+            fix = (
+                "If it runs, `lictor doctor` there shows what it fails to reach; its gossip port "
+                "must pass TCP, UDP and packets of full size. Otherwise start it, or remove it "
+                f"with {removal(facts, member.name, '`lictor force-leave`')}."
             )
+            if seen := failing.get(member.name):
+                cause += f"; {paths.describe(*seen)}"
+                fix = paths.advice(seen[1]) if seen[1].is_stalled else fix
+            yield warning(member.name, cause, fix)
 
 
 def version_skew(facts: Facts) -> Iterator[Finding]:

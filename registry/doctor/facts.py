@@ -147,6 +147,8 @@ class Facts:
     migration: MigrationStatus | Unknown = field(default_factory=MigrationStatus)
     format: FormatStatus | Unknown | None = None
     """``None`` under a leader that is too old to report it."""
+    is_own_certificate_early: bool = False
+    """Without a leader: whether the agent's clock is before its certificate. Both are public."""
     is_bootstrap_open: bool | Unknown = False
     policies: Sequence[ACLPolicy] | Unknown = ()
     wide_servers: Sequence[str] | Unknown = ()

@@ -22,6 +22,10 @@ RENEWAL_FIX: Final = (
     "Start the host, and check that it reaches the servers' port; its log says why it does not "
     "renew. If it is gone for good, run `lictor host remove {name}`."
 )
+RUNNING_FIX: Final = (
+    "Compare its clock with this agent's, and check that it reaches the servers' port; its log "
+    "says why it does not renew."
+)
 ROTATE_CA: Final = "Run `lictor operator rotate agent-ca`."
 
 OBSTACLES: Final = {
@@ -48,18 +52,18 @@ def overdue_renewals(facts: Facts) -> Iterator[Finding]:
             for path in check.issued_certificates:
                 reporting.add(node.lower())
                 start, end = check.certificate_starts.get(path, 0), check.certificates.get(path, 0)
-                yield from _overdue(facts, node, end, lifetime=end - start)
+                yield from _overdue(facts, node, end, end - start, RUNNING_FIX)
     if (managed := known(facts.hosts)) is None:
         return
     for name, host in metered(managed.local.items()):
         is_being_removed = host.remove_after and host.status != "alive"
         if host.certificate_expires_at and name not in reporting and not is_being_removed:
             lifetime = managed.ca.certificate_ttl
-            yield from _overdue(facts, host.name, host.certificate_expires_at, lifetime=lifetime)
+            fix = RUNNING_FIX if host.status == "alive" else RENEWAL_FIX.format(name=host.name)
+            yield from _overdue(facts, host.name, host.certificate_expires_at, lifetime, fix)
 
 
-def _overdue(facts: Facts, name: str, expiry: int, *, lifetime: int) -> Iterator[Finding]:
-    fix = RENEWAL_FIX.format(name=name)
+def _overdue(facts: Facts, name: str, expiry: int, lifetime: int, fix: str) -> Iterator[Finding]:
     return expiring(name, expiry, facts.now, fix, within=lifetime * RENEWAL_WARNING)
 
 

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import Final
 
 from lictor.connect.traffic.telemetry import Edge
+from lictor.registry.acl.agent_health import reads_catalog
 from lictor.registry.limits.budget import metered
 
-from .facts import Facts, Finding, Skipped, error, known, warning
+from .cluster import first_names
+from .facts import Facts, Finding, Skipped, error, is_healthy, known, warning
 from .mesh import require_all_proxies
 from .outcomes import RuleIndex, missing_upstreams
 
@@ -21,6 +24,8 @@ NEARLY_ALL: Final = 0.9
 
 NOTABLE: Final = 0.1
 """The share of denied requests from which they are a warning."""
+
+NO_PATHS: Final = "not seen, Envoy, gRPC and older proxies report no failed connections"
 
 
 def failing_edges(facts: Facts) -> Iterator[Finding]:
@@ -62,6 +67,27 @@ def denied_edges(facts: Facts) -> Iterator[Finding]:
                 "caller sends, after any rewrite by a route.",
             )
     _require_all_edges(facts)
+
+
+def unreached_instances(facts: Facts) -> Iterator[Finding]:
+    """Proxies reach the healthy instances that they connect to."""
+    callers: dict[tuple[str, int], dict[str, str]] = defaultdict(dict)
+    for proxy in metered(known(facts.proxies)):
+        for path in proxy.unreached or ():
+            callers[path.address, path.port][f"{proxy.node}/{proxy.proxy_id}"] = path.error
+    for each in metered(known(facts.instances)) if callers else ():
+        host, port = each.service.address or each.node.address, each.service.port
+        if (errors := callers.get((host, port))) and is_healthy(each):
+            yield warning(
+                f"{each.node.name}/{each.service.id}",
+                f"its checks pass, but the latest connections from {first_names(list(errors))} "
+                f"to port {port} of {host} failed: {first_names(list(set(errors.values())))}",
+                "Check the route and the firewalls between those hosts, and read that proxy's log.",
+            )
+    require_all_proxies(facts)
+    unseen = [f"{it.node}/{it.proxy_id}" for it in known(facts.proxies) if it.unreached is None]
+    if unseen and reads_catalog(facts.authorizer):
+        raise Skipped(f"{first_names(unseen)}: {NO_PATHS}")
 
 
 def _recent(edge: Edge) -> str:

@@ -10,7 +10,9 @@ from typing import Any, Final
 import structlog
 from typing_extensions import override
 
+from lictor.registry.compat import error_text
 from lictor.runtime.interfaces import Listener, Runtime
+from lictor.runtime.logs.path_failures import NoAnswer, PathFailures
 from lictor.runtime.tasks import TaskSet, cancel_and_wait
 from lictor.runtime.work_queue import Steps, WorkQueue
 
@@ -71,6 +73,7 @@ class Driver:
         events: Callable[[Event], None],
         settled: Callable[[], None],
         metrics: MembershipMetrics,
+        failures: PathFailures,
     ) -> None:
         """``events`` receives each event; ``settled`` is called when the core is idle again."""
         self._runtime = runtime
@@ -81,6 +84,7 @@ class Driver:
         self._settled = settled
         self._metrics = metrics
         self._measured = metrics.measured(pool)
+        self._failures = failures
         self._sample_due = 0.0
         self._serf: Serf
         self._running = False
@@ -325,7 +329,14 @@ class Driver:
         return members
 
     async def _push_pull(self, to: Address, view: bytes) -> PushPull:
-        answer = await self._round_trip(to, view, timeout=self._timeout)
+        try:
+            answer = await self._round_trip(to, view, timeout=self._timeout)
+        except OSError as error:
+            self._failures.note(
+                to, error_text.reason(error), is_stalled=isinstance(error, NoAnswer)
+            )
+            raise
+        self._failures.forget(to)
         if isinstance(answer, ErrorReply):
             raise RefusedByPeer(f"the other member refused: {answer.error}")
         if not isinstance(answer, PushPull):

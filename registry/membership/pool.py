@@ -15,6 +15,7 @@ from prometheus_client import CollectorRegistry
 
 from lictor.registry.compat.error_text import problem_list
 from lictor.runtime.interfaces import Runtime
+from lictor.runtime.logs.path_failures import PathFailures
 
 from .addresses import Address, parse_address
 from .config import PoolConfig
@@ -130,6 +131,8 @@ class Pool:
         self._rejoin_after_leave = rejoin_after_leave
         self._before: tuple[MemberAddress, ...] = ()
         self._flaps = 0
+        self.failures = PathFailures(runtime.clock.now)
+        """Those of its push-pulls."""
         self.last_conflict_at = float("-inf")
         """When two addresses last claimed one name."""
         self._driver: Driver | None = None
@@ -153,6 +156,7 @@ class Pool:
             events=self._receive,
             settled=self._settle,
             metrics=self._metrics,
+            failures=self.failures,
         )
         bound = await driver.open(*self._bind)
         host, port = self._advertise or bound

@@ -9,6 +9,7 @@ from typing import cast
 
 from typing_extensions import override
 
+from lictor.runtime.logs.path_failures import NoAnswer
 from lictor.runtime.work_queue import Steps, WorkQueue
 
 from .errors import MalformedMessage
@@ -46,7 +47,7 @@ class StreamConnection(asyncio.Protocol):
         if self._error is not None:
             raise self._error
         if self._message is None:
-            raise TimeoutError("timed out")
+            raise NoAnswer("timed out")
         return self._message
 
     def write(self, content: bytes) -> None:

@@ -15,6 +15,7 @@ MAX_CONDITIONS: Final = 8
 MAX_LEAVES: Final = 4
 MAX_UNCONFIRMED: Final = 8
 MAX_DNS_RULES: Final = 32
+MAX_PATHS: Final = 8
 MAX_TOKENS: Final = 64
 MAX_REPORT_BYTES: Final = 16 << 10
 
@@ -59,6 +60,50 @@ class ReadRule(Record, frozen=True, kw_only=True):
     allows: bool
 
 
+class FailingPath(Record, frozen=True, kw_only=True):
+    """An address that an agent has recently failed to reach, and not reached since."""
+
+    peer: str
+    """The member at that address; empty if gossip knows none."""
+    is_alive: bool
+    """Whether gossip has that member as alive."""
+    port: Literal["server", "gossip"]
+    address: str
+    error: str
+    """That of the last attempt."""
+    is_stalled: bool
+    """Whether that attempt connected, and then got no answer."""
+    seconds: int
+    """From the first failure to the last."""
+    age: int
+    """Seconds since the last failure."""
+
+    @property
+    def is_lasting(self) -> bool:
+        """Whether it has failed for longer than a restart takes, and still does."""
+        return self.seconds >= 10 and self.age <= 45
+
+
+class LostQuorum(Record, frozen=True, kw_only=True):
+    """So many voters have come back without their data that no leader can be elected."""
+
+    cause: str
+    fix: str
+
+
+class Measurements(Record, frozen=True, kw_only=True):
+    """What an agent has seen of its clock, its network and, on a server, of Raft."""
+
+    wall: float
+    """Its clock, in seconds since the Unix epoch."""
+    paths: tuple[FailingPath, ...] = ()
+    flush_seconds: float = 0.0
+    """The fastest of its last flushes; 0 if it has had too few."""
+    elections: int = 0
+    """The recent ones, without leadership transfers."""
+    lost_quorum: LostQuorum | None = None
+
+
 class AgentHealth(Record, frozen=True, kw_only=True):
     """An agent's logged conditions, and whether its sync and its DNS work."""
 
@@ -82,3 +127,5 @@ class AgentHealth(Record, frozen=True, kw_only=True):
     """The IDs of the roots above its leaves; ``None`` from an older release."""
     tokens: dict[str, str] | None = None
     """What it uses each token for, by :func:`token_mark`; ``None`` if older, or hidden."""
+    measured: Measurements | None = None
+    """``None`` from an older release."""

@@ -13,6 +13,7 @@ from lictor.raft.transport.handshake import Handshake
 from lictor.registry.compat import error_text
 from lictor.registry.hosts.admission import ALREADY_RUNNING, REFUSED_KEY
 from lictor.runtime.interfaces import Clock, Network
+from lictor.runtime.logs.path_failures import NoAnswer, PathFailures
 from lictor.runtime.logs.throttle import LogThrottle
 from lictor.runtime.rejections import Reason, Rejections
 from lictor.runtime.tasks import cancel_and_wait, shield
@@ -61,6 +62,7 @@ class ConnectionPool:
         *,
         on_other_cluster: Callable[[], None] = lambda: None,
         on_refused_key: Callable[[], None] = lambda: None,
+        failures: PathFailures | None = None,
     ) -> None:
         """``on_other_cluster`` is called when an address turns out to belong to another cluster.
 
@@ -68,6 +70,7 @@ class ConnectionPool:
         """
         self._on_refused_key = on_refused_key
         self._on_other_cluster = on_other_cluster
+        self._failures = failures or PathFailures(clock.now)
         self._preface = preface
         self._network = network
         self._clock = clock
@@ -167,15 +170,20 @@ class ConnectionPool:
 
     def _opened(self, address: str, opening: asyncio.Task[Caller]) -> None:
         self._opening.pop(address, None)
-        if not opening.cancelled():
-            opening.exception()  # mark it retrieved, in case the waiter was cancelled
+        if opening.cancelled():
+            return
+        error = opening.exception()  # also marks it retrieved, in case the waiter was cancelled
+        if error is None:
+            self._failures.forget(_host_and_port(address))
+        elif isinstance(error, OSError):
+            is_stalled = isinstance(error, NoAnswer | _HandshakeTimeout)
+            cause = error_text.reason(error)
+            self._failures.note(_host_and_port(address), cause, is_stalled=is_stalled)
 
     async def _open(self, address: str) -> Caller:
-        host, _, port = address.rpartition(":")
         _, caller = await self._network.connect_stream(
             lambda: Caller(self._handshake, self._preface, self._results),
-            host.strip("[]"),
-            int(port),
+            *_host_and_port(address),
             timeout=CONNECT_TIMEOUT,
         )
         await self._clock.wait(caller.settled, until=self._clock.now() + CONNECT_TIMEOUT)
@@ -208,3 +216,8 @@ class ConnectionPool:
         for caller in (*self._callers.values(), *self._retired):
             caller.abort()
         self._callers.clear()
+
+
+def _host_and_port(address: str) -> tuple[str, int]:
+    host, _, port = address.rpartition(":")
+    return host.strip("[]"), int(port)

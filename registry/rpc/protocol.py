@@ -73,6 +73,8 @@ class ServerStatus(msgspec.Struct, frozen=True, array_like=True):
     """Raft ids of the voters among ``members``. Since format version 4."""
     commit_index: int = 0
     """Since format version 4."""
+    wall: float = 0.0
+    """Its clock, in seconds since the Unix epoch; 0 from an older release."""
 
 
 AnyQuestion: Any = Union[tuple(RESULTS)]  # noqa: UP007 - known only when the table is

@@ -245,6 +245,7 @@ class IncomingRPC:
             restored_at=self._replica.machine.state.restored_at,
             voters=tuple(sorted(node.configuration.all_voters)),
             commit_index=node.commit_index,
+            wall=self._replica.clock.wall(),
         )
 
     def _refusal(self, call: Call) -> str:

@@ -11,6 +11,7 @@ from datetime import UTC, datetime, timedelta
 import trustme
 
 from lictor.registry.doctor.mesh import UNSEEN_PROXY
+from lictor.registry.doctor.traffic import NO_PATHS
 
 from .site import layout
 
@@ -64,7 +65,7 @@ async def until_healthy(site, at="s0", within=400.0):
 
 def _not_ok(found, site):
     """The history of the site is short on purpose, and in virtual time no proxy runs."""
-    excused = () if hasattr(site, "proxies") else (UNSEEN_PROXY,)
+    excused = (NO_PATHS,) if hasattr(site, "proxies") else (NO_PATHS, UNSEEN_PROXY)
     return [
         each
         for code, each in found.items()

@@ -115,6 +115,8 @@ class Supervisor:
         self._collected: dict[int, asyncio.Event] = {}
         self._tapped: list[TapBatch] = []
         """Workers send these only on request or as they exit, which bounds the list."""
+        self.unreached: dict[int, tuple[tuple[str, int, str], ...]] = {}
+        """By worker, as of its last report."""
         self.routes = WorkerRoutes()
         """Up to date after :meth:`report`."""
         self._snapshot: Snapshot | None = None
@@ -342,6 +344,7 @@ class Supervisor:
         if isinstance(reply, ipc.StatsReport):
             self._aggregator.post(number, reply.report)
             self.routes.post(number, reply.routes)
+            self.unreached[number] = reply.unreached
             if number in self._counted:
                 self._counted[number].set()
         elif isinstance(reply, ipc.TapRecords):

@@ -7,7 +7,7 @@ Unless cancelled, an attempt calls ``ready`` or ``failed`` once, possibly during
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TypeAlias
+from typing import Final, TypeAlias
 
 from lictor.connect.proxy.io.interfaces import READ, WRITE, Socket, WorkerIO
 from lictor.connect.proxy.stats import HANDSHAKES
@@ -19,6 +19,9 @@ from .streams import PlainStream, SecureStream
 from .worker_state import EXHAUSTED, OK, WorkerState
 
 Failed: TypeAlias = Callable[[str, bool], None]
+
+LONG_ATTEMPT: Final = 0.9
+"""Seconds after which an attempt that is cancelled has timed out."""
 
 
 class PlainDialer:
@@ -83,6 +86,8 @@ class Dialer:
         self._state = state
         self._io = state.io
         self._endpoint = endpoint
+        self._path = (endpoint.host, endpoint.port)
+        self._begun = state.io.now
         self._ready = ready
         self._failed = failed
         self._stream: SecureStream | None = None
@@ -103,6 +108,9 @@ class Dialer:
     def cancel(self) -> None:
         """Cancel the attempt."""
         plain, self._plain = self._plain, None
+        if self._io.now - self._begun >= LONG_ATTEMPT:
+            step = "the TLS handshake" if plain is None else "connecting"
+            self._state.unreached.note(self._path, f"{step} timed out")
         if plain is not None:
             plain.cancel()
         elif self._stream is not None:
@@ -110,6 +118,8 @@ class Dialer:
 
     def _unreachable(self, why: str, is_ours: bool) -> None:  # noqa: FBT001 - as in ``Failed``
         self._plain = None
+        if not is_ours:
+            self._state.unreached.note(self._path, why)
         self._failed(why, is_ours)
 
     def _connected(self, plain: PlainStream) -> None:
@@ -149,11 +159,13 @@ class Dialer:
             self._refuse(error)
             return
         self._state.tally.count(HANDSHAKES, "outbound", OK)
+        self._state.unreached.forget(self._path)
         self._io.forget(stream.socket)
         self._ready(stream)
 
     def _refuse(self, bad_peer: BadPeer) -> None:
         self._state.tally.count(HANDSHAKES, "outbound", bad_peer.kind)
+        self._state.unreached.note(self._path, str(bad_peer))
         self._state.sessions.drop(self._endpoint)
         self._close()
         self._failed(str(bad_peer), False)  # noqa: FBT003 - the other end is to blame

@@ -14,6 +14,7 @@ from lictor.connect.proxy.io.interfaces import Socket, WorkerIO
 from lictor.connect.proxy.io.shared_memory import SharedMemory
 from lictor.connect.proxy.policy.circuit_breaker import Meter
 from lictor.connect.proxy.policy.key_misses import KeyMisses
+from lictor.connect.proxy.policy.outlier_detection import MAX_TIME
 from lictor.connect.proxy.policy.rbac import Admission, RBACFilter
 from lictor.connect.proxy.route_counts import RouteCounters
 from lictor.connect.proxy.stats import BYTES, CONNECT_SECONDS, CONNECTIONS, EJECTIONS, OPEN, Tally
@@ -21,6 +22,7 @@ from lictor.connect.proxy.tls.contexts import Contexts, Sessions
 from lictor.connect.proxy.tracing import Tracer
 from lictor.connect.proxycfg.snapshot import PERMISSIVE, TCP, Bounds, Policy, Public, Snapshot
 from lictor.connect.traffic.tap import TapBuffer
+from lictor.runtime.logs.path_failures import PathFailures
 
 from .batch_relay import BatchRelay
 
@@ -83,6 +85,8 @@ class WorkerState:
         self.tally = Tally()
         self.tracer = Tracer(io.rng)
         self.routes = RouteCounters()
+        self.unreached = PathFailures(lambda: io.now, memory=1.1 * MAX_TIME)
+        """An ejected endpoint is not tried, so its failures must outlast the ejection."""
         self.tap = TapBuffer()
         self.flows = Flows()
         """Inbound flows not yet reported to the parent."""

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Iterator
+from typing import Final
 
 from lictor.connect.proxy.http.outbound import OutboundRequests, Upstreams
 from lictor.connect.proxy.ipc import StatsReport
@@ -18,6 +19,9 @@ from lictor.connect.proxy.tcp.worker_state import WorkerState
 from lictor.connect.proxycfg.snapshot import Address
 
 from .outbound import Outbound
+
+LASTING: Final = 4.0
+"""Seconds for which an endpoint must fail before it is reported: a restart takes less."""
 
 
 def stats_report(
@@ -34,12 +38,25 @@ def stats_report(
             one.count_if_cancelled()
         if isinstance(one, (Outbound, OutboundRequests)) and (key := one.open_route):
             routes[key] += 1
-    for selector in _selectors(upstreams):
+    selectors = list(_selectors(upstreams))
+    for selector in selectors:
         for key in selector.detector.out(now=state.io.now):
             address = Address(host=key[0], port=key[1])
             gauges.count(EJECTED, selector.backend_of(key).service, str(address))
     metrics = Report(state.tally.report().series + gauges.report().series)
-    return StatsReport(metrics, dropped_entries, state.routes.drain(routes.items()))
+    unreached = _unreached(state, selectors)
+    return StatsReport(metrics, dropped_entries, state.routes.drain(routes.items()), unreached)
+
+
+def _unreached(
+    state: WorkerState, selectors: list[EndpointSelector]
+) -> tuple[tuple[str, int, str], ...]:
+    """The endpoints that keep failing. Forgets those that are gone: their ports get reused."""
+    if failures := state.unreached.recent():
+        for gone in failures.keys() - {key[:2] for each in selectors for key in each.endpoints}:
+            state.unreached.forget(gone)
+            del failures[gone]
+    return tuple((*at, it.error) for at, it in failures.items() if it.last - it.since >= LASTING)
 
 
 def _selectors(upstreams: Iterable[EndpointSelector | Upstreams]) -> Iterator[EndpointSelector]:

@@ -57,6 +57,8 @@ class ServerReport(Record, frozen=True, kw_only=True):
     format_version: int = 0
     self_check: SelfCheck | None = None
     """``None`` if it did not answer, or is too old to."""
+    answers_raft: bool = False
+    """Whether Raft's own connection works. ``reachable`` is about that for RPC."""
 
     @property
     def is_lagging(self) -> bool:
@@ -73,6 +75,10 @@ class AgentReport(Record, frozen=True, kw_only=True):
     self_check: SelfCheck | None = None
     """Only of a client agent; a server's is in its :class:`ServerReport`."""
     health: AgentHealth | None = None
+    is_leader: bool = False
+    clock_offset: float | None = None
+    """Seconds by which its clock is ahead of the leader's, if it has not been set since the leader
+    last read it; ``None`` if the leader never has."""
 
 
 class Agents(msgspec.Struct, frozen=True):

@@ -11,7 +11,7 @@ from lictor.connect.discovery.route_labels import is_gateway_label
 from lictor.connect.traffic.breakdown import BreakdownRow
 from lictor.connect.traffic.service_figures import ServiceTraffic, TrafficHistory
 from lictor.connect.traffic.telemetry import EJECTED_AT
-from lictor.registry.acl.agent_health import hidden_share
+from lictor.registry.acl.agent_health import hidden_share, reads_catalog
 from lictor.registry.acl.authorizer import Authorizer
 from lictor.registry.limits.budget import metered
 from lictor.registry.model.operator.mesh import (
@@ -46,8 +46,11 @@ def _visible_proxies(authorizer: Authorizer, result: Proxies) -> Proxies:
     def is_visible(instance: str) -> bool:
         return authorizer.allows("service", instance.rpartition(EJECTED_AT)[0], "read")
 
+    reads_instances = reads_catalog(authorizer)
     proxies = (
-        replace(each, ejected=tuple(filter(is_visible, each.ejected))) if each.ejected else each
+        each
+        if reads_instances
+        else replace(each, ejected=tuple(filter(is_visible, each.ejected)), unreached=None)
         for each in metered(result.proxies)
         if authorizer.allows("service", each.service, "read")
         and authorizer.allows("node", each.node, "read")

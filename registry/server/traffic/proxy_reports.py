@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from lictor.connect.traffic.breakdown import Dimension
 from lictor.connect.traffic.service_figures import ServiceTraffic, TrafficHistory
 from lictor.connect.traffic.telemetry import (
+    MAX_NAME,
     MAX_PROBLEM_LENGTH,
     MAX_PROBLEMS,
     PROXY_TTL,
@@ -252,6 +253,11 @@ def _status(report: ProxyReport) -> ProxyStatus:
         certificate_expiry=report.certificate_expiry,
         certificate_postdated_to=report.certificate_postdated_to,
         ejected=_shortened(report.ejected[:MAX_PROBLEMS]),
+        unreached=report.unreached
+        and tuple(
+            replace(it, address=it.address[:MAX_NAME], error=it.error[:MAX_PROBLEM_LENGTH])
+            for it in report.unreached[:MAX_PROBLEMS]
+        ),
     )
 
 

@@ -205,6 +205,7 @@ class RunningAgent:
             on_event=self.host.handle_event,
             resized=self.host.resize,
             met_server=self.host.server_joined,
+            rpc_failures=self.port.failures,
         )
         cluster: Cluster
         if self.role is None:
@@ -212,6 +213,7 @@ class RunningAgent:
         else:
             cluster = self.role.build_cluster(parts, wan, self.host.reporter.health)
         self.cluster = self.host.cluster = cluster
+        self.host.reporter.measure = cluster.measurements
         cluster.on_server_change = self._on_server_change
         with listener_errors("gossip", self.config.listeners.serf_lan):
             await cluster.start(give_up=give_up)

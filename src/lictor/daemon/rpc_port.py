@@ -25,6 +25,7 @@ from lictor.registry.rpc.versions import VERSIONS
 from lictor.runtime.admission import AdmissionControl
 from lictor.runtime.descriptors import DescriptorBudget, Priority
 from lictor.runtime.interfaces import Listener, Network, Runtime
+from lictor.runtime.logs.path_failures import PathFailures
 from lictor.runtime.rejections import Rejections
 from lictor.runtime.tls import Outgoing, SecuredNetwork
 
@@ -72,6 +73,8 @@ class RPCPort:
         self.keyring = keyring
         """The gossip keys; rotation changes them in place."""
         self.metrics = metrics
+        self.failures = PathFailures(runtime.clock.now)
+        """Those of its RPC connections in this datacenter."""
         self._refusals = Rejections(runtime.clock, metrics)
         self.arrivals = AdmissionControl(
             self._refusals,
@@ -103,6 +106,7 @@ class RPCPort:
             self._refusals,
             on_other_cluster=self.identity.request_recheck,
             on_refused_key=self.gate.report_refusal,
+            failures=None if datacenter else self.failures,
         )
 
     def recorded_callers(self, datacenter: str) -> ConnectionPool:

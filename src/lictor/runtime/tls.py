@@ -20,6 +20,7 @@ from typing import Any, Final, NamedTuple, TypeAlias, TypeVar, cast
 from typing_extensions import override
 
 from .interfaces import Clock, Network
+from .logs.path_failures import NoAnswer
 
 ProtocolT = TypeVar("ProtocolT", bound=asyncio.BaseProtocol)
 
@@ -356,7 +357,7 @@ async def open_secured(
     await network.connect_stream(lambda: stream, host, port, timeout=timeout)
     try:
         if not await clock.wait(settled, until=until):
-            raise TimeoutError(f"{host}:{port} does not finish the TLS handshake")
+            raise NoAnswer(f"{host}:{port} does not finish the TLS handshake")
     except BaseException:
         stream.abort()
         raise

@@ -124,6 +124,16 @@ async def test_faults_of_services_and_proxies(cluster, world):
 
 
 @simulated(1, **SAFE)
+async def test_an_instance_that_a_proxy_cannot_reach_counts_while_it_is_registered(cluster):
+    await register(cluster, "api")
+    await report(cluster, Unreached=[{"Address": "10.9.0.1", "Port": 21000, "Error": "timed out"}])
+    (found,) = await finds(cluster, "instance-unreachable")
+    assert (found["Subject"], "timed out" in found["Cause"]) == ("apps/api-proxy", True)
+    await put(cluster, "catalog/deregister", {"Node": "apps"})
+    assert not await findings(cluster)
+
+
+@simulated(1, **SAFE)
 async def test_a_service_without_a_healthy_instance_has_its_cause(cluster):
     await put(cluster, "agent/service/register", {"Name": "db", "Check": {"TTL": "1h"}})
     await finds(cluster, "service-no-healthy-instance")
@@ -345,12 +355,12 @@ async def test_a_leaf_from_a_leader_whose_clock_is_ahead(cluster, world):
     await finds(cluster, at="c")
     world.host("s0").clock.wall_error = 7200
     await cluster.get("c", "/v1/agent/connect/ca/leaf/web")
-    (found,) = await finds(cluster, "certificate-not-yet-valid", at="c")
+    (found,) = await finds(cluster, "certificate-not-yet-valid", "clock-offset", at="c")
     assert (found["Subject"], found["Severity"]) == ("c: leaf of web", "error")
     proxy = {"ProxyID": "web-proxy", "Service": "web", "DataPlane": "builtin"}
     await cluster.start_client("other")
     await cluster.request("c", "PUT", "/v1/lictor/proxies", proxy)
-    (found,) = await finds(cluster, "certificate-not-yet-valid", at="other")
+    (found,) = await finds(cluster, "certificate-not-yet-valid", "clock-offset", at="other")
     assert found["Subject"] == "c/web-proxy"
     world.host("s0").clock.wall_error = 0
     await asyncio.sleep(6)

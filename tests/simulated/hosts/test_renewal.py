@@ -166,18 +166,22 @@ async def test_a_server_recovers_from_a_clock_that_was_a_year_ahead(cluster, tmp
     await until_all_write(site)
 
 
+@pytest.mark.parametrize("days", [365, 7300], ids=["within the root", "before the root"])
 @simulated()
-async def test_servers_that_boot_with_last_years_date_recover_with_their_clocks(cluster, tmp_path):
+async def test_servers_that_boot_with_an_old_date_recover_with_their_clocks(
+    cluster, tmp_path, days
+):
     site = await Managed(cluster, tmp_path).form(3)
     await site.until_confirmed()
     cluster.crash(*cluster.names)
     for name in cluster.names:
-        cluster.world.host(name).clock.wall_error -= 365 * DAY
+        cluster.world.host(name).clock.wall_error -= days * DAY
         await cluster.restart(name)
     await asyncio.sleep(70)
     for name in cluster.names:
-        cluster.world.host(name).clock.wall_error += 365 * DAY
+        cluster.world.host(name).clock.wall_error += days * DAY
     await eventually(lambda: any(it.raft.is_leader for it in cluster.servers.values()), within=6)
+    await until_all_write(site)
 
 
 @simulated()

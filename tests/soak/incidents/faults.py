@@ -225,7 +225,7 @@ async def clock_jump(incident):
     """Some wall clocks jump and are corrected. Leaves are signed in between."""
     site = incident.site
     clocks = [incident.world.host(name).clock for name in incident.some_agents()]
-    error = incident.rng.choice((HOUR, 96 * HOUR, -HOUR, -96 * HOUR))
+    error = incident.rng.choice((2 * HOUR, 96 * HOUR, -HOUR, -96 * HOUR))
     for clock in clocks:
         clock.wall_error = error
     await incident.pause(0.0, 1.0)

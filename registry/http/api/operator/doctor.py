@@ -8,6 +8,9 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, Final, TypedDict, TypeVar
 
+import msgspec
+
+from lictor import phrases
 from lictor.error_codes import ErrorCode
 from lictor.registry.acl.agent_health import visible_report
 from lictor.registry.acl.authorizer import MANAGEMENT, Authorizer, compile_rights
@@ -16,7 +19,7 @@ from lictor.registry.doctor.checks import run_checks
 from lictor.registry.doctor.compatibility import response_form
 from lictor.registry.doctor.facts import CheckResult, Facts, ManagedHosts, Member, Unknown
 from lictor.registry.doctor.outcomes import called_datacenters
-from lictor.registry.errors import PermissionDenied, RegistryError
+from lictor.registry.errors import NoToken, PermissionDenied, RegistryError
 from lictor.registry.http.api.intentions.responses import intentions
 from lictor.registry.http.routing.options import check_datacenter
 from lictor.registry.http.routing.outcomes import Reply
@@ -39,6 +42,8 @@ from lictor.registry.model.questions.history import ReadHistoryStatus
 from lictor.registry.model.questions.kv import ListKeys
 from lictor.registry.model.questions.mesh import ListConfigEntries, ListIntentions, ReadCARoots
 from lictor.registry.model.records import CRITICAL, SERF_HEALTH
+from lictor.registry.rpc.timeouts import within
+from lictor.runtime.tasks import cancel_and_wait
 
 from .datacenter_survey import instances_of, survey
 
@@ -48,6 +53,12 @@ LEFT: Final = 3
 FAILED: Final = 4
 """Serf's member statuses."""
 
+LEADER_WAIT: Final = 3.0
+"""Seconds that an agent which knows no leader waits for one. An election takes less."""
+SERVER_WAIT: Final = 1.0
+"""Seconds that it then waits for the report of a server."""
+
+OTHER_AGENTS: Final = AgentReport(node="the other agents", state="unreachable")
 
 route = RouteTable("lictor")
 
@@ -105,8 +116,9 @@ async def _read_facts(
     async def read(question: Question) -> Any:
         return (await server.read(question)).value
 
+    if no_leader := await _leader_error(context):
+        return await _facts_without_leader(context, authorizer, no_leader)
     found: list[Any] = await asyncio.gather(
-        _leader_error(read(ReadNode(config.node_name))),
         _or_unknown(server.operate(ReadServers())),
         _or_unknown(read(DumpServices())),
         _or_unknown(read(ReadCARoots())),
@@ -125,7 +137,7 @@ async def _read_facts(
         _or_unknown(_format(context)),
         _or_unknown(_policies(context)),
     )
-    leader, servers, instances, roots, rules, entries, proxies, datacenters, *more, policies = found
+    servers, instances, roots, rules, entries, proxies, datacenters, *more, policies = found
     agents, past, traffic, is_bootstrap_open, sync_keys, quota, hosts, migration, format_ = more
     elsewhere = Unknown("it is about the datacenter of the agent that is asked")
     facts = Facts(
@@ -148,7 +160,7 @@ async def _read_facts(
         intentions=rules
         if isinstance(rules, Unknown)
         else await _offload(context, intentions, rules),
-        no_leader=leader,
+        no_leader="",
         agent=elsewhere if context.is_remote else _self_check(context, authorizer),
         members=elsewhere if context.is_remote else _members(context, authorizer),
         servers=servers,
@@ -157,16 +169,46 @@ async def _read_facts(
         roots=roots if config.connect else Unknown("the service mesh is not enabled"),
         default_allow=config.default_allow,
         proxies=proxies if isinstance(proxies, Unknown) else proxies.proxies,
-        postdated_leaves={
-            service: leaf
-            for service, leaf in _agent(context).postdated_leaves().items()
-            if not context.is_remote and authorizer.allows("service", service, "read")
-        },
+        postdated_leaves={} if context.is_remote else _postdated_leaves(context, authorizer),
     )
 
     others = sorted(await _offload(context, called_datacenters, facts))
     remote = await asyncio.gather(*(instances_of(context, each) for each in others))
     return replace(facts, remote_instances=dict(zip(others, remote, strict=True)))
+
+
+async def _facts_without_leader(
+    context: ServerContext, authorizer: Authorizer, no_leader: str
+) -> Facts:
+    """What this agent has seen itself, and the server that it uses."""
+    facts = _public_facts(context, authorizer, no_leader)
+    request = context.server.operate(ListAgents(local=True))
+    found = await _or_unknown(within(context.runtime.clock, SERVER_WAIT, request, peer="a server"))
+    reports = [*(() if isinstance(found, Unknown) else found.agents), OTHER_AGENTS]
+    if context.is_remote:
+        return replace(facts, agents=reports)
+    return replace(
+        facts,
+        agents=_with_own_report(context, authorizer, reports),
+        agent=_self_check(context, authorizer),
+        members=_members(context, authorizer),
+        postdated_leaves=_postdated_leaves(context, authorizer),
+    )
+
+
+def _public_facts(context: ServerContext, authorizer: Authorizer, no_leader: str) -> Facts:
+    """What any caller may learn while there is no leader."""
+    facts = _unknown_facts(context, authorizer, Unknown(no_leader))
+    starts = _agent(context).self_check().certificate_starts.values()
+    is_early = any(start > facts.now for start in starts)
+    return replace(facts, no_leader=no_leader, is_own_certificate_early=is_early)
+
+
+def _postdated_leaves(
+    context: ServerContext, authorizer: Authorizer
+) -> dict[str, tuple[float, bool]]:
+    leaves = _agent(context).postdated_leaves().items()
+    return {name: leaf for name, leaf in leaves if authorizer.allows("service", name, "read")}
 
 
 def _agent(context: ServerContext) -> AgentFacade:
@@ -256,23 +298,36 @@ async def _live_agents(
     if context.is_remote:
         found = await _or_unknown(context.server.operate(ListAgents()))
         return found if isinstance(found, Unknown) else list(found.agents)
-    reporter, node = _agent(context).reporter, context.config.node_name
+    reporter = _agent(context).reporter
     found, _ = await asyncio.gather(
         _or_unknown(context.server.operate(ListAgents())), _or_unknown(reporter.check_tokens())
     )
-    own = visible_report(
-        authorizer, AgentReport(node=node, state="reported", health=reporter.health())
-    )
     if isinstance(found, Unknown):
-        others = AgentReport(node="the other agents", state="unreachable")
-        return found if own is None else [own, others]
-    return [*filter(None, [own]), *(each for each in found.agents if each.node != node)]
+        own = _with_own_report(context, authorizer, [])
+        return [*own, OTHER_AGENTS] if own else found
+    return _with_own_report(context, authorizer, list(found.agents))
+
+
+def _with_own_report(
+    context: ServerContext, authorizer: Authorizer, reports: list[AgentReport]
+) -> list[AgentReport]:
+    node, health = context.config.node_name, _agent(context).reporter.health()
+    listed = next((it for it in reports if it.node == node), OTHER_AGENTS)
+    own = msgspec.structs.replace(
+        listed, node=node, state="reported", self_check=None, health=health
+    )
+    return [
+        *filter(None, [visible_report(authorizer, own)]),
+        *(it for it in reports if it.node != node),
+    ]
 
 
 async def _without_token(context: ServerContext, denial: PermissionDenied) -> list[CheckResult]:
-    """The public findings, if broken ACL replication may be why the token is not accepted."""
+    """The public findings, if an outage or broken ACL replication may be why the token fails."""
     own = context.config.datacenter
     nothing = compile_rights((), "deny")
+    if not isinstance(denial, NoToken) and (no_leader := await _leader_error(context)):
+        return await _offload(context, run_checks, _public_facts(context, nothing, no_leader))
     datacenters = await _or_unknown(survey(context, nothing))
     if isinstance(datacenters, Unknown) or datacenters[own].stopped_acls is None:
         raise denial
@@ -317,13 +372,22 @@ async def _or_unknown(fact: Awaitable[T]) -> T | Unknown:
         return Unknown(str(error))
 
 
-async def _leader_error(read: Awaitable[object]) -> str:
+async def _leader_error(context: ServerContext) -> str:
+    """Why a read that needs the leader fails; empty if it does not. A slow leader gets its time."""
+    clock, done = context.runtime.clock, asyncio.Event()
+    read = asyncio.ensure_future(context.server.read(ReadNode(context.config.node_name)))
+    read.add_done_callback(lambda _: done.set())
     try:
-        await read
+        while not await clock.wait(done, until=clock.now() + LEADER_WAIT):
+            if not context.is_remote and not context.server.known_leader:
+                return phrases.NO_LEADER
+        read.result()
     except PermissionDenied:
         pass  # only a leader's confirmation precedes a denial
     except RegistryError as error:
         return str(error)
+    finally:
+        await cancel_and_wait(read)
     return ""
 
 

@@ -17,6 +17,7 @@ from support.mesh.worker import (
     upstream,
 )
 
+from lictor.connect.proxy.worker.stats_report import stats_report
 from lictor.connect.proxycfg.snapshot import Address, Cluster, Ejection
 
 CACHE = endpoint(1)
@@ -143,6 +144,22 @@ def test_an_endpoint_that_never_ends_its_handshake_is_given_up(world):
     world.pass_time(0.2)
     assert app.was_reset
     assert outcome(world) == ("handshake", "10.0.0.9:1: connect timeout", 1)
+
+
+def test_an_endpoint_that_keeps_failing_is_reported_until_it_answers(world):
+    mute = []
+    world.io.outside[Address(host="10.0.0.9", port=1)] = mute.append
+    for expected in ((), (("10.0.0.9", 1, "the TLS handshake timed out"),)):
+        world.call()
+        world.pass_time(5.1)
+        assert (
+            stats_report(world.worker.state, world.worker._upstreams.values(), 0).unreached
+            == expected
+        )
+    callers = cache(world)
+    world.call()
+    callers[0].pump()
+    assert stats_report(world.worker.state, world.worker._upstreams.values(), 0).unreached == ()
 
 
 def test_the_last_failure_is_logged_when_all_endpoints_fail():
