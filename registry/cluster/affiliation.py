@@ -101,6 +101,9 @@ def destination(
     unless none is of its cluster, and another cluster has replaced its servers or is at every
     ``configured`` join address. One that has the addresses of a minority of them does not count.
     """
+    # what a server says of itself counts: after a quick restart, others may have its former tags
+    own = {at: each for at in found for each in found[at] if gossip_address(each) == at}
+    found = {at: [own.get(gossip_address(each), each) for each in found[at]] for at in found}
     ids = {at: {cluster_id_of(each.tags) for each in found[at]} - {0} for at in found}
     if any(affiliation.cluster_id in each for each in ids.values()):
         return affiliation.cluster_id

@@ -188,12 +188,13 @@ async def test_two_servers_come_back_empty(cluster, world, is_down):
         for at in ("c", "s1", "s0"):
             found = await finding(cluster, at, "raft-no-leader", "s1, s2", "empty")
     assert found["Fix"] in [it.get("fix") for it in logs]
+    await asyncio.sleep(10)  # until gossip has nothing more to spread
     content, path = re.search(r"echo '(.*)' > (\S+)`", found["Fix"]).groups()
     world.host("s0").disk.write_atomic(Path(path), content.encode())
     await cluster.stop("s0")
     await cluster.start("s0")
     await cluster.until_voters(3)
-    assert await cluster.status("s2", "GET", "/v1/kv/kept") == 200
+    assert await cluster.status("c", "GET", "/v1/kv/kept") == 200
 
 
 @simulated(3)
