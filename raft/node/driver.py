@@ -317,7 +317,8 @@ class Driver:
         core = self.core
         now = self._clock.now()
         self._ticker.count_quiet(now)  # N5
-        self._step_messages(now)
+        if self._inbox:
+            self._step_messages(now)
         if core.conflict and not self.closing:
             self.closing = True
             self._on_conflict()

@@ -72,8 +72,8 @@ class Transport(Protocol):
 
 
 @runtime_checkable
-class ProgressTransport(Protocol):
-    """Optional member of a :class:`Transport` on which heartbeats wait behind large messages."""
+class ProgressTransport(Transport, Protocol):
+    """A transport on which heartbeats wait behind large messages."""
 
     def is_receiving(self, member: int) -> bool:
         """Whether a message of ``member`` is incomplete, and its bytes keep arriving."""

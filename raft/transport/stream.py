@@ -109,7 +109,8 @@ class Stream(ProgressProtocol):
                 yield
         finally:
             self._is_parsing = False
-            self._throttle()
+            if self._is_paused:
+                self._throttle()
 
     def _throttle(self) -> None:
         """Pause reading while frames wait for their time slice."""

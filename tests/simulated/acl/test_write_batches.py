@@ -21,11 +21,20 @@ async def agent_in(cluster, role):
 
 
 async def commit_ahead_of_leader(cluster, write):
-    """Start ``write``, and return its task once only the followers have it on disk."""
+    """Start ``write``, and return its task once only the followers have applied it."""
     name = await cluster.leader()
     leader = cluster.servers[name]
     await asyncio.sleep(1.0)
-    cluster.world.host(name).disk.delay = (0.5, 0.5)
+    applier = leader.raft._driver.applier
+
+    async def apply_slowly(core, entries):
+        del applier.apply
+        for _ in range(20):
+            applier._keep_alive()
+            await asyncio.sleep(0.025)
+        await applier.apply(core, entries)
+
+    applier.apply = apply_slowly
     writing = asyncio.ensure_future(write)
     await asyncio.sleep(0.1)
     assert leader.raft.commit_index > leader.applied_index
@@ -71,7 +80,7 @@ async def test_each_concurrent_write_has_its_own_outcome_index_and_audit_record(
 
 @pytest.mark.parametrize("role", ["leader", "follower", "client"])
 @with_tokens(3)
-async def test_a_write_needs_no_task_while_the_leaders_disk_is_behind(cluster, role, monkeypatch):
+async def test_a_write_needs_no_task_while_the_leader_applies_another(cluster, role, monkeypatch):
     agent = await agent_in(cluster, role)
     earlier = await commit_ahead_of_leader(cluster, cluster.apply(SetKey("earlier", b"1")))
     secrets, execute_here = [], Server.execute_here
