@@ -14,9 +14,12 @@ from lictor.registry.errors import InvalidRequest, Refused, RegistryError
 from lictor.registry.membership.events import Member as PoolMember
 from lictor.registry.membership.events import MemberChange, MemberEvent, MemberStatus
 from lictor.registry.membership.pool import Pool
+from lictor.registry.model.commands.base import SERVER
 from lictor.registry.model.commands.catalog import DeregisterEntity
+from lictor.registry.model.commands.log_entry import AnyCommand
 from lictor.registry.model.records import CRITICAL
 from lictor.registry.model.server_tags import FAILED_CHECKS, RESTART_GRACE, RESTARTING, server_info
+from lictor.registry.rpc.protocol import Write
 from lictor.registry.server.reconcile import (
     GRPC_PORTS,
     Member,
@@ -29,6 +32,8 @@ from lictor.registry.server.reconcile import (
 from lictor.registry.server.server import Server
 from lictor.registry.state.commands.catalog import owner_of
 from lictor.runtime.interfaces import Clock
+
+from .failure_checks import FailureChecks
 
 log = structlog.get_logger("cluster")
 
@@ -53,10 +58,12 @@ class Reconciler:
         server: Server,
         excludes: Callable[[PoolMember], bool],
         *,
+        failures: FailureChecks,
         admits: Callable[[PoolMember], bool] = lambda _: True,
     ) -> None:
         """A live member waits until it ``admits`` it."""
         self._admits = admits
+        self._failures = failures
         self._config = config
         self._clock = clock
         self._started_at = clock.now()
@@ -75,6 +82,7 @@ class Reconciler:
     def note(self, event: MemberEvent) -> None:
         """Queue a member for reconciliation."""
         member = event.member
+        self._failures.note(member)
         self._due_back.pop(member.name, None)
         self._refused_since.pop(member.name, None)
         if event.change in GONE:
@@ -86,6 +94,7 @@ class Reconciler:
 
     def reset(self) -> None:
         """Forget the queued members: a new leader starts with a full reconciliation."""
+        self._failures.reset()
         self.gone.clear()
         self._touched.clear()
         self._due_back.clear()
@@ -93,6 +102,7 @@ class Reconciler:
 
     async def reconcile(self, *, full: bool) -> None:
         """Update the catalog from gossip, for the changed members or with ``full`` for all."""
+        self._failures.lead()
         if not (full or self._touched or self.gone):
             return
         # members come and go during the writes, so look each one up again
@@ -146,15 +156,15 @@ class Reconciler:
             if not is_registered(desired, state):
                 is_undisputed = self._is_undisputed(member.name)
                 for command in registrations(desired, state, is_undisputed=is_undisputed):
-                    await self._server.write(command)
+                    await self._write(command)
             if failures := gossiped_failures(desired, member.tags.get(FAILED_CHECKS, ""), state):
                 log.warning("checks failed for an agent without a token", member=member.name)
-                await self._server.write(failures)
+                await self._write(failures)
         elif member.status is MemberStatus.FAILED:
             check = health_of(member.name, state)
             if check is not None and check.status != CRITICAL:
                 dead = msgspec.structs.replace(self._as_member(member), alive=False)
-                await self._server.write(registration(dead, state))
+                await self._write(registration(dead, state))
         elif member.status is MemberStatus.LEFT:
             await self._deregister(member.name)
 
@@ -173,7 +183,13 @@ class Reconciler:
             return True  # until the migration hands the node over, or prunes the member
         if member.status in ALIVE:
             return not self._admits(member)
-        return member.status is MemberStatus.FAILED and self._is_restarting(member)
+        return member.status is MemberStatus.FAILED and (
+            self._is_restarting(member) or not self._failures.is_confirmed(member.name)
+        )
+
+    async def _write(self, command: AnyCommand) -> None:
+        """Write as the leader, or raise: a deposed leader must not forward its view of gossip."""
+        await self._server.execute_here(Write(command, SERVER))
 
     def _is_consuls(self, name: str) -> bool:
         return owner_of(self._server.machine.state, name) == "consul"
@@ -189,7 +205,7 @@ class Reconciler:
             return  # a leader never deregisters itself
         if name.lower() in self._server.machine.state.nodes.rows and not self._is_consuls(name):
             log.info("member deregistered", member=name)
-            await self._server.write(DeregisterEntity(name))
+            await self._write(DeregisterEntity(name))
 
     def _as_member(self, member: PoolMember) -> Member:
         info = server_info(member.name, member.address, member.tags)

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from prometheus_client import CollectorRegistry
 from typing_extensions import override
 
-from lictor.raft.errors import RaftError
+from lictor.raft.errors import HandingOver, NotLeader, RaftError
 from lictor.registry.config import AgentConfig
 from lictor.registry.errors import RegistryError
 from lictor.registry.membership.errors import MembershipError
@@ -49,6 +49,7 @@ from .autopilot_loop import AutopilotLoop
 from .bootstrap import BootstrapPeers, bootstrap_peers
 from .cloud_join import join_addresses
 from .cluster import Cluster, ClusterParts
+from .failure_checks import FailureChecks
 from .host_eviction import HostEviction
 from .host_removal import HostRemovalEndpoint
 from .keyring import keyring_pools
@@ -112,8 +113,15 @@ class ServerCluster(Cluster):
         assert identity.gate is not None
         self._eviction = HostEviction(server, identity.gate, lan=pool, wan=wan)
         admits = self._eviction.records.admits
+        self._failures = FailureChecks(runtime.clock, pool, self._changed.set)
         self._reconciler = Reconciler(
-            config, runtime.clock, pool, server, identity.excludes, admits=admits
+            config,
+            runtime.clock,
+            pool,
+            server,
+            identity.excludes,
+            failures=self._failures,
+            admits=admits,
         )
         self._autopilot = AutopilotLoop(
             config,
@@ -202,6 +210,7 @@ class ServerCluster(Cluster):
 
     @override
     async def _withdraw(self, *, leave: bool) -> None:
+        await self._failures.close()
         await self._eviction.close()
         if self.federation is not None:
             await self.federation.close(leave=leave)
@@ -328,6 +337,8 @@ class ServerCluster(Cluster):
                     next_look = 0.0
                     autopilot.reset()
                     reconciler.reset()
+            except (NotLeader, HandingOver):
+                log.debug("cluster maintenance left to the next leader")
             except (RaftError, RegistryError) as error:
                 log.warning("cluster maintenance failed", error=str(error))
             await self._clock.wait(self._changed, until=self._clock.now() + wait)

@@ -52,8 +52,8 @@ class PoolConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
     """Time between full state syncs; longer in pools of more than 32 members."""
 
     stream_timeout: float = 10.0
-    packet_size: int = 1400
-    """Bytes of a datagram, envelopes included."""
+    packet_size: int = 1232
+    """Bytes of a datagram, envelopes included. With IPv6 and UDP headers, it fits 1,280."""
 
     compress: bool = False
     """Whether to compress outgoing messages; compressed input is always accepted.

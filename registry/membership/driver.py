@@ -48,6 +48,9 @@ The oldest inbound stream is evicted, since unauthenticated peers may idle until
 MAX_BUFFERED: Final = 64 * 1024 * 1024
 """Bytes received and decompressed over all inbound streams; the largest stream is evicted."""
 
+MIN_STREAM_RATE: Final = 64 * 1024
+"""Bytes per second at which a message of any size is in time. A large pool's view has megabytes."""
+
 EVENTS_PER_ITERATION: Final = 256
 """Events delivered per event loop iteration: a whole pool may be reaped at once."""
 
@@ -375,16 +378,20 @@ class Driver:
         self._metrics.streams.labels(self._pool, outcome).inc()
 
     async def _ping(self, effect: PingByStream) -> None:
+        if await self.is_answered(effect):
+            self._serf.swim.answered_by_stream(effect.seq_no, now=self._runtime.clock.now())
+            self.flush()
+
+    async def is_answered(self, effect: PingByStream) -> bool:
+        """Send a TCP ping, and return whether it was acknowledged in time."""
         ping = seal_stream(self._codec, Ping(seq_no=effect.seq_no, node=effect.name))
         timeout = effect.deadline - self._runtime.clock.now()
         try:
             answer = await self._round_trip(effect.to, ping, timeout=timeout)
         except (OSError, MembershipError) as error:
             log.debug("tcp ping failed", peer=effect.name, error=str(error))
-            return
-        if isinstance(answer, Ack) and answer.seq_no == effect.seq_no:
-            self._serf.swim.answered_by_stream(effect.seq_no, now=self._runtime.clock.now())
-            self.flush()
+            return False
+        return isinstance(answer, Ack) and answer.seq_no == effect.seq_no
 
     async def _round_trip(self, to: Address, sealed: bytes, *, timeout: float) -> StreamMessage:
         clock = self._runtime.clock
@@ -397,13 +404,21 @@ class Driver:
         self._measured[Occurrence.TCP_CONNECT].observe(1)
         try:
             self._write(stream, stream_prefix(self._codec) + sealed)
-            await clock.wait(stream.finished, until=deadline)
+            await self._await_message(stream, deadline + len(sealed) / MIN_STREAM_RATE)
             return stream.result()
         finally:
             if stream.finished.is_set():
                 transport.close()
             else:
                 transport.abort()
+
+    async def _await_message(self, stream: StreamConnection, deadline: float) -> None:
+        """Wait until ``deadline``, and longer for a large message that is arriving."""
+        received = -1
+        while received < stream.size_bytes and not stream.finished.is_set():
+            received = stream.size_bytes
+            until = deadline + received / MIN_STREAM_RATE
+            await self._runtime.clock.wait(stream.finished, until=until)
 
     def _write(self, stream: StreamConnection, content: bytes) -> None:
         self._metrics.stream_bytes.labels(self._pool).inc(len(content))
@@ -437,7 +452,7 @@ class Driver:
     async def _serve(self, stream: StreamConnection) -> None:
         clock = self._runtime.clock
         try:
-            await clock.wait(stream.finished, until=clock.now() + self._timeout)
+            await self._await_message(stream, clock.now() + self._timeout)
             await self._work.result(stream.source, self._answer(stream))
             self._metrics.streams.labels(self._pool, "served").inc()
         except MalformedMessage as error:

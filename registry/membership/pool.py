@@ -21,6 +21,7 @@ from .addresses import Address, parse_address
 from .config import PoolConfig
 from .coordinates import Coordinate
 from .driver import Driver
+from .effects import PingByStream
 from .errors import (
     InvalidAddress,
     JoinFailed,
@@ -50,6 +51,9 @@ DEFAULT_PORT: Final = 8301
 
 REJOIN_ATTEMPTS: Final = 16
 """Members from the snapshot that a rejoin tries."""
+
+MAX_RECONNECTS: Final = 4
+"""Failed members that get a push-pull at the same time. One may bring many others back."""
 
 
 class QueryAnswers(msgspec.Struct, frozen=True):
@@ -138,6 +142,7 @@ class Pool:
         self._driver: Driver | None = None
         self._core: Serf | None = None
         self._left = False
+        self._reconnecting = asyncio.Semaphore(MAX_RECONNECTS)
 
     # -- life ----------------------------------------------------------------------------------
 
@@ -290,6 +295,23 @@ class Pool:
             MembershipError: the address or the response is invalid.
         """
         return await self._running.pull(parse_address(address, self._default_port))
+
+    async def reconnect(self, name: str) -> bool:
+        """Whether the failed member ``name`` answers. If it is admitted, it is then alive again."""
+        member, driver = self.member(name), self._running
+        if member is None or member.status is not MemberStatus.FAILED:
+            return False
+        to, deadline = (member.address, member.port), self._now() + self._config.probe_timeout
+        if not await driver.is_answered(PingByStream(to, name, 0, deadline)):
+            return False
+        try:
+            async with self._reconnecting:
+                for _ in range(2):  # the first brings it the accusation, the second us the answer
+                    if self.member(name) is member:
+                        await driver.exchange(to, join=True)
+        except (OSError, MembershipError) as error:
+            log.debug("push-pull failed", peer=name, error=str(error))
+        return True
 
     async def leave(self) -> None:
         """Leave gracefully: broadcast the intent, wait for it to propagate, close. Idempotent."""

@@ -9,6 +9,9 @@ Invariants
     S3  A suspicion belongs to one incarnation: a newer alive message ends it.
     S4  The gossip timer is set while a broadcast is queued and there is a peer to send it to; it
         does not wake an idle member.
+    S5  A member is dead only after it was a suspect here for the minimum timeout. Another member's
+        dead message shortens the suspicion, but its sender may be the one that was cut off.
+    S6  A death is broadcast only if other members confirmed the suspicion. Serf lacks S5.
 
 Source: SWIM (Das, Gupta, Motivala 2002), sections 3 and 4.
 """
@@ -39,6 +42,7 @@ from lictor.registry.membership.messages import (
     State,
     Suspect,
     decode,
+    encode,
 )
 from lictor.registry.membership.timers import Timer, Timers
 from lictor.runtime.work_queue import Steps
@@ -240,12 +244,21 @@ class Swim:
                 self.prober.receive_nack(message)
             case Suspect():
                 self.member_states.suspect(message, now)
+                self._answer_accuser(message, source)
             case Alive():
                 self._alive(message, source, now)
             case Dead():
                 self.member_states.dead(message, now)
             case _:
                 self.outbox.effects.append(Dropped("unknown type"))
+
+    def _answer_accuser(self, suspect: Suspect, source: Address) -> None:
+        """Send the refutation to an accuser itself, also if its broadcast has ended."""
+        if suspect.node != self.own.name or self.own.gone:
+            return
+        accuser = self.peers.by_name.get(suspect.from_node)
+        if accuser is not None and accuser.address == source:
+            self.outbox.send_parts(source, [encode(self._own_alive())], peer=accuser)
 
     def _alive(self, alive: Alive, source: Address | None, now: float) -> None:
         if not self._delegate.admits(alive, source):
@@ -327,8 +340,11 @@ class Swim:
                 self._delegate.updated(own, now=now)
 
     def _broadcast_alive(self, done: Done | None = None) -> None:
+        self.outbox.broadcast(self.own.name, self._own_alive(), done)
+
+    def _own_alive(self) -> Alive:
         own = self.own
-        alive = Alive(
+        return Alive(
             own.incarnation,
             own.name,
             addresses.to_bytes(own.address[0]),
@@ -336,7 +352,6 @@ class Swim:
             own.meta,
             own.vsn,
         )
-        self.outbox.broadcast(own.name, alive, done)
 
     def _refute(self, accused: int) -> None:
         if accused >= MAX_INCARNATION:

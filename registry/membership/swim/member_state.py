@@ -1,6 +1,6 @@
 """SWIM member state transitions on alive, suspect and dead messages.
 
-Invariants: S1 and S3 of ``core.py``.
+Invariants: S1, S3, S5 and S6 of ``core.py``.
 
 Source: SWIM, section 4.2; Lifeguard for the suspicion timeout.
 """
@@ -8,6 +8,7 @@ Source: SWIM, section 4.2; Lifeguard for the suspicion timeout.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Final, Protocol
 
 from lictor.registry.membership import addresses
@@ -15,7 +16,7 @@ from lictor.registry.membership.addresses import Address
 from lictor.registry.membership.config import PoolConfig
 from lictor.registry.membership.errors import MalformedMessage
 from lictor.registry.membership.measures import Occurrence
-from lictor.registry.membership.messages import Alive, Dead, State, Suspect
+from lictor.registry.membership.messages import Alive, Dead, State, Suspect, encode
 from lictor.registry.membership.timers import Timers
 
 from . import suspicion
@@ -165,19 +166,28 @@ class MemberStates:
             max_timeout=min_timeout * config.suspicion_max_timeout_mult,
             now=now,
         )
+        self._timers.at(now + min_timeout / 2, partial(self._accuse, peer, peer.suspicion))
         self._await_refutation(peer)
 
     def _await_refutation(self, peer: Peer) -> None:
         assert peer.suspicion is not None
         if peer.timer is not None:
             peer.timer.cancel()
+        peer.timer = self._timers.at(peer.suspicion.deadline(), partial(self._give_up, peer))
 
-        def give_up(now: float) -> None:
-            if peer.suspicion is not None and not peer.suspicion.is_confirmed:
-                self._outbox.note(Occurrence.DEGRADED_TIMEOUT)
-            self.dead(Dead(peer.incarnation, peer.name, self._own.name), now)
+    def _give_up(self, peer: Peer, now: float) -> None:
+        assert peer.suspicion is not None
+        if not peer.suspicion.is_confirmed:
+            self._outbox.note(Occurrence.DEGRADED_TIMEOUT)
+        verdict = Dead if peer.suspicion.is_shared else Suspect  # S6
+        self._outbox.broadcast(peer.name, verdict(peer.incarnation, peer.name, self._own.name))
+        self._depart(peer, State.DEAD, now)
 
-        peer.timer = self._timers.at(peer.suspicion.deadline(), give_up)
+    def _accuse(self, peer: Peer, suspected: suspicion.Suspicion, _now: float) -> None:
+        """Ask ``peer`` itself for its refutation, which gossip may not have brought here."""
+        if peer.suspicion is suspected:
+            accusation = Suspect(peer.incarnation, peer.name, self._own.name)
+            self._outbox.send_parts(peer.address, [encode(accusation)], peer=peer)
 
     def dead(self, dead: Dead, now: float) -> None:
         """Handle a dead message; one from the member itself means that it leaves."""
@@ -186,13 +196,21 @@ class MemberStates:
             return  # S1
         if peer is self._own:
             self._refute(dead.incarnation)
-            return
+        elif dead.from_node == dead.node:
+            self._outbox.broadcast(peer.name, dead)
+            peer.incarnation = dead.incarnation
+            self._depart(peer, State.LEFT, now)
+        else:  # S5
+            self.suspect(Suspect(dead.incarnation, dead.node, dead.from_node), now)
+            assert peer.suspicion is not None
+            peer.incarnation = dead.incarnation
+            peer.suspicion.is_declared_dead = True
+            self._await_refutation(peer)
+
+    def _depart(self, peer: Peer, state: State, now: float) -> None:
         peer.forget_suspicion()
-        self._outbox.broadcast(peer.name, dead)
         self._outbox.note(Occurrence.DEAD)
-        peer.incarnation = dead.incarnation
-        peer.state = State.LEFT if dead.from_node == dead.node else State.DEAD
-        peer.changed = now
+        peer.state, peer.changed = state, now
         self._delegate.departed(peer, now=now)
 
 

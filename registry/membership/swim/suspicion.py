@@ -34,6 +34,8 @@ class Suspicion:
         self._min_timeout = min_timeout
         self._max_timeout = max_timeout
         self._since = now
+        self.is_declared_dead = False
+        """Whether another member has given up. That counts as all confirmations."""
 
     @property
     def confirmations(self) -> int:
@@ -43,7 +45,12 @@ class Suspicion:
     @property
     def is_confirmed(self) -> bool:
         """Whether it has all the confirmations that it awaits."""
-        return self.confirmations >= self._awaited
+        return self.is_declared_dead or self.confirmations >= self._awaited
+
+    @property
+    def is_shared(self) -> bool:
+        """Whether other members agree, so that the fault is unlikely to be the local link."""
+        return self.is_confirmed and self.confirmations > 0
 
     def confirm(self, accuser: str) -> bool:
         """Record a confirmation; return whether it counted."""
@@ -54,7 +61,7 @@ class Suspicion:
 
     def deadline(self) -> float:
         """When the member is dead unless it refutes before."""
-        if not self._awaited:
+        if self.is_confirmed:
             return self._since + self._min_timeout
         share = log(self.confirmations + 1) / log(self._awaited + 1)
         timeout = (

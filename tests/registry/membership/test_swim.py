@@ -1,8 +1,11 @@
 """SWIM failure detection, in small pools in virtual time."""
 
+from unittest.mock import Mock
+
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from support.soak import sample
 
 from lictor.registry.membership.config import PoolConfig
 from lictor.registry.membership.events import MemberChange
@@ -64,14 +67,41 @@ def test_a_live_member_refutes_a_suspicion(seed):
         assert node.serf.swim.peers.by_name["n2"].state is State.ALIVE
 
 
-def test_a_member_declared_dead_by_mistake_comes_back():
-    pool = SimulatedPool(4)
+@given(seed=seeds, size=st.integers(3, 9))
+@settings(max_examples=15)
+def test_a_live_member_does_not_fail_when_another_declares_it_dead(seed, size):
+    """Serf and older releases declare that when they return from an outage."""
+    pool = SimulatedPool(size, seed=seed)
     pool.run(3)
     verdict = encode(Dead(pool["n2"].serf.swim.own.incarnation, "n2", "n1"))
     pool["n0"].serf.receive(verdict, ("10.0.0.2", 7946), now=pool.now)
     pool.settle(pool["n0"])
     pool.run(20)
-    assert all(node.statuses()["n2"] == "alive" for node in pool.nodes.values())
+    assert not any(node.changes(MemberChange.FAILED) for node in pool.nodes.values())
+
+
+@pytest.mark.parametrize("seconds", sample(range(1, 121), 20, 4))
+@pytest.mark.parametrize(("size", "victims"), [(3, 1), (5, 1), (7, 3)])
+def test_members_that_return_from_an_outage_fail_no_other(size, victims, seconds):
+    pool = SimulatedPool(size, seed=seconds)
+    names = list(pool.nodes)
+    away, healthy = names[:victims], names[victims:]
+    pool.cut |= {frozenset((one, other)) for one in away for other in healthy}
+    pool.run(seconds)
+    pool.cut.clear()
+    pool.run(60)
+    assert all(set(pool[name].changes(MemberChange.FAILED)) <= set(away) for name in healthy)
+
+
+@pytest.mark.parametrize("size", [3, 5])
+def test_an_isolated_member_declares_no_death_that_serf_would_believe(size):
+    pool = SimulatedPool(size)
+    pool.cut |= {frozenset(("n0", other)) for other in pool.nodes}
+    outbox = pool["n0"].serf.swim.outbox
+    outbox.broadcast = Mock(wraps=outbox.broadcast)
+    pool.run(120)
+    assert len(pool["n0"].changes(MemberChange.FAILED)) == size - 1
+    assert {type(call.args[1]) for call in outbox.broadcast.call_args_list} == {Suspect}
 
 
 def test_an_accusation_of_an_older_incarnation_is_ignored():
