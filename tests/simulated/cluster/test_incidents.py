@@ -6,7 +6,7 @@ from soak.incidents.run import main_fault, run_incident
 
 pytestmark = pytest.mark.slow
 
-SEEDS = (0, 1, 12, 3, 4, 5, 6, 7, 8, 9)
+SEEDS = range(len(FAULTS))
 
 
 def test_the_seeds_cover_every_fault():

@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import suppress
+from functools import partial
 
 from support.polling import eventually
 from support.site.simulated import SimulatedSite
@@ -24,15 +25,19 @@ async def crash(incident):
 
 async def partition(incident):
     """One agent is cut off from the others, in one direction or both. Clients reach them all."""
-    world, victim = incident.world, incident.victim()
+    cut_off(incident, incident.victim(), incident.site.names)
+    await incident.pause(0.5, 4.0)
+    incident.world.heal()
+
+
+def cut_off(incident, victim, others):
+    world = incident.world
     ways = incident.rng.choice(("in", "out", "in out", "in out")).split()
-    for other in incident.site.names:
+    for other in others:
         if other != victim and "in" in ways:
             world.cut(other, victim)
         if other != victim and "out" in ways:
             world.cut(victim, other)
-    await incident.pause(0.5, 4.0)
-    world.heal()
 
 
 # -- clusters that meet ---------------------------------------------------------------------------
@@ -240,6 +245,28 @@ async def clock_jump(incident):
         clock.wall_error = 0.0
 
 
+async def lost_link(incident):
+    """One host or two are cut off until they suspect all others. None of those may fail."""
+    site, world, rng = incident.site, incident.world, incident.rng
+    victims = {incident.victim(), *rng.sample(site.clients, rng.randint(0, 1))}
+    healthy = [name for name in site.names if name not in victims]
+    await incident.roles()
+    await asyncio.sleep(FAILOVER_SECONDS)  # an earlier fault may still fail its own victim
+    request = partial(incident.insist, healthy[0], "management")
+    sessions = {
+        name: (await request("PUT", "/v1/session/create", {"Node": name})).json()["ID"]
+        for name in healthy
+    }
+    for victim in sorted(victims):
+        cut_off(incident, victim, healthy)
+    await incident.pause(*rng.choice(((1.0, 60.0), (22.0, 28.0))))
+    world.heal()
+    await asyncio.sleep(FAILOVER_SECONDS)
+    for name, session in sessions.items():
+        found = (await request("GET", f"/v1/session/info/{session}")).json()
+        hold(found, "another host's outage ended a session", name, victims)
+
+
 # -- restarts -------------------------------------------------------------------------------------
 
 
@@ -288,7 +315,7 @@ ORDINARY = (crash, partition)
 OVERLAPPING = (mistaken_join, client_of_both, restore, no_descriptors, clock_jump, fast_restarts)
 """An ordinary fault strikes while one of these lasts."""
 
-EXCLUSIVE = (old_server, rolled_back_follower, rolled_back_quorum, two_reboots)
+EXCLUSIVE = (old_server, rolled_back_follower, rolled_back_quorum, two_reboots, lost_link)
 """These use up the cluster's fault tolerance, so an ordinary fault comes before or after them."""
 
 FAULTS = OVERLAPPING + EXCLUSIVE
