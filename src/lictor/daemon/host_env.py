@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import array
+import errno
 import fcntl
 import ipaddress
 import os
@@ -61,7 +62,9 @@ def interface_addresses() -> list[InterfaceAddress]:
     """
     try:
         return [*_ipv4_addresses(), *_ipv6_addresses()]
-    except OSError:  # other systems have other ioctl numbers
+    except OSError as error:  # other systems have other ioctl numbers
+        if error.errno in (errno.EMFILE, errno.ENFILE):
+            raise
         return _portable_addresses()
 
 

@@ -40,6 +40,7 @@ from .credentials import follow_credentials
 from .gc_sweeps import sweep_garbage
 from .gc_tuning import Collector
 from .heap_trim import run_heap_trim
+from .host_env import interface_addresses
 from .hosts.copies import copy_refusal
 from .installation import watch_installation
 from .last_seen import check_absence, record_presence
@@ -47,6 +48,7 @@ from .lifecycle import RunningAgent
 from .logs.audit_file import AuditFile
 from .logs.log_file import LogFile
 from .logs.syslog import Syslog
+from .own_address import watch_addresses
 from .supervision.control import ControlSocket
 from .supervision.start_errors import is_permanent
 
@@ -232,7 +234,9 @@ async def _serve(
     )
     COLLECTOR.of_process = agent.host.reporter.conditions
     reloads.begin(agent)
+    addresses = (config.listeners.serf_lan.host, config.advertise_lan, config.advertise_wan)
     tasks = [
+        loop.create_task(watch_addresses(addresses, interface_addresses, runtime.clock)),
         loop.create_task(record_presence(config, runtime)),
         loop.create_task(run_heap_trim(runtime.clock)),
         loop.create_task(watch_installation(runtime.clock)),
