@@ -8,7 +8,7 @@ from typing import Final, Protocol
 from lictor.registry.backend.interface import Datacenters, LocalReader
 from lictor.registry.errors import NoLeader, NoServers, Refused
 from lictor.registry.model.questions.base import Question
-from lictor.registry.model.questions.catalog import ReadNode, ServiceHealth
+from lictor.registry.model.questions.catalog import ReadNode, ReadVirtualAddress, ServiceHealth
 from lictor.registry.model.questions.prepared_queries import ExecuteQuery
 from lictor.registry.queries.answer import Answer
 from lictor.runtime.interfaces import Runtime
@@ -24,7 +24,7 @@ class Registry(LocalReader, Datacenters, Protocol):
     """What DNS needs of the registry."""
 
 
-CACHEABLE: Final = frozenset({ServiceHealth, ReadNode, ExecuteQuery})
+CACHEABLE: Final = frozenset({ServiceHealth, ReadNode, ExecuteQuery, ReadVirtualAddress})
 """The reads to which ``use_cache`` applies."""
 
 STALE_THRESHOLD: Final = 5.0

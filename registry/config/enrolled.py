@@ -82,6 +82,8 @@ def enrolled_defaults(
         found["retry_join_wan"] = list(place.join_wan)
     if place.server:
         found["bootstrap_expect"] = held.enrollment.bootstrap_expect
+    elif held.enrollment.caches_dns and given.get("dns_config", {}).get("allow_stale", True):
+        found["dns_config.use_cache"] = True
     return found
 
 

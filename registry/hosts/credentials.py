@@ -24,6 +24,8 @@ class Enrollment(Message, frozen=True, kw_only=True):
     address: str
     """Its own address on the route to the servers."""
     bootstrap_expect: int = 0
+    caches_dns: bool = False
+    """The default of ``dns_config.use_cache`` on a client agent."""
 
 
 class Credentials(Message, frozen=True, kw_only=True):

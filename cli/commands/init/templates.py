@@ -9,6 +9,11 @@ from pathlib import Path
 
 from .inventory import HTTPS_PORT, LOOPBACK, SIDECAR_PORTS, Host, Inventory
 
+DNS_CACHE = """
+# Known names still resolve while no server answers.
+dns_config { use_cache = true }
+"""
+
 
 def agent_settings(inventory: Inventory, host: Host) -> str:
     """``agent.hcl``: what does not depend on the other hosts."""
@@ -19,6 +24,7 @@ def agent_settings(inventory: Inventory, host: Host) -> str:
         bind, public = host.address, " ".join(dict.fromkeys([local, host.address]))
     is_secondary = host.datacenter != inventory.primary
     replication = "  enable_token_replication = true\n" if is_secondary else ""
+    dns = "" if host.is_server else DNS_CACHE
     sidecars = ""
     if host.is_loopback:
         sidecars = (
@@ -79,7 +85,7 @@ telemetry {{
   prometheus_retention_time = "60s"
   disable_hostname          = true
 }}
-
+{dns}
 # A restart keeps this host's services in the catalog. `lictor leave` retires the host.
 leave_on_terminate = false
 retry_interval     = "3s"

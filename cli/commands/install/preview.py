@@ -67,7 +67,9 @@ def _expected(request: Request, facts: Facts, source: Source) -> Credentials:
         server=given.get("server", source is Source.NEW_CLUSTER),
     )
     grant = Grant(placement=place, generation=0, issued_at=0.0, roots=(), signing_key_id="")
-    return Credentials(key="", key_root_id="", grant=grant, enrollment=Enrollment(address=address))
+    return Credentials(
+        key="", key_root_id="", grant=grant, enrollment=Enrollment(address=address, caches_dns=True)
+    )
 
 
 def port_problems(config: AgentConfig, *, as_server: bool) -> list[str]:

@@ -151,12 +151,22 @@ def test_an_enrolled_host_has_the_settings_of_init(held):
     written = sources.parse(text, source="agent.hcl", kind="hcl", warn=pytest.fail)
     del written["data_dir"], written["tls"]["defaults"]
     written.pop("file_relative_paths", None)
-    enrolled, given = replace(held, enrollment=Enrollment(address="10.0.0.5")), {"data_dir": "/d"}
+    enrollment = Enrollment(address="10.0.0.5", caches_dns=True)
+    enrolled, given = replace(held, enrollment=enrollment), {"data_dir": "/d"}
     found = enrolled_defaults(
         enrolled, given, lambda: [InterfaceAddress("eth0", "10.0.0.5")], lambda _: ""
     )
     assert sources.merge(sources.from_flags(found), written) == sources.from_flags(found)
     assert enrolled_defaults(held, given, tuple, lambda _: "") == {}
+
+
+@pytest.mark.parametrize("allow_stale", [True, False])
+@pytest.mark.parametrize("is_new", [True, False])
+def test_only_a_new_host_that_allows_stale_answers_caches_dns(held, is_new, allow_stale):
+    enrolled = replace(held, enrollment=Enrollment(address="127.0.0.1", caches_dns=is_new))
+    given = sources.from_flags({"data_dir": "/d", "dns_config.allow_stale": allow_stale})
+    found = enrolled_defaults(enrolled, given, tuple, lambda _: "")
+    assert found.get("dns_config.use_cache", False) == (is_new and allow_stale)
 
 
 def listening(held, first, sources, present=(), **given):

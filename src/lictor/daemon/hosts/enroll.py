@@ -97,7 +97,9 @@ async def redeem(
     wall = runtime.clock.wall()
     if abs(wall - grant.issued_at) > CLOCK_SKEW:
         report(f"Warning: {renewal.describe_skew(grant, wall)}, so TLS may fail")
-    enrollment = Enrollment(address=channel.local_address, bootstrap_expect=grant.bootstrap_expect)
+    enrollment = Enrollment(
+        address=channel.local_address, bootstrap_expect=grant.bootstrap_expect, caches_dns=True
+    )
     new = Credentials(key=key, key_root_id=grant.signing_key_id, grant=grant, enrollment=enrollment)
     held = renewal.accept(new, grant, wall=wall, spread=runtime.rng.random())
     save(runtime.disk, given["data_dir"], held)
