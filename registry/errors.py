@@ -88,7 +88,7 @@ class NoLeader(RegistryError):
 
 
 class NoServers(NoLeader):
-    """This agent knows no server; it must join a cluster first."""
+    """This agent knows no server, or none that answers; waiting for a leader would not help."""
 
     code = ErrorCode.NO_SERVERS
 

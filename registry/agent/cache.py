@@ -150,7 +150,7 @@ class _Entry:
         if self.error is None:
             return
         if self.answer is None or not isinstance(self.error, NoLeader | Unavailable):
-            raise type(self.error)(str(self.error))
+            raise self.error.detached()
         self.retry_now.set()
 
     def notify(self) -> None:

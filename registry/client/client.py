@@ -54,7 +54,9 @@ from lictor.registry.rpc.protocol import (
     AuthenticatedCall,
     Call,
     Failed,
+    Forward,
     Outcome,
+    Read,
     Reading,
     Relayed,
     RelayTransfer,
@@ -222,7 +224,8 @@ class RemoteServers(WriteAPI):
         self, question: Question, mode: Mode = "default"
     ) -> asyncio.Future[Answer | None] | None:
         """Send a one-off read to a connected server; see :class:`~.interface.Backend`."""
-        if self._limiter.enabled or self._is_hot(question):
+        outage = self.uplink.outage
+        if self._limiter.enabled or outage.reason or self._is_hot(question):
             return None
         call, now = reading_call(question, mode=mode, index=0, wait=0.0), self._clock.now()
         address = self._failover.reader(call, now, stale=mode == "stale")
@@ -234,6 +237,8 @@ class RemoteServers(WriteAPI):
         except UnicodeEncodeError:  # see can_ask()
             return None
         self._recent.add(question)
+        if mode == "stale":
+            outage.expect()
         return done
 
     def _arrived(
@@ -253,6 +258,7 @@ class RemoteServers(WriteAPI):
                 done.set_result(self._answer_of(question, mode, address, outcome, sent_at))
                 return
             if isinstance(outcome, Failed):
+                self.uplink.outage.answered()
                 raise self._failover.error_of(address, outcome)
         except Exception as error:  # noqa: BLE001 - it is the caller's to see
             done.set_exception(error)
@@ -278,6 +284,8 @@ class RemoteServers(WriteAPI):
             return await self._read_once(question, mode=mode)
         until = self._clock.now() + effective_wait(wait)
         try:
+            if not index and mode == "default" and self._skips_copy(question):
+                return await self._read_together(question, mode)
             current = partial(self._current, question, mode, blocks=index > 0)
             return await self._blocking.run(await current(), index, wait, current)
         except Overloaded:  # no subscription: too many, or the watch takes too long
@@ -307,6 +315,13 @@ class RemoteServers(WriteAPI):
 
         return await self._blocking.run(await current(), index, wait, current)
 
+    def _skips_copy(self, question: Question) -> bool:
+        """Whether a plain read may save round trips to a distant leader. Raises ``Overloaded``."""
+        if not self.uplink.distance.is_far:
+            return False
+        self.uplink.attach_soon()
+        return not self.copies.is_worth_a_fence(question)
+
     def _is_hot(self, question: Question) -> bool:
         """Whether ``question`` has a subscription or should get one."""
         copies = self.uplink.copies
@@ -318,11 +333,16 @@ class RemoteServers(WriteAPI):
     async def _current(self, question: Question, mode: Mode, *, blocks: bool) -> Answer:
         """The cached answer if it is as fresh as ``mode`` requires, else one from a server."""
         copies, uplink = self.copies, self.uplink
-        until = self._clock.now() + self._hold
-        if mode == "stale" and uplink.is_responsive:
-            found = copies.find(question)
-            if found is not None:
+        if mode == "stale":
+            if uplink.is_responsive and (found := copies.find(question)) is not None:
                 return found
+            if not blocks:
+                return await uplink.outage.guard(partial(self._confirmed, question, mode))
+        return await self._confirmed(question, mode, blocks=blocks)
+
+    async def _confirmed(self, question: Question, mode: Mode, *, blocks: bool = False) -> Answer:
+        copies, uplink = self.copies, self.uplink
+        until = self._clock.now() + self._hold
         await uplink.attached()
         try:
             await copies.get(question, until=until, blocks=blocks)
@@ -361,7 +381,8 @@ class RemoteServers(WriteAPI):
         # a deny must reach a secondary sooner than a ping finds a server that hangs
         is_urgent = index and type(plain_question(question)) is ReadReplicated
         failover = self._failover
-        address, outcome = await (failover.call_two(call) if is_urgent else failover.call(call))
+        sending = failover.call_two(call) if is_urgent else self._send(call)
+        address, outcome = await sending
         return self._answer_of(question, mode, address, outcome, at)
 
     def _answer_of(
@@ -384,7 +405,15 @@ class RemoteServers(WriteAPI):
 
     async def send_call(self, call: Call) -> Returned:
         """Execute ``call`` on some server, with failover, and return the encoded result."""
-        return (await self._failover.call(call))[1]
+        return (await self._send(call))[1]
+
+    async def _send(self, call: Call) -> tuple[str, Returned]:
+        send, outage = partial(self._failover.call, call), self.uplink.outage
+        inner = plain_call(call.call if isinstance(call, Forward) else call)
+        is_stale = isinstance(inner, Read) and inner.mode == "stale" and inner.index <= 0
+        found = await (outage.guard(send) if is_stale else send())
+        outage.answered()
+        return found
 
     async def areas(self) -> list[Area]:
         """The datacenters that a server knows, nearest to it first."""

@@ -32,7 +32,8 @@ from lictor.registry.rpc.protocol import (
 from lictor.runtime.interfaces import Clock
 from lictor.runtime.tasks import cancel_and_wait
 
-from .server_connection import NO_SERVERS, RETRY_INTERVAL, ServerConnection, unreachable
+from .outage import unreachable
+from .server_connection import NO_SERVERS, RETRY_INTERVAL, ServerConnection
 from .server_list import ServerList
 
 LEADER_CALLS: Final = (Write, Renew, Operate)

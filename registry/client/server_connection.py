@@ -14,7 +14,7 @@ import structlog
 
 from lictor import phrases
 from lictor.error_codes import ErrorCode
-from lictor.registry.compat.error_text import dial_failed
+from lictor.registry.backend.distance import LeaderDistance
 from lictor.registry.errors import NoLeader, NoServers, Overloaded, RegistryError, Unavailable
 from lictor.registry.model.questions.base import Mode
 from lictor.registry.rpc.codec import raised, result_of
@@ -34,6 +34,7 @@ from lictor.runtime.interfaces import Clock, Runtime
 from lictor.runtime.logs.throttle import LogThrottle
 from lictor.runtime.tasks import TaskSet, cancel_and_wait, shield
 
+from .outage import OutageDetector, unreachable
 from .server_list import ServerList
 from .subscriptions import Subscriptions
 
@@ -54,8 +55,8 @@ MAX_UNCONFIRMED: Final = 5.0
 SWEEP_INTERVAL: Final = 10.0
 """Seconds between two sweeps for unused copies."""
 
-FENCE_DELAY: Final = 0.05
-"""Seconds that a fence waits for the previous one, so that more callers share it."""
+FENCE_DELAY: Final = 0.001
+"""Seconds that a fence waits for each one in flight, so that they stay few under any load."""
 
 RETRY_INTERVAL: Final = 0.1
 """Seconds between two passes through the server list."""
@@ -103,6 +104,8 @@ class ServerConnection:
         self._hold = hold
         self._insists = insists
         self.copies = Subscriptions(runtime.clock, self.lost, self._read, budget=runtime.caches)
+        self.outage = OutageDetector(runtime.clock, callers, servers, hold=hold, ended=self._resume)
+        self.distance = LeaderDistance()
         self.fences = 0
         """Number of fences sent."""
         self.known_leader = False
@@ -133,6 +136,7 @@ class ServerConnection:
         self._closed = True
         self.copies.end_all()
         await cancel_and_wait(*self._tasks, self._attaching, self._watch)
+        await self.outage.close()
 
     @property
     def last_contact(self) -> float:
@@ -158,6 +162,7 @@ class ServerConnection:
 
     def record_status(self, *, known_leader: bool, last_contact: float, at: float) -> None:
         """Record the status that a server returned for a request sent at ``at``."""
+        self.outage.answered()
         self.known_leader = known_leader
         self._contact = last_contact
         self._last_received_at = max(self._last_received_at, at)
@@ -167,7 +172,10 @@ class ServerConnection:
         if not len(self.copies) or (self.is_attached and address == self.address):
             self._read(reading, at)  # another server does not know the age of the copies
         now, (age, until) = self._clock.now(), self._oldest_read
-        if mode == "stale" and (reading.last_contact >= age or now >= until):
+        self.outage.answered()
+        if mode == "default":
+            self.distance.record(began=at, now=now)
+        elif mode == "stale" and (reading.last_contact >= age or now >= until):
             self._oldest_read = (reading.last_contact, now + READ_AGE_HOLD)
 
     def _read(self, reading: Reading, at: float) -> None:
@@ -198,7 +206,10 @@ class ServerConnection:
         before = self._current.get(mode)
         try:
             if before is not None and not before.done.is_set():
-                await self._clock.wait(before.done, until=self._clock.now() + FENCE_DELAY)
+                delay = (
+                    FENCE_DELAY * max(1, len(self._fencing)) if self.is_attached else RETRY_INTERVAL
+                )
+                await self._clock.wait(before.done, until=self._clock.now() + delay)
             # later callers need another fence
             del self._next[mode]
             self._current[mode] = round_
@@ -230,6 +241,8 @@ class ServerConnection:
                     self.leave(caller)
                 raise raised(outcome)
             if attachment == self._attachment:  # else it says nothing about the new connection
+                if mode == "default":
+                    self.distance.record(began=at, now=self._clock.now())
                 fence = self._take(outcome, at)
                 if fence is not None:
                     self.copies.prove(begun, fence.as_of)
@@ -314,14 +327,23 @@ class ServerConnection:
         self._lost_at = self._clock.now()
         self.copies.detach()
         self._rotation.failed(self.address)
-        if len(self.copies) and not self._closed:
-            self._tasks.start(self._attach_again())
+        if len(self.copies):
+            self.attach_soon()
 
     def leave(self, caller: Caller) -> None:
         """Fail over from the unhealthy server behind ``caller``, if there is another."""
         if self._caller is caller and len(self._servers()) > 1:
             log.info("changing servers", server=self.address)
             self.lost(caller)
+
+    def _resume(self) -> None:
+        if self._lost_at is not None:
+            self.attach_soon()
+
+    def attach_soon(self) -> None:
+        """Connect in the background, unless there is a connection."""
+        if not (self.is_attached or self._closed):
+            self._tasks.start(self._attach_again())
 
     async def _attach_again(self) -> None:
         try:
@@ -416,6 +438,7 @@ class ServerConnection:
             retrieve_exception(done)
 
         outcome.add_done_callback(look)
+        self.outage.expect()
         if not await self._await_reply(answered, caller):
             log.warning("server ping timed out", server=self.address)
             caller.forget(call_id)
@@ -429,6 +452,7 @@ class ServerConnection:
             self.leave(caller)
         else:
             self._there_at = self._clock.now()
+            self.outage.answered()
             self._take(found, at)
 
     async def _await_reply(self, answered: asyncio.Event, caller: Caller) -> bool:
@@ -439,13 +463,6 @@ class ServerConnection:
             if await self._clock.wait(answered, until=self._clock.now() + PING_TIMEOUT):
                 return True
         return False
-
-
-def unreachable(address: str, error: OSError) -> str:
-    """The error for a server that cannot be dialed."""
-    host, _, port = address.rpartition(":")
-    reason = dial_failed(host.strip("[]"), int(port), error)
-    return f"{phrases.RPC_ERROR}: no server is reachable: {reason}"
 
 
 def retrieve_exception(done: asyncio.Future[Any]) -> None:

@@ -65,6 +65,9 @@ MAX_BYTES: Final = 256 * 1024 * 1024
 COPY_COST: Final = 4096
 """Estimated bytes of a copy and its waiting request, besides the encoded result."""
 
+LARGE_COPY: Final = COPY_COST + 16 * 1024
+"""The size from which sending a result again takes TCP another round trip."""
+
 UPDATE_COST: Final = 256
 """What an update weighs besides its bytes."""
 
@@ -210,17 +213,12 @@ class Subscriptions:
             Overloaded: the subscription limit is reached, or the server left the watch unanswered.
             RegistryError: the read failed.
         """
-        copy = self._copies.get(question)
-        if copy is None:
-            self._evict()
-            copy = self._copies[question] = _Copy(question, self._clock.now())
-            self._bytes += copy.size
-            self._watch(copy)
+        copy = self._copies.get(question) or self._subscribe(question)
         if blocks:
             copy.awaited_until = self._clock.now() + AWAITED_FOR
         if (found := self.find(question)) is not None:
             return found
-        if not await self._clock.wait(copy.ready, until=until) and copy.caller is not None:
+        if not await self._is_ready(copy, until) and copy.caller is not None:
             # an older server loses a watch that arrives while it starts
             log.warning("watch not answered", query=copy.kind.__name__)
             copy.caller.unwatch((copy.call_id,))
@@ -231,6 +229,30 @@ class Subscriptions:
             raise NoLeader(phrases.NO_LEADER)
         copy.answer.was_read = True
         return copy.answer
+
+    def _subscribe(self, question: Question) -> _Copy:
+        self._evict()
+        copy = self._copies[question] = _Copy(question, self._clock.now())
+        self._bytes += copy.size
+        self._watch(copy)
+        return copy
+
+    async def _is_ready(self, copy: _Copy, until: float) -> bool:
+        """Wait for the first answer. While a large result arrives, the time starts anew."""
+        timeout, arriving = until - self._clock.now(), copy.arriving
+        while not await self._clock.wait(copy.ready, until=self._clock.now() + timeout):
+            if copy.arriving is arriving and not (copy.caller and copy.caller.is_receiving):
+                return False
+            arriving = copy.arriving
+        return True
+
+    def is_worth_a_fence(self, question: Question) -> bool:
+        """Whether there is a copy that is large, or that a change does not make doubtful (I4).
+
+        Subscribes if there is none, or raises ``Overloaded``.
+        """
+        copy = self._copies.get(question) or self._subscribe(question)
+        return self.find(question) is not None and (copy.lasts or copy.size > LARGE_COPY)
 
     def is_unconfirmed(self, question: Question) -> bool:
         """Whether the copy may be older than the last fence guarantees."""
@@ -244,7 +266,8 @@ class Subscriptions:
         is doubtful: it may have changed before that watch arrived. Its answer is invalidated.
         """
         for copy in tuple(self._unproven):
-            copy.unconfirmed = copy.begun > begun and copy.as_of < as_of
+            # fences overlap, and the reply to an earlier one may come last
+            copy.unconfirmed = copy.begun > begun and (copy.unconfirmed or copy.as_of < as_of)
             if copy.begun <= begun:
                 del self._unproven[copy]
                 copy.has_moved = False

@@ -27,6 +27,7 @@ import msgspec
 from lictor.registry.agent.acl.tokens import AgentTokens
 from lictor.registry.agent.cache import watch_age
 from lictor.registry.agent.last_known import IDLE_TIMEOUT
+from lictor.registry.backend.distance import LeaderDistance
 from lictor.registry.backend.interface import LocalReader
 from lictor.registry.errors import RegistryError
 from lictor.registry.http.routing.response import Wire, contact_lines
@@ -52,6 +53,9 @@ ENTRY_BYTES: Final = 600
 
 CONFIRM_TIMEOUT: Final = 0.25
 """Seconds to wait for a confirmation before the request is handled as a miss."""
+
+MEASURE_INTERVAL: Final = 1.0
+"""Seconds between the confirmations that show whether the leader is still distant."""
 
 CONTACT: Final = re.compile(rb"(?<=\n)X-Consul-Knownleader: \w+\r\nX-Consul-Lastcontact: \d+\r\n")
 _INDEX: Final = re.compile(rb"(?<=\nX-Consul-Index: )\d+")
@@ -97,6 +101,7 @@ class ResponseCache:
         self._next_round: asyncio.Future[bool] | None = None
         self._confirming: asyncio.Task[None] | None = None
         self.size_bytes = 0
+        self._distance = LeaderDistance()
         self.hits = 0
         self._account = (budget or CacheBudget()).join("http_responses", self)
 
@@ -118,6 +123,11 @@ class ResponseCache:
         if mode != "default" and (
             not servers.may_be_stale() or (mode == "cached" and watch_age(servers))
         ):
+            return None
+        if self._distance.is_far and mode == "default" and not servers.may_answer():
+            # A hit waits for the round under way, and needs another if its answer changes.
+            if self._clock.now() > self._distance.measured_at + MEASURE_INTERVAL:
+                self._join_round()
             return None
         if self._limiter.enabled and not self._limiter.try_admit("read"):
             return None
@@ -250,8 +260,11 @@ class ResponseCache:
             return True
 
         task = asyncio.get_running_loop().create_task(confirm())
+        began = self._clock.now()
         try:
-            until = self._clock.now() + CONFIRM_TIMEOUT
-            return await self._clock.wait(done, until=until) and task.result()
+            is_done = await self._clock.wait(done, until=began + CONFIRM_TIMEOUT)
+            if not is_done or task.result():  # an error says nothing about the distance
+                self._distance.record(began=began, now=self._clock.now())
+            return is_done and task.result()
         finally:
             task.cancel()
