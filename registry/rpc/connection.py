@@ -189,6 +189,11 @@ class Caller(Framed):
         return bool(self._calls)
 
     @property
+    def is_receiving(self) -> bool:
+        """Whether a frame is partly received."""
+        return bool(self._buffer)
+
+    @property
     def version(self) -> int:
         """The negotiated protocol version; 0 before the handshake."""
         return self._opening.version

@@ -119,6 +119,18 @@ async def test_a_reader_does_not_share_a_fence_that_was_sent_before_it_came(clus
 
 
 @with_client()
+async def test_a_late_reply_to_an_earlier_fence_confirms_no_doubtful_copy(cluster, client):
+    cluster.put("a", b"1")
+    await warm(client)
+    begun = client.copies.begun
+    cluster.put("a", b"2")
+    await asyncio.sleep(0.1)
+    client.copies.prove(begun, as_of=1000)
+    client.copies.prove(begun, as_of=0)
+    assert client.copies.is_unconfirmed(ReadKey("a"))
+
+
+@with_client()
 async def test_the_staleness_of_a_copy_is_known_and_bounded(cluster, client):
     cluster.put("a", b"1")
     await warm(client)

@@ -146,6 +146,7 @@ def test_gossip_to_dead_members_does_not_use_up_an_event(seed):
         verdict = encode(Dead(pool[name].serf.swim.own.incarnation, name, "n1"))
         pool["n0"].serf.receive(verdict, UNKNOWN_PEER, now=pool.now)
     pool.settle(pool["n0"])
+    assert pool.run(5, until=lambda: pool["n0"].changes(MemberChange.FAILED) == dead)
     for number in range(5):
         pool["n0"].serf.user_event(f"e{number}", b"", coalesce=False, now=pool.now)
         pool.settle(pool["n0"])

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import json
+from base64 import b64decode
 from functools import partial
+from math import inf
 
 import pytest
 from support.polling import eventually
@@ -11,6 +14,7 @@ from support.simulated_cluster import FEW, simulate, simulated
 from support.soak import SOAK
 
 from lictor.raft.simulation.linearizability import Act, Operation, find_violation
+from lictor.registry.backend import distance
 
 CLIENTS = ("c1", "c2", "c3")
 KEYS = 4
@@ -50,13 +54,13 @@ class Users:
         self.note(Act.WRITE, key, value, invoked, returned=returned)
 
     async def read(self, agent, key):
-        invoked, path = self.world.now, f"/v1/kv/{key}?raw"
+        invoked, path = self.world.now, f"/v1/kv/{key}{self.world.rng.choice(('', '?recurse'))}"
         try:
             status, body = await self.cluster.request(agent, "GET", path, source=agent)
         except OSError:
             return
         if status in {200, 404}:
-            value = body.decode() if status == 200 else None
+            value = b64decode(json.loads(body)[0]["Value"]).decode() if status == 200 else None
             self.note(Act.READ, key, value, invoked, returned=self.world.now)
 
 
@@ -109,7 +113,9 @@ def check(seed, rounds):
 
 
 @pytest.mark.slow
-def test_client_agent_reads_are_linearizable():
+@pytest.mark.parametrize("near", [distance.NEAR, inf])
+def test_client_agent_reads_are_linearizable(monkeypatch, near):
+    monkeypatch.setattr(distance, "NEAR", near)
     check(seed=1, rounds=1)
 
 
