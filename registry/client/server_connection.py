@@ -171,8 +171,9 @@ class ServerConnection:
         """Record the status in a one-off read that was sent to ``address`` at ``at``."""
         if not len(self.copies) or (self.is_attached and address == self.address):
             self._read(reading, at)  # another server does not know the age of the copies
+        else:
+            self.outage.answered()
         now, (age, until) = self._clock.now(), self._oldest_read
-        self.outage.answered()
         if mode == "default":
             self.distance.record(began=at, now=now)
         elif mode == "stale" and (reading.last_contact >= age or now >= until):
