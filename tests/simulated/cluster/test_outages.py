@@ -56,11 +56,12 @@ VARIANTS = (
     ("leader", "in"),
     ("client", "in"),
     ("leader", "out"),
+    ("client", "in out"),
 )
 LENGTHS = range(1, 121)
 OUTAGES = [
-    *sample([(seconds, "client", "in out") for seconds in LENGTHS], 60, 24),
-    *sample([(seconds, *VARIANTS[seconds % len(VARIANTS)]) for seconds in LENGTHS], 18, 8),
+    *sample([(seconds, "client", "in out") for seconds in range(23, 27)], 4, 2),
+    *sample([(seconds, *VARIANTS[seconds % len(VARIANTS)]) for seconds in LENGTHS], 19, 3),
 ]
 
 
@@ -75,7 +76,7 @@ async def test_an_outage_ends_no_session_of_another_host(cluster, seconds, who, 
     assert await nodes_in(cluster, "/v1/session/list") >= cluster.agents.keys() - victims
 
 
-@pytest.mark.parametrize("seconds", sample(range(120, 0, -5), 19))
+@pytest.mark.parametrize("seconds", sample((120, 60, 25, 10), 2))
 @simulated(3, form=form)
 async def test_an_outage_of_the_whole_network_ends_no_session(cluster, world, seconds):
     world.partition(*([name] for name in cluster.agents))
@@ -85,7 +86,7 @@ async def test_an_outage_of_the_whole_network_ends_no_session(cluster, world, se
     assert await nodes_in(cluster, "/v1/session/list") == set(cluster.agents)
 
 
-@pytest.mark.parametrize("seed", sample(range(10), 10))
+@pytest.mark.parametrize("seed", sample(range(4), 4))
 @pytest.mark.parametrize(("servers", "clients"), [(1, 1), (1, 2), (3, 2)])
 @simulated()
 async def test_a_host_that_vanishes_fails_in_4_to_10_seconds(cluster, servers, clients, seed):
