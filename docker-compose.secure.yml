@@ -1,5 +1,5 @@
 # The cluster of docker-compose.yml as `lictor init` secures it: verified TLS, a gossip key, default deny, a token for each
-# agent and service, and intentions for gateway -> web -> api -> db.
+# agent and service, and intentions for gateway -> web -> api -> db. The programs listen on loopback, behind their sidecars.
 #
 #   docker compose -f docker-compose.secure.yml up --build
 #   docker compose -f docker-compose.secure.yml run --rm operator lictor doctor
@@ -25,7 +25,7 @@ x-agent: &agent
     test: ["CMD", "lictor", "catalog", "datacenters"]
     interval: 10s
     timeout: 10s
-    start_period: 20s
+    start_period: 2m
   stop_grace_period: 15s
   depends_on:
     folders:
@@ -40,12 +40,11 @@ x-workload: &workload
     CONSUL_HTTP_TOKEN_FILE: /secrets/token
 x-example: &example
   <<: *workload
-  healthcheck: # passes once the service is registered; its sidecar waits for that
-    test: ["CMD-SHELL",
-           "python3 -c 'import os, urllib.request as r; r.urlopen(\"http://\" + os.uname().nodename + \":8080/health\")'"]
+  healthcheck: # the program starts once it is registered and its sidecar listens
+    test: [CMD, python3, -Sc, "import socket; socket.create_connection(('127.0.0.1', 8080))"]
     interval: 5s
     timeout: 5s
-    start_period: 60s
+    start_period: 2m
   depends_on:
     finish:
       condition: service_completed_successfully
@@ -101,69 +100,34 @@ services:
     volumes: ["client-2:/data"]
   web-1:
     <<: *example
-    command: [example, "-http-addr=client-1:8501", "-name=web", "-id=web-1",
-              "-port=8080", "-sidecar-port=21000", "-upstream=api:9191"]
+    command: [run, "-http-addr=client-1:8501", "-name=web", "-port=8080", "-check=/health", "-sidecar-port=21000",
+              "-upstream=api:9191", "-wait-for-upstreams=false",
+              --, lictor, example, "-register=false", "-id=web-1", "-upstream=api:9191"]
     volumes: ["web:/secrets:ro"]
-  web-1-sidecar:
-    <<: *workload
-    command: [connect, proxy, "-http-addr=client-1:8501", "-sidecar-for=web-1"]
-    volumes: ["web:/secrets:ro"]
-    network_mode: "service:web-1"
-    depends_on:
-      web-1:
-        condition: service_healthy
   api-1:
     <<: *example
-    command: [example, "-http-addr=client-1:8501", "-name=api", "-id=api-1",
-              "-port=8080", "-sidecar-port=21000", "-upstream=db:9191"]
+    command: [run, "-http-addr=client-1:8501", "-name=api", "-port=8080", "-check=/health", "-sidecar-port=21000",
+              "-upstream=db:9191", "-wait-for-upstreams=false",
+              --, lictor, example, "-register=false", "-id=api-1", "-upstream=db:9191"]
     volumes: ["api:/secrets:ro"]
-  api-1-sidecar:
-    <<: *workload
-    command: [connect, proxy, "-http-addr=client-1:8501", "-sidecar-for=api-1"]
-    volumes: ["api:/secrets:ro"]
-    network_mode: "service:api-1"
-    depends_on:
-      api-1:
-        condition: service_healthy
   api-2:
     <<: *example
-    command: [example, "-http-addr=client-2:8501", "-name=api", "-id=api-2",
-              "-port=8080", "-sidecar-port=21000", "-upstream=db:9191"]
+    command: [run, "-http-addr=client-2:8501", "-name=api", "-port=8080", "-check=/health", "-sidecar-port=21000",
+              "-upstream=db:9191", "-wait-for-upstreams=false",
+              --, lictor, example, "-register=false", "-id=api-2", "-upstream=db:9191"]
     volumes: ["api:/secrets:ro"]
-  api-2-sidecar:
-    <<: *workload
-    command: [connect, proxy, "-http-addr=client-2:8501", "-sidecar-for=api-2"]
-    volumes: ["api:/secrets:ro"]
-    network_mode: "service:api-2"
-    depends_on:
-      api-2:
-        condition: service_healthy
   api-3:
     <<: *example
-    command: [example, "-http-addr=client-2:8501", "-name=api", "-id=api-3",
-              "-port=8080", "-sidecar-port=21000", "-upstream=db:9191"]
+    command: [run, "-http-addr=client-2:8501", "-name=api", "-port=8080", "-check=/health", "-sidecar-port=21000",
+              "-upstream=db:9191", "-wait-for-upstreams=false",
+              --, lictor, example, "-register=false", "-id=api-3", "-upstream=db:9191"]
     volumes: ["api:/secrets:ro"]
-  api-3-sidecar:
-    <<: *workload
-    command: [connect, proxy, "-http-addr=client-2:8501", "-sidecar-for=api-3"]
-    volumes: ["api:/secrets:ro"]
-    network_mode: "service:api-3"
-    depends_on:
-      api-3:
-        condition: service_healthy
   db-1:
     <<: *example
-    command: [example, "-http-addr=client-1:8501", "-name=db", "-id=db-1",
-              "-port=8080", "-sidecar-port=21000"]
+    command: [run, "-http-addr=client-1:8501", "-name=db", "-port=8080", "-check=/health", "-sidecar-port=21000",
+              -envoy, "-grpc-addr=https://client-1:8503",
+              --, lictor, example, "-register=false", "-id=db-1"]
     volumes: ["db:/secrets:ro"]
-  db-1-sidecar:
-    <<: *workload
-    command: [connect, envoy, "-http-addr=client-1:8501", "-sidecar-for=db-1", "-grpc-addr=https://client-1:8503"]
-    volumes: ["db:/secrets:ro"]
-    network_mode: "service:db-1"
-    depends_on:
-      db-1:
-        condition: service_healthy
   gateway:
     <<: *workload
     command: [connect, envoy, "-http-addr=client-1:8501", "-gateway=api", -register,

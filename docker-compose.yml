@@ -1,9 +1,9 @@
-# Three servers, two client agents that join them by name, and self-registering services: web calls api, and api calls db.
-# Each service shares its network namespace with a sidecar. A restarted service gets a new namespace, so its sidecar exits
-# and is restarted in the new one. State is in volumes and survives a kill. Only a client agent, web and the API gateway
-# in front of it (http://127.0.0.1:8081/) publish ports, on loopback, so any server can be killed without cutting off access.
-# The gateway and the sidecar of db are Envoy; client-1 configures them over xDS. Envoy does not notice a lost namespace:
-# after a restart of db-1, restart db-1-sidecar too.
+# Three servers, two client agents that join them by name, and three services: web calls api, and api calls db.
+# Each service runs under `lictor run`, which registers it and starts its sidecar. The programs listen on loopback, so
+# their sidecars are the only way in. They do not wait for their upstreams, so they also start while you try a deny.
+# State is in volumes and survives a kill. Only a client agent and the API gateway in front of web (http://127.0.0.1:8080/)
+# publish ports, on loopback, so any server can be killed without cutting off access.
+# The gateway and the sidecar of db are Envoy; client-1 configures them over xDS.
 # The web UI is at http://127.0.0.1:8500/ui/.
 # The agents share a gossip key, generated on the first start. It encrypts gossip and authenticates peers on the server port.
 # `lictor demo` runs the same cluster without containers (cli/demo/topology.py); `make compose-test` tests this file.
@@ -19,19 +19,19 @@ x-agent: &agent
     test: ["CMD", "lictor", "catalog", "datacenters"]
     interval: 10s
     timeout: 10s
-    start_period: 20s
+    start_period: 2m
   stop_grace_period: 15s
   depends_on:
     gossip-key:
       condition: service_completed_successfully
 x-example: &example
   <<: *lictor
-  healthcheck: # passes once the service is registered; its sidecar waits for that
-    test: ["CMD-SHELL",
-           "python3 -c 'import os, urllib.request as r; r.urlopen(\"http://\" + os.uname().nodename + \":8080/health\")'"]
+  stop_grace_period: 15s # above -drain-timeout
+  healthcheck: # the program starts once it is registered and its sidecar listens
+    test: [CMD, python3, -Sc, "import socket; socket.create_connection(('127.0.0.1', 8080))"]
     interval: 5s
     timeout: 5s
-    start_period: 60s
+    start_period: 2m
 
 services:
   gossip-key: # runs before the agents, and generates their key unless the volume has one
@@ -96,67 +96,34 @@ services:
       - gossip-key:/keys:ro
   web-1:
     <<: *example
-    command: [example, "-http-addr=client-1:8500", "-name=web", "-id=web-1",
-              "-port=8080", "-sidecar-port=21000", "-upstream=api:9191"]
+    command: [run, "-http-addr=client-1:8500", "-name=web", "-port=8080", "-check=/health", "-sidecar-port=21000",
+              "-upstream=api:9191", "-wait-for-upstreams=false",
+              --, lictor, example, "-register=false", "-id=web-1", "-upstream=api:9191"]
     depends_on: [client-1]
-    ports:
-      - "127.0.0.1:8080:8080"
-  web-1-sidecar:
-    <<: *lictor
-    command: [connect, proxy, "-http-addr=client-1:8500", "-sidecar-for=web-1"]
-    network_mode: "service:web-1"
-    depends_on:
-      web-1:
-        condition: service_healthy
   api-1:
     <<: *example
-    command: [example, "-http-addr=client-1:8500", "-name=api", "-id=api-1",
-              "-port=8080", "-sidecar-port=21000", "-upstream=db:9191"]
+    command: [run, "-http-addr=client-1:8500", "-name=api", "-port=8080", "-check=/health", "-sidecar-port=21000",
+              "-upstream=db:9191", "-wait-for-upstreams=false",
+              --, lictor, example, "-register=false", "-id=api-1", "-upstream=db:9191"]
     depends_on: [client-1]
-  api-1-sidecar:
-    <<: *lictor
-    command: [connect, proxy, "-http-addr=client-1:8500", "-sidecar-for=api-1"]
-    network_mode: "service:api-1"
-    depends_on:
-      api-1:
-        condition: service_healthy
   api-2:
     <<: *example
-    command: [example, "-http-addr=client-2:8500", "-name=api", "-id=api-2",
-              "-port=8080", "-sidecar-port=21000", "-upstream=db:9191"]
+    command: [run, "-http-addr=client-2:8500", "-name=api", "-port=8080", "-check=/health", "-sidecar-port=21000",
+              "-upstream=db:9191", "-wait-for-upstreams=false",
+              --, lictor, example, "-register=false", "-id=api-2", "-upstream=db:9191"]
     depends_on: [client-2]
-  api-2-sidecar:
-    <<: *lictor
-    command: [connect, proxy, "-http-addr=client-2:8500", "-sidecar-for=api-2"]
-    network_mode: "service:api-2"
-    depends_on:
-      api-2:
-        condition: service_healthy
   api-3:
     <<: *example
-    command: [example, "-http-addr=client-2:8500", "-name=api", "-id=api-3",
-              "-port=8080", "-sidecar-port=21000", "-upstream=db:9191"]
+    command: [run, "-http-addr=client-2:8500", "-name=api", "-port=8080", "-check=/health", "-sidecar-port=21000",
+              "-upstream=db:9191", "-wait-for-upstreams=false",
+              --, lictor, example, "-register=false", "-id=api-3", "-upstream=db:9191"]
     depends_on: [client-2]
-  api-3-sidecar:
-    <<: *lictor
-    command: [connect, proxy, "-http-addr=client-2:8500", "-sidecar-for=api-3"]
-    network_mode: "service:api-3"
-    depends_on:
-      api-3:
-        condition: service_healthy
   db-1:
     <<: *example
-    command: [example, "-http-addr=client-1:8500", "-name=db", "-id=db-1",
-              "-port=8080", "-sidecar-port=21000"]
+    command: [run, "-http-addr=client-1:8500", "-name=db", "-port=8080", "-check=/health", "-sidecar-port=21000",
+              -envoy, "-grpc-addr=client-1:8502",
+              --, lictor, example, "-register=false", "-id=db-1"]
     depends_on: [client-1]
-  db-1-sidecar:
-    <<: *lictor
-    stop_grace_period: 15s # above -drain-timeout
-    command: [connect, envoy, "-http-addr=client-1:8500", "-sidecar-for=db-1", "-grpc-addr=client-1:8502"]
-    network_mode: "service:db-1"
-    depends_on:
-      db-1:
-        condition: service_healthy
   gateway:
     <<: *lictor
     stop_grace_period: 15s
@@ -168,13 +135,23 @@ services:
         write '{"Kind": "service-defaults", "Name": "web", "Protocol": "http"}'
         write '{"Kind": "api-gateway", "Name": "gateway", "Listeners": [{"Name": "http", "Port": 8081, "Protocol": "http"}]}'
         write '{"Kind": "http-route", "Name": "web", "Parents": [{"Name": "gateway"}], "Rules": [{"Services": [{"Name": "web"}]}]}'
+        # Volumes of release 0.4.0 may hold instances with these IDs.
+        for id in web-1 api-1 db-1; do lictor services deregister -http-addr=client-1:8500 -id=$$id || true; done &
+        for id in api-2 api-3; do lictor services deregister -http-addr=client-2:8500 -id=$$id || true; done &
         exec lictor "$$@"
       - gateway
     command: [connect, envoy, "-http-addr=client-1:8500", "-gateway=api", -register,
               "-service=gateway", "-address={{ GetPrivateIP }}:8443", "-grpc-addr=client-1:8502"]
     ports:
+      - "127.0.0.1:8080:8081"
       - "127.0.0.1:8081:8081"
+    healthcheck:
+      test: [CMD, python3, -Sc, "import socket; socket.create_connection(('127.0.0.1', 8081))"]
+      interval: 5s
+      start_period: 2m
     depends_on:
+      api-2: # so client-2 is up
+        condition: service_healthy
       web-1:
         condition: service_healthy
 
@@ -192,17 +169,10 @@ services:
   dc2-api:
     <<: *example
     profiles: [dc2]
-    command: [example, "-http-addr=dc2-server:8500", "-name=api", "-id=dc2-api",
-              "-port=8080", "-sidecar-port=21000", "-upstream=db:9191"]
+    command: [run, "-http-addr=dc2-server:8500", "-name=api", "-port=8080", "-check=/health", "-sidecar-port=21000",
+              "-upstream=db:9191", "-wait-for-upstreams=false",
+              --, lictor, example, "-register=false", "-id=dc2-api", "-upstream=db:9191"]
     depends_on: [dc2-server]
-  dc2-api-sidecar:
-    <<: *lictor
-    profiles: [dc2]
-    command: [connect, proxy, "-http-addr=dc2-server:8500", "-sidecar-for=dc2-api"]
-    network_mode: "service:dc2-api"
-    depends_on:
-      dc2-api:
-        condition: service_healthy
   dc2-failover: # writes two resolvers in the primary, which replicates them: api fails over to dc2, and db is only in dc1
     <<: *lictor
     profiles: [dc2]
@@ -214,6 +184,7 @@ services:
         write() { echo "$$1" | lictor config write -http-addr=client-1:8500 -; }
         write '{"Kind": "service-resolver", "Name": "api", "Failover": {"*": {"Datacenters": ["dc2"]}}}'
         write '{"Kind": "service-resolver", "Name": "db", "Redirect": {"Datacenter": "dc1"}}'
+        lictor services deregister -http-addr=dc2-server:8500 -id=dc2-api || true # as in the gateway's script
     depends_on:
       web-1:
         condition: service_healthy

@@ -42,6 +42,16 @@ await_leader() {
     lictor catalog nodes -http-addr="https://$1:8501"
 }
 
+# forget AGENT ID...: volumes of release 0.4.0 may hold instances with these IDs.
+forget() {
+    agent=$1
+    shift
+    for id; do
+        output=$(lictor services deregister -http-addr="https://$agent:8501" -id="$id" 2>&1) ||
+            case $output in *404*) ;; *) echo "$output" >&2 ;; esac
+    done
+}
+
 finish() {
     lictor init -finish -timeout 2m $cluster
     . $cluster/operator.env
@@ -51,7 +61,11 @@ finish() {
         create_token $service -service-identity=$service
     done
     create_token gateway -templated-policy=builtin/api-gateway -var=name:gateway
-    [ ! -e /operator/configured ] || return 0 # later changes to the entries are the user's
+    if [ -e /operator/configured ]; then
+        forget client-1 web-1 api-1 db-1
+        forget client-2 api-2 api-3
+        return 0 # later changes to the entries are the user's
+    fi
     write_entry '{"Kind": "service-defaults", "Name": "web", "Protocol": "http"}'
     write_entry '{"Kind": "api-gateway", "Name": "gateway", "Listeners": [{"Name": "http", "Port": 8081, "Protocol": "http"}]}'
     write_entry '{"Kind": "http-route", "Name": "web", "Parents": [{"Name": "gateway"}], "Rules": [{"Services": [{"Name": "web"}]}]}'

@@ -417,7 +417,7 @@ def test_an_ellipsis_matches_any_output(actual, expected, same):
 def container_commands() -> list[list[str]]:
     services = yaml.safe_load((ROOT / "docker-compose.yml").read_text())["services"]
     commands = (each["command"] for each in services.values() if "entrypoint" not in each)
-    return list(commands)
+    return [part.split("\n") for it in commands for part in "\n".join(it).split("\n--\nlictor\n")]
 
 
 @pytest.mark.acceptance

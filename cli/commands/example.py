@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import Final
 
 from lictor.cli.api.settings import Http
-from lictor.cli.console.flags import INT, TEXT, flag
+from lictor.cli.console.flags import BOOL, INT, TEXT, flag
 from lictor.cli.demo.cluster import wait_until
 from lictor.cli.demo.example_service import ExampleService, Sidecar
 from lictor.cli.demo.topology import LOOPBACK
@@ -31,6 +31,12 @@ AGENT_TIMEOUT: Final = 60.0
 @flag("-port", INT, "The port to listen on.", default=8080)
 @flag("-sidecar-port", INT, "Also register a sidecar proxy that listens on this port.", default=0)
 @flag("-upstream", TEXT, "A service to call on each request, as name:local-port.", default="")
+@flag(
+    "-register",
+    BOOL,
+    "Register with the agent. With false, only serve on loopback, as under lictor run.",
+    default=True,
+)
 def example(
     agent: HTTPClient,
     args: tuple[str, ...],
@@ -39,6 +45,7 @@ def example(
     port: int,
     sidecar_port: int,
     upstream: str,
+    register: bool,
 ) -> None:
     """Runs an HTTP service that registers itself with the agent, with a health check.
 
@@ -56,13 +63,16 @@ def example(
     """
     limit_arguments(args, 0)
     upstream_name, colon, upstream_port = upstream.partition(":")
-    if upstream and (not colon or not upstream_port.isdecimal() or not sidecar_port):
-        raise Failure(f"-upstream must be name:port and requires -sidecar-port; got {upstream!r}")
+    if upstream and (not colon or not upstream_port.isdecimal() or (register and not sidecar_port)):
+        needs = " and requires -sidecar-port" if register else ""
+        raise Failure(f"-upstream must be name:port{needs}; got {upstream!r}")
+    if sidecar_port and not register:
+        raise Failure("-sidecar-port cannot be used with -register=false")
     sidecar = (
         Sidecar(sidecar_port, upstream_name, int(upstream_port or 0)) if sidecar_port else None
     )
     url = f"http://{LOOPBACK}:{upstream_port}/" if upstream else ""
-    address = address_towards(agent)
+    address = address_towards(agent) if register else LOOPBACK
     try:
         service = ExampleService(name, id or name, host=address, port=port, upstream=url)
     except OverflowError as error:
@@ -70,6 +80,10 @@ def example(
     except OSError as error:
         raise Failure(f"Error listening on {address}:{port}: {os_reason(error)}") from error
     with until_interrupted(), service:
+        if not register:
+            echo(f"{service.identity} on {address}:{service.port}")
+            service.serve_forever()
+            return
         _register(agent, service.definition(address, sidecar))
         echo(f"{service.identity} on {address}:{service.port}, registered")
         try:

@@ -83,20 +83,22 @@ class App(msgspec.Struct, frozen=True):
         return f"{self.identity}-sidecar"
 
     def command(self) -> list[str]:
-        """Its arguments in a container."""
+        """Its arguments in a container, where ``lictor run`` starts it and its sidecar."""
         upstream = [f"-upstream={self.upstream}:{UPSTREAM_PORT}"] if self.upstream else []
         return [
-            "example",
+            "run",
             f"-http-addr={self.member}:8500",
             f"-name={self.name}",
-            f"-id={self.identity}",
             f"-port={APP_PORT}",
+            "-check=/health",
             f"-sidecar-port={SIDECAR_PORT}",
-            *upstream,
+            *([*upstream, "-wait-for-upstreams=false"] if upstream else []),
+            *(["-envoy", GRPC_ADDRESS] if self.envoy else []),
+            *("--", "lictor", "example", "-register=false", f"-id={self.identity}", *upstream),
         ]
 
     def sidecar_command(self, *, has_envoy: bool = True) -> list[str]:
-        """The arguments of its sidecar, which shares the network of its container."""
+        """The arguments of its sidecar in the demo, where the instance is a thread."""
         envoy = self.envoy and has_envoy
         return [
             "connect",

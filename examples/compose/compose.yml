@@ -18,21 +18,31 @@ x-run: &run
     LICTOR_HTTP_ADDR: https://agent:8501
     LICTOR_CACERT: /secrets/ca.pem
     LICTOR_HTTP_TOKEN_FILE: /secrets/token
-  depends_on:
+  depends_on: &after-setup
     setup:
       condition: service_completed_successfully
+x-network: &network
+  <<: *lictor
+  entrypoint: dumb-init sleep infinity
 
 services:
-  # A stock image gets `lictor run` in a second container, which shares its network.
+  # A stock image gets `lictor run` in a second container. A third holds their network, so that either can be replaced.
+  nginx-net:
+    <<: *network
+    ports: ["127.0.0.1:8080:8080"]
   nginx:
     image: ${NGINX_IMAGE:-nginx:stable}
     restart: unless-stopped
-    ports: ["127.0.0.1:8080:8080"]
+    network_mode: service:nginx-net
+    depends_on: &after-nginx-net
+      nginx-net: {condition: service_started, restart: true}
     volumes: ["./nginx.conf:/etc/nginx/nginx.conf:ro"]
   nginx-mesh:
     <<: *run
     command: run -name=nginx -upstream=app:8000
-    network_mode: service:nginx
+    network_mode: service:nginx-net
+    depends_on:
+      <<: [*after-setup, *after-nginx-net]
     volumes: ["nginx:/secrets:ro"]
 
   # In an image that has Lictor, `lictor run` starts the program itself.
@@ -41,14 +51,20 @@ services:
     command: run -name=app -port=8000 -check=/health -upstream=redis:6379 -env-prefix=config/app/ -env-restart -- python3 /app.py
     volumes: ["app:/secrets:ro", "./app.py:/app.py:ro"]
 
+  redis-net: *network
   redis:
     image: ${REDIS_IMAGE:-redis:7}
     restart: unless-stopped
     command: redis-server --bind 127.0.0.1
+    network_mode: service:redis-net
+    depends_on: &after-redis-net
+      redis-net: {condition: service_started, restart: true}
   redis-mesh:
     <<: *run
     command: run -name=redis -port=6379 -mesh
-    network_mode: service:redis
+    network_mode: service:redis-net
+    depends_on:
+      <<: [*after-setup, *after-redis-net]
     volumes: ["redis:/secrets:ro"]
 
   # A cluster of one server, with TLS and access control.

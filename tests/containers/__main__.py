@@ -15,13 +15,21 @@ from support.soak import cannot_run
 from containers import engine, image, patterns
 from containers.example import ExampleStory
 from containers.labels import LabelsStory
+from containers.mesh import MeshStory, SecuredMeshStory
 from containers.secured import SecuredStory
 from containers.shell import CommandFailed, Steps
 from containers.story import Story, StoryFailed, play
 
 FAILED = 1
 
-STORIES = {"plain": Story, "secured": SecuredStory, "example": ExampleStory, "labels": LabelsStory}
+STORIES = {
+    "plain": Story,
+    "plain-mesh": MeshStory,
+    "secured": SecuredStory,
+    "secured-mesh": SecuredMeshStory,
+    "example": ExampleStory,
+    "labels": LabelsStory,
+}
 
 
 def main() -> int:

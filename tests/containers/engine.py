@@ -29,6 +29,8 @@ NEEDED = {
     "docker": "docker.io",
     "dockerd": "docker.io",
     "debootstrap": "debootstrap",
+    "curl": "curl",
+    "dig": "bind9-dnsutils",
     "ip": "iproute2",
     "unshare": "util-linux",
 }
@@ -49,8 +51,9 @@ def missing() -> list[str]:
     """Why no engine of our own can be started; empty when one can."""
     reasons = [] if os.geteuid() == 0 else ["it takes root"]
     absent = {package for program, package in NEEDED.items() if shutil.which(program) is None}
-    if not compose_command():
-        absent.add("docker-compose")
+    compose = compose_command()
+    if not compose or run(*compose, "version", "--short", seconds=ASK_SECONDS).startswith("1."):
+        reasons.append("install Docker Compose 2.17 or newer, as by tests/acceptance/get_peers.sh")
     if absent:
         packages = " ".join(sorted(absent))
         reasons.append(f"apt-get install --no-install-recommends {packages}")
@@ -106,6 +109,17 @@ class Daemon:
 
 own: Daemon | None = None
 """The daemon that :func:`started` runs. No other one may be restarted."""
+
+
+def restart(steps: Steps) -> bool:
+    """Restart the engine, and with it its containers, if it is ours; return whether it is."""
+    if own is None:
+        steps.note("the engine is not ours, so it is not restarted: use --own")
+        return False
+    with steps("the engine restarted"):
+        own.stop()
+        own.start()
+    return True
 
 
 @contextmanager

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import json
 import re
-from urllib.error import HTTPError
 
 from containers.shell import CommandFailed
-from containers.story import HEALTHY_SECONDS, Story, expect, fetch
+from containers.story import HEALTHY_SECONDS, Story, expect, page
 
 SERVICES = ("app", "redis")
 DIAL = "import socket, sys; socket.create_connection((sys.argv[1], int(sys.argv[2])), 5)"
@@ -40,7 +39,7 @@ class ExampleStory(Story):
     def deny(self) -> None:
         """Only the calls that an intention allows arrive."""
         with self.steps("the ports of the application and Redis are closed to other containers"):
-            for host, port in (("app", "8000"), ("app", "6379"), ("redis", "6379")):
+            for host, port in (("app", "8000"), ("app", "6379"), ("redis-net", "6379")):
                 error = self.failure("nginx-mesh", "python3", "-c", DIAL, host, port)
                 expect("ConnectionRefusedError" in error, f"{host}:{port} refuses: {error}")
         with self.steps("nginx cannot call Redis, nor allow itself to"):
@@ -73,8 +72,15 @@ class ExampleStory(Story):
             with self.steps(f"{service} restarted"):
                 self.stack.restart(service)
                 self.until_greeted("Salve")
-        with self.steps("app and redis-mesh killed, and started again"):
-            self.stack.kill("app", "redis-mesh")
+        for service in ("redis", "redis-mesh", "nginx", "nginx-mesh"):
+            with self.steps(f"{service} recreated"):
+                self.stack.up("--force-recreate", service)
+                self.until_greeted("Salve")
+        with self.steps("all restarted"):
+            self.stack.compose("restart")
+            self.until_greeted("Salve")
+        with self.steps("app and both sidecars killed, and started again"):
+            self.stack.kill("app", "redis-mesh", "nginx-mesh")
             self.stack.up()
             self.until_greeted("Salve")
         with self.steps("down, and up with the same volumes"):
@@ -115,12 +121,3 @@ class ExampleStory(Story):
         except CommandFailed as failure:
             return str(failure)
         return ""
-
-
-def page() -> str:
-    """What nginx answers on its published port, whatever the status."""
-    try:
-        return fetch("http://127.0.0.1:8080/")
-    except HTTPError as error:
-        with error:
-            return error.read().decode()

@@ -73,6 +73,11 @@ class Stack:
         # an agent's container may be another one than last time
         self._containers = {}
 
+    def compose(self, *words: str) -> str:
+        """The output of any command of compose."""
+        self._containers = {}
+        return self._call(*words, seconds=UP_SECONDS)
+
     def down(self, *, volumes: bool) -> None:
         """Stop and remove containers and network, and the data if ``volumes``."""
         self._call(*DC2, "down", *(["--volumes"] if volumes else []), seconds=UP_SECONDS)

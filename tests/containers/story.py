@@ -8,6 +8,7 @@ import tempfile
 import urllib.request
 from collections.abc import Callable, Mapping
 from pathlib import Path
+from urllib.error import HTTPError
 
 from support.polling import attempts
 
@@ -21,7 +22,7 @@ HEALTHY_SECONDS = 240.0
 HEAL_SECONDS = 60.0
 KEYS = 50
 
-INSTANCES = {(one.identity, one.member) for one in APPS}
+INSTANCES = sorted((one.name, one.member) for one in APPS)
 
 DC2_SERVER, DC2_API = "dc2-server", "dc2-api"
 
@@ -287,13 +288,13 @@ class Story:
             raise StoryFailed(f"{error}; at last: {last}") from error
 
 
-def passing() -> set[tuple[str, str]]:
-    """The passing instances and their nodes, as the published agent reports them."""
-    found = set()
+def passing() -> list[tuple[str, str]]:
+    """The service and node of each passing instance, according to the published agent."""
+    found = []
     for name in {one.name for one in APPS}:
-        for entry in json.loads(fetch(f"http://127.0.0.1:{HTTP}/v1/health/service/{name}?passing")):
-            found.add((entry["Service"]["ID"], entry["Node"]["Node"]))
-    return found
+        entries = json.loads(fetch(f"http://127.0.0.1:{HTTP}/v1/health/service/{name}?passing"))
+        found += [(name, entry["Node"]["Node"]) for entry in entries]
+    return sorted(found)
 
 
 def federation_faults() -> list[object]:
@@ -317,6 +318,15 @@ def greeting() -> str:
 def fetch(url: str) -> str:
     with urllib.request.urlopen(url, timeout=10) as answer:
         return answer.read().decode()
+
+
+def page(url: str = f"http://127.0.0.1:{WEB}/") -> str:
+    """The response's body, whatever the status."""
+    try:
+        return fetch(url)
+    except HTTPError as error:
+        with error:
+            return error.read().decode()
 
 
 def expect(holds: bool, what: str) -> None:

@@ -12,6 +12,7 @@ import pytest
 from support.polling import SECONDS
 
 from lictor.cli.commands.example import address_towards
+from lictor.cli.demo.example_service import ExampleService
 from lictor.client.http.blocking import HTTPClient
 from lictor.client.http.settings import ConnectionSettings
 from lictor.process.errors import Failure
@@ -55,6 +56,15 @@ def test_the_example_service_registers_serves_and_deregisters(agent):
         b'{"Name":"api","ID":"api-1","Address":"127.0.0.1","Port":%s,'
         % address.partition(":")[2].encode()
     )
+
+
+def test_without_registration_it_serves_on_loopback_and_needs_no_agent(lictor, monkeypatch):
+    served = []
+    monkeypatch.setattr(ExampleService, "serve_forever", lambda it: served.append(it))
+    words = ("-http-addr=nobody.invalid:8500", "-register=false", "-port=0", "-upstream=db:9191")
+    assert lictor("example", *words).code == 0
+    (service,) = served
+    assert (service.server_address[0], service.upstream) == ("127.0.0.1", "http://127.0.0.1:9191/")
 
 
 def test_an_upstream_requires_a_sidecar(lictor, agent):

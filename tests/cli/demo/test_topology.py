@@ -59,7 +59,6 @@ def test_the_compose_file_has_members_and_apps_with_their_commands(services):
     assert {name: service["command"] for name, service in services.items()} == {
         **{one.name: one.command() for one in MEMBERS},
         **{one.identity: one.command() for one in APPS},
-        **{one.sidecar: one.sidecar_command() for one in APPS},
         GATEWAY: list(GATEWAY_COMMAND),
     }
 
@@ -115,21 +114,24 @@ def test_an_app_is_registered_at_a_client_agent():
     assert len({one.identity for one in APPS}) == len(APPS)
 
 
-def test_the_compose_file_publishes_one_member_one_app_and_the_gateway_on_loopback_only(services):
+def test_the_compose_file_publishes_one_member_and_the_gateway_on_loopback_only(services):
     published = {name: service["ports"] for name, service in services.items() if "ports" in service}
     (one,) = (one for one in MEMBERS if one.published)
-    assert published.keys() == {one.name, APPS[0].identity, GATEWAY}
+    assert published.keys() == {one.name, GATEWAY}
     assert all(port.startswith("127.0.0.1:") for ports in published.values() for port in ports)
 
 
-def test_in_the_compose_file_a_sidecar_shares_the_network_of_its_app(services):
-    shared = {one.sidecar: f"service:{one.identity}" for one in APPS}
-    modes = {
-        name: service["network_mode"]
-        for name, service in services.items()
-        if "network_mode" in service
-    }
-    assert modes == shared
+@pytest.mark.parametrize("file", ["docker-compose.yml", "docker-compose.secure.yml"])
+def test_no_container_needs_the_network_of_another(file):
+    services = yaml.safe_load((ROOT / file).read_text())["services"]
+    assert [name for name, each in services.items() if "network_mode" in each] == []
+
+
+def test_the_secured_file_runs_the_same_apps_over_tls():
+    text = (ROOT / "docker-compose.secure.yml").read_text()
+    plain = text.replace(":8501", ":8500").replace("https://client-1:8503", "client-1:8502")
+    services = yaml.safe_load(plain)["services"]
+    assert [services[one.identity]["command"] for one in APPS] == [one.command() for one in APPS]
 
 
 def test_every_upstream_is_a_defined_service():
