@@ -1,0 +1,33 @@
+"""Records a release's answers. It plays the steps twice, and fails on an answer that varies."""
+
+import argparse
+import sys
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from formats.values import differences
+from support.releases import export, python_of
+
+from . import MODES, save
+from .player import label, play
+from .steps import all_steps
+
+parser = argparse.ArgumentParser(prog="python -m released.answers", description=__doc__)
+parser.add_argument("commit")
+commit = parser.parse_args().commit
+steps, columns = list(all_steps()), []
+with TemporaryDirectory() as scratch:
+    export(commit, source := Path(scratch, "source"))
+    python = python_of(source)
+    for mode in MODES:
+        first, second = (play(steps, mode, Path(scratch, mode, run), python) for run in "ab")
+        varying = [
+            f"{mode} {label(step)} varies: {list(differences(one, other))}"
+            for step, one, other in zip(steps, first, second, strict=True)
+            if one != other
+        ]
+        if varying:
+            sys.exit("\n".join(varying))
+        columns.append(first)
+save(commit, zip(steps, *columns, strict=True))
+print(f"{len(steps)} steps recorded in {len(MODES)} modes")
