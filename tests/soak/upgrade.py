@@ -65,7 +65,7 @@ REPLICATED = [
     "/v1/health/state/any?",
     "/v1/session/list?",
     "/v1/connect/intentions?",
-    "/v1/config/service-defaults?",
+    "/v1/config/service-defaults?durations=text",  # the stored form
     "/v1/acl/policies?",
     "/v1/query?",
 ]
