@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 from support import processes
 from support.agent_pair import sides
+from support.newer_fields import as_in_1_8
 from support.polling import wait_for, wait_for_more
 from support.process_cluster import put
 from support.processes import Agent
@@ -355,7 +356,7 @@ def rules_shown(agent: Agent) -> dict[str, Any]:
         "queries": agent.get("/v1/query"),
         "autopilot": agent.get("/v1/operator/autopilot/configuration"),
         "places": [row for row in agent.get("/v1/coordinate/nodes") if row["Node"] == "outside-1"],
-        **{kind: agent.get(f"/v1/config/{kind}") for kind in kinds},
+        **{kind: as_in_1_8(agent.get(f"/v1/config/{kind}")) for kind in kinds},
     }
 
 

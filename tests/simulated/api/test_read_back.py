@@ -232,8 +232,8 @@ def text(value):
     return json.dumps(value, sort_keys=True)
 
 
-@as_user(api_compatibility="1.22")
-async def test_the_later_api_gives_all_service_defaults_a_transparent_proxy(user):
+@as_user()
+async def test_all_service_defaults_have_a_transparent_proxy(user):
     for block in (None, {"DialedDirectly": True}):
         await user.entry("service-defaults", "x", TransparentProxy=block)
         found = await user.get("/config/service-defaults/x")

@@ -21,7 +21,7 @@ var dropped = regexp.MustCompile(`(\.JWT|defaults\.Destination|\.LeastRequestCon
 // refusable matches the fields that Lictor lacks, and a redirect, which cannot be empty.
 var refusable = regexp.MustCompile(`(GatewayFailure|\.Consecutive5xx|Limits\.PassiveHealthCheck|^api-gateway.*\.(SDS|Defaults)|-route\..*\.(TLS|Limits)|\.Redirect)$`)
 
-func checkEntries(client *api.ConfigEntries, keys pemKeys, isLater bool) {
+func checkEntries(client *api.ConfigEntries, keys pemKeys) {
 	var raw []map[string]any
 	must(0, json.Unmarshal(documents, &raw))
 	raw = append(raw, map[string]any{
@@ -34,7 +34,7 @@ func checkEntries(client *api.ConfigEntries, keys pemKeys, isLater bool) {
 				return err
 			}
 			expected := entry
-			if defaults, ok := entry.(*api.ServiceConfigEntry); ok && isLater && defaults.TransparentProxy == nil {
+			if defaults, ok := entry.(*api.ServiceConfigEntry); ok && defaults.TransparentProxy == nil {
 				filled := *defaults
 				filled.TransparentProxy = &api.TransparentProxyConfig{}
 				expected = &filled

@@ -23,7 +23,7 @@ var compared, failed int
 func main() {
 	client := must(api.NewClient(&api.Config{Address: os.Args[1]}))
 	keys := newKeys()
-	checkEntries(client.ConfigEntries(), keys, os.Args[2] == "1.22")
+	checkEntries(client.ConfigEntries(), keys)
 	checkACLs(client.ACL(), keys)
 	checkOthers(client)
 	fmt.Printf("api_compatibility %s: %d of %d reads are equal\n", os.Args[2], compared-failed, compared)

@@ -433,7 +433,7 @@ KINDS: dict[str, dict[str, Value]] = {
 def entry(rng: Random) -> Any:
     """A config entry."""
     kind = rng.choice(list(KINDS))
-    name = "global" if kind == "proxy-defaults" and rng.random() < 0.9 else NAME(rng)
+    name = "global" if kind == "proxy-defaults" else NAME(rng)
     own = record(KINDS[kind], chance=0.45)(rng)
     more = record({"Meta": META, "Namespace": one("x"), "Bogus": TEXT}, chance=0.03)
     return {"Kind": kind, "Name": name, **own, **more(rng)}
