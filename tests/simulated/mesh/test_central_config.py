@@ -117,6 +117,7 @@ async def test_an_agent_merges_the_defaults_for_other_programs_than_ours(cluster
     assert found["Proxy"] == plain["Proxy"] | central
     assert await read(f"?hash={found['ContentHash']}&wait=1s") == found
     assert await cluster.get("c", path) == await read(program="lictor-cli") == plain
+    assert await read("?as-registered") == plain
     cluster.crash("s0")
     assert await read() == plain
 
