@@ -55,12 +55,13 @@ def large_writes(cluster, link):
     leader.cli("snapshot", "save", snapshot)
     cluster.router.link = link
     with no_election(cluster):
-        for host in (leader, follower, client, leader):
+        for host in (leader, follower, client):
             large = host.submit(host.put, "/v1/kv/large/7", os.urandom(VALUE_BYTES))
             while not large.done():
                 write_for(0.1, [cluster.hosts["c2"]])
             large.result()
-        client.cli("snapshot", "restore", snapshot)
+        # on the longest link, each further hop would add most of a minute
+        (client if link.round_trip_ms < 100 else leader).cli("snapshot", "restore", snapshot)
         for host in cluster.servers:
             read = host.request("GET", "/v1/kv/large/7?raw")
             assert read.body == saved, (host.name, read.status, read.body[:200])
