@@ -38,4 +38,5 @@ def lost_quorum(
         f"{names}, which may lack the latest writes: run `echo '{peers}' > "
         f"{data_dir}/raft/peers.json` there (in a container, from `docker exec -it NAME sh`), and "
         f"then restart {names}. The others join by themselves. Give every server a volume.",
+        peers=peers,
     )

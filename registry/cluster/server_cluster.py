@@ -349,7 +349,11 @@ class ServerCluster(Cluster):
             await self._clock.sleep(SURVEY_INTERVAL)
             found = None if self._server.known_leader else await self._find_lost_quorum()
             if found is not None and found != self._lost_quorum:
-                log.error("no leader can be elected", reason=found.cause, fix=found.fix)
+                # the log escapes quotes, which a shell undoes only for a whole field
+                fix = found.fix.replace(f"'{found.peers}'", "PEERS")
+                log.error(
+                    "no leader can be elected", reason=found.cause, fix=fix, peers=found.peers
+                )
             self._lost_quorum = found
 
     async def _find_lost_quorum(self) -> LostQuorum | None:

@@ -30,8 +30,8 @@ UNSEEN: Final = {
 """By the state of an agent's report."""
 
 WITH_ACCESS: Final = (
-    "To see why, read the servers' logs, or ask a server with a token that has agent:read and "
-    "node:read. If it has an acl.tokens.agent_recovery, that token works without a leader."
+    "To see why, read this agent's log, or ask it or a server with a token that has agent:read "
+    "and node:read. If it has an acl.tokens.agent_recovery, that token works without a leader."
 )
 LAST_RESORT: Final = (
     "If a majority is lost for good, recover with peers.json (docs/guides/hosts.md)."

@@ -44,9 +44,9 @@ class StreamConnection(asyncio.Protocol):
 
     def result(self) -> StreamMessage:
         """The message; raises OSError on early EOF or timeout, MalformedMessage if invalid."""
-        if self._error is not None:
+        if self._error is not None and not isinstance(self._error, TimeoutError):
             raise self._error
-        if self._message is None:
+        if self._message is None:  # by our deadline, or by the kernel's for unacknowledged data
             raise NoAnswer("timed out")
         return self._message
 

@@ -89,6 +89,8 @@ class LostQuorum(Record, frozen=True, kw_only=True):
 
     cause: str
     fix: str
+    peers: str = ""
+    """The content of peers.json, which ``fix`` quotes."""
 
 
 class Measurements(Record, frozen=True, kw_only=True):

@@ -356,7 +356,8 @@ async def open_secured(
     stream = secured(failed, settled.set)
     await network.connect_stream(lambda: stream, host, port, timeout=timeout)
     try:
-        if not await clock.wait(settled, until=until):
+        is_settled = await clock.wait(settled, until=until)
+        if not is_settled or any(isinstance(each, TimeoutError) for each in failure):
             raise NoAnswer(f"{host}:{port} does not finish the TLS handshake")
     except BaseException:
         stream.abort()

@@ -144,8 +144,9 @@ async def test_elections_count_unless_the_leader_handed_over(cluster, world):
     await finding(cluster, "c", "raft-frequent-elections", "3 elections")
 
 
+@pytest.mark.parametrize("kernel_timeout", [5, 500])
 @simulated(1)
-async def test_large_packets_vanish(cluster, world, monkeypatch):
+async def test_large_packets_vanish(cluster, world, monkeypatch, kernel_timeout):
     await cluster.start_client()
     await asyncio.sleep(2)
     cluster.crash("c")
@@ -155,6 +156,7 @@ async def test_large_packets_vanish(cluster, world, monkeypatch):
     def send_small(pipe, item):
         if set(pipe._ends) == ends and isinstance(item, bytes) and len(item) > 200:
             stuck.add(pipe)
+            world.loop.call_later(kernel_timeout, pipe._source.lose, TimeoutError())
         if pipe not in stuck:
             send(pipe, item)
 
@@ -187,9 +189,9 @@ async def test_two_servers_come_back_empty(cluster, world, is_down):
         await cluster.start_client()
         for at in ("c", "s1", "s0"):
             found = await finding(cluster, at, "raft-no-leader", "s1, s2", "empty")
-    assert found["Fix"] in [it.get("fix") for it in logs]
     await asyncio.sleep(10)  # until gossip has nothing more to spread
     content, path = re.search(r"echo '(.*)' > (\S+)`", found["Fix"]).groups()
+    assert content in [it.get("peers") for it in logs]
     world.host("s0").disk.write_atomic(Path(path), content.encode())
     await cluster.stop("s0")
     await cluster.start("s0")
