@@ -83,7 +83,7 @@ class Cluster(ABC):
         self._clock = runtime.clock
         self._offload = runtime.offload
         self._pool = parts.pool
-        self._failures: dict[Port, PathFailures] = {
+        self._path_failures: dict[Port, PathFailures] = {
             "server": parts.rpc_failures,
             "gossip": parts.pool.failures,
         }
@@ -117,7 +117,7 @@ class Cluster(ABC):
             self._servers = None
             if event.change in {MemberChange.JOIN, MemberChange.UPDATE}:  # as after a restart
                 for port, address in addresses_of(member).items():
-                    self._failures[port].forget(address)
+                    self._path_failures[port].forget(address)
             self._note(event)
             self._resized(self._pool.size)
             if RAFT_ID in member.tags:
@@ -273,7 +273,7 @@ class Cluster(ABC):
 
     def measurements(self) -> Measurements:
         """What this agent has seen, for ``lictor doctor``."""
-        failures = {port: each.recent() for port, each in self._failures.items()}
+        failures = {port: each.recent() for port, each in self._path_failures.items()}
         members = self._pool.members() if any(failures.values()) else ()
         paths = failing_paths(failures, members, now=self._clock.now())
         return Measurements(wall=self._clock.wall(), paths=paths)

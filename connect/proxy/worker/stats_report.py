@@ -40,9 +40,9 @@ def stats_report(
             routes[key] += 1
     selectors = list(_selectors(upstreams))
     for selector in selectors:
-        for key in selector.detector.out(now=state.io.now):
-            address = Address(host=key[0], port=key[1])
-            gauges.count(EJECTED, selector.backend_of(key).service, str(address))
+        for out in selector.detector.out(now=state.io.now):
+            address = Address(host=out[0], port=out[1])
+            gauges.count(EJECTED, selector.backend_of(out).service, str(address))
     metrics = Report(state.tally.report().series + gauges.report().series)
     unreached = _unreached(state, selectors)
     return StatsReport(metrics, dropped_entries, state.routes.drain(routes.items()), unreached)
