@@ -113,7 +113,7 @@ class ServerCluster(Cluster):
         assert identity.gate is not None
         self._eviction = HostEviction(server, identity.gate, lan=pool, wan=wan)
         admits = self._eviction.records.admits
-        self._failures = FailureChecks(runtime.clock, pool, self._changed.set)
+        self._failure_checks = FailureChecks(runtime.clock, pool, self._changed.set)
         self._reconciler = Reconciler(
             config,
             runtime.clock,
@@ -210,7 +210,7 @@ class ServerCluster(Cluster):
 
     @override
     async def _withdraw(self, *, leave: bool) -> None:
-        await self._failures.close()
+        await self._failure_checks.close()
         await self._eviction.close()
         if self.federation is not None:
             await self.federation.close(leave=leave)
