@@ -22,7 +22,8 @@ from typing import Final, Protocol
 
 import msgspec
 
-from lictor.registry.errors import Overloaded, RegistryError
+from lictor import phrases
+from lictor.registry.errors import NoLeader, NoToken, Overloaded, RegistryError
 from lictor.registry.limits.budget import OverBudget
 from lictor.registry.limits.callers import SOURCE
 from lictor.registry.model.questions.base import Mode, Question, length_of
@@ -326,7 +327,7 @@ class Subscriber:
         except OverBudget:
             pass
         except Exception as error:  # noqa: BLE001 - the caller must not wait for a lost watch (I1)
-            self._end(watch, failed(error))
+            self._fail(watch, error)
             return
         if watch.has_copy:
             self._slow_since[watch] = watched.evaluator.clock.now()
@@ -359,9 +360,15 @@ class Subscriber:
             await self._send_long(watch, reading.result(), as_of)
         except Exception as error:  # noqa: BLE001 - it is the caller's to see
             self._leave_slow(watch)
-            self._end(watch, failed(error))
+            self._fail(watch, error)
         finally:
             reading.cancel()
+
+    def _fail(self, watch: _Watch, error: Exception) -> None:
+        """End ``watch``. An incomplete state must not make an agent take a token for deleted."""
+        if isinstance(error, NoToken) and not self._watched.may_be_stale():
+            error = NoLeader(phrases.NO_LEADER)
+        self._end(watch, failed(error))
 
     def _is_catching_up(self) -> bool:
         """Whether the state may lack what a leader is about to send, as on a new server."""

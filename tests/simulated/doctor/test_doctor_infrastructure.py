@@ -226,3 +226,20 @@ async def test_a_token_sees_no_path_to_what_it_may_not_read(cluster):
     cluster.crash("s0")
     await finding(cluster, "c", "raft-no-leader", "server port of s0", token=ROOT)
     assert "port of s0" not in str(await checks(cluster, "c", token))
+
+
+@simulated(3, **MANAGED)
+async def test_an_empty_server_takes_no_token_from_a_client_agent(cluster):
+    await cluster.start_client()
+    await asyncio.sleep(5)
+    await checks(cluster, "c", ROOT)
+    await asyncio.sleep(5)
+    cluster.crash("s0")
+    cluster.wipe("s1", "s2")
+    for name in ("s1", "s2", "s0"):
+        await cluster.restart(name)
+        await asyncio.sleep(2)
+    await asyncio.sleep(20)
+    found = await checks(cluster, "c", ROOT)
+    assert found["token-reads-nothing"]["Status"] == "ok"
+    assert found["raft-no-leader"]["Status"] == "error"
