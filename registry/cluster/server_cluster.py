@@ -120,7 +120,7 @@ class ServerCluster(Cluster):
             pool,
             server,
             identity.excludes,
-            failures=self._failures,
+            failures=self._failure_checks,
             admits=admits,
         )
         self._autopilot = AutopilotLoop(
