@@ -93,6 +93,7 @@ class Managed:
         await self.create_tokens()
         for name in (*clients, *secondary):
             await self.start(name)
+        await eventually(lambda: all(self.cluster.agents[name].servers() for name in clients))
         if adopt:
             await self.adopt()
             await eventually(lambda: all(self.state(name).hosts.rows for name in secondary))
