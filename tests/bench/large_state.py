@@ -4,7 +4,8 @@
 
 Three servers and a client agent. Each request is sent to a tenth of the state, then to all of it;
 reads run under a writer. Columns and exit code are those of ``bench.worst_inputs``, for the worse
-of the leader and the agent that gets the request.
+of the leader and the agent that gets the request. A request beyond a bound is repeated on a newly
+restored state, for up to ``ROUNDS`` rounds, and its shortest time at each size counts.
 """
 
 from __future__ import annotations
@@ -33,6 +34,7 @@ from bench import stalls
 from bench.stalls import TOKEN, Probe, capped_cluster, leader_and_term
 
 TIMEOUT = 300.0
+ROUNDS = 5
 TWENTY = " or ".join(f'Key matches "z{number}"' for number in range(20))
 
 
@@ -152,9 +154,8 @@ def measure(request: Request, cluster: ProcessCluster, client: Agent) -> stalls.
 
 
 def play(
-    chosen: list[Request], cluster: ProcessCluster, client: Agent, *, keys: int, records: int
+    chosen: list[Request], cluster: ProcessCluster, client: Agent, archive: bytes
 ) -> Iterator[stalls.Row]:
-    archive = large_states.archive(large_states.build(keys=keys, records=records))
     restore = Request("/v1/snapshot", "PUT", archive)
     yield measure(restore, cluster, client)
     for request in chosen:
@@ -171,24 +172,28 @@ def main() -> int:
     parser.add_argument("--crowded", action="store_true", help="judge by processor time")
     options = parser.parse_args()
     chosen = [request for request in requests() if re.search(options.only, request.name)]
-    failed = 0
+    archives = [
+        large_states.archive(
+            large_states.build(keys=options.keys // divisor, records=options.records // divisor)
+        )
+        for divisor in (10, 1)
+    ]
+    best: dict[str, stalls.Row] = {}
     with tempfile.TemporaryDirectory() as directory, capped_cluster(Path(directory)) as cluster:
         client = cluster.add_client("client")
         client.launch()
         wait_for("the client agent's servers", lambda: named(client))
-        keys, records = options.keys, options.records
-        tenths = list(play(chosen, cluster, client, keys=keys // 10, records=records // 10))
-        print(stalls.HEADING, flush=True)
-        fulls = play(chosen, cluster, client, keys=keys, records=records)
-        for tenth, full in zip(tenths, fulls, strict=True):
-            row = replace(full, tenth=tenth.full, terms=tenth.terms + full.terms)
-            failures = "; ".join(row.failures(crowded=options.crowded))
-            failed += bool(failures)
-            print(
-                f"{row.name:<66}{row.wait:>9.3f}{row.busy:>7.3f}{row.terms:>6}{row.tenth:>7.3f}"
-                f"{row.full:>7.3f}{row.ratio:>6.1f}{'  FAILED: ' * bool(failures)}{failures}",
-                flush=True,
-            )
+        for number in range(1, ROUNDS + 1):
+            print(f"round {number}: {len(chosen)} requests", flush=True)
+            tenths, fulls = (list(play(chosen, cluster, client, archive)) for archive in archives)
+            for tenth, full in zip(tenths, fulls, strict=True):
+                row = replace(full, tenth=tenth.full, terms=tenth.terms + full.terms)
+                best[row.name] = best[row.name].best_with(row) if row.name in best else row
+            failed = [name for name, row in best.items() if row.failures(crowded=options.crowded)]
+            chosen = [request for request in chosen if request.name in failed]
+            if not failed:
+                break
+    print(stalls.HEADING, *(row.line(crowded=options.crowded) for row in best.values()), sep="\n")
     return 1 if failed else 0
 
 

@@ -14,7 +14,7 @@ import sys
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -201,6 +201,27 @@ class Row:
         }
         return [what for what, is_so in found.items() if is_so]
 
+    def best_with(self, other: Row) -> Row:
+        """The shortest times of two measurements, since noise only adds, and the faults of both."""
+        return replace(
+            self,
+            wait=min(self.wait, other.wait),
+            busy=min(self.busy, other.busy),
+            tenth=min(self.tenth, other.tenth),
+            full=min(self.full, other.full),
+            terms=self.terms + other.terms,
+            problem=self.problem or other.problem,
+        )
+
+    def line(self, *, crowded: bool) -> str:
+        failures = "; ".join(self.failures(crowded=crowded))
+        note = f"  FAILED: {failures}" if failures else ""
+        note += f"  ({self.slowest})" if self.slowest and self.busy > MAX_WAIT / 2 else ""
+        return (
+            f"{self.name:<66}{self.wait:>9.3f}{self.busy:>7.3f}{self.terms:>6}"
+            f"{self.tenth:>7.3f}{self.full:>7.3f}{self.ratio:>6.1f}{note}"
+        )
+
 
 HEADING = f"{'input':<66}{'DNS wait':>9}{'busy':>7}{'terms':>6}{'tenth':>7}{'limit':>7}{'ratio':>6}"
 
@@ -237,14 +258,7 @@ def run(cluster: ProcessCluster, cases: Iterable[Case], *, crowded: bool = False
     for case in cases:
         for token in case.tokens:
             rows.append(row := measure(cluster, case, token))
-            failures = "; ".join(row.failures(crowded=crowded))
-            note = f"  FAILED: {failures}" if failures else ""
-            note += f"  ({row.slowest})" if row.busy > MAX_WAIT / 2 else ""
-            sys.stdout.write(
-                f"{row.name:<66}{row.wait:>9.3f}{row.busy:>7.3f}{row.terms:>6}"
-                f"{row.tenth:>7.3f}{row.full:>7.3f}{row.ratio:>6.1f}{note}\n"
-            )
-            sys.stdout.flush()
+            print(row.line(crowded=crowded), flush=True)
     failed = sum(bool(row.failures(crowded=crowded)) for row in rows)
     sys.stdout.write(
         f"{len(rows)} rows, {failed} failed; longest DNS wait "

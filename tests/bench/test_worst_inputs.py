@@ -59,3 +59,13 @@ def test_no_route_decodes_a_large_body_on_the_event_loop(monkeypatch):
 )
 def test_a_row_fails_beyond_any_bound(changes, failures):
     assert replace(FINE, **changes).failures() == failures
+
+
+def test_a_second_measurement_removes_noise_but_no_fault():
+    assert replace(FINE, wait=0.4, full=3.0).best_with(FINE) == FINE
+    quadratic = replace(FINE, full=10.0)
+    assert quadratic.best_with(replace(quadratic, tenth=1.0)).failures() == ["not linear"]
+    assert replace(FINE, terms=1, problem="500").best_with(FINE).failures() == [
+        "term changed",
+        "500",
+    ]
