@@ -24,8 +24,8 @@ x-agent: &agent
   healthcheck:
     test: ["CMD", "lictor", "catalog", "datacenters"]
     interval: 10s
-    timeout: 10s
-    start_period: 2m
+    timeout: 30s
+    start_period: 5m
   stop_grace_period: 15s
   depends_on:
     folders:
@@ -43,8 +43,8 @@ x-example: &example
   healthcheck: # the program starts once it is registered and its sidecar listens
     test: [CMD, python3, -Sc, "import socket; socket.create_connection(('127.0.0.1', 8080))"]
     interval: 5s
-    timeout: 5s
-    start_period: 2m
+    timeout: 30s
+    start_period: 5m
   depends_on:
     finish:
       condition: service_completed_successfully

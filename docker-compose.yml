@@ -18,8 +18,8 @@ x-agent: &agent
   healthcheck:
     test: ["CMD", "lictor", "catalog", "datacenters"]
     interval: 10s
-    timeout: 10s
-    start_period: 2m
+    timeout: 30s
+    start_period: 5m
   stop_grace_period: 15s
   depends_on:
     gossip-key:
@@ -30,8 +30,8 @@ x-example: &example
   healthcheck: # the program starts once it is registered and its sidecar listens
     test: [CMD, python3, -Sc, "import socket; socket.create_connection(('127.0.0.1', 8080))"]
     interval: 5s
-    timeout: 5s
-    start_period: 2m
+    timeout: 30s
+    start_period: 5m
 
 services:
   gossip-key: # runs before the agents, and generates their key unless the volume has one
@@ -136,8 +136,8 @@ services:
         write '{"Kind": "api-gateway", "Name": "gateway", "Listeners": [{"Name": "http", "Port": 8081, "Protocol": "http"}]}'
         write '{"Kind": "http-route", "Name": "web", "Parents": [{"Name": "gateway"}], "Rules": [{"Services": [{"Name": "web"}]}]}'
         # Volumes of release 0.4.0 may hold instances with these IDs.
-        for id in web-1 api-1 db-1; do lictor services deregister -http-addr=client-1:8500 -id=$$id || true; done &
-        for id in api-2 api-3; do lictor services deregister -http-addr=client-2:8500 -id=$$id || true; done &
+        for id in web-1 api-1 db-1; do lictor services deregister -http-addr=client-1:8500 -id=$$id; done &
+        for id in api-2 api-3; do lictor services deregister -http-addr=client-2:8500 -id=$$id; done &
         exec lictor "$$@"
       - gateway
     command: [connect, envoy, "-http-addr=client-1:8500", "-gateway=api", -register,
@@ -146,9 +146,9 @@ services:
       - "127.0.0.1:8080:8081"
       - "127.0.0.1:8081:8081"
     healthcheck:
-      test: [CMD, python3, -Sc, "import socket; socket.create_connection(('127.0.0.1', 8081))"]
+      test: [CMD, python3, -Sc, "import socket; socket.create_connection((socket.gethostname(), 8081))"]
       interval: 5s
-      start_period: 2m
+      start_period: 5m
     depends_on:
       api-2: # so client-2 is up
         condition: service_healthy
@@ -184,7 +184,7 @@ services:
         write() { echo "$$1" | lictor config write -http-addr=client-1:8500 -; }
         write '{"Kind": "service-resolver", "Name": "api", "Failover": {"*": {"Datacenters": ["dc2"]}}}'
         write '{"Kind": "service-resolver", "Name": "db", "Redirect": {"Datacenter": "dc1"}}'
-        lictor services deregister -http-addr=dc2-server:8500 -id=dc2-api || true # as in the gateway's script
+        lictor services deregister -http-addr=dc2-server:8500 -id=dc2-api # as in the gateway's script
     depends_on:
       web-1:
         condition: service_healthy
