@@ -123,7 +123,9 @@ services:
     command: [run, "-http-addr=client-1:8500", "-name=db", "-port=8080", "-check=/health", "-sidecar-port=21000",
               -envoy, "-grpc-addr=client-1:8502",
               --, lictor, example, "-register=false", "-id=db-1"]
-    depends_on: [client-1]
+    depends_on:
+      client-1: # Envoy's start needs the servers
+        condition: service_healthy
   gateway:
     <<: *lictor
     stop_grace_period: 15s
