@@ -149,6 +149,7 @@ SEARCH = re.compile(
 READ_A_TEXT = {
     "registry/compat/error_text.py",  # of asyncio
     "registry/snapshots/archive.py",  # of zlib and msgspec
+    "registry/server/ca/vault.py",  # of Vault, which sends no code
     "registry/limits/rate_limits.py",  # the seconds for Retry-After
 }
 

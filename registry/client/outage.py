@@ -70,7 +70,8 @@ class OutageDetector:
 
     async def guard(self, read: Callable[[], Awaitable[T]]) -> T:
         """The result of ``read``; raises ``NoServers`` as soon as an outage is known."""
-        if not (reason := self.reason):
+        reason = self.reason
+        if not reason:
             self.expect()
             timeout = asyncio.Timeout(None)
             try:

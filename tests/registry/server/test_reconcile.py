@@ -27,7 +27,8 @@ class Leader(Log):
         self.refuses = ""
         self.turn = asyncio.Event()
 
-    async def write(self, command):
+    async def execute_here(self, call):
+        command = call.command
         await self.turn.wait()
         node = command.node if isinstance(command, DeregisterEntity) else command.node.name
         if node == self.refuses:
@@ -49,6 +50,19 @@ class Members:
         return [self.by_name[name] for name in sorted(self.by_name)]
 
 
+class ConfirmedFailures:
+    """No failed member answers the leader."""
+
+    def lead(self):
+        pass
+
+    def note(self, _member):
+        pass
+
+    def is_confirmed(self, _name):
+        return True
+
+
 def member(name, status=MemberStatus.ALIVE):
     return Member(name, "10.0.0.9", 8301, {}, status)
 
@@ -58,7 +72,8 @@ def play(story, *names):
 
     async def whole():
         leader, pool = Leader(), Members(*names)
-        reconciler = Reconciler(config(), world.host("s1").clock, pool, leader, lambda _: False)
+        clock, failures = world.host("s1").clock, ConfirmedFailures()
+        reconciler = Reconciler(config(), clock, pool, leader, lambda _: False, failures=failures)
         leader.turn.set()
         await reconciler.reconcile(full=True)
         leader.turn.clear()
