@@ -49,6 +49,9 @@ RESOLVE_TIMEOUT: Final = 1.0
 OUTAGE_BACKOFF: Final = 5.0
 """Seconds for which the servers are skipped after a failure."""
 
+RETRY_GAP: Final = 0.1
+"""Seconds between the retries of any two watches, while no server is reachable."""
+
 MAX_ENDED: Final = 4096
 ENDED_TIMEOUT: Final = 300.0
 """How many deleted or expired tokens are remembered, and for how many seconds with a leader."""
@@ -105,6 +108,7 @@ class ACLCache(TokenCache[_Key, _Record]):
         self._tasks = TaskSet()
         self._is_closed = False
         self._watches: dict[_Key, asyncio.Task[None]] = {}
+        self._retry_turn = asyncio.Lock()
         self._timers: dict[_Key, asyncio.Task[None]] = {}
         self._requests: dict[str, dict[asyncio.Timeout, None]] = {}
         self._retry_at: dict[str, float] = {}
@@ -294,6 +298,9 @@ class ACLCache(TokenCache[_Key, _Record]):
                 self._watches.pop(key, None)
             elif answer is None:
                 await clock.sleep(RETRY_INTERVAL * self._rng.uniform(0.5, 1.0))
+                async with self._retry_turn:
+                    if self._servers.disconnected_for:
+                        await clock.sleep(RETRY_GAP)
             elif answer.live:
                 await is_invalidated(answer, clock, until=clock.now() + MAX_WAIT)
 
