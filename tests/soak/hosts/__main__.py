@@ -43,6 +43,7 @@ def check_privacy(network):
         privacy.check_tokens_are_unreadable(host)
         if CALLERS.get(name) == "-envoy":
             privacy.check_envoy_hides_its_token(host)
+            assert "Cannot watch Envoy" not in host.run("journalctl -u 'lictor-run@*'")
         privacy.check_restart(host)
         host.until(manual.GOAL)
 

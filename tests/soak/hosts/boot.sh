@@ -11,7 +11,9 @@ mount -t overlay overlay -o "volatile,lowerdir=$2,upperdir=disk,workdir=work" ro
 REBOOT=133
 for _ in $(seq 100); do
   code=0
+  # A real host allows pidfd_getfd, with which `lictor run -envoy` watches connections.
   systemd-nspawn --boot --directory=root --machine="$1" --network-bridge=hosts --console=read-only \
+    --system-call-filter=pidfd_getfd \
     --register=no --keep-unit --settings=no --link-journal=no --resolv-conf=off --timezone=off || code=$?
   [ $code = $REBOOT ] || exit $code
   [ ! -e downtime ] || sleep "$(cat downtime)"
