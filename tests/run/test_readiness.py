@@ -12,6 +12,7 @@ from lictor.client.errors import Unreachable
 from lictor.connect.proxycfg.snapshot import Address, Cluster, Endpoint, Upstream
 from lictor.run.environment import _Program
 from lictor.run.health import Health, Result
+from lictor.run.instance import Instance
 from lictor.run.options import RunFailed
 from lictor.run.sidecars import EnvoySidecar
 from lictor.run.upstreams import Upstreams
@@ -129,3 +130,23 @@ async def test_the_time_for_a_restart_grows_with_the_first_start(first_start, fl
     instance = SimpleNamespace(start_duration=first_start, restart=AsyncMock(return_value=True))
     assert await _Program(instance, {}, flag).try_restart({})
     instance.restart.assert_awaited_once_with({}, timeout=limit)
+
+
+@pytest.mark.parametrize(
+    ("critical", "waits"),
+    [
+        ([], False),
+        (["ready"], True),
+        (["_node_maintenance"], False),
+        (["_node_maintenance", "service:a-sidecar-proxy"], False),
+    ],
+)
+async def test_a_unit_starts_while_its_node_is_in_maintenance(critical, waits):
+    checks = [{"CheckID": each, "Status": "critical"} for each in critical]
+    response = SimpleNamespace(value=lambda: [{"Service": {"ID": "a"}, "Checks": checks}])
+    instance = SimpleNamespace(
+        definition=SimpleNamespace(id="a", proxy_id=""),
+        _agent=SimpleNamespace(request=AsyncMock(return_value=response)),
+        _health_path="",
+    )
+    assert await Instance._is_missing(instance) is waits

@@ -240,7 +240,9 @@ class Instance:
             return False
         for row in response.value():
             if row["Service"]["ID"] in {own.id, own.proxy_id}:
-                return any(each["Status"] == "critical" for each in row["Checks"])
+                failing = {it["CheckID"] for it in row["Checks"] if it["Status"] == "critical"}
+                # maintenance ends after the unit has started, and also fails the sidecar's check
+                return bool(failing) and "_node_maintenance" not in failing
         return not (response.is_filtered or response.is_hidden)
 
     async def _probe(self) -> Result:
