@@ -201,7 +201,7 @@ class Leadership:
             entries = log.slice(
                 progress.next,
                 log.last_index + 1,
-                max_bytes=core.config.max_append_bytes,
+                max_bytes=min(core.config.max_append_bytes, progress.inflights.capacity),
                 max_entries=core.config.max_append_entries,
             )
         if not entries and not even_empty:
@@ -434,6 +434,7 @@ class Leadership:
         for member, progress in self.progress.items():
             if member != core.id:
                 progress.was_active, progress.active = progress.active, False
+                progress.inflights.end_period()
         result = vote_result(configuration.voters, configuration.outgoing, votes)
         return result is VoteResult.WON
 

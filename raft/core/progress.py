@@ -19,6 +19,8 @@ LAGGING_WINDOW = 2
 write, which delays other writers on a shared disk.
 """
 
+MIN_WINDOW_BYTES = 256 * 1024
+
 
 class ProgressState(Enum):
     """How entries flow to a follower."""
@@ -29,15 +31,21 @@ class ProgressState(Enum):
 
 
 class Inflights:
-    """The append messages in flight to one follower, by their last index."""
+    """The append messages in flight to one follower, by their last index.
 
-    __slots__ = ("_bytes", "_limit", "_limit_bytes", "_window")
+    Heartbeats wait behind them, and so do reads and the renewals of sessions. So the window grows
+    only by what the follower has just acknowledged quickly: in the period of sending or the next.
+    """
+
+    __slots__ = ("_bytes", "_limit", "_limit_bytes", "_period", "_quick", "_window", "capacity")
 
     def __init__(self, limit: int, limit_bytes: int) -> None:
         self._limit = limit
         self._limit_bytes = limit_bytes
-        self._bytes = 0
-        self._window: deque[tuple[int, int]] = deque()
+        self._bytes = self._period = self._quick = 0
+        self._window: deque[tuple[int, int, int]] = deque()
+        self.capacity = min(MIN_WINDOW_BYTES, limit_bytes)
+        """The current size of the window, in bytes."""
 
     def __len__(self) -> int:
         return len(self._window)
@@ -45,18 +53,27 @@ class Inflights:
     @property
     def full(self) -> bool:
         """Whether the window is full. The message that fills it may exceed the size limit."""
-        return len(self._window) >= self._limit or self._bytes >= self._limit_bytes
+        return len(self._window) >= self._limit or self._bytes >= self.capacity
 
     def add(self, index: int, size: int) -> None:
         """Record a message that ends at ``index`` and has ``size`` bytes of entries."""
-        self._window.append((index, size))
+        self._window.append((index, size, self._period))
         self._bytes += size
 
     def free_to(self, index: int) -> None:
         """Release the messages that end at or before ``index``."""
         window = self._window
         while window and window[0][0] <= index:
-            self._bytes -= window.popleft()[1]
+            _, size, period = window.popleft()
+            self._bytes -= size
+            if self._period - period <= 1:
+                self._quick += size
+                self.capacity = min(self.capacity + size, self._limit_bytes)
+
+    def end_period(self) -> None:
+        """Keep only the growth of the period that ends, which lasted one election timeout."""
+        self.capacity = min(MIN_WINDOW_BYTES + self._quick, self._limit_bytes)
+        self._period, self._quick = self._period + 1, 0
 
     def clear(self) -> None:
         """Release all messages."""

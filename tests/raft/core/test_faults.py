@@ -161,3 +161,14 @@ def test_an_outdated_installed_snapshot_is_followed_by_a_newer_one():
     core.step(AppendEntriesReply(3, 1, core.term, 5))
     (offer,) = pick(core.take_messages(), InstallSnapshot, to=3)
     assert offer.snapshot.index == 8
+
+
+@pytest.mark.parametrize(("periods", "grows"), [(0, True), (1, True), (2, False)])
+def test_only_a_quick_acknowledgement_widens_the_window(periods, grows):
+    window = Inflights(64, 2**23)
+    window.add(1, 500_000)
+    for _ in range(periods):
+        window.end_period()
+    window.free_to(1)
+    window.add(2, 500_000)
+    assert window.full != grows

@@ -1,6 +1,7 @@
 """Slow links and slow disks cost time, and nothing else."""
 
 import asyncio
+import json
 from math import inf
 
 import pytest
@@ -59,6 +60,29 @@ async def seconds_of(world, request):
     began = world.now
     await request
     return world.now - began
+
+
+@simulated(3)
+async def test_a_renewal_does_not_wait_for_all_large_values(cluster, world):
+    leader, follower = await cluster.leader(), await cluster.follower()
+    _, body = await cluster.request(leader, "PUT", "/v1/session/create", b'{"TTL": "15s"}')
+    renew = f"/v1/session/renew/{json.loads(body)['ID']}"
+
+    def write():
+        return asyncio.gather(
+            *(cluster.put(leader, "large", bytes(500_000), source=leader) for _ in range(6))
+        )
+
+    await write()  # the window grows while the link is good
+    await asyncio.sleep(2.0)
+    degrade(cluster, *FAR_AND_LOSSY)
+    writes = write()
+    while not writes.done():
+        await asyncio.sleep(0.5)
+        began = world.now
+        assert await cluster.status(follower, "PUT", renew) == 200
+        assert world.now - began < 7.5  # clients renew at half of the TTL
+    assert set(writes.result()) == {WRITTEN}
 
 
 @simulated(3)
