@@ -317,6 +317,7 @@ class RemoteServers(WriteAPI):
 
     def _skips_copy(self, question: Question) -> bool:
         """Whether a plain read may save round trips to a distant leader. Raises ``Overloaded``."""
+        self.uplink.distance.count_read(self._clock.now())
         if not self.uplink.distance.is_far:
             return False
         self.uplink.attach_soon()

@@ -124,16 +124,23 @@ class ResponseCache:
             not servers.may_be_stale() or (mode == "cached" and watch_age(servers))
         ):
             return None
-        if self._distance.is_far and mode == "default" and not servers.may_answer():
-            # A hit waits for the round under way, and needs another if its answer changes.
-            if self._clock.now() > self._distance.measured_at + MEASURE_INTERVAL:
-                self._join_round()
+        needs_round = mode == "default" and not servers.may_answer()
+        if needs_round and self._skips_round():
             return None
         if self._limiter.enabled and not self._limiter.try_admit("read"):
             return None
-        if mode == "default" and not servers.may_answer():
-            return self._join_round()
-        return self._hit(entry, acl_index)
+        return self._join_round() if needs_round else self._hit(entry, acl_index)
+
+    def _skips_round(self) -> bool:
+        """Whether a default read is faster without the cache, because the leader is far.
+
+        A hit waits for the round under way, and needs another if its answer changes.
+        """
+        distance, now = self._distance, self._clock.now()
+        distance.count_read(now)
+        if distance.is_far and now > distance.measured_at + MEASURE_INTERVAL:
+            self._join_round()
+        return distance.is_far
 
     def find_confirmed(self, sent: Message) -> Wire | None:
         """The response to ``sent``, if it is still cached after its confirmation."""

@@ -6,6 +6,7 @@ import pytest
 from support.polling import eventually
 from support.simulated_cluster import simulated
 
+from lictor.registry.backend.distance import LeaderDistance
 from lictor.registry.model.questions.kv import ListKeys
 
 NOERROR, SERVFAIL = 0, 2
@@ -59,13 +60,18 @@ async def test_dns_and_stale_reads_do_not_wait_for_silent_servers(
     assert (await ask())[0] == [NOERROR, 200, 404]
 
 
+@pytest.mark.parametrize("was_near", [False, True])
 @pytest.mark.parametrize("path", ["/v1/kv/k", "/v1/kv/k?recurse", "/v1/kv/quiet"])
 @simulated(3)
-async def test_a_default_read_is_current_after_two_round_trips(cluster, world, path):
+async def test_a_default_read_is_current_after_two_round_trips(cluster, world, path, was_near):
     leader = await cluster.leader()
     await cluster.put(leader, "quiet")
-    world.wire.latency = (ROUND_TRIP / 2, ROUND_TRIP / 2)
+    far = (ROUND_TRIP / 2, ROUND_TRIP / 2)
+    world.wire.latency = (0.0001, 0.0001) if was_near else far
     client = await start_client(cluster)
+    for _ in range(5 * was_near):
+        await cluster.get("c", path, source="c")
+    world.wire.latency = far
     await client.uplink.attached()
     while client.uplink.address == cluster.servers[leader].leader_address:
         await client.uplink.rebalance()
@@ -89,6 +95,18 @@ async def test_a_default_read_is_current_after_two_round_trips(cluster, world, p
             await asyncio.sleep(0.07)
     settled = seconds[len(seconds) // 3 :]  # the agent has measured the distance
     assert max(settled) < 2.3 * ROUND_TRIP  # loopback takes 0.2 of them
+
+
+@pytest.mark.parametrize(("reads_per_round", "is_far"), [(1, True), (50, False)])
+def test_slow_answers_under_load_are_not_taken_for_distance(reads_per_round, is_far):
+    distance = LeaderDistance()
+    distance.record(began=0.0, now=0.001)
+    for number in range(1, 30):
+        now = number * ROUND_TRIP
+        for _ in range(reads_per_round):
+            distance.count_read(now)
+        distance.record(began=now - ROUND_TRIP, now=now)
+    assert distance.is_far == is_far
 
 
 @simulated(1)
