@@ -14,6 +14,7 @@ from typing import Final
 import msgspec
 
 from lictor.raft.membership import Configuration
+from lictor.raft.node.freshness import UNKNOWN_AGE
 from lictor.registry.compat.durations import NANOSECONDS
 from lictor.registry.config.sections import Autopilot
 from lictor.registry.model.records import AutopilotSettings
@@ -187,6 +188,8 @@ def unhealthy_reason(
         return stats.storage_fault
     contact = round(stats.last_contact * NANOSECONDS)
     if contact > settings.last_contact_threshold:
+        if stats.last_contact >= UNKNOWN_AGE:
+            return "it has not caught up with the leader since it started"
         return f"it heard from the leader {stats.last_contact:.3f} s ago"
     if stats.last_term != led.last_term:
         return f"its log ends in term {stats.last_term}, the leader's in {led.last_term}"

@@ -54,6 +54,7 @@ class ClusterIdentity:
         """Set when there is a sign that a client agent's servers may be gone."""
         self._servers: dict[str, Member] = {}
         """The live servers in the pool."""
+        self._alive: dict[str, Member] = {}
         self._foreign: LRUMap[str, tuple[float, str]] = LRUMap(MAX_FOREIGN)
 
     @property
@@ -100,22 +101,36 @@ class ClusterIdentity:
     def report(self, name: str, address: str, reason: str) -> None:
         """Log that an agent of another cluster was refused, and remember it for the doctor."""
         subject = f"{name} ({address})"
-        if subject not in self.foreign_agents():
+        if subject not in self._refused():
             log.warning("agent of another cluster refused", member=subject, reason=reason)
         self._foreign.put(subject, (self._clock.now(), reason))
 
     def foreign_agents(self) -> dict[str, str]:
         """Why each agent that was refused recently is foreign; none that has joined since."""
+        found = self._refused()
+        for each in self._alive.values() if found else ():  # outdated gossip may have named it
+            if self.cluster_id and cluster_id_of(each.tags) == self.cluster_id:
+                found.pop(f"{each.name} ({each.address})", None)
+        return found
+
+    def _refused(self) -> dict[str, str]:
         since = self._clock.now() - FOREIGN_AGE
         return {subject: reason for subject, (at, reason) in self._foreign.items() if at > since}
+
+    def _note_member(self, event: MemberEvent) -> None:
+        member = event.member
+        if self.cluster_id and cluster_id_of(member.tags) == self.cluster_id:
+            self._foreign.pop(f"{member.name} ({member.address})", None)
+        self._alive.pop(member.name, None)
+        if member.status is MemberStatus.ALIVE and event.change is not MemberChange.REAP:
+            self._alive[member.name] = member
 
     # -- the servers -------------------------------------------------------------------------------
 
     def observe(self, event: MemberEvent) -> None:
         """Follow a change of the pool."""
         member = event.member
-        if self.cluster_id and cluster_id_of(member.tags) == self.cluster_id:
-            self._foreign.pop(f"{member.name} ({member.address})", None)
+        self._note_member(event)
         is_gone = member.status is MemberStatus.LEFT or event.change is MemberChange.REAP
         if is_gone and is_server(member) and self.affiliation.servers:
             self._store(self.affiliation.without(member.name))

@@ -108,12 +108,18 @@ def quorum_margin(facts: Facts) -> Iterator[Finding]:
     quorum = len(voters) // 2 + 1
     if healthy <= quorum:
         is_degraded = healthy < len(voters)
+        fix = "Add a third server."
+        if is_degraded:
+            fix = "Stop no server until the findings about the unhealthy ones are resolved."
+        elif others := [it.name or it.address for it in known(facts.servers) if not it.voter]:
+            fix = (
+                f"Stop no server until a third one votes. Without a vote: {first_names(others)}. "
+                "A new server gets one once it has caught up, and a read_replica never does."
+            )
         yield (error if is_degraded else warning)(
             "raft",
             f"{healthy} of {len(voters)} voters are healthy, and a quorum needs {quorum}",
-            "Stop no server until the findings about the unhealthy ones are resolved."
-            if is_degraded
-            else "Add a third server.",
+            fix,
         )
 
 

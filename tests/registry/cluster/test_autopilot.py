@@ -8,6 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from lictor.raft.membership import Configuration
+from lictor.raft.node.freshness import UNKNOWN_AGE
 from lictor.registry.cluster.autopilot import (
     Health,
     Removal,
@@ -63,6 +64,11 @@ def test_the_settings_of_an_agent_are_kept_in_nanoseconds():
         ("none", None, "serf status is none"),
         ("alive", None, "it does not answer"),
         ("alive", Stats(0.201, 7, 1000), "it heard from the leader 0.201 s ago"),
+        (
+            "alive",
+            Stats(UNKNOWN_AGE, 0, 0),
+            "it has not caught up with the leader since it started",
+        ),
         ("alive", Stats(0.0, 6, 1000), "its log ends in term 6, the leader's in 7"),
         ("alive", Stats(0.0, 7, 749), "it trails by 251 entries"),
     ],

@@ -228,6 +228,13 @@ async def test_an_even_number_of_voters(cluster, size, code):
     assert (await finds(cluster, code))[0]["Severity"] == "warning"
 
 
+@simulated(2, **SAFE)
+async def test_a_third_server_without_a_vote_is_named(cluster):
+    await cluster.start("new", read_replica=True, bootstrap_expect=None, **SAFE)
+    await asyncio.sleep(5)
+    assert ": new." in (await finds(cluster, "raft-quorum-margin"))[0]["Fix"]
+
+
 @simulated(1, **SAFE)
 async def test_faults_of_client_agents(cluster):
     await cluster.start_client("old", version="1.20.0")

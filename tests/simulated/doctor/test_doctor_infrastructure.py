@@ -197,6 +197,7 @@ async def test_two_servers_come_back_empty(cluster, world, is_down):
     await cluster.start("s0")
     await cluster.until_voters(3)
     assert await cluster.status("c", "GET", "/v1/kv/kept") == 200
+    assert not (await checks(cluster, "s0"))["foreign-cluster"]["Findings"]
 
 
 @simulated(3)
