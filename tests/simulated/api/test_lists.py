@@ -215,8 +215,9 @@ async def test_exactly_the_blocking_routes_are_documented_as_blocking(user):
                 status, headers, _ = await get(filled(path), index=0, **more)
                 if status == 200 and not waited.get(path):
                     begun, index = clock.time(), headers.get("X-Consul-Index", 1)
-                    await get(filled(path), index=index, wait="200ms", **more)
-                    waited[path] = clock.time() - begun >= 0.2
+                    # longer than the round of gossip that lists the keyring
+                    await get(filled(path), index=index, wait="500ms", **more)
+                    waited[path] = clock.time() - begun >= 0.5
     assert len(waited) > 60
     assert [path for path in waited if waited[path] != READS[path].reads.takes_index] == []
 
