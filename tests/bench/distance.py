@@ -114,7 +114,7 @@ def measure(cluster, disks):
         times = [host.namespace(latencies, host) for host in hosts]
         found |= {f"{kind} at {place}": mean(each[kind] for each in times) for kind in times[0]}
     flushes = median(disk.flushes - count for disk, count in zip(disks, before, strict=True))
-    assert flushes >= REQUESTS * sum(map(len, places.values())), "writes bypass the slow disk"
+    assert flushes >= 2 * REQUESTS * sum(map(len, places.values())), "a flush was not delayed"
     return found | {PAUSE: pause(cluster)}
 
 
