@@ -169,7 +169,7 @@ class Caller(Framed):
         self._memory = memory or ResultMemory()
         self._incoming: dict[int, IncomingResult] = {}
         """The results that arrive in parts, of calls in ``_calls``."""
-        self._next = 0
+        self._next = self._last_large = 0
         self._opening = handshake.open()
         self.settled = asyncio.Event()
         """Set once the handshake has completed, or the connection is lost."""
@@ -187,6 +187,11 @@ class Caller(Framed):
     def has_pending_calls(self) -> bool:
         """Whether a call is waiting for its response."""
         return bool(self._calls)
+
+    @property
+    def is_congested(self) -> bool:
+        """Whether a new call could wait behind a large call or result."""
+        return self._last_large in self._calls or self.is_receiving
 
     @property
     def is_receiving(self) -> bool:
@@ -302,6 +307,8 @@ class Caller(Framed):
             raise Overloaded(f"{phrases.RPC_CALL_FAILED}too many calls are in flight")
         call_id = self._next_id()
         self._send(frame(call_id, call))
+        if not self._gathered:  # it was too much to gather
+            self._last_large = call_id
         return call_id
 
     def _next_id(self) -> int:

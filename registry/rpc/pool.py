@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
@@ -20,7 +21,7 @@ from lictor.runtime.tasks import cancel_and_wait, shield
 
 from .codec import PREFACE
 from .connection import Caller
-from .protocol import Call, Outcome
+from .protocol import Call, Outcome, Renew, plain_call
 from .result_receiver import ResultMemory
 
 log = structlog.get_logger("client")
@@ -85,6 +86,8 @@ class ConnectionPool:
         self._newest = ("", 0.0)
         """The address that was connected to last, and when."""
         self._unreachable = LogThrottle(UNREACHABLE_LOG_PERIOD)
+        self._renewals: ConnectionPool | None = None
+        """Second connections, so that no session expires behind large values on a slow link."""
 
     @property
     def has_new_connection(self) -> bool:
@@ -102,6 +105,12 @@ class ConnectionPool:
             RegistryError: see :meth:`Caller.call`.
         """
         caller = await self.connected(address)
+        if caller.is_congested and isinstance(plain_call(call), Renew):
+            self._renewals = self._renewals or ConnectionPool(
+                self._network, self._clock, self._handshake, self._refusals, self._preface
+            )
+            with suppress(OSError):  # the first connection still works
+                caller = await self._renewals.connected(address)
         if caller not in self._watches:
             self._watch(address, caller)
         return await caller.call(call)
@@ -216,6 +225,8 @@ class ConnectionPool:
         for caller in (*self._callers.values(), *self._retired):
             caller.abort()
         self._callers.clear()
+        if self._renewals is not None:
+            await self._renewals.close()
 
 
 def _host_and_port(address: str) -> tuple[str, int]:

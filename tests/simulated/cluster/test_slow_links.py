@@ -62,15 +62,20 @@ async def seconds_of(world, request):
     return world.now - began
 
 
+@pytest.mark.parametrize("role", ["leader", "follower", "client"])
 @simulated(3)
-async def test_a_renewal_does_not_wait_for_all_large_values(cluster, world):
+async def test_a_renewal_does_not_wait_for_all_large_values(cluster, world, role):
+    await cluster.start_client()
+    await eventually(lambda: cluster.writes("c"))
     leader, follower = await cluster.leader(), await cluster.follower()
+    holder = "c" if role == "client" else follower
+    writer = leader if role == "leader" else holder
     _, body = await cluster.request(leader, "PUT", "/v1/session/create", b'{"TTL": "15s"}')
     renew = f"/v1/session/renew/{json.loads(body)['ID']}"
 
     def write():
         return asyncio.gather(
-            *(cluster.put(leader, "large", bytes(500_000), source=leader) for _ in range(6))
+            *(cluster.put(writer, "large", bytes(500_000), source=writer) for _ in range(6))
         )
 
     await write()  # the window grows while the link is good
@@ -80,7 +85,7 @@ async def test_a_renewal_does_not_wait_for_all_large_values(cluster, world):
     while not writes.done():
         await asyncio.sleep(0.5)
         began = world.now
-        assert await cluster.status(follower, "PUT", renew) == 200
+        assert await cluster.status(holder, "PUT", renew) == 200
         assert world.now - began < 7.5  # clients renew at half of the TTL
     assert set(writes.result()) == {WRITTEN}
 
