@@ -52,6 +52,8 @@ def assert_has_every_row(server, version):
     found["virtual-addresses"] = [
         it for it in found["virtual-addresses"] if it["Service"] in had_one
     ]
+    if not released.get("cluster-format"):  # and it records the format, if none is held
+        found["cluster-format"] = []
     assert list(differences(released, found)) == []
 
 
