@@ -9,10 +9,9 @@ from prometheus_client.core import CounterMetricFamily, HistogramMetricFamily, M
 from prometheus_client.registry import Collector
 from typing_extensions import override
 
+from lictor.raft.core.recent import RecentEvents
 from lictor.runtime.histogram import Buckets, cumulated
 from lictor.runtime.histogram_family import FineHistogram
-
-from .recent import RecentEvents
 
 _SECONDS = (0.0002, 0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.5, 1.0, 5.0)
 _ENTRIES = (1, 4, 16, 64, 256, 1024, 4096)

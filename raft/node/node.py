@@ -12,6 +12,7 @@ import structlog
 from prometheus_client import CollectorRegistry
 
 from lictor.raft.config import RaftConfig
+from lictor.raft.core.recent import RecentEvents
 from lictor.raft.errors import (
     Busy,
     ChangeRefused,
@@ -38,7 +39,6 @@ from .futures import Reads
 from .leadership import LeadershipState
 from .lease import Lease
 from .metrics import RaftMetrics
-from .recent import RecentEvents
 from .recovery import core_of, load_snapshot, recover
 
 log = structlog.get_logger("raft")

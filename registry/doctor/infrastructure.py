@@ -9,7 +9,7 @@ from typing import Final
 
 from lictor.connect.ca.clock_skew import CLOCK_SKEW
 from lictor.plurals import counted
-from lictor.raft.node.recent import FLUSHES, WINDOW
+from lictor.raft.core.recent import FLUSHES, WINDOW
 from lictor.registry.compat import durations
 
 from . import paths
