@@ -7,6 +7,12 @@ from typing import Final
 
 import msgspec
 
+UNKNOWN_AGE: Final = 365 * 24 * 3600.0
+"""Seconds reported for a state that was loaded from disk, and that no leader has confirmed since.
+
+The wall clock cannot tell how long the member was down: it may have been set back.
+"""
+
 DIVERGED: Final = "diverged-"
 """Begins the name of a directory with files that conflicted with the leader's log."""
 

@@ -7,13 +7,8 @@ every heartbeat. Its state is as old as the last message whose commit index it h
 from __future__ import annotations
 
 from math import inf
-from typing import Final
 
-UNKNOWN_AGE: Final = 365 * 24 * 3600.0
-"""Seconds reported for a state that was loaded from disk, and that no leader has confirmed since.
-
-The wall clock cannot tell how long the member was down: it may have been set back.
-"""
+from lictor.raft.config import UNKNOWN_AGE
 
 
 class Freshness:

@@ -11,7 +11,7 @@ from typing import NoReturn
 import structlog
 from prometheus_client import CollectorRegistry
 
-from lictor.raft.config import RaftConfig
+from lictor.raft.config import UNKNOWN_AGE, RaftConfig
 from lictor.raft.core.recent import RecentEvents
 from lictor.raft.errors import (
     Busy,
@@ -34,7 +34,6 @@ from lictor.runtime.interfaces import Runtime
 from lictor.runtime.lru import LRUMap
 
 from .driver import NO_SPACE, Driver
-from .freshness import UNKNOWN_AGE
 from .futures import Reads
 from .leadership import LeadershipState
 from .lease import Lease

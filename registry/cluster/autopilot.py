@@ -13,8 +13,8 @@ from typing import Final
 
 import msgspec
 
+from lictor.raft.config import UNKNOWN_AGE
 from lictor.raft.membership import Configuration
-from lictor.raft.node.freshness import UNKNOWN_AGE
 from lictor.registry.compat.durations import NANOSECONDS
 from lictor.registry.config.sections import Autopilot
 from lictor.registry.model.records import AutopilotSettings

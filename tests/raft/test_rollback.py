@@ -6,10 +6,10 @@ import pytest
 from support.raft_cluster import run_group, with_raft_group
 from support.soak import SOAK
 
+from lictor.raft.config import UNKNOWN_AGE
 from lictor.raft.core.raft import Core
 from lictor.raft.errors import RaftError
 from lictor.raft.messages import make_entry
-from lictor.raft.node.freshness import UNKNOWN_AGE
 
 COMPACTING = {"snapshot_threshold": 10, "trailing_logs": 2}
 

@@ -7,8 +7,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from lictor.raft.config import UNKNOWN_AGE
 from lictor.raft.membership import Configuration
-from lictor.raft.node.freshness import UNKNOWN_AGE
 from lictor.registry.cluster.autopilot import (
     Health,
     Removal,
