@@ -30,6 +30,8 @@ MAX_WAIT = 0.25
 """Seconds that a DNS question may wait."""
 MAX_RATIO = 15.0
 """How many times the processor time ten times the input may take."""
+MAX_COUNTED_RATIO = 40.0
+"""Up to this ratio, counted work may decide instead. Beyond it, a loop in C could hide there."""
 NOISE = 0.02
 """Seconds of processor time that the smaller input counts as at least."""
 MEMORY_CAP = 3 << 30
@@ -186,6 +188,12 @@ class Row:
     """How many began."""
     slowest: str = ""
     problem: str = ""
+    work_ratio: float | None = None
+    """Of the counted work, which neither noise nor the CPU's caches change."""
+
+    @property
+    def needs_count(self) -> bool:
+        return MAX_RATIO < self.ratio <= MAX_COUNTED_RATIO
 
     @property
     def ratio(self) -> float:
@@ -193,10 +201,11 @@ class Row:
 
     def failures(self, *, crowded: bool = False) -> list[str]:
         """What is wrong. On a ``crowded`` machine the leader's work stands for the wait."""
+        ratio = self.work_ratio if self.needs_count and self.work_ratio else self.ratio
         found = {
             "DNS waited": (self.busy if crowded else self.wait) > MAX_WAIT,
             "term changed": self.terms > 0 and not crowded,
-            "not linear": self.ratio > MAX_RATIO,
+            "not linear": ratio > MAX_RATIO,
             self.problem: bool(self.problem),
         }
         return [what for what, is_so in found.items() if is_so]
@@ -215,7 +224,8 @@ class Row:
 
     def line(self, *, crowded: bool) -> str:
         failures = "; ".join(self.failures(crowded=crowded))
-        note = f"  FAILED: {failures}" if failures else ""
+        note = f"  work: {self.work_ratio:.1f}" if self.work_ratio else ""
+        note += f"  FAILED: {failures}" if failures else ""
         note += f"  ({self.slowest})" if self.slowest and self.busy > MAX_WAIT / 2 else ""
         return (
             f"{self.name:<66}{self.wait:>9.3f}{self.busy:>7.3f}{self.terms:>6}"
