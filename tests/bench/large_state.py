@@ -9,6 +9,8 @@ restored state, for up to ``ROUNDS`` rounds, and its shortest time at each size 
 
 A record costs more time in a large state than in a small one. So where the time grows somewhat too
 fast, the request's work is counted in a simulated server, and the same bound applies to that.
+The count compares half of the state with all of it, scaled to a factor of ten. A tenth would run
+other code: it fills no history, for one.
 """
 
 from __future__ import annotations
@@ -24,6 +26,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass, field, replace
+from math import log2
 from pathlib import Path
 from threading import Event
 from urllib.parse import quote
@@ -203,11 +206,11 @@ def main() -> int:
     parser.add_argument("--crowded", action="store_true", help="judge by processor time")
     options = parser.parse_args()
     chosen = [request for request in requests() if re.search(options.only, request.name)]
-    archives = [
+    small, half, whole = [
         large_states.archive(
             large_states.build(keys=options.keys // divisor, records=options.records // divisor)
         )
-        for divisor in (10, 1)
+        for divisor in (10, 2, 1)
     ]
     best: dict[str, stalls.Row] = {}
     with tempfile.TemporaryDirectory() as directory, capped_cluster(Path(directory)) as cluster:
@@ -216,16 +219,18 @@ def main() -> int:
         wait_for("the client agent's servers", lambda: named(client))
         for number in range(1, ROUNDS + 1):
             print(f"round {number}: {len(chosen)} requests", flush=True)
-            tenths, fulls = (list(play(chosen, cluster, client, archive)) for archive in archives)
+            tenths, fulls = (list(play(chosen, cluster, client, it)) for it in (small, whole))
             for tenth, full in zip(tenths, fulls, strict=True):
                 row = replace(full, tenth=tenth.full, terms=tenth.terms + full.terms)
                 best[row.name] = best[row.name].best_with(row) if row.name in best else row
             doubtful = [
                 it for it in chosen if best[it.name].needs_count and not best[it.name].work_ratio
             ]
-            counts = (count_work(doubtful, archive) for archive in archives)
+            counts = (count_work(doubtful, archive) for archive in (half, whole))
             for request, few, many in zip(doubtful, *counts, strict=True):
-                best[request.name] = replace(best[request.name], work_ratio=many / few)
+                best[request.name] = replace(
+                    best[request.name], work_ratio=(many / few) ** log2(10)
+                )
             failed = [name for name, row in best.items() if row.failures(crowded=options.crowded)]
             chosen = [request for request in chosen if request.name in failed]
             if not failed:
