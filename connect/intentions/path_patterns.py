@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from functools import lru_cache
 from typing import Final
 
 from msgspec.structs import replace
@@ -51,6 +52,11 @@ def pattern_of(path: str) -> str:
     path = path.partition("?")[0]
     if len(path) > MAX_PATH or not path.startswith("/") or not path.isprintable():
         return ANY_PATH
+    return _without_identifiers(path)
+
+
+@lru_cache(maxsize=1024)
+def _without_identifiers(path: str) -> str:
     return "/".join(IDENTIFIER if _is_identifier(part) else part for part in path.split("/"))
 
 

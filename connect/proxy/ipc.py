@@ -12,6 +12,7 @@ import msgspec
 from lictor.connect.errors import ConnectError
 from lictor.connect.intentions.flows import Flow
 from lictor.connect.proxycfg.snapshot import MAX_BYTES, Address, Endpoint, Snapshot
+from lictor.connect.traffic.paths import PathCount
 from lictor.connect.traffic.tap import Tap, TapBatch
 from lictor.runtime.projection import Edit
 
@@ -130,6 +131,8 @@ class StatsReport(msgspec.Struct, frozen=True, tag="counted"):
     """Only those since its last report."""
     unreached: tuple[tuple[str, int, str], ...] = ()
     """The host, port and last error of each endpoint that it keeps failing to reach."""
+    paths: tuple[PathCount, ...] = ()
+    """Only those since its last report."""
 
 
 class FlowReport(msgspec.Struct, frozen=True, tag="noted"):

@@ -224,6 +224,7 @@ class Proxy:
             partial(_http_upstreams, feed),
             supervisor.routes,
             on_tapped=self._taps.wake,
+            paths=supervisor.paths,
         )
 
     def _status(self) -> ProxyReport | None:

@@ -11,9 +11,19 @@ GRPC_SERVER_ERRORS: Final = frozenset({2, 4, 12, 13, 14, 15})
 
 Source: OpenTelemetry's semantic conventions for gRPC servers.
 """
-LAST_GRPC_STATUS: Final = 16
+GRPC_STATUSES: Final = (
+    "OK", "CANCELLED", "UNKNOWN", "INVALID_ARGUMENT", "DEADLINE_EXCEEDED", "NOT_FOUND",
+    "ALREADY_EXISTS", "PERMISSION_DENIED", "RESOURCE_EXHAUSTED", "FAILED_PRECONDITION", "ABORTED",
+    "OUT_OF_RANGE", "UNIMPLEMENTED", "INTERNAL", "UNAVAILABLE", "DATA_LOSS", "UNAUTHENTICATED",
+)  # fmt: skip
+LAST_GRPC_STATUS: Final = len(GRPC_STATUSES) - 1
 LONG_STREAM: Final = 5.0
 """Seconds of a response body from which a request's latency ends at the response's head."""
+
+
+def grpc_status_name(code: int) -> str:
+    """The name that gRPC gives a status code."""
+    return GRPC_STATUSES[code] if 0 <= code <= LAST_GRPC_STATUS else f"grpc-{code}"
 
 
 def classify(status: int, *, grpc_status: int | None = None, aborted: bool = False) -> Result:

@@ -13,9 +13,11 @@ from typing import Final, Literal, TypeAlias
 import msgspec
 
 from lictor import phrases
+from lictor.connect.intentions.path_patterns import MAX_PATH
 from lictor.connect.records import Record
 
 from .latency import FINE_BOUNDS, LATENCY_BOUNDS, FineLatencies, Range, estimate
+from .paths import MAX_PATHS, PathCount
 
 REPORT_INTERVAL: Final = 5.0
 """Seconds between two reports of a proxy."""
@@ -30,6 +32,7 @@ MAX_ROUTE_LABEL: Final = 128
 DEFAULT_ROUTE: Final = "default"
 """The label of the HTTP requests that no route with a condition matched."""
 MAX_NAME: Final = 256
+MAX_WORD: Final = 32
 MAX_COUNT: Final = 2**40
 MAX_PROBLEMS: Final = 8
 MAX_PROBLEM_LENGTH: Final = 300
@@ -168,6 +171,8 @@ class ProxyReport(Record, frozen=True, kw_only=True):
     """Up to eight instances that it fails to reach. Absent if the proxy cannot tell, or if your
     token may not read all services and nodes.
     """
+    paths: tuple[PathCount, ...] = ()
+    """The requests that a sidecar has received, by method and path, in up to 257 rows."""
 
 
 class ProxyStatus(Record, frozen=True, kw_only=True):
@@ -258,7 +263,10 @@ def report_error(report: ProxyReport) -> str:
         return "Seconds must be positive, and CertificateExpiry a Unix time"
     if len(routes := report.routes or ()) > MAX_ROUTES:
         return f"{len(routes)} routes in one report, the limit is {MAX_ROUTES}"
-    return next(filter(None, (*map(_edge_error, report.edges), *map(_route_error, routes))), "")
+    if len(report.paths) > MAX_PATHS + 1:
+        return f"{len(report.paths)} paths in one report, the limit is {MAX_PATHS + 1}"
+    errors = (*map(_edge_error, report.edges), *map(_route_error, routes))
+    return next(filter(None, (*errors, *map(_path_error, report.paths))), "")
 
 
 def _edge_error(edge: EdgeCount) -> str:
@@ -276,6 +284,14 @@ def _route_error(row: RouteCount) -> str:
         return f"Route must have at most {MAX_ROUTE_LABEL} printable ASCII characters"
     counts = (row.requests, row.failures, row.client_errors, row.open, row.retried, row.cancelled)
     return _counts_error(counts, row.fine_latencies)
+
+
+def _path_error(row: PathCount) -> str:
+    if len(row.path) > MAX_PATH or max(len(row.method), len(row.last_failure)) > MAX_WORD:
+        return f"Path can have {MAX_PATH} characters, and Method and LastFailure {MAX_WORD}"
+    if "?" in row.path or not (row.method + row.path + row.last_failure).isprintable():
+        return "Method, Path and LastFailure must be printable, and Path must have no query"
+    return _counts_error((row.requests, row.failures, row.client_errors), row.fine_latencies)
 
 
 def _counts_error(counts: tuple[int, ...], fine: FineLatencies | None) -> str:

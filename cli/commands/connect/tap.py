@@ -18,6 +18,7 @@ from lictor.cli.console.formats import format_flag, wants_json
 from lictor.client.core.response import decode
 from lictor.client.errors import AgentError, NotFound
 from lictor.client.http.blocking import HTTPClient
+from lictor.connect.traffic.results import grpc_status_name
 from lictor.connect.traffic.tap import DEFAULT_RATE, MAX_RATE, TappedRequest
 from lictor.plurals import counted
 from lictor.process.errors import Failure, error_prefix
@@ -247,9 +248,8 @@ class Printer:
 
 def _cells(request: TappedRequest, service: str) -> tuple[str, ...]:
     """A path has no spaces here, and a label is quoted, so neither can pose as another field."""
-    code = (
-        str(request.status or "") if request.grpc_status is None else f"grpc-{request.grpc_status}"
-    )
+    grpc = request.grpc_status
+    code = str(request.status or "") if grpc is None else grpc_status_name(grpc)
     outcome = "" if code and request.outcome == "ok" else request.outcome
     path = "".join(f"\\u{ord(char):04x}" if char.isspace() else char for char in request.path)
     labels = {

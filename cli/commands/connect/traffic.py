@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
+from time import sleep
 from typing import TYPE_CHECKING, Final, TypeVar
 
 import msgspec
@@ -18,6 +19,7 @@ from lictor.client.errors import NotFound
 from lictor.client.http.blocking import HTTPClient
 from lictor.connect.traffic.breakdown import Breakdown, BreakdownRow
 from lictor.connect.traffic.latency import Range, summed
+from lictor.connect.traffic.paths import PathRow, PathTraffic
 from lictor.connect.traffic.telemetry import Edge, success_rate, with_percentiles
 from lictor.process.errors import Failure, error_prefix
 from lictor.process.json_output import to_json
@@ -32,6 +34,7 @@ T = TypeVar("T")
 TRAFFIC: Final = "/v1/lictor/traffic"
 FIGURES: Final = ("RPS", "Success", "Denied", "P50", "P95", "P99", "Open")
 ROW_FIGURES: Final = ("RPS", "Success", "4xx", "P50", "P95", "P99", "Open")
+PATH_HEADER: Final = ("Method", "Path", "RPS", "Success", "4xx", "P50", "P95", "P99", "Failure")
 NO_TRAFFIC: Final = "No traffic in the last minute. Proxies report every five seconds."
 PARTIAL: Final = "Warning: only the traffic between services that the token may read is shown."
 TRUNCATED: Final = "Warning: the mesh has more edges than the servers keep; some are missing."
@@ -41,6 +44,8 @@ UNCOUNTED: Final = (
     "older proxies, Envoys without the access log service and callers in other datacenters "
     "are not counted by subset or route."
 )
+PATHS_INTERVAL: Final = 2.0
+"""Seconds between two reads of ``top -by=path``."""
 UNLIMITED_WIDTH: Final = 4096
 
 SORT_KEYS: Final = {
@@ -75,23 +80,35 @@ def edges(agent: HTTPClient, args: tuple[str, ...], format: str) -> None:
         _print(_edge_rows(found.edges), names=3, truncated=found.truncated)
 
 
-@command("stat", usage="[options] [SERVICE]", http=Http.SERVER, summary="Show traffic by service")
-@flag("-by", TEXT, "Show a row for each service, subset or route.", default="service")
+@command(
+    "stat",
+    usage="[options] [SERVICE]",
+    http=Http.SERVER,
+    summary="Show traffic by service",
+    interspersed=True,
+)
+@flag("-by", TEXT, "Show a row for each service, subset, route or path.", default="service")
 @format_flag
 def stat(agent: HTTPClient, args: tuple[str, ...], by: str, format: str) -> None:
     """Shows the traffic that each service, or SERVICE, received in the last minute.
 
     A request fails if it gets a 5xx status, a gRPC server error or no complete response. Denied
-    requests lower the success of a service; for a subset or route they are among the 4xx.
+    requests lower the success of a service; in the other tables they are among the 4xx.
+
+    -by=path shows each method and path pattern of SERVICE, or each gRPC method, failing ones first.
 
     $ lictor connect stat -by=subset api
+    $ lictor connect stat -by=path api
     """
     as_json = wants_json(format)
     if by in {"subset", "route"}:
         _print_breakdown(_get(agent, f"{TRAFFIC}/{by}s", Breakdown, args)[0], by, as_json=as_json)
         return
+    if by == "path":
+        _print_paths(_read_paths(agent, args), as_json=as_json)
+        return
     if by != "service":
-        raise Failure("Invalid -by, valid values are {service|subset|route}")
+        raise Failure("Invalid -by, valid values are {service|subset|route|path}")
     found, _ = _read(agent, args)
     services = by_destination(e for e in found.edges if not args or e.destination == args[0])
     if as_json:
@@ -102,17 +119,30 @@ def stat(agent: HTTPClient, args: tuple[str, ...], by: str, format: str) -> None
         _print([("Service", "Protocol", *FIGURES), *table], names=2, truncated=found.truncated)
 
 
-@command("top", usage="[options] [SERVICE]", http=Http.SERVER, summary="Watch traffic live")
+@command(
+    "top",
+    usage="[options] [SERVICE]",
+    http=Http.SERVER,
+    summary="Watch traffic live",
+    interspersed=True,
+)
+@flag("-by", TEXT, "Show a row for each edge, or for each path of SERVICE.", default="edge")
 @flag("-sort", TEXT, "Order by rate, success or latency.", default="rate")
-def top(agent: HTTPClient, args: tuple[str, ...], sort: str) -> None:
+def top(agent: HTTPClient, args: tuple[str, ...], by: str, sort: str) -> None:
     """Shows the busiest pairs of services and keeps the table current, until Ctrl-C.
 
-    If the output is not a terminal, it prints the table once.
+    If the output is not a terminal, it prints the table once. Paths that fail come first.
 
     $ lictor connect top -sort=latency
+    $ lictor connect top -by=path api
     """
     if sort not in SORT_KEYS:
         raise Failure(f"Invalid -sort, valid orders are {{{'|'.join(SORT_KEYS)}}}")
+    if by == "path":
+        _watch_paths(agent, args, sort)
+        return
+    if by != "edge":
+        raise Failure("Invalid -by, valid values are {edge|path}")
     found, index = _read(agent, args)
     if not is_terminal():
         rows = _edge_rows(sorted(found.edges, key=SORT_KEYS[sort]))
@@ -183,6 +213,64 @@ def _get(
     if response.is_filtered and not index:
         echo(PARTIAL, err=True)
     return found, response.index
+
+
+def _read_paths(agent: HTTPClient, args: tuple[str, ...], sort: str = "") -> PathTraffic:
+    limit_arguments(args, 1)
+    if not args or not args[0]:
+        raise Failure("Error: -by=path needs the name of a service")
+    with error_prefix("Error reading traffic"):
+        try:
+            found = agent.get(f"{TRAFFIC}/paths/{args[0]}").decode(PathTraffic)
+        except NotFound as error:
+            raise Failure(
+                "Error: this agent has no figures by path",
+                "Upgrade the servers, agents and proxies, or use `lictor connect tap`.",
+            ) from error
+    if not sort:
+        return found
+    rows = sorted(sorted(found.rows, key=SORT_KEYS[sort]), key=lambda row: not row.failures)
+    return msgspec.structs.replace(found, rows=tuple(rows))
+
+
+def _print_paths(found: PathTraffic, *, as_json: bool = False) -> None:
+    if as_json:
+        echo_data(to_json(msgspec.to_builtins(found.rows)))
+    elif found.rows:
+        _print([PATH_HEADER, *map(_path_row, found.rows)], names=2, truncated=False)
+    if found.note:
+        echo(found.note, err=True)
+
+
+def _watch_paths(agent: HTTPClient, args: tuple[str, ...], sort: str) -> None:
+    found = _read_paths(agent, args, sort)
+    if not is_terminal():
+        _print_paths(found)
+        return
+    from rich.live import Live
+    from rich.text import Text
+
+    with suppress(KeyboardInterrupt), Live(auto_refresh=False, screen=True) as live:
+        while True:
+            rows = map(_path_row, found.rows[: live.console.height - 4])
+            table = _table([PATH_HEADER, *rows], names=2)
+            table.columns[1].no_wrap, table.columns[1].overflow = False, "fold"
+            table.caption = Text(escape(found.note) or f"Last minute, by {sort}. Ctrl-C quits.")
+            live.update(table, refresh=True)
+            sleep(PATHS_INTERVAL)
+            found = _read_paths(agent, args, sort)
+
+
+def _path_row(row: PathRow) -> tuple[str, ...]:
+    return (
+        row.method,
+        row.path.replace(" ", "%20"),  # or it could pose as further columns
+        f"{row.rate:.2f}",
+        _percent(row.success_rate),
+        str(row.client_errors),
+        *(_latency(seconds, None) for seconds in (row.p50, row.p95, row.p99)),
+        row.last_failure or "-",
+    )
 
 
 def _print_breakdown(found: Breakdown, by: str, *, as_json: bool) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from lictor.connect.discovery.route_header import ROUTE_HEADER, decoded
+from lictor.connect.intentions.path_patterns import pattern_of
 from lictor.connect.proxy.access_log import Access, tapped, timestamp
 from lictor.connect.proxy.policy.rbac import Admission
 from lictor.connect.proxy.route_counts import RouteKey
@@ -68,6 +69,9 @@ def settle(
     if route is not None:
         has_left = what.left_at is not None and what.status != 101
         state.routes.count(route, result, latency, what.attempts, has_left=has_left)
+    elif direction == "inbound" and source:
+        key = (what.method, pattern_of(what.path))
+        state.paths.count(key, result, latency, what.status, what.grpc_status)
     is_logged = what.outcome != OK or (state.snapshot and state.snapshot.access_log)
     is_tapped = direction in state.tap.directions
     if not (is_logged or is_tapped or what.span):

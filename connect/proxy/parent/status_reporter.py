@@ -19,6 +19,7 @@ from lictor.connect.proxy.route_counts import RouteCounts, WorkerRoutes
 from lictor.connect.proxy.tcp.worker_state import NOT_CONNECTED
 from lictor.connect.proxycfg.agent_api import GRACE, NOT_FOUND, Agent, AgentFailure, AgentRefusal
 from lictor.connect.traffic.latency import coarse, trimmed
+from lictor.connect.traffic.paths import PathCounters
 from lictor.connect.traffic.tap import FEED_PATH, TapAssignment, TapReport
 from lictor.connect.traffic.tap_forwarder import SEND_TIMEOUT
 from lictor.connect.traffic.telemetry import (
@@ -61,6 +62,7 @@ class StatusReporter:
         http_upstreams: Callable[[], Iterable[str]] = tuple,
         routes: WorkerRoutes | None = None,
         on_tapped: Callable[[ProxyReport], None] = lambda _: None,
+        paths: PathCounters | None = None,
     ) -> None:
         """``status`` is the report without traffic; ``None`` until the proxy knows its service."""
         self._agent = agent
@@ -70,6 +72,7 @@ class StatusReporter:
         self._serves_http = serves_http
         self._http_upstreams = http_upstreams
         self._routes = routes or WorkerRoutes()
+        self._paths = paths or PathCounters()
         self._on_tapped = on_tapped
         self._reported = stats.Report()
         self._reported_at = clock.now()
@@ -119,6 +122,7 @@ class StatusReporter:
                 serves_http=self._serves_http(),
                 http_upstreams=self._http_upstreams(),
             )[:MAX_EDGES],
+            paths=self._paths.drain(),
             routes=routes.rows,
             routes_truncated=routes.is_truncated,
             ejected=tuple(sorted(map(EJECTED_AT.join, ejected))),
@@ -130,11 +134,13 @@ class StatusReporter:
         except AgentRefusal as refusal:
             is_lost = refusal.status in BODY_REFUSED
             self._routes.restore(RouteCounts(is_truncated=True) if is_lost else routes)
+            self._paths.add(() if is_lost else report.paths)
             if refusal.status == NOT_FOUND:
                 return "unsupported"
             return "unavailable" if refusal.status >= 500 or refusal.status == 429 else "refused"
         except AgentFailure:
             self._routes.restore(routes)
+            self._paths.add(report.paths)
             return "unavailable"  # the watcher logs that the agent is unreachable
         self._reported, self._reported_at = metrics, now
         if reply.is_tapped:

@@ -17,6 +17,7 @@ from lictor.connect.proxy.endpoint_updates import update_between
 from lictor.connect.proxy.route_counts import WorkerRoutes
 from lictor.connect.proxy.stats import Aggregator, Report, Tally, merge
 from lictor.connect.proxycfg.snapshot import Snapshot
+from lictor.connect.traffic.paths import PathCounters
 from lictor.connect.traffic.tap import Tap, TapBatch
 from lictor.runtime.backoff import backoff_delay
 from lictor.runtime.interfaces import Clock
@@ -118,6 +119,7 @@ class Supervisor:
         self.unreached: dict[int, tuple[tuple[str, int, str], ...]] = {}
         """By worker, as of its last report."""
         self.routes = WorkerRoutes()
+        self.paths = PathCounters()
         """Up to date after :meth:`report`."""
         self._snapshot: Snapshot | None = None
         self._snapshot_frame = b""
@@ -344,6 +346,7 @@ class Supervisor:
         if isinstance(reply, ipc.StatsReport):
             self._aggregator.post(number, reply.report)
             self.routes.post(number, reply.routes)
+            self.paths.add(reply.paths)
             self.unreached[number] = reply.unreached
             if number in self._counted:
                 self._counted[number].set()

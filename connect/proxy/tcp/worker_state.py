@@ -21,6 +21,7 @@ from lictor.connect.proxy.stats import BYTES, CONNECT_SECONDS, CONNECTIONS, EJEC
 from lictor.connect.proxy.tls.contexts import Contexts, Sessions
 from lictor.connect.proxy.tracing import Tracer
 from lictor.connect.proxycfg.snapshot import PERMISSIVE, TCP, Bounds, Policy, Public, Snapshot
+from lictor.connect.traffic.paths import PathCounters
 from lictor.connect.traffic.tap import TapBuffer
 from lictor.runtime.logs.path_failures import PathFailures
 
@@ -85,6 +86,7 @@ class WorkerState:
         self.tally = Tally()
         self.tracer = Tracer(io.rng)
         self.routes = RouteCounters()
+        self.paths = PathCounters()
         self.unreached = PathFailures(lambda: io.now, memory=1.1 * MAX_TIME)
         """An ejected endpoint is not tried, so its failures must outlast the ejection."""
         self.tap = TapBuffer()

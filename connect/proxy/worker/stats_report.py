@@ -27,7 +27,7 @@ LASTING: Final = 4.0
 def stats_report(
     state: WorkerState, upstreams: Iterable[EndpointSelector | Upstreams], dropped_entries: int
 ) -> StatsReport:
-    """The report for the parent. Drains the counts by route."""
+    """The report for the parent. Drains the counts by route and by path."""
     gauges, routes = Tally(), Counter[RouteKey]()
     for inbound in state.inbound:
         if peer := inbound.requesting_peer:
@@ -45,7 +45,8 @@ def stats_report(
             gauges.count(EJECTED, selector.backend_of(out).service, str(address))
     metrics = Report(state.tally.report().series + gauges.report().series)
     unreached = _unreached(state, selectors)
-    return StatsReport(metrics, dropped_entries, state.routes.drain(routes.items()), unreached)
+    by_route = state.routes.drain(routes.items())
+    return StatsReport(metrics, dropped_entries, by_route, unreached, state.paths.drain())
 
 
 def _unreached(

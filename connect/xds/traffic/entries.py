@@ -13,7 +13,9 @@ from envoy.data.accesslog.v3.accesslog_pb2 import (
 )
 
 from lictor.connect.intentions.flows import MAX_NAME, OTHER_METHOD, PROTOCOLS, TCP, Flows
-from lictor.connect.traffic.results import LONG_STREAM, classify
+from lictor.connect.intentions.path_patterns import pattern_of
+from lictor.connect.traffic.paths import grpc_pattern
+from lictor.connect.traffic.results import LONG_STREAM, Result, classify
 from lictor.connect.traffic.tap import TappedRequest
 from lictor.connect.traffic.telemetry import DEFAULT_ROUTE, Direction
 from lictor.connect.xds.resources.access_logs import DETAILS_TAG, MAY_BE_LISTED
@@ -136,12 +138,17 @@ class Traffic:
         if self.protocol != "http":
             tag = common.custom_tags[DETAILS_TAG] or fields.substitute_tag(entry)
             grpc_status = fields.details(tag[: fields.MAX_DETAILS])[0]
-        result, grpc_status, _, latency = _ending(common, status, reason, grpc_status)
-        if denied := reason != _COMPLETE and reason.startswith("rbac_access_denied"):
-            result = "denied"
+        ending, grpc_status, _, latency = _ending(common, status, reason, grpc_status)
+        method, path = METHODS.get(request.request_method, OTHER_METHOD), request.path
+        if not observer.is_gateway:  # whose reports are not those of the called service
+            is_grpc = self.protocol == "grpc" or grpc_status is not None
+            pattern = grpc_pattern(path) if is_grpc else pattern_of(path)
+            observer.paths.count((method, pattern), ending, latency, status, grpc_status)
+        denied = reason != _COMPLETE and reason.startswith("rbac_access_denied")
+        result = "denied" if denied else ending
         key: Key = (source, self.service, "inbound", "http", "", None)
         observer.counters.count(key, result, latency)
-        if (path := request.path) and (reason == _COMPLETE or status not in {400, 431}):
+        if path and (reason == _COMPLETE or status not in {400, 431}):
             self.flows.note(
                 source,
                 self.service,
@@ -149,7 +156,7 @@ class Traffic:
                 allowed=not denied,
                 rule=DENIED if denied else ALLOWED,
                 protocol=self.protocol,
-                method=METHODS.get(request.request_method, OTHER_METHOD),
+                method=method,
                 path=path,
             )
         if observer.tap.taps:
@@ -281,7 +288,7 @@ def _tap_connection(common: Any, observer: Observer, key: Key, result: str) -> N
 
 def _ending(
     common: Any, status: int, reason: str, grpc_status: int | None
-) -> tuple[str, int | None, float, float]:
+) -> tuple[Result, int | None, float, float]:
     """The result, gRPC status, duration and latency of a request that has ended."""
     took = common.duration
     latency = duration = took.seconds + took.nanos / 1e9

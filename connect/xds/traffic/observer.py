@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from lictor.connect.proxy.policy.rbac import RBACFilter
 from lictor.connect.proxycfg.snapshot import Policy, Upstream
+from lictor.connect.traffic.paths import PathCounters
 from lictor.connect.traffic.tap import TapBuffer
 from lictor.connect.traffic.telemetry import MAX_NAME
 from lictor.connect.xds.resource import Part
@@ -28,6 +29,7 @@ class Observer:
         self.has_routes = has_routes
         """Whether entries have routes and gRPC statuses; not in the filter chains of 0.2."""
         self.counters = Counters()
+        self.paths = PathCounters()
         self.tap = TapBuffer()
         self.service = ""
         """The proxy's own; the source of its outbound traffic."""

@@ -81,6 +81,7 @@ async def _report_status(
             stopped=stopped,
             seconds=max(clock.now() - since, 0.001),
             edges=counts.edges,
+            paths=feed.observer.paths.drain(),
             routes=counts.routes if feed.reports_traffic and feed.observer.has_routes else None,
             routes_truncated=counts.truncated,
         )
@@ -94,6 +95,7 @@ async def _report_status(
                 feed.observer.counters.truncated |= counts.truncated or bool(counts.routes)
             else:
                 feed.observer.counters.restore(counts)
+                feed.observer.paths.add(report.paths)
                 since -= report.seconds
             log.debug("proxy not reported", proxy=last.proxy_id, error=str(error))
         else:

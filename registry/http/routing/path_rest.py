@@ -23,6 +23,7 @@ _PREFIXES: Final = {
         "/v1/kv/", "/v1/config/", "/v1/health/service/", "/v1/health/connect/",
         "/v1/discovery-chain/", "/v1/internal/ui/node/", "/v1/session/node/",
         "/v1/lictor/history/", "/v1/lictor/rollback/", "/v1/lictor/traffic/history/",
+        "/v1/lictor/traffic/paths/",
     ),
     "DELETE": ("/v1/config/", "/v1/lictor/history/"),
     "PUT": ("/v1/lictor/rollback/",),

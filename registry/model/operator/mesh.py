@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from lictor.connect.traffic.breakdown import BreakdownRow, Dimension
+from lictor.connect.traffic.paths import PathTraffic
 from lictor.connect.traffic.service_figures import ServiceTraffic, TrafficHistory
 from lictor.connect.traffic.tap import TapAssignment, TapReport
 from lictor.connect.traffic.telemetry import Edge, ProxyReport, ProxyStatus
@@ -149,6 +150,15 @@ class ReadTrafficHistory(OperatorRequest, frozen=True, tag="ReadTrafficHistory")
 
     result = TrafficHistory
     since_rpc = 13
+
+    service: str
+
+
+class ReadPathTraffic(OperatorRequest, frozen=True, tag="ReadPathTraffic"):
+    """Read the recent requests of a service by method and path."""
+
+    result = PathTraffic
+    since_rpc = 14
 
     service: str
 

@@ -35,6 +35,7 @@ from .mesh import (
     FeedTaps,
     ListProxies,
     ReadMeshRotation,
+    ReadPathTraffic,
     ReadServiceTraffic,
     ReadTap,
     ReadTraffic,
@@ -88,6 +89,7 @@ AnyOperatorRequest: TypeAlias = (
     | ReadTrafficRows
     | ReadServiceTraffic
     | ReadTrafficHistory
+    | ReadPathTraffic
     | ReadStanding
     | Promote
     | DescribeSite

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from lictor.connect.discovery.route_labels import is_gateway_label
 from lictor.connect.traffic.breakdown import BreakdownRow
+from lictor.connect.traffic.paths import PathTraffic
 from lictor.connect.traffic.service_figures import ServiceTraffic, TrafficHistory
 from lictor.connect.traffic.telemetry import EJECTED_AT
 from lictor.registry.acl.agent_health import hidden_share, reads_catalog
@@ -17,6 +18,7 @@ from lictor.registry.limits.budget import metered
 from lictor.registry.model.operator.mesh import (
     ListProxies,
     Proxies,
+    ReadPathTraffic,
     ReadServiceTraffic,
     ReadTraffic,
     ReadTrafficHistory,
@@ -124,6 +126,11 @@ def _may_read_history(acl: PermissionCheck, request: ReadTrafficHistory) -> None
     acl.require("service", request.service, "read")
 
 
+def _may_read_paths(acl: PermissionCheck, request: ReadPathTraffic) -> None:
+    acl.require("service", request.service, "read")
+    acl.require("intentions", request.service, "read")  # as for flows, which have the same paths
+
+
 class MeshEndpoint:
     """The proxies' reports, which the leader keeps in memory."""
 
@@ -177,3 +184,8 @@ class MeshEndpoint:
     async def read_traffic_history(self, request: ReadTrafficHistory, _: Sender) -> TrafficHistory:
         """The traffic of a service over time."""
         return await self._reports.history(request.service)
+
+    @operation(acl=_may_read_paths, at="leader")
+    async def read_path_traffic(self, request: ReadPathTraffic, _: Sender) -> PathTraffic:
+        """The recent requests of a service by method and path."""
+        return await self._reports.paths(request.service)

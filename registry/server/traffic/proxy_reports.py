@@ -14,6 +14,7 @@ from typing import Final, TypeAlias
 from msgspec.structs import replace
 
 from lictor.connect.traffic.breakdown import Dimension
+from lictor.connect.traffic.paths import PathTraffic
 from lictor.connect.traffic.service_figures import ServiceTraffic, TrafficHistory
 from lictor.connect.traffic.telemetry import (
     MAX_NAME,
@@ -40,6 +41,7 @@ from lictor.registry.model.operator.mesh import (
 from lictor.runtime.interfaces import Clock
 
 from .breakdown import BreakdownTable, summarize_rows
+from .paths import PathTable, summarize_paths
 from .permitted_calls import PermittedCalls
 from .service_samples import Sampler
 from .service_table import ServiceTable, history_of, summarize_services
@@ -87,6 +89,7 @@ class ProxyReports:
         self._next_summary = self._next_expiry = 0.0
         self._open: SharedGauges[SeriesKey] = SharedGauges(MAX_GAUGES)
         self._breakdown = BreakdownTable(f"{self._index:x}")
+        self._paths = PathTable()
         self._silent = SilentCallers(MAX_PROXIES)
         self._all_rows: dict[Dimension, tuple[float, TrafficRows]] = {}
         """Each with the time until which it is reused."""
@@ -140,6 +143,7 @@ class ProxyReports:
         if self._open.replace(key, opened, owner):
             self._window.truncated_until = now + WINDOW
         self._breakdown.add(report, key, owner, calls, now)
+        self._paths.add(report, owner, now)
         self._silent.add(report, owner, now)
         samples = self._sampler.samples(report, owner, calls, now)
         self._services.add(samples, owner, period_of(report.seconds, now=now))
@@ -171,6 +175,7 @@ class ProxyReports:
         self._next_expiry = now + SLOT
         self._window.expire(now=now)
         self._breakdown.expire(now=now)
+        self._paths.expire(now=now)
         self._silent.expire(now=now)
         self._sampler.expire(now=now)
         self._services.expire(now=now)
@@ -218,6 +223,12 @@ class ProxyReports:
             return replace(found, truncated=tuple(sorted({*found.truncated, *short})))
 
         return await self._workers.run(summary)
+
+    async def paths(self, service: str) -> PathTraffic:
+        """The recent requests of ``service`` by method and path."""
+        self._expire()
+        table, edges, now = self._paths.read(service), list(self._window.series), self._clock.now()
+        return await self._workers.run(partial(summarize_paths, service, table, edges, now=now))
 
     async def services(self, service: str) -> ServiceTraffic:
         """The last minute of ``service``, which is never cached, or of all services."""

@@ -130,7 +130,21 @@ def test_stat_by_subset_shows_rows_as_text_and_warns_of_gaps(agent, lictor):
     assert "\x1b" not in text
     found = lictor("connect", "stat", "-by=subset", "-format=json")
     assert (json.loads(found.stdout), found.stderr.count("Warning")) == ([row], 2)
-    assert lictor("connect", "stat", "-by=path").code == 1
+    assert lictor("connect", "stat", "-by=color").code == 1
+
+
+@pytest.mark.parametrize("name", ["stat", "top"])
+def test_paths_are_text_and_a_failing_one_comes_before_a_busy_one(agent, lictor, name):
+    bad = {
+        "Method": "POST", "Path": "/\x1b[2J  9", "Requests": 9, "Failures": 9, "ClientErrors": 0,
+        "Rate": 0.15, "SuccessRate": 0, "P50": 0.002, "P95": 0.1, "P99": None, "LastFailure": "503",
+    }  # fmt: skip
+    busy = bad | {"Failures": 0, "Rate": 9, "SuccessRate": 1}
+    agent.answers[f"{TRAFFIC}/paths/api"] = {"Window": 60, "Rows": [bad, busy], "Note": "A note."}
+    found = lictor("connect", name, "api", "-by=path")
+    assert " ".join(found.stdout.splitlines()[1].split()[2:]) == "0.15 0.00% 0 2.0ms 100.0ms - 503"
+    assert ("\x1b" in found.stdout, found.stderr) == (False, "A note.\n")
+    assert lictor("connect", name, "-by=path").code == 1
 
 
 def test_stat_by_subset_names_the_release_that_an_older_agent_needs(agent, lictor):

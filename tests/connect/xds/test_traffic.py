@@ -185,3 +185,24 @@ def test_a_tap_shows_a_method_that_envoy_does_not_log_as_other():
     observer.tap.collect([Tap(id="a", service="web")])
     counts(observer, request())
     assert observer.tap.collect(())[0].requests[0].method == "OTHER"
+
+
+EXPORT = "/opentelemetry.proto.collector.trace.v1.TraceService/Export"
+
+
+@pytest.mark.parametrize(
+    ("kind", "protocol", "path", "rows"),
+    [
+        ("connect-proxy", "grpc", EXPORT, [(EXPORT, "UNKNOWN")]),
+        ("connect-proxy", "grpc", "/a.B/C?key=secret", [("/a.B/C", "UNKNOWN")]),
+        ("connect-proxy", "http", "/Reset/" + "x" * 50, [("/Reset/:id", "")]),
+        ("terminating-gateway", "grpc", EXPORT, []),
+    ],
+)
+def test_a_sidecar_counts_what_it_receives_by_path(kind, protocol, path, rows):
+    uri = "spiffe://11111111-2222-3333-4444-555555555555.consul/ns/default/dc/dc1/svc/bot"
+    tls = {"peer_certificate_properties": {"subject_alt_name": [{"uri": uri}]}}
+    observer, message = calling("api", kind=kind), request(tag="2\t\t", tls_properties=tls)
+    message.http_logs.log_entry[0].request.path = path
+    counts(observer, message, f"inbound:{protocol}:web")
+    assert [(it.path, it.last_failure) for it in observer.paths.drain()] == rows

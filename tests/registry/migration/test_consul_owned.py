@@ -41,7 +41,7 @@ ALLOWED = """
     ChangeKeyrings ReadReplication ReadMeshRotation ReadFederation ReadStanding DescribeSite
     ReadTap CloseTap FeedTaps ReadFormat ChangeFormat
     PlanJoin ReadServers ReadCallers ReadQuota ReportAgent ListAgents ReportProxy ListProxies
-    ReadTrafficRows ReadServiceTraffic ReadTrafficHistory
+    ReadTrafficRows ReadServiceTraffic ReadTrafficHistory ReadPathTraffic
     ReadTraffic InviteHost ReportAudit StartRotation ReadRotation SurveyHosts
 """
 """The operator requests that run during a migration, besides its own."""

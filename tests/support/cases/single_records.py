@@ -352,6 +352,7 @@ REASONS = {
         /v1/lictor/kv/search /v1/lictor/doctor /v1/lictor/traffic /v1/lictor/quota
         /v1/lictor/traffic/subsets /v1/lictor/traffic/routes
         /v1/lictor/traffic/services /v1/lictor/traffic/history/{service}
+        /v1/lictor/traffic/paths/{service}
     """,
     "reads a range of the history or of the audit log": """
         ReadHistoryStatus ListKeyEvents ReadAudit SearchAudit ReadChanges /v1/lictor/audit

@@ -1,4 +1,4 @@
-"""``/v1/lictor/traffic/services`` and ``/history``: whether services work, now and over time."""
+"""``/v1/lictor/traffic/services``, ``/paths`` and ``/history``: whether services work."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from lictor.connect.discovery.traffic_entries import ServiceSplitter
+from lictor.connect.traffic.paths import PathTraffic
 from lictor.connect.traffic.service_figures import ConfigChange, ServiceTraffic, TrafficHistory
 from lictor.registry.errors import PermissionDenied
 from lictor.registry.http.routing.options import check_datacenter
@@ -20,6 +21,7 @@ from lictor.registry.http.routing.response import FILTERED
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.model.history import Revision
 from lictor.registry.model.operator.mesh import (
+    ReadPathTraffic,
     ReadServiceTraffic,
     ReadTrafficHistory,
     VisibleServiceTraffic,
@@ -52,6 +54,14 @@ async def read_traffic_by_service(request: Request) -> Reply[ServiceTraffic]:
     found: VisibleServiceTraffic = await request.server.operate(ReadServiceTraffic(service))
     hidden = {**FILTERED, "X-Lictor-Hidden": found.hidden} if found.hidden and not service else {}
     return Reply.of(found.traffic, headers=hidden)
+
+
+@route("GET", "/v1/lictor/traffic/paths/{service}", acl="service:read,intentions:read")
+async def read_traffic_by_path(request: Request) -> Reply[PathTraffic]:
+    """Read rate, success and latency of a service by method and path, over the last minute."""
+    check_datacenter(request.query, request.config.datacenter)
+    service = request.required("the path must end in a service name")
+    return Reply.of(await request.server.operate(ReadPathTraffic(service)))
 
 
 @route("GET", "/v1/lictor/traffic/history/{service}", acl="service:read")

@@ -24,3 +24,12 @@ def test_each_request_is_noted_with_the_pattern_of_its_path():
         ("http", "PUT", "/users/:id", False, 1),
     ]
     assert noted.flows[0].rule == "web => db allows it by its HTTP permission 1"
+
+
+def test_requests_are_counted_by_method_and_pattern_in_rows_that_a_report_can_hold():
+    world = serving(Rule(source="web", destination="db", permissions=READS))
+    for line in (b"PUT /a/7?x=1", b"PUT /a/8", b"PURGE /a;s=1", b"PUT " + b"/1" * 120, b"?"):
+        world.web().send(line + b" HTTP/1.1\r\nHost: db\r\nContent-Length: 0\r\n\r\n")
+    world.settle()
+    found = [(it.method, it.path, it.client_errors) for it in world.worker.state.paths.drain()]
+    assert sorted(found) == [("*", "*", 2), ("*", "/:id", 1), ("PUT", "/a/:id", 2)]
