@@ -1,4 +1,4 @@
-"""The reference site is secured, shared, old and busy, as processes and in virtual time."""
+"""The reference site is secured, shared, old, busy and ordinary, in both of its forms."""
 
 import os
 import subprocess
@@ -6,7 +6,7 @@ import subprocess
 import pytest
 from support.network_client import fetch
 from support.processes import lictor_command
-from support.site import layout
+from support.site import layout, ordinary
 from support.site.base import FIRST_KEY, on_site
 
 pytestmark = pytest.mark.slow
@@ -153,6 +153,21 @@ async def test_requests_pass_the_gateway_both_data_planes_and_the_teams_routes(p
             assert proxy.status()["Ready"]
     gateway = ("127.0.0.1", site.port(layout.GATEWAY))
     assert (await fetch(site.network, gateway, "GET", "/")).status == 404
+
+
+@pytest.mark.acceptance
+@on_site
+async def test_ordinary_programs_keep_one_connection_and_give_up_on_slow_calls(process_site):
+    site, pooled = process_site, process_site.load.pooled
+    await site.load.progress(*pooled)
+    before = [each.connections for each in pooled.values()]
+    for team in layout.TEAMS:
+        assert await ordinary.give_up(site.port(f"{team}-web upstream"))
+    await site.load.progress(*pooled, "check", "writer")
+    assert len(before) == 4
+    assert [each.connections for each in pooled.values()] == before
+    around_the_mesh = ("127.0.0.2", site.port("bank-rates"))
+    assert (await fetch(site.network, around_the_mesh, "GET", "/")).status == 200
 
 
 @pytest.mark.acceptance

@@ -63,6 +63,8 @@ class Site(ABC):
     """
 
     has_workloads = True
+    ordinary = ()
+    """Those of ``layout.ORDINARY`` that it runs."""
 
     def __init__(self, network, rng, *, managed, servers=layout.SERVERS, clients=layout.CLIENTS):
         self.network = network
@@ -238,7 +240,7 @@ class Site(ABC):
         api = self.api(await self.leader(), "management")
         for name, rules in layout.policies().items():
             await api.put("/v1/acl/policy", {"Name": name, "Rules": rules})
-        for holder, grants in layout.token_grants().items():
+        for holder, grants in layout.token_grants(self.ordinary).items():
             token = await api.put("/v1/acl/token", {"Description": holder, **grants})
             self.tokens[holder] = token["SecretID"]
         await self.finish_init()
@@ -270,11 +272,14 @@ class Site(ABC):
 
     async def share(self):
         """Write the teams' config entries, and register each service with its own token."""
-        for holder, entry in layout.config_entries(self.port):
+        for holder, entry in layout.config_entries(self.port, self.ordinary):
             await self.api(self.clients[0], holder).put("/v1/config", entry)
-        for name, service in layout.registrations(self.port):
+        for name, service in layout.registrations(self.port, self.ordinary):
             await self.api(name, service["Name"]).put("/v1/agent/service/register", service)
-        for each in layout.WORKLOADS:  # only a status that was reported survives a restart
+        for each in (
+            *layout.WORKLOADS,
+            *self.ordinary,
+        ):  # only a reported status survives a restart
             check = f"service:{each.name}-sidecar-proxy"
             await self.api(each.agent, each.name).put(f"/v1/agent/check/pass/{check}")
 

@@ -37,6 +37,28 @@ WORKLOADS = (
     Workload("bank-api", "bank", "c0", has_envoy=True, caller="bank-web"),
 )
 
+
+@dataclass(frozen=True)
+class Ordinary:
+    """A server on all addresses without a declared protocol. It speaks first, or else HTTP."""
+
+    name: str
+    team: str
+    agent: str
+    has_envoy: bool
+    speaks_first: bool
+
+    @property
+    def callers(self):
+        """One on each data plane. Each keeps one connection."""
+        return [each.name for each in WORKLOADS if each.team == self.team]
+
+
+ORDINARY = (
+    Ordinary("shop-mail", "shop", "c1", has_envoy=True, speaks_first=True),
+    Ordinary("bank-rates", "bank", "c0", has_envoy=False, speaks_first=False),
+)
+
 AGENT_SETTINGS = {"retry_interval": "1s"}
 """These and those of servers come on top of what ``lictor init`` writes."""
 
@@ -81,9 +103,9 @@ def policies():
     return {"operator": OPERATOR_RULES} | {team: team_rules(team) for team in TEAMS}
 
 
-def token_grants():
+def token_grants(ordinary=()):
     """What each token is linked to, by the name of its holder; the agents' come from ``init``."""
-    services = [*(each.name for each in WORKLOADS), FLAPPING]
+    services = [*(each.name for each in (*WORKLOADS, *ordinary)), FLAPPING]
     gateway = {"TemplateName": "builtin/api-gateway", "TemplateVariables": {"Name": GATEWAY}}
     return {
         **{name: {"Policies": [{"Name": name}]} for name in policies()},
@@ -92,7 +114,7 @@ def token_grants():
     }
 
 
-def config_entries(port):
+def config_entries(port, ordinary=()):
     """Each config entry, with the holder of the token that writes it.
 
     ``port(name)`` is the port of a listener. The operator writes the gateway's routes, because
@@ -101,6 +123,9 @@ def config_entries(port):
     for each in WORKLOADS:
         yield each.team, {"Kind": "service-defaults", "Name": each.name, "Protocol": "http"}
         sources = [{"Name": each.caller, "Action": "allow"}]
+        yield each.team, {"Kind": "service-intentions", "Name": each.name, "Sources": sources}
+    for each in ordinary:
+        sources = [{"Name": name, "Action": "allow"} for name in each.callers]
         yield each.team, {"Kind": "service-intentions", "Name": each.name, "Sources": sources}
     listener = {"Name": "http", "Port": port(GATEWAY), "Protocol": "http"}
     yield "operator", {"Kind": "api-gateway", "Name": GATEWAY, "Listeners": [listener]}
@@ -117,14 +142,20 @@ def config_entries(port):
         yield "operator", route
 
 
-def registrations(port):
+def registrations(port, ordinary=()):
     """Each service definition, with the agent that it is registered at."""
     check = {"Name": "up", "TTL": "8760h"}
-    for each in WORKLOADS:
+    calls = [(each.name, each.upstream, "upstream") for each in WORKLOADS if each.upstream]
+    calls += [(caller, each.name, each.name) for each in ordinary for caller in each.callers]
+    for each in (*WORKLOADS, *ordinary):
         proxy = {"Config": {"bind_address": "127.0.0.1"}}
-        if each.upstream:
-            local = port(f"{each.name} upstream")
-            proxy["Upstreams"] = [{"DestinationName": each.upstream, "LocalBindPort": local}]
+        for caller, callee, listener in calls:
+            if caller == each.name:
+                upstream = {
+                    "DestinationName": callee,
+                    "LocalBindPort": port(f"{caller} {listener}"),
+                }
+                proxy.setdefault("Upstreams", []).append(upstream)
         sidecar = {"Port": port(f"{each.name} sidecar"), "Checks": [check], "Proxy": proxy}
         connect = {"SidecarService": sidecar}
         yield each.agent, {"Name": each.name, "Port": port(each.name), "Connect": connect}

@@ -4,7 +4,7 @@ import asyncio
 from collections import Counter
 from functools import partial
 
-from . import layout
+from . import layout, ordinary
 
 CHURNED_KEYS = 16
 
@@ -21,6 +21,8 @@ class Load:
         self.succeeded = Counter()
         """Steps by client: ``lock``, ``check``, ``writer``, and each team's requests."""
         self.failed = Counter()
+        self.pooled = {}
+        """The clients that keep one connection, as ``<caller> <callee>``."""
 
     async def start(self):
         """Start the clients, and wait until each has succeeded."""
@@ -30,8 +32,17 @@ class Load:
             "writer": (self._churn, 0.2),
             **{team: (partial(self._site.visit, team), 0.2) for team in layout.TEAMS},
         }
+        impatient = {}
+        for each in self._site.ordinary:
+            for name in (f"{caller} {each.name}" for caller in each.callers):
+                port = self._site.port(name)
+                self.pooled[name] = ordinary.PooledClient(port, awaits_banner=each.speaks_first)
+                clients[name] = (self.pooled[name].call, 0.5)
+            port = self._site.port(f"{each.team}-web upstream")
+            impatient[f"{each.team} gives up"] = (partial(ordinary.give_up, port), 20.0)
         self._tasks = [
-            asyncio.create_task(self._repeat(name, *client)) for name, client in clients.items()
+            asyncio.create_task(self._repeat(name, *client))
+            for name, client in (clients | impatient).items()
         ]
         await self.progress(*clients)
 
@@ -51,6 +62,8 @@ class Load:
         tasks, self._tasks = self._tasks, []
         for task in tasks:
             task.cancel()
+        for client in self.pooled.values():
+            client.close()
         for outcome in await asyncio.gather(*tasks, return_exceptions=True):
             if isinstance(outcome, Exception):
                 raise outcome

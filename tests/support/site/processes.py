@@ -4,6 +4,7 @@ import asyncio
 import json
 import shlex
 import threading
+import time
 from collections import defaultdict
 from contextlib import ExitStack
 from http.client import HTTPException
@@ -17,7 +18,7 @@ from support.network_client import fetch
 from support.process_cluster import ProcessCluster, raft_timing
 from support.sidecars import Sidecar
 
-from . import layout
+from . import layout, ordinary
 from .base import Site, write_private
 
 LOOPBACK = "127.0.0.1"
@@ -27,6 +28,12 @@ class Application(Reflect):
     """Answers with the path and headers that it got, or with the response of its upstream."""
 
     def do_GET(self):  # noqa: N802
+        if self.path == ordinary.SLOW_PATH:  # its caller does not wait for so long
+            time.sleep(ordinary.SLOW)
+            self.close_connection = True
+            self.send_response(204)
+            self.end_headers()
+            return
         if not self.server.upstream:
             super().do_GET()
             return
@@ -64,6 +71,7 @@ class ProcessSite(Site):
         for name, command in (commands or {}).items():
             self.agents[name].command = command
         self.has_workloads = workloads
+        self.ordinary = layout.ORDINARY if workloads else ()
         self._ports = defaultdict(processes.free_port)
         self._loop = asyncio.new_event_loop()
         self._cleanup = ExitStack()
@@ -172,6 +180,10 @@ class ProcessSite(Site):
             threading.Thread(target=server.serve_forever, args=(0.2,), daemon=True).start()
             self._cleanup.callback(server.server_close)
             self._cleanup.callback(server.shutdown)
+        for each in self.ordinary:
+            handler = ordinary.SpeaksFirst if each.speaks_first else Reflect
+            self._cleanup.enter_context(ordinary.serving(handler, each.name, self.port(each.name)))
+        for each in (*layout.WORKLOADS, *self.ordinary):
             flag = f"-sidecar-for={each.name}"
             self._start_proxy(each.name, each.agent, flag, is_envoy=each.has_envoy)
         flags = ("-gateway=api", f"-proxy-id={layout.GATEWAY}", f"-service={layout.GATEWAY}")
