@@ -8,6 +8,7 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
+from lictor.cli.api.protocols import read_traffic
 from lictor.client.http.blocking import HTTPClient
 from lictor.connect.discovery import support
 from lictor.connect.discovery.chain import Chain
@@ -17,7 +18,7 @@ from lictor.connect.proxycfg.agent_responses import (
     ProxyDefaultsEntry,
     ServiceDefaultsEntry,
 )
-from lictor.connect.traffic.telemetry import ProxyStatus
+from lictor.connect.traffic.telemetry import Edge, ProxyStatus
 from lictor.connect.xds.bootstrap import config_warnings
 from lictor.process.errors import Failure, error_prefix
 from lictor.registry.config_entries.warnings import (
@@ -114,6 +115,12 @@ def _evaluate(agent: HTTPClient, reading: Reading[list[str]]) -> list[str]:
 
 
 def _response(agent: HTTPClient, read: Read) -> Any:
+    if read.kind in {ProxyStatus, Edge}:
+        with suppress(Failure), error_prefix("Error reading the reports of the proxies"):
+            if read.kind is Edge:
+                return read_traffic(agent, read.name).edges
+            return agent.get("/v1/lictor/proxies").decode(list[ProxyStatus])
+        return None
     if read.kind is Chain:
         return chain_of(agent, read.name)
     if read.name:

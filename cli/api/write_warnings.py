@@ -9,4 +9,5 @@ from lictor.process.terminal import echo
 def echo_warnings(label: str, response: Response) -> None:
     """``label`` names the entry. An older agent sends no warnings."""
     for each in json.loads(response.headers.get("x-lictor-warnings") or "[]"):
-        echo(f"Warning: {label}: {each}", err=True)
+        text = each if each.startswith((f"{label}:", f"{label} ")) else f"{label}: {each}"
+        echo(f"Warning: {text}", err=True)

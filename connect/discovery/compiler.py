@@ -79,8 +79,14 @@ def protocol_of(entries: Entries, service: str) -> str:
     own = entries.defaults(service)
     if own is not None and not own.inherits_protocol:
         return own.protocol or "tcp"
-    shared = entries.proxy_defaults()
-    return (_default_protocol(shared.config) if shared and shared.config else "") or "tcp"
+    return declared_protocol(own, entries.proxy_defaults()) or "tcp"
+
+
+def declared_protocol(own: ServiceDefaults | None, shared: ProxyDefaults | None) -> str:
+    """The protocol that these entries give a service; empty if neither does."""
+    if own is not None and not own.inherits_protocol:
+        return own.protocol
+    return _default_protocol(shared.config) if shared and shared.config else ""
 
 
 def _default_protocol(config: Mapping[str, Any]) -> str:

@@ -118,13 +118,25 @@ FAULTS: Final = Metric(
 FAILURES: Final = Metric("failures", "HTTP requests that failed, by ``classify``.", ENDS)
 STREAM_CORRECTION: Final = Metric(
     "stream_correction",
-    "Added to REQUEST_SECONDS, it replaces each stream's duration by the time to its head.",
+    "Added to REQUEST_SECONDS, it turns durations into latencies; not every request has one.",
     ENDS,
     "histogram",
 )
 OPEN_REQUESTS: Final = Metric("open_requests", "HTTP requests in flight.", ENDS, "gauge")
 EJECTED: Final = Metric("ejected", "Endpoints that are ejected.", ("service", "address"), "gauge")
-UNEXPORTED: Final = (FAILURES, STREAM_CORRECTION, OPEN_REQUESTS, EJECTED)
+RELAYED: Final = Metric("relayed", "Bytes relayed as TCP, also while open.", (*ENDS, "field"))
+_SEEN: Final = (*ENDS, "transport", "observed")
+OBSERVED: Final = Metric("observed", "Closed connections by their first bytes.", _SEEN)
+OBSERVED_OPEN: Final = Metric("observed_open", "Open ones, likewise.", _SEEN, "gauge")
+UNEXPORTED: Final = (
+    FAILURES,
+    STREAM_CORRECTION,
+    OPEN_REQUESTS,
+    EJECTED,
+    RELAYED,
+    OBSERVED,
+    OBSERVED_OPEN,
+)
 """These are only for the reports to the agent."""
 
 METRICS: Final = {

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from lictor.connect.records import Record
 
+from .protocols import ProtocolStatus
+
 
 class TrafficFigures(Record, frozen=True, kw_only=True):
     """The traffic of the last minute."""
@@ -54,6 +56,8 @@ class ServiceTraffic(Record, frozen=True, kw_only=True):
     """Whether figures are missing because a limit was reached."""
     services: tuple[ServiceFigures, ...]
     """The figures of each service, by name."""
+    protocols: tuple[ProtocolStatus, ...] = ()
+    """The declared and the observed protocol of each service that is called."""
 
 
 class TrafficSeries(Record, frozen=True, kw_only=True):

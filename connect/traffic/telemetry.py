@@ -78,6 +78,16 @@ class EdgeCount(Record, frozen=True, kw_only=True):
     """The same requests in finer buckets."""
     open: int = 0
     """The TCP connections, or HTTP requests and streams, that are open now."""
+    sent_bytes: int = 0
+    """For ``tcp``, the bytes from the source to the destination."""
+    received_bytes: int = 0
+    """For ``tcp``, the bytes in the other direction."""
+    observed: dict[str, int] | None = None
+    """The connections that have closed, by the protocol of their first bytes. For ``http``, only
+    the calls that were not valid in the declared protocol.
+    """
+    observed_open: dict[str, int] | None = None
+    """The same for the connections that are open now."""
 
     @property
     def reporter(self) -> str:
@@ -235,6 +245,10 @@ class Edge(Record, frozen=True, kw_only=True):
     p99_range: Range | None = None
     """The same for ``P99``."""
     open: int = 0
+    sent_bytes: int = 0
+    received_bytes: int = 0
+    byte_rate: float = 0.0
+    """For ``tcp``, bytes per second in both directions together."""
 
 
 def trust_digest(roots_pem: Iterable[str], trust_domains: Iterable[str]) -> str:
@@ -273,6 +287,8 @@ def _edge_error(edge: EdgeCount) -> str:
     if len(edge.latencies) not in {0, len(LATENCY_BOUNDS) + 1}:
         return f"Latencies must have {len(LATENCY_BOUNDS) + 1} buckets, or none"
     counts = (edge.requests, edge.failures, edge.denied, edge.open, *edge.latencies)
+    counts += (edge.sent_bytes, edge.received_bytes)
+    counts += (*(edge.observed or {}).values(), *(edge.observed_open or {}).values())
     return _counts_error(counts, edge.fine_latencies)
 
 

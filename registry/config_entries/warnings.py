@@ -30,6 +30,7 @@ from lictor.connect.discovery.gateway_entries import AnyRoute, AnyWithStatus, AP
 from lictor.connect.discovery.route_order import shadowed_rules
 from lictor.connect.discovery.tracing import tracing_warnings
 from lictor.connect.discovery.traffic_entries import ServiceResolver, ServiceRouter
+from lictor.connect.traffic.telemetry import Edge, ProxyStatus
 from lictor.registry.compat import durations
 from lictor.registry.model.records import ServiceIntentions
 
@@ -46,6 +47,7 @@ MAX_DESTINATIONS: Final = 64
 class Read(NamedTuple):
     """Asks for an entry, for all of a kind if there is no name, or for a service's ``Chain``.
 
+    ``ProxyStatus`` asks for the running proxies, and ``Edge`` for a service's traffic.
     The response is ``None`` if there is no such thing, or the writer's token may not read it.
     """
 
@@ -88,8 +90,19 @@ def after_write(entry: Any, before: Any) -> Reading[list[str]]:
             others += yield from _uninherited_protocol(chain.protocol)
         uses += support.in_chain(chain, chain.protocol)
         others += support.retargeted(before, chain) if isinstance(before, Chain) else ()
+        if uses and chain.protocol in support.HTTP2 and (yield from _has_only_envoys(chain)):
+            uses = [each for each in uses if each.setting.envoy is not support.YES]
     uses += yield from _behind_gateways(entry)
     return [*support.warnings(uses), *exposures(entry), *others]
+
+
+def _has_only_envoys(chain: Chain) -> Reading[bool]:
+    """Whether Envoy serves the chain's services, and no built-in proxy serves or calls them."""
+    proxies = (yield Read(ProxyStatus)) or ()
+    services = {each.service for each in chain.targets.values()}
+    services |= {each.source for each in (yield Read(Edge, chain.service_name)) or ()}
+    planes = {each.data_plane for each in proxies if each.service in services}
+    return "envoy" in planes and "builtin" not in planes
 
 
 def permissions_on_tcp(kind: str, name: str) -> Reading[list[str]]:

@@ -63,6 +63,7 @@ FAULTS: Final = {
     "instance-ejected": "Callers have ejected an instance",
     "proxy-token-denied": "A proxy's token lacks a permission",
     "instance-unreachable": "A proxy cannot connect to a healthy instance",
+    "protocol-mismatch": "The mesh does not use the protocol that a service speaks",
     "traffic-failing": "Calls between two services are failing",
     "traffic-denied": "Intentions are denying a service's requests",
     "rollout-abandoned": "A rollout was left unfinished",

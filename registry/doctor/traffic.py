@@ -30,10 +30,12 @@ NO_PATHS: Final = "not seen, Envoy, gRPC and older proxies report no failed conn
 
 def failing_edges(facts: Facts) -> Iterator[Finding]:
     """Recent calls between services do not all fail."""
+    explained = {it.service for it in known(facts.traffic).protocols if it.problem == "mismatch"}
     failing = [
         (f"{edge.source} => {edge.destination}", f"{edge.failures} of {_recent(edge)} failed")
         for edge in metered(known(facts.traffic).edges)
         if edge.failures >= max(MIN_REQUESTS, NEARLY_ALL * (edge.requests - edge.denied))
+        and edge.destination not in explained
     ]
     # a missing upstream is only a warning, and so would be listed after the errors that it causes
     causes: dict[str, Finding] = {}
@@ -50,6 +52,15 @@ def failing_edges(facts: Facts) -> Iterator[Finding]:
                 "back. Otherwise tap the calls, and read the application's logs. If it gets no "
                 "calls, check that it listens at its sidecar's local_service_port.",
             )
+    _require_all_edges(facts)
+
+
+def wrong_protocols(facts: Facts) -> Iterator[Finding]:
+    """Services have the protocol that their callers speak."""
+    for each in metered(known(facts.traffic).protocols):
+        if each.problem not in {"", "unobserved"}:
+            finding = error if each.problem == "mismatch" else warning
+            yield finding(each.service, each.message, each.fix)
     _require_all_edges(facts)
 
 

@@ -21,7 +21,15 @@ allow_dead_ends_flag: Final = flag(
 
 
 def dead_ends(agent: HTTPClient, draft: Draft) -> list[NewDeadEnd]:
-    """The dead ends that ``draft`` would add. Raises Failure if the agent does not answer."""
+    """The dead ends that ``draft`` would add. Raises Failure if the agent does not answer.
+
+    It also warns of the services that a new protocol would break.
+    """
+    if any(kind in {"service-defaults", "proxy-defaults"} for kind, _ in draft):
+        from .protocol_changes import protocol_warnings  # here, as below
+
+        for warning in protocol_warnings(agent, draft):
+            echo(f"Warning: {warning}", err=True)
     draft = {key: document for key, document in draft.items() if key[0].endswith(KIND_SUFFIXES)}
     if not draft:
         return []

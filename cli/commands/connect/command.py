@@ -23,6 +23,7 @@ from .node_proxy import node_proxy
 from .proxy import proxy
 from .proxy_status import proxy_status
 from .redirect import redirect_traffic
+from .set_protocol import set_protocol
 from .tap import tap
 from .traffic import edges, stat, top
 
@@ -47,6 +48,7 @@ connect.add_command(envoy)
 connect.add_command(proxy_status)
 connect.add_command(grpc_bootstrap)
 connect.add_command(redirect_traffic)
+connect.add_command(set_protocol)
 connect.add_command(edges)
 connect.add_command(stat)
 connect.add_command(top)

@@ -11,6 +11,7 @@ from typing import Final
 
 import msgspec
 
+from lictor.cli.api.protocols import echo_advice, protocols_around
 from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import command, limit_arguments
 from lictor.cli.console.flags import BOOL, DURATION, TEXT, UINT, flag
@@ -94,6 +95,7 @@ def tap(
     printer = Printer(args[0], as_json=wants_json(format), count=count)
     shortest = durations.format(min_duration) if min_duration else None
     query = filters | {"rate": str(rate), "min-duration": shortest}
+    echo_advice(protocols_around(agent, args[0]), "" if outgoing else args[0])
     began = monotonic() + ATTACH_TIMEOUT
     try:
         with (

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from time import sleep
 from typing import TYPE_CHECKING, Final, TypeVar
 
 import msgspec
 
+from lictor.cli.api.protocols import Traffic, echo_advice, protocols_around
 from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import command, limit_arguments
 from lictor.cli.console.columns import columns
@@ -20,6 +21,7 @@ from lictor.client.http.blocking import HTTPClient
 from lictor.connect.traffic.breakdown import Breakdown, BreakdownRow
 from lictor.connect.traffic.latency import Range, summed
 from lictor.connect.traffic.paths import PathRow, PathTraffic
+from lictor.connect.traffic.protocols import HTTP_VERSIONS, ProtocolStatus
 from lictor.connect.traffic.telemetry import Edge, success_rate, with_percentiles
 from lictor.process.errors import Failure, error_prefix
 from lictor.process.json_output import to_json
@@ -32,6 +34,8 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 TRAFFIC: Final = "/v1/lictor/traffic"
+TCP_FIGURES: Final = ("Conn/s", "Failed", "Sent", "Received")
+"""The further columns of a table that has a row for TCP."""
 FIGURES: Final = ("RPS", "Success", "Denied", "P50", "P95", "P99", "Open")
 ROW_FIGURES: Final = ("RPS", "Success", "4xx", "P50", "P95", "P99", "Open")
 PATH_HEADER: Final = ("Method", "Path", "RPS", "Success", "4xx", "P50", "P95", "P99", "Failure")
@@ -56,19 +60,12 @@ SORT_KEYS: Final = {
 """The sort keys of ``top``, worst first."""
 
 
-class Traffic(msgspec.Struct, frozen=True, rename="pascal"):
-    """The response of the traffic endpoint."""
-
-    truncated: bool
-    edges: tuple[Edge, ...]
-
-
 @command("edges", usage="[options] [SERVICE]", http=Http.SERVER, summary="Show who calls whom")
 @format_flag
 def edges(agent: HTTPClient, args: tuple[str, ...], format: str) -> None:
     """Shows the traffic of the last minute for each pair of services, or for those of SERVICE.
 
-    For tcp, a request is a connection and its latency is the time to connect.
+    For tcp, it shows connections and bytes, since no requests are seen.
 
     $ lictor connect edges api
     """
@@ -77,7 +74,8 @@ def edges(agent: HTTPClient, args: tuple[str, ...], format: str) -> None:
     if as_json:
         echo_data(to_json(msgspec.to_builtins(found.edges)))
     else:
-        _print(_edge_rows(found.edges), names=3, truncated=found.truncated)
+        _print(_edge_rows(found), names=3, truncated=found.truncated)
+    echo_advice(found.protocols)
 
 
 @command(
@@ -102,10 +100,14 @@ def stat(agent: HTTPClient, args: tuple[str, ...], by: str, format: str) -> None
     """
     as_json = wants_json(format)
     if by in {"subset", "route"}:
-        _print_breakdown(_get(agent, f"{TRAFFIC}/{by}s", Breakdown, args)[0], by, as_json=as_json)
+        breakdown, _ = _get(agent, f"{TRAFFIC}/{by}s", Breakdown, args)
+        protocols = protocols_around(agent, *args)
+        _print_breakdown(breakdown, by, protocols, as_json=as_json)
+        echo_advice(protocols, *args)
         return
     if by == "path":
         _print_paths(_read_paths(agent, args), as_json=as_json)
+        echo_advice(protocols_around(agent, *args), *args)
         return
     if by != "service":
         raise Failure("Invalid -by, valid values are {service|subset|route|path}")
@@ -115,8 +117,10 @@ def stat(agent: HTTPClient, args: tuple[str, ...], by: str, format: str) -> None
         rows = msgspec.to_builtins(services)
         echo_data(to_json([{k: v for k, v in row.items() if k != "Source"} for row in rows]))
     else:
-        table = [(each.destination, each.protocol, *_figures(each)) for each in services]
-        _print([("Service", "Protocol", *FIGURES), *table], names=2, truncated=found.truncated)
+        header, *table = _edge_rows(msgspec.structs.replace(found, edges=tuple(services)))
+        table = [("Service", *header[2:]), *(row[1:] for row in table)]
+        _print(table, names=2, truncated=found.truncated)
+    echo_advice(found.protocols, *args)
 
 
 @command(
@@ -145,14 +149,14 @@ def top(agent: HTTPClient, args: tuple[str, ...], by: str, sort: str) -> None:
         raise Failure("Invalid -by, valid values are {edge|path}")
     found, index = _read(agent, args)
     if not is_terminal():
-        rows = _edge_rows(sorted(found.edges, key=SORT_KEYS[sort]))
-        _print(rows, names=3, truncated=found.truncated)
+        _print(_edge_rows(found, sort), names=3, truncated=found.truncated)
+        echo_advice(found.protocols)
         return
     from rich.live import Live
 
     with suppress(KeyboardInterrupt), Live(auto_refresh=False, screen=True) as live:
         while True:
-            rows = _edge_rows(sorted(found.edges, key=SORT_KEYS[sort]))[: live.console.height - 2]
+            rows = _edge_rows(found, sort)[: live.console.height - 2]
             table = _table(rows, names=3)
             table.caption = f"Last minute, by {sort}. Ctrl-C quits." if found.edges else NO_TRAFFIC
             live.update(table, refresh=True)
@@ -182,6 +186,9 @@ def _sum(group: Sequence[Edge]) -> Edge:
         success_rate=success_rate(requests, failures, denied),
         total=total,
         open=sum(edge.open for edge in group),
+        sent_bytes=sum(edge.sent_bytes for edge in group),
+        received_bytes=sum(edge.received_bytes for edge in group),
+        byte_rate=round(sum(edge.byte_rate for edge in group), 3),
         latencies=latencies,
         fine_latencies=summed(each.fine_latencies for each in group),
     )
@@ -273,23 +280,32 @@ def _path_row(row: PathRow) -> tuple[str, ...]:
     )
 
 
-def _print_breakdown(found: Breakdown, by: str, *, as_json: bool) -> None:
+def _print_breakdown(
+    found: Breakdown, by: str, protocols: Iterable[ProtocolStatus], *, as_json: bool
+) -> None:
     if as_json:
         echo_data(to_json(msgspec.to_builtins(found.rows)))
     elif found.rows or not found.uncounted:
-        header = ("Service", by.title(), "Protocol", *ROW_FIGURES)
-        _print([header, *map(_breakdown_row, found.rows)], names=3, truncated=False)
+        header = ("Service", by.title(), "Protocol", *ROW_FIGURES, *TCP_FIGURES[:2])
+        labels = _labels(protocols)
+        rows = [_breakdown_row(row, labels) for row in found.rows]
+        _print(_even(header, rows), names=3, truncated=False)
     if found.truncated:
         echo(ROWS_TRUNCATED, err=True)
     if found.uncounted:
         echo(UNCOUNTED.format(found.uncounted), err=True)
 
 
-def _breakdown_row(row: BreakdownRow) -> tuple[str, ...]:
-    return (
+def _breakdown_row(row: BreakdownRow, labels: Mapping[str, str]) -> tuple[str, ...]:
+    names = (
         f"{row.service}@{row.datacenter}" if row.datacenter else row.service,
         row.subset or row.route or "-",
-        row.protocol,
+    )
+    if row.protocol == "tcp":
+        return *names, "tcp", *"-" * 6, str(row.open), f"{row.rate:.1f}", str(row.failures)
+    return (
+        *names,
+        labels.get(row.service, row.protocol),
         f"{row.rate:.1f}",
         _percent(row.success_rate),
         str(row.client_errors),
@@ -298,9 +314,40 @@ def _breakdown_row(row: BreakdownRow) -> tuple[str, ...]:
     )
 
 
-def _edge_rows(found: Iterable[Edge]) -> list[tuple[str, ...]]:
-    rows = [(edge.source, edge.destination, edge.protocol, *_figures(edge)) for edge in found]
-    return [("Source", "Destination", "Protocol", *FIGURES), *rows]
+def _edge_rows(found: Traffic, sort: str = "") -> list[tuple[str, ...]]:
+    labels = _labels(found.protocols)
+    rows = [
+        (it.source, it.destination, "tcp", *_tcp_figures(it))
+        if it.protocol == "tcp"
+        else (it.source, it.destination, labels.get(it.destination, it.protocol), *_figures(it))
+        for it in (sorted(found.edges, key=SORT_KEYS[sort]) if sort else found.edges)
+    ]
+    return _even(("Source", "Destination", "Protocol", *FIGURES, *TCP_FIGURES), rows)
+
+
+def _labels(protocols: Iterable[ProtocolStatus]) -> dict[str, str]:
+    """The kind of HTTP of each service, which the figures do not tell."""
+    return {each.service: each.declared for each in protocols if each.declared in HTTP_VERSIONS}
+
+
+def _even(header: tuple[str, ...], rows: Sequence[tuple[str, ...]]) -> list[tuple[str, ...]]:
+    """``header`` and ``rows``, all as wide as the widest row."""
+    width = max(map(len, rows), default=len(header))
+    return [header[:width], *(row + ("-",) * (width - len(row)) for row in rows)]
+
+
+def _tcp_figures(edge: Edge) -> tuple[str, ...]:
+    """Without success and latency: a connection that was made says nothing about its calls."""
+    connections = str(edge.open), f"{edge.rate:.1f}", str(edge.failures)
+    sizes = _size(edge.sent_bytes), _size(edge.received_bytes)
+    return "-", "-", str(edge.denied), "-", "-", "-", *connections, *sizes
+
+
+def _size(count: int) -> str:
+    for unit, size in (("GB", 1e9), ("MB", 1e6), ("kB", 1e3)):
+        if count >= size:
+            return f"{count / size:.1f}{unit}"
+    return f"{count}B" if count else "-"
 
 
 def _figures(edge: Edge) -> tuple[str, ...]:
@@ -346,6 +393,8 @@ def _table(rows: Sequence[Sequence[str]], *, names: int) -> Table:
     for column, title in enumerate(rows[0]):
         table.add_column(title, justify="left" if column < names else "right", no_wrap=True)
     for row in rows[1:]:
-        style = "" if row[names + 1] in {"100.00%", "-"} else "yellow"
+        cells = dict(zip(rows[0], row, strict=True))
+        results = {cells.get(title, "-") for title in ("Success", "Denied", "Failed")}
+        style = "" if results <= {"100.00%", "0", "-"} else "yellow"
         table.add_row(*(Text(escape(cell)) for cell in row), style=style)  # Text: no markup
     return table

@@ -111,7 +111,6 @@ class Exchange:
         self._answer: ResponseHead | None = None
         self._body: Body | None = None
         self._interim = 0
-        self._was_connected = False
         self._failure: Failure | None = None
         """Of the previous attempt."""
         self._sent_at = 0.0
@@ -220,7 +219,7 @@ class Exchange:
     def _on_acquired(self, link: PooledConnection, choice: Choice[Key]) -> None:
         self._checkout = None
         self._link = link
-        self._was_connected = True
+        self._served.is_sent = True
         self._note_endpoint(link.key)
         self._tried |= {choice.key}
         for spent_at in self._refundable:
@@ -273,7 +272,7 @@ class Exchange:
         }.get(unavailable.outcome, (503, UNREACHABLE))
         if unavailable.limit:
             self._side.overflowed(unavailable.limit)
-        mark = (UNREACHED,) if self._route.is_from_proxy and not self._was_connected else ()  # X5
+        mark = (UNREACHED,) if self._route.is_from_proxy and not self._served.is_sent else ()  # X5
         self._refuse(Refused(status, body, unavailable.outcome, unavailable.reason, mark))
 
     def _retry(self, failure: Failure) -> bool:

@@ -115,6 +115,8 @@ class Served:
     backend: Backend | None = None
     """Of the last attempt that had an endpoint."""
     grpc_status: int | None = None
+    is_sent: bool = False
+    """Whether an attempt got a connection."""
     is_aborted: bool = False
     """Whether the upstream or a timeout cut the response short."""
     responded_at: float | None = None

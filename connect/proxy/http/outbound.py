@@ -18,7 +18,7 @@ from lictor.connect.proxy.policy.retries import RetryBudget
 from lictor.connect.proxy.policy.route_budget import RouteBudgets
 from lictor.connect.proxy.policy.upstream import EndpointSelector as Endpoints
 from lictor.connect.proxy.route_counts import NO_BACKEND, RouteKey
-from lictor.connect.proxy.stats import MIRRORS, OVERFLOWS, RETRIES
+from lictor.connect.proxy.stats import MIRRORS, OBSERVED, OBSERVED_OPEN, OVERFLOWS, RETRIES, Tally
 from lictor.connect.proxy.tcp.dialer import Dialer, Failed
 from lictor.connect.proxy.tcp.streams import PlainStream, Stream
 from lictor.connect.proxy.tcp.worker_state import OK, ConnectionStats, WorkerState
@@ -35,7 +35,7 @@ from .mirror import MAX_MIRRORS, Mirror, shadowed
 from .parser import RequestHead
 from .pool import Attempt, Key, Pool
 from .routing import Action, RouteTable
-from .session import Session
+from .session import IDLE, Session
 
 DIRECTION = "outbound"
 ABORTED = "fault filter abort"
@@ -230,6 +230,11 @@ class OutboundRequests:
         assert self._session is not None
         self._session.start()
 
+    def sample(self, gauges: Tally) -> None:
+        """Count it if it has sent nothing so far."""
+        if self._session is not None and self._session.first_bytes == b"":
+            self._account.note_no_request(b"", gauges, OBSERVED_OPEN)
+
     def abort(self, why: str, outcome: str) -> None:
         """Reset the connection."""
         self._outcome = outcome
@@ -353,6 +358,8 @@ class OutboundRequests:
         session, self._session = self._session, None
         assert session is not None
         outcome = "reset" if why and self._outcome == OK else self._outcome
+        if session.first_bytes or (session.first_bytes == b"" and why != IDLE):
+            self._account.note_no_request(session.first_bytes, self._state.tally, OBSERVED)
         self._account.closed(outcome, why, received=session.received_bytes, sent=session.sent_bytes)
         self._state.outbound.discard(self)
         self._state.on_capacity_freed()

@@ -21,6 +21,7 @@ from lictor.connect.proxy.io.interfaces import Timer, WorkerIO
 from lictor.connect.proxy.policy.retries import UNREACHED
 from lictor.connect.proxy.tcp.streams import TRUNCATED, Stream
 from lictor.connect.proxy.tracing import SAMPLED
+from lictor.connect.traffic.first_bytes import MAX_FIRST_BYTES
 
 from .bodies import Body, Counted, reader
 from .channel import Channel
@@ -40,6 +41,7 @@ from .parser import (
 HEAD_TIMEOUT: Final = 10.0
 """Seconds from the first to the last byte of the request headers; stops slowloris attacks."""
 
+IDLE: Final = "idle"
 IDLE_TIMEOUT: Final = 300.0
 """Seconds without a request. Source: Envoy's stream idle timeout."""
 
@@ -66,6 +68,8 @@ class Session:
         self._over = over
         self._channel = Channel(io, stream, self)
         self._buffer = bytearray()
+        self.first_bytes: bytes | None = b""
+        """What the downstream sent first; ``None`` once it has sent a valid request."""
         self._head: RequestHead | None = None
         self._target: Target | None = None
         self._body: Body | None = None
@@ -177,6 +181,8 @@ class Session:
 
     def received(self, content: bytes) -> None:
         """Request bytes arrived."""
+        if self.first_bytes == b"":
+            self.first_bytes = content[:MAX_FIRST_BYTES]
         self._buffer += content
         self._process_input()
 
@@ -295,6 +301,7 @@ class Session:
         self._stop_timer()
         self._served = Served(self._io.now, client=self._client)
         head = parse_request(raw)
+        self.first_bytes = None
         self._served.method, self._served.request_headers = head.method, head.headers
         try:
             target = read(head.target, method=head.method, lenient=True)
@@ -438,7 +445,7 @@ class Session:
     def _on_idle(self) -> None:
         if self._is_from_proxy:
             self._channel.write(response_bytes(CLOSING))
-        self._end("idle")
+        self._end(IDLE)
 
     def _expect_head_soon(self) -> None:
         if not self._head_begun:
@@ -460,6 +467,9 @@ class Session:
         if self._closed:
             return
         self._closed = True
+        if self.first_bytes and self._buffer and not self.sent_bytes:
+            self._served = Served(self._io.now, client=self._client)
+            self._settle("malformed", "the connection closed without a valid request")
         self._stop_timer()
         if self._stuck is not None:
             self._stuck.cancel()

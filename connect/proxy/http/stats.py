@@ -55,17 +55,23 @@ def settle(
     """Count a finished request, and log, tap and trace it if required."""
     tally, io = state.tally, state.io
     duration = io.now - what.began
-    latency, since = duration, what.responded_at
+    latency: float | None = duration
+    since = what.responded_at
     if since is not None and (what.status == 101 or io.now - since >= LONG_STREAM):
         latency = since - what.began
         correction = tally.timing(STREAM_CORRECTION, direction, peer)
         correction.observe(duration, -1)
         correction.observe(latency)
     result = classify(what.status, grpc_status=what.grpc_status, aborted=what.is_aborted)
+    if not what.method:  # it could not be parsed
+        result = "failed"
     tally.cell(REQUESTS, direction, peer, STATUS_CLASSES[what.status // 100]).value += 1
     tally.timing(REQUEST_SECONDS, direction, peer).observe(duration)
     if result == "failed":
         tally.count(FAILURES, direction, peer)
+        if not what.is_sent:
+            latency = None
+            tally.timing(STREAM_CORRECTION, direction, peer).observe(duration, -1)
     if route is not None:
         has_left = what.left_at is not None and what.status != 101
         state.routes.count(route, result, latency, what.attempts, has_left=has_left)

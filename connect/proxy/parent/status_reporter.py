@@ -6,7 +6,7 @@ The edges are the difference between two readings of the workers' metrics.
 from __future__ import annotations
 
 import asyncio
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from itertools import zip_longest
 from typing import Final, Literal, NamedTuple, cast
@@ -16,14 +16,16 @@ from msgspec.structs import replace
 
 from lictor.connect.proxy import stats
 from lictor.connect.proxy.route_counts import RouteCounts, WorkerRoutes
-from lictor.connect.proxy.tcp.worker_state import NOT_CONNECTED
+from lictor.connect.proxy.tcp.worker_state import NOT_CONNECTED, PLAINTEXT
 from lictor.connect.proxycfg.agent_api import GRACE, NOT_FOUND, Agent, AgentFailure, AgentRefusal
+from lictor.connect.traffic.first_bytes import SERVER_FIRST, SILENT
 from lictor.connect.traffic.latency import coarse, trimmed
 from lictor.connect.traffic.paths import PathCounters
 from lictor.connect.traffic.tap import FEED_PATH, TapAssignment, TapReport
 from lictor.connect.traffic.tap_forwarder import SEND_TIMEOUT
 from lictor.connect.traffic.telemetry import (
     EJECTED_AT,
+    MAX_COUNT,
     MAX_EDGES,
     REPORT_INTERVAL,
     Direction,
@@ -40,12 +42,14 @@ BODY_REFUSED: Final = frozenset({400, 413})
 FLUSH_ATTEMPTS: Final = 5
 FLUSH_PAUSE: Final = 1.0
 
-GAUGES: Final = frozenset({stats.OPEN.name, stats.OPEN_REQUESTS.name})
+GAUGES: Final = frozenset({stats.OPEN.name, stats.OPEN_REQUESTS.name, stats.OBSERVED_OPEN.name})
 HTTP_FIELDS: Final = {
     stats.REQUESTS.name: "requests",
     stats.FAILURES.name: "failures",
     stats.OPEN_REQUESTS.name: "open",
 }
+MAX_SILENT: Final = 2
+"""Silent connections that count in one report, since an unused pool closes all its own at once."""
 NOT_A_SERVICE: Final = frozenset({"", stats.OTHER, "unknown"})
 
 
@@ -176,11 +180,14 @@ def edges_between(
     http_upstreams: Iterable[str] = (),
 ) -> tuple[EdgeCount, ...]:
     """The traffic of ``service`` between two readings of its proxy's metrics."""
+    growth = list(_growth(before, after))
+    # not those of earlier periods, whose protocol may have changed; but exposed paths stay HTTP
     http = {s.labels[:2] for s in after.series if s.metric == stats.REQUESTS.name}
+    http &= {("inbound", PLAINTEXT), *(s.labels[:2] for s in growth if s.metric in HTTP_FIELDS)}
     http |= {("outbound", name) for name in http_upstreams}  # also before a request has ended
-    fields: dict[tuple[str, ...], dict[str, int]] = defaultdict(lambda: defaultdict(int))
+    fields = _relayed(growth)
     latencies: dict[tuple[str, ...], tuple[int, ...]] = {}
-    for metric, labels, count, buckets in _growth(before, after):
+    for metric, labels, count, buckets in growth:
         end = labels[:2]
         if metric in HTTP_FIELDS:
             fields[(*end, "http")][HTTP_FIELDS[metric]] += count
@@ -199,6 +206,11 @@ def edges_between(
         elif metric == stats.CONNECTIONS.name and labels[2] in NOT_CONNECTED:
             fields[(*end, "tcp")]["requests"] += count
             fields[(*end, "tcp")]["failures"] += count
+    closed, opened = (_observed(growth, after, it) for it in (stats.OBSERVED, stats.OBSERVED_OPEN))
+    for key in (*closed, *opened):
+        hung = closed.get(key, {}).get(SERVER_FIRST, 0) if key[2] == "http" else 0
+        fields[key]["requests"] += hung
+        fields[key]["failures"] += hung
     # a correction has nothing to correct if the peer's durations were counted as ``other``
     latencies = {key: tuple(max(0, it) for it in counts) for key, counts in latencies.items()}
     return tuple(
@@ -212,13 +224,57 @@ def edges_between(
             else row["requests"] + row["denied"],
             failures=row["failures"],
             denied=row["denied"],
-            open=row["open"],
+            open=max(row["open"], row["relays"]),
+            sent_bytes=row["sent"],
+            received_bytes=row["received"],
+            observed=closed.get((direction, peer, protocol)),
+            observed_open=opened.get((direction, peer, protocol)),
             latencies=coarse(fine) if (fine := latencies.get((direction, peer, protocol))) else (),
             fine_latencies=trimmed(fine or ()),
         )
         for (direction, peer, protocol), row in fields.items()
         if peer not in NOT_A_SERVICE
     )
+
+
+def _relayed(growth: Iterable[_Growth]) -> dict[tuple[str, ...], Counter[str]]:
+    """The bytes and the open connections of TCP relays, which outlast a change of the protocol."""
+    fields: dict[tuple[str, ...], Counter[str]] = defaultdict(Counter)
+    for metric, labels, count, _ in growth:
+        if metric == stats.RELAYED.name:
+            fields[(*labels[:2], "tcp")][labels[2]] += min(count, MAX_COUNT)
+        elif metric == stats.OBSERVED_OPEN.name and labels[2] == "tcp":
+            fields[labels[:3]]["relays"] += count
+    return fields
+
+
+def _observed(
+    growth: Iterable[_Growth], totals: stats.Report, metric: stats.Metric
+) -> dict[tuple[str, ...], dict[str, int]]:
+    """The observations of ``metric``, by direction, peer and transport.
+
+    A silent caller looks like an idle pool, so what the peer has done before decides.
+    """
+    served, spoke_first = Counter[stats.Labels](), set()
+    signs = {stats.REQUESTS.name: 1, stats.FAILURES.name: -1}
+    for series in totals.series:
+        if series.metric in signs:
+            served[series.labels[:2]] += signs[series.metric] * int(series.value)
+        elif series.labels[2:] == ("tcp", SERVER_FIRST):
+            spoke_first.add(series.labels[:2])
+    found: dict[tuple[str, ...], dict[str, int]] = defaultdict(dict)
+    for name, labels, count, _ in growth:
+        if name != metric.name or not labels[3] or labels[1] == PLAINTEXT:
+            continue
+        if labels[3] != SILENT:
+            found[labels[:3]][labels[3]] = count
+        elif served[labels[:2]]:
+            continue
+        elif labels[:2] in spoke_first:
+            found[labels[:3]][SERVER_FIRST] = count
+        elif metric is stats.OBSERVED:
+            found[labels[:3]][SILENT] = min(count, MAX_SILENT)
+    return found
 
 
 def _growth(before: stats.Report, after: stats.Report) -> Iterator[_Growth]:

@@ -42,6 +42,8 @@ class Direction(Protocol):
     """Plaintext bytes relayed."""
     is_bulk: bool
     """Whether the last read was at least a full TLS record."""
+    observer: Callable[[bytes], None] | None
+    """Receives the plaintext while the connection's protocol is unknown."""
 
     def resume(self, error: Exception | None = None) -> None:
         """Continue on the slow path, possibly with an error."""
@@ -117,6 +119,8 @@ def _turn(directions: list[Direction], left: Deferred) -> None:
                     if secured.more or secured.ended:
                         left.append(one.resume)
                 one.bytes_read += len(load)
+                if one.observer is not None:
+                    one.observer(load)
             except Exception as error:  # noqa: BLE001 - likewise
                 one.load = b""
                 left.append(partial(one.resume, error))

@@ -15,6 +15,7 @@ from collections.abc import Callable
 from lictor.connect.proxy.io.interfaces import BROKEN, HUNG_UP, READ, WRITE, Timer
 from lictor.connect.proxy.tls.contexts import error_text
 from lictor.connect.proxycfg.snapshot import Bounds
+from lictor.connect.traffic.first_bytes import MAX_FIRST_BYTES, SERVER_FIRST, is_banner, observe
 
 from .batch_relay import BatchRelay
 from .streams import PLAIN, RECORD_BYTES, PlainStream, SecureStream, Truncated
@@ -24,11 +25,12 @@ class _End:
     """One end of a relay, and the direction from it to the other."""
 
     __slots__ = (
-        "bytes_read", "ends", "hung_up", "is_bulk", "load", "mask", "other", "receive", "relay",
-        "secured", "send", "sent_eof", "stream", "target", "watched",
+        "bytes_read", "ends", "hung_up", "is_bulk", "load", "mask", "observer", "other", "receive",
+        "relay", "secured", "send", "sent_eof", "stream", "target", "watched",
     )  # fmt: skip
 
     other: _End
+    observer: Callable[[bytes], None] | None
 
     def __init__(
         self, relay: Relay, stream: PlainStream | SecureStream, target: PlainStream | SecureStream
@@ -87,6 +89,8 @@ class _End:
             content = stream.read_bulk(max_bytes)
             if count := len(content):
                 self.bytes_read += count
+                if self.observer is not None:
+                    self.observer(bytes(content[:MAX_FIRST_BYTES]))
                 self.is_bulk = count >= RECORD_BYTES
                 target.write(content)
         except OSError as error:
@@ -135,6 +139,10 @@ class Relay:
         self._over = over
         self._near, self._far = _End(self, near, far), _End(self, far, near)
         self._near.other, self._far.other = self._far, self._near
+        self._near.observer, self._far.observer = self._observe_request, self._observe_banner
+        self._first_bytes = b""
+        self.observed = ""
+        """The protocol of the first bytes, once they tell it."""
         self._ended = False
         self.far_left_first = False
         """Whether the far end sent EOF or a reset while the near end was still open."""
@@ -173,6 +181,22 @@ class Relay:
     def abort(self, why: str) -> None:
         """Reset both streams."""
         self._finish(why, cut_off=True)
+
+    def _observe_request(self, content: bytes) -> None:
+        if not content:
+            return
+        self._far.observer = None
+        self._first_bytes += content[: MAX_FIRST_BYTES - len(self._first_bytes)]
+        self.observed = observe(self._first_bytes)
+        if self.observed not in {"", "http2"} or len(self._first_bytes) == MAX_FIRST_BYTES:
+            self._near.observer, self._first_bytes = None, b""
+
+    def _observe_banner(self, content: bytes) -> None:
+        if not content:
+            return
+        self._far.observer = None
+        if is_banner(content):
+            self._near.observer, self.observed = None, SERVER_FIRST
 
     # -- events ------------------------------------------------------------------------------------
 
@@ -213,6 +237,8 @@ class Relay:
                 count = stream.read(PLAIN)
                 if count:
                     end.bytes_read += count
+                    if end.observer is not None:
+                        end.observer(bytes(PLAIN[: min(count, MAX_FIRST_BYTES)]))
                     target.write(PLAIN[:count])
                 if not stream.more:
                     break

@@ -17,20 +17,36 @@ from lictor.connect.proxy.policy.key_misses import KeyMisses
 from lictor.connect.proxy.policy.outlier_detection import MAX_TIME
 from lictor.connect.proxy.policy.rbac import Admission, RBACFilter
 from lictor.connect.proxy.route_counts import RouteCounters
-from lictor.connect.proxy.stats import BYTES, CONNECT_SECONDS, CONNECTIONS, EJECTIONS, OPEN, Tally
+from lictor.connect.proxy.stats import (
+    BYTES,
+    CONNECT_SECONDS,
+    CONNECTIONS,
+    EJECTIONS,
+    OBSERVED,
+    OBSERVED_OPEN,
+    OPEN,
+    RELAYED,
+    Metric,
+    Tally,
+)
 from lictor.connect.proxy.tls.contexts import Contexts, Sessions
 from lictor.connect.proxy.tracing import Tracer
-from lictor.connect.proxycfg.snapshot import PERMISSIVE, TCP, Bounds, Policy, Public, Snapshot
+from lictor.connect.proxycfg.snapshot import HTTP, PERMISSIVE, TCP, Bounds, Policy, Public, Snapshot
+from lictor.connect.traffic.first_bytes import SILENT as SILENT_CALLER
+from lictor.connect.traffic.first_bytes import observe
 from lictor.connect.traffic.paths import PathCounters
 from lictor.connect.traffic.tap import TapBuffer
 from lictor.runtime.logs.path_failures import PathFailures
 
 from .batch_relay import BatchRelay
+from .relay import Relay
 
 SPARE_FILES: Final = 64
 """File descriptors reserved for the worker itself, including its listeners."""
 DRAIN_GRACE: Final = 1.0
 """Seconds that an idle HTTP connection of a draining proxy waits for a last request."""
+MIN_OPEN: Final = 0.9
+"""Seconds from which an open or silent connection is more than a probe."""
 OK: Final = "ok"
 SILENT: Final = "silent"
 """The outcome of a connection that closed without sending anything; it is not logged."""
@@ -50,6 +66,9 @@ class Connection(Protocol):
 
     def drain(self) -> None:
         """Close as soon as nothing is in flight, as for a shutdown."""
+
+    def sample(self, gauges: Tally) -> None:
+        """Count what it has carried so far, for a report."""
 
 
 class InboundConnection(Connection, Protocol):
@@ -211,6 +230,32 @@ class ConnectionStats:
         self._began = state.io.now
         self._connect_seconds = 0.0
         self._open = False
+        self.relay: Relay | None = None
+        """Set while it is relayed as TCP."""
+        self._relayed = (0, 0)
+
+    def sample(self, gauges: Tally) -> None:
+        """Count the bytes and the protocol of a relay that is still open."""
+        if (relay := self.relay) is not None:
+            self._count_relayed(relay.received, relay.sent)
+            is_lasting = self._state.io.now >= self._began + MIN_OPEN
+            observed = relay.observed if is_lasting else ""
+            gauges.count(OBSERVED_OPEN, self.direction, self.peer, TCP, observed)
+
+    def _count_relayed(self, upward: int, downward: int) -> None:
+        before, self._relayed = self._relayed, (upward, downward)
+        if before != self._relayed:
+            cell = self._state.tally.cell
+            cell(RELAYED, self.direction, self.peer, "sent").value += upward - before[0]
+            cell(RELAYED, self.direction, self.peer, "received").value += downward - before[1]
+
+    def note_no_request(self, first_bytes: bytes, tally: Tally, metric: Metric) -> None:
+        """Count an HTTP connection without a valid request. A port probe closes sooner."""
+        observed = observe(first_bytes)
+        if not first_bytes and self._state.io.now >= self._began + MIN_OPEN:
+            observed = SILENT_CALLER
+        if observed:
+            tally.count(metric, self.direction, self.peer, HTTP, observed)
 
     def opened(self) -> float:
         """Record that relaying started; return the time that it took to connect."""
@@ -225,6 +270,10 @@ class ConnectionStats:
         """Record the close. ``received`` counts bytes from the downstream."""
         state, tally = self._state, self._state.tally
         tally.count(CONNECTIONS, self.direction, self.peer, outcome)
+        relay, self.relay = self.relay, None
+        if relay is not None:
+            self._count_relayed(received, sent)
+            tally.cell(OBSERVED, self.direction, self.peer, TCP, relay.observed).value += 1
         if self._open:
             tally.cell(OPEN, self.direction, self.peer).value -= 1
             tally.count(BYTES, self.direction, self.peer, "received", by=received)

@@ -15,7 +15,7 @@ from lictor.connect.proxy.http.plaintext import PlaintextRequests
 from lictor.connect.proxy.http.session import Session
 from lictor.connect.proxy.io.interfaces import READ, WRITE, Socket, Timer
 from lictor.connect.proxy.policy.rbac import Admission
-from lictor.connect.proxy.stats import DENIALS, HANDSHAKES
+from lictor.connect.proxy.stats import DENIALS, HANDSHAKES, OBSERVED, Tally
 from lictor.connect.proxy.tcp.relay import Relay
 from lictor.connect.proxy.tcp.streams import PlainStream, SecureStream
 from lictor.connect.proxy.tcp.worker_state import OK, SILENT, ConnectionStats, WorkerState
@@ -91,6 +91,10 @@ class Inbound:
         admission = self._state.rbac.admit(self._identity.service)
         if not admission.allowed:
             self._deny(admission)
+
+    def sample(self, gauges: Tally) -> None:
+        """Count what it has carried so far."""
+        self._account.sample(gauges)
 
     def abort(self, why: str, outcome: str) -> None:
         """Reset the connection."""
@@ -295,7 +299,7 @@ class Inbound:
     def _start_relay(self, app_mask: int | None) -> None:
         assert self._app is not None
         self._account.opened()
-        self._relay = Relay(
+        self._relay = self._account.relay = Relay(
             self._state.batch,
             self._stream,
             PlainStream(self._app),
@@ -331,6 +335,8 @@ class Inbound:
             self._state.admitted.give()
         session, relay = self._session, self._relay
         self._session = self._relay = None
+        if session and session.first_bytes:  # another proxy's pool may well be silent
+            self._account.note_no_request(session.first_bytes, self._state.tally, OBSERVED)
         received = session.received_bytes if session else relay.received if relay else 0
         sent = session.sent_bytes if session else relay.sent if relay else 0
         self._account.closed(

@@ -9,6 +9,7 @@ from typing import Final
 from lictor.connect.discovery.hosts import canonical_host
 from lictor.connect.proxy.io.interfaces import READ, Socket, Timer
 from lictor.connect.proxy.policy.transparent import Requested
+from lictor.connect.proxy.stats import Tally
 from lictor.connect.proxy.tcp.worker_state import WorkerState
 from lictor.connect.proxy.tls.client_hello import HANDSHAKE, server_name
 
@@ -55,6 +56,9 @@ class Inspector:
         self._io.watch(self._accepted, self._inspect, READ)
         self._watched = True
         self._timer = self._io.at(self._deadline, self._inspect)
+
+    def sample(self, gauges: Tally) -> None:
+        """Do nothing: it has no upstream yet."""
 
     def abort(self, why: str, outcome: str) -> None:
         """Reset the connection."""

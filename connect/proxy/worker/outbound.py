@@ -11,7 +11,7 @@ from typing import Final
 from lictor.connect.proxy.io.interfaces import Socket, Timer
 from lictor.connect.proxy.policy.upstream import EndpointSelector, Key
 from lictor.connect.proxy.route_counts import RouteKey
-from lictor.connect.proxy.stats import OVERFLOWS
+from lictor.connect.proxy.stats import OVERFLOWS, Tally
 from lictor.connect.proxy.tcp.dialer import Dialer
 from lictor.connect.proxy.tcp.relay import Relay
 from lictor.connect.proxy.tcp.streams import TRUNCATED, PlainStream, SecureStream
@@ -73,6 +73,10 @@ class Outbound:
         self._counted = True
         self._try_next("")
 
+    def sample(self, gauges: Tally) -> None:
+        """Count what it has carried so far."""
+        self._account.sample(gauges)
+
     def abort(self, why: str, outcome: str) -> None:
         """Reset the connection."""
         if self._over:
@@ -121,7 +125,7 @@ class Outbound:
             selector.ready(self._endpoint)
         self._latency = self._io.now - self._begun
         self.open_route = self._count("ok", self._account.opened())
-        self._relay = Relay(
+        self._relay = self._account.relay = Relay(
             self._state.batch,
             PlainStream(self._app),
             stream,

@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 from lictor.connect.proxy.http.interfaces import Side
 from lictor.connect.proxy.http.session import Session
 from lictor.connect.proxy.io.interfaces import Socket, Timer
+from lictor.connect.proxy.stats import Tally
 from lictor.connect.proxy.tcp.dialer import PlainDialer
 from lictor.connect.proxy.tcp.relay import Relay
 from lictor.connect.proxy.tcp.streams import PlainStream
@@ -98,6 +99,10 @@ class Plaintext:
         if why := self._revoked():
             self.abort(why, "denied")
 
+    def sample(self, gauges: Tally) -> None:
+        """Count what it has carried so far."""
+        self._account.sample(gauges)
+
     def abort(self, why: str, outcome: str) -> None:
         """Reset the connection."""
         if self._over:
@@ -123,7 +128,9 @@ class Plaintext:
         self._stop_dialing()
         self._account.opened()
         near = PlainStream(self._accepted)
-        self._relay = Relay(state.batch, near, stream, state.bounds, self._ended)
+        self._relay = self._account.relay = Relay(
+            state.batch, near, stream, state.bounds, self._ended
+        )
         self._relay.start()
 
     def _failed(self, why: str, _: bool) -> None:  # noqa: FBT001 - as ``Failed`` has it

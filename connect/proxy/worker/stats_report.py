@@ -30,9 +30,11 @@ def stats_report(
     """The report for the parent. Drains the counts by route and by path."""
     gauges, routes = Tally(), Counter[RouteKey]()
     for inbound in state.inbound:
+        inbound.sample(gauges)
         if peer := inbound.requesting_peer:
             gauges.count(OPEN_REQUESTS, "inbound", peer)
     for one in state.outbound:
+        one.sample(gauges)
         if isinstance(one, OutboundRequests) and one.in_flight is not None:
             gauges.count(OPEN_REQUESTS, "outbound", one.upstreams.upstream.name)
             one.count_if_cancelled()

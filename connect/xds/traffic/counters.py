@@ -10,6 +10,7 @@ from typing import Final, NamedTuple, TypeAlias
 
 from lictor.connect.traffic.latency import FINE_BOUNDS, coarse, trimmed
 from lictor.connect.traffic.telemetry import (
+    MAX_COUNT,
     MAX_EDGES,
     MAX_ROUTES,
     Direction,
@@ -38,7 +39,10 @@ _COLUMNS: Final = {"ok": 0, "failed": 1, "client_error": 2, "denied": 3}
 _OPEN: Final = 4
 _RETRIED: Final = 5
 _CANCELLED: Final = 6
-_LATENCIES: Final = 7
+_SENT: Final = 7
+_RECEIVED: Final = 8
+_OBSERVED: Final = {"other": 9, "grpc": 10, "http": 11}
+_LATENCIES: Final = 12
 
 
 class Counts(NamedTuple):
@@ -60,6 +64,8 @@ class Counters:
         """The number of rows with a target, by destination."""
         self._route_rows = 0
         self._open: dict[Hashable, tuple[Key, float]] = {}
+        self._relayed: dict[Hashable, tuple[int, int]] = {}
+        """The bytes of each open connection that are counted already."""
         self.truncated = False
         """Whether outbound traffic of this period may be missing."""
 
@@ -84,6 +90,20 @@ class Counters:
             row[_CANCELLED] += 1
         if seconds is not None:
             row[_LATENCIES + bisect_left(FINE_BOUNDS, seconds)] += 1
+
+    def observe(self, key: Key, protocol: str) -> None:
+        """Note that a call failed in another ``protocol`` than the declared one."""
+        (self._rows.get(key) or self._new_row(key))[_OBSERVED[protocol]] += 1
+
+    def relayed(self, stream: Hashable, key: Key, totals: tuple[int, int], *, age: float) -> None:
+        """Count a connection's new bytes. Those of an old, unknown one may be from any time."""
+        before = self._relayed.get(stream, (0, 0) if age < OPEN_TIMEOUT else totals)
+        if stream in self._open:
+            self._relayed[stream] = totals
+        if totals != before:
+            row = self._rows.get(key) or self._new_row(key)
+            row[_SENT] += max(totals[0] - before[0], 0)
+            row[_RECEIVED] += max(totals[1] - before[1], 0)
 
     def still_open(self, stream: Hashable, key: Key, *, now: float) -> None:
         """Note that a request or a connection has not ended."""
@@ -113,6 +133,7 @@ class Counters:
     def drain(self, *, now: float) -> Counts:
         """Remove and return the counts, with what is open ``now``."""
         self._open = {one: seen for one, seen in self._open.items() if now - seen[1] < OPEN_TIMEOUT}
+        self._relayed = {one: seen for one, seen in self._relayed.items() if one in self._open}
         for key, _ in self._open.values():
             (self._rows.get(key) or self._new_row(key))[_OPEN] += 1
         edges: dict[tuple[str, str, Direction, Transport], list[int]] = {}
@@ -151,6 +172,9 @@ def _edge(
         failures=row[_COLUMNS["failed"]],
         denied=row[_COLUMNS["denied"]],
         open=row[_OPEN],
+        sent_bytes=min(row[_SENT], MAX_COUNT),
+        received_bytes=min(row[_RECEIVED], MAX_COUNT),
+        observed={name: row[at] for name, at in _OBSERVED.items() if row[at]} or None,
         latencies=coarse(row[_LATENCIES:]),
         fine_latencies=trimmed(row[_LATENCIES:]),
     )

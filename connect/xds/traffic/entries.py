@@ -89,11 +89,12 @@ class Traffic:
                 self._inbound_request(entry, observer, wall)
             for entry in message.tcp_logs.log_entry:
                 self._inbound_connection(entry.common_properties, observer, wall)
+                self._inbound_bytes(entry, observer)
         elif observer.service:
             for entry in requests:
                 self._outbound_request(entry, observer, now)
             for entry in message.tcp_logs.log_entry:
-                self._outbound_connection(entry.common_properties, observer, now)
+                self._outbound_connection(entry, observer, now, wall)
         return len(message.http_logs.log_entry) + len(message.tcp_logs.log_entry)
 
     def track(self, message: Any, callers: DeniedCallers, *, now: float, wall: float) -> None:
@@ -185,6 +186,10 @@ class Traffic:
         counters.count(
             key, result, latency, common.upstream_request_attempt_count, has_left=has_left
         )
+        if result == "failed" and not observer.is_gateway:  # anyone can call a gateway
+            is_grpc = grpc_status is not None
+            if protocol := fields.other_protocol(entry, self.protocol, is_grpc=is_grpc):
+                counters.observe(key, protocol)
         if duration >= MAY_BE_LISTED:
             counters.closed(fields.stream(common))
         if observer.tap.taps and (observer.is_gateway or "outbound" in observer.tap.directions):
@@ -212,7 +217,18 @@ class Traffic:
         if observer.tap.taps:
             _tap_connection(common, observer, key, result)
 
-    def _outbound_connection(self, common: Any, observer: Observer, now: float) -> None:
+    def _inbound_bytes(self, entry: Any, observer: Observer) -> None:
+        """Count a short connection's bytes, whose end a calling Envoy does not log."""
+        common = entry.common_properties
+        if common.access_log_type in {TcpUpstreamConnected, TcpPeriodic}:
+            return
+        if (source := fields.peer(common)) and (service := self._destination(common)):
+            key: Key = (source, service, "inbound", "tcp", "", None)
+            age = fields.seconds(common.duration)
+            observer.counters.relayed(None, key, fields.relayed(entry), age=age)
+
+    def _outbound_connection(self, entry: Any, observer: Observer, now: float, wall: int) -> None:
+        common = entry.common_properties
         kind, targets, target = common.access_log_type, observer.targets, None
         if observer.has_routes:
             tag = common.custom_tags[DETAILS_TAG][: fields.MAX_DETAILS]
@@ -221,8 +237,11 @@ class Traffic:
         key: Key = (observer.service, self.service, "outbound", "tcp", "", target)
         if kind == TcpPeriodic:
             observer.counters.still_open(fields.stream(common), key, now=now)
-            return
         if kind != TcpUpstreamConnected:
+            age = wall - common.start_time.seconds
+            observer.counters.relayed(fields.stream(common), key, fields.relayed(entry), age=age)
+            if kind == TcpPeriodic:
+                return
             observer.counters.closed(fields.stream(common))
             if fields.connected(common):  # it was counted then
                 return
@@ -288,7 +307,7 @@ def _tap_connection(common: Any, observer: Observer, key: Key, result: str) -> N
 
 def _ending(
     common: Any, status: int, reason: str, grpc_status: int | None
-) -> tuple[Result, int | None, float, float]:
+) -> tuple[Result, int | None, float, float | None]:
     """The result, gRPC status, duration and latency of a request that has ended."""
     took = common.duration
     latency = duration = took.seconds + took.nanos / 1e9
@@ -303,4 +322,9 @@ def _ending(
         else:
             aborted = fields.is_aborted(common)
     result = classify(status, grpc_status=grpc_status, aborted=aborted)
+    if reason != _COMPLETE and not fields.connected(common):
+        if common.response_flags.downstream_protocol_error:
+            result = "failed"
+        if result == "failed":  # it reached no instance
+            return result, grpc_status, duration, None
     return result, grpc_status, duration, latency

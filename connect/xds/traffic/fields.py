@@ -117,6 +117,23 @@ def connected(common: Any) -> bool:
     return bool(common.HasField("upstream_local_address"))
 
 
+def relayed(entry: Any) -> tuple[int, int]:
+    """The bytes that a TCP connection's caller has sent and received so far."""
+    return entry.connection_properties.received_bytes, entry.connection_properties.sent_bytes
+
+
+def other_protocol(entry: Any, declared: str, *, is_grpc: bool) -> str:
+    """The protocol of a failed request, if it is not the ``declared`` one."""
+    common = entry.common_properties
+    if common.response_flags.downstream_protocol_error and not entry.request.path:
+        return "other"
+    if not connected(common) or entry.response.response_code.value not in {200, 502, 503}:
+        return ""
+    if entry.protocol_version == entry.HTTP2:
+        return "grpc" if is_grpc and declared == "http" else ""
+    return "http" if declared == "grpc" and not is_grpc else ""
+
+
 def was_routed(common: Any) -> bool:
     """Whether the request reached the router: no fault, rate limit or other filter answered it."""
     flags = common.response_flags

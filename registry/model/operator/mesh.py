@@ -6,6 +6,7 @@ import msgspec
 
 from lictor.connect.traffic.breakdown import BreakdownRow, Dimension
 from lictor.connect.traffic.paths import PathTraffic
+from lictor.connect.traffic.protocols import ProtocolStatus
 from lictor.connect.traffic.service_figures import ServiceTraffic, TrafficHistory
 from lictor.connect.traffic.tap import TapAssignment, TapReport
 from lictor.connect.traffic.telemetry import Edge, ProxyReport, ProxyStatus
@@ -33,6 +34,7 @@ class Traffic(msgspec.Struct, frozen=True):
     edges: tuple[Edge, ...]
     hidden: str = ""
     """``some`` or ``all``, if there are services that the token may not read."""
+    protocols: tuple[ProtocolStatus, ...] = ()
 
 
 class TrafficRows(msgspec.Struct, frozen=True):

@@ -26,6 +26,7 @@ from lictor.registry.server.hosts.cleanup import HostCleanup
 from lictor.registry.server.reconcile import Member, registrations
 from lictor.registry.server.replica import Replica
 from lictor.registry.server.traffic.flows import FlowBatcher, Retention
+from lictor.registry.server.traffic.protocol_table import declared_in
 from lictor.registry.server.traffic.proxy_reports import ProxyReports
 from lictor.registry.server.traffic.service_table import is_known
 from lictor.registry.snapshots.schedule import Schedule, SnapshotScheduler
@@ -129,7 +130,10 @@ class LeaderLoop:
         self._coordinates = CoordinateBatcher(runtime.clock, submit, coordinates)
         self._flows = FlowBatcher(machine, runtime.clock, submit, flows)
         self.proxies = ProxyReports(
-            runtime.clock, replica.evaluator.workers, lambda name: is_known(machine.state, name)
+            runtime.clock,
+            replica.evaluator.workers,
+            lambda name: is_known(machine.state, name),
+            lambda name: declared_in(machine.state, name),
         )
         self.history = HistoryRoutine(
             machine, runtime.clock, submit, history, acls_enabled=tokens is not None

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Iterator
+from typing import TypeVar
 
 from msgspec.structs import replace
 
 from lictor.connect.discovery.route_labels import is_gateway_label
 from lictor.connect.traffic.breakdown import BreakdownRow
 from lictor.connect.traffic.paths import PathTraffic
-from lictor.connect.traffic.service_figures import ServiceTraffic, TrafficHistory
+from lictor.connect.traffic.protocols import ProtocolStatus
+from lictor.connect.traffic.service_figures import ServiceFigures, ServiceTraffic, TrafficHistory
 from lictor.connect.traffic.telemetry import EJECTED_AT
 from lictor.registry.acl.agent_health import hidden_share, reads_catalog
 from lictor.registry.acl.authorizer import Authorizer
@@ -36,6 +38,8 @@ from lictor.registry.state.permissions.check import PermissionCheck
 
 from .declarations import Sender, operation, public
 from .taps import TapEndpoint
+
+_Row = TypeVar("_Row", ServiceFigures, ProtocolStatus)
 
 
 def _may_report(acl: PermissionCheck, request: ReportProxy) -> None:
@@ -67,7 +71,12 @@ def _visible_traffic(authorizer: Authorizer, result: Traffic) -> Traffic:
         if authorizer.allows("service", each.source, "read")
         and authorizer.allows("service", each.destination, "read")
     )
-    return replace(result, edges=tuple(edges), hidden=hidden_share(authorizer, "service"))
+    protocols, hidden = _readable(authorizer, result.protocols), hidden_share(authorizer, "service")
+    return replace(result, edges=tuple(edges), protocols=protocols, hidden=hidden)
+
+
+def _readable(authorizer: Authorizer, rows: Iterable[_Row]) -> tuple[_Row, ...]:
+    return tuple(it for it in metered(rows) if authorizer.allows("service", it.service, "read"))
 
 
 def _may_read_rows(acl: PermissionCheck, request: ReadTrafficRows | ReadServiceTraffic) -> None:
@@ -116,9 +125,9 @@ def _visible_services(
     if (hidden := hidden_share(authorizer, "service")) == "all":
         nothing = ServiceTraffic(window=WINDOW, truncated=False, services=())
         return VisibleServiceTraffic(nothing, hidden)
-    services = metered(result.traffic.services)
-    readable = tuple(it for it in services if authorizer.allows("service", it.service, "read"))
-    traffic = replace(result.traffic, services=readable)
+    services = _readable(authorizer, result.traffic.services)
+    protocols = _readable(authorizer, result.traffic.protocols)
+    traffic = replace(result.traffic, services=services, protocols=protocols)
     return VisibleServiceTraffic(traffic, hidden)
 
 

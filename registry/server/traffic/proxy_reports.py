@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from lictor.connect.traffic.breakdown import Dimension
 from lictor.connect.traffic.paths import PathTraffic
+from lictor.connect.traffic.protocols import ProtocolStatus
 from lictor.connect.traffic.service_figures import ServiceTraffic, TrafficHistory
 from lictor.connect.traffic.telemetry import (
     MAX_NAME,
@@ -43,6 +44,7 @@ from lictor.runtime.interfaces import Clock
 from .breakdown import BreakdownTable, summarize_rows
 from .paths import PathTable, summarize_paths
 from .permitted_calls import PermittedCalls
+from .protocol_table import ProtocolTable, summarize_protocols
 from .service_samples import Sampler
 from .service_table import ServiceTable, history_of, summarize_services
 from .silent_callers import SilentCallers, short_of_reports
@@ -70,7 +72,14 @@ ProxyKey: TypeAlias = tuple[str, str, str]
 class ProxyReports:
     """Stores reports, and answers with the running proxies and their traffic."""
 
-    def __init__(self, clock: Clock, workers: Workers, exists: Callable[[str], bool]) -> None:
+    def __init__(
+        self,
+        clock: Clock,
+        workers: Workers,
+        exists: Callable[[str], bool],
+        declared: Callable[[str], str],
+    ) -> None:
+        self._declared = declared
         self._exists = exists
         self._clock = clock
         self._workers = workers
@@ -85,6 +94,8 @@ class ProxyReports:
         """Each with its expiry and its ``trust``."""
         self._shares: Shares[ProxyKey] = Shares(MAX_PROXIES)
         self._edges: tuple[Edge, ...] = ()
+        self._observed = ProtocolTable()
+        self._protocols: tuple[ProtocolStatus, ...] = ()
         self._edges_index = self._proxies_index = self._next_index()
         self._next_summary = self._next_expiry = 0.0
         self._open: SharedGauges[SeriesKey] = SharedGauges(MAX_GAUGES)
@@ -144,6 +155,7 @@ class ProxyReports:
             self._window.truncated_until = now + WINDOW
         self._breakdown.add(report, key, owner, calls, now)
         self._paths.add(report, owner, now)
+        self._observed.add(report.edges, key, owner, calls, now)
         self._silent.add(report, owner, now)
         samples = self._sampler.samples(report, owner, calls, now)
         self._services.add(samples, owner, period_of(report.seconds, now=now))
@@ -165,6 +177,7 @@ class ProxyReports:
         del self._proxies[key]
         self._shares.remove(key)
         self._open.forget(key)
+        self._observed.open.forget(key)
         self._breakdown.open.forget(key)
         self._proxies_index = self._next_index()
 
@@ -174,6 +187,7 @@ class ProxyReports:
             return
         self._next_expiry = now + SLOT
         self._window.expire(now=now)
+        self._observed.expire(now=now)
         self._breakdown.expire(now=now)
         self._paths.expire(now=now)
         self._silent.expire(now=now)
@@ -192,13 +206,27 @@ class ProxyReports:
             if now >= self._next_summary:
                 table, opened = dict(self._window.series), dict(self._open.sums)
                 edges = await self._workers.run(partial(summarize, table, opened, now=now))
+                protocols = await self._summarize_protocols("")
                 self._next_summary = self._clock.now() + REFRESH_INTERVAL
-                if edges != self._edges:
+                if (edges, protocols) != (self._edges, self._protocols):
+                    self._protocols = protocols
                     self._edges, self._edges_index = edges, self._next_index()
-        edges = self._edges if request.index != self._edges_index else ()
+        is_new = request.index != self._edges_index
+        edges, protocols = (self._edges, self._protocols) if is_new else ((), ())
         if request.service:
             edges = tuple(e for e in edges if request.service in {e.source, e.destination})
-        return Traffic(self._edges_index, WINDOW, now < self._window.truncated_until, edges)
+            called = {each.destination for each in edges}
+            protocols = tuple(each for each in protocols if each.service in called)
+        truncated = now < self._window.truncated_until
+        return Traffic(self._edges_index, WINDOW, truncated, edges, protocols=protocols)
+
+    async def _summarize_protocols(self, service: str) -> tuple[ProtocolStatus, ...]:
+        reading, now = self._observed.read(service), self._clock.now()
+        called = {series[1] for series, _ in reading.closed}
+        declared = {name: self._declared(name) for name in called if self._exists(name)}
+        proxies = [each[0] for each in self._proxies.values()]
+        summary = partial(summarize_protocols, reading, declared, proxies, now=now)
+        return await self._workers.run(summary)
 
     async def rows(self, request: ReadTrafficRows) -> TrafficRows:
         """The recent traffic by subset or by route. That of one service is never cached."""
@@ -243,7 +271,9 @@ class ProxyReports:
 
     async def _summarize_services(self, service: str) -> ServiceTraffic:
         reading = self._services.read(service, now=self._clock.now())
-        return await self._workers.run(partial(summarize_services, reading, dict(self._open.sums)))
+        opened = dict(self._open.sums), dict(self._observed.open.sums)
+        found = await self._workers.run(partial(summarize_services, reading, *opened))
+        return replace(found, protocols=await self._summarize_protocols(service))
 
     async def history(self, service: str) -> TrafficHistory:
         """The last 15 minutes of ``service``."""

@@ -24,6 +24,7 @@ from lictor.registry.limits.shares import Owner
 from lictor.registry.state.store import State
 
 from .permitted_calls import CHAIN_KINDS
+from .protocol_table import Key, open_by_service
 from .service_samples import ServiceKey
 from .table import WINDOW, SeriesKey
 from .time_series import (
@@ -100,13 +101,16 @@ class ServiceTable:
         return Reading(found, self._since, now, now < self._truncated_until)
 
 
-def summarize_services(reading: Reading, opened: Mapping[SeriesKey, int]) -> ServiceTraffic:
+def summarize_services(
+    reading: Reading, opened: Mapping[SeriesKey, int], admitted: Mapping[Key, int]
+) -> ServiceTraffic:
     """The last minute of each service; ``opened`` is what is open at each end of an edge."""
     spend(2 * len(reading.series))
     open_to: Counter[str] = Counter()
     for (_, destination, _, direction), count in metered(opened.items()):
         if direction == "inbound":
             open_to[destination] += count
+    open_to |= open_by_service(admitted)  # Envoy lists only what it has opened itself
     services = []
     for name, keys in groupby(metered(ordered(reading.series)), attrgetter("service")):
         totals: dict[str, TrafficFigures] = {}

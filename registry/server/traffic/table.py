@@ -9,6 +9,7 @@ figures from the callee.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from functools import partial
 from operator import add
 from types import MappingProxyType
 from typing import Final, NamedTuple, TypeAlias
@@ -52,7 +53,7 @@ class Slot(NamedTuple):
     opened: float
     began: float
     counts: tuple[int, ...]
-    """Requests, failures, denied, then the coarse latency buckets."""
+    """Requests, failures, denied, bytes sent and received, then the coarse latency buckets."""
     packed: bytes
     """Its ``FineLatencies`` as MessagePack, which needs a byte for most buckets."""
 
@@ -88,7 +89,8 @@ class TrafficWindow:
             old = self.series.get(key)
             if old is None and not self._admit(key, Owner(accessor, edge.reporter), now):
                 continue
-            row = (edge.requests, edge.failures, edge.denied, *(edge.latencies or NO_LATENCIES))
+            totals = edge.requests, edge.failures, edge.denied, edge.sent_bytes, edge.received_bytes
+            row = (*totals, *(edge.latencies or NO_LATENCIES))
             slots = _recent(old.slots, now) if old else ()
             if slots and now < slots[-1].opened + SLOT:
                 last = slots[-1]
@@ -182,14 +184,16 @@ def _edge(
     spend(16)
     series = outbound or inbound
     assert series is not None
-    requests, failures, denied, *latencies = _sum(series)
+    requests, failures, denied, sent, received, *latencies = _sum(series)
+    rate = partial(per_second, began=series.slots[0].began, updated=series.updated, now=now)
     if outbound is not None and inbound is not None:
         denied = sum(slot.counts[2] for slot in inbound.slots)
         if key[2] == "tcp":  # the caller sees a denied connection as a failed one
             failures = max(0, failures - denied)
             # and one that the callee could not pass to its application as a good one
-            lost = sum(slot.counts[1] for slot in inbound.slots)
+            _, lost, _, taken, returned, *_ = _sum(inbound)
             failures = max(failures, min(lost, requests - denied))
+            sent, received = max(sent, taken), max(received, returned)  # Envoy misses some
     edge = Edge(
         source=key[0],
         destination=key[1],
@@ -197,7 +201,10 @@ def _edge(
         requests=requests,
         failures=failures,
         denied=denied,
-        rate=per_second(requests, began=series.slots[0].began, updated=series.updated, now=now),
+        rate=rate(requests),
+        sent_bytes=sent,
+        received_bytes=received,
+        byte_rate=rate(sent + received),
         success_rate=success_rate(requests, failures, denied),
         p50=None,
         p95=None,

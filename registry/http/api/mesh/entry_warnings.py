@@ -10,12 +10,14 @@ import structlog
 
 from lictor.connect.discovery.chain import Chain, Overrides
 from lictor.connect.discovery.config_entries import KIND_OF, AnyEntry
+from lictor.connect.traffic.telemetry import Edge, ProxyStatus
 from lictor.registry.config_entries.warnings import Read, after_write, before_write
 from lictor.registry.errors import RegistryError, Unavailable
 from lictor.registry.http.routing.outcomes import Reply
 from lictor.registry.http.routing.request import Request
 from lictor.registry.model.commands.log_entry import AnyCommand
 from lictor.registry.model.commands.mesh import SetConfigEntry
+from lictor.registry.model.operator.mesh import ListProxies, ReadTraffic
 from lictor.registry.model.questions.base import Mode, Question
 from lictor.registry.model.questions.mesh import CompileChain, ListConfigEntries, ReadConfigEntry
 from lictor.registry.rpc.timeouts import within
@@ -68,6 +70,8 @@ async def _evaluate(request: Request, entry: AnyEntry, before: object, mode: Mod
 
 
 async def _read(request: Request, read: Read, mode: Mode) -> Any:
+    if read.kind in {ProxyStatus, Edge}:
+        return None if mode == "stale" else await _read_reports(request, read)
     question: Question
     if read.kind is Chain:
         datacenter = request.config.datacenter
@@ -80,6 +84,16 @@ async def _read(request: Request, read: Read, mode: Mode) -> Any:
         return (await request.server.read(question, mode=mode)).value
     except RegistryError as error:
         log.debug("config entry not read for a warning", name=read.name, error=str(error))
+        return None
+
+
+async def _read_reports(request: Request, read: Read) -> Any:
+    try:
+        if read.kind is Edge:
+            return (await request.server.operate(ReadTraffic(service=read.name))).edges
+        return (await request.server.operate(ListProxies())).proxies
+    except RegistryError as error:
+        log.debug("proxy reports not read for a warning", error=str(error))
         return None
 
 

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, Final, TypedDict
+from typing import Any, Final, NotRequired, TypedDict
 
 import msgspec
 from msgspec.structs import replace
 
+from lictor.connect.traffic.protocols import ProtocolStatus
 from lictor.connect.traffic.tap import TAPPED_HEADER
 from lictor.connect.traffic.telemetry import Edge, ProxyReport, ProxyStatus, report_error
 from lictor.registry.errors import PermissionDenied
@@ -45,6 +46,8 @@ class TrafficReport(TypedDict):
 
     Edges: tuple[Edge, ...]
     """The traffic of each pair of services."""
+    Protocols: NotRequired[tuple[ProtocolStatus, ...]]
+    """The declared and the observed protocol of each service that is called."""
     Truncated: bool
     """Whether pairs are missing because a limit was reached."""
     Window: float
@@ -80,6 +83,8 @@ async def read_traffic(request: Request) -> Reply[TrafficReport]:
     service = request.query.get("service")
     found: Traffic = await _read(request, lambda index: ReadTraffic(index, service))
     body = TrafficReport(Edges=found.edges, Truncated=found.truncated, Window=found.window)
+    if found.protocols:
+        body["Protocols"] = found.protocols
     hidden = {**FILTERED, "X-Lictor-Hidden": found.hidden} if found.hidden else {}
     return Reply.of(body, headers={"X-Consul-Index": str(found.index), **hidden})
 
