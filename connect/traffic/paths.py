@@ -95,10 +95,10 @@ def grpc_pattern(path: str) -> str:
 
 
 class _Row:
-    __slots__ = ("client_errors", "failures", "last_failure", "latencies")
+    __slots__ = ("client_errors", "failures", "last_failure", "latencies", "requests")
 
     def __init__(self) -> None:
-        self.failures = self.client_errors = 0
+        self.requests = self.failures = self.client_errors = 0
         self.last_failure = ""
         self.latencies = [0] * (len(FINE_BOUNDS) + 1)
 
@@ -110,11 +110,18 @@ class PathCounters:
         self._rows: dict[PathKey, _Row] = {}
 
     def count(
-        self, key: PathKey, result: Result, seconds: float, status: int, grpc_status: int | None
+        self,
+        key: PathKey,
+        result: Result,
+        seconds: float | None,
+        status: int,
+        grpc_status: int | None,
     ) -> None:
         """Count one request. The path in ``key`` must be a pattern."""
         row = self._rows.get(key) or self._row(key, result)
-        row.latencies[bisect_left(FINE_BOUNDS, seconds)] += 1
+        row.requests += 1
+        if seconds is not None:
+            row.latencies[bisect_left(FINE_BOUNDS, seconds)] += 1
         if result == "failed":
             row.failures += 1
             row.last_failure = _failure(status, grpc_status)
@@ -125,6 +132,7 @@ class PathCounters:
         """Add drained counts: those of a worker, or of a report that did not arrive."""
         for each in counts:
             row = self._row((each.method, each.path), each.result)
+            row.requests += each.requests
             row.failures += each.failures
             row.client_errors += each.client_errors
             row.last_failure = each.last_failure or row.last_failure
@@ -139,7 +147,7 @@ class PathCounters:
             PathCount(
                 method=method,
                 path=path,
-                requests=sum(row.latencies),
+                requests=row.requests,
                 failures=row.failures,
                 client_errors=row.client_errors,
                 fine_latencies=trimmed(row.latencies),

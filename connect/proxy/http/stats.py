@@ -62,9 +62,8 @@ def settle(
         correction = tally.timing(STREAM_CORRECTION, direction, peer)
         correction.observe(duration, -1)
         correction.observe(latency)
-    result = classify(what.status, grpc_status=what.grpc_status, aborted=what.is_aborted)
-    if not what.method:  # it could not be parsed
-        result = "failed"
+    status = what.status if what.method else 0  # what could not be parsed has failed
+    result = classify(status, grpc_status=what.grpc_status, aborted=what.is_aborted)
     tally.cell(REQUESTS, direction, peer, STATUS_CLASSES[what.status // 100]).value += 1
     tally.timing(REQUEST_SECONDS, direction, peer).observe(duration)
     if result == "failed":

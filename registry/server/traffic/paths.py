@@ -27,9 +27,8 @@ MAX_ROWS: Final = 20_000
 MAX_SERVICES: Final = 10_000
 
 ONLY_TCP: Final = (
-    "Calls to {0} are relayed as TCP, which has no methods or paths. If it speaks HTTP or gRPC, "
-    "start it with `lictor run -protocol=http` or `-protocol=grpc`, or set Protocol in its "
-    "service-defaults. gRPC and HTTP/2 need Envoy as its sidecar."
+    "Calls to {0} are relayed as TCP, which has no methods or paths. Those need a declared "
+    "protocol, as by `lictor run -protocol`, and for gRPC and HTTP/2 also Envoy as its sidecar."
 )
 NO_REQUESTS: Final = (
     "No sidecar of {0} has received a request in the last minute. "

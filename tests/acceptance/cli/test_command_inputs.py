@@ -114,6 +114,7 @@ COMMANDS = f"""
     config purge -kind=service-defaults -name=web
     connect ca get-config
     connect ca set-config -config-file=entry.json
+    connect set-protocol declared http
     connect expose -ingress-gateway=in -service=web -port=80
     connect expose -ingress-gateway=in -service=web -port=80 -protocol=tcp
     intention create -meta=a=b -description=d web db

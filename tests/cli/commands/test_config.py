@@ -44,7 +44,7 @@ def test_a_cas_failure_is_reported(lictor, agent, tmp_path):
     agent.answers |= {"PUT /v1/config": False, "DELETE /v1/config/k/a": [False, {}]}
     outcome = lictor("config", "write", "-cas", "-modify-index=3", str(tmp_path / "x.json"))
     assert (outcome.code, outcome.stderr) == (1, Mentions("service-defaults/a ... -modify-index"))
-    assert agent.requests == ["PUT /v1/config?cas=3"]
+    assert agent.requests[-1] == "PUT /v1/config?cas=3"
     words = ["config", "delete", "-kind=k", "-name=a", "-cas", "-modify-index=3"]
     assert lictor(*words).stderr == Mentions("k/a ... -modify-index")
     assert lictor(*words).stdout == "Config entry deleted: k/a\n"

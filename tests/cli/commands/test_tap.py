@@ -86,7 +86,7 @@ def test_a_job_shows_its_outgoing_calls_without_a_flag(agent, lictor, reply):
     agent.answers[TAP] = [reply(404, b"no instance"), lines]
     found = lictor("connect", "tap", "-count=1", "api")
     assert all(text in found.stdout for text in details.values())
-    assert ["outgoing" in each for each in agent.requests] == [False, True]
+    assert ["outgoing" in each for each in agent.requests if "/tap" in each] == [False, True]
 
 
 def test_an_agent_that_ignores_outgoing_is_an_error(agent, lictor):

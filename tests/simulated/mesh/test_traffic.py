@@ -152,3 +152,68 @@ async def test_a_full_table_costs_the_owner_that_filled_it(cluster, flood, monke
     assert traffic["Truncated"]
     await asyncio.sleep(90)
     assert await send(flooder, "web", 10) == 200
+
+
+def pooled(source, observed, count=1):
+    """The report of a caller of ``api`` that has only old connections."""
+    fields = {"Protocol": "tcp", "Open": count, "ObservedOpen": {observed: count}, "SentBytes": 50}
+    return report(source, edge("outbound", 0, source=source, **fields))
+
+
+@simulated(3, **{"connect.enabled": True})
+async def test_an_admitted_caller_s_open_connection_outlasts_the_window_and_the_leader(cluster):
+    leader, at = await cluster.leader(), await cluster.follower()
+    sources = [{"Name": "job", "Action": "deny"}]
+    entry = {"Kind": "service-intentions", "Name": "api", "Sources": sources}
+    await cluster.response(at, "PUT", "/v1/config", entry)
+
+    async def problems(rounds=1):
+        for _ in range(rounds):
+            await asyncio.sleep(5)
+            await cluster.request(at, "PUT", PROXIES, pooled("web", "grpc"))
+            await cluster.request(at, "PUT", PROXIES, pooled("job", "other", 9))
+        edges, services = [await cluster.get(at, TRAFFIC + it) for it in ("", "/services")]
+        web = edges["Edges"][1]
+        assert (web["Open"], web["SuccessRate"], round(web["ByteRate"])) == (1, None, 10)
+        assert services["Services"][0]["Open"] == 1
+        assert edges["Protocols"] == services["Protocols"]
+        return [(each["Observed"], each.get("Problem")) for each in edges["Protocols"]]
+
+    assert await problems(15) == [("grpc", "undeclared")]
+    cluster.crash(leader)
+    await cluster.leader()
+    assert await problems() == [("grpc", "undeclared")]
+    entry = {"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "tcp"}}
+    await cluster.response(at, "PUT", "/v1/config", entry)
+    assert await problems() == [("grpc", None)]
+    await asyncio.sleep(75)
+    assert "Protocols" not in await cluster.get(at, TRAFFIC)
+
+
+@simulated(1, **{"connect.enabled": True})
+async def test_grpc_routes_get_a_warning_only_if_a_built_in_proxy_may_meet_them(cluster):
+    async def warns():
+        await asyncio.sleep(3)
+        entry = {"Kind": "service-splitter", "Name": "api", "Splits": [{"Weight": 100}]}
+        response = await cluster.response("s0", "PUT", "/v1/config", entry)
+        return "x-lictor-warnings" in response.headers
+
+    entry = {"Kind": "service-defaults", "Name": "api", "Protocol": "grpc"}
+    await cluster.response(await cluster.leader(), "PUT", "/v1/config", entry)
+    assert await warns()
+    for each in (report("api", DataPlane="envoy"), report("web")):
+        await cluster.request("s0", "PUT", PROXIES, each)
+    assert not await warns()
+    await cluster.request("s0", "PUT", PROXIES, pooled("web", "grpc"))
+    assert await warns()
+
+
+@with_tokens(1)
+async def test_a_token_sees_only_the_protocols_of_services_that_it_may_read(cluster):
+    await grant(cluster, WEB_ONLY, 'service "web" { policy = "write" }')
+    entry = json.dumps({"Kind": "service-defaults", "Name": "api"}).encode()
+    await cluster.request("c", "PUT", "/v1/config", entry, token=WRITER)
+    await cluster.request("c", "PUT", PROXIES, pooled("api", "http"), token=WRITER)
+    for path in (TRAFFIC, f"{TRAFFIC}/services"):
+        assert "Protocols" in await cluster.get("c", path, token=READER)
+        assert "Protocols" not in await cluster.get("c", path, token=WEB_ONLY)
