@@ -67,6 +67,8 @@ finish() {
         return 0 # later changes to the entries are the user's
     fi
     write_entry '{"Kind": "service-defaults", "Name": "web", "Protocol": "http"}'
+    write_entry '{"Kind": "service-defaults", "Name": "api", "Protocol": "http"}'
+    write_entry '{"Kind": "service-defaults", "Name": "db", "Protocol": "http"}'
     write_entry '{"Kind": "api-gateway", "Name": "gateway", "Listeners": [{"Name": "http", "Port": 8081, "Protocol": "http"}]}'
     write_entry '{"Kind": "http-route", "Name": "web", "Parents": [{"Name": "gateway"}], "Rules": [{"Services": [{"Name": "web"}]}]}'
     allow gateway web

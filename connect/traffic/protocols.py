@@ -29,7 +29,7 @@ _SPEAKS: Final = {
     SERVER_FIRST: "it is no HTTP server, since it speaks before its callers",
     SILENT: "its callers connect, send nothing and give up",
 }
-_BLIND: Final = "its sidecars count only connections, and see no failed request"
+_BLIND: Final = "its sidecars see no failed requests"
 _RESTART: Final = "with Envoy as their sidecar, as by `lictor run -envoy`."
 
 
@@ -75,7 +75,7 @@ def compare(
         command, fix = _correction(service, "grpc" if observed == "http2" else observed, sidecars)
     elif is_sure and is_undeclared and observed in HTTP_VERSIONS:
         problem = "undeclared"
-        message = f"{service} has no declared protocol, though {_SPEAKS[observed]}, so {_BLIND}"
+        message = f"{service} has no declared protocol, so {_BLIND}; {_SPEAKS[observed]}"
         command, fix = _correction(service, observed, sidecars)
     elif HTTP_VERSIONS.get(declared) == 2 and "builtin" in sidecars:
         problem = "needs-envoy"

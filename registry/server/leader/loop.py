@@ -26,9 +26,7 @@ from lictor.registry.server.hosts.cleanup import HostCleanup
 from lictor.registry.server.reconcile import Member, registrations
 from lictor.registry.server.replica import Replica
 from lictor.registry.server.traffic.flows import FlowBatcher, Retention
-from lictor.registry.server.traffic.protocol_table import declared_in
 from lictor.registry.server.traffic.proxy_reports import ProxyReports
-from lictor.registry.server.traffic.service_table import is_known
 from lictor.registry.snapshots.schedule import Schedule, SnapshotScheduler
 from lictor.registry.snapshots.service import Snapshots
 from lictor.registry.state.consul_owned import SESSIONS, consul_owns, refusal
@@ -129,12 +127,7 @@ class LeaderLoop:
         self._sessions = SessionExpiry(machine, runtime.clock, submit)
         self._coordinates = CoordinateBatcher(runtime.clock, submit, coordinates)
         self._flows = FlowBatcher(machine, runtime.clock, submit, flows)
-        self.proxies = ProxyReports(
-            runtime.clock,
-            replica.evaluator.workers,
-            lambda name: is_known(machine.state, name),
-            lambda name: declared_in(machine.state, name),
-        )
+        self.proxies = ProxyReports(runtime.clock, replica.evaluator.workers, lambda: machine.state)
         self.history = HistoryRoutine(
             machine, runtime.clock, submit, history, acls_enabled=tokens is not None
         )

@@ -39,14 +39,15 @@ from lictor.registry.model.operator.mesh import (
     Traffic,
     TrafficRows,
 )
+from lictor.registry.state.store import State
 from lictor.runtime.interfaces import Clock
 
 from .breakdown import BreakdownTable, summarize_rows
 from .paths import PathTable, summarize_paths
 from .permitted_calls import PermittedCalls
-from .protocol_table import ProtocolTable, summarize_protocols
+from .protocol_table import ProtocolTable, declared_in, summarize_protocols
 from .service_samples import Sampler
-from .service_table import ServiceTable, history_of, summarize_services
+from .service_table import ServiceTable, history_of, is_known, summarize_services
 from .silent_callers import SilentCallers, short_of_reports
 from .table import (
     MAX_GAUGES,
@@ -72,21 +73,17 @@ ProxyKey: TypeAlias = tuple[str, str, str]
 class ProxyReports:
     """Stores reports, and answers with the running proxies and their traffic."""
 
-    def __init__(
-        self,
-        clock: Clock,
-        workers: Workers,
-        exists: Callable[[str], bool],
-        declared: Callable[[str], str],
-    ) -> None:
-        self._declared = declared
-        self._exists = exists
+    def __init__(self, clock: Clock, workers: Workers, state: Callable[[], State]) -> None:
+        self._state = state
         self._clock = clock
         self._workers = workers
         self._summarizing = asyncio.Lock()
         self._summarizing_services = asyncio.Lock()
         self._index = 0
         self._clear()
+
+    def _exists(self, service: str) -> bool:
+        return is_known(self._state(), service)
 
     def _clear(self) -> None:
         self._window = TrafficWindow()
@@ -96,6 +93,8 @@ class ProxyReports:
         self._edges: tuple[Edge, ...] = ()
         self._observed = ProtocolTable()
         self._protocols: tuple[ProtocolStatus, ...] = ()
+        self._entries_index = 0
+        """That of the config entries with which ``_protocols`` were compared."""
         self._edges_index = self._proxies_index = self._next_index()
         self._next_summary = self._next_expiry = 0.0
         self._open: SharedGauges[SeriesKey] = SharedGauges(MAX_GAUGES)
@@ -203,14 +202,18 @@ class ProxyReports:
         self._expire()
         async with self._summarizing:
             now = self._clock.now()
-            if now >= self._next_summary:
+            edges, entries_index = self._edges, self._state().config_entries.index
+            if is_due := now >= self._next_summary:
                 table, opened = dict(self._window.series), dict(self._open.sums)
                 edges = await self._workers.run(partial(summarize, table, opened, now=now))
+            if is_due or entries_index != self._entries_index:
                 protocols = await self._summarize_protocols("")
-                self._next_summary = self._clock.now() + REFRESH_INTERVAL
+                self._entries_index = entries_index
                 if (edges, protocols) != (self._edges, self._protocols):
                     self._protocols = protocols
                     self._edges, self._edges_index = edges, self._next_index()
+            if is_due:
+                self._next_summary = self._clock.now() + REFRESH_INTERVAL
         is_new = request.index != self._edges_index
         edges, protocols = (self._edges, self._protocols) if is_new else ((), ())
         if request.service:
@@ -223,7 +226,7 @@ class ProxyReports:
     async def _summarize_protocols(self, service: str) -> tuple[ProtocolStatus, ...]:
         reading, now = self._observed.read(service), self._clock.now()
         called = {series[1] for series, _ in reading.closed}
-        declared = {name: self._declared(name) for name in called if self._exists(name)}
+        declared = {name: declared_in(self._state(), name) for name in called if self._exists(name)}
         proxies = [each[0] for each in self._proxies.values()]
         summary = partial(summarize_protocols, reading, declared, proxies, now=now)
         return await self._workers.run(summary)

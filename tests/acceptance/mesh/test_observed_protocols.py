@@ -49,11 +49,9 @@ class Mesh:
     def run(self, command):
         words = [*lictor_command(), *shlex.split(command)[1:]]
         variables = os.environ | {"CONSUL_HTTP_ADDR": self.agent.address}
-        done = subprocess.run(
+        return subprocess.run(
             words, env=variables, capture_output=True, text=True, timeout=60, check=False
         )
-        print(command, done.stdout, done.stderr, sep="\n")
-        return done
 
     def channel(self):
         options = [("grpc.use_local_subchannel_pool", 1), ("grpc.enable_http_proxy", 0)]

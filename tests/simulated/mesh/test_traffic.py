@@ -185,6 +185,7 @@ async def test_an_admitted_caller_s_open_connection_outlasts_the_window_and_the_
     assert await problems() == [("grpc", "undeclared")]
     entry = {"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "tcp"}}
     await cluster.response(at, "PUT", "/v1/config", entry)
+    assert (await cluster.get(at, TRAFFIC))["Protocols"][0]["Declared"] == "tcp"
     assert await problems() == [("grpc", None)]
     await asyncio.sleep(75)
     assert "Protocols" not in await cluster.get(at, TRAFFIC)
