@@ -26,6 +26,16 @@ listeners, the proxy's upstreams have no endpoints either.
 
 
 TAIL = """
+## Callers that leave
+
+When a caller closes its connection, the proxies cancel its HTTP request, and close the connection
+to the application. Envoy also does so if the caller closes only its sending side, as `nc -N` does.
+
+The built-in proxy still answers such a caller, within the request's timeout. It tells the two cases
+apart by sending the response's first bytes early, which a closed socket rejects. If the caller
+closes within 20 ms of its request, that check waits for a second. In both cases, a response that
+has begun ends once it pauses for five seconds.
+
 ## Refused uploads
 
 An application may answer, for example with 413, before it has read a large body. The caller's built-in proxy then

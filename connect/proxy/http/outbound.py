@@ -210,12 +210,6 @@ class OutboundRequests:
         """The key of the request in flight."""
         return self._route_key(what) if (what := self.in_flight) else None
 
-    def count_if_cancelled(self) -> None:
-        """Count the request in flight now, if its caller has left. It is then not open."""
-        what, key = self.in_flight, self.open_route
-        if what is not None and key and stats.count_if_cancelled(self._state, what, key):
-            self._label = ""
-
     def _route_key(self, what: Served) -> RouteKey | None:
         """``None`` for a malformed request, and for a prepared query, which has no routes."""
         upstream = self.upstreams.upstream

@@ -48,6 +48,14 @@ IDLE_TIMEOUT: Final = 300.0
 REVOKE_GRACE: Final = 1.0
 """Seconds for a request in flight to finish after a policy change."""
 
+PROBE: Final = b"HTTP/1."
+"""How every response begins, so these bytes can be sent before it is known."""
+PROBE_INTERVAL: Final = 1.0
+PROMPT_EOF: Final = 0.02
+"""Seconds into a request within which an EOF is probably a half-close, and the probe can wait."""
+QUIET_AFTER_EOF: Final = 5.0
+"""Seconds for which a response that has begun may pause, once its caller has sent EOF."""
+
 PHRASES: Final = {status.value: status.phrase for status in HTTPStatus}
 
 CLOSING: Final = ResponseHead(
@@ -84,6 +92,9 @@ class Session:
         self._going_on = False
         self._timer: Timer | None = None
         self._stuck: Timer | None = None
+        self._probe: Timer | None = None
+        self._sent_ahead = 0
+        """Bytes of ``PROBE`` that the next response must leave out."""
         self._head_begun = False
         self._held_until: float | None = None
         """Set while a request waits for a new policy; see ``Refused.hold_until``."""
@@ -190,6 +201,10 @@ class Session:
         """The downstream closed its sending side."""
         self._ending = True
         self._note_departure()
+        if self._served is not None:
+            now = self._io.now
+            delay = PROBE_INTERVAL if now < self._served.began + PROMPT_EOF else 0
+            self._probe = self._io.at(now + delay, partial(self._check_left, self.sent_bytes, now))
         if self._held_until is not None and self._body is None:
             return
         if self._exchange is None:
@@ -219,10 +234,31 @@ class Session:
         if self._served is not None and self._served.left_at is None:
             self._served.left_at = self._io.now
 
+    def _check_left(self, sent: int, since: float) -> None:
+        """Cancel the request if its caller's EOF was a close, and not a half-close.
+
+        Only a write tells them apart: a closed socket answers with a reset. A response that has
+        begun has no byte to spare, so it ends if ``sent`` has been its size ``since`` too long.
+        """
+        now = self._io.now
+        if self._exchange is None or not self._exchange.begun:
+            if byte := PROBE[self._sent_ahead : self._sent_ahead + 1]:
+                self._sent_ahead += 1
+                self._channel.write(byte)
+        elif sent != self.sent_bytes or self.congested:
+            since = now
+        elif now >= since + QUIET_AFTER_EOF:
+            self.abort("the downstream closed during the response")
+            return
+        check = partial(self._check_left, self.sent_bytes, since)
+        self._probe = self._io.at(now + PROBE_INTERVAL, check)
+
     # -- exchange callbacks ------------------------------------------------------------------------
 
     def write(self, content: bytes) -> None:
         """Send a part of the response."""
+        if self._sent_ahead:
+            content, self._sent_ahead = content[self._sent_ahead :], 0
         self._channel.write(content)
 
     def resume_body(self) -> None:
@@ -383,7 +419,7 @@ class Session:
         if self._ending:
             headers.append(("Connection", "close"))
         head = ResponseHead(status, PHRASES.get(status, "Unknown"), tuple(headers))
-        self._channel.write(response_bytes(head) + content)
+        self.write(response_bytes(head) + content)
         self._after_answer()
 
     def _after_answer(self) -> None:
@@ -473,6 +509,8 @@ class Session:
         self._stop_timer()
         if self._stuck is not None:
             self._stuck.cancel()
+        if self._probe is not None:
+            self._probe.cancel()
         if cut_off:
             self._channel.reset()
             self._over(why)

@@ -22,23 +22,6 @@ HTTP = "http"
 STATUS_CLASSES = ("aborted", *(f"{digit}xx" for digit in range(1, 10)))
 MAX_HEADER = 1024
 """Characters of a header value in the access log."""
-CANCEL_AFTER = 5.0
-"""Seconds after its caller's EOF from which an unfinished request counts as it stands.
-
-The request itself goes on, since the caller may have closed only its sending side.
-"""
-
-
-def count_if_cancelled(state: WorkerState, what: Served, route: RouteKey) -> bool:
-    """Count a request in flight for its route, if its caller has left; return whether it did."""
-    if what.left_at is None or state.io.now < what.left_at + CANCEL_AFTER or what.status == 101:
-        return False
-    end, head = what.left_at, what.responded_at
-    if head is not None and end - head >= LONG_STREAM:
-        end = head
-    result = classify(what.status, grpc_status=what.grpc_status)
-    state.routes.count(route, result, end - what.began, what.attempts, has_left=True)
-    return True
 
 
 def settle(
@@ -117,7 +100,7 @@ def settle(
 
 
 def _with_details(record: TappedRequest, what: Served, route: RouteKey | None) -> TappedRequest:
-    """Add what the access log lacks. A request that was counted as cancelled has no ``route``."""
+    """Add what the access log lacks."""
     if backend := route[2] if route else what.backend:
         record = replace(record, target=backend.service, subset=backend.subset)
     if what.left_at is not None and what.status != 101:

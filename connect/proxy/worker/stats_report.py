@@ -37,7 +37,6 @@ def stats_report(
         one.sample(gauges)
         if isinstance(one, OutboundRequests) and one.in_flight is not None:
             gauges.count(OPEN_REQUESTS, "outbound", one.upstreams.upstream.name)
-            one.count_if_cancelled()
         if isinstance(one, (Outbound, OutboundRequests)) and (key := one.open_route):
             routes[key] += 1
     selectors = list(_selectors(upstreams))

@@ -14,11 +14,11 @@ from support.mesh.worker import WorkerHarness, snapshot, upstream
 from lictor.connect.discovery.chain import ChainFailover, ChainRoute, ChainSplit, Node
 from lictor.connect.discovery.route_header import ROUTE_HEADER
 from lictor.connect.discovery.traffic_entries import Route
-from lictor.connect.proxy.http.stats import CANCEL_AFTER
+from lictor.connect.proxy.http.session import QUIET_AFTER_EOF
 from lictor.connect.proxy.ipc import StatsRequest
 from lictor.connect.proxy.parent.status_reporter import edges_between
 from lictor.connect.proxy.route_counts import Backend, RouteCounters, RouteCounts
-from lictor.connect.proxy.stats import Report
+from lictor.connect.proxy.stats import FAILURES, Report
 from lictor.connect.traffic.latency import FINE_BOUNDS
 from lictor.connect.traffic.telemetry import MAX_ROUTES
 
@@ -244,27 +244,65 @@ def test_a_request_whose_caller_gave_up_is_cancelled(before, after, cancelled):
     assert [(row.requests, row.cancelled) for row in parent.drain().rows] == [(1, cancelled)]
 
 
-@pytest.mark.parametrize(
-    ("before", "after", "counts"),
-    [(CHUNKED, b"0\r\n\r\n", (1, 0, 1)), (b"", FINE, (1, 1, 0))],
-    ids=["stalled body", "no head"],
-)
-def test_a_stalled_request_is_counted_once_and_soon_after_its_caller_left(before, after, counts):
+def waiting_for_a_response(begun=b""):
     calling = caller(router(RequestTimeout="-1s"))
     app = calling.open()
     app.send(get("/orders"))
     calling.settle()
     (peer,) = calling.callers[ONE]
-    for step in (lambda: before and peer.send(before), app.read, lambda: app.shutdown(SHUT_WR)):
-        step()
+    if begun:
+        peer.send(begun)
         calling.settle()
-    calling.world.pass_time(1)
-    assert [(row.requests, row.open) for row in rows(calling.world)] == [(0, 1)]
-    calling.world.pass_time(CANCEL_AFTER)
-    (row,) = rows(calling.world)
-    assert (row.requests, row.failures, row.cancelled, row.open) == (*counts, 0)
-    assert rows(calling.world) == ()
-    peer.send(after)
+        app.read()
+    return calling, app, peer
+
+
+def wait(calling, seconds):
     calling.settle()
-    assert app.read().endswith(after[-5:])  # the caller had closed only its sending side
-    assert rows(calling.world) == ()
+    for _ in range(round(seconds * 10)):
+        calling.world.pass_time(0.1)
+        calling.settle()
+
+
+@pytest.mark.parametrize(
+    ("begun", "waited", "within", "counts"),
+    [(b"", 3, 0.1, (1, 0)), (b"", 0, 2.5, (1, 0)), (CHUNKED, 3, QUIET_AFTER_EOF + 1.5, (0, 1))],
+    ids=["timeout", "closed at once", "quiet stream"],
+)
+def test_a_request_ends_upstream_when_its_caller_leaves(begun, waited, within, counts):
+    calling, app, peer = waiting_for_a_response(begun)
+    wait(calling, waited)
+    app.close()
+    wait(calling, within)
+    assert peer.pump().cut_off
+    (row,) = rows(calling.world)
+    assert (row.requests, row.failures, row.cancelled, row.open) == (1, *counts, 0)
+    assert sum(calling.world.counts(FAILURES.name).values()) == row.failures
+
+
+@pytest.mark.parametrize("seconds", [0, 2, 20])
+@pytest.mark.parametrize(
+    ("response", "statuses"),
+    [(FINE, [200]), (b"HTTP/1.1 103 Early\r\n\r\n" + FINE, [103, 200]), (b"?\r\n\r\n", [502])],
+    ids=["final", "interim", "local"],
+)
+def test_a_caller_that_only_half_closes_gets_its_response_intact(seconds, response, statuses):
+    calling, app, peer = waiting_for_a_response()
+    wait(calling, 1)
+    app.shutdown(SHUT_WR)
+    wait(calling, seconds)
+    peer.send(response)
+    calling.settle()
+    *heads, _ = app.read().split(b"\r\n\r\n")
+    assert [head[:12] for head in heads] == [b"HTTP/1.1 %d" % each for each in statuses]
+    assert [row.failures for row in rows(calling.world)] == [statuses == [502]]
+
+
+def test_a_stream_goes_on_for_a_half_closed_caller_while_it_has_data():
+    calling, app, peer = waiting_for_a_response(CHUNKED)
+    app.shutdown(SHUT_WR)
+    for _ in range(3):
+        wait(calling, QUIET_AFTER_EOF - 0.2)
+        peer.send(b"1\r\nx\r\n")
+        calling.settle()
+        assert app.read() == b"1\r\nx\r\n"
