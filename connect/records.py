@@ -105,6 +105,19 @@ class ExposePath(Record, frozen=True, kw_only=True):
     Uses a factory so that it is printed even when false.
     """
 
+    @property
+    def matched(self) -> str:
+        """The path that a request must have. That of a check may come with a query."""
+        return self.path.partition("?")[0] or "/"
+
+
+def by_listener_port(paths: tuple[ExposePath, ...]) -> dict[int, list[ExposePath]]:
+    """The paths of each listener. Nomad gives several checks one port if they name the same."""
+    found: dict[int, list[ExposePath]] = {}
+    for each in paths:
+        found.setdefault(each.listener_port, []).append(each)
+    return found
+
 
 class Expose(Record, frozen=True, kw_only=True):
     """Paths reachable through the sidecar without an identity."""

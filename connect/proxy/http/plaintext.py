@@ -21,15 +21,20 @@ from .parser import RequestHead
 class PlaintextRequests:
     """The :class:`~.interfaces.Side` of a caller without an identity.
 
-    With ``path`` only that path is served. Headers that the application trusts its sidecar to set,
-    the caller's identity and JWT payloads, are removed.
+    Without ``application``, only the ``exposed`` paths are served. Headers that the application
+    trusts its sidecar to set, the caller's identity and JWT payloads, are removed.
     """
 
-    def __init__(self, state: WorkerState, application: Application, path: str = "") -> None:
+    def __init__(
+        self,
+        state: WorkerState,
+        application: Application | None,
+        exposed: dict[str, Application] | None = None,
+    ) -> None:
         self._state = state
         self._application = application
-        self._path = path
-        self.tracer = Tracer(state.io.rng) if path else state.tracer
+        self._exposed = exposed
+        self.tracer = Tracer(state.io.rng) if exposed else state.tracer
         """Always off for an exposed path, which serves health checks and scrapes."""
         self._request = Request(method="", path="")
 
@@ -40,19 +45,20 @@ class PlaintextRequests:
         return snapshot.max_request_headers_kb if snapshot else 0
 
     def decide(self, head: RequestHead, target: Target) -> Route | Refused:
-        """Forward the request, unless it is for another path than the exposed one."""
+        """Forward the request, unless it is for a path that is not exposed."""
         state = self._state
         text = target.as_written
-        if self._path and text.partition("?")[0] != self._path:  # as written: only one reading
+        if self._exposed:  # as written: only one reading
+            self._application = self._exposed.get(text.partition("?")[0])
+        if (application := self._application) is None:
             return Refused(404, "not found", "denied", "the path is not exposed")
-        overrides = PATH_OVERRIDES if self._path else frozenset()
+        overrides = PATH_OVERRIDES if self._exposed else frozenset()
         out = forwarded(head, target=text, authority=target.authority, overrides=overrides)
         if (jwt := state.rbac.jwt) is not None:
             headers = jwt.tokens("", (), now=0.0).forwarded(out.headers)
             out = msgspec.structs.replace(out, headers=headers)
         self._request = Request(method=head.method, path=target.path)
-        reason = "exposed path" if self._path else "permissive mutual TLS"
-        application = self._application
+        reason = "exposed path" if self._exposed else "permissive mutual TLS"
         return Route(
             application.pool,
             application.budget,
@@ -64,6 +70,7 @@ class PlaintextRequests:
 
     def admit(self) -> Refused | None:
         """Count the request against the service's rate limits."""
+        assert self._application is not None
         return self._application.admit(self._request)
 
     def served(self, what: Served) -> None:

@@ -1,4 +1,4 @@
-"""Exposed paths: listeners without mutual TLS that forward one path each."""
+"""Exposed paths: listeners without mutual TLS that forward only those paths."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import re
 from lictor.connect.discovery.hosts import is_ip
 from lictor.connect.intentions.jwt_config import JWTProvider
 from lictor.connect.proxycfg.snapshot import Address
-from lictor.connect.records import ExposePath
+from lictor.connect.records import ExposePath, by_listener_port
 from lictor.connect.xds.resource import CLUSTER, JSON, LISTENER, Built, Definition
 
 from .clusters import static_cluster
@@ -31,19 +31,21 @@ def exposed_paths(
     Only loopback and ``agent_address`` may request the path of a health check.
     """
     filters = [plaintext_filter(providers, exposed=True)]
-    for each in paths:
-        protocol, path = each.protocol.lower() or "http", each.path.partition("?")[0] or "/"
-        name = f"exposed_path_{re.sub('[^A-Za-z0-9]', '', path)}_{each.listener_port}"
-        cluster = f"exposed_cluster_{each.local_path_port}_{protocol}"
-        target = Address(host=app, port=each.local_path_port)
-        yield Definition(CLUSTER, static_cluster(cluster, target, protocol=protocol))
-        timeouts = NO_TIMEOUT | {"retry_policy": {"per_try_timeout": RESPONSE_TIMEOUT}}
-        route = {"match": {"path": path}, "route": {"cluster": cluster} | timeouts}
-        yield route_configuration(name, [virtual_host(name, [route])])
+    timeouts = NO_TIMEOUT | {"retry_policy": {"per_try_timeout": RESPONSE_TIMEOUT}}
+    for port, shared in by_listener_port(paths).items():
+        name, routes = f"exposed_path_{re.sub('[^A-Za-z0-9]', '', shared[0].matched)}_{port}", []
+        for each in shared:
+            protocol = each.protocol.lower() or "http"
+            cluster = f"exposed_cluster_{each.local_path_port}_{protocol}"
+            target = Address(host=app, port=each.local_path_port)
+            yield Definition(CLUSTER, static_cluster(cluster, target, protocol=protocol))
+            action = {"cluster": cluster} | timeouts
+            routes.append({"match": {"path": each.matched}, "route": action})
+        yield route_configuration(name, [virtual_host(name, routes)])
         manager = http_connection_manager(context, name, name, protocol=protocol, filters=filters)
         chain: JSON = {"filters": [manager]}
-        if each.parsed_from_check:
+        if any(each.parsed_from_check for each in shared):
             sources = [*LOOPBACK, *filter(is_ip, [agent_address])]
             chain["filter_chain_match"] = {"source_prefix_ranges": prefix_ranges(sources)}
-        bind_address = Address(host=bind, port=each.listener_port)
+        bind_address = Address(host=bind, port=port)
         yield Definition(LISTENER, listener(context, name, bind_address, [chain], inbound=True))

@@ -53,8 +53,10 @@ COUNTED = {
     "traffic_and_denials_are_reported",
     "traffic_counts_are_within_one_percent_of_what_was_sent",
 }
+GIVEN_UP = "a_call_that_was_given_up_fails_at_its_path"
 
 EXEMPT = [
+    ("the row is about two sidecars", GATEWAYS, {GIVEN_UP}),
     (
         "the row adds an upstream to the caller, and a gateway's registration has none",
         EDGE_GATEWAYS,
@@ -161,6 +163,7 @@ BY_CALLEE = {
 }
 """Those that the callee's proxy decides alone."""
 BY_EACH_SIDECAR = {
+    GIVEN_UP,
     *COUNTED,
     *WITHOUT_A_DRAIN,
     "unix_sockets_on_both_sides",
@@ -170,6 +173,7 @@ BY_EACH_SIDECAR = {
 }
 """Those in which a proxy does its part whatever its peer is. Both sides decide all other rows."""
 BY_WORKERS = {
+    GIVEN_UP,
     "traffic_counts_are_within_one_percent_of_what_was_sent",
     "a_stopped_application_is_avoided",
     "every_behaviour_changes_under_load_without_a_failed_request",

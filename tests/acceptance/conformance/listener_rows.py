@@ -14,7 +14,7 @@ from support.jwt_issuer import Issuer
 from support.otlp import collecting
 from support.polling import wait_for
 from support.processes import free_port
-from support.sidecars import application, echo
+from support.sidecars import application, dial, echo
 from support.soak import SOAK
 
 from .mesh import BUILT_IN, ENVOY
@@ -134,13 +134,18 @@ def test_a_jwt_of_the_whole_entry_follows_a_remote_key_set(mesh):
 
 def test_an_exposed_path_is_served_in_plaintext_and_nothing_else(mesh, proxy_fields):
     port, local = free_port(), mesh.registrations["v1"]["Port"]
-    paths = [{"Path": "/stats", "ListenerPort": port, "LocalPathPort": local}]
+    other = mesh.registrations["v2"]["Port"]
+    paths = [
+        {"Path": "/stats", "ListenerPort": port, "LocalPathPort": local},
+        {"Path": "/ready?deep", "ListenerPort": port, "LocalPathPort": other},
+    ]
     with mesh.load():
         proxy_fields("v1", Expose={"Paths": paths})
         mesh.until("it is exposed", lambda: mesh.ask("/stats", port=port).status == 200)
     forged = {"X-Forwarded-Client-Cert": "URI=mine", "SCRIPT_NAME": "/stats"}
     seen = mesh.ask("/stats?a=1", forged, port=port).seen
-    assert seen.target == "/stats?a=1"
+    assert (seen.instance, seen.target) == ("v1", "/stats?a=1")
+    assert mesh.ask("/ready?deep", port=port).seen.instance == "v2"
     assert not {"x-forwarded-client-cert", "script_name"} & seen.headers.keys()
     for path in ("/", "/stats/more", "/stats/../admin"):
         assert mesh.ask(path, port=port).status == 404
@@ -321,6 +326,20 @@ def test_max_inbound_connections_holds_across_workers(mesh):
                 "a connection", lambda one=open_connection: mesh.ask(connection=one).status == 200
             )
         assert [mesh.ask(port=port).status for _ in range(6)] == [0] * 6
+
+
+def test_a_call_that_was_given_up_fails_at_its_path(mesh):
+    path = f"/slow{mesh.port}"
+    with dial(mesh.port) as connected:
+        headers = "Host: api\r\nX-Test-Id: left\r\nX-Test-Sleep: 12\r\n"
+        connected.sendall(f"GET {path}/7?secret HTTP/1.1\r\n{headers}\r\n".encode())
+        wait_for("the request", lambda: mesh.requests.pop("left", None))
+
+    def failures():
+        rows = mesh.agent.get("/v1/lictor/traffic/paths/api")["Rows"]
+        return [row["LastFailure"] for row in rows if row["Path"] == f"{path}/:id"]
+
+    assert wait_for("its row", failures) == ["no response"]
 
 
 def test_traffic_and_denials_are_reported(mesh):

@@ -288,6 +288,12 @@ def test_grpc_calls_are_judged_by_their_status(mesh):
     assert failed.route == "x"
     assert tapped(mesh, path="/shop.Cart/Watch").outcome == "ok"
 
+    def failures():
+        paths = (each for report in mesh.reports for each in report.paths if each.failures)
+        return {(each.path, each.last_failure) for each in paths if "shop" in each.path}
+
+    wait_for("the method", lambda: failures() == {("/shop.Cart/INTERNAL", "INTERNAL")})
+
 
 def test_the_callee_taps_the_route_and_the_intention(mesh):
     forged = {ROUTE_HEADER: "forged", "x-lictor-route": "forged"}
