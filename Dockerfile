@@ -18,6 +18,11 @@ RUN groupadd --non-unique --gid 999 lictor \
     && install --directory --owner lictor --group consul --mode 0775 /consul /consul/config \
     && install --directory --owner lictor --group consul --mode 0770 /data /consul/data
 
+# Only `lictor run -close-port` needs this, and names it if it is missing. So a base without Debian's mirrors still builds.
+RUN dpkg --status libnftables1 >/dev/null 2>&1 \
+    || { apt-get update && apt-get install --yes --no-install-recommends libnftables1 && rm -rf /var/lib/apt/lists/*; } \
+    || echo "Warning: this image has no libnftables, so lictor run refuses -close-port." >&2
+
 WORKDIR /usr/src/lictor
 # Named paths only: a checkout may also hold keys, tokens and snapshots.
 COPY LICENSE README.md pyproject.toml requirements.lock setup.py ./

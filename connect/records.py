@@ -14,6 +14,12 @@ OUTBOUND_ONLY: Final = "lictor-outbound-only"
 """A key in the metadata of a proxy that accepts no connections. Mesh discovery leaves it out."""
 READY_CHECK: Final = "Program is ready"
 """The name of the check to which ``lictor run`` reports its program's health."""
+OPEN_NOTE: Final = "Open around the mesh: "
+LOOPBACK_NOTE: Final = "Listens only on loopback: "
+KEYS_REFUSED_NOTE: Final = "Changed keys were refused"
+"""The starts of lines in that check's notes. Other releases and the UI search for them."""
+RUN_PREFIX: Final = "lictor/run/"
+"""The keys of the rolling restarts of ``lictor run``."""
 
 GoDuration = NewType("GoDuration", str)
 """A duration as Go prints it, empty if unset; decoders recognize this type."""

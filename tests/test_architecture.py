@@ -79,6 +79,7 @@ ALLOWED_CALLS = {
     # it waits for another thread, not for a time
     "src/lictor/runtime/gil.py": {"time.sleep"},
     # Unix sockets, and descriptors that pass between processes
+    "connect/firewall/kernel.py": SOCKETS,
     "connect/sidecar/admin.py": {"asyncio.open_connection", "asyncio.timeout"},
     "connect/sidecar/handover/channel.py": {"asyncio.timeout"},
     "connect/sidecar/handover/rendezvous.py": SOCKETS | {"os.urandom"},

@@ -144,6 +144,8 @@ class Facts:
     """Those of the other datacenters in which a call can end."""
     sync_keys: Sequence[KVEntry] | Unknown = ()
     """The keys of the Kubernetes syncs."""
+    run_keys: Sequence[KVEntry] | Unknown = ()
+    """The keys of the rolling restarts of ``lictor run``."""
     migration: MigrationStatus | Unknown = field(default_factory=MigrationStatus)
     format: FormatStatus | Unknown | None = None
     """``None`` under a leader that is too old to report it."""

@@ -28,7 +28,8 @@ PYTHON = "3.11"
 
 PACKAGES = (
     "python3,python3-venv,python3-pip,ca-certificates,nginx,redis-server,"
-    "busybox,curl,jq,netcat-openbsd"  # those of the Dockerfile, whose apt reaches nothing here
+    # those of the Dockerfile, whose apt reaches nothing here
+    "busybox,curl,jq,netcat-openbsd,libnftables1"
 )
 OWN = "lictor-compose-test/python"
 MAKE_SECONDS = 600.0

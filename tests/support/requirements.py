@@ -123,6 +123,7 @@ REQUIREMENTS = {
     ),
     "iproute2": installed("iproute2", "ip"),
     "iptables": Requirement(lambda: programs.find("iptables-restore"), "install iptables"),
+    "nftables": Requirement(lambda: programs.find("nft"), "install nftables"),
     "namespaces": Requirement(
         machines.how_to_isolate, "run as root, or allow user namespaces", is_program=False
     ),

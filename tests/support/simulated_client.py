@@ -30,3 +30,19 @@ class SimulatedTransport:
         if response.status != 200:
             raise refusal(response.status, response.body.decode(), headers)
         return Response(response.body, headers)
+
+
+class RunLink(SimulatedTransport):
+    """Stands for the ``AgentLink`` of ``lictor run``."""
+
+    async def request(self, method, path, query=None, *, body=b"", timeout=10.0):
+        return await super().request(method, path, query, body=body, timeout=timeout)
+
+    async def get(self, path, query=None):
+        return (await self.request("GET", path, query)).value()
+
+
+async def run_link(cluster, identity="web"):
+    """A link whose token has only this service identity."""
+    body = {"ServiceIdentities": [{"ServiceName": identity}]}
+    return RunLink(cluster, (await cluster.manage("PUT", "/v1/acl/token", body))["SecretID"])

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import subprocess
 from ipaddress import ip_address, ip_network
 from typing import Any, Final
 
@@ -14,16 +13,15 @@ from lictor.cli.commands.base import Command
 from lictor.cli.console.flags import TEXT, Flag, Kind
 from lictor.cli.console.platforms import require_linux
 from lictor.client.http.blocking import HTTPClient
+from lictor.connect.firewall.kernel import FirewallError, redirect
+from lictor.connect.firewall.rules import Redirection
 from lictor.connect.proxycfg import agent_responses as api
-from lictor.connect.proxycfg.redirect_rules import HOOKS, Redirection, restore_input
 from lictor.connect.proxycfg.settings import merged, number, of_proxy, text
 from lictor.connect.proxycfg.snapshot import OUTBOUND_PORT
 from lictor.process.errors import Failure, error_prefix
 from lictor.process.terminal import echo
 
 MAX_PORT: Final = 65535
-TIMEOUT: Final = 30.0
-"""Seconds for one iptables command, which may wait for a lock."""
 ENVOY_LISTENERS: Final = (
     "envoy_prometheus_bind_addr", "envoy_stats_bind_addr", "envoy_ready_bind_addr",
 )  # fmt: skip
@@ -105,7 +103,12 @@ def _run(agent: HTTPClient, args: tuple[str, ...], **values: Any) -> int:
         exclude_outbound_cidrs=tuple(values["exclude_outbound_cidr"]),
         exclude_uids=tuple(values["exclude_uid"]),
     )
-    _install(redirection, ["nsenter", f"--net={values['netns']}", "--"] if values["netns"] else [])
+    try:
+        why = redirect(redirection, namespace=values["netns"])
+    except FirewallError as error:
+        raise Failure(f"Error {error}") from error
+    if why:
+        echo(f"Warning: IPv6 is not redirected; no interface uses it now: {why}", err=True)
     echo("Successfully applied traffic redirection rules")
     return 0
 
@@ -149,36 +152,6 @@ def _registration(agent: HTTPClient, proxy_id: str, node: str) -> api.AgentServi
 def _entry(agent: HTTPClient, kind: str, name: str) -> dict[str, Any]:
     entries = agent.get(f"/v1/config/{kind}", {"durations": "text"}).decode(list[dict[str, Any]])
     return next((each for each in entries if each["Name"].lower() == name.lower()), {})
-
-
-def _install(redirection: Redirection, inside: list[str]) -> None:
-    """Install the rules of both IP versions; ``inside`` is the prefix that enters the namespace."""
-    if why := _restore(redirection, 4, inside):
-        raise Failure(f"Error installing the firewall rules: {why}")
-    if why := _restore(redirection, 6, inside):
-        addresses = _call([*inside, "cat", "/proc/net/if_inet6"]).stdout.splitlines()
-        if any(not line.endswith(" lo") for line in addresses):  # it would bypass the proxy
-            raise Failure(f"Error installing the IPv6 firewall rules: {why}")
-        echo(f"Warning: IPv6 is not redirected; no interface uses it now: {why}", err=True)
-
-
-def _restore(redirection: Redirection, version: int, inside: list[str]) -> str:
-    """Install the rules of one IP version; return the error, if any."""
-    tool = "iptables" if version == 4 else "ip6tables"
-    check = [*inside, tool, "-w", "-t", "nat", "-C"]
-    missing = [hook for hook in HOOKS if _call([*check, *hook.split()]).returncode]
-    rules = restore_input(redirection, version, missing)
-    done = _call([*inside, f"{tool}-restore", "-w", "--noflush"], rules)
-    return (done.stderr.strip() or f"exit status {done.returncode}") if done.returncode else ""
-
-
-def _call(command: list[str], content: str = "") -> subprocess.CompletedProcess[str]:
-    try:
-        return subprocess.run(  # noqa: S603 - fixed programs, with checked arguments
-            command, input=content, capture_output=True, text=True, timeout=TIMEOUT, check=False
-        )
-    except (OSError, subprocess.TimeoutExpired) as error:
-        return subprocess.CompletedProcess(command, 1, "", str(error))
 
 
 redirect_traffic: Final = Command(

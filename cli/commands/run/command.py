@@ -34,17 +34,20 @@ from lictor.run.options import NOT_EXECUTABLE, NOT_FOUND, DataPlane, RunPlan
 from lictor.run.ports import address_variable, upstreams_without_port
 
 from .flags import keys_flags, keys_plan, login_flags, login_plan
+from .inbound import NEED_ENVOY, check_inbound, inbound_flags
 
 AUTO: Final = "auto"
 MAX_PORT: Final = 65535
 MIN_CHECK_INTERVAL: Final = 0.1
 CHECK: Final = re.compile(r"tcp|none|grpc(:[!-~]+)?|/[!-~]*")
 ENVOY_FLAGS: Final = ("envoy_binary", "grpc_addr", "grpc_ca_file", "grpc_ca_path")
+MESH_FLAGS: Final = ("mesh", "upstream", "protocol", "close_port")
 SIDECAR_FLAGS: Final[dict[str, tuple[DataPlane, ...]]] = {
     **dict.fromkeys(ENVOY_FLAGS, ("envoy",)),
     **dict.fromkeys(
         ("admin_addr", "workers", "fail_closed_after", "credential_grace"), ("builtin", "envoy")
     ),
+    "close_port": ("builtin", "envoy"),
     "access_log": ("builtin",),
     "sidecar_port": ("builtin", "envoy", "node-proxy"),
 }
@@ -63,6 +66,10 @@ def _run(agent: HTTPClient, args: tuple[str, ...], **values: Any) -> None:
     It can choose the ports, and then passes them as PORT and DB_ADDR:
 
     $ lictor run -name=web -port=auto -upstream=db -- ./web
+
+    It can declare the protocol, and leave the sidecar as the only way in:
+
+    $ lictor run -name=voting -port=8080 -protocol=grpc -close-port -- ./voting
 
     Without -port the program is a job, which calls others and cannot be called:
 
@@ -102,6 +109,7 @@ def plan_of(args: tuple[str, ...], values: Mapping[str, Any]) -> RunPlan:
     _check_chosen_ports(service, values, has_program=bool(args))
     _check_probe(service, values)
     _check_ports(service, values, has_program=bool(args))
+    check_inbound(service, values, is_auto=values["port"] == AUTO)
     _check_times(values)
     if args:
         _find_program(args[0])
@@ -113,6 +121,8 @@ def plan_of(args: tuple[str, ...], values: Mapping[str, Any]) -> RunPlan:
         check_command=values["check_command"],
         check_interval=values["check_interval"],
         data_plane=data_plane,
+        protocol=values["protocol"] or "",
+        close_port=values["close_port"],
         proxy=plan_for("", values),
         envoy_flags=_envoy_flags(values) if data_plane == "envoy" else (),
         wait_for_upstreams=values["wait_for_upstreams"],
@@ -164,12 +174,14 @@ def _read_definition(path: str) -> dict[str, Any]:
 def _data_plane(service: Mapping[str, Any], values: Mapping[str, Any]) -> DataPlane:
     if values["envoy"] and values["node_proxy"]:
         raise Failure("Error: -envoy and -node-proxy exclude each other")
+    if values["protocol"] in NEED_ENVOY and values["node_proxy"]:
+        raise Failure(f"Error: -protocol={values['protocol']} needs Envoy; leave out -node-proxy")
     chosen: DataPlane = ""
-    if values["envoy"]:
+    if values["envoy"] or values["protocol"] in NEED_ENVOY:
         chosen = "envoy"
     elif values["node_proxy"]:
         chosen = "node-proxy"
-    elif values["mesh"] or values["upstream"] or "SidecarService" in service.get("Connect", {}):
+    elif any(map(values.get, MESH_FLAGS)) or "SidecarService" in service.get("Connect", {}):
         chosen = "builtin"
     defaults, _ = parse(run.flags, [])
     for name, planes in SIDECAR_FLAGS.items():
@@ -390,6 +402,7 @@ run: Final[Command] = Command(
     params=[
         *_service_flags(),
         *_sidecar_flags(),
+        *inbound_flags(),
         *_program_flags(),
         *keys_flags(),
         *login_flags(),

@@ -91,6 +91,10 @@ class Environment:
             _Program(instance, self._variables.values, self._plan.timeout)
         )
 
+    def has_bad_keys(self) -> bool:
+        """Whether the keys have changed, and cannot be the program's variables."""
+        return self._rolling_restart.has_bad_keys
+
     async def _read(self) -> Variables:
         steps = read_variables(self._plan.prefixes, self._plan.allowed, ALLOW_LAST_KNOWN)
         try:

@@ -24,7 +24,7 @@ from .health import Health, Result, probe
 from .options import RunFailed, RunPlan
 from .processes import Child, inherited_descriptors
 from .sidecars import Sidecar
-from .sockets import connection_count, exposed_hosts, is_listening, listening_hosts
+from .sockets import connection_count, is_listening, listening_hosts
 from .stopping import ADVICE, ProgramStop
 from .systemd import as_main_process
 from .waiting import Deadline
@@ -68,7 +68,6 @@ class Instance:
         self._probing: asyncio.Task[None] | None = None
         self._stopping: asyncio.Task[None] | None = None
         self._is_restarting = False
-        self._has_checked_exposure = False
         self.definition = definition
         self.health = Health(clock, self._check, self._report, interval=plan.check_interval)
         self.program: Child | None = None
@@ -274,13 +273,6 @@ class Instance:
         result = await self._probe()
         if result.gets_traffic and not self.start_duration:
             self.start_duration = self._clock.now() - self._started_at
-        if result.gets_traffic and own.proxy_id and not self._has_checked_exposure:
-            self._has_checked_exposure = is_listening(own.program)
-            if hosts := exposed_hosts(own.program.port):
-                log.warning(
-                    "the program can be reached around the mesh; let it listen on loopback only",
-                    address=str(replace(own.program, host=hosts[0])),
-                )
         return result
 
     async def _report(self, result: Result) -> None:

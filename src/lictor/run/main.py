@@ -32,9 +32,12 @@ from lictor.runtime.system import system_runtime
 from lictor.runtime.tasks import cancel_and_wait
 
 from .agent import AgentLink
+from .closed_port import PortCloser, drop_privilege
 from .instance import Instance
+from .notes import Notes
 from .options import RunFailed, RunPlan
 from .processes import adopt_orphans, exit_as, reap_orphans, receive_terminal_signals
+from .protocol import Declaration
 from .registration import define, register_again, registered, wait_for_agent
 from .sidecars import SIDECARS
 from .sockets import Reservations
@@ -52,6 +55,8 @@ FORWARDED: Final = frozenset(
 )
 JOB_CONTROL: Final = frozenset({signal.SIGTTIN, signal.SIGTTOU})
 """Forwarded only without a terminal. With one they must stop us, so that the shell notices."""
+DROP_VARIABLE: Final = "LICTOR_DROP_NET_ADMIN"
+"""Set by a unit that grants CAP_NET_ADMIN only for ``-close-port``."""
 ERROR_PREFIXES: Final[dict[type[Exception], str]] = {
     PermissionDenied: "the agent refused the token: ",
     AdminFailed: "cannot listen on -admin-addr: ",
@@ -75,6 +80,9 @@ class Run:
         self._ending = asyncio.Event()
         self._error: BaseException | None = None
         self._signal = 0
+        self._closer = PortCloser() if plan.close_port else None
+        if os.environ.pop(DROP_VARIABLE, ""):
+            drop_privilege()
 
     async def run(self) -> int:
         """Return the program's exit code, negative for a signal. Raises what ended the run."""
@@ -119,6 +127,9 @@ class Run:
         )
         if login is not None:
             self._background(login.keep_renewed(lambda: register_again(agent, kept)))
+        if self._closer is not None and definition.program is not None:
+            self._closer.close_port(definition.program)
+        await self._declare_protocol(agent, deadline)
         kind = SIDECARS.get(plan.data_plane)
         sidecar = kind(agent, self._runtime, plan, definition, self._owned) if kind else None
         instance = self._instance = Instance(
@@ -133,6 +144,11 @@ class Run:
             log.info("sidecar ready")
         stack.push_async_callback(instance.stop)
         instance.start(await environment.load(deadline) if environment else {})
+        if definition.program is not None:
+            notes = Notes(agent, clock, instance, is_closed=plan.close_port)
+            self._background(
+                notes.run(kept, environment.has_bad_keys if environment else lambda: False)
+            )
         if environment is not None:
             self._background(environment.keep_at_agent())
         if environment is not None and environment.restarts:
@@ -145,6 +161,12 @@ class Run:
         await instance.wait_until_discoverable()
         systemd.ready()
         await self._ending.wait()
+
+    async def _declare_protocol(self, agent: AgentLink, deadline: Deadline) -> None:
+        declaration = Declaration(agent, self._plan.name, self._plan.protocol)
+        if self._plan.protocol and not await declaration.make(deadline):
+            later = asyncio.ensure_future(declaration.make_after_outage(self._runtime.clock))
+            self._stack.push_async_callback(cancel_and_wait, later)
 
     async def _log_in(self, deadline: Deadline) -> Login | None:
         if self._plan.login is None:

@@ -59,6 +59,9 @@ class RunPlan(msgspec.Struct, frozen=True, kw_only=True):
     check_interval: float
     data_plane: DataPlane
     """Empty outside the mesh."""
+    protocol: str
+    """Empty if the run declares none."""
+    close_port: bool
     proxy: Plan
     """The options of the sidecar, except for its ID, and those of the log."""
     envoy_flags: tuple[str, ...]

@@ -24,7 +24,7 @@ from .definition import Definition, upstreams_of
 from .options import RunFailed, RunPlan
 from .ports import choose_ports
 from .processes import inherited_descriptors
-from .sockets import Reservations, address_towards, has_sockets, listeners_among
+from .sockets import Reservations, address_towards, has_sockets, listeners_among, listening_hosts
 from .waiting import Deadline
 
 TTL: Final = 15.0
@@ -142,6 +142,8 @@ def _reserve(ports: Reservations, plan: RunPlan, definition: Definition) -> None
     own, passed = definition.program, {(each.port, each.path) for each in _passed_listeners()}
     if plan.command and own and (own.port, own.path) not in passed:
         needed.append((own, "the program"))
+        if plan.close_port and (hosts := listening_hosts(own.port)):
+            raise RunFailed(f"port {own.port}, which would be closed, is in use at {hosts[0]}")
     if plan.data_plane != "node-proxy":
         needed.append((definition.public, "the sidecar"))
         needed += [(at, f"the upstream {name}") for at, name in definition.upstreams.items()]

@@ -38,6 +38,7 @@ from lictor.client.errors import (
     parsing_response,
 )
 from lictor.client.tasks import AsyncLostEvent, TaskDriver
+from lictor.connect.records import RUN_PREFIX
 from lictor.runtime.interfaces import Clock
 from lictor.runtime.tasks import cancel_and_wait
 
@@ -97,7 +98,7 @@ class RollingRestart:
         self._instance = instance
         self._prefixes = prefixes
         self._allowed = allowed
-        self._folder = f"lictor/run/{service}"
+        self._folder = RUN_PREFIX + service
         self._trial_key = f"{self._folder}/.trial"
         self._changed = asyncio.Event()
         self._running = Variables({}, {})
@@ -105,6 +106,8 @@ class RollingRestart:
         self._settled = ""
         """The session of a trial that this instance may remove: it passed, or never began."""
         self._reported = ""
+        self.has_bad_keys = False
+        """Whether the current keys were refused without a trial."""
 
     async def check_permissions(self) -> None:
         """Raise AgentError unless the token may take the lock and write a trial."""
@@ -150,8 +153,10 @@ class RollingRestart:
             try:
                 await self._reconcile(program)
             except InvalidSettings as error:
+                self.has_bad_keys = True
                 self._report("ignored a change of the keys", error=str(error))
             except ClientError as error:
+                self.has_bad_keys |= isinstance(error, PermissionDenied)
                 await self._driver.run(outage.pause(error))
                 self._changed.set()
             else:
@@ -162,6 +167,7 @@ class RollingRestart:
         if (emptied := desired.empty - self._running.empty) and self._running.differences(desired):
             fix = "restore its keys, or restart lictor run to do without them"
             raise InvalidSettings(min(emptied), f"the folder has become empty; {fix}")
+        self.has_bad_keys = False
         return desired
 
     async def _reconcile(self, program: Program) -> None:

@@ -42,9 +42,15 @@ def connection_count(port: int) -> int:
     return sum(1 for _ in _local_hosts(port, CONNECTED))
 
 
-def exposed_hosts(port: int) -> list[str]:
-    """The addresses other than loopback at which something listens on ``port``."""
-    return [each for each in listening_hosts(port) if not ip_address(each).is_loopback]
+def is_own_host(host: str) -> bool:
+    """Whether ``host`` is an address of this network namespace."""
+    try:
+        family, kind, _, _, address = socket.getaddrinfo(host, 0, type=socket.SOCK_STREAM)[0]
+        with socket.socket(family, kind) as probe:
+            probe.bind(address)
+    except OSError:
+        return False
+    return True
 
 
 def listening_hosts(port: int) -> list[str]:
@@ -75,6 +81,8 @@ def _local_hosts(port: int, states: frozenset[str]) -> Iterator[str]:
         with suppress(FileNotFoundError), Path("/proc/net", name).open() as table:  # no IPv6
             for line in table:
                 _, local, _, state, _ = line.split(maxsplit=4)
+                if states is LISTENING and state in CONNECTED:
+                    break  # listeners come first
                 if local.endswith(ending) and state in states:
                     words = struct.iter_unpack("!I", bytes.fromhex(local.removesuffix(ending)))
                     packed = b"".join(struct.pack("=I", *word) for word in words)

@@ -42,6 +42,7 @@ class _Watchdog:
         self._lock = threading.Lock()
         self._pipe: int | None = None
         self._instructions: dict[str, Instruction] = {}
+        self.descriptors: list[int] = []
 
     def send(self, instruction: Instruction) -> None:
         """Raises OSError when there is no watchdog and none can be started."""
@@ -75,6 +76,7 @@ class _Watchdog:
                 stdin=theirs,
                 stdout=subprocess.DEVNULL,
                 stderr=subprocess.DEVNULL,
+                pass_fds=self.descriptors,
                 cwd="/",
                 env={name: value for name, value in os.environ.items() if name != VARIABLE},
                 start_new_session=True,
@@ -89,6 +91,11 @@ class _Watchdog:
 
 
 _WATCHDOG: Final = _Watchdog()
+
+
+def hold_until_children_end(descriptor: int) -> None:
+    """Keep ``descriptor`` open while any child runs. Call this before the first one starts."""
+    _WATCHDOG.descriptors.append(descriptor)
 
 
 class Supervision:

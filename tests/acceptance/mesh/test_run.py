@@ -215,7 +215,7 @@ def test_mutual_upstreams_start_and_ctrl_c_reaches_only_the_program(runs, node):
     os.write(keyboard, b"\x03")
     assert (ping.wait(), ping.output) == (0, "typed\n200\n")
     assert "worker ended" not in ping.log
-    assert "around the mesh" in pong.log
+    pong.until("its warning", lambda: "around the mesh" in pong.log)
 
 
 def test_a_signal_from_a_process_works_in_a_terminal(runs, node):

@@ -55,6 +55,33 @@ def test_outside_the_mesh_there_is_no_sidecar_and_a_job_is_not_registered(lictor
     assert plans[1].command == (b"true", b"-h", b"\xff")
 
 
+@pytest.mark.parametrize(
+    ("line", "plane"),
+    [("-close-port", "builtin"), ("-protocol=http", "builtin"), ("-mesh -protocol=grpc", "envoy")],
+)
+def test_a_protocol_or_a_closed_port_chooses_the_sidecar(lictor, plans, monkeypatch, line, plane):
+    monkeypatch.setattr("lictor.connect.envoy.launch.find_binary", lambda _: "envoy")
+    lictor("run", "-name=web", "-port=80", *line.split())
+    assert plans[0].data_plane == plane
+
+
+@pytest.mark.parametrize(
+    ("fields", "starts"),
+    [
+        ('port = 80  check { http = "http://localhost/up"  interval = "1s" }', False),
+        ('port = 80  check { tcp = "[::1]:80"  interval = "1s" }', False),
+        ('port = 80  check { http = "http://localhost:8080/a:80"  interval = "1s" }', True),
+        ('port = 80  connect { sidecar_service { proxy { config { protocol = "tcp" } } } }', False),
+        ('socket_path = "/run/web"', False),
+    ],
+)
+def test_a_definition_must_suit_the_inbound_flags(lictor, plans, tmp_path, fields, starts):
+    (file := tmp_path / "a.hcl").write_text(f'service {{ name = "a"  {fields} }}')
+    outcome = lictor("run", f"-definition={file}", "-close-port", "-protocol=http")
+    assert bool(plans) is starts
+    assert starts or "-close-port" in outcome.stderr or "-protocol" in outcome.stderr
+
+
 def test_the_last_of_two_ports_counts_with_a_warning(lictor, plans):
     assert "-port" in lictor("run", "-name=web", "-port=80", "-port=81").stderr
     assert plans[0].service["Port"] == 81
@@ -80,6 +107,11 @@ def test_the_last_of_two_ports_counts_with_a_warning(lictor, plans):
         ("-check-command=true -- true", 1, "-port"),
         ("-port=1 -check=health", 1, "-check"),
         ("-check=/health -- true", 1, "-port"),
+        ("-port=1 -protocol=udp", 1, "-protocol"),
+        ("-protocol=http -- true", 1, "-port"),
+        ("-close-port -- true", 1, "-port"),
+        ("-port=1 -protocol=grpc -node-proxy", 1, "-node-proxy"),
+        ("-port=1 -close-port -node-proxy", 1, "-close-port"),
         ("-port=1 -envoy -node-proxy", 1, "-node-proxy"),
         ("-port=1 -node-proxy -credential-grace=1s", 1, "-credential-grace"),
         ("-port=1 -mesh -grpc-addr=:1", 1, "-grpc-addr"),

@@ -39,7 +39,7 @@ class Instance:
     async def start(self, prefixes):
         driver, clock = self.transport.driver, self.fleet.cluster.world.host(CALLER).runtime.clock
         variables = await driver.run(read_variables(prefixes, ()))
-        rollout = RollingRestart(
+        rollout = self.rollout = RollingRestart(
             driver, clock, service="web", instance="w", prefixes=prefixes, allowed=()
         )
         await rollout.check_permissions()
@@ -195,8 +195,27 @@ async def test_an_invalid_or_hidden_key_stops_no_program(fleet, key, value):
     await fleet.put("new")
     await asyncio.sleep(10)
     assert fleet.restarts == 0
+    assert fleet.instances[0].rollout.has_bad_keys is (key != TRIAL)
     await fleet.cluster.manage("DELETE", f"/v1/kv/{key}")
     await fleet.until_all_have("new")
+    assert not fleet.instances[0].rollout.has_bad_keys
+
+
+@with_fleet(2)
+async def test_the_doctor_names_a_service_whose_restart_was_undone(fleet):
+    async def named():
+        checks = (await fleet.cluster.manage("GET", "/v1/lictor/doctor"))["Checks"]
+        (check,) = (each for each in checks if each["Code"] == "env-restart-stopped")
+        return [each["Subject"] for each in check["Findings"]]
+
+    await fleet.put("bad")
+    await eventually(lambda: fleet.restarting)
+    assert await named() == []
+    await asyncio.sleep(10)
+    assert await named() == ["web"]
+    await fleet.put("old")
+    await fleet.until_all_have("old")
+    assert await named() == []
 
 
 @with_fleet(2)

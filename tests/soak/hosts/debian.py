@@ -9,7 +9,10 @@ from support.processes import peers
 
 CACHE = peers() / "debian"
 SUITES = {11: "bullseye", 12: "bookworm", 13: "trixie"}
-PACKAGES = "systemd-sysv,dbus,libnss-resolve,ca-certificates,iproute2,procps,curl,sudo,perl,busybox"
+PACKAGES = (
+    "systemd-sysv,dbus,libnss-resolve,ca-certificates,iproute2,procps,curl,sudo,perl,busybox,"
+    "nftables"
+)
 """What a small server has. libnss-resolve brings systemd-resolved in each version."""
 
 

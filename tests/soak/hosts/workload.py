@@ -78,7 +78,7 @@ class Workload:
             "lictor-run@orders",
             "/etc/lictor-run/orders.env",
             CONSUL_HTTP_TOKEN=token,
-            OPTIONS="-port=8090 -mesh",
+            OPTIONS="-port=8090 -close-port",
             COMMAND="perl /srv/server.pl",
         )
         start_plain_unit(app, "orders", "perl /srv/server.pl")

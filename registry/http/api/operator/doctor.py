@@ -11,6 +11,7 @@ from typing import Any, Final, TypedDict, TypeVar
 import msgspec
 
 from lictor import phrases
+from lictor.connect.records import RUN_PREFIX
 from lictor.error_codes import ErrorCode
 from lictor.registry.acl.agent_health import visible_report
 from lictor.registry.acl.authorizer import MANAGEMENT, Authorizer, compile_rights
@@ -136,7 +137,9 @@ async def _read_facts(
         _or_unknown(_migration(context)),
         _or_unknown(_format(context)),
         _or_unknown(_policies(context)),
+        _or_unknown(read(ListKeys(RUN_PREFIX))),
     )
+    run_keys = found.pop()
     servers, instances, roots, rules, entries, proxies, datacenters, *more, policies = found
     agents, past, traffic, is_bootstrap_open, sync_keys, quota, hosts, migration, format_ = more
     elsewhere = Unknown("it is about the datacenter of the agent that is asked")
@@ -155,6 +158,7 @@ async def _read_facts(
         migration=migration,
         format=format_,
         sync_keys=sync_keys,
+        run_keys=run_keys,
         policies=policies,
         wide_servers=elsewhere if context.is_remote else _agent(context).wide_servers(),
         intentions=rules

@@ -1,10 +1,11 @@
-"""The iptables rules that send a network namespace's TCP traffic through its proxy. Pure.
+"""The rules that send a network namespace's TCP traffic through its proxy, or close ports. Pure.
 
-The chains have Consul's names, which operators' scripts look for.
+The chains of iptables have Consul's names, which operators' scripts look for.
 """
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 from typing import Final
@@ -82,3 +83,25 @@ def _dns_rules(redirection: Redirection, version: int) -> list[str]:
         f"{DNS} -p {protocol}{match} --dport 53 -j DNAT --to-destination {target}"
         for protocol in ("udp", "tcp")
     ]
+
+
+def closed_ports_table(name: str, ports: Sequence[str], *, user: int) -> str:
+    """An nftables table that lets only the local ``user`` reach ``ports``, in both IP versions.
+
+    A port may be a range, as in ``8000-8999``. The table belongs to the socket that installs it.
+    It keeps no state, so it also ends earlier connections. Packets are checked before and after
+    NAT, which can lead them away from a closed port, as Docker does, or to one.
+    """
+    remote, local = "iif != lo", f"oif lo meta skuid != {user}"
+    chains = (
+        ("prerouting", "mangle", f"{remote} tcp flags & (syn|ack) == syn fib daddr type local"),
+        ("input", "filter", remote),
+        ("output", "mangle", local),
+        ("output", "filter", local),
+    )
+    lines = (
+        f"chain {hook}_{priority} {{ type filter hook {hook} priority {priority};"
+        f" tcp dport {{ {', '.join(ports)} }} {callers} reject with tcp reset; }}"
+        for hook, priority, callers in chains
+    )
+    return "\n".join([f"table inet {name} {{", "flags owner", *lines, "}"])

@@ -4,7 +4,7 @@ from ipaddress import ip_address, ip_network
 
 import pytest
 
-from lictor.connect.proxycfg.redirect_rules import Redirection, restore_input
+from lictor.connect.firewall.rules import Redirection, restore_input
 
 
 def rules(version, **fields):

@@ -1,0 +1,1 @@
+"""The rules of the kernel's firewall that keep traffic inside the mesh, and their installation."""

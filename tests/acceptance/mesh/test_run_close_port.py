@@ -1,0 +1,142 @@
+"""``lictor run -close-port`` on one of two hosts, which are network namespaces."""
+
+import os
+import signal
+import socket
+from contextlib import ExitStack, closing
+from types import SimpleNamespace
+
+import pytest
+from support import processes
+from support.envoy import HAS_ENVOY
+from support.namespaces import Namespace
+from support.polling import wait_for
+from support.processes import MESH
+from support.runs import Runs, job, python
+
+pytestmark = [
+    pytest.mark.needs_root,
+    pytest.mark.needs_ipv6,
+    pytest.mark.needs_iproute2,
+    pytest.mark.needs_nftables,
+    pytest.mark.no_fork,
+    pytest.mark.timeout(400),
+]
+
+ADDRESSES = ("10.99.0.1", "fd99::1")
+PORT, OTHER_USER, NET_ADMIN = 8080, 4242, 1 << 12
+STUBBORN = r"""
+import os, signal, socket
+os.closerange(3, 1000)
+signal.signal(signal.SIGTERM, lambda *_: print("ignored", flush=True))
+signal.alarm(400)
+print(os.getpid(), flush=True)
+open("program", "w").write(open("/proc/self/status").read())
+server = socket.create_server(("::", 8080), family=socket.AF_INET6, dualstack_ipv6=True)
+while True:
+    with server.accept()[0] as link:
+        if link.recv(4096):
+            link.sendall(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\nConnection: close\r\n\r\n")
+"""
+"""A server on all addresses that closes its inherited descriptors, and ignores SIGTERM."""
+
+
+@pytest.fixture(scope="module")
+def hosts(tmp_path_factory):
+    with ExitStack() as stack:
+        here, there = (stack.enter_context(closing(Namespace())) for _ in range(2))
+        here.run(f"ip link add veth type veth peer name veth netns {there.task}")
+        for number, side in enumerate((here, there), start=1):
+            side.run(f"ip address add 10.99.0.{number}/24 dev veth")
+            side.run(f"ip address add fd99::{number}/64 dev veth nodad")
+            side.run("ip link set veth up")
+        flags = [MESH, *(["-grpc-port=8502"] if HAS_ENVOY else [])]
+        agent = processes.lictor(tmp_path_factory.mktemp("closed"), arguments=flags)
+        stack.callback(agent.kill)
+        here(agent.start)
+        yield SimpleNamespace(here=here, there=there, agent=agent)
+
+
+@pytest.fixture
+def start(hosts, tmp_path):
+    with Runs(tmp_path, {"CONSUL_HTTP_ADDR": hosts.agent.address}) as runs:
+        yield lambda *flags, **options: hosts.here(runs.start, *flags, **options)
+    print(runs.logs())
+
+
+def connects(host):
+    try:
+        socket.create_connection((host, PORT), 30).close()
+    except ConnectionRefusedError:
+        return False
+    return True
+
+
+def outsiders(hosts):
+    """Whether another host, and another user of this one, can connect."""
+    local = (*ADDRESSES, "127.0.0.1", "::1")
+    return {
+        *(hosts.there(connects, each) for each in ADDRESSES),
+        *(hosts.here.as_user(OTHER_USER, connects, each) for each in local),
+    }
+
+
+def has_net_admin(status):
+    fields = dict(line.split(":", 1) for line in status.splitlines())
+    return any(int(fields[each], 16) & NET_ADMIN for each in ("CapInh", "CapPrm", "CapAmb"))
+
+
+@pytest.mark.parametrize("plane", ["-mesh", pytest.param("-envoy", marks=pytest.mark.needs_envoy)])
+def test_the_sidecar_is_the_only_way_in_until_the_program_has_ended(hosts, start, plane):
+    flags = ["-name=web", f"-port={PORT}", plane, "-close-port", "-protocol=http"]
+    check = "-check-command=test -e check || cat /proc/self/status > check; test -s program"
+    web = start(*flags, check, "-stop-timeout=1m", *python(STUBBORN))
+    pid = int(web.until("its start", lambda: web.output))
+    try:
+        caller = start("-name=caller", *job("web", 9000))
+        assert (caller.wait(), caller.output) == (0, "200\n")
+        assert hosts.here(hosts.agent.get, "/v1/config/service-defaults/web")["Protocol"] == "http"
+        assert outsiders(hosts) == {False}
+        assert "around the mesh" not in web.log
+        for each in ("program", "check"):
+            assert not has_net_admin((web.directory / each).read_text())
+
+        assert start(*flags).wait() == 1, "a second run, beside the program"
+        hosts.here.run("nft flush ruleset")
+        assert outsiders(hosts) == {False}
+
+        web.process.kill()
+        wait_for("the watchdog's signal", lambda: "ignored" in web.output)
+        assert hosts.here(connects, "::1")
+        assert outsiders(hosts) == {False}
+    finally:
+        os.kill(pid, signal.SIGKILL)
+    web.until_gone()
+    wait_for("the end of the rules", lambda: not hosts.here.run("nft list tables"))
+
+
+def test_without_the_flag_the_port_is_open_and_the_doctor_says_so(hosts, start):
+    def findings():
+        checks = hosts.here(hosts.agent.get, "/v1/lictor/doctor")["Checks"]
+        return next(each["Findings"] for each in checks if each["Code"] == "instance-open")
+
+    flags = ["-name=web", f"-port={PORT}", "-mesh", "-stop-signal=INT", "-drain-delay=0s"]
+    web = start(*flags, *python(STUBBORN))
+    assert [each["Subject"] for each in web.until("the finding", findings)] == ["web"]
+    assert outsiders(hosts) == {True}
+    assert has_net_admin((web.directory / "program").read_text()), "root's program is unchanged"
+
+
+def test_without_the_privilege_nothing_starts(start):
+    prefix = ["setpriv", "--bounding-set=-net_admin", "--inh-caps=-net_admin"]
+    run = start("-name=web", f"-port={PORT}", "-close-port", "--", "echo", "ran", prefix=prefix)
+    assert (run.wait(), run.output) == (1, "")
+    assert "CAP_NET_ADMIN" in run.log
+
+
+def test_a_units_capability_does_not_reach_a_program_without_the_flag(start):
+    prefix = ["setpriv", "--inh-caps=+net_admin", "--ambient-caps=+net_admin"]
+    prefix += ["--bounding-set=-setpcap", "env", "LICTOR_DROP_NET_ADMIN=1"]
+    run = start("-name=job", "--", "cat", "/proc/self/status", prefix=prefix)
+    assert run.wait() == 0
+    assert not has_net_admin(run.output)
