@@ -7,6 +7,7 @@ from typing import Any
 import msgspec
 
 from lictor import phrases
+from lictor.cli.api.intention_plan import warning_of_denials
 from lictor.cli.api.routing.guard import allow_dead_ends_flag, check_entry
 from lictor.cli.api.settings import Http
 from lictor.cli.console.documents import as_json, parse_either
@@ -78,7 +79,10 @@ def write(
     check_entry(agent, kind, name, entry, is_allowed=allow_dead_ends)
     before = _read_before(agent, label)
     try:
-        with error_prefix(f"Error writing config entry {label}"):
+        with (
+            error_prefix(f"Error writing config entry {label}"),
+            warning_of_denials(agent, name, kind=kind),
+        ):
             query = {"cas": None if index is None else str(index)}
             done = agent.put("/v1/config", query, body=entry).decode(bool)
     except Failure as failure:
@@ -243,7 +247,10 @@ def delete(
         raise Failure("Error: -modify-index has no effect unless you add -cas")
     check_entry(agent, kind, name, None, is_allowed=allow_dead_ends)
     before = _read_before(agent, kind) if kind == "proxy-defaults" else None
-    with error_prefix(f"Error deleting config entry {kind}/{name}"):
+    with (
+        error_prefix(f"Error deleting config entry {kind}/{name}"),
+        warning_of_denials(agent, name, kind=kind),
+    ):
         query = {"cas": str(modify_index) if cas else None}
         answer = agent.delete(f"/v1/config/{kind}/{name}", query)
         # An old server always responds with {}.

@@ -7,6 +7,7 @@ from typing import Any, Final
 
 import msgspec
 
+from lictor.cli.api import intention_plan
 from lictor.cli.api.keys import Entry
 from lictor.cli.api.routing.guard import allow_dead_ends_flag, check_entry
 from lictor.cli.api.settings import Http
@@ -276,6 +277,8 @@ def entry_rollback(
     index = current.get("ModifyIndex", 0) if current else 0
     if lines:
         check_entry(agent, kind, name, past, is_allowed=allow_dead_ends or dry_run)
+    if dry_run and lines and kind == intention_plan.KIND:
+        intention_plan.warn_of_denials(agent, {name: past}, is_written=False)
     if dry_run or not lines:
         echo(_not_written(int(bool(lines)), str(index)))
         return
@@ -296,6 +299,8 @@ def entry_rollback(
             raise Failure(CHANGED)
     echo(f"Config entry rolled back: {kind}/{name}")
     echo_warnings(f"{kind}/{name}", done)
+    if kind == intention_plan.KIND:
+        intention_plan.warn_of_denials(agent, {name: current})
 
 
 @command("purge", http=Http.SERVER, summary="Erase an entry's past revisions")

@@ -13,10 +13,10 @@ from lictor.cli.api.apply.changes import Change
 from lictor.cli.api.apply.difference import Difference
 from lictor.cli.api.apply.folder import Folder
 from lictor.cli.api.apply.layout import Layout
-from lictor.cli.api.apply.live_state import in_datacenter
 from lictor.cli.api.apply.masking import mask_for
 from lictor.cli.api.apply.ownership import Mode
 from lictor.cli.api.apply.writer import Stale, Writer
+from lictor.cli.api.intention_plan import Plan, request_plan, warn_of_denials
 from lictor.cli.api.routing.guard import allow_dead_ends_flag, dead_ends, enforce
 from lictor.cli.api.routing.model import NewDeadEnd
 from lictor.cli.api.settings import Http
@@ -35,7 +35,6 @@ from lictor.runtime.os_text import open_error
 from lictor.runtime.text import split_encoding
 
 from .base import command
-from .intention.plan import PLAN, Plan
 
 EXIT_DRIFT: Final = 2
 
@@ -75,7 +74,7 @@ def _options(flags: dict[str, Any]) -> tuple[Mode, Layout]:
     return Mode(prune or prune_all, prune_all, take_over), Layout(**given)
 
 
-@command("plan", usage="[options] DIR", http=Http.SERVER)
+@command("plan", usage="[options] DIR, or FILE", http=Http.SERVER)
 @_common_flags
 @flag("-out", TEXT, "Save the plan in this file, for apply -plan.", default="")
 @flag("-hide-values", BOOL, "Name the changes without their diffs.")
@@ -88,7 +87,8 @@ def plan(
     Each file below DIR/kv is a key. Every other .hcl or .json file holds config
     entries, intentions among them. DIR/.lictorignore excludes files, and
     DIR/.lictor.hcl can hold the name and the flags about keys. The servers
-    check every change, but nothing is written to the cluster.
+    check every change, but nothing is written to the cluster. A single FILE, or -
+    for stdin, holds only config entries.
 
     Exits 0 if there is no difference, 2 if there is, and 1 on an error, also
     one that apply would meet. A dead end is printed, and is no error.
@@ -101,7 +101,7 @@ def plan(
     found.require_valid(with_permissions=not found.is_read_only)
     if found.is_read_only and found.changes:
         _warn("this token may write nothing of the plan, so apply needs another")
-    traffic = _traffic(in_datacenter(agent, ""), found.changes)
+    traffic = _traffic(agent, found.changes)
     ends = _dead_ends(agent, found.changes)
     if out:
         try:
@@ -127,7 +127,7 @@ def plan(
     return EXIT_DRIFT if found.changes else 0
 
 
-@command("apply", usage="[options] DIR", http=Http.SERVER)
+@command("apply", usage="[options] DIR, or FILE", http=Http.SERVER)
 @_common_flags
 @flag("-plan", TEXT, "Apply this saved plan, with the flags that it was made with.", default="")
 @allow_dead_ends_flag
@@ -140,6 +140,9 @@ def apply(
     has changed since the plan was saved. After an interruption, run it again.
 
     $ lictor apply -plan=plan.json production
+
+    A single FILE of config entries, or - for stdin, has no inventory. Its entries
+    are written, and nothing is pruned or taken over.
     """
     mode, layout = _options(flags)
     saved = _saved_plan(plan, mode, layout) if plan else None
@@ -155,7 +158,12 @@ def apply(
     elif found.must_save:
         found.require_valid(with_permissions=True)
         enforce(_dead_ends(agent, found.changes), is_allowed=allow_dead_ends)
-        Writer(agent, found, echo).write()
+        changed = (it for it in found.changes if it.item.kind == INTENTIONS)
+        before = {it.item.name: it.old.document if it.old else None for it in changed}
+        try:
+            Writer(agent, found, echo).write()
+        finally:  # the writes before a failure stay
+            warn_of_denials(agent, before)
     _print_left(found)
     echo(f"Applied {counted(len(found.changes), 'change')}." if found.changes else "No changes.")
 
@@ -170,8 +178,12 @@ def _compare(
     name: str = "",
 ) -> tuple[Difference, SavedPlan]:
     if len(args) != 1:
-        raise Failure("Error: expected one argument, the folder DIR")
+        raise Failure("Error: expected one argument, the folder DIR or a FILE of entries")
     folder = Folder(Path(args[0]), flags, [plan_file] if plan_file else [], _warn)
+    if folder.is_file and (any(mode) or flags != Layout()):
+        raise Failure(
+            f"Error: {args[0]} is no folder, so it has no inventory to prune, and no keys"
+        )
     name = folder.layout.name or name or folder.path.resolve().name
     found = Difference(agent, folder, name, mode, _warn)
     for change in found.changes:
@@ -218,11 +230,10 @@ def _traffic(agent: HTTPClient, changes: Sequence[Change]) -> Any:
     if len(changed) > DRAFT_ENTRIES.maximum:
         _warn(f"traffic is not evaluated for more than {DRAFT_ENTRIES.maximum} destinations")
         return None
-    draft = [change.new.document for change in changed if change.new]
-    deleted = [change.item.name for change in changed if change.new is None]
+    draft = {it.item.name: it.new.document if it.new else None for it in changed}
     with error_prefix("Error planning intentions"):
-        response = agent.post(PLAN, {"delete": deleted}, body=draft)
-        response.decode(Plan)
+        response = request_plan(agent, draft)
+        response.decode(Plan).warn_of_unseen()
         return response.value()
 
 
@@ -234,9 +245,7 @@ def _print(
         echo_diff(diffs[change.id])
         echo("")
     if traffic is not None:
-        for flow in traffic.changes:
-            echo(*flow.lines, "")
-        echo(traffic.summary)
+        echo(*traffic.lines)
     for each in ends:
         echo_styled(f"Dead end: {each.summary}", bold=True)
     if any(each.is_served for each in ends):

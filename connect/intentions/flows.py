@@ -56,18 +56,18 @@ class Flow(Record, frozen=True, kw_only=True):
     """The request method, or ``*`` for an unusual one. Empty for connections."""
     path: str = ""
     """A path pattern such as ``/users/:id``. Empty for connections, which an HTTP service counts
-    only if denied.
+    only if denied, and for requests that stay open.
     """
     allowed: bool
     """Whether the intentions allowed it at the time."""
     rule: str = ""
     """The reason for the latest decision."""
     count: int
-    """How many connections or requests were seen."""
+    """How many connections or requests were seen; 0 if one was only seen to stay open."""
     first_seen: int
     """When the first was seen, in seconds since the Unix epoch."""
     last_seen: int
-    """When the last was seen, in seconds since the Unix epoch."""
+    """When the last began or was still open, in seconds since the Unix epoch."""
     create_index: int = 0
     modify_index: int = 0
 
@@ -207,7 +207,7 @@ class Flows:
         tally.count += count
         tally.first = min(tally.first, first)
         if last >= tally.last:
-            tally.last, tally.rule = last, rule
+            tally.last, tally.rule = last, rule if count else tally.rule or rule
 
     def _begun(self, key: Key, first: int) -> _Tally | None:
         """The tally for a new ``key``; that of ``ANY_PATH`` if its pair has too many (I1)."""

@@ -1,4 +1,4 @@
-"""Dry run of an intention change against the recorded flows. Pure.
+"""Dry run of an intention change against the recorded flows and the declared calls. Pure.
 
 Each flow is evaluated by :mod:`.match` under the current and the proposed rules. Flows record only
 path patterns, and no headers or tokens, so a verdict, and with it a change, may be uncertain.
@@ -6,9 +6,9 @@ path patterns, and no headers or tokens, so a verdict, and with it a change, may
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterable
+from collections.abc import Hashable, Iterable, Iterator, Mapping, Set
 from itertools import product
-from typing import Final, Literal, TypeAlias
+from typing import Final, Literal, NamedTuple, TypeAlias
 
 from lictor.connect.records import Record
 
@@ -57,6 +57,42 @@ class Change(Record, frozen=True, kw_only=True):
     """The current verdict; several if it depends on something that was not recorded."""
     after: tuple[PlannedVerdict, ...]
     """The verdict under the draft, or several in the same way."""
+    open: int = 0
+    """The TCP connections that are open now."""
+
+
+class DeclaredChange(Record, frozen=True, kw_only=True):
+    """A declared call that would be denied as a whole, or that is today and would not be.
+
+    Fields as in :class:`Change`.
+    """
+
+    effect: Literal["breaks", "opens"]
+    """What the draft does to the call."""
+    source: str
+    destination: str
+    upstream: str
+    """The name that the caller declares. Its routes lead to ``Destination``."""
+    gateway: bool = False
+    """Whether a gateway's route declares it."""
+    blocks_start: bool = False
+    """Whether the denial leaves the upstream no target, so that ``lictor run`` cannot start the
+    caller.
+    """
+    before: tuple[PlannedVerdict, ...]
+    after: tuple[PlannedVerdict, ...]
+
+
+class Dependency(NamedTuple):
+    """An upstream of a service, or a route of a gateway."""
+
+    source: str
+    name: str
+    targets: Mapping[str, str]
+    """The services at which its calls can end, with their protocols."""
+    usual: Set[str]
+    """Those that get calls while nothing fails over."""
+    is_gateway: bool
 
 
 def changes(
@@ -67,17 +103,63 @@ def changes(
     default_allow: bool,
 ) -> list[Change]:
     """Sorted changes to ``flows`` (see :func:`merge_flows`) if ``after`` replaces ``before``."""
-    old, new = _Rules(before), _Rules(after)
+    old, new = Rules(before), Rules(after)
     found: list[Change] = []
     for flow in flows:
-        today = verdicts_for(flow, old.of(flow), default_allow=default_allow)
-        tomorrow = verdicts_for(flow, new.of(flow), default_allow=default_allow)
+        today = verdicts_for(flow, old.of(*flow.pair), default_allow=default_allow)
+        tomorrow = verdicts_for(flow, new.of(*flow.pair), default_allow=default_allow)
         if (effect := _effect(today, tomorrow)) is not None:
             found.append(_change(effect, flow, today, tomorrow))
     return found
 
 
-class _Rules:
+def declared_changes(
+    declared: Iterable[Dependency],
+    *,
+    before: Iterable[Rule],
+    after: Iterable[Rule],
+    default_allow: bool,
+) -> Iterator[DeclaredChange]:
+    """The changes to ``declared`` if ``after`` replaces ``before``."""
+    old, new = Rules(before), Rules(after)
+    for each in declared:
+        today, was = _admissions(each, old, default_allow=default_allow)
+        tomorrow, will = _admissions(each, new, default_allow=default_allow)
+        for name in sorted(was ^ will):
+            left = each.usual & (will if name in was else was)
+            yield DeclaredChange(
+                effect="breaks" if name in was else "opens",
+                source=each.source,
+                destination=name,
+                upstream=each.name,
+                gateway=each.is_gateway,
+                blocks_start=not (each.is_gateway or left),
+                before=(_ruling(today[name]),),
+                after=(_ruling(tomorrow[name]),),
+            )
+
+
+def _admissions(
+    dependency: Dependency, rules: Rules, *, default_allow: bool
+) -> tuple[dict[str, Verdict], set[str]]:
+    """The best possible verdict at each target, and the targets that allow something."""
+    best = {}
+    for name, protocol in dependency.targets.items():
+        call = Flow(
+            source=dependency.source,
+            destination=name,
+            protocol=protocol,
+            allowed=True,
+            count=0,
+            first_seen=0,
+            last_seen=0,
+        )
+        verdicts = verdicts_for(call, rules.of(*call.pair), default_allow=default_allow)
+        best[name] = max(verdicts, key=lambda one: one.allowed)
+    return best, {name for name, verdict in best.items() if verdict.allowed}
+
+
+class Rules:
     """Rules indexed by source and destination, since the full list may be long."""
 
     def __init__(self, rules: Iterable[Rule]) -> None:
@@ -85,10 +167,15 @@ class _Rules:
         for rule in rules:  # destinations are case-insensitive
             self._by_pair.setdefault((rule.source, rule.destination.lower()), []).append(rule)
 
-    def of(self, flow: Flow) -> list[Rule]:
-        """The rules that may apply to ``flow``."""
-        sources = dict.fromkeys((flow.source, WILDCARD))
-        destinations = dict.fromkeys((flow.destination.lower(), WILDCARD))
+    def decide(self, source: str, destination: str, *, default_allow: bool) -> Verdict:
+        """The verdict for a connection."""
+        rules = self.of(source, destination)
+        return decide(rules, source=source, destination=destination, default_allow=default_allow)
+
+    def of(self, source: str, destination: str) -> list[Rule]:
+        """The rules that may apply to a pair."""
+        sources = dict.fromkeys((source, WILDCARD))
+        destinations = dict.fromkeys((destination.lower(), WILDCARD))
         pairs = product(sources, destinations)
         return [rule for pair in pairs for rule in self._by_pair.get(pair, ())]
 

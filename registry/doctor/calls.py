@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
-from typing import Any, Final, NamedTuple
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any, Final, NamedTuple, Protocol
 
 from lictor.connect.discovery.chain import Chain, ChainRoute, ChainSplit, Target
 from lictor.connect.discovery.compiler import NoChain, compile_chain
@@ -22,11 +22,11 @@ from lictor.connect.discovery.traffic_entries import (
     ServiceSplitter,
 )
 from lictor.registry.limits.budget import metered
-from lictor.registry.model.records import AnyConfigEntry
+from lictor.registry.model.records import AnyConfigEntry, CheckServiceNode
 from lictor.registry.queries.handlers.central_config import mode_of
 
 from .cluster import first_names
-from .facts import Facts, Skipped, known
+from .facts import Facts, Skipped, Unknown, known
 
 PROXY: Final = "connect-proxy"
 
@@ -86,7 +86,23 @@ class ListedEntries:
         return self._found.get((ProxyDefaults, "global"))
 
 
-def upstreams(facts: Facts) -> list[Call]:
+class Configuration(Protocol):
+    """The part of :class:`.Facts` that declares calls."""
+
+    @property
+    def datacenter(self) -> str:
+        """The callers' datacenter."""
+
+    @property
+    def instances(self) -> Sequence[CheckServiceNode] | Unknown:
+        """Its instances."""
+
+    @property
+    def entries(self) -> Sequence[AnyConfigEntry] | Unknown:
+        """Its config entries."""
+
+
+def upstreams(facts: Configuration) -> list[Call]:
     """The declared upstreams that are services."""
     return sorted(
         {
@@ -120,7 +136,7 @@ def implied_upstreams(facts: Facts) -> list[Call]:
     ]
 
 
-def backends(facts: Facts) -> list[Call]:
+def backends(facts: Configuration) -> list[Call]:
     """Each gateway with each service that its bound routes or its listeners send traffic to."""
     found: set[Call] = set()
     for entry in metered(known(facts.entries)):

@@ -6,7 +6,6 @@ two runs at a time, so a test stays deterministic.
 
 from __future__ import annotations
 
-import json
 import threading
 from queue import SimpleQueue
 from typing import NamedTuple
@@ -14,6 +13,7 @@ from typing import NamedTuple
 from lictor.cli.main import run
 from lictor.client.core.response import Response
 from lictor.client.errors import Unreachable, refusal
+from lictor.client.http.base import encoded
 from lictor.client.http.blocking import HTTPClient
 
 TIMEOUT = 60.0
@@ -31,7 +31,7 @@ class SimulatedCLI:
         self._queues = queues = threading.local()
 
         def request(client, method, path, query=None, *, body=b"", timeout=None):
-            content = body if isinstance(body, bytes) else json.dumps(body).encode()
+            content = encoded(body)
             target = client.target(method, path, query)
             queues.requests.put((method, target, content, client.settings.read_token()))
             answer = queues.answers.get(timeout=TIMEOUT)

@@ -16,6 +16,7 @@ from .origin import Origin, branch_of, origin_of
 from .ownership import (
     GIVE_A_NAME,
     Claim,
+    Decision,
     Inventory,
     Mode,
     as_guessed,
@@ -40,9 +41,18 @@ class Difference:
     def __init__(
         self, agent: HTTPClient, folder: Folder, name: str, mode: Mode, warn: Callable[[str], None]
     ) -> None:
+        self._warn = warn
+        self.has_inventory = not folder.is_file
+        if self.has_inventory:
+            self._compare_folder(agent, folder, name, mode)
+        else:
+            self._compare_file(agent, folder)
+        self._check()
+
+    def _compare_folder(self, agent: HTTPClient, folder: Folder, name: str, mode: Mode) -> None:
         desired, explicit = folder.items, folder.layout.name
         origin = origin_of(folder.path, folder.layout.key_prefix)
-        self._warn = warn
+        warn = self._warn
         inventories = read_inventories(agent, [explicit] if explicit else namesakes(name))
         self._live = live = read_items(agent, desired)
         desired = keep_releases(desired, live, warn)
@@ -94,7 +104,18 @@ class Difference:
         self.must_save = bool(self.changes or self.released) or stored.items != self.decision.items
         self.must_save |= has_moved or (mode.take_over and stored.origin != origin)
         self.must_save |= branch != 0 and stored.branch == 0
-        self._check()
+
+    def _compare_file(self, agent: HTTPClient, file: Folder) -> None:
+        """Like ``config write``, a file claims nothing, and may change what a folder manages."""
+        self._live = live = read_items(agent, file.items)
+        self.changes = changes_between(keep_releases(file.items, live, self._warn), live)
+        self.decision = Decision(self.changes, {})
+        self.stored = self.inventory = Inventory("")
+        self.released, self.must_save = [], bool(self.changes)
+        self.servers = Servers(agent, self._warn)
+        self.claims, _ = self.find_claims({change.id for change in self.changes}, deleted=())
+        for id_, (claim, *_others) in sorted(self.claims.items()):
+            self._warn(f"{claim} manages {id_}; change it there too, or its next apply undoes this")
 
     def find_claims(
         self, ids: Collection[str], *, deleted: Collection[str]
@@ -123,7 +144,7 @@ class Difference:
 
     def _check(self) -> None:
         """Run the dry run, and put the changes in its order."""
-        saved = (self.inventory, *self.released) if self.must_save else ()
+        saved = (self.inventory, *self.released) if self.must_save and self.has_inventory else ()
         records = [Change(item.id, None, item) for item in map(inventory_item, saved)]
         found = self.servers.dry_run([*self.changes, *records])
         self.steps = found.steps

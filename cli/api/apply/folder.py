@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
+import os
 import unicodedata
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from pathlib import Path, PurePosixPath
 from typing import Final
 
 from lictor.cli.console.diff import invisible_in
 from lictor.cli.console.documents import parse_entries
-from lictor.cli.console.formats import read_file, read_text
+from lictor.cli.console.formats import read_file, read_text, read_text_file
 from lictor.process.errors import Failure
 from lictor.registry.errors import RegistryError
 from lictor.registry.model.apply import INVENTORY_PREFIX, KV
@@ -36,17 +37,22 @@ class Folder:
     def __init__(
         self, path: Path, flags: Layout, outputs: Collection[str], warn: Callable[[str], None]
     ) -> None:
-        files = Files(path, outputs, warn)
-        settings = str(path / SETTINGS_FILE)
         self.path = path
-        self.layout = parse_layout(files.text_of(SETTINGS_FILE), settings).overridden_by(flags)
+        self.is_file = str(path) == "-" or os.path.isfile(path)  # noqa: PTH113 - it never raises
+        """Whether it is only one file of entries, or stdin."""
+        settings = str(path / SETTINGS_FILE)
+        files: Iterable[Path] = [path]
+        self.layout = flags
+        if not self.is_file:
+            files = listed = Files(path, outputs, warn)
+            self.layout = parse_layout(listed.text_of(SETTINGS_FILE), settings).overridden_by(flags)
         self.items: dict[str, Item] = {}
         self._warn = warn
         chosen = self.layout.expand or ()
         self._expanded = patterns(("*",) if chosen is True else chosen, settings, warn)
         sources: dict[str, Path] = {}
         for file in files:
-            for item in self._items_in(file):
+            for item in _entries(file) if self.is_file else self._items_in(file):
                 alike = unicodedata.normalize("NFC", item.id)
                 if alike in sources:
                     raise Failure(f"Error: {item.id} is defined in {sources[alike]} and in {file}")
@@ -111,7 +117,7 @@ class Folder:
 
 
 def _entries(file: Path) -> list[Item]:
-    text = read_text(f"@{file}", failing="Error reading a config entry")
+    text = read_text_file(str(file), failing="Error reading a config entry")
     if not text.strip():
         raise Failure(f"Error in {file}: it is empty")
     try:

@@ -48,6 +48,10 @@ class Writer:
     def write(self) -> None:
         """Write everything. Raises Failure; the writes before it stay."""
         found = self._found
+        if not found.has_inventory:
+            for step in found.steps:
+                self._write_entry(step)
+            return
         self._inventory = self._save(found.inventory)  # I1
         for other in found.released:
             self._save(other)
@@ -104,7 +108,8 @@ class Writer:
             item = entry_item(msgspec.json.decode(msgspec.json.encode(step.interim)))
         query = {"cas": str(self._indexes[step.id])}
         with error_prefix(f"Error writing {change.id}"):
-            self._check_inventory()
+            if self._found.has_inventory:
+                self._check_inventory()
             if item is None:
                 path = f"/v1/config/{change.item.kind}/{change.item.name}"
                 response = self._agent.delete(path, query)

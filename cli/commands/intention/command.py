@@ -7,6 +7,7 @@ from typing import Final
 
 import msgspec
 
+from lictor.cli.api.intention_plan import warning_of_denials
 from lictor.cli.api.intentions import (
     INTENTIONS,
     Intention,
@@ -30,6 +31,7 @@ from lictor.process.json_output import to_json
 from lictor.process.terminal import echo, echo_block, echo_data
 
 from .plan import plan
+from .suggest import suggest
 
 EXPLAIN: Final = "/v1/lictor/intentions/explain"
 
@@ -79,6 +81,7 @@ intention = Group(
     """,
 )
 intention.add_command(plan)
+intention.add_command(suggest)
 
 
 @intention.command(
@@ -134,7 +137,8 @@ def create(
         with error_prefix(f'Error creating intention "{one.sentence}"'):
             if existing is None:
                 refuse_duplicate(there, one)
-            write(agent, one, existing)
+            with warning_of_denials(agent, one.destination_name):
+                write(agent, one, existing)
         if existing is None:
             echo(f"Created: {one.sentence}")
         elif lost := [it for it in existing.permissions or () if it not in (one.permissions or ())]:
@@ -386,9 +390,12 @@ def delete(agent: HTTPClient, args: tuple[str, ...]) -> None:
         raise Failure("Error: expected the arguments SRC DST, or an intention's ID")
     if len(args) == 2:
         found = _look_up(agent, *args)
-        with error_prefix("Error"):
+        with error_prefix("Error"), warning_of_denials(agent, found.destination_name):
             remove(agent, found)
     else:
-        with error_prefix("Error reading the intention"):
+        with (
+            error_prefix("Error reading the intention"),
+            warning_of_denials(agent, intention_id=args[0]),
+        ):
             agent.delete(f"{INTENTIONS}/{args[0]}")
     echo("Intention deleted.")

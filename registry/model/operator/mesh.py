@@ -22,6 +22,8 @@ class Proxies(msgspec.Struct, frozen=True):
 
     index: int
     proxies: tuple[ProxyStatus, ...]
+    max_flows: int | None = None
+    """How many of their flows the leader keeps; ``None`` from an older one."""
 
 
 class Traffic(msgspec.Struct, frozen=True):

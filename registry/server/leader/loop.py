@@ -126,12 +126,12 @@ class LeaderLoop:
         self._cleanup = cleanup
         self._sessions = SessionExpiry(machine, runtime.clock, submit)
         self._coordinates = CoordinateBatcher(runtime.clock, submit, coordinates)
-        self._flows = FlowBatcher(machine, runtime.clock, submit, flows)
+        self.flows = FlowBatcher(machine, runtime.clock, submit, flows)
         self.proxies = ProxyReports(runtime.clock, replica.evaluator.workers, lambda: machine.state)
         self.history = HistoryRoutine(
             machine, runtime.clock, submit, history, acls_enabled=tokens is not None
         )
-        batchers = (self._coordinates, self._flows, self.proxies)
+        batchers = (self._coordinates, self.flows, self.proxies)
         routines = (
             self.history,
             features,
@@ -263,7 +263,7 @@ class LeaderLoop:
         if isinstance(call, UpdateCoordinate):
             self._coordinates.note(call.place)
         else:
-            self._flows.note(call.flows)
+            self.flows.note(call.flows)
         return None
 
     def federation_status(self) -> FederationStatus:

@@ -31,6 +31,7 @@ from lictor.registry.model.operator.mesh import (
     VisibleServiceTraffic,
 )
 from lictor.registry.server.replica import Replica
+from lictor.registry.server.traffic.flows import FlowBatcher
 from lictor.registry.server.traffic.permitted_calls import IntentionIndex, PermittedCalls
 from lictor.registry.server.traffic.proxy_reports import ProxyReports
 from lictor.registry.server.traffic.table import WINDOW
@@ -146,6 +147,7 @@ class MeshEndpoint:
     def __init__(
         self,
         reports: ProxyReports,
+        flows: FlowBatcher,
         taps: TapEndpoint,
         replica: Replica,
         *,
@@ -153,6 +155,7 @@ class MeshEndpoint:
         default_allow: bool,
     ) -> None:
         self._reports = reports
+        self._flows = flows
         self._taps = taps
         self._machine = replica.machine
         self._datacenter = datacenter
@@ -165,12 +168,13 @@ class MeshEndpoint:
             self._machine.state, self._intentions, request.report.service, self._datacenter
         )
         self._reports.add(request.report, sender.accessor or "", calls)
+        self._flows.note_open(request.report, calls)
         return not self._taps.is_tapped(request.report)
 
     @operation(acl=public, at="leader", filters=_visible_proxies)
     async def list_proxies(self, request: ListProxies, _: Sender) -> Proxies:
         """The running proxies."""
-        return self._reports.running(request)
+        return replace(self._reports.running(request), max_flows=self._flows.max_count)
 
     @operation(acl=public, at="leader", filters=_visible_traffic)
     async def read_traffic(self, request: ReadTraffic, _: Sender) -> Traffic:

@@ -13,14 +13,29 @@ from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from typing import Any, Final
 
 import structlog
+from msgspec.structs import replace
 
-from lictor.connect.intentions.flows import DEFAULT_BOUNDS, Flow, Flows, Malformed, checked
+from lictor.connect.discovery.compiler import protocol_of
+from lictor.connect.intentions.flows import (
+    DEFAULT_BOUNDS,
+    PROTOCOLS,
+    TCP,
+    Flow,
+    Flows,
+    Malformed,
+    checked,
+)
+from lictor.connect.traffic.telemetry import ProxyReport
 from lictor.registry.errors import Refused, RegistryError
 from lictor.registry.fsm.fsm import FSM
 from lictor.registry.model.commands.log_entry import AnyCommand
 from lictor.registry.model.commands.mesh import RecordFlows
 from lictor.registry.server.leader.routine import LeaderRoutine
+from lictor.registry.state.mesh_config import ViewEntries
+from lictor.registry.state.view import View
 from lictor.runtime.interfaces import Clock
+
+from .permitted_calls import PermittedCalls
 
 log = structlog.get_logger("leader")
 
@@ -81,6 +96,42 @@ class FlowBatcher:
             self._flows.add(flow)
         if taken:
             self._pending_event.set()
+
+    def note_open(self, report: ProxyReport, calls: PermittedCalls) -> None:
+        """Mark the flows as seen now in which the valid ``report`` has something open.
+
+        Envoy lists only its outbound connections, so the caller's report counts too.
+        """
+        state, now = self._machine.state, int(self._clock.wall())
+        found = {
+            (it.source, it.destination, it.protocol == TCP)
+            for it in report.edges
+            if it.open and not it.requests and it.direction == "inbound"
+        } | {
+            (report.service, it.service, False)
+            for it in report.routes or ()
+            if it.open and not it.requests and it.datacenter in {"", calls.datacenter}
+        }
+        for source, destination, is_tcp in sorted(found) if self.max_count else ():
+            if not (destination and calls.admits(source, destination)):
+                continue
+            protocol = protocol_of(ViewEntries(View(state)), destination)
+            flow = Flow(
+                source=source,
+                destination=destination,
+                protocol=TCP if is_tcp or protocol not in PROTOCOLS else protocol,
+                allowed=True,
+                count=0,
+                first_seen=now,
+                last_seen=now,
+            )
+            self._flows.add(replace(flow, rule=state.flows.rows.get(flow.key, flow).rule))
+            self._pending_event.set()
+
+    @property
+    def max_count(self) -> int:
+        """The most flows that are stored."""
+        return self._retention.max_count
 
     def lead(self) -> None:
         """Start the routine."""

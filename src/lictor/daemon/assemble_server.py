@@ -279,6 +279,7 @@ def assemble_server(
     server.operations.register(
         MeshEndpoint(
             leader.proxies,
+            leader.flows,
             taps,
             replica,
             datacenter=config.datacenter,

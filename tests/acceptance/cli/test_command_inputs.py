@@ -125,6 +125,7 @@ COMMANDS = f"""
     intention match db
     intention list
     intention plan draft.json
+    intention suggest
     intention delete web db
     kv put k/1 @rules.hcl
     kv import @keys.json
@@ -273,6 +274,7 @@ CANNED = {
         "Managed": True, "Generation": 1, "Hosts": 2,
         "Waiting": [{"Datacenter": "dc1", "Reason": "down", "Count": 2, "Names": ["n"]}],
     },
+    "/v1/lictor/intentions/suggest": {"Entries": [], "Notes": [], "Risks": []},
     "/v1/lictor/intentions/plan": {
         "Judged": 1,
         "Changes": [

@@ -47,7 +47,7 @@ def test_a_duplicate_is_refused_unless_it_is_to_be_replaced(lictor, agent):
     assert outcome.code == 1
     assert outcome.stderr == (Mentions("web => db (allow) ... exists ... DENY ... -replace"))
     assert lictor("intention", "create", "-replace", "web", "db").code == 0
-    assert agent.requests[-1].startswith("PUT /v1/connect/intentions/exact")
+    assert any(one.startswith("PUT /v1/connect/intentions/exact") for one in agent.requests)
 
 
 @pytest.mark.parametrize("flags", [[], ["-replace"]])
@@ -133,7 +133,7 @@ def test_peers_and_namespaces_are_spelt_out(lictor, agent):
     agent.answers |= {"GET /v1/connect/intentions": [[]], "PUT /v1/connect/intentions/exact": True}
     output = lictor("intention", "create", "peer:east/web", "ns/db").stdout
     assert output == "Created: peer:east/web => ns/db (allow)\n"
-    (body,) = [json.loads(one) for one in agent.bodies.values() if one]
+    (body,) = [json.loads(one) for route, one in agent.bodies.items() if route.startswith("PUT")]
     assert (body["SourcePeer"], body["SourceName"]) == ("east", "web")
     assert (body["DestinationNS"], body["DestinationName"]) == ("ns", "db")
 

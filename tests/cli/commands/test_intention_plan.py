@@ -46,21 +46,15 @@ def draft(tmp_path):
     return str(path)
 
 
-def test_changes_are_printed_with_their_reasons(lictor, agent, draft):
-    planned(agent, CHANGE, OPENS)
+def test_each_pair_has_one_line(lictor, agent, draft):
+    planned(agent, CHANGE, CHANGE | {"Path": "/"}, OPENS | {"Source": "cron", "Open": 2}, OPENS)
     outcome = lictor("intention", "plan", draft)
     assert outcome.code == 2
-    assert outcome.stdout == (
-        "breaks: web => api, GET /users/:id (12 seen, last 2026-09-21T14:14:20Z)\n"
-        "  today  web => api (allow, precedence 9)\n"
-        "  then   a or b\n"
-        "\n"
-        "may open: web => api, connections (12 seen, last 2026-09-21T14:14:20Z)\n"
-        "  today  web => api (allow, precedence 9)\n"
-        "  then   a or b\n"
-        "\n"
-        "Of 3 flows 1 would break, 1 may open.\n"
-    )
+    web, cron, summary = outcome.stdout.splitlines()
+    for part in ("breaks: web => api", "GET /users/:id", "24 seen", "a or b", "may open"):
+        assert part in web
+    assert "2 open" in cron
+    assert "2 would break" in summary
     assert json.loads(agent.bodies[PLAN]) == [ENTRY]
 
 

@@ -361,6 +361,7 @@ REASONS = {
     """,
     "relates its subject to every service": """
         ReadTopology /v1/internal/ui/service-topology/{service} /v1/lictor/intentions/plan
+        /v1/lictor/intentions/suggest
     """,
     "tries a set of writes on a copy of their tables": "TryWrites /v1/lictor/apply/dry-run",
     "saves, replaces or goes through the whole state": """

@@ -5,16 +5,24 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from lictor.connect.discovery.config_entries import INTENTIONS
-from lictor.connect.intentions.flows import Flow
 from lictor.connect.intentions.match import WILDCARD
-from lictor.connect.intentions.plan import Change, changes, merge_flows, sort_changes
-from lictor.registry.compat import durations, json_decode
+from lictor.connect.intentions.plan import (
+    Change,
+    DeclaredChange,
+    changes,
+    declared_changes,
+    merge_flows,
+    sort_changes,
+)
+from lictor.registry.acl.authorizer import Authorizer
+from lictor.registry.compat import json_decode
 from lictor.registry.config_entries.bodies import IntentionsBody
 from lictor.registry.config_entries.validation import kind_of, read_intentions
 from lictor.registry.errors import InvalidRequest
 from lictor.registry.http.api.mesh.config import as_entry, decoding_entries
-from lictor.registry.http.routing.errors import bad_request
 from lictor.registry.http.routing.options import check_datacenter
 from lictor.registry.http.routing.outcomes import Reply
 from lictor.registry.http.routing.request import Request
@@ -22,17 +30,19 @@ from lictor.registry.http.routing.response import FILTERED
 from lictor.registry.http.routing.route_options import VALIDATES_OPTIONS
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.limits import input_limits
-from lictor.registry.model.questions.mesh import ListFlows, ListIntentions
+from lictor.registry.limits.budget import metered
+from lictor.registry.model.questions.mesh import ListIntentions
 from lictor.registry.model.records import Record, ServiceIntentions
 
 from .responses import intentions
+from .usage import SINCE, Usage, read_usage
 
 MAX_DRAFT: Final = input_limits.DRAFT_ENTRIES.maximum
 
 route = RouteTable(
     "lictor",
     {
-        "since": ("duration", "Only flows seen within this duration."),
+        "since": ("duration", SINCE),
         "delete": ("string", "A destination whose entry the draft deletes; may be repeated."),
     },
 )
@@ -47,6 +57,10 @@ class Plan(Record, frozen=True, kw_only=True):
     """The number of flows that the draft concerns."""
     changes: tuple[Change, ...]
     """The flows whose verdict would change, most severe first."""
+    declared: tuple[DeclaredChange, ...] = ()
+    """The upstreams and gateways' routes whose verdict would change, with or without traffic."""
+    unseen: tuple[str, ...] = ()
+    """Why calls may be missing from the plan."""
 
 
 @route(
@@ -62,7 +76,7 @@ class Plan(Record, frozen=True, kw_only=True):
     body=list[IntentionsBody],
 )
 async def plan_intentions(request: Request) -> Reply[Plan]:
-    """Dry run: list the observed flows that the given entries would deny or allow."""
+    """Dry run: list the flows and declared calls that the given entries would deny or allow."""
     check_datacenter(request.query, request.config.datacenter)
     mode = request.read_options.mode
     answer = await request.server.read(ListIntentions(), mode=mode)
@@ -70,33 +84,45 @@ async def plan_intentions(request: Request) -> Reply[Plan]:
     drafted = await request.offload(_drafted, request)
     for entry in drafted.values():
         request.require("intentions", entry.name, "read")
-    recorded = (await request.server.read(ListFlows(), mode=mode)).value
-    flows = await request.offload(_concerned, recorded, drafted, since=_since(request))
-    found = await request.offload(
-        _changes, flows, current, drafted, default_allow=request.config.default_allow
+    usage, default = await read_usage(request), request.config.default_allow
+    plan = await request.offload(
+        _plan, usage, current, drafted, request.authorizer, index=answer.index, default=default
     )
     is_partial = WILDCARD in drafted and not request.authorizer.allows_all("intentions", "", "read")
-    plan = Plan(index=answer.index, judged=len(flows), changes=tuple(found))
     return Reply.of(plan, headers=FILTERED if is_partial else {})
 
 
-def _changes(
-    flows: list[Flow],
+def _plan(
+    usage: Usage,
     current: list[ServiceIntentions],
     drafted: Mapping[str, ServiceIntentions],
+    acl: Authorizer,
     *,
-    default_allow: bool,
-) -> list[Change]:
-    """The changes to ``flows`` if ``drafted`` replaces ``current``, most severe first."""
+    index: int,
+    default: bool,
+) -> Plan:
+    """What changes if ``drafted`` replaces ``current``."""
+
+    def is_drafted(destination: str) -> bool:
+        return WILDCARD in drafted or destination.lower() in drafted
+
+    flows = merge_flows(flow for flow in usage.flows() if is_drafted(flow.destination))
+    declared = [each for each in usage.declared() if any(map(is_drafted, each.targets))]
     # entries for other destinations are irrelevant
     concerned = {flow.destination.lower() for flow in flows} | {WILDCARD}
+    concerned |= {name.lower() for each in declared for name in each.targets}
     before = [entry for entry in current if entry.name.lower() in concerned]
     after = [entry for entry in before if not (_is_here(entry) and entry.name.lower() in drafted)]
     after += [entry for name, entry in drafted.items() if name in concerned]
-    return sort_changes(
-        changes(
-            flows, before=intentions(before), after=intentions(after), default_allow=default_allow
-        )
+    old, new, opened = intentions(before), intentions(after), usage.open_connections()
+    seen = sort_changes(changes(flows, before=old, after=new, default_allow=default))
+    needed = declared_changes(metered(declared), before=old, after=new, default_allow=default)
+    return Plan(
+        index=index,
+        judged=len(flows),
+        changes=tuple(replace(it, open=opened.get((it.source, it.destination), 0)) for it in seen),
+        declared=tuple(it for it in needed if acl.allows("intentions", it.destination, "read")),
+        unseen=tuple(usage.unseen),
     )
 
 
@@ -125,30 +151,6 @@ def _drafted(request: Request) -> dict[str, ServiceIntentions]:
             entry = read_intentions(rest)
             found[entry.name.lower()] = entry
     return found
-
-
-def _since(request: Request) -> int:
-    """The start of ``?since``, in seconds since the Unix epoch; 0 for all flows."""
-    text = request.query.get("since")
-    if not text:
-        return 0
-    input_limits.NAME.check(len(text), "since")
-    try:
-        age = durations.parse(text)
-    except durations.InvalidDuration as error:
-        raise bad_request(f"Invalid since: {error}") from error
-    return int(request.context.runtime.clock.wall() - age)
-
-
-def _concerned(
-    flows: list[Flow], drafted: Mapping[str, ServiceIntentions], *, since: int
-) -> list[Flow]:
-    """The flows that the draft concerns."""
-    return merge_flows(
-        flow
-        for flow in flows
-        if flow.last_seen >= since and (WILDCARD in drafted or flow.destination.lower() in drafted)
-    )
 
 
 def _is_here(entry: ServiceIntentions) -> bool:

@@ -1,0 +1,170 @@
+"""Reads who calls whom, by the flows and by the configuration, and what neither shows."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+from msgspec.structs import replace
+
+from lictor.connect.discovery.chain import Chain
+from lictor.connect.discovery.compiler import NoChain, compile_chain, protocol_of
+from lictor.connect.intentions.flows import TCP, Flow, Pair
+from lictor.connect.intentions.plan import Dependency
+from lictor.connect.traffic.telemetry import Edge, ProxyStatus
+from lictor.registry.acl.agent_health import reads_catalog
+from lictor.registry.compat import durations
+from lictor.registry.doctor import calls
+from lictor.registry.doctor.cluster import first_names
+from lictor.registry.doctor.facts import is_healthy
+from lictor.registry.errors import RegistryError
+from lictor.registry.http.routing.errors import bad_request
+from lictor.registry.http.routing.request import Request
+from lictor.registry.limits import input_limits
+from lictor.registry.limits.budget import metered
+from lictor.registry.model.operator.mesh import ListProxies, ReadTraffic
+from lictor.registry.model.questions.catalog import DumpServices
+from lictor.registry.model.questions.mesh import ListConfigEntries, ListFlows
+from lictor.registry.model.records import AnyConfigEntry, CheckServiceNode
+from lictor.registry.rpc.timeouts import within
+from lictor.registry.state.mesh_config import TERMINATING
+
+FLOW_DELAY: Final = 30
+"""Seconds until traffic is in the flows, also across a change of leader."""
+LEADER_WAIT: Final = 2.0
+"""Seconds. A stale plan must work without a leader."""
+
+SINCE: Final = "Only flows seen within this duration, or within 30 s if it is shorter."
+
+
+@dataclass(slots=True, kw_only=True)
+class Usage:
+    """The calls in a datacenter, as one token sees them."""
+
+    datacenter: str
+    now: int
+    since: int
+    recorded: Sequence[Flow]
+    instances: Sequence[CheckServiceNode]
+    entries: Sequence[AnyConfigEntry]
+    edges: Sequence[Edge] = ()
+    unseen: list[str] = field(default_factory=list)
+    """Why calls may be missing."""
+
+    def open_connections(self) -> dict[Pair, int]:
+        """The TCP connections that are open now."""
+        edges = (it for it in metered(self.edges) if it.open and it.protocol == TCP)
+        return {(it.source, it.destination): it.open for it in edges}
+
+    def flows(self) -> Iterator[Flow]:
+        """The flows since ``since``."""
+        opened = self.open_connections()
+        detailed = {it.pair for it in self.recorded if it.path and it.last_seen >= self.since}
+        for flow in metered(self.recorded):
+            # a request that was open for long has ended, and is recorded with its path
+            has_ended = not flow.count and flow.last_seen < self.now - FLOW_DELAY
+            if flow.allowed and flow.protocol == TCP and flow.pair in opened:
+                yield replace(flow, last_seen=self.now)
+            elif flow.last_seen >= self.since and not (has_ended and flow.pair in detailed):
+                yield flow
+
+    def declared(self) -> list[Dependency]:
+        """The upstreams of the registered proxies, and the routes of gateways."""
+        return [
+            *self.resolve(calls.upstreams(self)),
+            *self.resolve(calls.backends(self), is_gateway=True),
+        ]
+
+    def resolve(
+        self, named: Iterable[calls.Call], *, is_gateway: bool = False
+    ) -> Iterator[Dependency]:
+        """Each call with the services at which it can end."""
+        entries = calls.ListedEntries(self.entries)
+        chains: dict[tuple[str, str], Chain | None] = {}
+        for call in metered(named):
+            if (start := (call.destination, call.datacenter)) not in chains:
+                chains[start] = self._compile(entries, *start)
+            usual = every = {call.destination}
+            if chain := chains[start]:
+                routes = calls.routes_of(chain)[0 if call.follows_router else -1 :]
+                ends = [it.targets for route in routes for it in calls.branches_of(chain, route)]
+                usual = {targets[0].service for targets in ends}
+                every = {it.service for targets in ends for it in targets}
+                if call.follows_router:  # also mirrors
+                    every = {it.service for it in chain.targets.values()}
+            protocols = {name: protocol_of(entries, name) for name in sorted(every)}
+            yield Dependency(call.source, call.destination, protocols, usual, is_gateway)
+
+    def _compile(self, entries: calls.ListedEntries, name: str, datacenter: str) -> Chain | None:
+        try:
+            return compile_chain(
+                entries, name, datacenter=datacenter, trust_domain="", home=self.datacenter
+            )
+        except NoChain as error:
+            self.unseen.append(f"the routes of {name} cannot be followed: {error}")
+            return None
+
+    def silent(self, proxies: Sequence[ProxyStatus]) -> list[str]:
+        """The services and gateways with a healthy instance that does not report its callers."""
+        reporting = Counter(it.proxy_id for it in proxies if it.data_plane != "grpc")
+        called, found = {flow.destination for flow in self.recorded}, set()
+        for service in (it.service for it in metered(self.instances) if is_healthy(it)):
+            if service.kind in {calls.PROXY, TERMINATING}:
+                reporting[service.id] -= 1  # several nodes can use one ID
+                if reporting[service.id] < 0:
+                    found.add(service.proxy.destination_service_name or service.name)
+            elif service.connect.native and service.name not in called:
+                found.add(service.name)
+        return sorted(found)
+
+
+async def read_usage(request: Request) -> Usage:
+    """The calls within ``?since``."""
+    server, mode, acl = request.server, request.read_options.mode, request.authorizer
+    clock = request.context.runtime.clock
+    usage = Usage(
+        datacenter=request.config.datacenter,
+        now=int(clock.wall()),
+        since=_since(request),
+        recorded=(await server.read(ListFlows(), mode=mode)).value,
+        instances=(await server.read(DumpServices(), mode=mode)).value,
+        entries=(await server.read(ListConfigEntries(""), mode=mode)).value,
+    )
+    reads_mesh = acl.allows_all("intentions", "", "read") and acl.allows("mesh", "", "read")
+    if not (reads_mesh and reads_catalog(acl)):
+        usage.unseen.append("the token may not read all services, nodes, intentions and routes")
+    try:
+        if others := {area.datacenter for area in await server.areas()} - {usage.datacenter}:
+            names = first_names(list(others))
+            usage.unseen.append(f"the calls in other datacenters are not known here: {names}")
+        running = await within(clock, LEADER_WAIT, server.operate(ListProxies()), peer="the leader")
+        usage.edges = (await server.operate(ReadTraffic())).edges
+    except RegistryError as error:
+        usage.unseen.append(f"the reports of the proxies could not be read: {error}")
+        return usage
+    if silent := await request.offload(usage.silent, running.proxies):
+        usage.unseen.append(f"some instances do not report their callers: {first_names(silent)}")
+    if running.max_flows is None:
+        usage.unseen.append("the leader is of a release that does not record open connections")
+    elif len(usage.recorded) >= running.max_flows and all(
+        flow.last_seen >= usage.since for flow in usage.recorded
+    ):
+        usage.unseen.append(
+            f"the flows are cut off at connect.flows.max_count, {running.max_flows}"
+        )
+    return usage
+
+
+def _since(request: Request) -> int:
+    """The start of ``?since``, in seconds since the Unix epoch; 0 for all flows."""
+    text = request.query.get("since")
+    if not text:
+        return 0
+    input_limits.NAME.check(len(text), "since")
+    try:
+        age = durations.parse(text)
+    except durations.InvalidDuration as error:
+        raise bad_request(f"Invalid since: {error}") from error
+    return int(request.context.runtime.clock.wall() - max(age, FLOW_DELAY))
