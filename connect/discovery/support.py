@@ -279,7 +279,7 @@ def surviving_streams(service: str, protocol: str = "") -> list[str]:
 
 
 def retargeted(before: Chain, after: Chain) -> list[str]:
-    """The warning for a resolver that changes the cluster of Envoy's TCP listeners."""
+    """The warning for a resolver that changes the target of TCP connections."""
 
     def cluster(chain: Chain) -> str | None:
         resolver = chain.nodes[chain.start_node].resolver
@@ -288,8 +288,8 @@ def retargeted(before: Chain, after: Chain) -> list[str]:
     if after.protocol in {"http", *HTTP2} or cluster(before) == cluster(after):
         return []
     return [
-        f"Envoy callers close their open connections to {after.service_name} after their"
-        " --drain-time-s, since its target has changed"
+        f"callers close their open connections to {after.service_name} after 5s (Envoy: its"
+        " --drain-time-s), since its target has changed"
     ]
 
 

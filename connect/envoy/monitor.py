@@ -1,8 +1,8 @@
 """Gives a running Envoy its new credentials, and does for the agent what xDS cannot.
 
-That is to fail the admin API's ``/ready``, to close the connection of a denied caller or to a
-vanished host, to close all connections when the agent rejects the proxy, and to refuse callers of a
-stopped application.
+That is to fail the admin API's ``/ready``, to close the connection of a denied caller, to a
+version without traffic or to a vanished host, to close all connections when the agent rejects the
+proxy, and to refuse callers of a stopped application.
 """
 
 from __future__ import annotations
@@ -115,6 +115,8 @@ class Monitor:
         values = {name: each["final_value"] for name, each in entries.items()}
         if peers := set(values.get(keys.DENIED_PEERS, "").split()):
             self._shut_down(partial(_is_among, peers), "a deny drains all those of its service")
+        if peers := set(values.get(keys.DRAINED_PEERS, "").split()):
+            self._shut_down(partial(_is_among, peers), "streams stay at a version without traffic")
         since = self._tls_rejected_since(now)
         if since is not None:
             self._set_problem(TLS_REJECTED)

@@ -28,6 +28,21 @@ class Totals(Record, frozen=True, kw_only=True):
     """Requests per latency bucket."""
 
 
+class OpenConnections(Record, frozen=True, kw_only=True):
+    """What the proxies of one caller on one node have open to a subset."""
+
+    subset: str
+    """The name of the subset."""
+    source: str = ""
+    """The calling service; absent if your token may neither read it nor write the called one."""
+    node: str = ""
+    """Its node; absent without ``Source``, or if your token may not read it."""
+    redirected: bool = False
+    """Whether it called another service, whose entries lead here."""
+    open: int
+    """The TCP connections, or HTTP requests and streams."""
+
+
 class BreakdownRow(Record, frozen=True, kw_only=True):
     """The recent traffic of one subset or route, over all callers."""
 
@@ -65,6 +80,8 @@ class BreakdownRow(Record, frozen=True, kw_only=True):
     """The 99th percentile, in seconds."""
     total: Totals
     """The counts since this row appeared, not only the recent ones."""
+    open_by: tuple[OpenConnections, ...] = ()
+    """The 20 largest parts of ``Open``, if you ask for the subsets of one service."""
 
 
 class Breakdown(Record, frozen=True, kw_only=True):

@@ -227,7 +227,7 @@ class Feed:
         self._changed.set()
 
     async def _publish(self) -> None:
-        clock, compiler = self._agent.runtime.clock, Compiler()
+        clock, compiler, drainer = self._agent.runtime.clock, Compiler(), self.observer.drainer
         latest: list[Part] = []
         while True:
             now = clock.now()
@@ -246,9 +246,12 @@ class Feed:
                 latest = [*parts, *lease.parts(self.client)]
                 self.observer.follow(self.kind, self.service, latest)
                 self.callers.follow(latest, now=clock.now())
-            if not self._check_callers() and parts is None:
+                drainer.follow(latest, now=clock.now())
+            has_changed = self._check_callers() | drainer.check(now=clock.now())
+            if not has_changed and parts is None:
                 continue
-            compiler.update(older_envoys.adapted(self.callers.applied(latest), self.client.version))
+            applied = self.callers.applied(drainer.applied(latest))
+            compiler.update(older_envoys.adapted(applied, self.client.version))
             for text in compiler.unsupported:
                 if text not in self._unsupported:
                     log.warning("setting not applied", proxy=self.client.node_id, reason=text)

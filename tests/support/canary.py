@@ -98,6 +98,7 @@ class MemoryAgent:
         self.resolver = RESOLVER
         self.shares = []
         """The weight of ``v2`` after each write of the splitter."""
+        self.written_at = 0.0
         self.figures = {"Window": 60, "Truncated": False, "Uncounted": 0, "Epoch": "first"}
         self.rows = {}
         self.token = {}
@@ -105,6 +106,8 @@ class MemoryAgent:
     def sleep(self, seconds):
         self.now += seconds
         if self.now % REPORT_INTERVAL == 0:
+            for row in self.rows.values():
+                row["Open"] = 0
             for count in self.traffic.report(self.splitter):
                 self._add(count)
         if event := self.events.get(self.now):
@@ -120,6 +123,7 @@ class MemoryAgent:
             self.resolver = json.loads(body)
             return Response(b"true", {})
         self.splitter = json.loads(body) if body else None
+        self.written_at = self.now
         self.shares.append(self.splitter["Splits"][-1]["Weight"] if body else self._by_default)
         return Response(b"true", {})
 
@@ -138,11 +142,25 @@ class MemoryAgent:
             return [{"Node": {"Node": "n"}, "Service": {"ID": query["filter"]}, "Checks": []}]
         if "chain" in path:
             names = dict.fromkeys(("ServiceName", "Namespace", "Datacenter", "StartNode"), "api")
-            nodes = {"api": {"Type": "resolver", "Name": "api"}}
-            return {"Chain": names | {"Protocol": "http", "Nodes": nodes}}
+            return {"Chain": names | {"Protocol": "http"} | self._graph()}
         if self.splitter is None:
             raise refusal(404, "", {})
         return self.splitter
+
+    def _graph(self):
+        only = {"Weight": 100, "ServiceSubset": self.resolver["DefaultSubset"]}
+        splits = self.splitter["Splits"] if self.splitter else [only]
+        legs = [
+            {"Weight": it["Weight"], "NextNode": it.get("ServiceSubset", "v1")} for it in splits
+        ]
+        nodes, targets = {"api": {"Type": "splitter", "Name": "api", "Splits": legs}}, {}
+        for name in SUBSETS:
+            resolver = {"ConnectTimeout": "5s", "Target": name}
+            nodes[name] = {"Type": "resolver", "Name": name, "Resolver": resolver}
+            targets[name] = dict.fromkeys(("ID", "Name", "SNI", "ServiceSubset"), name)
+            targets[name] |= dict.fromkeys(("Service", "Namespace", "Datacenter"), "api")
+            targets[name] |= {"MeshGateway": {}, "Subset": {}}
+        return {"Nodes": nodes, "Targets": targets}
 
     def _add(self, count):
         zeros = dict.fromkeys(("Requests", "Failures", "ClientErrors", "Retried", "Cancelled"), 0)

@@ -27,6 +27,11 @@ class Deadline:
             sleep(min(POLL_INTERVAL, left))
         return left > 0
 
+    def wait(self) -> None:
+        """Return when the time is up."""
+        while self.pause():
+            pass
+
     def retry(self, attempt: Callable[[], T]) -> T:
         """Call ``attempt``, which is safe to repeat, until the cluster answers it."""
         while True:

@@ -115,13 +115,16 @@ def rollout(
     never passes. Ctrl-C rolls back. If the command was killed, run it again to resume; omitted
     flags then keep their values.
 
+    Proxies close the connections to a version 5s after it has lost its traffic. The command
+    waits until they have.
+
     $ lictor rollout api -to=1.2.0
     $ lictor rollout api -to=1.2.1 -steps=100
     $ lictor rollout api -undo
     $ lictor rollout api
 
     The exit code is 0 on success, 1 after an error, 2 if the new subset was rejected, and 3 if the
-    command had to stop without restoring the weights.
+    command had to stop without restoring the weights, or connections did not move.
     """
     limit_arguments(args, 1)
     if not args or not args[0]:
@@ -139,7 +142,7 @@ def rollout(
         raise Failure("Error: a rollout cannot use -stale, since it must see its own writes")
     api, output = ServiceAPI(agent, args[0]), Output(args[0], as_json=wants_json(format))
     if abort:
-        result = operations.abort(api)
+        result = operations.abort(api, output)
     elif undo:
         result = operations.undo(api, output, old=from_)
     elif to:

@@ -19,10 +19,12 @@ from lictor.process.signals import termination_interrupts
 from lictor.process.terminal import echo
 
 from . import entries, preflight, versions, weights
+from .connections import confirmed
 from .driver import Rollout, completed
 from .entries import Changed, SplitterWriter
 from .output import Output, Result
 from .service_api import ServiceAPI
+from .step import SETTLE
 from .versions import Draft
 
 DEFAULT_STEPS: Final = (10, 50, 100)
@@ -65,7 +67,8 @@ def roll_out(
     preflight.require_no_redirect(live)
     state = preflight.recorded_state(splitter)
     settings = preflight.checked(replace(state.settings if state else Settings(), **given))
-    draft = versions.draft(live, splitter, api.instances(Subset()), old=old, new=new)
+    instances = api.instances(Subset())
+    draft = versions.draft(live, splitter, instances, old=old, new=new)
     resolver, old, new = draft
     output.resolver = resolver
     if resolver.default_subset != live.default_subset:
@@ -84,12 +87,18 @@ def roll_out(
     else:
         state = replace(state, settings=settings)
         _warn(preflight.check_mesh(api, resolver, state))
+        if not state.run and any(row.subset == new for row in api.figures().rows):
+            Deadline(SETTLE).wait()  # or the last reports of an earlier attempt would count
         entries.write_resolver(api, live, resolver)
         driver = Rollout(api, output, splitter=splitter, resolver=resolver)
         with termination_interrupts(hangup=True) as signals:
             output.start(state)
-            return _tidied(api, driver.run(state, signals))
-    return _tidied(api, result)
+            result = _tidied(api, driver.run(state, signals))
+        return confirmed(api, result, is_settled=result.outcome == "succeeded")
+    result = _tidied(api, result)
+    if state is None and resolver != live and len({each.version for each in instances}) == 1:
+        return result  # the only version takes traffic from no other
+    return confirmed(api, result, is_settled=state is None and resolver == live)
 
 
 def undo(api: ServiceAPI, output: Output, *, old: str) -> Result:
@@ -109,12 +118,13 @@ def undo(api: ServiceAPI, output: Output, *, old: str) -> Result:
             "Name the version with -to=VERSION -steps=100.",
         )
     result = roll_out(api, output, {}, old=old, new=target, steps=AT_ONCE)
-    if result.code != "switched":
+    if result.code != "switched" and result.is_confirmed:
         return result
-    return result._replace(reason=f"{result.reason}; another -undo would give it back")
+    what = "it" if result.is_confirmed else "the traffic"
+    return result._replace(reason=f"{result.reason}; another -undo would give {what} back")
 
 
-def abort(api: ServiceAPI) -> Result:
+def abort(api: ServiceAPI, output: Output) -> Result:
     """End an unfinished rollout."""
     (resolver, _), (splitter, _) = api.resolver(), api.splitter()
     state = preflight.recorded_state(splitter)
@@ -131,7 +141,8 @@ def abort(api: ServiceAPI) -> Result:
     except Changed as change:
         return Result("stopped", "changed", change.reason, change.is_abortable)
     reason = f"the rollout to {release.label(resolver, state.new)} is aborted, and {effect}"
-    return _tidied(api, Result("succeeded", "aborted", reason))
+    output.resolver = resolver
+    return confirmed(api, _tidied(api, Result("succeeded", "aborted", reason)))
 
 
 def _switch(

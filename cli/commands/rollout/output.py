@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 import shlex
+from collections import Counter
+from collections.abc import Iterator, Sequence
 from math import inf
 from typing import Final, Literal, NamedTuple
+
+import msgspec
 
 from lictor.cli.console.columns import columns
 from lictor.connect.discovery import release
 from lictor.connect.discovery.rollout_state import RolloutState, Summary
 from lictor.connect.discovery.traffic_entries import ServiceResolver
+from lictor.connect.traffic.breakdown import OpenConnections
 from lictor.plurals import counted
 from lictor.process.errors import Failure
 from lictor.process.json_output import to_json
@@ -21,6 +26,10 @@ from .step import Step
 PROGRESS_INTERVAL: Final = 10.0
 PERCENTILES: Final = ("P50", "P95", "P99")
 SWITCH_ADVICE: Final = "To move all traffic at once, without a comparison, use -steps=100."
+DRAIN_ADVICE: Final = (
+    "To end them, stop that version's instances or restart those callers. Proxies of Lictor 0.4 "
+    "or earlier, and an Envoy in a container or from -bootstrap, may not close them."
+)
 TITLES: Final = {"succeeded": "Done", "rolled-back": "Rolled back", "stopped": "Stopped"}
 
 
@@ -32,6 +41,9 @@ class Result(NamedTuple):
     reason: str
     is_abortable: bool = True
     """Whether a run that stopped is still the one that the splitter records."""
+    is_confirmed: bool = True
+    """False if the wait for the connections did not see all of them move."""
+    remaining: tuple[OpenConnections, ...] = ()
 
     @property
     def exit_code(self) -> int:
@@ -85,15 +97,21 @@ class Output:
         if warning := self._warning(result):
             echo(f"Warning: {warning}.", err=True)
         is_refused = result.exit_code == 1 and self._current is None
-        line = f"{'Error' if is_refused else TITLES[result.outcome]}: {result.reason}"
+        title = "Error" if is_refused else TITLES[result.outcome]
+        if not result.is_confirmed and result.outcome != "rolled-back":
+            title = "Not confirmed"
+        line = f"{title}: {result.reason}"
+        details = list(remaining_lines(result.remaining, self.resolver))
         if self._as_json or not result.exit_code:
             fields = {"Outcome": result.outcome, "Code": result.code, "Reason": result.reason}
+            left = {} if result.is_confirmed else {"Remaining": result.remaining}
             try:
-                self._event("result", line, **fields)
+                self._event("result", line, **fields, **msgspec.to_builtins(left))
             except Failure as closed:  # the exit code must still tell what became of the splitter
                 echo(closed.message, line, err=True)
+            echo(*details, err=True)
             return
-        echo(line, err=True)
+        echo(line, *details, err=True)
         if rows := [(name, *_cells(figures)) for name, figures in self._figures()]:
             header = ("Subset", "Requests", "Success", "4xx", "Open", *PERCENTILES)
             echo_block(columns([header, *rows]), err=True)
@@ -148,6 +166,24 @@ class Output:
             fields["Old"] = _document(state.old, step.reference) | {"Earlier": step.uses_baseline}
             fields["New"] = _document(state.new, step.new.summary())
         echo_data(to_json({"Event": name, "Service": self._service, **fields}, indent=None))
+
+
+def remaining_lines(
+    left: Sequence[OpenConnections], resolver: ServiceResolver | None
+) -> Iterator[str]:
+    """A line for each subset, and the advice."""
+    for subset in dict.fromkeys(each.subset for each in left):
+        places = Counter[str]()
+        for each in (it for it in left if it.subset == subset):
+            place = (each.source or "an unnamed caller") + f" on {each.node}" * bool(each.node)
+            places[place + " through another service's entries" * each.redirected] += each.open
+        name = (
+            release.label(resolver, subset) if subset else "the versions before the first rollout"
+        )
+        where = ", ".join(f"{count} from {place}" for place, count in places.most_common())
+        yield f"Still open to {name}: {counted(places.total(), 'connection')} ({where})."
+    if left:
+        yield DRAIN_ADVICE
 
 
 def _document(subset: str, figures: Summary) -> dict[str, object]:

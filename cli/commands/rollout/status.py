@@ -9,13 +9,15 @@ from time import time  # noqa: TID251 - a command has no Runtime
 import msgspec
 
 from lictor.cli.console.columns import columns
+from lictor.client.errors import NotFound
 from lictor.connect.discovery import release
 from lictor.connect.discovery.traffic_entries import ServiceResolver, ServiceSplitter, Subset
 from lictor.process.errors import Failure
 from lictor.process.json_output import to_json
 from lictor.process.terminal import echo, echo_block, echo_data
 
-from . import preflight, weights
+from . import connections, preflight, weights
+from .output import remaining_lines
 from .service_api import ServiceAPI
 from .versions import UNVERSIONED, Instance
 
@@ -51,11 +53,17 @@ def show(api: ServiceAPI, *, as_json: bool) -> None:
         raise Failure(f"Error: {api.service} has no instance in the mesh that the token may read")
     if api.has_hidden_instances:
         echo("Warning: the list leaves out instances that the token may not read.", err=True)
+    try:
+        left = connections.remaining(api.chain(), api.figures())
+    except NotFound:
+        left = []
+        echo("Warning: this agent does not count open connections.", err=True)
     if as_json:
         result = {"Service": api.service, "Versions": rows, "Rollout": running}
-        echo_data(to_json(msgspec.to_builtins(result)))
+        echo_data(to_json(msgspec.to_builtins(result | ({"Remaining": left} if left else {}))))
         return
     echo_block(columns([("Version", "Healthy", "Weight", "State", "Subset"), *map(_cells, rows)]))
+    echo(*remaining_lines(left, resolver))
     if line:
         echo(line)
     elif any(row.weight is None for row in rows):

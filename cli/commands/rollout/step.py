@@ -51,6 +51,7 @@ class Step:
         """Since when no figures were lost; ``None`` while the step settles."""
         self._last: Breakdown | None = None
         self._old = Sample()
+        self._max_old_open = 0
         self.new = Sample()
         self._early = Sample(), Sample()
         """What the old and the new subset finished while the step settled."""
@@ -71,8 +72,11 @@ class Step:
 
     @property
     def unmoved(self) -> int:
-        """The requests that the old subset has finished although its weight is 0."""
-        return self._old.requests if self._state.step == 100 else 0
+        """The requests that the old subset has finished although its weight is 0.
+
+        Those that were open, such as drained streams, do not count.
+        """
+        return max(0, self._old.requests - self._max_old_open) if self._state.step == 100 else 0
 
     @property
     def lacks_reports(self) -> bool:
@@ -85,6 +89,7 @@ class Step:
         known = self.new.requests
         for sample, subset in ((self._old, self._state.old), (self.new, self._state.new)):
             _add(sample, _row(last, subset), _row(reading, subset))
+        self._max_old_open = max(self._max_old_open, self._old.open)
         decision = analyze(self.reference, self.new, self._recent(now), self._early, self._settings)
 
         if self._complete_since is None:

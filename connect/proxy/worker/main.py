@@ -48,6 +48,7 @@ from .outbound import Outbound
 from .parent_link import ParentLink
 from .plaintext import Plaintext, Refusal
 from .stats_report import stats_report
+from .target_drain import TargetDrainer
 
 TRIM_THRESHOLD: Final = 128
 """Peak connections, over all workers, after which freed memory is worth releasing."""
@@ -91,6 +92,7 @@ class Worker:
             self.state, self._faults, self._undecided, self._report_listeners_now, sockets
         )
         self._drainer = Drainer(self.state, self._faults, self._on_drain_phase)
+        self._target_drainer = TargetDrainer(self.state, self._faults)
         io.caught = self._faults.contain
         self._application = Application(self.state)
         self._exposed = ExposedPaths(self.state)
@@ -163,6 +165,7 @@ class Worker:
         limit = snapshot.public.max_connections if snapshot.public else 0
         state.admitted.update(limit, state.shared, PUBLIC)
         self._serve(snapshot, exposed, renewed=state.contexts is not contexts_before)
+        self._faults.guard(partial(self._target_drainer.follow, snapshot))
         self._report_listeners(snapshot)
 
     def _follow_roots(self, before: Snapshot, snapshot: Snapshot) -> None:

@@ -10,12 +10,13 @@ from typing import Final
 
 from lictor.connect.proxy.io.interfaces import Socket, Timer
 from lictor.connect.proxy.policy.upstream import EndpointSelector, Key
-from lictor.connect.proxy.route_counts import RouteKey
+from lictor.connect.proxy.route_counts import Backend, RouteKey
 from lictor.connect.proxy.stats import OVERFLOWS, Tally
 from lictor.connect.proxy.tcp.dialer import Dialer
 from lictor.connect.proxy.tcp.relay import Relay
 from lictor.connect.proxy.tcp.streams import TRUNCATED, PlainStream, SecureStream
 from lictor.connect.proxy.tcp.worker_state import NOT_CONNECTED, OK, ConnectionStats, WorkerState
+from lictor.connect.proxycfg.lost_targets import Placement
 from lictor.connect.proxycfg.snapshot import ATTEMPTS, Address, Endpoint
 from lictor.connect.traffic.results import Result
 
@@ -89,6 +90,19 @@ class Outbound:
 
     def drain(self) -> None:
         """Do nothing: the message boundaries of a TCP stream are unknown."""
+
+    @property
+    def placement(self) -> Placement | None:
+        """Where it leads, if a discovery chain has chosen that."""
+        if self._selector.upstream.chain is None:
+            return None
+        return Placement(self._account.peer, self._backend, self._account.endpoint, is_http=False)
+
+    def count_for(self, backend: Backend) -> None:
+        """Belong to ``backend``, which has its instance."""
+        self._backend = backend
+        if self.open_route is not None:
+            self.open_route = (*self.open_route[:2], backend)
 
     # -- an endpoint -------------------------------------------------------------------------------
 

@@ -177,6 +177,7 @@ class Traffic:
                 target = observer.targets.get(chosen, NO_TARGET)
         key: Key = (observer.service, destination, "outbound", "http", route, target)
         if common.access_log_type == DownstreamPeriodic:
+            key = observer.drainer.listed(entry, key, self.protocol, now=now)
             counters.still_open(fields.stream(common), key, now=now)
             return
         response = entry.response
@@ -192,6 +193,7 @@ class Traffic:
                 counters.observe(key, protocol)
         if duration >= MAY_BE_LISTED:
             counters.closed(fields.stream(common))
+            observer.drainer.closed(fields.stream(common))
         if observer.tap.taps and (observer.is_gateway or "outbound" in observer.tap.directions):
             self._tap_request(entry, observer, key, result, grpc_status)
 

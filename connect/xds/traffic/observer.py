@@ -17,6 +17,7 @@ from lictor.connect.xds.resources import authorization, clusters, failover
 from lictor.connect.xds.versions import Feature
 
 from .counters import Counters, Target
+from .target_drain import TargetDrainer
 
 MAX_FORMER_CLUSTERS: Final = 256
 """Removed clusters that stay known, since a request can outlast its cluster."""
@@ -31,6 +32,7 @@ class Observer:
         self.counters = Counters()
         self.paths = PathCounters()
         self.tap = TapBuffer()
+        self.drainer = TargetDrainer()
         self.service = ""
         """The proxy's own; the source of its outbound traffic."""
         self.is_gateway = False

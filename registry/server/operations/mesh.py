@@ -9,7 +9,7 @@ from typing import TypeVar
 from msgspec.structs import replace
 
 from lictor.connect.discovery.route_labels import is_gateway_label
-from lictor.connect.traffic.breakdown import BreakdownRow
+from lictor.connect.traffic.breakdown import BreakdownRow, OpenConnections
 from lictor.connect.traffic.paths import PathTraffic
 from lictor.connect.traffic.protocols import ProtocolStatus
 from lictor.connect.traffic.service_figures import ServiceFigures, ServiceTraffic, TrafficHistory
@@ -96,10 +96,20 @@ def _readable_rows(authorizer: Authorizer, rows: Iterable[BreakdownRow]) -> Iter
             continue
         is_shown = reads_routes or not is_gateway_label(row.route)
         if is_shown or authorizer.allows("service", row.service, "write"):
-            yield row
+            yield replace(row, open_by=tuple(_readable_callers(authorizer, row)))
         else:
             hidden[row.service] += 1
             yield replace(row, route=f"hidden #{hidden[row.service]}")
+
+
+def _readable_callers(authorizer: Authorizer, row: BreakdownRow) -> Iterator[OpenConnections]:
+    """A service's owner may know its callers, as it does from a tap."""
+    allows = authorizer.allows
+    for each in row.open_by:
+        if allows("service", each.source, "read") or allows("service", row.service, "write"):
+            yield each if allows("node", each.node, "read") else replace(each, node="")
+        else:
+            yield replace(each, source="", node="")
 
 
 def _visible_rows(authorizer: Authorizer, result: TrafficRows) -> TrafficRows:

@@ -7,14 +7,15 @@ figures, and any service can report what it likes.
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Hashable, Iterable, Iterator, Mapping
-from operator import sub
+from heapq import nlargest
+from operator import attrgetter, sub
 from typing import Final, Literal, NamedTuple, TypeAlias
 
 import msgspec
 
-from lictor.connect.traffic.breakdown import BreakdownRow, Dimension, Totals
+from lictor.connect.traffic.breakdown import BreakdownRow, Dimension, OpenConnections, Totals
 from lictor.connect.traffic.latency import FINE_BOUNDS, coarse, estimate, trimmed
 from lictor.connect.traffic.telemetry import ProxyReport, RouteCount, success_rate
 from lictor.registry.limits.budget import metered, ordered, spend
@@ -28,6 +29,7 @@ from .table import MAX_GAUGES, SLOT, WINDOW, per_second
 
 MAX_ROWS: Final = 20_000
 """A row is in the share of the caller that reported it first."""
+MAX_OPEN_BY: Final = 20
 MAX_MARKS: Final = 30_000
 MAX_TOTAL: Final = 2**53
 """A row starts again before a count exceeds what JSON readers keep exact."""
@@ -54,6 +56,13 @@ class RowKey(NamedTuple):
     protocol: str
 
 
+class _Holder(NamedTuple):
+    row: RowKey
+    source: str
+    node: str
+    is_redirected: bool
+
+
 class _Slot(NamedTuple):
     opened: float
     began: float
@@ -74,6 +83,7 @@ class Reading(NamedTuple):
     rows: Mapping[RowKey, _Row]
     open: Mapping[RowKey, int]
     marks: Mapping[tuple[Mark, str], float]
+    open_by: Mapping[_Holder, int]
 
 
 class BreakdownTable:
@@ -85,6 +95,7 @@ class BreakdownTable:
         self._rows: SharedTable[RowKey, _Row] = SharedTable(MAX_ROWS)
         self._marks: SharedTable[tuple[Mark, str], float] = SharedTable(MAX_MARKS)
         self.open: SharedGauges[RowKey] = SharedGauges(MAX_GAUGES)
+        self.open_by: SharedGauges[_Holder] = SharedGauges(MAX_GAUGES)
 
     def add(
         self, report: ProxyReport, proxy: Hashable, owner: Owner, calls: PermittedCalls, now: float
@@ -95,14 +106,19 @@ class BreakdownTable:
         delay = OVERDUE if ability == "counts" else 0
         self._marks.put((ability, report.service), now + WINDOW + delay, owner)
         opened: Counter[RowKey] = Counter()
+        held: Counter[_Holder] = Counter()
         short = []
         for count in report.routes or ():
             for key in self._keys(count, calls):
                 opened[key] += count.open
+                if count.open and key.by == "subset":
+                    is_redirected = count.destination != count.service
+                    held[_Holder(key, report.service, report.node, is_redirected)] += count.open
                 row = self._added(self._rows.rows.get(key), count, report.seconds, now)
                 if lost := self._rows.put(key, row, owner):
                     short.append(lost.service)
         short += (key.service for key in self.open.replace(proxy, opened, owner))
+        self.open_by.replace(proxy, held, owner)
         if report.routes_truncated:
             called = (each.destination for each in report.edges if each.direction == "outbound")
             short += (*filter(calls.reaches, called), *(key.service for key in opened))
@@ -147,7 +163,11 @@ class BreakdownTable:
     def read(self) -> Reading:
         """A copy of the table."""
         return Reading(
-            self._epoch, dict(self._rows.rows), dict(self.open.sums), dict(self._marks.rows)
+            self._epoch,
+            dict(self._rows.rows),
+            dict(self.open.sums),
+            dict(self._marks.rows),
+            dict(self.open_by.sums),
         )
 
 
@@ -165,10 +185,18 @@ def summarize_rows(
         if key.by == by and service in {"", key.service} and _recent(row, now)
     ]
     names = [service] if service else ordered({name for _, name in metered(reading.marks)})
+    held = defaultdict(list)
+    for (key, source, node, is_redirected), count in metered(reading.open_by.items()):
+        if key.service == service:
+            held[key].append(
+                OpenConnections(
+                    subset=key.name, source=source, node=node, redirected=is_redirected, open=count
+                )
+            )
     return TrafficRows(
         epoch=reading.epoch,
         window=WINDOW,
-        rows=tuple(_figures(reading, key, now) for key in ordered(keys)),
+        rows=tuple(_figures(reading, key, held[key], now) for key in ordered(keys)),
         truncated=tuple(name for name in names if is_marked("truncated", name)),
         uncounted=tuple(
             (source, destination)
@@ -182,7 +210,9 @@ def _recent(row: _Row, now: float) -> tuple[_Slot, ...]:
     return tuple(slot for slot in row.slots if now < slot.opened + WINDOW)
 
 
-def _figures(reading: Reading, key: RowKey, now: float) -> BreakdownRow:
+def _figures(
+    reading: Reading, key: RowKey, held: list[OpenConnections], now: float
+) -> BreakdownRow:
     spend(32)
     row = reading.rows[key]
     oldest, total = _recent(row, now)[0], _COUNTS.decode(row.counts)
@@ -202,6 +232,7 @@ def _figures(reading: Reading, key: RowKey, now: float) -> BreakdownRow:
         retried=retried,
         cancelled=cancelled,
         open=reading.open.get(key, 0),
+        open_by=tuple(nlargest(MAX_OPEN_BY, held, key=attrgetter("open"))),
         rate=per_second(requests, began=oldest.began, updated=row.updated, now=now),
         success_rate=success_rate(requests, failures, 0),
         p50=p50,

@@ -178,6 +178,7 @@ class ProxyReports:
         self._open.forget(key)
         self._observed.open.forget(key)
         self._breakdown.open.forget(key)
+        self._breakdown.open_by.forget(key)
         self._proxies_index = self._next_index()
 
     def _expire(self) -> None:

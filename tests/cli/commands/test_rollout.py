@@ -109,7 +109,7 @@ def test_a_rollback_gives_its_cause(roll_out, traffic, cause, within):
     agent = MemoryAgent(Traffic(**traffic))
     code, result = roll_out(agent)
     assert (code, result["Code"], agent.shares) == (2, cause, [10, 0])
-    assert agent.now <= within
+    assert agent.written_at <= within
 
 
 @pytest.mark.parametrize(("flags", "warm_up"), [(["-warm-up=0"], 0), ([], 30)])
@@ -117,7 +117,7 @@ def test_a_slow_version_is_rolled_back_within_a_minute_of_its_warm_up(roll_out, 
     agent = MemoryAgent(Traffic(v2=Version(median=0.1)))
     code, result = roll_out(agent, *flags)
     assert (code, result["Code"], agent.shares) == (2, "latency", [10, 0])
-    assert warm_up < agent.now <= warm_up + 60
+    assert warm_up < agent.written_at <= warm_up + 60
 
 
 @pytest.mark.parametrize(
@@ -353,6 +353,55 @@ def test_an_outage_of_the_agent(roll_out, outage, code, share):
 def test_a_bad_flag_writes_nothing(roll_out, flag):
     agent = MemoryAgent(Traffic())
     assert (*roll_out(agent, flag), agent.shares) == (1, None, [])
+
+
+def holding(agent, subset, until, **fields):
+    """A caller keeps two connections to ``subset``. The leader is replaced meanwhile."""
+
+    def report():
+        row = next(iter(agent.rows.values()))
+        agent.rows.setdefault(subset, row | {"Subset": subset}).update(Open=2, **fields)
+
+    agent.events = dict.fromkeys(range(5, until, 5), report) | {11: agent.elect}
+    return agent
+
+
+@pytest.mark.parametrize(
+    ("flags", "subset", "codes"), [(["-steps=100"], "v1", (0, 3)), ([], "v2", (2, 2))]
+)
+def test_a_switch_and_a_rollback_wait_for_the_connections(roll_out, flags, subset, codes):
+    agent = holding(MemoryAgent(Traffic(v2=Version(errors=1))), subset, 30)
+    code, result = roll_out(agent, *flags)
+    assert (code, "Remaining" in result, agent.now) == (codes[0], False, 30)
+    agent = holding(MemoryAgent(Traffic(v2=Version(errors=1))), subset, 999)
+    code, result = roll_out(agent, *flags)
+    assert (code, result["Remaining"]) == (codes[1], [{"Subset": subset, "Open": 2}])
+
+
+def test_connections_by_another_services_redirect_fail_no_switch(roll_out):
+    held = [{"Subset": "v1", "Redirected": True, "Open": 2}]
+    code, result = roll_out(holding(MemoryAgent(Traffic()), "v1", 999, OpenBy=held), "-steps=100")
+    assert (code, result["Remaining"]) == (0, held)
+
+
+@pytest.mark.parametrize(("gap", "expected"), [({"Truncated": True}, 3), ({"Uncounted": 1}, 0)])
+def test_a_switch_is_not_confirmed_without_every_callers_reports(roll_out, gap, expected):
+    agent = MemoryAgent(Traffic())
+    agent.figures |= gap
+    code, result = roll_out(agent, "-steps=100")
+    assert (code, result["Remaining"], agent.resolver["DefaultSubset"]) == (expected, [], "v2")
+
+
+def test_the_last_report_of_an_earlier_attempt_does_not_count(roll_out):
+    def report_late():
+        for name in ("Requests", "Failures"):
+            agent.rows["v2"]["Total"][name] += 25
+
+    agent = MemoryAgent(Traffic(v2=Version(errors=1)))
+    assert roll_out(agent)[0] == 2
+    agent.traffic.versions["v2"] = Version(errors=0)
+    agent.events[agent.now + 4] = report_late
+    assert roll_out(agent)[0] == 0
 
 
 def test_the_largest_state_fits_a_meta_value():

@@ -8,6 +8,8 @@ from support.canary import RESOLVER, SUBSETS
 from support.markdown import ROOT, blocks
 from support.rollout_team import BAD, GOOD, START, json_of, secured, split, teams
 
+from lictor.connect.traffic.telemetry import RouteCount
+
 pytestmark = pytest.mark.slow
 
 QUICK = (*START[1:], "-steps=50,100", "-max-error-increase=20")
@@ -304,3 +306,23 @@ async def test_a_version_with_two_splits_is_refused_before_any_write(cluster, te
         for flags in (QUICK, [AT_ONCE]):
             assert (await team.run("-to=v2", *flags)).code == 1
             assert (await team.resolver(), await team.splitter()) == before
+
+
+@secured()
+async def test_connections_that_stay_are_named_as_far_as_the_token_may_know(cluster, team_of):
+    async with team_of(cluster) as team:
+        await release(team, "v2")
+        held = RouteCount(destination="api", service="api", subset="v2", protocol="tcp", open=3)
+        team.traffic.report = lambda _: [held]
+        done = await team.run("-undo")
+        assert (done.code, "Done" in done.text, await team.serving()) == (3, False, {"v1"})
+        assert "3 from web on c" in done.text
+        assert "3 from web on c" in (await team.run()).text
+        for rules, shown in (("write", {"Source": "web"}), ("read", {})):
+            token = await cluster.create_token(f'service "api" {{ policy = "{rules}" }}')
+            found = await cluster.get("c", "/v1/lictor/traffic/subsets?service=api", token=token)
+            named = [each for row in found["Rows"] for each in row.get("OpenBy", ())]
+            assert named == [{"Subset": "v2", "Open": 3} | shown]
+        team.traffic.report = lambda _: []
+        assert (await team.run("-to=v1")).code == 0
+        assert "Remaining" not in json_of(await team.run("-format=json"))
