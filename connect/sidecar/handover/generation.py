@@ -18,7 +18,7 @@ from lictor.process.systemd import Notifier
 from lictor.runtime.interfaces import Clock
 from lictor.runtime.tasks import cancel_and_wait
 
-from . import rendezvous
+from . import lingering, rendezvous
 from .interfaces import HandoverFailed, Served
 from .predecessor import SUCCESSOR_TIMEOUT, Predecessor
 from .successor import Successor
@@ -39,6 +39,7 @@ class Generation:
         self._stopping = stopping
         self._notifier = Notifier(clock)
         self._admin: AdminServer | None = None
+        self._draining: asyncio.Task[None] | None = None
         self._greeted_at = clock.now()
         self.proxies: dict[str, Served] = {}
         """Those of this process that have neither retired nor stopped, by proxy ID."""
@@ -89,6 +90,10 @@ class Generation:
             try:
                 await self._stopping.wait()
             finally:
+                if self._notifier.is_enabled and not self._predecessor.successors:
+                    pids, timeout = self.successor.pids, self._plan.drain_timeout
+                    draining = lingering.drain(self._clock, self._prefix, pids, timeout)
+                    self._draining = asyncio.create_task(draining)
                 await cancel_and_wait(rest, serving)
 
     async def report_start(self, statuses: Statuses) -> None:
@@ -99,9 +104,11 @@ class Generation:
         await self._stopping.wait()
 
     async def close(self) -> None:
-        """Close the admin address and the connections to predecessors."""
+        """Close the admin address and the connections to predecessors, and let those drain."""
         self.successor.close()
         await self._close_admin()
+        if self._draining is not None:
+            await self._draining
 
     def _listen(self) -> AbstractContextManager[socket.socket | None]:
         try:

@@ -38,6 +38,8 @@ class Successor:
         self._clock = clock
         self._proxies = proxies
         self._states: dict[Channel, State] = {}
+        self.pids: set[int] = set()
+        """Of the predecessors that it has found."""
 
     @property
     def has_predecessor(self) -> bool:
@@ -60,6 +62,7 @@ class Successor:
                         await self._exchange(Channel(connected), Hello())
         except OSError as error:
             raise HandoverFailed(f"cannot search for it: {error}") from error
+        self.pids = {pid for each in self._states if (pid := each.peer)}
         if sum(not each.replaced for each in self._states.values()) > 1:
             raise HandoverFailed("several such proxies are running; stop all but one")
 

@@ -301,7 +301,7 @@ def test_a_reload_names_the_new_main_process_and_keeps_the_registration(
     port = free_port()
     flags = (
         "-service=web", f"-service-addr=127.0.0.1:{app}", f"-listen=127.0.0.1:{free_port()}",
-        f"-upstream=web:{port}", "-register",
+        f"-upstream=web:{port}", "-register", "-drain-timeout=1s",
     )  # fmt: skip
 
     def reload():
@@ -322,8 +322,17 @@ def test_a_reload_names_the_new_main_process_and_keeps_the_registration(
                     old, main = main, int(systemd.recv(100).removeprefix(b"MAINPID="))
                     wait_for("its exit", lambda pid=old: not is_running(pid), seconds=TIMEOUT)
             assert len(list(Path(f"/proc/{main}/fd").iterdir())) < 64
+            with dial(port) as pooled:
+                assert echoes(pooled)
+                assert reload() == 0
+                old, main = main, int(systemd.recv(100).removeprefix(b"MAINPID="))
+                os.kill(main, signal.SIGTERM)
+                assert echoes(pooled)
+                wait_for("its exit", lambda: not is_running(main), seconds=TIMEOUT)
+                assert not is_running(old), "systemd would kill it now"
         finally:
-            os.kill(main, signal.SIGTERM)
+            if is_running(main):
+                os.kill(main, signal.SIGTERM)
             wait_for("its exit", lambda: not is_running(main), seconds=TIMEOUT)
     assert agent.get("/v1/agent/services") == {}
 
