@@ -7,6 +7,7 @@ Source: the algorithm of Consul 1.8's compiler, as documented and as observed.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Generator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final, Protocol
@@ -484,7 +485,14 @@ def _failover_key(key: _TargetKey, target: traffic.FailoverTarget) -> _TargetKey
 
 
 def _no_subset(key: _TargetKey) -> str:
-    return f'the service-resolver of "{key.service}" defines no subset "{key.subset}"'
+    name = re.sub(r"[^a-z0-9]+", "-", key.subset.lower()).strip("-")
+    return (
+        f'the service-resolver of "{key.service}" defines no subset "{key.subset}"; '
+        "to select the instances of that version, add to it "
+        f'Subsets = {{ "{name}" = {{ Filter = "Service.Meta.version == `{key.subset}`" }} }}'
+        + f', and name the subset "{name}"'
+        * (name != key.subset)
+    )
 
 
 def _rest(service: str) -> traffic.Route:

@@ -1,6 +1,7 @@
 """``lictor rollout`` with subsets from the instances' versions, and beside a team's own files."""
 
 import json
+import re
 from functools import partial
 
 import pytest
@@ -326,3 +327,22 @@ async def test_connections_that_stay_are_named_as_far_as_the_token_may_know(clus
         team.traffic.report = lambda _: []
         assert (await team.run("-to=v1")).code == 0
         assert "Remaining" not in json_of(await team.run("-format=json"))
+
+
+@secured()
+async def test_a_route_to_an_unreleased_version_is_told_its_subset(cluster, team_of, tmp_path):
+    async def write(kind, text):
+        (tmp_path / "a.hcl").write_text(f'Kind = "service-{kind}"\nName = "api"\n{text}')
+        return await team.lictor("config", "write", tmp_path / "a.hcl")
+
+    route = (
+        'Routes = [{ Match { HTTP { PathPrefix = "/a" } } Destination { ServiceSubset = "%s" } }]'
+    )
+    async with team_of(cluster, bare=True) as team:
+        await release(team, "1.1")
+        await team.start("1.2")
+        refusal = (await write("router", route % "1.2")).text
+        subsets = re.search(r'Subsets = \{ "(.*?)".*\} \}', refusal)
+        assert (await write("resolver", subsets[0])).code == 0
+        assert (await write("router", route % subsets[1])).code == 0
+        assert await team.serving() == {"1.1", "1.2"}
