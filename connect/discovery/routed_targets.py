@@ -11,9 +11,10 @@ DRAIN_GRACE: Final = 5.0
 
 TargetKey: TypeAlias = tuple[str, str, str]
 """A service, its subset and its datacenter."""
+Routed: TypeAlias = dict[TargetKey, dict[TargetKey, str]]
 
 
-def routed_targets(chain: Chain, *, is_http: bool) -> dict[TargetKey, dict[TargetKey, str]]:
+def routed_targets(chain: Chain, *, is_http: bool) -> Routed:
     """For each target with a weight above 0: the IDs of itself and of its failover targets.
 
     A connection whose requests are not read takes only the last route.

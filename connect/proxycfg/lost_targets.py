@@ -12,7 +12,7 @@ from math import inf
 from typing import Final, NamedTuple
 
 from lictor.connect.discovery.chain import Chain
-from lictor.connect.discovery.routed_targets import DRAIN_GRACE, TargetKey, routed_targets
+from lictor.connect.discovery.routed_targets import DRAIN_GRACE, Routed, TargetKey, routed_targets
 
 from .snapshot import Address, Upstream
 
@@ -42,7 +42,7 @@ class LostTargets:
     def __init__(self) -> None:
         self._upstreams: dict[tuple[str, str], tuple[Upstream, Chain]] = {}
         self._lost: dict[tuple[str, bool, TargetKey], _Loss] = {}
-        self._routed: dict[tuple[str, str, bool], tuple[set[TargetKey], dict[str, TargetKey]]] = {}
+        self._routed: dict[tuple[str, str, bool], tuple[Routed, dict[str, TargetKey]]] = {}
 
     def follow(self, upstreams: Iterable[Upstream], *, now: float) -> bool:
         """Take the newest ``upstreams``; return whether one has lost a target."""
@@ -81,19 +81,23 @@ class LostTargets:
             return target, inf
         if (key := (name, loss.datacenter, is_http)) not in self._routed:
             self._routed[key] = _routed(*self._upstreams[name, loss.datacenter], is_http=is_http)
-        reachable, by_endpoint = self._routed[key]
+        routed, by_endpoint = self._routed[key]
+        if (whole := (target[0], "", target[2])) in routed:  # I2
+            return whole, inf
         if (holder := by_endpoint.get(endpoint)) and holder[::2] == target[::2]:  # I2
             return holder, inf
-        has_failed_over = target in reachable and now > loss.at + FAILOVER_AFTER
+        has_failed_over = (
+            any(target in it for it in routed.values()) and now > loss.at + FAILOVER_AFTER
+        )
         return target, inf if has_failed_over else loss.at + DRAIN_GRACE
 
 
 def _routed(
     upstream: Upstream, chain: Chain, *, is_http: bool
-) -> tuple[set[TargetKey], dict[str, TargetKey]]:
+) -> tuple[Routed, dict[str, TargetKey]]:
     """All targets that can get traffic, and the instances of those that get it first."""
     routed = routed_targets(chain, is_http=is_http)
-    return {target for ids in routed.values() for target in ids}, {
+    return routed, {
         str(Address(host=each.host, port=each.port)): first
         for first, ids in routed.items()
         for each in upstream.clusters[ids[first]].endpoints

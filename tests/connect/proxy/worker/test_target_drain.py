@@ -95,6 +95,13 @@ def test_a_connection_follows_its_instance_into_another_subset(caller):
     assert not caller.is_open_after(DRAIN_GRACE + 1)
 
 
+def test_traffic_to_all_instances_ends_nothing_although_the_instance_is_not_listed(caller):
+    routes = chain("two")
+    whole = {"two": replace(routes.targets["two"], service_subset="")}
+    caller.route(replace(routes, targets=routes.targets | whole))
+    assert caller.is_open_after(3 * DRAIN_GRACE)
+
+
 def test_a_route_to_the_subset_keeps_only_requests(caller):
     routes = tuple(ChainRoute(definition=Route(), next_node=name) for name in CLUSTERS)
     caller.route(chain("router", router=Node(type="router", name="cache", routes=routes)))
