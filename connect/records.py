@@ -98,7 +98,9 @@ class ExposePath(Record, frozen=True, kw_only=True):
     """An HTTP path served without mutual TLS."""
 
     listener_port: int = 0
-    """Required. The port that the proxy opens for this path."""
+    """Required. The port that the proxy opens for this path. In a ``SidecarService`` or a config
+    entry, several paths may share one.
+    """
     path: str = ""
     """Required. The exact path to serve, such as ``/metrics``. Other paths get 404."""
     local_path_port: int = 0

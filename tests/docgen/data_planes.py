@@ -42,7 +42,7 @@ An application may answer, for example with 413, before it has read a large body
 discards the rest of the body for a short time. Envoy closes the connection, so a client that reads only after it has
 sent everything, such as Python's `http.client`, gets a reset. A client that reads while it sends, such as curl, gets
 the response from both. If the application resets its connection at once, its own Envoy may lose the response and
-answer 503.
+answer 503. To be sure that its response arrives through Envoy, the application must read the whole body first.
 
 ## Native services
 

@@ -106,8 +106,7 @@ def stat(agent: HTTPClient, args: tuple[str, ...], by: str, format: str) -> None
         echo_advice(protocols, *args)
         return
     if by == "path":
-        _print_paths(_read_paths(agent, args), as_json=as_json)
-        echo_advice(protocols_around(agent, *args), *args)
+        _print_paths(agent, _read_paths(agent, args), args[0], as_json=as_json)
         return
     if by != "service":
         raise Failure("Invalid -by, valid values are {service|subset|route|path}")
@@ -240,19 +239,25 @@ def _read_paths(agent: HTTPClient, args: tuple[str, ...], sort: str = "") -> Pat
     return msgspec.structs.replace(found, rows=tuple(rows))
 
 
-def _print_paths(found: PathTraffic, *, as_json: bool = False) -> None:
+def _print_paths(
+    agent: HTTPClient, found: PathTraffic, service: str, *, as_json: bool = False
+) -> None:
     if as_json:
         echo_data(to_json(msgspec.to_builtins(found.rows)))
     elif found.rows:
         _print([PATH_HEADER, *map(_path_row, found.rows)], names=2, truncated=False)
-    if found.note:
+    problems = [
+        it for it in protocols_around(agent, service) if it.service == service and it.problem
+    ]
+    echo_advice(problems)
+    if found.note and (found.rows or not problems):
         echo(found.note, err=True)
 
 
 def _watch_paths(agent: HTTPClient, args: tuple[str, ...], sort: str) -> None:
     found = _read_paths(agent, args, sort)
     if not is_terminal():
-        _print_paths(found)
+        _print_paths(agent, found, args[0])
         return
     from rich.live import Live
     from rich.text import Text

@@ -27,16 +27,17 @@ MAX_ROWS: Final = 20_000
 MAX_SERVICES: Final = 10_000
 
 ONLY_TCP: Final = (
-    "Calls to {0} are relayed as TCP, which has no methods or paths. Those need a declared "
-    "protocol, as by `lictor run -protocol`, and for gRPC and HTTP/2 also Envoy as its sidecar."
+    "Only TCP connections to {0} were seen in the last minute. Requests are counted once its "
+    "protocol is declared, as by `lictor connect set-protocol {0} http`. For grpc and http2, its "
+    "sidecars must be Envoys."
 )
 NO_REQUESTS: Final = (
     "No sidecar of {0} has received a request in the last minute. "
     "`lictor connect stat {0}` also counts calls that reach no sidecar."
 )
 HAS_OTHER: Final = (
-    "The row * has the requests that got no row, because there are too many paths or a sidecar is "
-    "of an older release. `lictor connect tap {0}` shows them."
+    "The row * has the other requests: there are too many paths, theirs is invalid or too long, or "
+    "a sidecar is of an older release. `lictor connect tap {0}` shows them."
 )
 
 _COUNTS: Final = msgspec.msgpack.Decoder(list[int])
