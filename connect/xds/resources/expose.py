@@ -42,6 +42,7 @@ def exposed_paths(
             action = {"cluster": cluster} | timeouts
             routes.append({"match": {"path": each.matched}, "route": action})
         yield route_configuration(name, [virtual_host(name, routes)])
+        protocol = shared[0].protocol.lower() or "http"  # the listener accepts both
         manager = http_connection_manager(context, name, name, protocol=protocol, filters=filters)
         chain: JSON = {"filters": [manager]}
         if any(each.parsed_from_check for each in shared):
