@@ -172,6 +172,10 @@ async def test_faults_that_only_the_traffic_shows(cluster):
     await count("http", {}, {"Denied": 20})
     assert (await finds(cluster, "traffic-denied"))[0]["Severity"] == "error"
 
+    await count("http", {"Failures": 20, "Observed": {"tls": 20}}, {})
+    (found,) = await finds(cluster, "protocol-mismatch")
+    assert (found["Severity"], "set-protocol api tcp" in found["Fix"]) == ("error", True)
+
 
 @simulated(1, **SAFE)
 async def test_failing_calls_begin_with_the_upstream_that_has_no_instance(cluster):

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, Final, NotRequired, TypedDict
+from typing import Any, Final
 
 import msgspec
 from msgspec.structs import replace
 
+from lictor.connect.records import Record
 from lictor.connect.traffic.protocols import ProtocolStatus
 from lictor.connect.traffic.tap import TAPPED_HEADER
 from lictor.connect.traffic.telemetry import Edge, ProxyReport, ProxyStatus, report_error
@@ -41,16 +42,16 @@ route = RouteTable(
 )
 
 
-class TrafficReport(TypedDict):
+class TrafficReport(Record, frozen=True, kw_only=True):
     """The traffic between services within the last ``Window`` seconds."""
 
-    Edges: tuple[Edge, ...]
+    edges: tuple[Edge, ...]
     """The traffic of each pair of services."""
-    Protocols: NotRequired[tuple[ProtocolStatus, ...]]
+    protocols: tuple[ProtocolStatus, ...] = ()
     """The declared and the observed protocol of each service that is called."""
-    Truncated: bool
+    truncated: bool
     """Whether pairs are missing because a limit was reached."""
-    Window: float
+    window: float
     """The seconds that the figures cover."""
 
 
@@ -82,9 +83,9 @@ async def read_traffic(request: Request) -> Reply[TrafficReport]:
     """Read rate, success and latency between services over the last minute, or for ``?service``."""
     service = request.query.get("service")
     found: Traffic = await _read(request, lambda index: ReadTraffic(index, service))
-    body = TrafficReport(Edges=found.edges, Truncated=found.truncated, Window=found.window)
-    if found.protocols:
-        body["Protocols"] = found.protocols
+    body = TrafficReport(
+        edges=found.edges, protocols=found.protocols, truncated=found.truncated, window=found.window
+    )
     hidden = {**FILTERED, "X-Lictor-Hidden": found.hidden} if found.hidden else {}
     return Reply.of(body, headers={"X-Consul-Index": str(found.index), **hidden})
 
