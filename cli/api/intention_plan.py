@@ -30,7 +30,7 @@ KIND: Final = "service-intentions"
 
 LIVE: Final = "1h"
 """How recent the traffic is that a write warns of."""
-READ_TIMEOUT: Final = 0.5
+READ_TIMEOUT: Final = 1.0
 """Seconds that a write waits for a read of what it replaces."""
 CHECK_TIMEOUT: Final = 3.0
 MAX_WARNINGS: Final = 20
@@ -127,7 +127,8 @@ def _described(changes: Sequence[Change]) -> str:
     parts, first = [], changes[0]
     if flows := [one for one in changes if not one.upstream]:
         what = f"{first.method} {first.path}" if first.path else "connections"
-        what += f" and {len(flows) - 1} more" * (len(flows) > 1)
+        if more := len({(one.method, one.path) for one in flows}) - 1:
+            what += f" and {more} more"
         count, opened = sum(one.count for one in flows), max(one.open for one in flows)
         last = f"last {rfc3339(max(one.last_seen for one in flows))}"
         parts.append(f"{what} ({max(count, 1)} seen, {f'{opened} open now' if opened else last})")

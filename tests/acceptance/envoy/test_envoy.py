@@ -6,6 +6,7 @@ import re
 import socket
 import subprocess
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from http.server import ThreadingHTTPServer
@@ -136,6 +137,18 @@ def test_a_denied_caller_gets_no_banner_and_the_application_is_not_dialed(mesh):
         assert [outcome(mesh.db, b"") for _ in range(5)] == [None] * 5
         assert mesh.database.accepted == accepted
         assert open_before.recv(100) == b""  # drained
+
+
+@pytest.mark.release
+def test_a_flow_is_seen_while_its_connection_is_open(mesh):
+    def last_seen():
+        flows = mesh.agent.get("/v1/lictor/flows?source=web&destination=db")
+        return max((each["LastSeen"] for each in flows if each["Allowed"]), default=0)
+
+    with dial(mesh.db) as held:
+        assert held.recv(100) == BANNER
+        later = time.time() + 8
+        wait_for("a renewed flow", lambda: last_seen() > later, seconds=45, interval=0.5)
 
 
 def test_allowed_and_denied_traffic_reaches_the_flows(mesh):

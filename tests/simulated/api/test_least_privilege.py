@@ -121,6 +121,16 @@ async def test_a_stream_counts_while_its_path_is_unknown(cluster, lictor, file):
 
 
 @simulated(1, **MESH)
+async def test_a_connection_that_only_the_callee_reads_as_http_is_no_tcp_flow(
+    cluster, lictor, file
+):
+    await report(cluster, "web", **AT_CALLER)
+    await seen(cluster, ("web", "db"), Protocol="http", Method="GET", Path="/")
+    draft = file(entry("db", {"web": [{"Action": "allow", "HTTP": {"PathExact": "/"}}]}))
+    assert (await lictor(cluster, "intention", "plan", draft)).code == 0
+
+
+@simulated(1, **MESH)
 async def test_a_plan_names_declared_upstreams(cluster, lictor, file):
     failover = {"Kind": "service-resolver", "Name": "db", "Failover": {"*": {"Service": "spare"}}}
     await put(cluster, "/v1/config", failover)

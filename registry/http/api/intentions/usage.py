@@ -63,11 +63,12 @@ class Usage:
         opened = self.open_connections()
         detailed = {it.pair for it in self.recorded if it.path and it.last_seen >= self.since}
         for flow in metered(self.recorded):
-            # a request that was open for long has ended, and is recorded with its path
-            has_ended = not flow.count and flow.last_seen < self.now - FLOW_DELAY
+            is_stream = flow.protocol != TCP and flow.last_seen >= self.now - FLOW_DELAY
+            if not flow.count and not is_stream and flow.pair in detailed:
+                continue  # what stayed open is also recorded as requests, with their paths
             if flow.allowed and flow.protocol == TCP and flow.pair in opened:
                 yield replace(flow, last_seen=self.now)
-            elif flow.last_seen >= self.since and not (has_ended and flow.pair in detailed):
+            elif flow.last_seen >= self.since:
                 yield flow
 
     def declared(self) -> list[Dependency]:
