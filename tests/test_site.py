@@ -4,6 +4,7 @@ import os
 import subprocess
 
 import pytest
+from support.doctor_faults import until_named
 from support.network_client import fetch
 from support.processes import lictor_command
 from support.site import layout, ordinary
@@ -166,6 +167,7 @@ async def test_ordinary_programs_keep_one_connection_and_give_up_on_slow_calls(p
     await site.load.progress(*pooled, "check", "writer")
     assert len(before) == 4
     assert [each.connections for each in pooled.values()] == before
+    await until_named(site, "protocol-mismatch", "bank-rates")
     around_the_mesh = ("127.0.0.2", site.port("bank-rates"))
     assert (await fetch(site.network, around_the_mesh, "GET", "/")).status == 200
 
