@@ -97,6 +97,31 @@ async def test_a_first_rollout_starts_from_all_other_instances(cluster, team_of,
 
 
 @secured()
+async def test_the_traffic_history_has_each_rollout_once(cluster, team_of):
+    async with team_of(cluster, bare=True) as team:
+        await release(team, "v1")
+        await team.start("v3")
+        team.traffic.versions["v3"] = BAD
+        await team.run("-to=v3", *QUICK)
+        await release(team, "v2", *QUICK)
+        await team.run("-undo")
+        await release(team, "4.0")
+        await team.put("config", await team.resolver() | SETTINGS)
+        found = await cluster.get("c", "/v1/lictor/traffic/history/api", token=team.token)
+    rollouts = found["Rollouts"]
+    assert [(it["Old"], it["New"], it["Outcome"], it["End"] > it["Start"]) for it in rollouts] == [
+        ("", "v1", "released", False),
+        ("v1", "v3", "rolled-back", True),
+        ("v1", "v2", "released", True),
+        ("v2", "v1", "undo", False),
+        ("v1", "4.0", "released", False),
+    ]
+    assert sorted(found["Versions"].values()) == ["4.0", "v1", "v2", "v3"]
+    others = [it["Kind"] for it in found["Changes"] if not it.get("ByRollout")]
+    assert (others.count("service-resolver"), others.count("service-splitter")) == (1, 0)
+
+
+@secured()
 async def test_a_blind_write_of_the_resolver_does_not_erase_the_release(cluster, team_of):
     async with team_of(cluster, bare=True) as team:
         send = partial(cluster.response, "c", token=team.token)
