@@ -245,14 +245,17 @@ interface Plan {
     Method?: string;
     Path?: string;
     Count: number;
+    Open?: number;
     LastSeen: number;
   }[];
+  Declared?: { Effect: string; Source: string; Destination: string; Gateway?: boolean; BlocksStart?: boolean }[];
+  Unseen?: string[];
 }
 
 interface ChainNode {
   Type: string;
   Name: string;
-  Routes?: { Definition: { Match?: { HTTP?: HTTPMatch } }; NextNode: string }[];
+  Routes?: { Definition: { Match?: { HTTP?: HTTPMatch }; Destination?: object }; NextNode: string }[];
   Splits?: { Weight?: number; Definition?: object; NextNode: string }[];
   Resolver?: { Default?: boolean; ConnectTimeout: string; Target: string; Failover?: { Targets: string[] } };
 }
@@ -293,11 +296,35 @@ interface Edge extends Figures {
   Source: string;
   Destination: string;
   Denied: number;
+  ByteRate?: number;
+}
+
+interface ProtocolStatus {
+  Service: string;
+  Declared?: string;
+  Observed?: string;
+  Problem?: string;
+  Message?: string;
+  Fix?: string;
+  Command?: string;
+}
+
+interface PathRow extends Omit<Figures, "Protocol"> {
+  Method: string;
+  Path: string;
+  ClientErrors: number;
+  LastFailure?: string;
+}
+
+interface PathTraffic {
+  Note?: string;
+  Rows: PathRow[];
 }
 
 interface BreakdownRow extends Figures {
   Subset: string;
   Route: string;
+  OpenBy?: { Source?: string; Redirected?: boolean; Open: number }[];
   Datacenter: string;
   ClientErrors: number;
 }
@@ -313,6 +340,9 @@ interface Traffic {
   Window: number;
   Truncated: boolean;
   Edges: Edge[];
+  /** Whether ACLs hid some edges. */
+  isFiltered?: boolean;
+  Protocols?: ProtocolStatus[];
 }
 
 interface TrafficFigures {
@@ -340,6 +370,7 @@ interface ServiceTraffic {
   Window: number;
   Truncated: boolean;
   Services: ServiceFigures[];
+  Protocols?: ProtocolStatus[];
 }
 
 interface TrafficSeries {
@@ -357,6 +388,15 @@ interface ConfigChange {
   Name: string;
   Action: string;
   Weights?: Record<string, number>;
+  ByRollout?: boolean;
+}
+
+interface Rollout {
+  Start: number;
+  End: number | null;
+  Old: string;
+  New: string;
+  Outcome: "unfinished" | "released" | "rolled-back" | "undo";
 }
 
 interface TrafficHistory {
@@ -368,6 +408,8 @@ interface TrafficHistory {
   Outbound?: TrafficSeries;
   Subsets?: TrafficSeries[];
   Changes?: ConfigChange[];
+  Versions?: Record<string, string>;
+  Rollouts?: Rollout[];
 }
 
 interface Flow {

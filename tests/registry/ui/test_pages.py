@@ -98,6 +98,7 @@ def write_by_transaction(demo, key, value):
 
 PAGES = {
     "services": ("services", "apimesh3 of 3 instances healthy", "critical", HOSTILE),
+    "service": ("services/api", "Callers and upstreams", "GET /"),
     "instances": ("services/api/instances", "api-3", "client-2", "sidecar"),
     "instance": ("services/web/instances/client-1/web-1/health-checks", "200 OK", "Upstreams"),
     "hostile": (f"services/{EVIL}/instances/external/{EVIL}/health-checks", f"a={HOSTILE}"),
@@ -127,7 +128,7 @@ PAGES = {
     "proxies": ("proxies", "web-1-sidecar-proxy", "Built-in", "accepted"),
     "datacenters": ("datacenters", "primary", "1 of 1", ".consul"),
     "doctor": ("doctor", "Passed", "shop", "Fix:"),
-    "topology": ("topology", "edges3 · ", "p95"),
+    "topology": ("topology", "edges3 · ", "P95"),
 }
 """The address of each page, and text that it must show."""
 

@@ -616,6 +616,7 @@ def test_the_first_page_shows_what_fails_and_one_click_says_why(tab, api):
         sent("bank", "wares", 50, subset="v2", Failures=50),
         sent("bank", "weather", 50, subset="v1"),
         sent("bank", "weather", 50, subset="v2", seconds=1),
+        sent("weather", "wallet", 1),
         received("bank", "wallet", 50, Denied=50),
     ):
         api("PUT", "lictor/proxies", report)
@@ -624,7 +625,7 @@ def test_the_first_page_shows_what_fails_and_one_click_says_why(tab, api):
     marks = ("^wallet.*denied", "^wares.*40%.*fail", "^weather.*slow")
     expect(rows).to_contain_text([re.compile(each) for each in marks])
     tab.click("wares")
-    tab.shows("subset 2.0 of wares", "v1 → 2.0", "40%", "1.0")
+    tab.shows("subset 2.0 of wares", "v1 → 2.0", "40%", "may not read are left out")
     tab.click("Routing of wares")
     expect(tab.main.locator(".node.bad")).to_contain_text("subset 2.0")
     expect(tab.main.locator(".node.good")).to_contain_text("1 of 1")
@@ -633,7 +634,9 @@ def test_the_first_page_shows_what_fails_and_one_click_says_why(tab, api):
         each.update(Rate=[5, 0, 5], SuccessRate=[1, None, 0.5], P95=[0.01, None, 1])
     tab.page.route("**/traffic/history/*", lambda route: route.fulfill(json=history))
     tab.go("services/weather/traffic")
-    tab.shows("2.0 is slow", "40% to 2.0")
+    tab.shows("2.0 is slow", "Rollout from v1 to 2.0")
+    expect(tab.main.locator(".node.warn")).to_contain_text(re.compile("2.0 .50%.*slow"))
+    expect(tab.main.locator(".chart").first.locator(".mark.info")).to_have_count(1)
     expect(tab.main.locator(".chart .series")).to_have_count(9)
     look_at(tab, "team-charts")
     for name in ("wares", "weather"):
@@ -667,6 +670,31 @@ def test_a_cause_comes_before_its_symptom_and_links_to_the_real_target(tab, api)
     for entry in ("intentions/mail", "intentions/store", "resolver/stock"):
         api("DELETE", f"config/service-{entry}")
     api("PUT", "catalog/deregister", {"Node": "m"})
+
+
+def in_mesh(api, name, *upstreams, notes=""):
+    declared = [{"DestinationName": each, "LocalBindPort": 9000} for each in upstreams]
+    serves = {"DestinationServiceName": name, "DestinationServiceID": name, "Upstreams": declared}
+    check = {"Name": "Program is ready", "ServiceID": name, "Status": "passing", "Notes": notes}
+    api.register(name, {"Service": name}, check)
+    proxy = {"Service": f"{name}-proxy", "Kind": "connect-proxy", "Port": 81, "Proxy": serves}
+    api.register(name, proxy)
+
+
+def test_many_routes_fit_on_a_page_and_the_header_follows_the_router(tab, api):
+    subsets = {each: {"Filter": f"Service.Meta.version == {each}"} for each in ("v1", "v2", "v3")}
+    matches = [{"PathExact": f"/{'long.' * 12}Polls/Vote{number}"} for number in range(100)]
+    routes = [{"Match": {"HTTP": it}, "Destination": {"ServiceSubset": "v3"}} for it in matches]
+    for kind, fields in (
+        ("defaults", {"Protocol": "http"}),
+        ("resolver", {"Subsets": subsets, "DefaultSubset": "v1"}),
+        ("router", {"Routes": [*routes, {"Destination": {"ServiceSubset": "v2"}}]}),
+    ):
+        api("PUT", "config", {"Kind": f"service-{kind}", "Name": "polls", **fields})
+    tab.go("services/polls/routing")
+    expect(tab.main.locator(".service-status dd")).to_have_text("v2 v3 by route")
+    expect(tab.main.locator(".label text").first).to_contain_text("Polls/Vote0")
+    assert tab.main.bounding_box()["height"] < 2200
 
 
 def test_a_job_is_listed_by_its_name_also_under_an_older_leader(tab, api):

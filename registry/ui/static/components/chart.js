@@ -1,11 +1,12 @@
 /** A small line chart over time. Its text keeps its size, and its lines stretch to any width. */
 
 import { h, svg } from "../core/dom.js";
-import { clock, NONE } from "../core/format.js";
+import { clock, NONE, truncate } from "../core/format.js";
 
 /**
  * @typedef {{name: string, style: string, values: (number | null)[]}} Line
- * @typedef {{end: number, step: number, marks: number[]}} TimeAxis In Unix seconds. The last values end at `end`.
+ * @typedef {{start: number, end: number, label: string, tone: Tone}} Mark A moment, or a band.
+ * @typedef {{end: number, step: number, marks: Mark[]}} TimeAxis In Unix seconds. The last values end at `end`.
  */
 
 const SPAN = 15 * 60;
@@ -13,8 +14,9 @@ const SPAN = 15 * 60;
 const MARGIN = 20;
 const TICK = 5 * 60;
 const STYLES = 6;
-/** Percent of the width within which marks share a label. */
-const LABEL_GAP = 9;
+/** A character of a label, in percent of the narrowest chart. */
+const CHARACTER = 2.9;
+const LABEL_ROWS = 2;
 
 /** @param {number} index */
 export const lineStyle = (index) => `series-${index % STYLES}`;
@@ -29,20 +31,21 @@ function ceiling(value) {
 }
 
 /**
- * The numbers of the marks at `places`; neighbors get a range.
- * @param {number[]} places
+ * The labels that have room above the chart: first those of rollouts, and the newest first.
+ * @param {(Mark & {left: number, right: number})[]} marks
  */
-function markLabels(places) {
-  /** @type {{x: number, first: number, last: number}[]} */
-  const groups = [];
-  for (const [index, x] of places.entries()) {
-    const group = groups.at(-1);
-    if (group && x - group.x < LABEL_GAP) group.last = index + 1;
-    else groups.push({ x, first: index + 1, last: index + 1 });
-  }
-  return groups.map(({ x, first, last }) =>
-    svg("text", { x: `${x}%`, y: -7, class: "mark-label" }, first === last ? first : `${first}–${last}`),
-  );
+function markLabels(marks) {
+  /** @type {{x: number, half: number}[][]} */
+  const rows = Array.from({ length: LABEL_ROWS }, () => []);
+  const ranked = marks.toReversed().sort((a, b) => Number(a.tone === "plain") - Number(b.tone === "plain"));
+  return ranked.map(({ label, tone, left, right }) => {
+    const text = truncate(label, 24);
+    const half = (text.length * CHARACTER) / 2;
+    const x = Math.min((left + right) / 2, 108 - half);
+    const row = rows.findIndex((taken) => taken.every((other) => Math.abs(other.x - x) > other.half + half));
+    rows[row]?.push({ x, half });
+    return row >= 0 && svg("text", { x: `${x}%`, y: -6 - 12 * row, class: `mark-label ${tone}` }, text);
+  });
 }
 
 /**
@@ -72,16 +75,22 @@ export function chart(title, { end, step, marks }, lines, format, range) {
 
   const textOf = (/** @type {number | null} */ value) => (value === null ? NONE : format(value));
   const valuesAt = (/** @type {number} */ index) => lines.map((line) => `${line.name}: ${textOf(line.values[index])}`);
+  const marksAt = (/** @type {number} */ index) =>
+    marks.filter((it) => it.start < startOf(index + 1) && it.end >= startOf(index)).map((it) => it.label);
   const columns = lines[0].values.map((_, index) =>
     svg(
       "rect",
       { x: xOf(startOf(index)), width: xOf(end - SPAN + step), height: 100 },
-      svg("title", {}, [clock(startOf(index)), ...valuesAt(index)].join("\n")),
+      svg("title", {}, [clock(startOf(index)), ...valuesAt(index), ...marksAt(index)].join("\n")),
     ),
   );
   const levels = [min, (min + max) / 2, max];
   const ticks = [0, 1, 2].map((back) => (Math.floor(end / TICK) - back) * TICK);
-  const places = marks.map((time) => Math.min(xOf(time), 100));
+  const within = (/** @type {number} */ time) => Math.max(0, Math.min(xOf(time), 100));
+  const places = marks.map((mark) => ({ ...mark, left: within(mark.start), right: within(mark.end) }));
+  const bands = places.map(({ left, right, tone }) =>
+    svg("path", { class: `mark ${tone}`, d: `M${left} 0H${right}V100H${left}z` }),
+  );
   return h(
     "figure",
     { class: "card chart" },
@@ -99,7 +108,7 @@ export function chart(title, { end, step, marks }, lines, format, range) {
           class: "rule",
           d: `M0 0h100M0 50h100M0 100h100${ticks.map((at) => `M${xOf(at)} 100v4`).join("")}`,
         }),
-        svg("path", { class: "mark", d: places.map((x) => `M${x} -3V100`).join("") }),
+        svg("g", {}, bands),
         svg("g", {}, lines.map(path)),
         columns,
       ),

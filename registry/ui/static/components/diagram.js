@@ -1,11 +1,12 @@
 /** Draws a small directed graph with labelled edges as SVG. */
 
 import { h, svg } from "../core/dom.js";
-import { truncate } from "../core/format.js";
+import { abridge } from "../core/format.js";
 import { layered } from "../core/layout.js";
 
 /**
- * @typedef {{id: string, title: string, detail: string, status?: string, href?: string, tone?: Tone, selected?: boolean, dimmed?: boolean}} Box
+ * @typedef {{text: string, tone?: Tone}} Note
+ * @typedef {{id: string, title: string, detail: string, notes?: Note[], rounded?: boolean, href?: string, tone?: Tone, selected?: boolean, dimmed?: boolean}} Box
  * @typedef {{from: string, to: string, lines: string[], tone?: Tone, dashed?: boolean}} Arrow
  */
 
@@ -32,8 +33,8 @@ let rulerFont = "";
 export function fitted(text, font, most) {
   if (font !== rulerFont) ruler.font = `${font} ${getComputedStyle(document.body).fontFamily}`;
   rulerFont = font;
-  let shown = truncate(text, 80);
-  while (ruler.measureText(shown).width > most) shown = truncate(shown, [...shown].length - 1);
+  let shown = abridge(text, 80);
+  while (ruler.measureText(shown).width > most) shown = abridge(text, [...shown].length - 1);
   return { text: shown, width: ruler.measureText(shown).width };
 }
 
@@ -92,11 +93,12 @@ export function diagram(label, boxes, arrows) {
   const most = narrow.matches ? 116 : 180;
   const sized = boxes.map((box) => {
     const [name, note] = [fitted(box.title, NAME, most), fitted(box.detail, SMALL, most)];
-    const widest = Math.max(name.width, note.width, box.status ? fitted(box.status, SMALL, Infinity).width : 0);
-    return { ...box, name, note, width: Math.max(stepped(widest + 38), 112), height: box.status ? 68 : 52 };
+    const notes = (box.notes ?? []).map((each) => ({ ...each, ...fitted(each.text, SMALL, 200) }));
+    const widest = Math.max(...[name, note, ...notes].map((each) => each.width));
+    return { ...box, name, note, notes, width: Math.max(stepped(widest + 38), 112), height: 52 + notes.length * 16 };
   });
   const links = arrows.map((arrow) => {
-    const rows = arrow.lines.map((line) => fitted(line, SMALL, most));
+    const rows = arrow.lines.map((line) => fitted(line, SMALL, narrow.matches ? most : 260));
     const width = rows.length ? stepped(Math.max(...rows.map((row) => row.width)) + 10) : 0;
     return { ...arrow, rows, label: { width, height: rows.length * LINE + 8 } };
   });
@@ -118,23 +120,27 @@ export function diagram(label, boxes, arrows) {
       )
     );
   });
-  const nodes = sized.map(({ title, detail, status, name, note, href, tone = "plain", selected, dimmed }, index) => {
-    const { x, y, width, height } = layout.nodes[index];
-    return svg(
-      href ? "a" : "g",
-      {
-        href,
-        class: `node ${tone}${selected ? " selected" : ""}${dimmed ? " dimmed" : ""}`,
-        transform: `translate(${x} ${y})`,
-      },
-      svg("title", {}, `${title}: ${detail}`),
-      svg("rect", { width, height, rx: 9 }),
-      svg("circle", { cx: 16, cy: 18, r: 4 }),
-      svg("text", { x: 27, y: 22.5, class: "name" }, name.text),
-      svg("text", { x: 27, y: 40, class: "detail" }, note.text),
-      status && svg("text", { x: 27, y: 56, class: "status" }, status),
-    );
-  });
+  const nodes = sized.map(
+    ({ title, detail, notes, rounded, name, note, href, tone = "plain", selected, dimmed }, index) => {
+      const { x, y, width, height } = layout.nodes[index];
+      return svg(
+        href ? "a" : "g",
+        {
+          href,
+          class: `node ${tone}${selected ? " selected" : ""}${dimmed ? " dimmed" : ""}`,
+          transform: `translate(${x} ${y})`,
+        },
+        svg("title", {}, `${title}: ${detail}`),
+        svg("rect", { width, height, rx: rounded ? 24 : 7, class: rounded && "rounded" }),
+        svg("circle", { cx: 16, cy: 18, r: 4 }),
+        svg("text", { x: 27, y: 22.5, class: "name" }, name.text),
+        svg("text", { x: 27, y: 40, class: "detail" }, note.text),
+        notes.map((each, row) =>
+          svg("text", { x: 27, y: 56 + row * 16, class: `status ${each.tone ?? "plain"}` }, each.text),
+        ),
+      );
+    },
+  );
   const edges = arrows.map((arrow, index) => edgePath(layout.links[index].path, arrow));
   return canvas(
     label,

@@ -48,14 +48,14 @@ function plainHeader(column) {
  * @param {Column<T>[]} columns
  * @param {T[]} rows In the order to show until the user picks another.
  */
-export function pagedTable(noun, columns, rows) {
+export function pagedTable(noun, columns, rows, size = PAGE_SIZE) {
   const descending = param("sort").startsWith("-");
   const sorted = columns.find((column) => column.name === param("sort").replace(/^-/, ""));
   const ordered = sorted?.sort ? sortBy(rows, sorted.sort, descending) : rows;
-  const pages = Math.ceil(rows.length / PAGE_SIZE);
+  const pages = Math.ceil(rows.length / size);
   const page = Math.max(1, Math.min(Math.trunc(Number(param("page"))) || 1, pages));
-  const first = (page - 1) * PAGE_SIZE;
-  const shown = ordered.slice(first, first + PAGE_SIZE);
+  const first = (page - 1) * size;
+  const shown = ordered.slice(first, first + size);
 
   /** @param {Column<T>} column */
   function header(column) {

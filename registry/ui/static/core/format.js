@@ -30,6 +30,12 @@ export const count = (value, one, many = `${one}s`) => `${number(value)} ${value
 /** @param {number} perSecond */
 export const rate = (perSecond) => `${short.format(Math.round(perSecond * 100) / 100)}/s`;
 
+/** @param {number} perSecond */
+export function byteRate(perSecond) {
+  const power = [1e3, 1e6, 1e9].filter((each) => perSecond >= each).length;
+  return `${rough.format(perSecond / 1000 ** power)} ${["B", "kB", "MB", "GB"][power]}/s`;
+}
+
 /**
  * Rounded down, so that 100% means that nothing failed.
  * @param {number | null} share
@@ -38,7 +44,7 @@ export const percent = (share) => (share === null ? NONE : `${Math.floor(share *
 
 /**
  * A percentile of an edge's latency. It is read from a histogram, so it has two digits, or is a range.
- * @param {Figures} edge
+ * @param {Omit<Figures, "Protocol">} edge
  * @param {"P50" | "P95" | "P99"} name
  */
 export function latency(edge, name) {
@@ -91,6 +97,21 @@ export function truncate(text, length) {
   const characters = [...text];
   return characters.length > length ? `${characters.slice(0, length - 1).join("")}…` : text;
 }
+
+/**
+ * `text` without its middle. Paths and generated names differ at their ends.
+ * @param {string} text
+ * @param {number} length
+ */
+export function abridge(text, length) {
+  const [characters, head] = [[...text], Math.floor(length / 3)];
+  if (characters.length <= length) return text;
+  return characters.toSpliced(head, characters.length - length + 1, "…").join("");
+}
+
+/** A caller's text, with escapes for the characters that are invisible or reorder their neighbors. */
+export const visible = (text = "") =>
+  text.replace(/[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]/gu, (char) => `\\u${char.codePointAt(0)?.toString(16).padStart(4, "0")}`);
 
 /**
  * Whether two names of services or nodes are the same; the catalog ignores their case.

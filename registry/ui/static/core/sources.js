@@ -1,6 +1,6 @@
 /** The reads of the HTTP API that the views follow, with the type of each response. */
 
-import { APIError, read } from "./api.js";
+import { APIError, read, send } from "./api.js";
 
 /** @type {Source<string[]>} */
 export const datacenters = { path: "catalog/datacenters", needs: "no permission", fallback: [] };
@@ -118,6 +118,16 @@ export const audit = (query) => ({ path: "lictor/audit/search", query, poll: 5, 
 /** @type {Source<Traffic>} */
 export const traffic = { path: "lictor/traffic", needs: "service:read" };
 
+/** @type {(service: string) => Source<Traffic>} */
+export const edgesOf = (service) => ({
+  ...traffic,
+  poll: 5,
+  async load(signal) {
+    const { text, isFiltered } = await send("GET", traffic.path, { query: { service }, signal });
+    return { ...JSON.parse(text), isFiltered };
+  },
+});
+
 /** @type {(by: "subsets" | "routes", service: string) => Source<Breakdown>} */
 export const breakdown = (by, service) => ({
   path: `lictor/traffic/${by}`,
@@ -135,6 +145,9 @@ export const serviceTraffic = (service) => ({
 
 /** @type {(name: string) => Source<TrafficHistory>} */
 export const trafficHistory = (name) => ({ path: `lictor/traffic/history/${name}`, needs: "service:read" });
+
+/** @type {(name: string) => Source<PathTraffic>} */
+export const paths = (name) => ({ path: `lictor/traffic/paths/${name}`, needs: "service:read and intentions:read" });
 
 /** @type {(end: Query) => Source<Flow[]>} */
 export const denials = (end) => ({
@@ -161,6 +174,8 @@ export const splitters = {
   needs: "service:read",
 };
 
+export const resolvers = { ...splitters, path: "config/service-resolver" };
+
 /**
  * A background source whose failure is a value, so that no page shows old figures as current ones.
  * @template T
@@ -180,6 +195,8 @@ export const orUnavailable = (key, load) => ({
   fallback: null,
   needs: "service:read",
 });
+
+export const figures = orUnavailable("figures", (signal) => read(serviceTraffic(), signal));
 
 /** @type {Source<ProxyReport[]>} */
 export const proxies = { path: "lictor/proxies", needs: "service:read" };

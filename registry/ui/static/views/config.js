@@ -14,6 +14,7 @@ import { hasParam, navigate, param, to } from "../core/location.js";
 import { lictor, orCurl, piped } from "../core/shell.js";
 import * as sources from "../core/sources.js";
 import { confirmDelete, purgeEntry } from "./history/purge.js";
+import { broken, planOf, report } from "./intentions/plan.js";
 
 /** @type {Record<string, object>} A starting point for each kind. */
 const TEMPLATES = {
@@ -219,8 +220,13 @@ function editor(text, original, before) {
     return /** @type {const} */ ([entry, seen.get(addressOf(entry)) ?? 0]);
   }
 
+  let reviewed = "";
+
   async function submit() {
     const [entry, index] = draft();
+    const plan = entry.Kind === "service-intentions" && text.value !== reviewed && (await planOf(entry));
+    reviewed = text.value;
+    if (plan && broken(plan)) return [report(plan), h("p", {}, "Nothing was saved. To write it anyway, save again.")];
     if (await writeEntry(entry, index)) {
       toast(`Saved ${entry.Kind} ${entry.Name}`);
       return navigate(addressOf(entry));
@@ -248,7 +254,11 @@ function askToDelete(signal, entry) {
   const command = lictor("config delete", { kind, name, cas: true, "modify-index": index });
   const purge = purgeEntry(kind, name);
   confirmDelete(signal, "Delete this config entry?", {
-    detail: h("p", {}, `Proxies stop following ${kind} ${name} at once.`),
+    detail: [
+      h("p", {}, `Proxies stop following ${kind} ${name} at once.`),
+      kind === "service-intentions" &&
+        once(signal, "intentions:read", () => planOf({ Kind: kind, Name: name }).then(report)),
+    ],
     command: orCurl(command, "DELETE", `config/${kind}/${name}`, { cas: index }),
     purge: {
       ...purge,

@@ -10,7 +10,7 @@ import { table } from "../components/table.js";
 import { sameName } from "../core/format.js";
 import { datacenter, to } from "../core/location.js";
 import * as sources from "../core/sources.js";
-import { addressOf, instanceLink, sidecarFinder } from "./service.js";
+import { addressOf, instanceLink, openMark, sidecarFinder } from "./service.js";
 import { serviceLink } from "./services.js";
 
 /** @param {Upstream} upstream */
@@ -67,7 +67,7 @@ export function instance(signal, name, node, id) {
       return [
         facts(
           ["Health", health(countChecks(found.Checks))],
-          ["Address", address(addressOf(found))],
+          ["Address", [address(addressOf(found)), " ", openMark(found)]],
           ["Node", link(node, to(["nodes", node]))],
           sidecar && ["Sidecar", instanceLink(node, sidecar.Service)],
           ["Tags", tags(found.Service.Tags, Infinity)],

@@ -2,18 +2,23 @@
 
 import { badge, mono } from "../components/badges.js";
 import { diagram } from "../components/diagram.js";
-import { nested, otherColumn, remaining } from "../components/fields.js";
+import { otherColumn } from "../components/fields.js";
 import { live } from "../components/live.js";
 import { link, section } from "../components/page.js";
 import { notice } from "../components/states.js";
-import { table } from "../components/table.js";
-import { httpMatch } from "../core/format.js";
+import { pagedTable, table } from "../components/table.js";
+import { h } from "../core/dom.js";
+import { count, httpMatch } from "../core/format.js";
 import { to } from "../core/location.js";
 import * as sources from "../core/sources.js";
-import { versionOf } from "./status/release.js";
+import { targetName, versionOf, weightsOf } from "./status/release.js";
 import { deadEnds, healthText, readTargets } from "./status/targets.js";
 
 /** @typedef {(id: string) => {status?: string, tone?: Tone}} StatusOf */
+
+/** The most routes that the label of one arrow names. */
+const MAX_NAMED = 4;
+const RULES_PER_PAGE = 20;
 
 /**
  * An empty target is a fault only if traffic ends there, and not if the service is outside the mesh.
@@ -54,9 +59,11 @@ function graph(name, chain, statusOf, resolver) {
       const title = Type === "router" ? "Router" : "Splitter";
       boxes.push({ id: key, title, detail: owner, tone: "info", href: to(["config", `service-${Type}`, owner]) });
     }
-    for (const [index, route] of (Routes ?? []).entries()) {
-      const lines = `${index + 1}. ${httpMatch(route.Definition.Match?.HTTP)}`.split(", ");
-      arrows.push({ from: key, to: idOf(route.NextNode), lines });
+    for (const [next, routes] of Map.groupBy((Routes ?? []).entries(), ([, route]) => idOf(route.NextNode))) {
+      const named = routes.length > MAX_NAMED ? routes.slice(0, MAX_NAMED - 1) : routes;
+      const lines = named.flatMap(([index, it]) => `${index + 1}. ${httpMatch(it.Definition.Match?.HTTP)}`.split(", "));
+      if (named !== routes) lines.push(`and ${count(routes.length - named.length, "more route")}`);
+      arrows.push({ from: key, to: next, lines });
     }
     for (const split of Splits ?? [])
       arrows.push({ from: key, to: idOf(split.NextNode), lines: [`${split.Weight ?? 0}%`] });
@@ -66,7 +73,15 @@ function graph(name, chain, statusOf, resolver) {
   }
   for (const [id, target] of Object.entries(chain.Targets)) {
     const detail = `${target.ServiceSubset ? `subset ${versionOf(resolver, target.ServiceSubset)}` : "all"} in ${target.Datacenter}`;
-    boxes.push({ id, title: target.Service, detail, href: addressOf(target), ...statusOf(id) });
+    const { status: text, tone } = statusOf(id);
+    boxes.push({
+      id,
+      title: target.Service,
+      detail,
+      href: addressOf(target),
+      tone,
+      notes: text ? [{ text, tone }] : [],
+    });
   }
   return diagram(
     `Routing of ${name}`,
@@ -77,27 +92,39 @@ function graph(name, chain, statusOf, resolver) {
   );
 }
 
+/** The fields of a route's destination and of a split that the columns Rule and Goes to stand for. */
+const CHOICE = ["Weight", "Service", "ServiceSubset"];
+const DEFAULT_SCOPE = { Namespace: "default", Partition: "default" };
+
 /**
- * What routes and splits do besides choosing a destination: timeouts, retries, rewrites and headers.
+ * Where routes and splits lead, and what else they do: timeouts, retries, rewrites and headers.
+ * @param {string} name
  * @param {Chain} chain
+ * @param {ConfigEntry | null} resolver
  */
-function rules(chain) {
+function rules(name, chain, resolver) {
   const rows = Object.values(chain.Nodes).flatMap(({ Routes = [], Splits = [] }) => [
-    ...Routes.map(({ Definition: { Match, ...rest } }, index) => ({
+    ...Routes.map(({ Definition: { Match, Destination, ...rest }, NextNode }, index) => ({
+      ...Destination,
+      ...rest,
       rule: `Route ${index + 1}: ${httpMatch(Match?.HTTP)}`,
-      rest,
+      NextNode,
     })),
-    ...Splits.map(({ Weight, Definition }) => ({
+    ...Splits.map(({ Weight, Definition, NextNode }) => ({
+      ...Definition,
       rule: `Split of ${Weight ?? 0}%`,
-      rest: remaining(Definition ?? {}, ["Weight"]),
+      NextNode,
     })),
   ]);
+  const targets = (/** @type {string} */ key) =>
+    [...weightsOf(chain, key)].map(([it]) => targetName(name, resolver, it));
   /** @type {Column<(typeof rows)[number]>[]} */
   const columns = [
     { name: "Rule", cell: (row) => row.rule },
-    { name: "Settings", cell: (row) => nested(row.rest) },
+    { name: "Goes to", cell: (row) => targets(row.NextNode).join(", ") },
+    ...otherColumn(rows, ["rule", "NextNode", ...CHOICE], DEFAULT_SCOPE),
   ];
-  return rows.length > 0 && section("Routes and splits", table("routes and splits", columns, rows));
+  return rows.length > 0 && section("Routes and splits", pagedTable(["rule", "rules"], columns, rows, RULES_PER_PAGE));
 }
 
 /** The fields of a target and its resolver that have a place, and the names that Envoy gets for it. */
@@ -143,7 +170,7 @@ export function routing(signal, name) {
             create("resolver"),
             ".",
           ),
-        graph(name, chain, statusOf, resolver),
+        h("div", { class: "bounded" }, graph(name, chain, statusOf, resolver)),
         table(
           "targets",
           [
@@ -153,11 +180,11 @@ export function routing(signal, name) {
             { name: "Filter", cell: (row) => row.Filter && mono(row.Filter) },
             { name: "Datacenter", cell: (row) => row.Datacenter },
             { name: "Connect timeout", cell: (row) => row.ConnectTimeout },
-            ...otherColumn(targets, SHOWN, { Namespace: "default", Partition: "default" }),
+            ...otherColumn(targets, SHOWN, DEFAULT_SCOPE),
           ],
           targets,
         ),
-        rules(chain),
+        rules(name, chain, resolver),
       ];
     },
   );

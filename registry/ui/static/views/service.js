@@ -1,10 +1,11 @@
 /** One service: its tabs, and its instances. */
 
 import { address, badge, countChecks, health, severity, tags, worst } from "../components/badges.js";
-import { live } from "../components/live.js";
+import { live, once } from "../components/live.js";
 import { heading, link, linkButton, tabs } from "../components/page.js";
 import { empty } from "../components/states.js";
 import { healthChoice, matching, results, sortBy, toolbar } from "../components/table.js";
+import { read } from "../core/api.js";
 import { h } from "../core/dom.js";
 import { hostPort, truncate } from "../core/format.js";
 import { datacenter, to } from "../core/location.js";
@@ -16,15 +17,16 @@ import { timeline } from "./history/timeline.js";
 import { intentionsOf } from "./intentions/list.js";
 import { routing } from "./routing.js";
 import { statusHeader } from "./status/header.js";
+import { OPEN } from "./status/rows.js";
 import { tap } from "./tap.js";
 import { serviceTopology } from "./topology/page.js";
 import { traffic } from "./traffic.js";
 
 /** @type {[path: string, text: string, view: View][]} */
 const TABS = [
+  ["traffic", "Traffic", traffic],
   ["instances", "Instances", instances],
   ["topology", "Topology", serviceTopology],
-  ["traffic", "Traffic", traffic],
   ["tap", "Tap", tap],
   ["routing", "Routing", routing],
   ["intentions", "Intentions", intentionsOf],
@@ -32,18 +34,33 @@ const TABS = [
   ["timeline", "Timeline", timeline],
 ];
 
+/**
+ * A service opens on its traffic, or on its instances if no traffic is known.
+ * @param {AbortSignal} signal
+ * @param {string} name
+ */
+async function firstTab(signal, name) {
+  const none = { Window: 0, Truncated: false, Services: [] };
+  const { Services } = await read({ ...sources.serviceTraffic(name), fallback: none }, signal);
+  return TABS[Services.length ? 0 : 1];
+}
+
 /** @type {View} */
 export function service(signal, name, tab) {
-  const [, current, view] = TABS.find(([path]) => path === tab) ?? TABS[0];
-  const actions = [dashboard(name), linkButton("Config entries", to(["config"], { filter: name }))];
-  return [
-    heading(name, { parents: [["Services", to(["services"])]], actions }),
-    statusHeader(signal, name, { collapsed: view === tap }),
+  const chosen = TABS.find(([path]) => path === tab);
+  /** @param {(typeof TABS)[number]} tab */
+  const show = ([, current, view]) => [
     tabs(
       TABS.map(([path, text]) => [text, to(["services", name, path])]),
       current,
     ),
     view(signal, name),
+  ];
+  const actions = [dashboard(name), linkButton("Config entries", to(["config"], { filter: name }))];
+  return [
+    heading(name, { parents: [["Services", to(["services"])]], actions }),
+    statusHeader(signal, name, { collapsed: tab === "tap" }),
+    chosen ? show(chosen) : once(signal, "service:read", () => firstTab(signal, name).then(show)),
   ];
 }
 
@@ -75,6 +92,10 @@ export function instanceLink(node, { Service, ID }, text = ID) {
 /** @param {Instance} instance */
 export const addressOf = ({ Node, Service }) =>
   Service.SocketPath || hostPort(Service.Address || Node.Address, Service.Port);
+
+/** @param {Instance} instance */
+export const openMark = ({ Checks }) =>
+  Checks.some((check) => `\n${check.Notes}`.includes(`\n${OPEN}: `)) && badge(OPEN, "warn");
 
 /**
  * A function that finds the sidecar of an instance among `proxies`.
@@ -136,6 +157,7 @@ function instances(signal, name) {
                 ),
                 row.isJob && badge("job"),
                 row.sidecar && badge("sidecar", "info"),
+                openMark(row),
               ),
             sort: (row) => row.Service.ID,
           },

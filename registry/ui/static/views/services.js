@@ -5,111 +5,26 @@ import { live } from "../components/live.js";
 import { heading, link } from "../components/page.js";
 import { empty, notice } from "../components/states.js";
 import { healthChoice, matching, results, sortBy, toolbar } from "../components/table.js";
-import { read } from "../core/api.js";
 import { h } from "../core/dom.js";
 import { count, duration, NONE, number, rate } from "../core/format.js";
 import { to } from "../core/location.js";
 import * as sources from "../core/sources.js";
-import { findingsByService, isAboutUpstream } from "./status/findings.js";
-import { newLeaderHint, noFigures, omittedHint, success } from "./status/header.js";
-import { rolloutOf } from "./status/release.js";
-import { symptomsOf } from "./status/symptoms.js";
+import { newLeaderHint, noFigures, omittedHint, problemList, success } from "./status/header.js";
+import { protocolProblem } from "./status/problems.js";
+import { healthyText, rank, rowsOf } from "./status/rows.js";
+import { connections, isTCP } from "./topology/traffic.js";
 
-/**
- * `counts` are of instances, each with the worst status of its own, its node's and its sidecar's checks.
- * @typedef {ServiceSummary & {counts: import("../components/badges.js").Counts, inMesh: boolean, jobs: number}} Summary
- * @typedef {{title: string, tone: Tone, isUpstream?: boolean}} Alert
- * @typedef {Summary & {figures?: ServiceFigures, alerts: Alert[], rolloutStep?: number}} Row
- */
+/** @typedef {import("./status/rows.js").Row} Row */
+
+const MAX_ADVICE = 3;
 
 /** @param {string} name */
-export const serviceLink = (name) => link(name, to(["services", name, "instances"]));
-
-/**
- * `summaries`, and one without instances for each of `names` that they lack.
- * @param {ServiceSummary[]} summaries
- * @param {string[]} names
- * @returns {ServiceSummary[]}
- */
-function including(summaries, names) {
-  const missing = new Set(names);
-  for (const each of summaries) missing.delete(each.Name);
-  const none = { Tags: null, Nodes: null, InstanceCount: 0, ChecksPassing: 0, ChecksWarning: 0, ChecksCritical: 0 };
-  return [...summaries, ...[...missing].map((Name) => ({ ...none, Name }))];
-}
-
-/**
- * One row for each service. A sidecar has none of its own: its checks count for its service. A job has only
- * a proxy, and gets a row under its own name.
- * @param {ServiceSummary[]} registered
- * @returns {Summary[]}
- */
-export function withSidecars(registered) {
-  const summaries = including(
-    registered,
-    registered.flatMap((each) => (each.JobCount && each.ProxyFor) || []),
-  );
-  const names = new Set(summaries.map((each) => each.Name));
-  const servedBy = (/** @type {ServiceSummary} */ { ProxyFor = [], Name }) =>
-    ProxyFor.filter((name) => name !== Name && names.has(name));
-  const pairs = summaries.flatMap((sidecar) => servedBy(sidecar).map((name) => ({ name, sidecar })));
-  const sidecars = Map.groupBy(pairs, (pair) => pair.name);
-  return summaries
-    .filter((each) => sidecars.has(each.Name) || !servedBy(each).length)
-    .map((each) => {
-      const own = (sidecars.get(each.Name) ?? []).map((pair) => pair.sidecar);
-      const jobs = own.reduce((sum, sidecar) => sum + (sidecar.JobCount ?? 0), 0);
-      return { ...each, counts: countInstances(each, own), inMesh: own.length > 0, jobs };
-    });
-}
-
-/**
- * @param {ServiceSummary} service
- * @param {ServiceSummary[]} sidecars
- */
-function countInstances(service, sidecars) {
-  const nodes = new Set(sidecars.length ? service.Nodes : []);
-  const unhealthy = [
-    ...(service.Unhealthy ?? []),
-    ...sidecars.flatMap((each) => each.Unhealthy ?? []).filter((each) => nodes.has(each.Node)),
-  ];
-  const instances = [...Map.groupBy(unhealthy, (each) => JSON.stringify([each.Node, each.ID.toLowerCase()])).values()];
-  const total = service.InstanceCount; // a sidecar may outlive its instance
-  const critical = Math.min(instances.filter((all) => all.some((each) => each.Status === "critical")).length, total);
-  const warning = Math.min(instances.length, total) - critical;
-  return { passing: total - critical - warning, warning, critical };
-}
-
-/**
- * What is wrong besides failing checks. A finding is named only if the traffic shows nothing as bad.
- * @param {string} name
- * @param {ServiceFigures | undefined} figures
- * @param {import("./status/findings.js").ServiceFinding[]} findings
- * @returns {Alert[]}
- */
-function alertsOf(name, figures, findings) {
-  const symptoms = [...new Map(symptomsOf(figures).map((each) => [each.title, each])).values()];
-  const others = findings.filter((each) => each.code !== "service-no-healthy-instance");
-  if (!others.length || symptoms.some((each) => each.tone === "bad")) return symptoms;
-  const isUpstream = others.every((each) => isAboutUpstream(each, name));
-  return [...symptoms, { title: count(others.length, "finding"), tone: others[0].tone, isUpstream }];
-}
-
-/**
- * A sort key: what fails by itself, what has a failing upstream, warnings, and the rest.
- * @param {Row} row
- */
-function rank({ counts, alerts }) {
-  const errors = alerts.filter((each) => each.tone === "bad");
-  if (counts.critical) return 0;
-  if (errors.length) return errors.some((each) => each.isUpstream) ? 1 : 0;
-  return counts.warning || alerts.length ? 2 : 3;
-}
+export const serviceLink = (name) => link(name, to(["services", name]));
 
 /** @param {Row} row */
 function health({ counts, alerts, jobs, InstanceCount, ChecksPassing }) {
   const failing = STATUSES.filter((status) => status !== "passing" && counts[status]);
-  const healthy = `${number(counts.passing)} of ${count(InstanceCount, "instance")} healthy`;
+  const healthy = healthyText({ counts, InstanceCount });
   // passing checks get no green badge while the service does not work
   const hasBadge = InstanceCount > 0 && (failing.length > 0 || !alerts.length);
   const hints = [
@@ -170,50 +85,26 @@ const COLUMNS = [
   },
   { name: "Health", cell: health, sort: rank },
   figure("Rate", "Rate", (main, { Inbound, Open }) => {
-    const notes = [!Inbound && "outgoing", main.Protocol === "tcp" && (Open ? `TCP, ${number(Open)} open` : "TCP")];
-    return [
-      notes.some(Boolean) && h("span", { class: "hint qualifier" }, notes.filter(Boolean).join(" ")),
-      rate(main.Rate),
-    ];
+    const note = [!Inbound && "outgoing", isTCP(main) && "TCP"].filter(Boolean).join(" ");
+    const load = isTCP(main) ? connections({ Open, Rate: main.Rate }) : rate(main.Rate);
+    return [note && h("span", { class: "hint qualifier" }, note), load];
   }),
   figure("Success", "SuccessRate", success),
-  figure("P95", "P95", (main) => duration(main.P95)),
+  figure("P95", "P95", (main) => (isTCP(main) ? NONE : duration(main.P95))),
   { name: "Tags", cell: (row) => tags(row.Tags) },
 ];
 
-/**
- * A service without instances is listed too while calls to it fail.
- * @param {ServiceSummary[]} summaries
- * @param {ServiceFigures[]} traffic
- * @param {Diagnosis} diagnosis
- * @param {ConfigEntry[]} splitters
- * @returns {Row[]}
- */
-function rowsOf(summaries, traffic, diagnosis, splitters) {
-  const figures = new Map(traffic.map((each) => [each.Service, each]));
-  const steps = new Map(splitters.map((each) => [each.Name, rolloutOf(each)?.step]));
-  const findings = findingsByService(diagnosis);
-  const failing = traffic.filter((each) => each.Inbound?.Failures).map((each) => each.Service);
-  return withSidecars(including(summaries, failing)).map((row) => ({
-    ...row,
-    figures: figures.get(row.Name),
-    alerts: alertsOf(row.Name, figures.get(row.Name), findings.get(row.Name) ?? []),
-    rolloutStep: steps.get(row.Name),
-  }));
-}
-
 /** @type {View} */
 export function serviceList(signal) {
-  const figures = sources.orUnavailable("figures", (signal) => read(sources.serviceTraffic(), signal));
   return [
     heading("Services"),
     toolbar("Search by name or tag", healthChoice()),
     live(
       signal,
-      [sources.services, { ...figures, background: false }, sources.findings, sources.splitters],
+      [sources.services, { ...sources.figures, background: false }, sources.findings, sources.splitters],
       (summaries, found, diagnosis, splitters) => {
         const traffic = found && "Services" in found ? found : null;
-        const all = rowsOf(summaries, traffic?.Services ?? [], diagnosis, splitters);
+        const all = rowsOf(summaries, traffic, diagnosis, splitters);
         if (!all.length)
           return empty("No services", "Register one with an agent.", "lictor services register -name=web -port=8080");
         const hasMesh = all.some((row) => row.inMesh || row.Kind || row.figures);
@@ -222,11 +113,20 @@ export function serviceList(signal) {
           (row) => [row.Name, row.Kind, ...(row.Tags ?? [])],
           (row) => ["critical", "critical", "warning", "passing"][rank(row)],
         );
+        const shown = new Set(rows.map((row) => row.Name));
+        const advice = (traffic?.Protocols ?? [])
+          .filter((each) => shown.has(each.Service))
+          .flatMap(protocolProblem)
+          .filter((each) => each.tone !== "info");
         return [
           h(
             "div",
             { class: "stack" },
             hasMesh && found && ("code" in found ? noFigures(found) : newLeaderHint(found.Window)),
+            problemList(
+              sortBy(advice, (each) => Number(each.tone !== "bad")),
+              MAX_ADVICE,
+            ),
             traffic?.Truncated &&
               notice("warn", "Some figures may be missing, because there are more than the leader keeps."),
           ),

@@ -6,26 +6,33 @@ import { failure, notice, state } from "../components/states.js";
 import { table } from "../components/table.js";
 import { lines } from "../core/api.js";
 import { h, patch } from "../core/dom.js";
-import { count, NONE, number } from "../core/format.js";
-import { param } from "../core/location.js";
+import { abridge, count, NONE, number, visible } from "../core/format.js";
+import { hasParam, param, setParams } from "../core/location.js";
 import { lictor } from "../core/shell.js";
 
 const MAX_ROWS = 200;
 const NEEDS = "service:write, and for a gateway also access to all services";
 
-/** A caller's text, with escapes for the characters that are invisible or reorder their neighbors. */
-const visible = (text = "") =>
-  text.replace(/[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]/gu, (char) => `\\u${char.codePointAt(0)?.toString(16).padStart(4, "0")}`);
+/** By their number. */
+const GRPC_STATUSES =
+  `OK CANCELLED UNKNOWN INVALID_ARGUMENT DEADLINE_EXCEEDED NOT_FOUND ALREADY_EXISTS PERMISSION_DENIED
+  RESOURCE_EXHAUSTED FAILED_PRECONDITION ABORTED OUT_OF_RANGE UNIMPLEMENTED INTERNAL UNAVAILABLE DATA_LOSS
+  UNAUTHENTICATED`.split(/\s+/);
 
 /** @param {TappedRequest} request */
-function result({ Status, GRPCStatus, Outcome }) {
-  const code = GRPCStatus === undefined ? (Status ?? "") : `gRPC ${GRPCStatus}`;
+function result({ Protocol, Status, GRPCStatus, Outcome }) {
+  if (Protocol === "tcp" && Outcome === "ok") return badge(Outcome);
+  const code = GRPCStatus === undefined ? (Status ?? "") : (GRPC_STATUSES[GRPCStatus] ?? `gRPC ${GRPCStatus}`);
   if (Outcome === "ok") return badge(String(code || Outcome), GRPCStatus || (Status ?? 0) >= 400 ? "plain" : "good");
   return badge(`${code} ${visible(Outcome)}`.trim(), Outcome === "denied" ? "warn" : "bad");
 }
 
 /** @param {string | false | undefined} text */
 const hint = (text) => text && h("p", { class: "hint" }, visible(text));
+
+/** A text that is shortened to keep its row on one line. */
+const brief = (text = "", length = 22, title = text) =>
+  text && h("span", { title: visible(title) }, visible(abridge(text, length)));
 
 /**
  * The columns that any of `rows` has a value for.
@@ -36,25 +43,21 @@ function columns(service, rows) {
   /** @type {Column<TappedRequest>[]} */
   const all = [
     { name: "Time (UTC)", cell: (each) => h("span", { class: "mono unbroken" }, visible(each.Time.slice(11, 23))) },
-    { name: "Source", cell: (each) => !each.Outgoing && (visible(each.Source) || NONE) },
-    { name: "Instance", cell: ({ Instance, Node }) => h("span", { title: Node && `On ${Node}` }, visible(Instance)) },
+    { name: "Source", cell: (each) => !each.Outgoing && (brief(each.Source) || NONE) },
+    { name: "Instance", cell: ({ Instance, Node }) => brief(Instance, 22, Node && `${Instance} on ${Node}`) },
     {
       name: "Destination",
       cell: ({ Outgoing, Destination = service, Target }) =>
-        (Outgoing || Destination !== service) && [visible(Destination), hint(Target && `sent to ${Target}`)],
+        (Outgoing || Destination !== service) && brief(Target ? `${Destination} → ${Target}` : Destination, 30),
     },
-    { name: "Version", cell: (each) => visible(each.Version ?? each.Subset) },
-    {
-      name: "Request",
-      cell: (each) => [
-        mono(visible(`${each.Method ?? each.Protocol} ${each.Path ?? ""}`)),
-        hint(each.TraceID && `Trace ${each.TraceID}`),
-      ],
-    },
-    { name: "Status", cell: (each) => [result(each), hint(each.Reason)] },
+    { name: "Version", cell: (each) => brief(each.Version ?? each.Subset, 12) },
+    { name: "Request", cell: (each) => mono(brief(`${each.Method ?? each.Protocol} ${each.Path ?? ""}`, 48)) },
+    { name: "Status", cell: result },
     { name: "Duration", cell: (each) => `${((each.Duration ?? 0) * 1000).toFixed(1)} ms`, numeric: true },
-    { name: "Route", cell: (each) => visible(each.Route) },
-    { name: "Intention", cell: (each) => visible(each.Intention) },
+    { name: "Reason", cell: (each) => brief(each.Reason, 60) },
+    { name: "Route", cell: (each) => brief(each.Route, 56) },
+    { name: "Intention", cell: (each) => brief(each.Intention, 28) },
+    { name: "Trace", cell: (each) => each.TraceID && mono(visible(each.TraceID)) },
   ];
   return all.filter((column) => rows.some(column.cell));
 }
@@ -148,10 +151,10 @@ export function tap(signal, service) {
           ["", "Incoming calls"],
           ["true", "Outgoing calls"],
         ],
-        param("outgoing"),
+        "",
       ),
     ],
-    ["outcome", "Outcome", select([["", "Any outcome"], ...outcomes], param("outcome"))],
+    ["outcome", "Outcome", select([["", "Any outcome"], ...outcomes], "")],
     ["path", "Path prefix", input("", { placeholder: "Path prefix" })],
     ["status", "Status", input("", { placeholder: "Status: 404, 5xx" })],
     ["source", "Source", input("")],
@@ -162,6 +165,7 @@ export function tap(signal, service) {
     ["min-duration", "Minimum duration", input("", { placeholder: "250ms" })],
   ];
   const [common, further] = [filters.slice(0, 4), filters.slice(4)];
+  for (const [name, , control] of filters) control.value = param(name);
   for (const [, label, control] of common) control.ariaLabel = label;
   const query = () => Object.fromEntries(filters.map(([name, , control]) => [name, control.value.trim() || null]));
   const advice = "A tap shows each request as it ends, without its query, headers or body. It is audited.";
@@ -169,11 +173,15 @@ export function tap(signal, service) {
   const [toggle, command] = [h("button", { type: "submit" }), h("div")];
   const more = h(
     "div",
-    { class: "card form", hidden: true },
+    { class: "card form", hidden: !further.some(([name]) => param(name)) },
     row(further.map(([, label, control]) => field(label, control))),
     command,
   );
-  const expand = h("button", { type: "button", class: "button", "aria-expanded": "false" }, "More filters");
+  const expand = h(
+    "button",
+    { type: "button", class: "button", "aria-expanded": String(!more.hidden) },
+    "More filters",
+  );
   expand.onclick = () => {
     expand.ariaExpanded = String(!more.toggleAttribute("hidden"));
   };
@@ -192,15 +200,23 @@ export function tap(signal, service) {
   /** @param {SubmitEvent} event */
   function onsubmit(event) {
     event.preventDefault();
-    if (running) return running.abort();
-    const stop = new AbortController();
     toggle.focus();
+    if (running) running.abort();
+    else start();
+  }
+
+  function start() {
+    const stop = new AbortController();
     setRunning(stop);
     output.replaceChildren(...follow(AbortSignal.any([signal, stop.signal]), service, query(), () => setRunning(null)));
   }
 
   setRunning(null);
   showCommand();
+  if (hasParam("start")) {
+    setParams({ start: null }); // or the back button would start another
+    start();
+  }
   const bar = h(
     "div",
     { class: "toolbar" },

@@ -9,7 +9,7 @@ import { navigate, to } from "../../core/location.js";
 import { lictor } from "../../core/shell.js";
 import * as sources from "../../core/sources.js";
 import { asText, entryHeading, permissionFor } from "../config.js";
-import { planOf, report } from "../intentions/change.js";
+import { planOf, report } from "../intentions/plan.js";
 import { confirmPurge, purgeEntry } from "./purge.js";
 import { limit, revisions } from "./revisions.js";
 

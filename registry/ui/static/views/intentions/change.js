@@ -1,24 +1,21 @@
 /**
- * Saves or deletes an intention, after showing its plan: the observed traffic that it would break.
+ * Saves or deletes an intention, after showing its plan.
  *
  * The destination's `service-intentions` entry is written with check-and-set, so what is saved is
  * exactly what was planned.
  */
 
-import { badge, mono, time } from "../../components/badges.js";
 import { confirm, toast } from "../../components/form.js";
-import { notice } from "../../components/states.js";
-import { table } from "../../components/table.js";
-import { read, request } from "../../core/api.js";
-import { count, number, sameName } from "../../core/format.js";
+import { read } from "../../core/api.js";
+import { sameName } from "../../core/format.js";
 import { navigate, to } from "../../core/location.js";
 import { lictor } from "../../core/shell.js";
 import * as sources from "../../core/sources.js";
 import { deleteEntry, writeCommand, writeEntry } from "../config.js";
 import { addressOf } from "./list.js";
+import { broken, planOf, report } from "./plan.js";
 
 const KIND = "service-intentions";
-const MAX_CHANGES = 100;
 
 /**
  * The entry with the intentions to `destination`; a new, empty one if there is none.
@@ -63,44 +60,6 @@ export function saveCommand(entry, source) {
     meta: Object.entries(source.LegacyMeta ?? {}).map((pair) => pair.join("=")),
   };
   return lictor("intention create", flags, source.Name, entry.Name);
-}
-
-/**
- * What replacing the destination's entry would change. A draft without sources deletes it.
- * @param {ConfigEntry} draft
- * @returns {Promise<Plan>}
- */
-export function planOf(draft) {
-  const options = draft.Sources?.length ? { body: [draft] } : { body: [], query: { delete: draft.Name } };
-  return request("POST", "lictor/intentions/plan", options);
-}
-
-/** @param {Plan} plan */
-const broken = (plan) => plan.Changes.filter((change) => change.Effect.includes("break")).length;
-
-/** @param {Plan} plan */
-export function report(plan) {
-  if (!plan.Judged)
-    return notice("info", "The proxies have seen no traffic to this destination, so nothing known breaks.");
-  const flows = count(plan.Judged, "observed flow");
-  return [
-    broken(plan)
-      ? notice("bad", `This breaks, or may break, ${number(broken(plan))} of ${flows}.`)
-      : notice("good", `This breaks none of ${flows}.`),
-    plan.Changes.length > 0 &&
-      table(
-        "changed flows",
-        [
-          { name: "Flow", cell: (row) => `${row.Source} → ${row.Destination}` },
-          { name: "Effect", cell: (row) => badge(row.Effect, row.Effect.includes("break") ? "bad" : "warn") },
-          { name: "Request", cell: (row) => mono(row.Path ? `${row.Method} ${row.Path}` : row.Protocol) },
-          { name: "Count", cell: (row) => number(row.Count), numeric: true },
-          { name: "Last seen", cell: (row) => time(row.LastSeen * 1000) },
-        ],
-        plan.Changes.slice(0, MAX_CHANGES),
-      ),
-    plan.Changes.length > MAX_CHANGES && `And ${count(plan.Changes.length - MAX_CHANGES, "more flow")}.`,
-  ];
 }
 
 /**

@@ -8,18 +8,20 @@ import { clock, duration, percent, rate } from "../../core/format.js";
 import { to } from "../../core/location.js";
 import { subsetName, versionOf } from "./release.js";
 
+/** @typedef {import("../../components/chart.js").Mark & {text: Child}} Change */
+
 const ALL_STEPS = 90;
 
 /**
  * @param {string} title
- * @param {TrafficHistory} history
+ * @param {import("../../components/chart.js").TimeAxis} axis
  * @param {(TrafficSeries & {name: string, style: string})[]} series
  */
-function charts(title, { End, Step, Changes = [] }, series) {
-  const axis = { end: End, step: Step, marks: Changes.map((each) => each.Time) };
+function charts(title, axis, series) {
   const lines = (/** @type {"Rate" | "SuccessRate" | "P95"} */ figure) =>
     series.map((each) => ({ ...each, values: each[figure] }));
   const worst = Math.min(...series.flatMap((each) => each.SuccessRate.map((value) => value ?? 1)));
+  const failed = series.map((each) => ({ ...each, values: each.SuccessRate.map((it) => (it === null ? it : 1 - it)) }));
   const isTCP = series[0].Protocol === "tcp";
   return h(
     "section",
@@ -29,7 +31,9 @@ function charts(title, { End, Step, Changes = [] }, series) {
       "div",
       { class: "charts" },
       chart(isTCP ? "New connections" : "Rate", axis, lines("Rate"), rate),
-      chart("Success", axis, lines("SuccessRate"), percent, [worst < 0.9 ? 0 : 0.9, 1]),
+      isTCP
+        ? chart("Failed connections", axis, failed, percent, [0, worst < 0.9 ? 1 : 0.1])
+        : chart("Success", axis, lines("SuccessRate"), percent, [worst < 0.9 ? 0 : 0.9, 1]),
       series.some((each) => each.P95.some(Boolean)) &&
         chart(isTCP ? "P95 to connect" : "P95", axis, lines("P95"), duration),
     ),
@@ -37,38 +41,69 @@ function charts(title, { End, Step, Changes = [] }, series) {
 }
 
 /**
- * @param {ConfigChange[]} changes
+ * @param {Rollout} rollout
+ * @returns {Change}
+ */
+function rolloutChange({ Start: start, End, Old, New, Outcome }) {
+  const versions = `${Old ? `from ${Old} ` : ""}to ${New}`;
+  const [label, text] = {
+    unfinished: [`→ ${New}`, `Rollout ${versions}, not finished`],
+    released: [`→ ${New}`, `Rollout ${versions}`],
+    "rolled-back": [`${New} rolled back`, `Rollout ${versions}, rolled back`],
+    undo: [`undo → ${New}`, `Undo ${versions}`],
+  }[Outcome];
+  const tone = ["undo", "rolled-back"].includes(Outcome) ? "warn" : "info";
+  return {
+    start,
+    end: End ?? Infinity,
+    label,
+    tone,
+    text: [text, End && End > start && ` (${duration(End - start)})`],
+  };
+}
+
+/**
+ * @param {ConfigChange} change
+ * @param {ConfigEntry | null} resolver
+ * @returns {Change}
+ */
+function entryChange({ Time, Kind, Name, Action, Weights }, resolver) {
+  const shares = Object.entries(Weights ?? {}).map(([name, weight]) => `${weight}% to ${versionOf(resolver, name)}`);
+  const entry = link(`${Kind}/${Name}`, to(["config", Kind, Name, "history"]));
+  const text = [entry, ` ${Action}d`, Weights && `: ${shares.join(", ")}`];
+  return { start: Time, end: Time, label: Kind.replace("service-", ""), tone: "plain", text };
+}
+
+/**
+ * Oldest first. A rollout stands for all its writes.
+ * @param {TrafficHistory} history
  * @param {ConfigEntry | null} resolver
  */
-function changeList(changes, resolver) {
-  const items = changes.map(({ Time, Kind, Name, Action, Weights }, index) => {
-    const shares = Object.entries(Weights ?? {}).map(([name, weight]) => `${weight}% to ${versionOf(resolver, name)}`);
-    return h(
-      "li",
-      {},
-      h("strong", {}, index + 1),
-      h("span", { class: "muted" }, clock(Time)),
-      h(
-        "p",
-        {},
-        link(`${Kind}/${Name}`, to(["config", Kind, Name, "history"])),
-        ` ${Action}d`,
-        Weights && `: ${shares.join(", ")}`,
-      ),
-    );
-  });
-  return section("Changes of configuration", h("ul", { class: "card changes" }, items.toReversed()));
+function changesOf({ Changes = [], Rollouts = [] }, resolver) {
+  const others = Changes.filter((each) => !each.ByRollout).map((each) => entryChange(each, resolver));
+  return [...Rollouts.map(rolloutChange), ...others].sort((a, b) => a.start - b.start);
+}
+
+/** @param {Change[]} changes */
+function changeList(changes) {
+  const items = changes.map(({ start, text }) =>
+    h("li", {}, h("span", { class: "muted" }, start > 0 ? clock(start) : "earlier"), h("p", {}, text)),
+  );
+  return section("Changes", h("ul", { class: "card changes", tabindex: 0 }, items.toReversed()));
 }
 
 /**
  * @param {TrafficHistory} history
  * @param {ConfigEntry | null} resolver
+ * @returns {[main: Child, rest: Child]}
  */
 export function trafficCharts(history, resolver) {
-  const { Inbound, Outbound, Subsets = [], Changes, Steps, Step, End, Truncated } = history;
+  const { Inbound, Outbound, Subsets = [], Steps, Step, End, Truncated } = history;
+  const axis = { end: End, step: Step, marks: changesOf(history, resolver) };
+  const names = new Map(Object.entries(history.Versions ?? {}));
   const versions = (Subsets.some((each) => each.Subset || each.Datacenter) ? Subsets : []).map((each, index) => ({
     ...each,
-    name: subsetName(resolver, each),
+    name: subsetName(null, { ...each, Subset: names.get(each.Subset ?? "") ?? versionOf(resolver, each.Subset ?? "") }),
     style: lineStyle(index),
   }));
   /** @type {(series: TrafficSeries | undefined, style: string) => typeof versions} */
@@ -76,14 +111,13 @@ export function trafficCharts(history, resolver) {
   const incoming = [...total(Inbound, versions.length ? "series-total" : lineStyle(0)), ...versions];
   const start = Steps ? `began to count at ${clock(End - Steps * Step)}` : "has only just begun to count";
   const [first, second] = [
-    Steps > 0 && incoming.length > 0 && charts("Incoming calls, last 15 minutes", history, incoming),
-    Steps > 0 && Outbound && charts("Outgoing calls, last 15 minutes", history, total(Outbound, lineStyle(0))),
+    Steps > 0 && incoming.length > 0 && charts("Incoming calls, last 15 minutes", axis, incoming),
+    Steps > 0 && Outbound && charts("Outgoing calls, last 15 minutes", axis, total(Outbound, lineStyle(0))),
   ].filter(Boolean);
-  return [
+  const main = [
     Truncated && notice("warn", "Some lines may be missing, because there are more than the leader keeps."),
     first,
     Steps < ALL_STEPS && (Inbound || Outbound) && h("p", { class: "hint" }, `The current leader ${start}.`),
-    Changes && changeList(Changes, resolver),
-    second,
   ];
+  return [main, [axis.marks.length > 0 && changeList(axis.marks), second]];
 }

@@ -14,7 +14,7 @@ export function servicesIn({ Code }, { Subject }) {
   if (Subject.includes(" => ")) return Subject.split(" => ").filter((name) => name !== "*");
   const entry = Subject.match(/^(?:service-\w+|\w+-gateway)\/(.+)/);
   if (entry) return [entry[1]];
-  return Code.startsWith("service-") ? [Subject] : [];
+  return /^(service-|instance-(open|loopback)|protocol-|env-restart-)/.test(Code) ? [Subject] : [];
 }
 
 /**

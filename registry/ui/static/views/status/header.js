@@ -2,22 +2,35 @@
 
 import { badge, sentence } from "../../components/badges.js";
 import { live } from "../../components/live.js";
-import { facts, link } from "../../components/page.js";
+import { copyButton, facts, link } from "../../components/page.js";
 import { notice } from "../../components/states.js";
 import { h } from "../../core/dom.js";
-import { count, duration, number, percent, rate } from "../../core/format.js";
+import { byteRate, count, duration, NONE, number, percent, rate, sameName } from "../../core/format.js";
 import { to } from "../../core/location.js";
 import * as sources from "../../core/sources.js";
+import { isTCP, total } from "../topology/traffic.js";
 import { findingsByService } from "./findings.js";
-import { problemsOf, readEvidence } from "./problems.js";
-import { rolloutOf, versionOf, weightsOf } from "./release.js";
+import { leftBehind, problemsOf, readEvidence } from "./problems.js";
+import { rolloutOf, targetName, versionOf, weightsOf } from "./release.js";
 import { successTone } from "./symptoms.js";
 
 const MAX_EXPANDED = 3;
 const MAX_PROBLEMS = 50;
+const MAX_TARGETS = 5;
 
-/** @param {{SuccessRate: number | null}} figures */
-export const success = (figures) => h("span", { class: `text-${successTone(figures)}` }, percent(figures.SuccessRate));
+/**
+ * That a connection was made says nothing about the requests in it, so TCP has only failures.
+ * @param {{Protocol?: string, SuccessRate: number | null}} figures
+ */
+export function success(figures) {
+  const failed = 1 - (figures.SuccessRate ?? 1);
+  if (isTCP(figures) && !failed) return h("span", { title: "Only connections are seen, not requests" }, NONE);
+  const text = isTCP(figures) ? `${percent(Math.max(failed, 0.001))} failed` : percent(figures.SuccessRate);
+  return h("span", { class: `text-${successTone(figures)}` }, text);
+}
+
+/** @param {{Protocol?: string, Rate: number}} figures */
+export const load = (figures) => `${rate(figures.Rate)}${isTCP(figures) ? " new" : ""}`;
 
 /** @param {Unavailable} reason */
 export const noFigures = ({ unavailable, code }) =>
@@ -31,31 +44,44 @@ export const newLeaderHint = (seconds) =>
 
 /**
  * A gateway or a job gets no calls through the mesh, so those that it makes stand for it.
- * @param {ServiceFigures | undefined} figures
+ * @param {string} name
+ * @param {import("./problems.js").Evidence} evidence
  * @returns {Parameters<typeof facts>}
  */
-function traffic(figures) {
-  const { Inbound, Outbound, Open = 0 } = figures ?? {};
+function traffic(name, { figures, protocol, edges }) {
+  const { Inbound, Outbound } = figures ?? {};
   const main = Inbound ?? Outbound;
   if (!main) return [];
-  const isTCP = main.Protocol === "tcp";
-  const incoming = isTCP ? "New connections" : "Rate";
+  const own = total(edges.filter((each) => (Inbound ? each.Destination : each.Source) === name));
+  /** @type {Parameters<typeof facts>} */
+  const rows = isTCP(main)
+    ? [
+        ["Open connections", number(Inbound ? (figures?.Open ?? 0) : own.Open)],
+        [Inbound ? "New connections" : "New outgoing connections", rate(main.Rate)],
+        own.ByteRate > 0 && ["Bytes", byteRate(own.ByteRate)],
+        (main.SuccessRate ?? 1) < 1 && ["Connections", success(main)],
+      ]
+    : [
+        [Inbound ? "Rate" : "Outgoing rate", rate(main.Rate)],
+        ["Success", success(main)],
+        ["P95", duration(main.P95)],
+      ];
   return [
-    [Inbound ? incoming : "Outgoing rate", rate(main.Rate)],
-    ["Success", success(main)],
-    main.P95 !== null && [isTCP ? "P95 to connect" : "P95", duration(main.P95)],
-    isTCP && Inbound && ["Open", number(Open)],
-    Inbound && Outbound && ["Success of upstream calls", success(Outbound)],
+    ...rows,
+    Inbound && Outbound && !isTCP(Outbound) && ["Success of upstream calls", success(Outbound)],
+    Inbound && ["Protocol", protocol?.Declared ?? (protocol ? "not set" : main.Protocol)],
   ];
 }
 
 /**
+ * @param {string} name
+ * @param {Chain | undefined} chain
  * @param {ConfigEntry | null} resolver
  * @param {ConfigEntry | null} splitter
  * @param {boolean} isAbandoned
  * @returns {Parameters<typeof facts>}
  */
-function release(resolver, splitter, isAbandoned) {
+function release(name, chain, resolver, splitter, isAbandoned) {
   const rollout = rolloutOf(splitter);
   if (rollout) {
     const { step, steps } = rollout;
@@ -65,28 +91,46 @@ function release(resolver, splitter, isAbandoned) {
       : badge(`${step}%, step ${steps.indexOf(step) + 1} of ${steps.length}`, "info");
     return [["Rollout", h("span", { class: "cluster" }, versions, progress)]];
   }
-  const weights = weightsOf(resolver, splitter);
-  const shares = weights.map(([name, weight]) => [name, weights.length > 1 && badge(`${weight}%`)]);
+  const weights = [...(chain ? weightsOf(chain) : [])];
+  const isChosen = weights.some(([target]) => target.ServiceSubset || !sameName(target.Service, name));
+  const shares = weights
+    .slice(0, MAX_TARGETS)
+    .map(([target, weight]) =>
+      h(
+        "span",
+        {},
+        targetName(name, resolver, target),
+        " ",
+        weight !== 100 && badge(weight ? `${number(weight)}%` : "by route"),
+      ),
+    );
   const previous = resolver?.Meta?.["lictor-previous"];
   return [
-    weights.length > 0 && ["Traffic goes to", h("span", { class: "cluster" }, shares)],
+    isChosen && ["Traffic goes to", h("span", { class: "cluster wide" }, shares, weights.length > MAX_TARGETS && "…")],
     previous && ["Previous version", versionOf(resolver, previous)],
   ];
 }
 
 /** @param {import("./problems.js").Problem} problem */
-const item = ({ tone, title, cause, fix, link: next }) =>
+const item = ({ tone, title, cause, fix, command, link: next }) =>
   notice(
     tone,
-    h("p", {}, h("strong", {}, `${title}. `), sentence(cause), " ", next[1] !== location.pathname && link(...next)),
-    fix && h("p", { class: "hint" }, "Fix: ", sentence(fix)),
+    h(
+      "p",
+      {},
+      h("strong", {}, `${title}. `),
+      sentence(cause),
+      " ",
+      next && ![location.pathname, `${location.pathname}/traffic`].includes(next[1]) && link(...next),
+    ),
+    fix && h("p", { class: "hint" }, "Fix: ", sentence(fix), command && [" ", copyButton(command)]),
   );
 
 /**
  * @param {import("./problems.js").Problem[]} problems
  * @param {number} expanded How many are shown without a click.
  */
-function problemList(problems, expanded) {
+export function problemList(problems, expanded) {
   const rest = problems.slice(expanded);
   return h(
     "div",
@@ -114,17 +158,26 @@ export const omittedHint = (checks) =>
  */
 export function statusHeader(signal, name, { collapsed }) {
   const evidence = sources.orUnavailable(`status/${name}`, (signal) => readEvidence(name, signal));
+  /** @type {Source<{Chain: Chain} | null>} */
+  const chain = { ...sources.chain(name), poll: 5, background: true, fallback: null };
   const element = live(
     signal,
-    [evidence, sources.findings, sources.releaseEntry("resolver", name), sources.releaseEntry("splitter", name)],
-    (found, diagnosis, resolver, splitter) => {
+    [evidence, sources.findings, chain, sources.releaseEntry("resolver", name), sources.releaseEntry("splitter", name)],
+    (found, diagnosis, routes, resolver, splitter) => {
       const known = found && "window" in found ? found : null;
       const findings = findingsByService(diagnosis).get(name) ?? [];
+      const left = known && routes && resolver ? leftBehind(known.subsets, routes.Chain, resolver) : [];
       const isAbandoned = findings.some((each) => each.code === "rollout-abandoned");
-      const rows = [...traffic(known?.figures), ...release(resolver, splitter, isAbandoned)];
+      const rows = [
+        ...(known ? traffic(name, known) : []),
+        ...release(name, routes?.Chain, resolver, splitter, isAbandoned),
+      ];
       return [
         h("div", { class: "stack" }, rows.some(Boolean) && facts(...rows)),
-        problemList(problemsOf(name, findings, known, resolver), collapsed ? 0 : MAX_EXPANDED),
+        problemList(
+          [...problemsOf(name, findings, known, resolver), ...left],
+          collapsed && !known?.protocol?.Problem ? 0 : MAX_EXPANDED,
+        ),
         found && "code" in found && found.code !== "permission-denied" && noFigures(found),
         omittedHint(diagnosis.Checks),
       ];

@@ -1,10 +1,12 @@
 /** Explains what is wrong with one service, from the doctor's findings and from its traffic. */
 
 import { read } from "../../core/api.js";
-import { count, duration, number, percent } from "../../core/format.js";
+import { count, duration, number, percent, visible } from "../../core/format.js";
 import { to } from "../../core/location.js";
 import * as sources from "../../core/sources.js";
+import { isTCP } from "../topology/traffic.js";
 import { isAboutUpstream } from "./findings.js";
+import { PROTOCOL_FINDING, protocolMark } from "./protocols.js";
 import { subsetName, versionOf } from "./release.js";
 import { successTone, symptomsOf, unitOf } from "./symptoms.js";
 import { deadEnds, readTargets } from "./targets.js";
@@ -12,7 +14,7 @@ import { deadEnds, readTargets } from "./targets.js";
 /** @typedef {import("../../components/page.js").Link} Link */
 /** @typedef {import("./findings.js").ServiceFinding} ServiceFinding */
 /** @typedef {import("./symptoms.js").Symptom} Symptom */
-/** @typedef {{tone: Tone, title: string, cause: string, fix?: string, link: Link}} Problem */
+/** @typedef {{tone: Tone, title: string, cause: string, fix?: string, command?: string, link?: Link}} Problem */
 /** @typedef {Awaited<ReturnType<typeof readEvidence>>} Evidence */
 
 /** Seconds before the newest denial within which another one is recent. */
@@ -25,22 +27,30 @@ const RECENT = 60;
  * @param {AbortSignal} signal
  */
 export async function readEvidence(name, signal) {
-  const { Services, Window } = await read(sources.serviceTraffic(name), signal);
+  const { Services, Protocols, Window } = await read(sources.serviceTraffic(name), signal);
   const symptoms = symptomsOf(Services[0]);
   /** @type {(kind: string, isUpstream: boolean) => boolean} */
   const has = (kind, isUpstream) => symptoms.some((it) => it.kind.startsWith(kind) && !!it.isUpstream === isUpstream);
   return {
     figures: Services.at(0),
     window: Window,
+    subsets: Services[0]?.Open ? (await read(sources.breakdown("subsets", name), signal)).Rows : [],
+    protocol: Protocols?.find((each) => each.Service === name),
+    worstPath: has("failing", false)
+      ? (await read({ ...sources.paths(name), fallback: { Rows: [] } }, signal)).Rows.at(0)
+      : undefined,
     targets: has("failing", false) ? await readTargets(name, signal) : null,
-    edges: has("failing", true) ? (await read({ ...sources.traffic, query: { service: name } }, signal)).Edges : [],
+    edges:
+      has("failing", true) || isTCP(Services[0]?.Inbound ?? Services[0]?.Outbound ?? {})
+        ? (await read({ ...sources.traffic, query: { service: name } }, signal)).Edges
+        : [],
     deniedCallers: has("denied", false) ? await read(sources.denials({ destination: name }), signal) : [],
     deniedCalls: has("denied", true) ? await read(sources.denials({ source: name }), signal) : [],
   };
 }
 
 /** @type {(name: string) => Link} */
-const open = (name) => [`Open ${name}`, to(["services", name, "instances"])];
+const open = (name) => [`Open ${name}`, to(["services", name])];
 
 /** @type {(name: string) => Link} */
 const showRouting = (name) => [`Routing of ${name}`, to(["services", name, "routing"])];
@@ -58,12 +68,60 @@ function nextStep(finding, name) {
   const [source, destination] = Subject.split(" => ");
   if (code.startsWith("proxy-")) return ["Proxies", to(["proxies"], { filter: name })];
   if (code === "service-no-healthy-instance") return ["Changes of health", to(["services", name, "timeline"])];
+  if (code.startsWith("instance-")) return ["Instances", to(["services", name, "instances"])];
   if (!destination) return ["Doctor", to(["doctor"])];
   // the intentions of the service at which a route ends decide
   const target = Cause.match(/^it (?:leads|fails over) to (.+?), and the /)?.[1] ?? destination;
   if (code.endsWith("-denied")) return explain({ source, destination: target });
   if (code.endsWith("-dead-end")) return showRouting(destination);
-  return isAboutUpstream(finding, name) ? open(destination) : ["Tap", to(["services", name, "tap"])];
+  return isAboutUpstream(finding, name) ? open(destination) : ["Tap", to(["services", name, "tap"], { start: true })];
+}
+
+/**
+ * @param {ProtocolStatus | undefined} status
+ * @returns {Problem[]}
+ */
+export function protocolProblem(status) {
+  const mark = protocolMark(status);
+  return status && mark ? [{ ...mark, cause: status.Message ?? "", fix: status.Fix, command: status.Command }] : [];
+}
+
+/**
+ * The versions that have lost their traffic, and still have connections.
+ * @param {BreakdownRow[]} subsets
+ * @param {Chain} chain
+ * @param {ConfigEntry} resolver
+ * @returns {Problem[]}
+ */
+export function leftBehind(subsets, chain, resolver) {
+  const routed = Object.values(chain.Targets).map((each) => each.ServiceSubset ?? "");
+  return subsets.flatMap((row) => {
+    const held = row.OpenBy?.filter((each) => !each.Redirected) ?? [];
+    if (!held.length || row.Datacenter || routed.includes(row.Subset ?? "")) return [];
+    const callers = [...new Set(held.map((each) => each.Source ?? "another caller"))].join(", ");
+    const open = count(
+      held.reduce((sum, each) => sum + each.Open, 0),
+      `open ${unitOf(row)}`,
+    );
+    return {
+      tone: "warn",
+      title: `${row.Subset ? `Version ${subsetName(resolver, row)}` : "An earlier version"} is still in use`,
+      cause: `No route leads there, but it has ${open} from ${callers}`,
+      fix: "If this lasts, stop that version's instances, or restart those callers",
+      link: ["Instances", to(["services", resolver.Name, "instances"])],
+    };
+  });
+}
+
+/**
+ * The method and path with the most failures, if they are a large part of all.
+ * @param {PathRow | undefined} row
+ * @param {TrafficFigures} all
+ */
+function culprit(row, all) {
+  if (!row?.Failures || row.Path === "*" || row.Failures < all.Failures / 4) return "";
+  const request = visible(`${row.Method} ${row.Path}`).replaceAll("`", "%60");
+  return `. \`${request}\` fails most, with ${percent(row.SuccessRate)} success`;
 }
 
 /**
@@ -71,9 +129,10 @@ function nextStep(finding, name) {
  * @param {Symptom} symptom
  * @param {string} name
  * @param {ConfigEntry | null} resolver
+ * @param {PathRow} [worstPath]
  * @returns {Problem}
  */
-function described({ kind, title, tone, part, isUpstream, usual = 0 }, name, resolver) {
+function described({ kind, title, tone, part, isUpstream, usual = 0 }, name, resolver, worstPath) {
   const version = part.Subset ? `Version ${subsetName(resolver, part)}` : "Traffic without a subset";
   if (kind.startsWith("slow")) {
     const baseline = kind === "slower" ? "in the minutes before" : "for the fastest version";
@@ -89,8 +148,11 @@ function described({ kind, title, tone, part, isUpstream, usual = 0 }, name, res
   return {
     tone,
     title: kind === "failing-version" ? `${version} fails` : title,
-    cause: `${number(amount)} of ${count(part.Requests, unitOf(part))} ${isUpstream ? "from" : "to"} it ${verb} in the last minute`,
-    link: ["Tap them", to(["services", name, "tap"], isUpstream ? { outgoing: "true" } : { outcome })],
+    cause: `${number(amount)} of ${count(part.Requests, unitOf(part))} ${isUpstream ? "from" : "to"} it ${verb} in the last minute${isUpstream || kind === "denied" ? "" : culprit(worstPath, part)}`,
+    link: [
+      "Tap them",
+      to(["services", name, "tap"], { start: true, ...(isUpstream ? { outgoing: "true" } : { outcome }) }),
+    ],
   };
 }
 
@@ -156,7 +218,7 @@ export function problemsOf(name, findings, evidence, resolver) {
   const repeated = findings.filter((it) => failing && it.code === "traffic-failing" && !isAboutUpstream(it, name));
   // a service's own fault is found once for each of its callers
   const alike = Map.groupBy(
-    findings.filter((it) => !repeated.includes(it)),
+    findings.filter((it) => !repeated.includes(it) && !(evidence && it.code === PROTOCOL_FINDING)),
     (it) => [isAboutUpstream(it, name) ? it.Subject : "", it.Cause, it.Fix].join(),
   );
   /** @type {Problem[]} */
@@ -167,11 +229,17 @@ export function problemsOf(name, findings, evidence, resolver) {
     fix: it.Fix,
     link: nextStep(it, name),
   }));
+  problems.unshift(...protocolProblem(evidence?.protocol));
   for (const { symptom, known } of symptoms) {
     const isUnexplained = symptom === failing?.symptom && !problems.some((it) => it.tone === "bad");
     const added = known.length
       ? known.filter((it) => !findings.some(it.isFound))
-      : [{ ...described(symptom, name, resolver), fix: isUnexplained ? repeated[0]?.Fix : undefined }];
+      : [
+          {
+            ...described(symptom, name, resolver, evidence?.worstPath),
+            fix: isUnexplained ? repeated[0]?.Fix : undefined,
+          },
+        ];
     for (const each of added) if (!problems.some((it) => it.title === each.title)) problems.push(each);
   }
   return problems.sort((a, b) => Number(b.tone === "bad") - Number(a.tone === "bad"));

@@ -1,4 +1,6 @@
-/** What `lictor rollout` has recorded in a service's resolver and splitter. No DOM. */
+/** What `lictor rollout` has recorded in a service's resolver and splitter, and where its traffic goes. No DOM. */
+
+import { httpMatch, sameName } from "../../core/format.js";
 
 /**
  * The version that a subset stands for, or else its name.
@@ -31,16 +33,30 @@ export function rolloutOf(splitter) {
 }
 
 /**
- * The percentage of each version or service that gets traffic; empty if no entry chooses one.
+ * The version, or the other service, that a target of the service `name` stands for.
+ * @param {string} name
  * @param {ConfigEntry | null} resolver
- * @param {ConfigEntry | null} splitter
- * @returns {[name: string, weight: number][]}
+ * @param {Target} target
  */
-export function weightsOf(resolver, splitter) {
-  const current = resolver?.DefaultSubset;
-  if (!splitter) return current ? [[versionOf(resolver, current), 100]] : [];
-  return (splitter.Splits ?? []).flatMap(({ Weight, Service, ServiceSubset }) => {
-    const own = versionOf(resolver, ServiceSubset || current || "all instances");
-    return Weight ? [[Service && Service !== splitter.Name ? Service : own, Weight]] : [];
-  });
+export function targetName(name, resolver, { Service, ServiceSubset = "" }) {
+  if (!sameName(Service, name)) return `${Service} ${ServiceSubset}`.trim();
+  return versionOf(resolver, ServiceSubset || "all instances");
+}
+
+/**
+ * The percentage of each target, from the node `key` on. It is null for one that only some routes lead to.
+ * @param {Chain} chain
+ * @returns {Map<Target, number | null>}
+ */
+export function weightsOf(chain, key = chain.StartNode) {
+  const { Routes = [], Splits = [], Resolver } = chain.Nodes[key];
+  const found = new Map(Resolver ? [[chain.Targets[Resolver.Target], /** @type {number | null} */ (100)]] : []);
+  for (const { Weight, NextNode } of Splits)
+    for (const [target] of weightsOf(chain, NextNode)) if (Weight) found.set(target, (found.get(target) ?? 0) + Weight);
+  for (const { Definition, NextNode } of Routes) {
+    const next = weightsOf(chain, NextNode);
+    if (httpMatch(Definition.Match?.HTTP) === httpMatch()) return new Map([...next, ...found, ...next]);
+    for (const [target] of next) found.set(target, null);
+  }
+  return found;
 }

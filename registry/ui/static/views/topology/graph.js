@@ -2,9 +2,9 @@
 
 import { canvas, diagram, edgePath, fitted, SMALL } from "../../components/diagram.js";
 import { h, patch, svg } from "../../core/dom.js";
-import { latency, number, percent, rate } from "../../core/format.js";
+import { byteRate, latency, number, percent, rate } from "../../core/format.js";
 import { columns, curve } from "../../core/layout.js";
-import { byImportance, byName, servicesOf, toneOf, total } from "./traffic.js";
+import { byImportance, byName, connections, isTCP, servicesOf, toneOf, total } from "./traffic.js";
 
 /** The most edges that are drawn with labels, and the most that the grid draws at all. */
 const MAX_LABELLED = 60;
@@ -14,16 +14,28 @@ const MAX_PROBLEMS = 40;
 /**
  * @typedef {object} Style
  * @property {(name: string) => string} href
- * @property {(name: string) => Tone} tone The service's health.
+ * @property {(name: string) => import("./nodes.js").Look} look
  * @property {(name: string) => boolean} dimmed
  * @property {string} selected
  */
 
+/** @param {{kind: string}} look */
+const isGateway = ({ kind }) => kind.endsWith("gateway");
+
+/** @type {(edges: Edge[], direction: string) => string} */
+const loadOf = (edges, direction) => (edges.every(isTCP) ? "TCP" : `${rate(total(edges).Rate)} ${direction}`);
+
 /** @param {Edge} edge */
 function figuresOf(edge) {
-  const served = edge.SuccessRate !== null && edge.Requests > 0;
-  const lines = served ? [`${rate(edge.Rate)} · ${percent(edge.SuccessRate)}`] : [];
-  if (served && edge.P95 !== null) lines.push(`p95 ${latency(edge, "P95")}`);
+  const lines = [];
+  if (isTCP(edge)) {
+    if (edge.Open || edge.Requests) lines.push(connections(edge));
+    if (edge.ByteRate) lines.push(byteRate(edge.ByteRate));
+    if (edge.Failures) lines.push(`${number(edge.Failures)} failed`);
+  } else if (edge.SuccessRate !== null && edge.Requests) {
+    lines.push(`${rate(edge.Rate)} · ${percent(edge.SuccessRate)}`);
+    if (edge.P95 !== null) lines.push(`P95 ${latency(edge, "P95")}`);
+  } else if (edge.Open) lines.push(`${number(edge.Open)} open`);
   if (edge.Denied) lines.push(`${number(edge.Denied)} denied`);
   return lines.length ? lines : ["idle"];
 }
@@ -43,9 +55,12 @@ export function graph(edges, style) {
   const boxes = names.map((name) => ({
     id: name,
     title: name,
-    detail: `${rate(total(incoming.get(name) ?? outgoing.get(name) ?? []).Rate)} ${incoming.has(name) ? "in" : "out"}`,
+    detail:
+      style.look(name).kind ||
+      loadOf(incoming.get(name) ?? outgoing.get(name) ?? [], incoming.has(name) ? "in" : "out"),
     href: style.href(name),
-    tone: style.tone(name),
+    ...style.look(name),
+    rounded: isGateway(style.look(name)),
     selected: name === style.selected,
     dimmed: style.dimmed(name),
   }));
@@ -90,7 +105,7 @@ function grid(names, edges, style) {
   };
   /** @param {string} name */
   const box = (name) => [
-    svg("rect", { ...pill, rx: 5 }),
+    svg("rect", { ...pill, rx: isGateway(style.look(name)) ? 10 : 3 }),
     svg("circle", { cx: 9, cy: pill.height / 2, r: 3 }),
     svg("text", { x: 17, y: 14 }, labels.get(name)?.text),
   ];
@@ -102,7 +117,7 @@ function grid(names, edges, style) {
     return [
       own.map((edge) => line(edge, toneOf(edge) === "plain" ? "info" : toneOf(edge))),
       servicesOf(own).map((name) =>
-        svg("g", { class: `node selected ${style.tone(name)}`, transform: place(name) }, box(name)),
+        svg("g", { class: `node selected ${style.look(name).tone}`, transform: place(name) }, box(name)),
       ),
     ];
   }
@@ -118,7 +133,7 @@ function grid(names, edges, style) {
       "a",
       {
         href: style.href(name),
-        class: `node ${style.tone(name)}${name === style.selected ? " selected" : ""}${style.dimmed(name) ? " dimmed" : ""}`,
+        class: `node ${style.look(name).tone}${name === style.selected ? " selected" : ""}${style.dimmed(name) ? " dimmed" : ""}`,
         transform: place(name),
         onpointerenter: point(name),
         onfocus: point(name),
@@ -126,7 +141,7 @@ function grid(names, edges, style) {
         onblur: point(""),
         onclick: point(""),
       },
-      svg("title", {}, name),
+      svg("title", {}, [name, ...style.look(name).notes.map((each) => each.text)].join("\n")),
       box(name),
     ),
   );

@@ -1,17 +1,18 @@
 /** The topology: the traffic of the whole mesh, or around one service, as a graph and as a table. */
 
-import { badge, toneOf as healthTone, worst } from "../../components/badges.js";
-import { live } from "../../components/live.js";
-import { figures, heading, link, linkButton } from "../../components/page.js";
+import { badge } from "../../components/badges.js";
+import { figures, heading, link, linkButton, section } from "../../components/page.js";
 import { empty, notice } from "../../components/states.js";
 import { choice, matching, noMatch, pagedTable, toolbar } from "../../components/table.js";
 import { h } from "../../core/dom.js";
-import { latency, NONE, number, percent, rate } from "../../core/format.js";
+import { byteRate, latency, NONE, number, percent, rate } from "../../core/format.js";
 import { param, to } from "../../core/location.js";
 import * as sources from "../../core/sources.js";
-import { withSidecars } from "../services.js";
+import { load, success } from "../status/header.js";
+import { protocolName, protocolsOf } from "../status/protocols.js";
 import { graph } from "./graph.js";
-import { around, byImportance, servicesOf, toneOf, total } from "./traffic.js";
+import { liveMesh } from "./nodes.js";
+import { around, byImportance, isTCP, servicesOf, toneOf, total } from "./traffic.js";
 
 /** @param {string} service */
 const focusOn = (service) => to(["topology"], { service });
@@ -21,7 +22,7 @@ const focusOn = (service) => to(["topology"], { service });
  * @returns {Column<Edge>}
  */
 const percentile = (name) => ({
-  name: name.toLowerCase(),
+  name,
   cell: (edge) => latency(edge, name),
   sort: (edge) => edge[name] ?? -1,
   numeric: true,
@@ -46,10 +47,10 @@ const COLUMNS = [
     sort: (edge) => edge.Destination,
   },
   { name: "Protocol", cell: (edge) => edge.Protocol },
-  { name: "Rate", cell: (edge) => rate(edge.Rate), sort: (edge) => edge.Rate, numeric: true },
+  { name: "Rate", cell: load, sort: (edge) => edge.Rate, numeric: true },
   {
     name: "Success",
-    cell: (edge) => h("span", { class: `text-${toneOf({ ...edge, Denied: 0 })}` }, percent(edge.SuccessRate)),
+    cell: success,
     sort: (edge) => edge.SuccessRate ?? 2,
     numeric: true,
   },
@@ -62,15 +63,21 @@ const COLUMNS = [
     sort: (edge) => edge.Open ?? 0,
     numeric: true,
   },
+  {
+    name: "Bytes",
+    cell: (edge) => (edge.ByteRate ? byteRate(edge.ByteRate) : NONE),
+    sort: (edge) => edge.ByteRate ?? 0,
+    numeric: true,
+  },
   { name: "Denied", cell: denied, sort: (edge) => edge.Denied, numeric: true },
 ];
 
 /**
  * @param {Traffic} traffic
- * @param {ServiceSummary[]} summaries
+ * @param {import("./graph.js").Style["look"]} look
  * @param {string} focus A service, or empty for the whole mesh.
  */
-function content({ Edges, Window, Truncated }, summaries, focus) {
+function content({ Edges, Protocols, Window, Truncated }, look, focus) {
   const scope = focus ? around(Edges, focus, Number(param("hops")) || 1) : Edges;
   if (!scope.length) {
     const advice =
@@ -83,23 +90,23 @@ function content({ Edges, Window, Truncated }, summaries, focus) {
     (edge) => (found.has(edge.Source) || found.has(edge.Destination)) && [statusOf(edge), ""].includes(param("status")),
   );
   if (!edges.length) return noMatch("edges");
-  const health = new Map(withSidecars(summaries).map((row) => [row.Name, healthTone(worst(row.counts))]));
-  const sum = total(edges);
+  const [sum, protocols] = [total(edges), protocolsOf({ Protocols })];
+  const rows = edges.map((edge) => ({ ...edge, Protocol: protocolName(edge, protocols.get(edge.Destination)) }));
   return [
     figures(
       ["Services · edges", `${number(servicesOf(edges).length)} · ${number(edges.length)}`],
-      ["Requests", rate(sum.Rate)],
+      edges.every(isTCP) ? ["Open connections", number(sum.Open)] : ["Requests", rate(sum.Rate)],
       ["Success", percent(sum.SuccessRate), toneOf({ ...sum, Denied: 0 })],
       [`Denied in ${Window} s`, number(sum.Denied), sum.Denied ? "bad" : "plain"],
     ),
     Truncated && notice("warn", "The mesh has more edges than the servers keep figures for, so some are missing."),
     graph(edges, {
-      href: (name) => (name === focus ? to(["services", name, "instances"]) : focusOn(name)),
-      tone: (name) => health.get(name) ?? "plain",
+      href: (name) => (name === focus ? to(["services", name]) : focusOn(name)),
+      look,
       dimmed: (name) => !found.has(name),
       selected: focus,
     }),
-    pagedTable(["edge", "edges"], COLUMNS, byImportance(edges)),
+    pagedTable(["edge", "edges"], COLUMNS, byImportance(rows)),
   ];
 }
 
@@ -119,22 +126,34 @@ export function serviceTopology(signal, focus) {
           ["Infinity", "Whole paths"],
         ]),
     ),
-    live(signal, [sources.traffic, { ...sources.services, fallback: [] }], (traffic, summaries) =>
-      content(traffic, summaries, focus),
-    ),
+    liveMesh(signal, sources.traffic, (traffic, look) => content(traffic, look, focus)),
   ];
+}
+
+/** @type {View} */
+export function neighbours(signal, name) {
+  return liveMesh(signal, sources.edgesOf(name), ({ Edges, isFiltered }, look) => {
+    const href = (/** @type {string} */ other) => to(["services", other]);
+    const style = { href, look, dimmed: () => false, selected: name };
+    const parts = [
+      Edges.length > 0 && h("div", { class: "stack tight bounded" }, graph(Edges, style)),
+      isFiltered && h("p", { class: "hint" }, "Services that your token may not read are left out."),
+    ];
+    return parts.some(Boolean) && section("Callers and upstreams", parts);
+  });
 }
 
 /** @type {View} */
 export function topology(signal) {
   const focus = param("service");
-  const summary = "The last minute, as the proxies report it. For TCP, a request is a connection.";
+  const summary =
+    "The last minute, as the proxies report it. For TCP, they see connections and bytes, and the times are those to connect.";
   return [
     focus
       ? heading(focus, {
           parents: [["Topology", to(["topology"])]],
           summary,
-          actions: linkButton("Open service", to(["services", focus, "instances"])),
+          actions: linkButton("Open service", to(["services", focus])),
         })
       : heading("Topology", { summary }),
     serviceTopology(signal, focus),

@@ -1,6 +1,6 @@
 /** What the topology derives from the traffic figures. No DOM. */
 
-import { naturally } from "../../core/format.js";
+import { naturally, number, rate } from "../../core/format.js";
 
 /** Success rates below which an edge is shown as degraded, and as failing. */
 const DEGRADED = 0.99;
@@ -69,15 +69,28 @@ export function around(edges, service, depth) {
 }
 
 /**
- * The sums of `edges`; the success rate is weighted by their requests.
+ * The sums of `edges`; the success rate is weighted by their requests. A connection is no request.
  * @param {Edge[]} edges
  */
 export function total(edges) {
   const sum = (/** @type {(edge: Edge) => number} */ value) => edges.reduce((all, edge) => all + value(edge), 0);
-  const rated = sum((edge) => (edge.SuccessRate === null ? 0 : edge.Requests));
+  const requests = (/** @type {Edge} */ edge) => (edge.SuccessRate === null || isTCP(edge) ? 0 : edge.Requests);
+  const rated = sum(requests);
   return {
-    Rate: sum((edge) => edge.Rate),
+    Rate: sum((edge) => (isTCP(edge) ? 0 : edge.Rate)),
+    Open: sum((edge) => (isTCP(edge) && edge.Open) || 0),
+    ByteRate: sum((edge) => edge.ByteRate ?? 0),
     Denied: sum((edge) => edge.Denied),
-    SuccessRate: rated ? sum((edge) => (edge.SuccessRate ?? 0) * edge.Requests) / rated : null,
+    SuccessRate: rated ? sum((edge) => (edge.SuccessRate ?? 0) * requests(edge)) / rated : null,
   };
 }
+
+/** @param {{Protocol?: string}} figures */
+export const isTCP = ({ Protocol }) => Protocol === "tcp";
+
+/**
+ * The open and the new connections.
+ * @param {{Open?: number, Rate: number}} figures
+ */
+export const connections = ({ Open, Rate }) =>
+  [Open && `${number(Open)} open`, (Rate || !Open) && `${rate(Rate)} new`].filter(Boolean).join(" · ");
