@@ -679,6 +679,62 @@ def in_mesh(api, name, *upstreams, notes=""):
     api.register(name, {"Service": name}, check)
     proxy = {"Service": f"{name}-proxy", "Kind": "connect-proxy", "Port": 81, "Proxy": serves}
     api.register(name, proxy)
+    sources = [{"Name": "kiosk", "Action": "allow"}]
+    api("PUT", "config", {"Kind": "service-intentions", "Name": name, "Sources": sources})
+
+
+def test_a_stock_program_is_not_green_and_the_first_page_says_what_to_do(tab, api):
+    in_mesh(api, "kiosk")
+    in_mesh(api, "emoji", notes="Open around the mesh: 0.0.0.0:8080")
+    held = {"Protocol": "tcp", "Open": 2, "SentBytes": 90_000, "ObservedOpen": {"http": 2}}
+    for report in (sent, received):
+        api("PUT", "lictor/proxies", report("kiosk", "emoji", 2, **held) | {"Routes": []})
+    tab.open("services?filter=emoji")
+    tab.shows("lictor connect set-protocol emoji http", "Open around the mesh", "2 open")
+    tab.lacks("100%")
+    tab.click("emoji")
+    expect(tab.main.locator(".node.warn")).to_contain_text("Open around the mesh")
+    expect(tab.main.locator(".diagram .label")).to_contain_text(re.compile("2 open.*B/s"))
+    expect(tab.main.locator(".good")).to_have_count(0)
+    look_at(tab, "team-stock")
+    tab.click("Instances")
+    expect(tab.main.locator("tbody")).to_contain_text("Open around the mesh")
+
+
+def test_one_click_names_the_failing_method_and_another_taps_it(tab, api):
+    in_mesh(api, "votes")
+    api("PUT", "config", {"Kind": "service-defaults", "Name": "votes", "Protocol": "grpc"})
+    paths = [
+        {"Method": "POST", "Path": "/Votes/Taco", "Requests": 40},
+        {"Method": "POST", "Path": "/Votes/<img>", "Requests": 10, "Failures": 10},
+    ]
+    api("PUT", "lictor/proxies", received("bank", "votes", 50, Failures=10) | {"Paths": paths})
+    tab.go("services?filter=votes")
+    tab.click("votes")
+    expect(tab.main.locator(".service-status")).to_contain_text(re.compile("grpc.*/Votes/<img>"))
+    expect(tab.main.locator("tbody tr")).to_contain_text(["<img>", "Taco"])
+    with tab.page.expect_request(re.compile("/tap/votes.*outcome=failed")):
+        tab.click("Tap them")
+    assert "start" not in tab.page.url
+
+
+def test_every_way_to_deny_a_declared_upstream_names_it(tab, api):
+    in_mesh(api, "kiosk", "ratings")
+    in_mesh(api, "ratings")
+    entry = "config/service-intentions/ratings"
+    for page in ("intentions/exact?source=kiosk&destination=ratings", entry):
+        tab.go(page)
+        tab.click("Delete")
+        expect(tab.dialog.get_by_role("alert")).to_contain_text("kiosk → ratings")
+        look_at(tab, "team-declared")
+        tab.confirm("Cancel")
+    tab.click("Edit")
+    text = tab.field("Entry as JSON")
+    text.fill(text.input_value().replace("allow", "deny"))
+    for shown, action in (("kiosk → ratings", "allow"), ("modify index", "deny")):
+        tab.click("Save")
+        tab.shows(shown)
+        assert api("GET", entry)["Sources"][0]["Action"] == action
 
 
 def test_many_routes_fit_on_a_page_and_the_header_follows_the_router(tab, api):
