@@ -302,11 +302,9 @@ interface Edge extends Figures {
 interface ProtocolStatus {
   Service: string;
   Declared?: string;
-  Observed?: string;
   Problem?: string;
   Message?: string;
   Fix?: string;
-  Command?: string;
 }
 
 interface PathRow extends Omit<Figures, "Protocol"> {

@@ -637,7 +637,7 @@ def test_the_first_page_shows_what_fails_and_one_click_says_why(tab, api):
     tab.shows("2.0 is slow", "Rollout from v1 to 2.0")
     expect(tab.main.locator(".node.warn")).to_contain_text(re.compile("2.0 .50%.*slow"))
     expect(tab.main.locator(".chart").first.locator(".mark.info")).to_have_count(1)
-    expect(tab.main.locator(".chart .series")).to_have_count(9)
+    expect(tab.main.locator(".charts").first.locator(".series")).to_have_count(9)
     look_at(tab, "team-charts")
     for name in ("wares", "weather"):
         api("DELETE", f"config/service-intentions/{name}")
@@ -695,7 +695,7 @@ def test_a_stock_program_is_not_green_and_the_first_page_says_what_to_do(tab, ap
     tab.click("emoji")
     expect(tab.main.locator(".node.warn")).to_contain_text("Open around the mesh")
     expect(tab.main.locator(".diagram .label")).to_contain_text(re.compile("2 open.*B/s"))
-    expect(tab.main.locator(".good")).to_have_count(0)
+    expect(tab.main.locator(".node.good")).to_have_count(0)
     look_at(tab, "team-stock")
     tab.click("Instances")
     expect(tab.main.locator("tbody")).to_contain_text("Open around the mesh")
@@ -708,7 +708,8 @@ def test_one_click_names_the_failing_method_and_another_taps_it(tab, api):
         {"Method": "POST", "Path": "/Votes/Taco", "Requests": 40},
         {"Method": "POST", "Path": "/Votes/<img>", "Requests": 10, "Failures": 10},
     ]
-    api("PUT", "lictor/proxies", received("bank", "votes", 50, Failures=10) | {"Paths": paths})
+    api("PUT", "lictor/proxies", sent("kiosk", "votes", 50, Failures=10))
+    api("PUT", "lictor/proxies", received("kiosk", "votes", 50, Failures=10) | {"Paths": paths})
     tab.go("services?filter=votes")
     tab.click("votes")
     expect(tab.main.locator(".service-status")).to_contain_text(re.compile("grpc.*/Votes/<img>"))
@@ -716,6 +717,16 @@ def test_one_click_names_the_failing_method_and_another_taps_it(tab, api):
     with tab.page.expect_request(re.compile("/tap/votes.*outcome=failed")):
         tab.click("Tap them")
     assert "start" not in tab.page.url
+
+
+def test_connections_that_remain_at_an_old_version_are_named(tab, api):
+    in_mesh(api, "queue")
+    subsets = {each: {"Filter": f"Service.Meta.version == {each}"} for each in ("v1", "v2")}
+    resolver = {"Kind": "service-resolver", "Name": "queue", "Subsets": subsets}
+    api("PUT", "config", resolver | {"DefaultSubset": "v1"})
+    api("PUT", "lictor/proxies", sent("kiosk", "queue", 3, subset="v2", Protocol="tcp", Open=3))
+    tab.go("services/queue")
+    tab.shows("v2 is still in use", "3 open connections from kiosk")
 
 
 def test_every_way_to_deny_a_declared_upstream_names_it(tab, api):

@@ -8,6 +8,7 @@ import { healthChoice, matching, results, sortBy, toolbar } from "../components/
 import { h } from "../core/dom.js";
 import { count, duration, NONE, number, rate } from "../core/format.js";
 import { to } from "../core/location.js";
+import { settings } from "../core/session.js";
 import * as sources from "../core/sources.js";
 import { newLeaderHint, noFigures, omittedHint, problemList, success } from "./status/header.js";
 import { protocolProblem } from "./status/problems.js";
@@ -28,7 +29,7 @@ function health({ counts, alerts, jobs, InstanceCount, ChecksPassing }) {
   // passing checks get no green badge while the service does not work
   const hasBadge = InstanceCount > 0 && (failing.length > 0 || !alerts.length);
   const hints = [
-    !hasBadge && (InstanceCount ? healthy : !jobs && "no instances"),
+    !hasBadge && (InstanceCount ? healthy : !jobs && (settings.aclEnabled ? "no visible instances" : "no instances")),
     ...failing.map((status) => `${number(counts[status])} ${status}`),
     hasBadge && !failing.length && !ChecksPassing && "no checks",
     jobs > 0 && `${count(jobs, "job")} running`,
@@ -114,19 +115,17 @@ export function serviceList(signal) {
           (row) => ["critical", "critical", "warning", "passing"][rank(row)],
         );
         const shown = new Set(rows.map((row) => row.Name));
-        const advice = (traffic?.Protocols ?? [])
-          .filter((each) => shown.has(each.Service))
-          .flatMap(protocolProblem)
-          .filter((each) => each.tone !== "info");
+        const advice = (traffic?.Protocols ?? []).filter((each) => shown.has(each.Service)).flatMap(protocolProblem);
         return [
           h(
             "div",
             { class: "stack" },
             hasMesh && found && ("code" in found ? noFigures(found) : newLeaderHint(found.Window)),
-            problemList(
-              sortBy(advice, (each) => Number(each.tone !== "bad")),
-              MAX_ADVICE,
-            ),
+            advice.length > 0 &&
+              problemList(
+                sortBy(advice, (each) => ["bad", "warn", "info"].indexOf(each.tone)),
+                MAX_ADVICE,
+              ),
             traffic?.Truncated &&
               notice("warn", "Some figures may be missing, because there are more than the leader keeps."),
           ),

@@ -44,7 +44,11 @@ function columns(service, rows) {
   const all = [
     { name: "Time (UTC)", cell: (each) => h("span", { class: "mono unbroken" }, visible(each.Time.slice(11, 23))) },
     { name: "Source", cell: (each) => !each.Outgoing && (brief(each.Source) || NONE) },
-    { name: "Instance", cell: ({ Instance, Node }) => brief(Instance, 22, Node && `${Instance} on ${Node}`) },
+    {
+      name: "Instance",
+      cell: ({ Instance, Node }) =>
+        brief(Instance?.replace(/-sidecar-proxy$/, ""), 22, Node && `${Instance} on ${Node}`),
+    },
     {
       name: "Destination",
       cell: ({ Outgoing, Destination = service, Target }) =>
@@ -110,7 +114,9 @@ function follow(signal, service, query, onEnd) {
     ];
     patch(status, h("p", { class: "hint" }, summary.join(" ")), problem, notices(last, instances));
     const waiting = isRunning && state("Waiting for requests", "Proxies attach within five seconds.");
-    patch(content, rows.length ? table("requests", columns(service, rows), rows) : waiting);
+    const list = table("requests", columns(service, rows), rows);
+    list.tabIndex = 0; // it may scroll sideways
+    patch(content, rows.length ? list : waiting);
   }
 
   /** @param {TapUpdate} update */

@@ -5,9 +5,10 @@ import { notice } from "../../components/states.js";
 import { table } from "../../components/table.js";
 import { request } from "../../core/api.js";
 import { h } from "../../core/dom.js";
-import { count, number } from "../../core/format.js";
+import { count, number, visible } from "../../core/format.js";
 
 const MAX_CHANGES = 100;
+const MAX_EXPANDED = 3;
 
 /**
  * What replacing the destination's entry would change. A draft without sources deletes it.
@@ -27,14 +28,40 @@ export const broken = ({ Changes, Declared = [] }) => [...Changes, ...Declared].
 
 /** @param {NonNullable<Plan["Declared"]>[number]} call */
 function declaredCall({ Source, Destination, Gateway, BlocksStart }) {
-  const effect = BlocksStart ? `, so ${Source} could not start again` : "";
+  const effect = BlocksStart ? `, so ${Source} may fail to start again` : "";
   return h("p", {}, `This denies the ${Gateway ? "route" : "declared upstream"} ${Source} → ${Destination}${effect}.`);
 }
+
+/** @type {(flows: Plan["Changes"], field: "Open" | "Count") => number} */
+const sum = (flows, field) => flows.reduce((all, each) => all + (each[field] ?? 0), 0);
+
+/** @param {Plan["Changes"]} flows */
+function requests(flows) {
+  const lines = flows
+    .slice(0, MAX_CHANGES)
+    .map((it) => h("p", {}, mono(visible(it.Path ? `${it.Method} ${it.Path}` : it.Protocol))));
+  return flows.length > MAX_EXPANDED ? h("details", {}, h("summary", {}, count(flows.length, "flow")), lines) : lines;
+}
+
+/** @param {Plan["Changes"]} flows */
+const lastSeen = (flows) =>
+  sum(flows, "Open")
+    ? `${number(sum(flows, "Open"))} open now`
+    : time(Math.max(...flows.map((it) => it.LastSeen)) * 1000);
+
+/** @type {Column<Plan["Changes"]>[]} A row has the flows of one pair with one effect. */
+const COLUMNS = [
+  { name: "Call", cell: ([first]) => `${first.Source} → ${first.Destination}` },
+  { name: "Effect", cell: ([first]) => badge(first.Effect, breaks(first) ? "bad" : "warn") },
+  { name: "Requests", cell: requests },
+  { name: "Count", cell: (flows) => number(sum(flows, "Count")), numeric: true },
+  { name: "Last seen", cell: lastSeen },
+];
 
 /** @param {Plan} plan */
 function verdict(plan) {
   const [flows, lost] = [count(plan.Judged, "observed flow"), plan.Changes.filter(breaks)];
-  const open = lost.reduce((sum, each) => sum + (each.Open ?? 0), 0);
+  const open = sum(lost, "Open");
   const cut = open ? `, with ${count(open, "open connection")}` : "";
   if (lost.length) return notice("bad", `This breaks, or may break, ${number(lost.length)} of ${flows}${cut}.`);
   if (broken(plan)) return null;
@@ -45,23 +72,13 @@ function verdict(plan) {
 /** @param {Plan} plan */
 export function report(plan) {
   const declared = plan.Declared?.filter(breaks) ?? [];
+  const pairs = [...Map.groupBy(plan.Changes, (it) => JSON.stringify([it.Source, it.Destination, it.Effect])).values()];
   const omitted = declared.splice(MAX_CHANGES).length;
   return [
     verdict(plan),
     declared.length > 0 && notice("bad", declared.map(declaredCall), omitted > 0 && `And ${number(omitted)} more.`),
     plan.Unseen?.map((each) => notice("warn", sentence(each))),
-    plan.Changes.length > 0 &&
-      table(
-        "changed flows",
-        [
-          { name: "Flow", cell: (row) => `${row.Source} → ${row.Destination}` },
-          { name: "Effect", cell: (row) => badge(row.Effect, breaks(row) ? "bad" : "warn") },
-          { name: "Request", cell: (row) => mono(row.Path ? `${row.Method} ${row.Path}` : row.Protocol) },
-          { name: "Count", cell: (row) => number(row.Count), numeric: true },
-          { name: "Last seen", cell: (row) => (row.Open ? `${number(row.Open)} open now` : time(row.LastSeen * 1000)) },
-        ],
-        plan.Changes.slice(0, MAX_CHANGES),
-      ),
-    plan.Changes.length > MAX_CHANGES && `And ${count(plan.Changes.length - MAX_CHANGES, "more flow")}.`,
+    pairs.length > 0 && table("changed flows", COLUMNS, pairs.slice(0, MAX_CHANGES)),
+    pairs.length > MAX_CHANGES && `And ${count(pairs.length - MAX_CHANGES, "more pair")}.`,
   ];
 }

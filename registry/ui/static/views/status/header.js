@@ -2,7 +2,7 @@
 
 import { badge, sentence } from "../../components/badges.js";
 import { live } from "../../components/live.js";
-import { copyButton, facts, link } from "../../components/page.js";
+import { facts, link } from "../../components/page.js";
 import { notice } from "../../components/states.js";
 import { h } from "../../core/dom.js";
 import { byteRate, count, duration, NONE, number, percent, rate, sameName } from "../../core/format.js";
@@ -69,7 +69,7 @@ function traffic(name, { figures, protocol, edges }) {
   return [
     ...rows,
     Inbound && Outbound && !isTCP(Outbound) && ["Success of upstream calls", success(Outbound)],
-    Inbound && ["Protocol", protocol?.Declared ?? (protocol ? "not set" : main.Protocol)],
+    protocol && ["Protocol", protocol.Declared ?? "tcp"],
   ];
 }
 
@@ -112,7 +112,7 @@ function release(name, chain, resolver, splitter, isAbandoned) {
 }
 
 /** @param {import("./problems.js").Problem} problem */
-const item = ({ tone, title, cause, fix, command, link: next }) =>
+const item = ({ tone, title, cause, fix, link: next }) =>
   notice(
     tone,
     h(
@@ -123,7 +123,7 @@ const item = ({ tone, title, cause, fix, command, link: next }) =>
       " ",
       next && ![location.pathname, `${location.pathname}/traffic`].includes(next[1]) && link(...next),
     ),
-    fix && h("p", { class: "hint" }, "Fix: ", sentence(fix), command && [" ", copyButton(command)]),
+    fix && h("p", { class: "hint" }, "Fix: ", sentence(fix)),
   );
 
 /**

@@ -14,7 +14,7 @@ import { deadEnds, readTargets } from "./targets.js";
 /** @typedef {import("../../components/page.js").Link} Link */
 /** @typedef {import("./findings.js").ServiceFinding} ServiceFinding */
 /** @typedef {import("./symptoms.js").Symptom} Symptom */
-/** @typedef {{tone: Tone, title: string, cause: string, fix?: string, command?: string, link?: Link}} Problem */
+/** @typedef {{tone: Tone, title: string, cause: string, fix?: string, link?: Link}} Problem */
 /** @typedef {Awaited<ReturnType<typeof readEvidence>>} Evidence */
 
 /** Seconds before the newest denial within which another one is recent. */
@@ -83,7 +83,7 @@ function nextStep(finding, name) {
  */
 export function protocolProblem(status) {
   const mark = protocolMark(status);
-  return status && mark ? [{ ...mark, cause: status.Message ?? "", fix: status.Fix, command: status.Command }] : [];
+  return status && mark ? [{ ...mark, cause: status.Message ?? "", fix: status.Fix }] : [];
 }
 
 /**

@@ -23,7 +23,7 @@ const MAX_PROBLEMS = 40;
 const isGateway = ({ kind }) => kind.endsWith("gateway");
 
 /** @type {(edges: Edge[], direction: string) => string} */
-const loadOf = (edges, direction) => (edges.every(isTCP) ? "TCP" : `${rate(total(edges).Rate)} ${direction}`);
+const loadOf = (edges, direction) => `${edges.every(isTCP) ? "TCP" : rate(total(edges).Rate)} ${direction}`;
 
 /** @param {Edge} edge */
 function figuresOf(edge) {

@@ -20,11 +20,11 @@ const MAX_VERSIONS = 3;
  */
 function versions({ figures }, resolver) {
   const used = (figures?.Subsets ?? []).filter((each) => each.Requests);
-  if (!used.some((each) => each.Subset)) return versionOf(resolver, resolver?.DefaultSubset ?? "");
+  if (!used.some((each) => each.Subset)) return [versionOf(resolver, resolver?.DefaultSubset ?? "")];
   const all = used.reduce((sum, each) => sum + each.Requests, 0);
   const share = (/** @type {number} */ part) => (used.length > 1 ? ` (${Math.round((100 * part) / all)}%)` : "");
   const texts = used.map((each) => subsetName(resolver, each) + share(each.Requests));
-  return texts.length > MAX_VERSIONS ? `${texts.length} versions` : texts.join(", ");
+  return texts.length > MAX_VERSIONS ? [`${texts.length} versions`] : texts;
 }
 
 /**
@@ -36,7 +36,7 @@ function lookOf(row, resolver) {
   const { counts, alerts, jobs, figures, rolloutStep, InstanceCount, Kind = "" } = row;
   /** @type {Note[]} */
   const notes = [
-    { text: versions(row, resolver), tone: "plain" },
+    ...versions(row, resolver).map((text) => ({ text })),
     { text: rolloutStep ? `Rollout at ${rolloutStep}%` : "", tone: "info" },
     ...alerts.map(({ title, tone }) => ({ text: title, tone })),
   ];
