@@ -14,6 +14,7 @@ import structlog
 
 from lictor import phrases
 from lictor.connect.errors import ConnectError
+from lictor.connect.proxycfg.credential_grace import FAIL_CLOSED_AFTER
 from lictor.registry.acl.authorizer import Authorizer
 from lictor.registry.errors import NoToken, RegistryError
 
@@ -23,6 +24,7 @@ from .compiler import CompiledPart, Compiler
 from .kinds import FIRST_HOLD, KINDS, SourceFactory
 from .local_agent import LocalAgent
 from .proxyless import MAX_SERVICES, ProxylessSource
+from .rejection import DEREGISTERED_CODE
 from .resource import EXTENSION, LISTENER, RUNTIME, Part, Resources
 from .resources import older_envoys
 from .resources.authorization import Destination
@@ -107,6 +109,8 @@ class Feed:
         self.client = client
         self.kind = ""
         self.service = ""
+        self.deregistered_at: float | None = None
+        """Set while a scheduler drains the proxy."""
         self.resources: Resources | None = None
         self.staged: dict[str, CompiledPart] = {}
         """The parts of ``resources`` that change in steps."""
@@ -180,6 +184,8 @@ class Feed:
 
     def errors(self) -> list[str]:
         """The watches that fail at present."""
+        if self.deregistered_at is not None:  # that of its registration is expected to
+            return []
         return self._source.errors() if self._source is not None else []
 
     def denials(self) -> dict[str, str]:
@@ -216,11 +222,27 @@ class Feed:
                 )
                 raise StreamError("PERMISSION_DENIED", message)
             return ProxylessSource
-        kind, service = await authorize_proxy(self._agent, self.client)
+        try:
+            kind, service = await authorize_proxy(self._agent, self.client)
+        except StreamError as error:
+            if error.code != DEREGISTERED_CODE or not self._may_drain():
+                raise
+            await authorize(self._agent, self.client.token, self.service)
+            return KINDS[self.kind]
+        self.deregistered_at = None
         if self.kind and (kind, service) != (self.kind, self.service):
             raise StreamError("ABORTED", "the proxy was registered again as another service")
         self.kind, self.service = kind, service
         return KINDS[kind]
+
+    def _may_drain(self) -> bool:
+        """Whether a deregistered proxy keeps its stream, and so still follows the intentions."""
+        if not self.client.is_scheduled or self.resources is None:
+            return False
+        now = self._agent.runtime.clock.now()
+        if self.deregistered_at is None:
+            self.deregistered_at = now
+        return now < self.deregistered_at + (self.client.fail_closed_after or FAIL_CLOSED_AFTER)
 
     def _received(self, parts: Iterable[Part]) -> None:
         self._parts = parts

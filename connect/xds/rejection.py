@@ -5,9 +5,6 @@ lists the resources that it holds, with their versions. So the time of the first
 in Envoy, as the version of an empty cluster. It survives a restart of the agent, no other caller
 can change it, and the next authorized stream removes it like any cluster that does not exist.
 
-A scheduler deregisters a proxy before it drains it. So for such a proxy, a missing registration
-has a marker of its own, and as much time as an unreachable agent.
-
 The client is not authorized: a response contains only what it has listed, and the reason.
 """
 
@@ -17,8 +14,6 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from itertools import islice
 from typing import Final
-
-from lictor.connect.proxycfg.credential_grace import FAIL_CLOSED_AFTER
 
 from . import lease
 from .client import LEASE_LAYER, Client
@@ -30,7 +25,6 @@ from .runtime_keys import CLOSED, REASON, REJECTED
 from .stream import MAX_NAME, MAX_NAMES, Response
 
 MARKER: Final = "lictor-rejected"
-DEREGISTERED_MARKER: Final = "lictor-deregistered"
 DEREGISTERED_CODE: Final = "NOT_FOUND"
 TOKEN_CODES: Final = frozenset({"UNAUTHENTICATED", "PERMISSION_DENIED"})
 REGISTRATION_CODES: Final = frozenset({DEREGISTERED_CODE, "FAILED_PRECONDITION"})
@@ -50,7 +44,7 @@ def relevant(type_url: str, versions: Mapping[str, str]) -> dict[str, str]:
     """What :class:`RejectedStream` needs of the ``versions`` that a client lists, bounded."""
     names: Iterable[str] = islice(versions, MAX_NAMES)
     if type_url == CLUSTER:
-        names = (name for name in (MARKER, DEREGISTERED_MARKER, LOCAL_APP) if name in versions)
+        names = (name for name in (MARKER, LOCAL_APP) if name in versions)
     elif type_url == EXTENSION:
         names = (name for name in names if name.startswith(_CLOSING_PREFIXES))
     elif type_url not in {LISTENER, RUNTIME}:
@@ -69,24 +63,9 @@ class RejectedStream:
     held: Mapping[str, Mapping[str, str]]
     """The versions that Envoy has, by type URL and name: those that are :func:`relevant`."""
 
-    @property
-    def _marker(self) -> str:
-        """The marker that counts for this stream. In an outage the last known cause still holds."""
-        is_deregistered = self.code == DEREGISTERED_CODE
-        if self.code == OUTAGE_CODE:
-            is_deregistered = MARKER not in self.held.get(CLUSTER, {})
-        return DEREGISTERED_MARKER if is_deregistered and self.client.is_scheduled else MARKER
-
-    @property
-    def _grace(self) -> float:
-        client = self.client
-        if self._marker == MARKER:
-            return client.credential_grace
-        return max(client.credential_grace, client.fail_closed_after or FAIL_CLOSED_AFTER)
-
     def since(self, now: float) -> float | None:
         """When the rejections began; ``None`` if this is the first, or the clock was set back."""
-        version = self.held.get(CLUSTER, {}).get(self._marker, "")
+        version = self.held.get(CLUSTER, {}).get(MARKER, "")
         if not (version.isdecimal() and len(version) < 20):
             return None
         return at if (at := int(version) / 1000) <= now else None
@@ -108,12 +87,10 @@ class RejectedStream:
         if since is None:
             if not listeners:  # it serves nothing, and a response would make it ready
                 return
-            (marker,) = _compiled([Definition(CLUSTER, {"name": self._marker})])
+            (marker,) = _compiled([Definition(CLUSTER, {"name": MARKER})])
             yield Response(CLUSTER, "marker", (replace(marker, version=str(int(now * 1000))),))
             since = now
-        if self._marker == DEREGISTERED_MARKER and MARKER in self.held.get(CLUSTER, {}):
-            yield Response(CLUSTER, "token", (), removed=(MARKER,))  # it is valid again
-        is_due = now >= since + self._grace
+        is_due = now >= since + self.client.credential_grace
         if is_due or now >= since + ROTATION_TIME:
             held = self.held.get(RUNTIME, {})
             layers = _compiled(self._layers(is_due=is_due))

@@ -210,6 +210,8 @@ class Session:
         if feed is None or feed.resources is None:
             states.add(status.PENDING)
         worst = next((each for each in (status.REJECTED, status.PENDING) if each in states), None)
+        if feed is not None and feed.deregistered_at is not None:
+            worst = status.DEREGISTERED
         return StreamStatus(
             proxy_id=self.client.node_id,
             service=feed.service if feed else "",

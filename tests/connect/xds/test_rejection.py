@@ -14,10 +14,8 @@ def held():
     return {LISTENER: dict(LISTENERS), CLUSTER: {"local_app": "1"}, RUNTIME: {LEASE_LAYER: "1"}}
 
 
-def reconnect(held, code, now, *, has_lease=True, is_scheduled=True):
-    client = Client(
-        node_id="p", has_runtime=has_lease, has_lease=has_lease, is_scheduled=is_scheduled
-    )
+def reconnect(held, code, now, *, has_lease=True):
+    client = Client(node_id="p", has_runtime=has_lease, has_lease=has_lease, is_scheduled=True)
     responses = list(RejectedStream(client, code, "why", held).responses(now))
     for response in responses:
         held[response.type_url] |= {each.name: each.version for each in response.resources}
@@ -44,31 +42,13 @@ def test_an_outage_only_renews_the_lease(held):
         assert [each.name for each in response.resources] == [LEASE_LAYER]
 
 
-@pytest.mark.parametrize("has_lease", [True, False])
-@pytest.mark.parametrize("later", ["NOT_FOUND", "UNAVAILABLE"])
-def test_a_scheduled_proxy_serves_for_as_long_as_one_without_an_agent(held, has_lease, later):
-    reconnect(held, "NOT_FOUND", 0, has_lease=has_lease)
-    reconnect(held, later, 3599, has_lease=has_lease)
-    assert held[LISTENER] == LISTENERS
-    reconnect(held, later, 3600, has_lease=has_lease)
-    assert "public_listener:0.0.0.0:21000" not in held[LISTENER]
-
-
 @pytest.mark.parametrize("later", ["NOT_FOUND", "UNAVAILABLE", "UNAUTHENTICATED"])
-def test_without_a_scheduler_a_deregistered_proxy_gets_only_the_grace(held, later):
+def test_a_deregistered_proxy_without_a_stream_gets_only_the_grace(held, later):
     for now, code in ((0, "NOT_FOUND"), (10, later), (29, later)):
-        reconnect(held, code, now, is_scheduled=False)
+        reconnect(held, code, now)
     assert held[LISTENER] == LISTENERS
-    reconnect(held, later, 30, is_scheduled=False)
+    reconnect(held, later, 30)
     assert "public_listener:0.0.0.0:21000" not in held[LISTENER]
-
-
-def test_the_token_of_a_deregistered_proxy_can_be_rotated_and_revoked(held):
-    for now, code in enumerate(["NOT_FOUND", "UNAUTHENTICATED"] * 2):
-        reconnect(held, code, 100 * now)
-    assert held[LISTENER] == LISTENERS
-    reconnect(held, "UNAUTHENTICATED", 330)
-    assert not held[LISTENER]
 
 
 def test_a_deregistered_sidecar_keeps_its_upstreams(held):

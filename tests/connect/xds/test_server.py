@@ -3,7 +3,7 @@
 import asyncio
 import re
 import socket
-from contextlib import ExitStack, asynccontextmanager
+from contextlib import ExitStack, asynccontextmanager, suppress
 
 import aiohttp
 import grpc
@@ -154,6 +154,32 @@ async def test_a_deregistration_is_no_error(agent):
     await agent.ask("PUT", "/v1/agent/service/deregister/web")
     await client.ending()
     assert [(it["State"], it["Errors"]) for it in await agent.streams()] == [("deregistered", [])]
+
+
+async def test_a_proxy_that_a_scheduler_drains_follows_intentions_and_its_token(agent):
+    token = await agent.token("web")
+    intention = "/v1/connect/intentions/exact?source=api&destination=web"
+    await agent.ask("PUT", intention, {"Action": "allow"})
+    client = DeltaClient(agent.channel, PROXY, token["SecretID"], **{"lictor-scheduled": "true"})
+    await client.warm_up()
+    assert b"(?:api)" in (await client.fetch(EXTENSION, "lictor.rbac.web")).SerializeToString()
+    await agent.ask("PUT", "/v1/agent/service/deregister/web")
+
+    async def is_draining():
+        return [(it["State"], it["Errors"]) for it in await agent.streams()] == [
+            ("deregistered", [])
+        ]
+
+    await eventually(is_draining)
+    await agent.ask("DELETE", intention)
+    update = await client.accept()
+    assert update.type_url == EXTENSION
+    assert b"(?:api)" not in update.SerializeToString()
+    await agent.ask("DELETE", f"/v1/acl/token/{token['AccessorID']}")
+    with suppress(grpc.aio.AioRpcError):
+        while await client.receive() is not grpc.aio.EOF:  # further updates for the deny
+            pass
+    assert (await client.ending())[0] == "UNAUTHENTICATED"
 
 
 @pytest.mark.parametrize("change", ["deleted", "narrowed"])
