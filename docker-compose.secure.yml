@@ -6,7 +6,7 @@
 #   docker compose -f docker-compose.secure.yml run --rm operator printenv CONSUL_HTTP_TOKEN
 #
 # That token logs in to the web UI at https://127.0.0.1:8501/ui/. Accept its one certificate there. The CA for curl is
-# /operator/cluster/ca.pem in `operator`; add it to no browser, since it can sign for any site.
+# /operator/cluster/ca.pem in `operator`.
 # The gateway is at http://127.0.0.1:8081/, and DNS at 127.0.0.1:8600. Each container mounts only its own secrets.
 name: lictor-secure
 

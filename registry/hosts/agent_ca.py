@@ -193,12 +193,7 @@ def _sans(certificate: x509.Certificate, kind: type[x509.GeneralName]) -> tuple[
 
 
 def _constraints(root: AgentRoot) -> list[str]:
-    try:
-        found = _load(root.certificate).extensions.get_extension_for_class(x509.NameConstraints)
-    except x509.ExtensionNotFound:
-        return []
-    permitted = found.value.permitted_subtrees or ()
-    return [each.value for each in permitted if isinstance(each, x509.DNSName)]
+    return certificates.constraints_of(root.certificate.encode())
 
 
 def _is_signed_by(certificate: x509.Certificate, keys: Sequence[bytes]) -> bool:

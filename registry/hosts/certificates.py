@@ -163,6 +163,17 @@ def extend_authority(authority: Pair, *, until: datetime) -> x509.Certificate:
     return builder.sign(key, hashes.SHA256())
 
 
+def constraints_of(authority: bytes) -> list[str]:
+    """The DNS names that a CA may sign for; empty if it has no limit, or cannot be parsed."""
+    try:
+        extensions = x509.load_pem_x509_certificate(authority).extensions
+        found = extensions.get_extension_for_class(x509.NameConstraints)
+    except (ValueError, x509.ExtensionNotFound):
+        return []
+    permitted = found.value.permitted_subtrees or ()
+    return [each.value for each in permitted if isinstance(each, x509.DNSName)]
+
+
 def expiry_under(authority: bytes, certificate: bytes) -> datetime | None:
     """When ``certificate`` expires; ``None`` unless the CA ``authority`` has signed it."""
     try:

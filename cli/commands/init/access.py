@@ -19,6 +19,7 @@ from lictor.process.terminal import echo
 
 from .directory import Directory
 from .inventory import Host, Inventory, Token
+from .names import substitute_name
 from .plan import CA
 from .problems import Cause, Problem, explain
 
@@ -107,12 +108,18 @@ class Access:
 
     def __init__(self, directory: Directory, inventory: Inventory) -> None:
         self._ca_file = str(directory.path / CA)
+        self._authority = directory.read(CA)
         self._inventory = inventory
 
     def client(self, host: Host, token: Token) -> HTTPClient:
         """The API of ``host``."""
         return HTTPClient(
-            ConnectionSettings(address=host.url, ca_file=self._ca_file, token=token.secret)
+            ConnectionSettings(
+                address=host.url,
+                ca_file=self._ca_file,
+                server_name=substitute_name(host, self._authority),
+                token=token.secret,
+            )
         )
 
     def await_leader(self, secrets: Sequence[str], timeout: float) -> tuple[Host, Token]:

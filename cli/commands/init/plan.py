@@ -14,7 +14,7 @@ Invariants
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from ipaddress import ip_address
@@ -30,6 +30,7 @@ from lictor.registry.hosts import certificates as tls_certs
 
 from . import templates
 from .inventory import DOMAIN, LOOPBACK, Host, Inventory
+from .names import first_constraints, substitute_name
 
 INVENTORY: Final = "init.json"
 CA: Final = "ca.pem"
@@ -93,7 +94,6 @@ def plan(
     renew: bool,
     now: datetime,
     days: int = CERTIFICATE_DAYS,
-    constraints: Sequence[str] = (),
 ) -> Plan:
     """What to write into ``directory``, which is absolute.
 
@@ -105,7 +105,6 @@ def plan(
         renew: Whether to renew the certificates that are not due, too.
         now: The time, in UTC.
         days: How long a new certificate is valid.
-        constraints: Those of a new CA. A directory that can get hosts of any name needs none.
 
     Raises:
         Failure: a certificate is needed and cannot be issued.
@@ -114,13 +113,15 @@ def plan(
     planner.create(GITIGNORE, IGNORE_ALL, PUBLIC)  # before any secret
     if (stored := read(INVENTORY)) is None:
         authority = tls_certs.make_authority(
-            days=max(CA_DAYS, days), now=now - BACKDATING, constraints=constraints
+            days=max(CA_DAYS, days), now=now - BACKDATING, constraints=first_constraints(inventory)
         )
         planner.write(CA_KEY, authority.key, SECRET)
         planner.write(CA, authority.certificate, PUBLIC)
     if stored is None or msgspec.json.decode(stored, type=Inventory) != inventory:
         planner.write(INVENTORY, encode(inventory), SECRET)  # I3
-    planner.update(OPERATOR, templates.operator_environment(inventory, directory / CA), SECRET)
+    name = max(substitute_name(each, read(CA)) for each in inventory.servers(inventory.primary))
+    environment = templates.operator_environment(inventory, directory / CA, name)
+    planner.update(OPERATOR, environment, SECRET)
     planner.create(METRICS, inventory.metrics.secret.encode(), SECRET)
     for host in inventory.hosts:
         if host.name in named:
@@ -206,11 +207,17 @@ class _Planner:
 
     def _issue(self, host: Host) -> None:
         authority = tls_certs.Pair(self._required(CA), self._required(CA_KEY))
+        if substitute := substitute_name(host, authority.certificate):
+            self.plan.notes.append(
+                f"Warning: {CA} cannot certify the name {host.address}. To reach its HTTPS port, "
+                f"use -tls-server-name={substitute}, or run `lictor operator rotate agent-ca` "
+                "after -finish."
+            )
         spec = tls_certs.CertificateSpec(
             names=[
                 f"{host.role}.{host.datacenter}.{DOMAIN}",
                 "localhost",
-                *([] if host.ip else [host.address]),
+                *([] if host.ip or substitute else [host.address]),
             ],
             addresses=list(dict.fromkeys(filter(None, (host.ip, ip_address(LOOPBACK))))),
             usages=[tls_certs.SERVER_AUTH, tls_certs.CLIENT_AUTH],

@@ -121,7 +121,7 @@ def secret_settings(inventory: Inventory, host: Host) -> str:
     return f'encrypt = "{inventory.gossip_key}"\nacl {{\n  tokens {{\n{lines}  }}\n}}\n'
 
 
-def operator_environment(inventory: Inventory, ca_file: Path) -> str:
+def operator_environment(inventory: Inventory, ca_file: Path, server_name: str) -> str:
     """``operator.env``, for a POSIX shell."""
     urls = [server.url for server in inventory.servers(inventory.primary)]
     variables = {
@@ -130,6 +130,8 @@ def operator_environment(inventory: Inventory, ca_file: Path) -> str:
         "CONSUL_CACERT": str(ca_file),
         "CONSUL_HTTP_TOKEN": inventory.management.secret,
     }
+    if server_name:
+        variables["CONSUL_TLS_SERVER_NAME"] = server_name
     return _with_checksum(
         "".join(f"export {name}={shlex.quote(value)}\n" for name, value in variables.items())
     )

@@ -27,7 +27,6 @@ from lictor.client.errors import AgentError
 from lictor.daemon.hosts.store import save
 from lictor.process.errors import error_prefix
 from lictor.process.terminal import echo
-from lictor.registry.hosts.certificate_names import name_constraints
 from lictor.registry.hosts.credentials import FILE, Credentials, Enrollment, read_credentials
 from lictor.runtime.system import SystemDisk
 
@@ -60,7 +59,6 @@ def create_secrets(server: HostSpec) -> None:
         named={server.name},
         renew=False,
         now=datetime.now(UTC),
-        constraints=name_constraints(),
     )
     directory.write(planned.files)
 

@@ -382,3 +382,17 @@ def test_a_promoted_datacenter_gives_up_its_replication_token(cluster):
     inventory = Directory(cluster).inventory()
     assert not inventory.replication
     assert stored["replication"]["dc2"]["accessor"] in inventory.removed
+
+
+def test_the_ca_certifies_later_hosts_by_name_only_in_the_domain_of_the_first(tmp_path):
+    assert init(tmp_path, "-server", "s1=s1.corp.example") == 0
+    assert init(tmp_path, "-server", "s2=s2.corp.example") == 0
+    assert "CONSUL_TLS_SERVER_NAME" not in (tmp_path / "operator.env").read_text()
+    assert init(tmp_path, "-server", "s3=mail.example") == 0
+    assert "CONSUL_TLS_SERVER_NAME=server.dc1.consul" in (tmp_path / "operator.env").read_text()
+    ca = certificate(tmp_path / "ca.pem")
+    permitted = ca.extensions.get_extension_for_class(x509.NameConstraints).value.permitted_subtrees
+    assert {each.value for each in permitted} == {"consul", "localhost", "corp.example"}
+    for host, name in (("s2", "s2.corp.example"), ("s3", "server.dc1.consul")):
+        verifier = PolicyBuilder().store(Store([ca])).build_server_verifier(x509.DNSName(name))
+        assert verifier.verify(certificate(tmp_path / host / "tls/cert.pem"), [])
