@@ -2,9 +2,9 @@
 
 In a console block, a line that starts with ``$`` is a command. The other lines are its output, in
 which ``...`` matches anything. An ``hcl`` block that begins with ``# NAME.hcl`` is saved as that
-file. Blocks run in order against one shared agent; the ACL page has its own. Commands that cannot
-run here (``make``, ``docker compose``, daemons) are only checked for valid targets and flags.
-A shell variable, or a ``lictor run`` that ends with ``&``, lasts to the end of its page.
+file. Blocks run in order against one shared agent; those in ``OWN_AGENT`` do not. Commands that
+cannot run here (``make``, ``docker compose``, daemons) are only checked for valid targets and
+flags. A shell variable, or a ``lictor run`` that ends with ``&``, lasts to the end of its page.
 """
 
 from __future__ import annotations
@@ -74,6 +74,13 @@ RUN_ELSEWHERE = {
 }
 """The guides whose commands need more than this file's agent, and the tests that read them."""
 
+OWN_AGENT = {
+    "docs/guides/acl.md": "guarded",
+    "docs/guides/intentions.md": "unshared",
+    "docs/reference/http/acl.md": "guarded",
+}
+"""The fixtures of the pages whose commands read or restrict the whole cluster."""
+
 PROXIES = ("proxy", "node-proxy")
 LISTENING_PORTS = {"README.md": ("8080", "9191")}
 """The ports that a page's commands open."""
@@ -121,6 +128,14 @@ def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Agent]:
 
 
 @pytest.fixture
+def unshared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Agent]:
+    agent = new_agent(tmp_path_factory.mktemp("unshared"), name="unshared", arguments=[MESH])
+    agent.start()
+    yield agent
+    agent.stop()
+
+
+@pytest.fixture
 def guarded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Agent]:
     """An agent with ACLs; nobody has a token yet."""
     acl = '-hcl=acl { enabled = true default_policy = "deny" }'
@@ -160,7 +175,7 @@ def with_variables(command: str, directory: Path) -> str:
 @pytest.mark.slow
 @pytest.mark.parametrize("page", WITH_COMMANDS, ids=titled)
 def test_console_blocks(page, request, path_with_lictor, tmp_path):
-    agent = request.getfixturevalue("guarded" if page.name == "acl.md" else "agent")
+    agent = request.getfixturevalue(OWN_AGENT.get(titled(page), "agent"))
     environment = os.environ | {
         "PATH": path_with_lictor,
         "PYTHONSAFEPATH": "1",
@@ -178,6 +193,7 @@ def test_console_blocks(page, request, path_with_lictor, tmp_path):
             request.addfinalizer(process.terminate)
             continue
         deadline = time.monotonic() + TIMEOUT  # noqa: TID251
+        outputs = []  # a repeated write may fail only because of the first
         while True:
             done = subprocess.run(
                 ["bash", "-c", with_variables(command.text, tmp_path)],
@@ -191,10 +207,12 @@ def test_console_blocks(page, request, path_with_lictor, tmp_path):
             )
             if matches(done.stdout, command.output):
                 break
+            outputs.append(done.stdout)
             if time.monotonic() > deadline:  # noqa: TID251
                 pytest.fail(
                     f"{titled(page)}:{command.line}: $ {command.text}\n"
-                    f"actual: {done.stdout}\nwanted: {command.output}\n{agent.log()}"
+                    f"first: {outputs[0]}\nlast: {done.stdout}\n"
+                    f"wanted: {command.output}\n{agent.log()}"
                 )
             time.sleep(0.1)
 
