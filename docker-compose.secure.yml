@@ -102,31 +102,31 @@ services:
   web-1:
     <<: *example
     command: [run, "-http-addr=client-1:8501", "-name=web", "-port=8080", "-check=/health", "-sidecar-port=21000",
-              "-upstream=api:9191", "-wait-for-upstreams=false",
+              "-protocol=http", "-upstream=api:9191", "-wait-for-upstreams=false",
               --, lictor, example, "-register=false", "-id=web-1", "-upstream=api:9191"]
     volumes: ["web:/secrets:ro"]
   api-1:
     <<: *example
     command: [run, "-http-addr=client-1:8501", "-name=api", "-port=8080", "-check=/health", "-sidecar-port=21000",
-              "-upstream=db:9191", "-wait-for-upstreams=false",
+              "-protocol=http", "-upstream=db:9191", "-wait-for-upstreams=false",
               --, lictor, example, "-register=false", "-id=api-1", "-upstream=db:9191"]
     volumes: ["api:/secrets:ro"]
   api-2:
     <<: *example
     command: [run, "-http-addr=client-2:8501", "-name=api", "-port=8080", "-check=/health", "-sidecar-port=21000",
-              "-upstream=db:9191", "-wait-for-upstreams=false",
+              "-protocol=http", "-upstream=db:9191", "-wait-for-upstreams=false",
               --, lictor, example, "-register=false", "-id=api-2", "-upstream=db:9191"]
     volumes: ["api:/secrets:ro"]
   api-3:
     <<: *example
     command: [run, "-http-addr=client-2:8501", "-name=api", "-port=8080", "-check=/health", "-sidecar-port=21000",
-              "-upstream=db:9191", "-wait-for-upstreams=false",
+              "-protocol=http", "-upstream=db:9191", "-wait-for-upstreams=false",
               --, lictor, example, "-register=false", "-id=api-3", "-upstream=db:9191"]
     volumes: ["api:/secrets:ro"]
   db-1:
     <<: *example
     command: [run, "-http-addr=client-1:8501", "-name=db", "-port=8080", "-check=/health", "-sidecar-port=21000",
-              -envoy, "-grpc-addr=https://client-1:8503",
+              "-protocol=http", -envoy, "-grpc-addr=https://client-1:8503",
               --, lictor, example, "-register=false", "-id=db-1"]
     volumes: ["db:/secrets:ro"]
   gateway:

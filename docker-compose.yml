@@ -97,31 +97,31 @@ services:
   web-1:
     <<: *example
     command: [run, "-http-addr=client-1:8500", "-name=web", "-port=8080", "-check=/health", "-sidecar-port=21000",
-              "-upstream=api:9191", "-wait-for-upstreams=false",
+              "-protocol=http", "-upstream=api:9191", "-wait-for-upstreams=false",
               --, lictor, example, "-register=false", "-id=web-1", "-upstream=api:9191"]
     depends_on: [client-1]
   api-1:
     <<: *example
     command: [run, "-http-addr=client-1:8500", "-name=api", "-port=8080", "-check=/health", "-sidecar-port=21000",
-              "-upstream=db:9191", "-wait-for-upstreams=false",
+              "-protocol=http", "-upstream=db:9191", "-wait-for-upstreams=false",
               --, lictor, example, "-register=false", "-id=api-1", "-upstream=db:9191"]
     depends_on: [client-1]
   api-2:
     <<: *example
     command: [run, "-http-addr=client-2:8500", "-name=api", "-port=8080", "-check=/health", "-sidecar-port=21000",
-              "-upstream=db:9191", "-wait-for-upstreams=false",
+              "-protocol=http", "-upstream=db:9191", "-wait-for-upstreams=false",
               --, lictor, example, "-register=false", "-id=api-2", "-upstream=db:9191"]
     depends_on: [client-2]
   api-3:
     <<: *example
     command: [run, "-http-addr=client-2:8500", "-name=api", "-port=8080", "-check=/health", "-sidecar-port=21000",
-              "-upstream=db:9191", "-wait-for-upstreams=false",
+              "-protocol=http", "-upstream=db:9191", "-wait-for-upstreams=false",
               --, lictor, example, "-register=false", "-id=api-3", "-upstream=db:9191"]
     depends_on: [client-2]
   db-1:
     <<: *example
     command: [run, "-http-addr=client-1:8500", "-name=db", "-port=8080", "-check=/health", "-sidecar-port=21000",
-              -envoy, "-grpc-addr=client-1:8502",
+              "-protocol=http", -envoy, "-grpc-addr=client-1:8502",
               --, lictor, example, "-register=false", "-id=db-1"]
     depends_on:
       client-1: # Envoy's start needs the servers
@@ -168,7 +168,7 @@ services:
     volumes:
       - dc2-server:/data
       - gossip-key:/keys:ro
-  dc2-api:
+  dc2-api: # its protocol is replicated from dc1
     <<: *example
     profiles: [dc2]
     command: [run, "-http-addr=dc2-server:8500", "-name=api", "-port=8080", "-check=/health", "-sidecar-port=21000",

@@ -92,6 +92,7 @@ class App(msgspec.Struct, frozen=True):
             f"-port={APP_PORT}",
             "-check=/health",
             f"-sidecar-port={SIDECAR_PORT}",
+            "-protocol=http",
             *([*upstream, "-wait-for-upstreams=false"] if upstream else []),
             *(["-envoy", GRPC_ADDRESS] if self.envoy else []),
             *("--", "lictor", "example", "-register=false", f"-id={self.identity}", *upstream),

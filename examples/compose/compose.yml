@@ -48,7 +48,7 @@ services:
   # In an image that has Lictor, `lictor run` starts the program itself.
   app:
     <<: *run
-    command: run -name=app -port=8000 -check=/health -upstream=redis:6379 -env-prefix=config/app/ -env-restart -- python3 /app.py
+    command: run -name=app -port=8000 -protocol=http -check=/health -upstream=redis:6379 -env-prefix=config/app/ -env-restart -- python3 /app.py
     volumes: ["app:/secrets:ro", "./app.py:/app.py:ro"]
 
   redis-net: *network
