@@ -209,9 +209,10 @@ class Session:
         states = {each.state for each in types.values()}
         if feed is None or feed.resources is None:
             states.add(status.PENDING)
-        worst = next((each for each in (status.REJECTED, status.PENDING) if each in states), None)
-        if feed is not None and feed.deregistered_at is not None:
-            worst = status.DEREGISTERED
+        elif feed.deregistered_at is not None:
+            states.add(status.DEREGISTERED)
+        ranked = (status.DEREGISTERED, status.REJECTED, status.PENDING)
+        worst = next((each for each in ranked if each in states), None)
         return StreamStatus(
             proxy_id=self.client.node_id,
             service=feed.service if feed else "",
