@@ -48,6 +48,7 @@ def visible_report(authorizer: Authorizer, report: AgentReport) -> AgentReport |
         unconfirmed=tuple(("an instance", age) for _, age in health.unconfirmed),
         sync=health.sync and replace(health.sync, detail=""),
         dns_rules=(),
+        open_programs=None,
         postdated_leaves=tuple(
             each
             for each in health.postdated_leaves

@@ -55,6 +55,7 @@ from .exec_process import RealCommands
 from .health_reporter import HealthReporter
 from .identity import configured_definitions, configured_identity
 from .mesh.leaf_certs import LeafCerts
+from .mesh.open_programs import open_programs
 from .mesh.proxy_refusals import ProxyRefusals
 from .mesh.route_metrics import RouteMetrics
 from .remote_exec import EVENT as EXEC
@@ -152,6 +153,7 @@ class AgentFacade(Agent):
             sync=self.sync,
             leaves=self.leaves,
             unconfirmed=UnconfirmedInstances(self.local, self.sync, runtime.clock.now),
+            find_open=lambda host: open_programs(self.local, runtime, host),
             tokens=tokens,
             serves_dns=bool(config.listeners.dns),
             self_check=None if config.server else self.self_check,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from itertools import islice
 from math import inf
 from typing import Final
@@ -79,6 +79,7 @@ class HealthReporter:
         sync: AntiEntropy,
         leaves: LeafCerts,
         unconfirmed: UnconfirmedInstances,
+        find_open: Callable[[str], Awaitable[dict[str, str] | None]],
         tokens: AgentTokens | None,
         serves_dns: bool,
         self_check: Callable[[], SelfCheck] | None,
@@ -92,6 +93,8 @@ class HealthReporter:
         self._sync = sync
         self._leaves = leaves
         self._unconfirmed = unconfirmed
+        self._find_open = find_open
+        self._open: dict[str, str] | None = None
         self._tokens = tokens
         self._self_check = self_check
         self._serves_dns = serves_dns
@@ -124,6 +127,7 @@ class HealthReporter:
             leaf_roots=self._leaves.root_ids(),
             tokens=self._token_uses(),
             measured=self.measure(),
+            open_programs=self._open,
             omitted=max(0, len(active) - MAX_CONDITIONS),
             sync=self._sync.fault or (NODE_DENIED if self._is_denied else None),
         )
@@ -153,12 +157,13 @@ class HealthReporter:
     async def run(self) -> None:
         """Check and report until cancelled."""
         reported: object = None
-        while self._tokens is not None or self._self_check is not None:
+        while True:
             interval = report_interval(self._sync.cluster_size)
             await self._clock.sleep(interval / POLLS)
             if self._clock.now() < self._due and self._summary() == reported:
                 continue
             self._due = self._clock.now() + interval
+            self._open = await self._find_open(self._sync.node.address)
             try:
                 await self.check_tokens()
                 await self._check_instances()

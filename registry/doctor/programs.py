@@ -1,4 +1,4 @@
-"""The checks of what ``lictor run`` has observed about its programs."""
+"""The checks of what ``lictor run`` and the agents have observed about programs."""
 
 from __future__ import annotations
 
@@ -14,8 +14,11 @@ from lictor.connect.records import (
     RUN_PREFIX,
 )
 from lictor.registry.limits.budget import metered
+from lictor.registry.model.agent_health import MAX_OPEN, MAX_OPEN_ID
+from lictor.registry.queries.handlers.central_config import mode_of
 
-from .cluster import first_names
+from .calls import PROXY, ListedEntries
+from .cluster import first_names, require_all_agents
 from .facts import Facts, Finding, Skipped, Unknown, known, warning
 
 MAX_NOTES: Final = 256
@@ -23,7 +26,7 @@ MAX_NOTES: Final = 256
 
 
 def open_instances(facts: Facts) -> Iterator[Finding]:
-    """No program under lictor run is open around the mesh."""
+    """No program is seen to be open around the mesh."""
     for service, places in _noted(facts, OPEN_NOTE):
         yield warning(
             service,
@@ -31,6 +34,40 @@ def open_instances(facts: Facts) -> Iterator[Finding]:
             "Unless the port is meant to be public, add -close-port to its `lictor run`, or let "
             "the program listen only on loopback.",
         )
+    yield from _open_behind_sidecars(facts)
+
+
+def _open_behind_sidecars(facts: Facts) -> Iterator[Finding]:
+    """What the agents have seen. The rules of a transparent proxy redirect the program's port."""
+    entries = ListedEntries(known(facts.entries))
+    sidecars = [
+        (each.node.name, each.service)
+        for each in metered(known(facts.instances))
+        if each.service.kind == PROXY and mode_of(entries, each.service) != "transparent"
+    ]
+    if not sidecars:
+        return
+    reports = {it.node: it.health.open_programs for it in known(facts.agents) if it.health}
+    places: dict[str, set[str]] = defaultdict(set)
+    unseen = set()
+    for node, sidecar in metered(sidecars):
+        found = reports.get(node, {})
+        if found and (address := found.get(sidecar.id[:MAX_OPEN_ID])):
+            places[sidecar.proxy.destination_service_name].add(f"{address} on {node}")
+        elif found is None or len(found) >= MAX_OPEN:
+            unseen.add(node)
+    for service in sorted(places):
+        yield warning(
+            service,
+            f"it listens at {first_names(list(places[service]))}, where callers need no "
+            "certificate or intention, unless your own firewall keeps them out",
+            "Unless the port is meant to be public, let the program listen only on loopback. If it "
+            "cannot, replace its registration and its sidecar with `lictor run -close-port`: see "
+            "docs/guides/run.md#close-the-port.",
+        )
+    require_all_agents(facts)
+    if unseen:
+        raise Skipped(f"{first_names(list(unseen))}: not all listening ports were seen")
 
 
 def loopback_instances(facts: Facts) -> Iterator[Finding]:

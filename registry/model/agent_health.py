@@ -16,6 +16,8 @@ MAX_LEAVES: Final = 4
 MAX_UNCONFIRMED: Final = 8
 MAX_DNS_RULES: Final = 32
 MAX_PATHS: Final = 8
+MAX_OPEN: Final = 16
+MAX_OPEN_ID: Final = 128
 MAX_TOKENS: Final = 64
 MAX_REPORT_BYTES: Final = 16 << 10
 
@@ -131,3 +133,8 @@ class AgentHealth(Record, frozen=True, kw_only=True):
     """What it uses each token for, by :func:`token_mark`; ``None`` if older, or hidden."""
     measured: Measurements | None = None
     """``None`` from an older release."""
+    open_programs: dict[str, str] | None = None
+    """Where programs listen beyond loopback, by the start of their sidecar's ID.
+
+    ``None`` if older, hidden, or not observed.
+    """

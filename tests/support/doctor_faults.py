@@ -66,6 +66,9 @@ async def until_healthy(site, at="s0", within=400.0):
 def _not_ok(found, site):
     """The history of the site is short on purpose, and in virtual time no proxy runs."""
     excused = (NO_PATHS,) if hasattr(site, "proxies") else (NO_PATHS, UNSEEN_PROXY)
+    ordinary = {each.name for each in site.ordinary}  # they listen on all addresses
+    if ordinary and ordinary == {it["Subject"] for it in found["instance-open"]["Findings"]}:
+        found = {code: each for code, each in found.items() if code != "instance-open"}
     return [
         each
         for code, each in found.items()

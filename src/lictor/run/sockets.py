@@ -5,20 +5,13 @@ from __future__ import annotations
 import errno
 import os
 import socket
-import struct
-from collections.abc import Iterable, Iterator
-from contextlib import suppress
+from collections.abc import Iterable
 from ipaddress import ip_address
 from pathlib import Path
-from typing import Final
 
 from lictor.connect.proxy.io.sockets import address_of, bound
 from lictor.connect.proxycfg.snapshot import Address
-
-LISTENING: Final = frozenset({"0A"})
-CONNECTED: Final = frozenset({"01", "03", "08"})
-"""Established, being accepted, or half-closed by the peer. Source: Linux, ``tcp_states.h``."""
-ANY_STATE: Final = frozenset(f"{number:02X}" for number in range(1, 13))
+from lictor.runtime.linux.tcp_table import ANY_STATE, CONNECTED, local_addresses
 
 
 def is_listening(address: Address) -> bool:
@@ -31,7 +24,7 @@ def is_listening(address: Address) -> bool:
         with bound(address, shared=False) as probe:
             probe.close()
     except PermissionError:  # a privileged port
-        return any(_local_hosts(address.port, LISTENING))
+        return any(local_addresses([address.port]))
     except OSError as error:
         return error.errno == errno.EADDRINUSE
     return False
@@ -39,7 +32,7 @@ def is_listening(address: Address) -> bool:
 
 def connection_count(port: int) -> int:
     """The number of open connections to ``port``."""
-    return sum(1 for _ in _local_hosts(port, CONNECTED))
+    return sum(1 for _ in local_addresses([port], CONNECTED))
 
 
 def is_own_host(host: str) -> bool:
@@ -55,12 +48,12 @@ def is_own_host(host: str) -> bool:
 
 def listening_hosts(port: int) -> list[str]:
     """The addresses at which something listens on ``port``."""
-    return sorted(set(_local_hosts(port, LISTENING)))
+    return sorted({host for host, _ in local_addresses([port])})
 
 
 def has_sockets(port: int) -> bool:
     """Whether ``port`` has any socket. A closed connection can keep a program from binding it."""
-    return any(_local_hosts(port, ANY_STATE))
+    return any(local_addresses([port], ANY_STATE))
 
 
 def listeners_among(descriptors: Iterable[int]) -> list[Address]:
@@ -73,20 +66,6 @@ def listeners_among(descriptors: Iterable[int]) -> list[Address]:
                 if is_known and copy.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN):
                     found.append(address_of(copy.getsockname()))
     return found
-
-
-def _local_hosts(port: int, states: frozenset[str]) -> Iterator[str]:
-    ending = f":{port:04X}"
-    for name, family in (("tcp", socket.AF_INET), ("tcp6", socket.AF_INET6)):
-        with suppress(FileNotFoundError), Path("/proc/net", name).open() as table:  # no IPv6
-            for line in table:
-                _, local, _, state, _ = line.split(maxsplit=4)
-                if states is LISTENING and state in CONNECTED:
-                    break  # listeners come first
-                if local.endswith(ending) and state in states:
-                    words = struct.iter_unpack("!I", bytes.fromhex(local.removesuffix(ending)))
-                    packed = b"".join(struct.pack("=I", *word) for word in words)
-                    yield socket.inet_ntop(family, packed).removeprefix("::ffff:")
 
 
 def address_towards(host: str, port: int) -> str:

@@ -238,6 +238,10 @@ class Runtime:
         default=_unresolved, compare=False, repr=False
     )
     """All IP addresses of a host name; raises ``OSError``. The default returns the name itself."""
+    listening: Callable[[set[int]], set[tuple[str, int]]] = field(
+        default=lambda _: set(), compare=False, repr=False
+    )
+    """Where any process listens on these TCP ports. It blocks, and may raise ``OSError``."""
 
 
 def uuid4(rng: Random) -> str:

@@ -19,6 +19,7 @@ from typing import Any, BinaryIO, TypeVar, cast
 from .directories import make_directory, sync_directory, sync_file
 from .interfaces import BoundListener, Listener, Network, Runtime
 from .linux.memory_limit import memory_limit
+from .linux.tcp_table import local_addresses
 from .offload import offload
 
 JUMP = 1.0
@@ -365,4 +366,5 @@ def system_runtime(*, batched_udp: bool = True) -> Runtime:
         offload=partial(offload, now=SystemClock.now),
         memory_limit=memory_limit,
         resolve=_addresses_of,
+        listening=lambda ports: set(local_addresses(ports)),
     )

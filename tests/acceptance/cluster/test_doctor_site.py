@@ -169,6 +169,8 @@ async def test_a_logged_fault_is_named(own_site, tmp_path):
 @pytest.mark.alone
 def test_the_whole_site_is_healthy_before_a_fault_and_after_its_repair(tmp_path):
     with ProcessSite(tmp_path) as site:
+        for name in ("shop-mail", "bank-rates"):
+            site.run(until_named(site, "instance-open", name, "0.0.0.0"))
         site.run(until_named(site, "protocol-mismatch", "bank-rates"))
         declared = entry("service-defaults", "bank-rates", Protocol="http")
         site.run(site.api("c0", "bank").put("/v1/config", declared))
