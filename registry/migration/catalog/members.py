@@ -147,16 +147,25 @@ class ConsulMembers:
         return ids.pop() if len(ids) == 1 else ""
 
     async def prune(self, name: str) -> bool:
-        """Remove ``name`` through a server that knows it; ``False`` if it is not gone."""
-        if await self.presence(name) != "gone":
-            return False
-        url, member = next((url, it[name]) for url, it in self._lists.items() if name in it)
-        target = f"/v1/agent/force-leave/{quote(member.name, safe='')}?prune=1"
-        response = await self._client(url).request("PUT", target)
-        if response.status != HTTPStatus.OK and await self.presence(name) == "gone":
-            raise ConsulRefused(f'Consul kept its member "{member.name}": {response.summary}')
-        log.info("member pruned from Consul", member=member.name)
-        return True
+        """Remove ``name`` from each server that knows it; ``False`` if it is not gone.
+
+        The others may ignore one server's gossip, and a later prune would delete the node's copy.
+        """
+        asked: set[str] = set()
+        while await self.presence(name) == "gone":
+            knowing = (url for url, it in self._lists.items() if name in it and url not in asked)
+            if (url := next(knowing, None)) is None:
+                break
+            asked.add(url)
+            member = self._lists[url][name].name
+            target = f"/v1/agent/force-leave/{quote(member, safe='')}?prune=1"
+            response = await self._client(url).request("PUT", target)
+            has_failed = response.status != HTTPStatus.OK and await self.presence(name) == "gone"
+            if has_failed and name in self._lists.get(url, {name}):
+                raise ConsulRefused(f'Consul kept its member "{member}": {response.summary}')
+        if asked:
+            log.info("member pruned from Consul", member=name)
+        return bool(asked)
 
     async def _read_all(self) -> None:
         addresses, now = self._context.migration.consul.addresses, self._clock.now()
