@@ -348,7 +348,8 @@ def main() -> None:
     options = parser.parse_args()
     if options.installed and not options.commit:
         parser.error("--installed needs --commit")
-    for commit in [options.commit] if options.commit else RELEASES:
+    distinct = [each for each in RELEASES if each != "e856987b"]  # it has the source of the next
+    for commit in [options.commit] if options.commit else distinct:
         upgrade_from(commit, options.installed)
 
 
