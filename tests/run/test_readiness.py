@@ -8,12 +8,13 @@ import pytest
 from support.mesh.agent import LoopClock
 from support.scenarios import in_world
 
-from lictor.client.errors import Unreachable
+from lictor.client.errors import PermissionDenied, Unreachable
 from lictor.connect.proxycfg.snapshot import Address, Cluster, Endpoint, Upstream
 from lictor.run.environment import _Program
 from lictor.run.health import Health, Result
 from lictor.run.instance import Instance
 from lictor.run.options import RunFailed
+from lictor.run.registration import wait_for_agent
 from lictor.run.sidecars import EnvoySidecar
 from lictor.run.upstreams import Upstreams
 from lictor.run.waiting import Deadline
@@ -75,6 +76,15 @@ async def test_a_wait_ends_with_its_reason(world):
     with pytest.raises(RunFailed, match="refused"):
         await Deadline(clock, 30).wait(obstacle)
     assert 30 <= clock.now() - began <= 31
+
+
+@in_world()
+async def test_a_start_waits_for_an_agent_without_servers_but_not_with_an_unknown_token(world):
+    outage, unknown = (PermissionDenied(403, it) for it in ("Permission denied", "ACL not found"))
+    agent = SimpleNamespace(get=AsyncMock(side_effect=[outage, outage, {"a": {}}, unknown]))
+    assert await wait_for_agent(agent, Deadline(LoopClock(), 30)) == [{}]
+    with pytest.raises(PermissionDenied):
+        await wait_for_agent(agent, Deadline(LoopClock(), 30))
 
 
 @in_world()

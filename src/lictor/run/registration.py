@@ -15,7 +15,7 @@ from lictor.client.core.registration import REGISTER, KeptRegistration
 from lictor.client.errors import PermissionDenied, Refused, Unreachable
 from lictor.connect.proxycfg.registrations import OWN_PROXY
 from lictor.connect.proxycfg.snapshot import Address
-from lictor.error_codes import ErrorCode
+from lictor.error_codes import DENIALS, ErrorCode
 from lictor.runtime.interfaces import Clock
 
 from .agent import AgentLink
@@ -44,6 +44,11 @@ async def wait_for_agent(agent: AgentLink, deadline: Deadline) -> list[dict[str,
             services.extend((await agent.get("/v1/agent/services")).values())
         except Unreachable as error:
             return f"the agent at {agent.address.settings.address}: {error}"
+        except PermissionDenied as error:
+            if error.code not in DENIALS:
+                raise
+            # the list needs no permission, so this is the agent's down policy
+            return f"the agent to reach a server, which must check the token: {error.body}"
         return ""
 
     await deadline.wait(responds)
