@@ -88,6 +88,30 @@ def test_the_agent_is_asked_for_its_port(lictor, agent, config, reply):
     assert "serves no gRPC port" in lictor(*words).stderr
 
 
+@pytest.mark.parametrize(
+    ("plain", "tls", "is_refused", "port"),
+    [
+        (18502, -1, False, 18502),
+        (-1, 8503, False, 8503),
+        (8502, 8503, False, 8502),
+        (8502, 8503, True, 8503),
+        (-1, -1, False, None),
+    ],
+)
+def test_a_services_token_finds_the_agents_port(
+    lictor, agent, config, reply, monkeypatch, *, tmp_path, plain, tls, is_refused, port
+):
+    monkeypatch.setattr("lictor.cli.api.grpc_address.is_refused", lambda _: is_refused)
+    agent.answers["GET /v1/agent/self"] = reply(403, b"Permission denied")
+    agent.answers["GET /v1/lictor/xds/ports"] = {"Plaintext": plain, "TLS": tls}
+    trustme.CA().cert_pem.write_to_path(ca := tmp_path / "ca.pem")
+    words = ("connect", "envoy", "-sidecar-for=web", "-bootstrap", f"-ca-file={ca}")
+    if port:
+        assert agent_address(printed(lictor, *words))["socket_address"]["port_value"] == port
+    else:
+        assert "serves no gRPC port" in lictor(*words).stderr
+
+
 def test_tls_goes_to_the_tls_port_if_the_agent_cannot_be_asked(
     lictor, agent, config, reply, tmp_path
 ):

@@ -601,3 +601,9 @@ async def test_an_unavailable_port_is_not_advertised(monkeypatch):
         assert await advertised({"ports.grpc": port}) == nothing
     monkeypatch.setattr(grpc_ports, "has_envoy_extra", lambda: False)
     assert await advertised({"ports.grpc": free_port()}) == nothing
+
+
+async def test_the_ports_need_no_token():
+    async with serving() as agent:
+        ports = (await agent.ask("GET", "/v1/agent/self"))["xDS"]["Ports"]
+        assert await agent.ask("GET", "/v1/lictor/xds/ports", token="") == ports

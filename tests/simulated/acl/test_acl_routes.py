@@ -42,6 +42,7 @@ FLAGS = {"enable_debug": True, "encrypt": GOSSIP_KEY, "connect.enabled": True}
 
 PUBLIC = {
     "GET /v1/lictor/version",
+    "GET /v1/lictor/xds/ports",
     "GET /v1/lictor/openapi.json",
     "GET /v1/agent/version",
     "GET /v1/status/leader",

@@ -403,7 +403,7 @@ REASONS = {
     """,
     "concerns running proxies, which agents keep in memory": """
         /v1/lictor/exposed-checks/{proxy} /v1/lictor/flows /v1/lictor/listeners /v1/lictor/proxies
-        /v1/lictor/proxies/taps /v1/lictor/tap/{service} /v1/lictor/xds
+        /v1/lictor/proxies/taps /v1/lictor/tap/{service} /v1/lictor/xds /v1/lictor/xds/ports
     """,
     "converts a text, or returns a fixed one": """
         /v1/acl/rules/translate /v1/acl/rules/translate/{accessor} /v1/acl/templated-policies

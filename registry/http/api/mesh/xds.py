@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, TypedDict
 
 from lictor.connect.traffic.telemetry import StreamStatus
 from lictor.registry.agent.facade import AgentFacade
@@ -25,6 +25,22 @@ def xds_self(agent: AgentFacade) -> dict[str, Any] | None:
         "Port": tls if tls > 0 else plain,
         "Ports": {"Plaintext": plain, "TLS": tls},
     }
+
+
+class GRPCPorts(TypedDict):
+    """The ports on which an agent serves xDS."""
+
+    Plaintext: int
+    """The port without TLS, or -1."""
+    TLS: int
+    """The port with TLS, or -1."""
+
+
+@route("GET", "/v1/lictor/xds/ports", acl="public", namespaced=False, since="lictor")
+def read_xds_ports(request: Request) -> Reply[GRPCPorts]:
+    """Read this agent's gRPC ports, which a proxy needs before it can connect."""
+    served = xds_self(request.agent)
+    return Reply.of(served["Ports"] if served else {"Plaintext": -1, "TLS": -1})
 
 
 @route("GET", "/v1/lictor/xds", acl="agent:read", local_acl=True, namespaced=False, since="lictor")
