@@ -50,6 +50,7 @@ class Process(Protocol):
     """The Envoy that is monitored."""
 
     pid: int
+    is_leaving: bool
 
     def admin(self, method: str, target: str) -> str:
         """The body of a response of its admin API. Raises OSError."""
@@ -129,8 +130,8 @@ class Monitor:
             self._set_problem(f"the agent rejects it: {values.get(keys.REASON)}")
             if _is_set(values.get(keys.CLOSED)) and not self._is_closed:
                 self._close()
-        elif self._is_serving:
-            self._set_problem("")
+        elif self._is_serving:  # while it is not ready, each response ends its connection
+            self._set_problem("its program is stopping" if self._envoy.is_leaving else "")
 
     def _tls_rejected_since(self, now: float) -> float | None:
         if not self._is_serving:

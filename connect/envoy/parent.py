@@ -16,7 +16,9 @@ from typing import Any
 
 STOPPING = frozenset({signal.SIGTERM, signal.SIGINT})
 FORWARDED = frozenset({signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2})
-HANDLED = STOPPING | FORWARDED | {signal.SIGCHLD, signal.SIGALRM}
+LEAVE, RETURN = signal.SIGURG, signal.SIGCONT
+"""From ``lictor run``: the program is about to stop, or starts again. Neither kills by default."""
+HANDLED = STOPPING | FORWARDED | {LEAVE, RETURN, signal.SIGCHLD, signal.SIGALRM}
 MONITOR_VARIABLE = "LICTOR_ENVOY_MONITOR"
 """JSON: the directory of the package ``lictor``, and the settings of the monitor."""
 MONITOR_INTERVAL = 0.5
@@ -72,6 +74,7 @@ class Envoy:
         self._address = ""
         self._epoch = option(command, "--restart-epoch") or "0"
         self.exit_code: int | None = None
+        self.is_leaving = False
         self._command = command
         self._start()
 
@@ -112,6 +115,8 @@ class Envoy:
                 break
             if number in FORWARDED:
                 self.send(number)
+            elif number in {LEAVE, RETURN}:
+                self.is_leaving = number == LEAVE
             elif number == signal.SIGCHLD:
                 pid, status = os.waitpid(self.pid, os.WNOHANG)
                 self.exit_code = os.waitstatus_to_exitcode(status) if pid else None

@@ -205,6 +205,8 @@ class Instance:
                     await clock.sleep(POLL_INTERVAL)
         if had_traffic and self._can_serve():
             await clock.sleep(self._plan.drain_delay)
+        if self._sidecar is not None:
+            self._sidecar.send_callers_away()
         log.info("draining", connections=connection_count(entrance.port))
         until = clock.now() + self._plan.proxy.drain_timeout
         while self._can_serve() and (count := connection_count(entrance.port)):

@@ -80,6 +80,9 @@ class Sidecar:
         self._stopping.set()
         await asyncio.wait([self._running])
 
+    def send_callers_away(self) -> None:
+        """Ask HTTP/2 callers to reconnect, until :meth:`resume`. Their proxies may see only TCP."""
+
     async def suspend(self) -> None:
         """Close all connections, and serve none until :meth:`resume`. Raises AgentError."""
         self._is_suspended = True
@@ -191,6 +194,19 @@ class EnvoySidecar(Sidecar):
                 raise RunFailed(f"Envoy ended with status {envoy.exited.result()}")
         finally:
             await envoy.stop()
+
+    @override
+    def send_callers_away(self) -> None:
+        from lictor.connect.envoy.parent import LEAVE
+
+        self._envoy.send(LEAVE)
+
+    @override
+    async def resume(self, deadline: Deadline) -> None:
+        from lictor.connect.envoy.parent import RETURN
+
+        self._envoy.send(RETURN)
+        await super().resume(deadline)
 
     @override
     async def _cut_off(self) -> None:

@@ -9,7 +9,7 @@ from tempfile import TemporaryDirectory
 
 import pytest
 from support import processes, programs
-from support.envoy import xds_arguments
+from support.envoy import grpc_application, xds_arguments
 from support.node_proxy import NodeProxy
 from support.processes import free_port
 from support.runs import TIMEOUT, Runs, python
@@ -77,6 +77,29 @@ def test_a_restart_closes_idle_connections_and_serves_again(runs, node, tmp_path
     db.until("the restart", lambda: db.log.count("program started") == 2)
     assert db.output == "clean\n"
     db.until("the second value", lambda: query() == b"2")
+
+
+@pytest.mark.needs_envoy
+def test_a_grpc_connection_moves_before_its_instance_stops(runs, node):
+    grpc, port = pytest.importorskip("grpc"), free_port()
+
+    def start(name):
+        own = f"-port={runs.enter_context(grpc_application(name))}"
+        flags = ["-protocol=grpc", f"-sidecar-port={free_port()}", "-drain-timeout=20s"]
+        return runs.start("-name=cart", own, *flags, "-drain-delay=3s")
+
+    old = start("old")
+    caller = runs.start("-name=shop", f"-upstream=cart:{port}", "-drain-timeout=0s")
+    caller.until("its upstream", lambda: "sidecar ready" in caller.log)
+    with grpc.insecure_channel(f"127.0.0.1:{port}", [("grpc.enable_http_proxy", 0)]) as channel:
+        call = channel.unary_unary("/shop.Cart/Get")
+        first = call(b"", timeout=TIMEOUT)
+        new = start("new")
+        new.until("both", lambda: len(node.get("/v1/health/connect/cart?passing")) == 2)
+        old.process.terminate()
+        new.until("a call", lambda: call(b"", timeout=TIMEOUT) != first)
+        assert old.wait() == 0
+        assert "drain timeout" not in old.log
 
 
 @pytest.mark.release
