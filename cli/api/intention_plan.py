@@ -154,7 +154,9 @@ def request_plan(
     )
 
 
-def warn_of_denials(agent: HTTPClient, other: Draft, *, is_written: bool = True) -> None:
+def warn_of_denials(
+    agent: HTTPClient, other: Draft, *, is_written: bool = True, with_opened: bool = False
+) -> None:
     """Print the calls that a write has denied by replacing ``other``, or that ``other`` would."""
     if not other:
         return
@@ -164,12 +166,15 @@ def warn_of_denials(agent: HTTPClient, other: Draft, *, is_written: bool = True)
     except AgentError as error:
         _warn_unchecked(error)
         return
-    changes = (one.inverse() if is_written else one for one in (*plan.changes, *plan.declared))
+    changes = [one.inverse() if is_written else one for one in (*plan.changes, *plan.declared)]
     lines = list(_by_pair([one for one in changes if one.breaks]))
     for line in lines[:MAX_WARNINGS]:
         echo(f"Warning: this change {line}", err=True)
     if rest := len(lines[MAX_WARNINGS:]):
         echo(f"Warning: it also denies calls of {counted(rest, 'more pair')}", err=True)
+    if with_opened:  # an old file brings back what was revoked since
+        for line in _by_pair([one for one in changes if not one.breaks]):
+            echo(f"Note: this change {line}", err=True)
 
 
 @contextmanager

@@ -163,7 +163,7 @@ def apply(
         try:
             Writer(agent, found, echo).write()
         finally:  # the writes before a failure stay
-            warn_of_denials(agent, before)
+            warn_of_denials(agent, before, with_opened=True)
     _print_left(found)
     echo(f"Applied {counted(len(found.changes), 'change')}." if found.changes else "No changes.")
 

@@ -131,6 +131,14 @@ async def test_a_connection_that_only_the_callee_reads_as_http_is_no_tcp_flow(
 
 
 @simulated(1, **MESH)
+async def test_an_old_file_names_the_calls_that_it_allows_again(cluster, lictor, file):
+    await seen(cluster, ("web", "db"), ("job", "db"))
+    await put(cluster, "/v1/config", DENY_ALL, entry("db", {"job": "allow"}))
+    code, text = await lictor(cluster, "apply", file(entry("db", {"job": "allow", "web": "allow"})))
+    assert (code, "opens: web => db" in text, "job => db" in text) == (0, True, False)
+
+
+@simulated(1, **MESH)
 async def test_a_plan_names_declared_upstreams(cluster, lictor, file):
     failover = {"Kind": "service-resolver", "Name": "db", "Failover": {"*": {"Service": "spare"}}}
     await put(cluster, "/v1/config", failover)
