@@ -85,12 +85,16 @@ def _dns_rules(redirection: Redirection, version: int) -> list[str]:
     ]
 
 
-def closed_ports_table(name: str, ports: Sequence[str], *, user: int) -> str:
+def closed_ports_table(
+    name: str, ports: Sequence[str], *, user: int, upstreams: Sequence[tuple[str, int]] = ()
+) -> str:
     """An nftables table that lets only the local ``user`` reach ``ports``, in both IP versions.
 
     A port may be a range, as in ``8000-8999``. The table belongs to the socket that installs it.
     It keeps no state, so it also ends earlier connections. Packets are checked before and after
     NAT, which can lead them away from a closed port, as Docker does, or to one.
+
+    Of the local users, only that one and root reach the IP addresses and ports in ``upstreams``.
     """
     remote, local = "iif != lo", f"oif lo meta skuid != {user}"
     chains = (
@@ -104,4 +108,10 @@ def closed_ports_table(name: str, ports: Sequence[str], *, user: int) -> str:
         f" tcp dport {{ {', '.join(ports)} }} {callers} reject with tcp reset; }}"
         for hook, priority, callers in chains
     )
-    return "\n".join([f"table inet {name} {{", "flags owner", *lines, "}"])
+    private = "".join(
+        f" {'ip6' if ':' in host else 'ip'} daddr {host} tcp dport {port}"
+        f" {local} meta skuid != 0 reject with tcp reset;"
+        for host, port in upstreams
+    )
+    last = f"chain upstreams {{ type filter hook output priority filter;{private} }}"
+    return "\n".join([f"table inet {name} {{", "flags owner", *lines, last, "}"])

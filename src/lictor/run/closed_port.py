@@ -9,8 +9,10 @@ from __future__ import annotations
 
 import os
 import signal
+from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from ipaddress import ip_address
 from typing import Final
 
 import structlog
@@ -51,13 +53,18 @@ class PortCloser:
         except FirewallError as error:
             raise RunFailed(f"-close-port cannot use the firewall; {error}") from error
 
-    def close_port(self, address: Address) -> None:
-        """Close the port on all addresses, until we and our children have ended."""
+    def close_port(self, address: Address, upstreams: Iterable[Address]) -> None:
+        """Close the port on all addresses, until we and our children have ended.
+
+        Other users could call as our service through the loopback ports of ``upstreams``. Those are
+        closed too, unless we are root, whose programs often change their user.
+        """
+        private = [(it.host, it.port) for it in upstreams if os.geteuid() and _is_loopback(it)]
         if not is_own_host(address.host):
             raise RunFailed(f"-close-port cannot close {address}, which is not on this host")
         try:
             with self._privileged:
-                owner = self._privileged.submit(_install, address.port).result()
+                owner = self._privileged.submit(_install, address.port, private).result()
         except FirewallError as error:
             needs = "it needs Linux 5.13, nftables 1.0, and CAP_NET_ADMIN for this network"
             raise RunFailed(f"-close-port failed: {error}; {needs}") from error
@@ -74,11 +81,18 @@ def drop_privilege() -> bool:
         raise RunFailed(f"cannot give up CAP_NET_ADMIN: {error}") from error
 
 
-def _install(port: int) -> int:
+def _is_loopback(address: Address) -> bool:
+    try:
+        return not address.path and ip_address(address.host).is_loopback
+    except ValueError:
+        return False
+
+
+def _install(port: int, upstreams: list[tuple[str, int]]) -> int:
     stem = f"lictor-port-{port}-"
     name = f"{stem}{os.getpid()}"  # a saved copy of the ruleset must not collide with a later run
     with closing(Nftables()) as firewall:
         if stem in firewall.run("list tables inet"):
             raise RunFailed(f"port {port} is closed by another lictor run, or by its program")
-        firewall.run(closed_ports_table(name, [str(port)], user=os.geteuid()))
+        firewall.run(closed_ports_table(name, [str(port)], user=os.geteuid(), upstreams=upstreams))
         return os.dup(firewall.descriptor)

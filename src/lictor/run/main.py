@@ -128,7 +128,9 @@ class Run:
         if login is not None:
             self._background(login.keep_renewed(lambda: register_again(agent, kept)))
         if self._closer is not None and definition.program is not None:
-            self._closer.close_port(definition.program)
+            self._closer.close_port(
+                definition.program, definition.upstreams if plan.command else ()
+            )
         await self._declare_protocol(agent, deadline)
         kind = SIDECARS.get(plan.data_plane)
         sidecar = kind(agent, self._runtime, plan, definition, self._owned) if kind else None

@@ -64,9 +64,9 @@ def start(hosts, tmp_path):
     print(runs.logs())
 
 
-def connects(host):
+def connects(host, port=PORT):
     try:
-        socket.create_connection((host, PORT), 30).close()
+        socket.create_connection((host, port), 30).close()
     except ConnectionRefusedError:
         return False
     return True
@@ -113,6 +113,17 @@ def test_the_sidecar_is_the_only_way_in_until_the_program_has_ended(hosts, start
         os.kill(pid, signal.SIGKILL)
     web.until_gone()
     wait_for("the end of the rules", lambda: not hosts.here.run("nft list tables"))
+
+
+def test_another_user_cannot_call_as_the_service(hosts, start):
+    granted = "+net_admin,+dac_override"  # the interpreter may be in root's home
+    prefix = ["setpriv", "--reuid=4243", f"--inh-caps={granted}", f"--ambient-caps={granted}"]
+    flags = ["-name=web", f"-port={PORT}", "-close-port", "-upstream=db:9000"]
+    flags += ["-wait-for-upstreams=false", "-drain-delay=0s"]
+    web = start(*flags, "--", "/bin/sh", "-c", "echo ran; exec /bin/sleep 300", prefix=prefix)
+    web.until("its start", lambda: web.output)
+    allowed = [hosts.here.as_user(it, connects, "127.0.0.1", 9000) for it in (4243, 0, OTHER_USER)]
+    assert allowed == [True, True, False]
 
 
 def test_without_the_flag_the_port_is_open_and_the_doctor_says_so(hosts, start):
