@@ -39,6 +39,8 @@ def set_protocol(agent: HTTPClient, args: tuple[str, ...]) -> None:
     entry: dict[str, Any] = {"Kind": KIND, "Name": service}
     with error_prefix(f"Error reading config entry {label}"), suppress(NotFound):
         entry = agent.get(f"/v1/config/{label}", {"durations": "text"}).decode(dict[str, Any])
+    with error_prefix("Error listing the services"):
+        registered = agent.get("/v1/catalog/services").decode(dict[str, Any])
     entry["Protocol"] = protocol
     check_entry(agent, KIND, service, entry, is_allowed=False)
     with error_prefix(f"Error writing config entry {label}"):
@@ -48,3 +50,5 @@ def set_protocol(agent: HTTPClient, args: tuple[str, ...]) -> None:
         raise Failure(f"Error: {label} was not written, because it has just changed; try again")
     echo(f"New connections to {service} use the protocol {protocol}.")
     echo_warnings(label, response)
+    if service.lower() not in map(str.lower, registered):
+        echo(f"Warning: no service named {service} is registered in this datacenter.", err=True)

@@ -253,3 +253,11 @@ def test_a_change_names_the_callers_whose_permissions_need_http(
     assert outcome.code == 0
     assert outcome.stderr == (Mentions("api ... web") if protocol == "tcp" else "")
     assert "cron" not in outcome.stderr
+
+
+@pytest.mark.parametrize(("name", "warns"), [("web", False), ("wbe", True)])
+def test_set_protocol_names_a_service_that_is_not_registered(lictor, agent, name, warns):
+    agent.answers["GET /v1/catalog/services"] = {"Web": []}
+    agent.answers["PUT /v1/config"] = True
+    assert (name in lictor("connect", "set-protocol", name, "http").stderr) == warns
+    assert json.loads(agent.bodies["PUT /v1/config?cas=0"])["Protocol"] == "http"
