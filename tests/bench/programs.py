@@ -85,6 +85,7 @@ ALL = (
     Program("intentions", "--rounds 1"),
     Program("xds", "--services 200 --streams 40 --rounds 20", "envoy"),
     Program("request_cost", "--seconds 5 --only splitter", "envoy"),
+    Program("sidecar_cost", "--turns 100", "git"),
     Program("service_figures", "--services 100"),
     Program("distinct_paths", "--paths 30000"),
     Program("ui", "--tries 1 --without-consul", "consul"),
