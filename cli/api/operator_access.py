@@ -34,7 +34,7 @@ _COMMANDS: Final = frozenset(
         *("members", "migrate", "monitor", "operator", "plan", "reload", "rollout", "rtt"),
         *("services", "snapshot", "watch"),
         *(f"connect {it}" for it in ("ca", "edges", "expose", "stat", "tap", "top")),
-        "connect proxy-status",
+        *("connect proxy-status", "connect set-protocol"),
         *(f"host {it}" for it in ("ca", "invitations", "invite", "list", "remove", "withdraw")),
     }
 )

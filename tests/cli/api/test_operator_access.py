@@ -22,7 +22,9 @@ def flags_of(tmp_path, monkeypatch):
     )
 
 
-@pytest.mark.parametrize("command", ["kv get", "doctor", "host invite", "connect ca get-config"])
+@pytest.mark.parametrize(
+    "command", ["kv get", "doctor", "host invite", "connect ca get-config", "connect set-protocol"]
+)
 def test_the_token_goes_to_the_local_agent_over_tls(flags_of, tmp_path, command):
     assert flags_of(command, datacenter="dc2", stale=False, token=None) == {
         "http_addr": "https://127.0.0.1:1",
