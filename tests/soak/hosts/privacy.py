@@ -28,11 +28,12 @@ def check_envoy_hides_its_token(host):
 
 
 def check_restart(host):
-    """No unit calls the ports that another user takes during a restart of the agent."""
+    """No unit, and no command with root's token, calls the ports that another user takes."""
     host.copy(HERE / "listener.pl", "/srv")
     host.attempt(
         f"for port in {PORTS}; do {NOBODY} perl /srv/listener.pl $port > heard.$port & done\n"
-        "systemctl restart lictor; lictor members; wait"  # both fail while the ports are taken
+        "systemctl restart lictor\n"  # this and the next fail while the ports are taken
+        "test -e /etc/lictor-operator/management.token && lictor members; wait"
     )
     for port in PORTS.split():
         heard = host.run(f"cat heard.{port}")
