@@ -31,5 +31,6 @@ def test_requests_are_counted_by_method_and_pattern_in_rows_that_a_report_can_ho
     for line in (b"PUT /a/7?x=1", b"PUT /a/8", b"PURGE /a;s=1", b"PUT " + b"/1" * 120, b"?"):
         world.web().send(line + b" HTTP/1.1\r\nHost: db\r\nContent-Length: 0\r\n\r\n")
     world.settle()
-    found = [(it.method, it.path, it.client_errors) for it in world.worker.state.paths.drain()]
-    assert sorted(found) == [("*", "*", 2), ("*", "/:id", 1), ("PUT", "/a/:id", 2)]
+    rows = world.worker.state.paths.drain()
+    found = [(it.method, it.path, it.client_errors, it.failures) for it in rows]
+    assert sorted(found) == [("*", "*", 1, 1), ("*", "/:id", 1, 0), ("PUT", "/a/:id", 2, 0)]
