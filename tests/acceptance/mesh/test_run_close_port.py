@@ -69,6 +69,8 @@ def connects(host, port=PORT):
         socket.create_connection((host, port), 30).close()
     except ConnectionRefusedError:
         return False
+    except ConnectionResetError:  # accepted by a sidecar that has no instance to call
+        return True
     return True
 
 
