@@ -12,7 +12,6 @@ import signal
 from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
-from ipaddress import ip_address
 from typing import Final
 
 import structlog
@@ -24,7 +23,7 @@ from lictor.runtime.linux.capabilities import drop_net_admin
 from lictor.runtime.supervision import hold_until_children_end
 
 from .options import RunFailed
-from .sockets import is_own_host
+from .sockets import is_loopback, is_own_host
 
 NO_PRIVILEGE: Final = (
     "-close-port needs the capability CAP_NET_ADMIN. Use the unit lictor-run@, run as root, give"
@@ -59,7 +58,12 @@ class PortCloser:
         Other users could call as our service through the loopback ports of ``upstreams``. Those are
         closed too, unless we are root, whose programs often change their user.
         """
-        private = [(it.host, it.port) for it in upstreams if os.geteuid() and _is_loopback(it)]
+        private = [
+            (host, it.port)
+            for it in upstreams
+            if os.geteuid() and not it.path and is_loopback(it.host)
+            for host in (("127.0.0.1", "::1") if it.host == "localhost" else (it.host,))
+        ]
         if not is_own_host(address.host):
             raise RunFailed(f"-close-port cannot close {address}, which is not on this host")
         try:
@@ -79,13 +83,6 @@ def drop_privilege() -> bool:
         return drop_net_admin()
     except OSError as error:
         raise RunFailed(f"cannot give up CAP_NET_ADMIN: {error}") from error
-
-
-def _is_loopback(address: Address) -> bool:
-    try:
-        return not address.path and ip_address(address.host).is_loopback
-    except ValueError:
-        return False
 
 
 def _install(port: int, upstreams: list[tuple[str, int]]) -> int:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from ipaddress import ip_address
 from typing import Final
 
 import structlog
@@ -17,7 +16,7 @@ from lictor.runtime.interfaces import Clock
 from .agent import AgentLink
 from .instance import Instance
 from .registration import register_again
-from .sockets import listening_hosts
+from .sockets import is_loopback, listening_hosts
 
 INTERVAL: Final = 1.0
 LISTENERS_INTERVAL: Final = 30.0
@@ -66,7 +65,7 @@ class Notes:
         if own.program.path or not (hosts := listening_hosts(own.program.port)):
             return
         self._listeners_due = self._clock.now() + LISTENERS_INTERVAL
-        exposed = [each for each in hosts if not _is_loopback(each)]
+        exposed = [each for each in hosts if not is_loopback(each)]
         address = str(replace(own.program, host=(exposed or hosts)[0]))
         if own.proxy_id and exposed:
             if (note := OPEN_NOTE + address) != self._listeners_note:
@@ -88,11 +87,4 @@ class Notes:
         if not self._advertised:
             rows = await self._agent.get(f"/v1/catalog/service/{own.name}")
             self._advertised = next((it["Address"] for it in rows if it["ServiceID"] == own.id), "")
-        return bool(self._advertised) and not _is_loopback(self._advertised)
-
-
-def _is_loopback(host: str) -> bool:
-    try:
-        return ip_address(host).is_loopback
-    except ValueError:
-        return host == "localhost"
+        return bool(self._advertised) and not is_loopback(self._advertised)

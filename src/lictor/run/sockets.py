@@ -35,6 +35,14 @@ def connection_count(port: int) -> int:
     return sum(1 for _ in local_addresses([port], CONNECTED))
 
 
+def is_loopback(host: str) -> bool:
+    """Whether only this host can reach ``host``."""
+    try:
+        return ip_address(host).is_loopback
+    except ValueError:
+        return host == "localhost"
+
+
 def is_own_host(host: str) -> bool:
     """Whether ``host`` is an address of this network namespace."""
     try:
