@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -87,7 +88,10 @@ def grpc_address(agent: HTTPClient, values: Mapping[str, Any]) -> GRPCAddress:
     else:
         target = parse_address("-grpc-addr", rest, host="127.0.0.1")
     if scheme == "http" or (scheme != "https" and not own_ca):
-        if not (is_given or target.path) and agent_socket.is_default(agent.endpoint.path):
+        # A printed bootstrap is often for an Envoy in a container, which has no such socket.
+        is_printed = values.get("bootstrap") and agent_socket.VARIABLE not in os.environ
+        is_chosen = is_given or target.path or is_printed
+        if not is_chosen and agent_socket.is_default(agent.endpoint.path):
             target = Address(host="", port=0, path=agent_socket.grpc_socket(agent.endpoint.path))
         return GRPCAddress(target, ())
     if not ca:

@@ -15,7 +15,7 @@ from typing import Final
 
 import msgspec
 
-from lictor.client.http.agent_socket import older_agent_runs
+from lictor.client.http.agent_socket import INSTALLED, older_agent_runs
 from lictor.client.http.settings import PREFIXES, SWITCHES, VARIABLES
 from lictor.process.errors import Failure
 
@@ -24,7 +24,7 @@ from .settings import FIELDS
 DIRECTORY: Final = "/etc/lictor-operator"
 AGENT_FILE: Final = "agent.json"
 MANAGEMENT_FILE: Final = "management.token"
-AGENT_SOCKET: Final = "/run/lictor-control/socket.http"
+AGENT_SOCKET: Final = INSTALLED
 AGENT_UNIT: Final = "/etc/systemd/system/lictor.service"
 
 _COMMANDS: Final = frozenset(

@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Final
 
 from lictor.cli.api import operator_access
+from lictor.client.http import agent_socket
 
 USER: Final = "lictor"
 PROXY_USER: Final = "lictor-proxy"
@@ -39,6 +40,7 @@ DNS_UNIT: Final = "lictor-dns.service"
 DNS_LINK: Final = "lictor-dns"
 RESOLVED_UNIT: Final = "systemd-resolved.service"
 DROP_IN: Final = UNITS / f"{AGENT_UNIT}.d/install.conf"
+DEFAULT_MARKER: Final = Path(agent_socket.DEFAULT_MARKER)
 
 _HIDDEN: Final = ("/home", "/root", "/run/user", "/tmp", "/var/tmp")  # noqa: S108
 

@@ -15,6 +15,7 @@ import msgspec
 
 from lictor.cli.api.operator_access import LocalAgent
 from lictor.cli.commands.init.inventory import LOOPBACK
+from lictor.client.http.settings import DEFAULT_ADDRESS
 from lictor.process.errors import Failure
 from lictor.registry.config import AgentConfig, Listen
 from lictor.registry.config.addresses import is_any
@@ -252,8 +253,11 @@ def _units(facts: Facts, config: AgentConfig) -> Iterator[Change]:
         desired[UNITS / DNS_UNIT] = templates.dns_unit(local(config.listeners.dns), domains)
     if extra := [path for path in _writable(facts, config) if path not in {DATA, SNAPSHOTS}]:
         desired[layout.DROP_IN] = templates.drop_in(extra)
-    elif templates.is_generated(facts.files.get(layout.DROP_IN, b"")):
-        yield Remove(layout.DROP_IN)
+    if any(local([it]).text == DEFAULT_ADDRESS for it in config.listeners.http):
+        desired[layout.DEFAULT_MARKER] = templates.DEFAULT_MARKER
+    for path in (layout.DROP_IN, layout.DEFAULT_MARKER):
+        if path not in desired and templates.is_generated(facts.files.get(path, b"")):
+            yield Remove(path)
     for path, text in desired.items():
         if facts.files.get(path) != text.encode() and not _is_foreign(facts, path):
             yield Write(path, text.encode())

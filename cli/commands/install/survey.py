@@ -83,7 +83,8 @@ def shipped_units() -> dict[str, str]:
 
 def installed_files() -> dict[Path, bytes]:
     """The files that an earlier run, of any version, may have generated."""
-    return _contents([*layout.UNITS.glob("lictor*.service"), layout.DROP_IN, layout.LOCAL_AGENT])
+    others = layout.DROP_IN, layout.DEFAULT_MARKER, layout.LOCAL_AGENT
+    return _contents([*layout.UNITS.glob("lictor*.service"), *others])
 
 
 def _contents(paths: Iterable[Path]) -> dict[Path, bytes]:

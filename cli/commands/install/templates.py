@@ -15,6 +15,10 @@ _MARK: Final = "# Written by `lictor install`"
 _HEADER: Final = f"{_MARK}, which replaces it. Make changes with `systemctl edit`.\n"
 _SHIPPED_PROGRAM: Final = "/usr/local/bin/lictor"
 
+DEFAULT_MARKER: Final = (
+    f"{_MARK}. While this file exists, commands use the agent's socket for 127.0.0.1:8500.\n"
+)
+
 DEFAULT_SNAPSHOTS: Final = f"""\
 # Edit this file, or override it in one of your own.
 # The leader saves these snapshots. Copy them to another place.

@@ -40,6 +40,23 @@ def test_a_missing_socket_stays_the_address_also_for_the_program(control):
 
 
 @pytest.mark.parametrize(
+    ("files", "expected"),
+    [
+        ("DEFAULT_MARKER ENABLED_UNIT", "unix://INSTALLED"),
+        ("DEFAULT_MARKER INSTALLED", "unix://INSTALLED"),
+        ("DEFAULT_MARKER", DEFAULT_ADDRESS),  # the unit is disabled and stopped
+        ("ENABLED_UNIT INSTALLED", DEFAULT_ADDRESS),  # the agent has other ports
+    ],
+)
+def test_a_token_given_by_hand_goes_to_the_installed_socket(monkeypatch, files, expected):
+    for name in ("DEFAULT_MARKER", "ENABLED_UNIT", "INSTALLED"):
+        monkeypatch.setattr(agent_socket, name, name)
+    for name in files.split():
+        Path(name).touch()
+    assert with_environment({"token": "secret"}, {}).address == expected
+
+
+@pytest.mark.parametrize(
     ("name", "value", "expected"),
     [("CONSUL_HTTP_ADDR", "a:1", "a:1"), ("CONSUL_HTTP_SSL", "true", DEFAULT_ADDRESS)],
 )

@@ -28,12 +28,12 @@ def check_envoy_hides_its_token(host):
 
 
 def check_restart(host):
-    """No unit, and no command with root's token, calls the ports that another user takes."""
+    """No unit or command calls the ports that another user takes during a restart."""
     host.copy(HERE / "listener.pl", "/srv")
     host.attempt(
         f"for port in {PORTS}; do {NOBODY} perl /srv/listener.pl $port > heard.$port & done\n"
-        "systemctl restart lictor\n"  # this and the next fail while the ports are taken
-        "test -e /etc/lictor-operator/management.token && lictor members; wait"
+        # these fail while the ports are taken
+        f"systemctl restart lictor; lictor members; {NOBODY} lictor members -token=secret; wait"
     )
     for port in PORTS.split():
         heard = host.run(f"cat heard.{port}")

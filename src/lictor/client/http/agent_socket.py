@@ -8,11 +8,16 @@ from __future__ import annotations
 
 import os
 import stat
+from collections.abc import Mapping
 from typing import Final
 
 VARIABLE: Final = "LICTOR_AGENT_SOCKET"
 """The HTTP socket, for a process that is given no address. Release 0.4.0 ignores it, so the units
 that set it also work after a downgrade."""
+INSTALLED: Final = "/run/lictor-control/socket.http"
+DEFAULT_MARKER: Final = "/etc/systemd/system/lictor.service.d/default-address.conf"
+"""Says that the installed agent is the one at the default address, which could also be Consul."""
+ENABLED_UNIT: Final = "/etc/systemd/system/multi-user.target.wants/lictor.service"
 HTTP_SUFFIX: Final = ".http"
 GRPC_SUFFIX: Final = ".grpc"
 
@@ -22,9 +27,17 @@ OLDER_CONTROL_MODE: Final = 0o600
 without the others while systemd removes the folder of a killed agent."""
 
 
+def default_path(environment: Mapping[str, str] = os.environ) -> str:
+    """The socket that takes the place of the default address; empty if there is none."""
+    if VARIABLE in environment:
+        return environment[VARIABLE]
+    is_in_use = os.access(ENABLED_UNIT, os.F_OK) or os.access(INSTALLED, os.F_OK)
+    return INSTALLED if is_in_use and os.access(DEFAULT_MARKER, os.F_OK) else ""
+
+
 def is_default(path: str) -> bool:
     """Whether the socket ``path`` takes the place of this process's default address."""
-    return bool(path) and path == os.environ.get(VARIABLE)
+    return bool(path) and path == default_path()
 
 
 def grpc_socket(path: str) -> str:
