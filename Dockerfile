@@ -15,27 +15,34 @@ RUN groupadd --non-unique --gid 999 lictor \
     && groupadd --non-unique --gid 1000 consul \
     && useradd --system --non-unique --uid 999 --gid lictor --home-dir /data lictor \
     && useradd --system --non-unique --uid 100 --gid consul --home-dir /data consul \
-    && install --directory --owner lictor --group consul --mode 0775 /consul /consul/config \
+    && install --directory --owner lictor --group consul --mode 0775 /consul /consul/config /run/lictor \
     && install --directory --owner lictor --group consul --mode 0770 /data /consul/data
 
-# Only `lictor run -close-port` needs this, and names it if it is missing. So a base without Debian's mirrors still builds.
+# Only closed ports need this, and the error names it if it is missing. So a base without Debian's mirrors still builds.
 RUN dpkg --status libnftables1 >/dev/null 2>&1 \
     || { apt-get update && apt-get install --yes --no-install-recommends libnftables1 && rm -rf /var/lib/apt/lists/*; } \
-    || echo "Warning: this image has no libnftables, so lictor run refuses -close-port." >&2
+    || echo "Warning: this image has no libnftables, so neither -close-port nor lictor.mesh works." >&2
 
 WORKDIR /usr/src/lictor
+# The libraries come first, so that an edit of the source reuses their layer. setuptools is among them because pip's
+# isolated builds ignore the lock file.
+COPY pyproject.toml requirements.lock ./
+RUN python3 -c 'import sys, tomllib; it = tomllib.load(sys.stdin.buffer)["project"]; \
+        print(*sum(map(it["optional-dependencies"].get, sys.argv[1:]), it["dependencies"]), sep="\n")' \
+        aws docker envoy image k8s tracing <pyproject.toml >libraries.txt \
+    && pip install --no-cache-dir -c requirements.lock setuptools -r libraries.txt
 # Named paths only: a checkout may also hold keys, tokens and snapshots.
-COPY LICENSE README.md pyproject.toml requirements.lock setup.py ./
-COPY deploy/docker-entrypoint.sh deploy/bin-consul.sh deploy/secure-compose.sh deploy/
+COPY LICENSE README.md setup.py ./
+COPY deploy/docker-entrypoint.sh deploy/bin-consul.sh deploy/mesh-agent.sh deploy/secure-compose.sh deploy/
 COPY cli cli
 COPY connect connect
 COPY dns dns
 COPY raft raft
 COPY registry registry
 COPY src src
-# setuptools is installed first because pip's isolated builds ignore the lock file.
-RUN pip install --no-cache-dir -c requirements.lock setuptools \
-    && pip install --no-cache-dir --no-build-isolation -c requirements.lock '.[aws,docker,envoy,image,k8s,tracing]'
+RUN pip install --no-cache-dir --no-build-isolation -c requirements.lock '.[aws,docker,envoy,image,k8s,tracing]'
+# Python's images have no bytecode for the standard library, so each sidecar would compile it before it closes a port.
+RUN python3 -c 'import lictor.run.container.__main__, lictor.run.container.sidecar, lictor.sync.docker.main, docker, runpy'
 
 # The real command leaves the PATH, and the entry point takes its names.
 RUN script=$(command -v lictor) && bin=/usr/local/bin \

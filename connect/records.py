@@ -20,6 +20,8 @@ KEYS_REFUSED_NOTE: Final = "Changed keys were refused"
 """The starts of lines in that check's notes. Other releases and the UI search for them."""
 RUN_PREFIX: Final = "lictor/run/"
 """The keys of the rolling restarts of ``lictor run``."""
+DOCKER_MESH_SERVICE: Final = "lictor-docker-mesh"
+"""Each ``lictor sync docker -mesh`` is an instance of it, whose check lists its problems."""
 
 GoDuration = NewType("GoDuration", str)
 """A duration as Go prints it, empty if unset; decoders recognize this type."""

@@ -23,6 +23,15 @@ sync = Group(
 
 @sync.command("docker", summary="Register the containers of a Docker engine", http=Http.CLIENT)
 @flag("-all", BOOL, "Also register unlabelled containers that have a port, by their Compose name.")
+@flag("-mesh", BOOL, "Keep a sidecar for each container with the label lictor.mesh.")
+@flag("-image", TEXT, "The sidecars' image. By default the sync's own, or else lictor.", default="")
+@flag(
+    "-data-dir",
+    TEXT,
+    "A folder for the files that the sidecars read; by default /var/lib/lictor-sync-docker.",
+    default="",
+)
+@flag("-project", TEXT, "Leave out the containers of other Compose projects.", default="")
 @flag("-registrator", BOOL, "Also read registrator's SERVICE_* labels and variables.")
 @flag(
     "-network",
@@ -47,8 +56,8 @@ def docker(agent: HTTPClient, args: tuple[str, ...], **flags: Any) -> None:
     """Register the containers of a Docker engine with the local agent, until interrupted.
 
     A container needs the label lictor.service, and may have lictor.port, lictor.tags,
-    lictor.meta.KEY and lictor.check. The sync follows $DOCKER_HOST, and only reads from the
-    engine. It needs the extra docker.
+    lictor.meta.KEY and lictor.check. The sync follows $DOCKER_HOST. Without -mesh it only reads
+    from the engine. It needs the extra docker.
 
     $ lictor sync docker -network=shop_default
     """

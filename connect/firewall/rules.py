@@ -115,3 +115,55 @@ def closed_ports_table(
     )
     last = f"chain upstreams {{ type filter hook output priority filter;{private} }}"
     return "\n".join([f"table inet {name} {{", "flags owner", *lines, last, "}"])
+
+
+def container_inbound(public: Sequence[tuple[int, str]], listening: Sequence[int] = ()) -> str:
+    """An nftables table that closes all but the ``public`` ports, for the life of the network.
+
+    It drops a new connection instead of refusing it, so that a caller which has just started keeps
+    trying until it has its own sidecar. The earlier connections to ``listening`` carry no more.
+    """
+    reset = "tcp flags & rst == 0 reject with tcp reset"
+    return _replaced_table(
+        "lictor-inbound",
+        input_filter=[
+            "iif lo accept",
+            *(f"{protocol} dport {port} accept" for port, protocol in public),
+            "tcp flags & (syn|ack) == syn drop",
+            *(f"tcp dport {port} {reset}" for port in listening),
+            "meta l4proto { 1, 6, 58 } accept",  # ICMP, TCP and ICMPv6
+            "ct direction reply accept",
+            "drop",
+        ],
+        output_filter=[
+            "oif lo accept",
+            "ct status dnat accept",
+            *(f"tcp sport {port} {reset}" for port in listening),
+        ],
+    )
+
+
+def container_outbound(user: int, port: int, name_server: str, dns_port: int) -> str:
+    """A table that redirects the TCP calls and the DNS queries of all but ``user``."""
+    return _replaced_table(
+        "lictor-outbound",
+        # While nothing listens, a call is retried and not refused. Only such a reset has number 0.
+        output_raw=[f"tcp sport {port} tcp flags & rst == rst tcp sequence 0 drop"],
+        output_nat=[
+            f"meta skuid {user} accept",
+            f"ip daddr {name_server} udp dport 53 redirect to :{dns_port}",
+            "oif lo accept",
+            f"tcp flags & (syn|ack) == syn redirect to :{port}",
+        ],
+    )
+
+
+def _replaced_table(name: str, **chains: list[str]) -> str:
+    """Each chain is named for its hook and its place there."""
+    lines = [f"add table inet {name}", f"delete table inet {name}", f"table inet {name} {{"]
+    for chain, rules in chains.items():
+        hook, place = chain.split("_")
+        # NAT comes before Docker's, which redirects the queries to its resolver
+        kind, priority = ("nat", "-110") if place == "nat" else ("filter", place)
+        lines += [f"chain {chain} {{ type {kind} hook {hook} priority {priority};", *rules, "}"]
+    return "\n".join([*lines, "}"])

@@ -50,6 +50,7 @@ def assemble(
         mutual_tls = "strict"
     checks, limits = responses.exposed_checks, service.rate_limits.instance_level
     caller = Caller.of(roots, datacenter, spec.locality, spec.settings.mesh_gateway.mode)
+    upstreams = (upstream_of(each, responses, caller) for each in spec.upstreams)
     return Snapshot(
         version=version,
         proxy_id=spec.proxy_id,
@@ -72,7 +73,7 @@ def assemble(
             key_sets=dict(responses.key_sets),
         ),
         public=_public(spec, service.protocol or usual, service),
-        upstreams=tuple(upstream_of(each, responses, caller) for each in spec.upstreams),
+        upstreams=tuple(map(responses.neighbors.applied, upstreams)),
         bounds=bounds,
         locality=spec.locality,
         config=dict(spec.config),

@@ -235,6 +235,8 @@ class Upstream(Part, frozen=True):
     """Whether intentions, not the registration, make it an upstream. It has no listener then."""
     virtual_addresses: tuple[str, ...] = ()
     """For a transparent proxy: the IP addresses that mean this upstream, at any port."""
+    neighbor_addresses: tuple[Address, ...] = ()
+    """For a transparent proxy: the addresses and ports of containers that mean this upstream."""
     dialed_directly: tuple[Endpoint, ...] = ()
     """For a transparent proxy: the instances that may be dialed by their own IP address."""
     external: Address | None = None

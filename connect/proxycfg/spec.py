@@ -10,6 +10,7 @@ from lictor.connect import records
 
 from . import agent_responses as api
 from .agent_api import AgentFailure
+from .neighbors import NEIGHBORS, Neighbors
 from .settings import number, text
 from .snapshot import Address, Locality
 
@@ -44,13 +45,14 @@ class ProxySpec:
     config: Mapping[str, Any] = field(default_factory=dict)
     settings: api.ProxySettings = field(default_factory=api.ProxySettings)
     locality: Locality = field(default_factory=Locality)
+    neighbors: Neighbors | None = None
 
 
 def spec_of(registration: api.AgentService) -> ProxySpec:
     """The proxy that ``registration`` defines.
 
     Raises:
-        AgentFailure: it is not a connect-proxy.
+        AgentFailure: it is not a connect-proxy, or its neighbors are invalid.
     """
     proxy = registration.proxy
     if proxy is None or registration.kind != "connect-proxy":
@@ -81,6 +83,7 @@ def spec_of(registration: api.AgentService) -> ProxySpec:
         config=config,
         settings=proxy,
         locality=locality_of(registration.locality or registration.node_locality),
+        neighbors=Neighbors.parse(text(config, NEIGHBORS, "")) if NEIGHBORS in config else None,
     )
 
 

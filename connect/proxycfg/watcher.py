@@ -43,6 +43,7 @@ from .credential_grace import FAIL_CLOSED_AFTER, Closure, Staleness
 from .credential_monitor import CredentialMonitor
 from .distrust import distrusted
 from .key_sets import KeySets, LoadKeys
+from .neighbors import Neighbors
 from .rejections import IntentionsHidden, may_be_outage
 from .snapshot import Bounds, Snapshot
 from .spec import QUERY, ProxySpec, spec_of
@@ -138,6 +139,7 @@ class ConfigWatcher:
         self._responses.default_allow = default_allow
         self._data_plane = DataPlane.BUILT_IN if built_in else DataPlane.ENVOY
         self._chains: dict[Question, ChainUpdates] = {}
+        self._neighbors = Neighbors()
         self._settled = False
         self.is_loaded = False
         """As :attr:`settled`, except for the watches that fail."""
@@ -192,6 +194,12 @@ class ConfigWatcher:
         self._responses.spec = spec
         self._settled = False
         self._watches.changed.set()
+
+    def set_neighbors(self, neighbors: Neighbors) -> None:
+        """Replace the containers that a transparent proxy's application can call."""
+        if neighbors != self._neighbors:
+            self._neighbors = neighbors
+            self._watches.changed.set()
 
     async def run(self) -> None:
         """Watch the agent until cancelled."""
@@ -250,7 +258,7 @@ class ConfigWatcher:
         if self._awaits_probe and known.roots is not None:
             self._awaits_probe = False
             self._reconnected.set()
-        service = known.spec.service
+        service, known.neighbors = known.spec.service, known.spec.neighbors or self._neighbors
         leaf = Question(f"/v1/agent/connect/ca/leaf/{service}")
         known.leaf = watches.read(leaf, api.LeafCert) or known.leaf
         rules = Question("/v1/connect/intentions/match", (("by", "destination"), ("name", service)))

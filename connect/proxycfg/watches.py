@@ -16,6 +16,7 @@ from lictor.connect.intentions.jwt_config import JWTProvider
 from . import agent_responses as api
 from . import mesh_gateways
 from .agent_api import AgentFailure, Question
+from .neighbors import Neighbors
 from .settings import merged
 from .snapshot import TRANSPARENT, Address
 from .spec import QUERY, ProxySpec, UpstreamSpec
@@ -72,6 +73,7 @@ class AgentResponses:
     """The services that intentions let a transparent proxy call."""
     destinations: dict[str, list[Address]] = field(default_factory=dict)
     """The external addresses of those of them that have no instance."""
+    neighbors: Neighbors = field(default_factory=Neighbors)
     exposed_checks: api.ExposedChecks = field(default_factory=api.ExposedChecks)
 
     @property
@@ -98,12 +100,13 @@ class AgentResponses:
             return declared
         names = {each.name.lower() for each in declared if self.is_local(each)}
         implicit = []
-        for service in self.callable_services:
-            spec = UpstreamSpec(service.name, Address(host="", port=0), implicit=True)
-            outside = self.destinations.get(service.name, ())
+        allowed = (each.name for each in self.callable_services)
+        for name in dict.fromkeys((*self.neighbors.services, *allowed)):
+            spec = UpstreamSpec(name, Address(host="", port=0), implicit=True)
+            outside = self.destinations.get(name, ())
             if outside:
                 implicit += [replace(spec, external=address) for address in outside]
-            elif service.name.lower() not in names:
+            elif name.lower() not in names:
                 implicit.append(spec)
         return (*declared, *implicit)
 

@@ -426,13 +426,13 @@ async def wait_for_network_loss(clock: Clock, agent: str) -> None:
     new one, which would strand us in the old. After we exit, the container runtime restarts us in
     the new one.
     """
-    connected = bool(agent) and not agent.startswith(LOOPBACK_PREFIXES) and _is_connected()
-    while not connected or _is_connected():
+    connected = bool(agent) and not agent.startswith(LOOPBACK_PREFIXES) and is_connected()
+    while not connected or is_connected():
         await clock.sleep(NETWORK_CHECK_INTERVAL)
     log.error("the shared container network is gone; restart the proxy")
 
 
-def _is_connected() -> bool:
+def is_connected() -> bool:
     """Whether our network namespace has an external interface."""
     return any(name not in BUILTIN_INTERFACES for _, name in socket.if_nameindex())
 

@@ -1,16 +1,13 @@
 """A web application that counts its visitors in Redis, and knows nothing of the mesh."""
 
-import os
 import socket
 from http import HTTPStatus
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
-GREETING = os.environ["GREETING"]
-
 
 def count_visitor() -> int:
     """Increment the counter in Redis, and return it."""
-    with socket.create_connection(("127.0.0.1", 6379), timeout=5) as redis:
+    with socket.create_connection(("redis", 6379), timeout=5) as redis:
         redis.sendall(b"INCR visitors\r\n")
         with redis.makefile() as replies:
             reply = replies.readline()
@@ -27,7 +24,7 @@ class Handler(BaseHTTPRequestHandler):
         status, text = HTTPStatus.OK, "ok"
         if self.path != "/health":
             try:
-                text = f"{GREETING}, visitor {count_visitor()}"
+                text = f"Hello from {socket.gethostname()}, visitor {count_visitor()}"
             except OSError as error:
                 status, text = HTTPStatus.SERVICE_UNAVAILABLE, f"Redis is unavailable: {error}"
         self.send_response(status)
@@ -36,4 +33,4 @@ class Handler(BaseHTTPRequestHandler):
 
 
 if __name__ == "__main__":
-    ThreadingHTTPServer(("127.0.0.1", 8000), Handler).serve_forever()
+    ThreadingHTTPServer(("", 8000), Handler).serve_forever()

@@ -10,7 +10,7 @@ services:
   agent:
     image: lictor
     build: ../..
-    pull_policy: build
+    pull_policy: never
     restart: unless-stopped
     ports: ["127.0.0.1:8500:8500", "127.0.0.1:8600:8600/udp"]
 

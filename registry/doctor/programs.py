@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from lictor.connect.records import (
+    DOCKER_MESH_SERVICE,
     KEYS_REFUSED_NOTE,
     LOOPBACK_NOTE,
     OPEN_NOTE,
@@ -104,6 +105,26 @@ def stopped_restarts(facts: Facts) -> Iterator[Finding]:
         known(facts.run_keys)
         if not facts.authorizer.allows("key", f"{RUN_PREFIX}{service}/.trial", "read"):
             raise Skipped(f"the token lacks key:read on {RUN_PREFIX}")
+
+
+def docker_meshes(facts: Facts) -> Iterator[Finding]:
+    """Each Docker sync with -mesh runs, and has no problem with a container."""
+    for it in metered(known(facts.instances)):
+        own = (each for each in it.checks if each.check_id == it.service.id)
+        for check in own if it.service.name == DOCKER_MESH_SERVICE else ():
+            if check.status == "critical":
+                yield warning(
+                    it.node.name,
+                    "its Docker sync has stopped reporting, so a container that starts there may "
+                    "get no sidecar, and keep its ports open",
+                    "Start `lictor sync docker -mesh`, or read its log. If it is gone for good, "
+                    f"run `lictor services deregister -id={it.service.id}` on that host.",
+                )
+            elif check.status == "warning":
+                for line in metered(check.notes.splitlines()):
+                    container, _, reason = line.partition(": ")
+                    fix = "See docs/reference/docker.md#the-mesh."
+                    yield warning(f"{container} on {it.node.name}", reason, fix)
 
 
 def _programs(facts: Facts) -> Iterator[tuple[str, str, str]]:

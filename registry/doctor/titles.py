@@ -49,6 +49,7 @@ FAULTS: Final = {
     "secrets-not-rotated": "A removed server knows a secret that is still valid",
     "service-no-healthy-instance": "A service has no healthy instance",
     "instance-loopback-only": "A program does not listen at its advertised address",
+    "docker-mesh-problem": "Containers are not in the mesh as labelled",
     "env-restart-stopped": "A service has not taken its changed keys",
     "external-check-not-run": "The health check of an external service is not being run",
     "kubernetes-not-synced": "A Kubernetes cluster is not being synced",

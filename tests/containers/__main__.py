@@ -10,6 +10,7 @@ import sys
 import tempfile
 from pathlib import Path
 
+from bench.docker_mesh import MeshBench
 from support.soak import cannot_run
 
 from containers import engine, image, patterns
@@ -38,7 +39,7 @@ def main() -> int:
     parser.add_argument("--own", action="store_true", help="an engine of our own in any case")
     parser.add_argument(
         "--only",
-        choices=[*STORIES, "patterns", *patterns.PATTERNS],
+        choices=[*STORIES, "bench", "patterns", *patterns.PATTERNS],
         help="one of the compose files, or all patterns in consul_style/",
     )
     parser.add_argument("--within", type=Path, help=argparse.SUPPRESS)
@@ -47,8 +48,8 @@ def main() -> int:
 
     def play_all(build_arguments: dict[str, str]) -> None:
         for name in [arguments.only] if arguments.only else [*STORIES, "patterns"]:
-            if name in STORIES:
-                play(STORIES[name], build_arguments, steps)
+            if story := (STORIES | {"bench": MeshBench}).get(name):
+                play(story, build_arguments, steps)
             else:
                 names = patterns.PATTERNS if name == "patterns" else [name]
                 patterns.play(names, build_arguments, steps)

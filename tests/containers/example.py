@@ -1,123 +1,226 @@
-"""What must hold for examples/compose."""
+"""What must hold for examples/compose: labels alone put stock images into the mesh."""
 
 from __future__ import annotations
 
-import json
+import os
 import re
+import time
+import urllib.request
+from concurrent.futures import ThreadPoolExecutor
 
-from containers.shell import CommandFailed
-from containers.story import HEALTHY_SECONDS, Story, expect, page
+from containers import engine
+from containers.labels import docker
+from containers.shell import CommandFailed, run, words_of
+from containers.stack import PROJECT
+from containers.story import HTTP, WEB, Story, expect, fetch, page
 
-SERVICES = ("app", "redis")
-DIAL = "import socket, sys; socket.create_connection((sys.argv[1], int(sys.argv[2])), 5)"
-PING = """
-import socket
-with socket.create_connection(("127.0.0.1", 6379), 5) as redis:
+DENY_SECONDS, RETURN_SECONDS = 2.0, 10.0
+EXTRA = "lictor-compose-test-extra"
+"""The label of the containers that are not in the file."""
+SCAN = """
+import socket, sys
+for target in sys.argv[1:]:
     try:
-        redis.sendall(b"PING\\r\\n")
-        print(redis.recv(99).decode() or "closed")
-    except ConnectionError:
-        print("closed")
+        socket.create_connection(tuple(target.split(":")), 1)
+        print(target)
+    except (TimeoutError, ConnectionError):
+        pass
 """
+HOLD = """
+import socket
+redis = socket.create_connection(("redis", 6379))
+redis.sendall(b"PING\\r\\n")
+assert redis.recv(99) == b"+PONG\\r\\n"
+print("connected", flush=True)
+redis.recv(1)
+"""
+"""It exits if its first connection fails, or ends."""
 
 
 class ExampleStory(Story):
-    """One ``up``, then denied calls, changed keys and restarted containers."""
+    """One ``up``, then denied calls, a rollout, and everything that the engine can do."""
 
     FILE = "examples/compose/compose.yml"
     ADDRESSED = ()
 
     def play(self) -> None:
         """From the first start to the last look."""
-        with self.steps("up, and nginx reaches Redis through the application"):
+        self.stack.keep_addresses()
+        with self.steps("up, and nginx reaches Redis through the API"):
             self.stack.up()
-            self.until_greeted("Hello")
-        self.deny()
-        self.change_keys()
-        self.restart()
+            self.until("traffic", self.is_meshed, source=page)
+        try:
+            self.deny()
+            self.resolve()
+            self.start_impatient()
+            self.lose_lictor()
+            self.follow()
+            self.roll_out()
+        finally:
+            remove_extras()
+        with self.steps("down leaves no sidecar"):
+            self.stack.down(volumes=False)
+            self.until("no sidecar", lambda: not sidecars("--all"), seconds=RETURN_SECONDS)
 
     def deny(self) -> None:
-        """Only the calls that an intention allows arrive."""
-        with self.steps("the ports of the application and Redis are closed to other containers"):
-            for host, port in (("app", "8000"), ("app", "6379"), ("redis-net", "6379")):
-                error = self.failure("nginx-mesh", "python3", "-c", DIAL, host, port)
-                expect("ConnectionRefusedError" in error, f"{host}:{port} refuses: {error}")
-        with self.steps("nginx cannot call Redis, nor allow itself to"):
-            job = ("run", "-name=nginx", "-upstream=redis:6379", "-wait-for-upstreams=false")
-            reply = self.stack.lictor("nginx-mesh", *job, "--", "python3", "-c", PING)
-            expect(reply.strip() == "closed", f"a closed connection: {reply}")
-            error = self.failure("nginx-mesh", "lictor", "intention", "create", "nginx", "redis")
-            expect("Permission denied" in error, f"a denial: {error}")
-        with self.steps("without its intention, the application loses Redis"):
-            self.operate("intention", "delete", "app", "redis")
-            self.until("a denied call", lambda: "Redis is unavailable" in page(), source=page)
-            self.operate("intention", "create", "app", "redis")
-            self.until_greeted("Hello")
+        """Only the calls that intentions allow arrive."""
+        self.expect_closed("a neighbor reaches only the public port")
+        for source, target in (("api", "redis"), ("nginx", "api")):
+            self.operate("intention", "create", "-deny", source, target)
+            with self.steps(f"a deny ends {source} => {target}"):
+                self.until("a denied call", lambda: not answerer(), seconds=DENY_SECONDS)
+            self.operate("intention", "delete", source, target)
+            self.until("traffic", answerer)
+        with self.steps("the agent shows its UI, and gives no certificate without a token"):
+            expect("<html" in fetch(f"http://127.0.0.1:{HTTP}/ui/"), "the UI")
+            leaf = page(f"http://127.0.0.1:{HTTP}/v1/agent/connect/ca/leaf/redis")
+            expect("Permission denied" in leaf, "a denial")
 
-    def change_keys(self) -> None:
-        """The application cannot start without its greeting."""
-        with self.steps("a deleted key stops the rolling restart, and the old value stays"):
-            self.operate("kv", "delete", "config/app/greeting")
-            self.operate("kv", "put", "config/app/other", "x")  # an empty folder is ignored
-            self.until("a stop", lambda: "stopped the rolling" in self.stack.log("app", lines=200))
-            self.until_greeted("Hello")
-        with self.steps("a new value resumes it, and no key is left"):
-            self.operate("kv", "put", "config/app/greeting", "Salve")
-            self.until_greeted("Salve")
-            self.until("no key", lambda: not self.operate("kv", "get", "-keys", "lictor/").strip())
-
-    def restart(self) -> None:
-        """Each container comes back without help from the others."""
-        for service in ("redis", "redis-mesh", "app", "nginx", "agent"):
-            with self.steps(f"{service} restarted"):
-                self.stack.restart(service)
-                self.until_greeted("Salve")
-        for service in ("redis", "redis-mesh", "nginx", "nginx-mesh"):
-            with self.steps(f"{service} recreated"):
-                self.stack.up("--force-recreate", service)
-                self.until_greeted("Salve")
-        with self.steps("all restarted"):
-            self.stack.compose("restart")
-            self.until_greeted("Salve")
-        with self.steps("app and both sidecars killed, and started again"):
-            self.stack.kill("app", "redis-mesh", "nginx-mesh")
-            self.stack.up()
-            self.until_greeted("Salve")
-        with self.steps("down, and up with the same volumes"):
-            self.stack.down(volumes=False)
-            self.stack.up()
-            self.until_greeted("Salve")
-        with self.steps("the catalog has one instance of each"):
-            self.until(
-                "no former instance",
-                lambda: self.instances() == dict.fromkeys(SERVICES, 1),
-                seconds=HEALTHY_SECONDS,
-                source=self.instances,
+    def resolve(self) -> None:
+        """A container outside the mesh needs ``dns:``."""
+        with self.steps("containers resolve .consul"):
+            name = "redis.service.consul"
+            call = HOLD.replace('"redis"', repr(name)).removesuffix("redis.recv(1)\n")
+            self.stack.execute("api", "python3", "-c", call)
+            found = self.run(
+                "--rm", "--dns=10.86.0.2", code=SCAN, words=["nginx.service.consul:80"]
             )
+            expect(found.strip() == "nginx.service.consul:80", f"the public port: {found}")
 
-    def until_greeted(self, greeting: str) -> None:
-        """Wait for an answer that has passed all three programs."""
-        self.until(
-            f"the greeting {greeting}",
-            lambda: bool(re.fullmatch(rf"{greeting}, visitor \d+\n", page())),
-            source=page,
-        )
+    def start_impatient(self) -> None:
+        """Its first call waits for its sidecar, whichever proxy that is."""
+        for protocol in ("tcp", "grpc"):
+            with self.steps(f"a {protocol} container that exits if its first call fails"):
+                self.hold(f"--label=lictor.mesh={protocol}")
+        remove_extras()
 
-    def instances(self) -> dict[str, int]:
-        """The number of registered instances of each service."""
-        return {
-            name: len(json.loads(self.operate("watch", "-type=service", f"-service={name}")))
-            for name in SERVICES
-        }
+    def lose_lictor(self) -> None:
+        """Ports stay closed, but for those of a container that starts meanwhile."""
+        before = sidecars()
+        with self.steps("without the sync, traffic goes on, and the doctor says so"):
+            self.stack.stop("lictor-sync")
+            self.until("a finding", lambda: "docker-mesh-problem" in self.doctor())
+            expect(bool(answerer()), "traffic")
+        self.stack.stop("lictor")
+        docker("kill", f"{PROJECT}-redis-1-lictor-sidecar")
+        self.expect_closed("without the agent and the sidecar too, the ports stay closed")
+        with self.steps("the sync alone ends a connection that was made in the gap"):
+            self.stack.restart("redis")
+            intruder = self.hold()
+            self.stack.restart("lictor-sync")
+            expect(docker("wait", intruder).strip() == "1", "a reset")
+        self.returns("the agent is back", "start", "lictor")
+        expect(len(before & sidecars()) == 2, "the other sidecars have stayed")
+
+    def follow(self) -> None:
+        """nginx keeps the address that the API had at its start."""
+        up = "up", "--detach", "--no-build"
+        for service in ("redis", "api", "nginx"):
+            self.returns(f"{service} restarted", "restart", service)
+        self.returns("all restarted", "restart")
+        usual = self.image()
+        try:
+            tag = os.environ["API_IMAGE"] = f"{PROJECT}/api:2"
+            run("docker", "build", "-t", tag, "-", stdin=f"FROM {usual}\nENV A=2", seconds=120)
+            self.returns("a new image", *up)
+        finally:
+            os.environ["API_IMAGE"] = usual
+        self.stack.down(volumes=False)
+        self.returns("down and up", *up)
+        if engine.restart(self.steps):
+            self.returns("after the engine's restart", "ps")
+        self.stack.up("--scale=api=3")
+        with self.steps("three replicas share the traffic"):
+            self.until("three", lambda: len(answerers() - {""}) == 3, seconds=RETURN_SECONDS)
+        docker("rm", "--force", f"{PROJECT}-api-1")
+        self.returns("the replica that nginx calls is removed", "ps")
+        self.expect_closed("the ports are still closed")
+        with self.steps("the doctor has no finding about the containers"):
+            self.until("none", lambda: "docker-mesh" not in self.doctor(), source=self.doctor)
+
+    def roll_out(self) -> None:
+        """With a comparison, which needs the figures of both versions."""
+        with self.steps("a rollout moves the traffic to a second version"):
+            for version in ("v1", "v2"):
+                labels = "mesh=http", "service=api", "port=8000", f"meta.version={version}"
+                self.run(
+                    *("--detach", f"--hostname={version}", f"--volumes-from={PROJECT}-api-2"),
+                    *(f"--label=lictor.{each}" for each in labels),
+                    code="import runpy; runpy.run_path('/app.py', run_name='__main__')",
+                )
+                flags = ["-steps=100"] if version == "v1" else ["-steps=50,100", "-interval=10s"]
+                words = "exec", "-T", "lictor", "lictor", "rollout", "api", f"-to={version}"
+                with ThreadPoolExecutor(1) as pool:
+                    done = pool.submit(self.stack.compose, *words, *flags)
+                    while not done.done():
+                        expect(bool(answerer()), "every call succeeds")
+                        time.sleep(0.02)
+                done.result()
+                expect(answerers() == {version}, f"only {version}")
+
+    def returns(self, event: str, *command: str) -> None:
+        """Traffic is back soon after a ``command`` of Compose."""
+        self.stack.compose(*command)
+        with self.steps(f"{event}: traffic"):
+            self.until("traffic", self.is_meshed, seconds=RETURN_SECONDS, interval=0.1)
+
+    def is_meshed(self) -> bool:
+        """Whether a call succeeds after the gap, in which it would succeed without any sidecar."""
+        names = words_of(docker("ps", "--filter=label=lictor.mesh", "--format={{.Names}}"))
+        logs = (docker("logs", f"{name}-lictor-sidecar") for name in names)
+        return all("listening" in each for each in logs) and bool(answerer())
+
+    def expect_closed(self, what: str) -> None:
+        """Scan from a container without labels."""
+        with self.steps(what):
+            targets = ["nginx:80", "api:8000", "api:15001", "redis:6379"]
+            found = self.run("--rm", code=SCAN, words=targets).split()
+            expect(found == ["nginx:80"], f"only nginx:80, and not {found}")
+
+    def hold(self, *flags: str) -> str:
+        """A container that has a connection to Redis."""
+        id_ = self.run("--detach", *flags, code=HOLD).strip()
+        self.until("a connection", lambda: "connected" in docker("logs", id_))
+        return id_
+
+    def run(self, *flags: str, code: str, words=()) -> str:
+        """Run Python in a new container of the project's network."""
+        own = f"--network={PROJECT}_default", f"--label={EXTRA}"
+        return docker("run", *own, *flags, self.image(), "python3", "-c", code, *words)
+
+    def image(self) -> str:
+        """That of the API."""
+        return os.environ.get("API_IMAGE", "python:3.14-slim")
 
     def operate(self, *words: str) -> str:
         """The output of a command with the operator's token."""
-        return self.stack.as_operator("lictor", *words, service="setup")
+        return self.stack.lictor("lictor", *words)
 
-    def failure(self, service: str, *words: str) -> str:
-        """The error of a program in a container; empty if it succeeds."""
+    def doctor(self) -> str:
+        """Its report, whatever its exit code."""
         try:
-            self.stack.execute(service, *words)
+            return self.operate("doctor")
         except CommandFailed as failure:
             return str(failure)
+
+
+def answerer() -> str:
+    """The API's host name, if a call passes all three programs."""
+    try:
+        with urllib.request.urlopen(f"http://127.0.0.1:{WEB}/", timeout=2) as answer:
+            return re.fullmatch(r"Hello from (\w+), visitor \d+\n", answer.read().decode())[1]
+    except OSError:
         return ""
+
+
+def answerers() -> set[str]:
+    return {answerer() for _ in range(12)}
+
+
+def sidecars(*flags: str) -> set[str]:
+    return set(docker("ps", "--quiet", f"--filter=name={PROJECT}.*-lictor-sidecar", *flags).split())
+
+
+def remove_extras() -> None:
+    if found := docker("ps", "--all", "--quiet", f"--filter=label={EXTRA}").split():
+        docker("rm", "--force", *found)

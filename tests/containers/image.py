@@ -37,8 +37,10 @@ MAKE_SECONDS = 600.0
 WHEELS = "/wheels"
 
 STOCK = {
-    "nginx": 'STOPSIGNAL SIGQUIT\nCMD ["nginx", "-g", "daemon off;"]',
-    "redis": "USER redis\nWORKDIR /var/lib/redis",
+    "nginx": 'EXPOSE 80\nSTOPSIGNAL SIGQUIT\nCMD ["nginx", "-g", "daemon off;"]',
+    "redis": "EXPOSE 6379\nUSER redis\nWORKDIR /var/lib/redis\n"
+    'CMD ["redis-server", "--protected-mode", "no"]',
+    "api": "",
 }
 """The stock images of examples/compose, as instructions on top of the base system."""
 

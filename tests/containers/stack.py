@@ -45,6 +45,10 @@ class Stack:
         self._containers: dict[str, str] = {}
         self.use_addresses(FIRST_NET)
 
+    def keep_addresses(self) -> None:
+        """Leave the network as the file has it."""
+        self._network.write_text('{"services": {}}')
+
     def use_addresses(self, net: str, *, moved: int = 0) -> None:
         """Give the agents other addresses the next time that the network is made.
 

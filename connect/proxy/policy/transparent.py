@@ -40,10 +40,11 @@ class Destinations:
             for address in upstream.virtual_addresses
         }
         self._direct: dict[str, set[Destination]] = {}
-        self._external: dict[Address, str] = {}
+        self._by_address: dict[Address, str] = {}
         self._named: dict[int, dict[Requested, str]] = {}
         """The external destinations with a host name, by port."""
         for name, upstream in upstreams.items():
+            self._by_address |= dict.fromkeys(upstream.neighbor_addresses, name)
             for each in upstream.dialed_directly:
                 self._direct.setdefault(canonical_host(each.host), set()).add(
                     Destination(name, each)
@@ -51,7 +52,7 @@ class Destinations:
             if (outside := upstream.external) is None:
                 continue
             if is_ip(outside.host):
-                self._external.setdefault(outside, name)
+                self._by_address.setdefault(outside, name)
             elif upstream.protocol not in HTTP2:
                 requested = Requested(outside.host, http=upstream.protocol == HTTP)
                 self._named.setdefault(outside.port, {}).setdefault(requested, name)
@@ -65,7 +66,7 @@ class Destinations:
         """
         if original is None:
             return Destination(refusal="the connection was not redirected to this port")
-        if name := self._external.get(original) or self._virtual.get(original.host):
+        if name := self._by_address.get(original) or self._virtual.get(original.host):
             return Destination(name)
         if instances := self._direct.get(original.host):
             if len(instances) > 1:  # the port does not tell: the catalog has only the sidecars'

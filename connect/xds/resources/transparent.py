@@ -45,8 +45,8 @@ def outbound_listener(
     by_port: dict[int, dict[str, Upstream]] = {}
     for upstream in upstreams:
         by_address.append((upstream.virtual_addresses, upstream_filters(context, upstream, added)))
-        if (outside := upstream.external) is not None:
-            by_port.setdefault(outside.port, {}).setdefault(outside.host, upstream)
+        for at in filter(None, (*upstream.neighbor_addresses, upstream.external)):
+            by_port.setdefault(at.port, {}).setdefault(at.host, upstream)
         if direct := upstream.dialed_directly:
             name = f"passthrough~{upstream_id(upstream)}"
             identities = sorted({each.identity for each in direct})

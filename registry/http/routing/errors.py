@@ -64,6 +64,8 @@ def unknown_path(path: str) -> Reply:
             return Reply(404, f"no endpoint at {prefix}: {feature.reason}".encode())
     if path.startswith("/v1/"):
         return Reply(404, phrases.UNKNOWN_PATH.encode())
+    if f"{path}/".startswith("/ui/"):
+        return Reply(404, b"no such endpoint: the UI is off or elsewhere; see ui_config")
     return Reply(404, b"no such endpoint: the paths of the HTTP API start with /v1/")
 
 

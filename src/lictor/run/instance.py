@@ -6,13 +6,14 @@ import asyncio
 import os
 from collections.abc import Mapping
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 import structlog
 from msgspec.structs import replace
 
-from lictor.client.core.registration import KeptRegistration, is_unknown
-from lictor.client.errors import AgentError, Refused
+from lictor.client.core.registration import KeptRegistration
+from lictor.client.errors import AgentError
 from lictor.runtime.interfaces import Runtime
 from lictor.runtime.tasks import cancel_and_wait, shield
 
@@ -23,6 +24,7 @@ from .definition import Definition
 from .health import Health, Result, probe
 from .options import RunFailed, RunPlan
 from .processes import Child, inherited_descriptors
+from .registration import report_health
 from .sidecars import Sidecar
 from .sockets import connection_count, is_listening, listening_hosts
 from .stopping import ADVICE, ProgramStop
@@ -59,7 +61,6 @@ class Instance:
         self._clock = clock = runtime.clock
         self._plan = plan
         self._owned = owned
-        self._kept = kept
         self._sidecar = sidecar
         self._variables: dict[str, str] = {}
         self._started_at = 0.0
@@ -69,7 +70,8 @@ class Instance:
         self._stopping: asyncio.Task[None] | None = None
         self._is_restarting = False
         self.definition = definition
-        self.health = Health(clock, self._check, self._report, interval=plan.check_interval)
+        report = partial(report_health, agent, definition, kept)
+        self.health = Health(clock, self._check, report, interval=plan.check_interval)
         self.program: Child | None = None
         self.ended = asyncio.Event()
         """Set when the program exits, except during :meth:`restart`."""
@@ -276,15 +278,3 @@ class Instance:
         if result.gets_traffic and not self.start_duration:
             self.start_duration = self._clock.now() - self._started_at
         return result
-
-    async def _report(self, result: Result) -> None:
-        check = self.definition.ready_check
-        check["Status"] = result.status
-        body = {"Status": result.status, "Output": result.output}
-        path = f"/v1/agent/check/update/{check['CheckID']}"
-        try:
-            await self._agent.request("PUT", path, body=body)
-        except Refused as error:
-            if self._kept is not None and is_unknown(error):
-                self._kept.mark_incomplete()
-            raise

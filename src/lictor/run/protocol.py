@@ -28,9 +28,12 @@ log = structlog.get_logger("run")
 
 
 class Declaration:
-    """That ``service`` speaks ``protocol``."""
+    """That ``service`` speaks ``protocol``, as the user's ``setting`` says."""
 
-    def __init__(self, agent: AgentLink, service: str, protocol: str) -> None:
+    def __init__(
+        self, agent: AgentLink, service: str, protocol: str, *, setting: str = "-protocol"
+    ) -> None:
+        self._setting = setting
         self._agent = agent
         self._service = service
         self._protocol = protocol
@@ -68,15 +71,15 @@ class Declaration:
             if declared == self._protocol:
                 return ""
             raise RunFailed(
-                f"-protocol={self._protocol} differs from {declared}, the protocol in"
-                f" {self._entry}; change the flag, or that entry"
+                f"{self._setting}={self._protocol} differs from {declared}, the protocol in"
+                f" {self._entry}; change one of the two"
             )
         if "ModifyIndex" in entry and await self._is_applied():
             chain = await self._agent.get(f"/v1/discovery-chain/{self._service}")
             if chain["Chain"]["Protocol"] == self._protocol:  # that of proxy-defaults
                 return ""
             raise RunFailed(
-                f"lictor apply manages {self._entry}, and would undo -protocol; add"
+                f"lictor apply manages {self._entry}, and would undo {self._setting}; add"
                 f' Protocol = "{self._protocol}" to its file, and apply that'
             )
         query = {"cas": str(entry.get("ModifyIndex", 0))}
@@ -107,4 +110,4 @@ class Declaration:
     def _explain(self, error: AgentError) -> str:
         advice = f'; use a token with the service identity "{self._service}", or write the entry'
         advice = advice if isinstance(error, PermissionDenied) else ""
-        return f"cannot declare -protocol in {self._entry}: {error}{advice}"
+        return f"cannot declare {self._setting} in {self._entry}: {error}{advice}"

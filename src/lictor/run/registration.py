@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import structlog
 
-from lictor.client.core.registration import REGISTER, KeptRegistration
+from lictor.client.core.registration import REGISTER, KeptRegistration, is_unknown
 from lictor.client.errors import PermissionDenied, Refused, Unreachable
 from lictor.connect.proxycfg.registrations import OWN_PROXY
 from lictor.connect.proxycfg.snapshot import Address
@@ -21,6 +21,7 @@ from lictor.runtime.interfaces import Clock
 from .agent import AgentLink
 from .cleanup import cleaned_up_if_killed
 from .definition import Definition, upstreams_of
+from .health import Result
 from .options import RunFailed, RunPlan
 from .ports import choose_ports
 from .processes import inherited_descriptors
@@ -135,6 +136,21 @@ async def register_again(agent: AgentLink, kept: KeptRegistration | None) -> Non
     """Give the service, its sidecar and their checks the current token. Raises AgentError."""
     if kept is not None:
         await agent.driver.run(kept.register())
+
+
+async def report_health(
+    agent: AgentLink, definition: Definition, kept: KeptRegistration | None, result: Result
+) -> None:
+    """Update the program's check. Raises AgentError."""
+    check = definition.ready_check
+    check["Status"] = result.status
+    body = {"Status": result.status, "Output": result.output}
+    try:
+        await agent.request("PUT", f"/v1/agent/check/update/{check['CheckID']}", body=body)
+    except Refused as error:
+        if kept is not None and is_unknown(error):
+            kept.mark_incomplete()
+        raise
 
 
 def _passed_listeners() -> list[Address]:

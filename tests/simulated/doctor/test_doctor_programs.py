@@ -129,3 +129,19 @@ def test_open_programs_are_hidden_from_a_token_that_reads_only_agents():
     health = AgentHealth(open_programs={"web-sidecar-proxy": "0.0.0.0:80"})
     report = AgentReport(node="c", state="reported", health=health)
     assert visible_report(rights, report).health.open_programs is None
+
+
+@simulated(1, **SETTINGS)
+async def test_the_doctor_names_the_problems_of_a_docker_sync_and_its_end(cluster):
+    async def subjects():
+        checks = (await cluster.manage("GET", "/v1/lictor/doctor"))["Checks"]
+        (found,) = (it["Findings"] for it in checks if it["Code"] == "docker-mesh-problem")
+        return [it["Subject"] for it in found]
+
+    check = {"CheckID": "a", "TTL": "15s", "Status": "warning", "Notes": "db-1: it has 2 ports"}
+    body = {"ID": "a", "Name": "lictor-docker-mesh", "Check": check}
+    await cluster.manage("PUT", "/v1/agent/service/register", body)
+    await asyncio.sleep(5)
+    (subject,) = await subjects()
+    await asyncio.sleep(20)
+    assert [f"db-1 on {it}" for it in await subjects()] == [subject]

@@ -49,6 +49,8 @@ class Binding(_Object, frozen=True):
 class _Network(_Object, frozen=True):
     ipv4: str = field(name="IPAddress", default="")
     ipv6: str = field(name="GlobalIPv6Address", default="")
+    id: str = field(name="NetworkID", default="")
+    endpoint_id: str = field(name="EndpointID", default="")
 
 
 class _NetworkSettings(_Object, frozen=True):
@@ -65,6 +67,7 @@ class Container(_Object, frozen=True):
     id: str
     state: str
     status: str = ""
+    image_id: str = field(name="ImageID", default="")
     names: list[str] | None = None
     labels: dict[str, str] | None = None
     ports: list[Binding] | None = None
@@ -81,6 +84,23 @@ class Container(_Object, frozen=True):
     def networks(self) -> Mapping[str, _Network]:
         """Its addresses, by the network's name."""
         return (self.network_settings and self.network_settings.networks) or {}
+
+    @property
+    def addresses(self) -> list[tuple[str, str]]:
+        """Each with the ID of its network."""
+        networks = (it for _, it in sorted(self.networks.items()))
+        return [(it.id, address) for it in networks for address in (it.ipv4, it.ipv6) if address]
+
+    @property
+    def own_labels(self) -> dict[str, str]:
+        """Those that are meant for Lictor."""
+        return {key: it for key, it in (self.labels or {}).items() if key.startswith("lictor.")}
+
+    @property
+    def default_name(self) -> str:
+        """That of its service, unless a label has one."""
+        in_swarm = (self.labels or {}).get("com.docker.swarm.service.name")
+        return self.compose("service") or in_swarm or self.name
 
     def compose(self, key: str) -> str:
         """A label that Compose sets."""
@@ -111,11 +131,29 @@ class _State(_Object, frozen=True):
     started_at: datetime
 
 
+class _Mount(_Object, frozen=True):
+    destination: str
+    source: str = ""
+
+
+class _ImageConfig(_Object, frozen=True):
+    labels: dict[str, str] | None = None
+
+
+class Image(_Object, frozen=True):
+    """An inspected image."""
+
+    id: str
+    config: _ImageConfig | None = None
+
+
 class Details(_Object, frozen=True):
     """An inspected container."""
 
     config: Config
     state: _State
+    image: str = ""
+    mounts: list[_Mount] | None = None
 
     def is_stopped_by(self, signal: str, *, sent_at: float, wall: float) -> bool:
         """Whether ``signal`` began a stop that still lasts. Times are since the Unix epoch."""

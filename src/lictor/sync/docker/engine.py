@@ -1,4 +1,4 @@
-"""Reads from a Docker engine, through Docker's SDK."""
+"""Talks to a Docker engine, through Docker's SDK."""
 
 from __future__ import annotations
 
@@ -13,9 +13,11 @@ import msgspec
 
 from lictor.sync.errors import EngineError, SyncError
 
-from .containers import Container, Details
+from .containers import Container, Details, Image
 
+SOCKET: Final = Path("/var/run/docker.sock")
 TIMEOUT: Final = 5
+WRITE_TIMEOUT: Final = 60
 _EVENTS: Final = {
     "type": ["container", "network"],
     "event": [
@@ -45,16 +47,18 @@ class Engine:
         SyncError: the SDK is missing, or the variables are invalid.
     """
 
-    def __init__(self, environment: Mapping[str, str]) -> None:
+    def __init__(self, environment: Mapping[str, str], timeout: int = TIMEOUT) -> None:
         try:
             import docker.errors
             import docker.utils
         except ImportError as error:
             raise SyncError("Docker's SDK is missing: install Lictor's extra `docker`") from error
-        self._sdk = docker
+        self._sdk, self._timeout = docker, timeout
         self._client: Any = None
         try:
             self._settings = docker.utils.kwargs_from_env(environment=environment)
+            if not self._settings and ("DOCKER_CONTEXT" in environment or not SOCKET.exists()):
+                self._settings = docker.ContextAPI.kwargs_from_context(environment=environment)
             url = urlsplit(docker.utils.parse_host(self._settings.get("base_url")))
         except (docker.errors.DockerException, ValueError) as error:
             raise SyncError(f"DOCKER_HOST or DOCKER_CERT_PATH is invalid: {error}") from error
@@ -77,7 +81,7 @@ class Engine:
         sdk = self._sdk
         try:
             if self._client is None:
-                self._client = sdk.APIClient(timeout=TIMEOUT, **self._settings)
+                self._client = sdk.APIClient(timeout=self._timeout, **self._settings)
             yield self._client
         except (
             sdk.errors.DockerException,
@@ -120,6 +124,38 @@ class Engine:
         """What the list does not show."""
         with self._api() as api:
             return msgspec.convert(api.inspect_container(container_id), Details)
+
+    def labelled(self, label: str) -> list[Container]:
+        """The containers with ``label``, in any state."""
+        with self._api() as api:
+            listed = api.containers(all=True, filters={"label": label})
+            return msgspec.convert(listed, list[Container])
+
+    def image(self, name: str) -> Image | None:
+        """``None`` if the engine lacks it."""
+        with self._api() as api, suppress(self._sdk.errors.NotFound):
+            return msgspec.convert(api.inspect_image(name), Image)
+        return None
+
+    def image_labels(self, name: str) -> dict[str, str]:
+        """What containers inherit. Some engines drop an image that is still in use."""
+        image = self.image(name)
+        return (image.config.labels if image and image.config else None) or {}
+
+    def start(self, name: str, config: Mapping[str, Any]) -> None:
+        """Create a container, and start it."""
+        with self._api() as api:
+            api.start(api.create_container_from_config(config, name))
+
+    def remove(self, container_id: str) -> None:
+        """Kill a container, and return when its name is free."""
+        with self._api() as api, suppress(self._sdk.errors.NotFound):
+            try:
+                api.remove_container(container_id, v=True, force=True)
+            except self._sdk.errors.APIError as error:
+                if error.status_code != 409:  # the engine is removing it already
+                    raise
+                api.wait(container_id, timeout=self._timeout, condition="removed")
 
     def events(self, *, since: float) -> Iterator[Event]:
         """The events from ``since`` seconds after the Unix epoch, until the engine stops."""

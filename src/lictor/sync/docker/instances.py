@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Set
+from collections.abc import Iterable, Iterator, Set
 from typing import Any, Final, NamedTuple
 
 from msgspec import Struct, field
@@ -69,8 +69,8 @@ class Desired:
     ) -> None:
         self._listing, self._options, self._sync_id = listing, options, options.sync_id
         self._addresses = Addresses(listing.containers, options, agent_address)
-        self._unnamed: dict[str, list[Container]] = {}
-        """The containers that ``-all`` has named, by that name."""
+        self._unnamed: list[tuple[Container, str]] = []
+        """The containers that ``-all`` has named, with that name."""
         self.problems: list[Problem] = []
         found: dict[str, list[Instance]] = {}
         for each in listing.containers:
@@ -81,35 +81,23 @@ class Desired:
                 found[each.id] = [self._instance(each, request) for request in requests]
             except Unusable as error:
                 self.problems.append(Problem(each.name, str(error)))
-        self._drop_contenders(found, registered, reported)
+        named = [
+            (each, it.service.name) for each in listing.containers for it in found.get(each.id, ())
+        ]
+        unnamed = [it for it in self._unnamed if it[0].id in found]
+        for each, reason in contenders(named, unnamed, registered, reported):
+            del found[each.id]
+            self.problems.append(Problem(each.name, reason))
         self.instances = {it.service.id: it for each in found.values() for it in each}
 
-    def _drop_contenders(
-        self, found: dict[str, list[Instance]], registered: Set[str], reported: Set[Problem]
-    ) -> None:
-        """Leave each name that ``-all`` gave to one Compose project."""
-        holders = defaultdict(list)
-        for each in self._listing.containers:
-            for name in {it.service.name.lower() for it in found.get(each.id, ())}:
-                holders[name].append(each)
-        for name, unnamed in self._unnamed.items():
-            reason = f"another Compose project also uses {name}: set lictor.service to another name"
-            # a refusal lasts, or the name would change hands while its owner restarts
-            refused = {it.id for it in unnamed if Problem(it.name, reason) in reported}
-            others = [it for it in holders[name] if it.id not in refused]
-            unnamed_ids = {it.id for it in unnamed}
-            labelled = [it for it in others if it.id not in unnamed_ids]
-            owners = labelled or [it for it in others if it.id in registered] or others
-            projects = {it.compose("project") for it in owners}
-            for each in unnamed:
-                if each.id in found and {each.compose("project")} != projects:
-                    del found[each.id]
-                    self.problems.append(Problem(each.name, reason))
-
     def _requests(self, container: Container) -> list[labels.Request]:
-        own = {key: it for key, it in (container.labels or {}).items() if key.startswith("lictor.")}
+        own = container.own_labels
+        if not self._options.covers(container) or (self._options.mesh and labels.MESH in own):
+            return []
         if container.compose("oneoff") == "True" or labels.boolean(own, "lictor.ignore"):
             return []
+        if labels.MESH in own:
+            raise Unusable(f"{labels.MESH} needs `lictor sync docker -mesh`; its ports are open")
         if container.id in self._listing.errors:
             raise Unusable(self._listing.errors[container.id])
         own.pop("lictor.ignore", None)
@@ -120,8 +108,8 @@ class Desired:
             return registrator.requests(container, config, ports)
         is_candidate = self._options.all and (own or self._addresses.has_own_port(container))
         if is_candidate and labels.lacks_name(own):
-            name = own["lictor.service"] = container.compose("service") or container.name
-            self._unnamed.setdefault(name.lower(), []).append(container)
+            name = own["lictor.service"] = container.default_name
+            self._unnamed.append((container, name))
         return labels.requests(own, ports)
 
     def _instance(self, container: Container, request: labels.Request) -> Instance:
@@ -149,3 +137,30 @@ class Desired:
         if check := request.check(authority(address, port)):
             checks.append({"CheckID": f"service:{id_}:port", "Name": "Container port", **check})
         return Instance(service, tuple(checks), failure)
+
+
+def contenders(
+    named: Iterable[tuple[Container, str]],
+    by_default: Iterable[tuple[Container, str]],
+    registered: Set[str],
+    reported: Set[Problem],
+) -> Iterator[tuple[Container, str]]:
+    """Whom to refuse and why, to leave each name that is ``by_default`` to one Compose project."""
+    holders = _by_name(named)
+    for name, unnamed in _by_name(by_default).items():
+        reason = f"another Compose project also uses {name}: set lictor.service to another name"
+        # a refusal lasts, or the name would change hands while its owner restarts
+        refused = {it.id for it in unnamed if Problem(it.name, reason) in reported}
+        others = [it for it in holders[name] if it.id not in refused]
+        unnamed_ids = {it.id for it in unnamed}
+        labelled = [it for it in others if it.id not in unnamed_ids]
+        owners = labelled or [it for it in others if it.id in registered] or others
+        projects = {it.compose("project") for it in owners}
+        yield from ((it, reason) for it in unnamed if {it.compose("project")} != projects)
+
+
+def _by_name(named: Iterable[tuple[Container, str]]) -> dict[str, list[Container]]:
+    found = defaultdict(list)
+    for container, name in named:
+        found[name.lower()].append(container)
+    return found

@@ -12,6 +12,8 @@ from lictor.sync.annotations import BOOLEANS, MAX_NUMBER, META_KEY, split_tags
 
 from .containers import Port, Unusable
 
+MESH: Final = "lictor.mesh"
+PUBLIC: Final = "lictor.public"
 _LABEL: Final = re.compile(
     r"lictor\.(?:([0-9]+)\.)?"
     r"(service|port|tags|meta\..+|check(?:\.(?:interval|timeout|tls-skip-verify))?)"
@@ -34,7 +36,9 @@ class Request:
             )
         if self.name.lower() == "consul":
             raise Unusable("the name consul is reserved for the servers")
-        self.tags = tuple(dict.fromkeys(split_tags(values.get("tags", ""))))
+        if re.fullmatch(r"""(["']).*\1""", tags := values.get("tags", "")):
+            tags = tags[1:-1] if tags.count(tags[0]) == 2 else tags  # as in `- lictor.tags="a,b"`
+        self.tags = tuple(dict.fromkeys(split_tags(tags)))
         self.meta = {
             key.removeprefix("meta."): it for key, it in values.items() if key.startswith("meta.")
         }
@@ -50,7 +54,7 @@ class Request:
         if self.port.protocol != "tcp":
             raise Unusable("only a TCP port can have a check")
         check: dict[str, Any]
-        if text in {"tcp", "grpc"}:
+        if text.lower() in {"tcp", "grpc"}:
             check = {text.upper(): target}
         elif match := re.fullmatch(r"(https:)?(/(?!/)[!-~]{0,1024})", text):
             check = {

@@ -5,9 +5,13 @@ from __future__ import annotations
 import os
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
-from typing import Any
+from functools import cache, partial
+from pathlib import Path
+from typing import Any, Final
 
+from lictor.client import Client
 from lictor.client.http.settings import ConnectionSettings
 from lictor.process.signals import until_interrupted
 from lictor.process.terminal import echo
@@ -15,23 +19,37 @@ from lictor.sync.errors import SyncError
 from lictor.sync.startup import started
 from lictor.sync.term import log
 
-from .engine import Engine
+from .engine import WRITE_TIMEOUT, Engine
+from .mesh import Mesh
+from .mesh_folder import Folder, find_template
+from .mesh_report import MeshReport
 from .observer import Observer
 from .options import Options
 from .worker import Worker
 
+DATA_DIR: Final = "/var/lib/lictor-sync-docker"
+MAX_STARTS: Final = 8
+"""Sidecars that are started or removed at one time."""
 
-def run_docker_sync(settings: ConnectionSettings, *, dry_run: bool, **flags: Any) -> None:
+
+def run_docker_sync(
+    settings: ConnectionSettings, *, dry_run: bool, image: str, data_dir: str, **flags: Any
+) -> None:
     """Sync until a signal ends it. ``flags`` are those of ``started``. Raises Failure."""
     with started(settings, Options, **flags) as (client, options, address), ExitStack() as stack:
         engine = stack.enter_context(closing(Engine(os.environ)))
         if not (engine.is_local or options.network or options.host_address):
             raise SyncError("DOCKER_HOST names another host: set -host-address or -network")
-        observer = Observer(engine, time.time)  # noqa: TID251  (an entry point)
-        worker = Worker(client, observer, options, time.monotonic)  # noqa: TID251
+        if (image or data_dir) and not options.mesh:
+            raise SyncError("-image and -data-dir have no effect without -mesh")
+        observer, now = Observer(engine, time.time), time.monotonic  # noqa: TID251  (an entry point)
+        mesh = _mesh(client, options, image, Path(data_dir or DATA_DIR)) if options.mesh else None
+        report = MeshReport(client, mesh, now) if mesh else None
+        worker = Worker(client, observer, options, now, report)
         if dry_run:
             echo(*worker.dry_run())
             return
+        executor = stack.enter_context(ThreadPoolExecutor(1 + MAX_STARTS))
         stack.enter_context(until_interrupted())
         if address:
             from lictor.sync.listener import listening  # aiohttp is slow to load
@@ -39,7 +57,32 @@ def run_docker_sync(settings: ConnectionSettings, *, dry_run: bool, **flags: Any
             stack.enter_context(listening(*address, worker.health))
         log.info("started", docker=engine.address)
         stop = threading.Event()
+        for each in (observer, mesh.observer) if mesh else (observer,):
+            arguments = Engine(os.environ), stop
+            threading.Thread(target=each.follow, args=arguments, name="events", daemon=True).start()
+            stack.callback(each.changed.set)
         stack.callback(stop.set)
-        arguments = Engine(os.environ), stop
-        threading.Thread(target=observer.follow, args=arguments, name="events", daemon=True).start()
+        keeping = executor.submit(mesh.run, stop, executor) if mesh else None
+        if keeping:
+            keeping.add_done_callback(lambda _: stop.set())
         worker.run(stop)
+        if keeping:
+            keeping.result()
+
+
+def _mesh(client: Client, options: Options, image: str, data_dir: Path) -> Mesh:
+    engine, folder, path = Engine(os.environ), Folder(data_dir), client.http.endpoint.path
+    if not (path and engine.is_local):
+        raise SyncError(
+            "-mesh needs the agent and the engine on this host, and -http-addr=unix:///PATH:"
+            " an application could read a token that its sidecar sends over the network"
+        )
+    return Mesh(
+        Observer(engine, time.time),  # noqa: TID251
+        options,
+        folder,
+        template=cache(partial(find_template, engine, image, Path(path), folder.path)),
+        connect=partial(Engine, os.environ, WRITE_TIMEOUT),
+        token=client.http.credentials.token,
+        now=time.monotonic,  # noqa: TID251
+    )

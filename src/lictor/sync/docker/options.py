@@ -9,6 +9,8 @@ from typing import Final
 
 import msgspec
 
+from .containers import Container
+
 CRITICAL_AFTER: Final = 60.0
 
 
@@ -21,6 +23,8 @@ class Options(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     host_address: str = ""
     engine_id: str = ""
     critical_after: float = CRITICAL_AFTER
+    project: str = ""
+    mesh: bool = False
 
     def __post_init__(self) -> None:
         if not 10 <= self.critical_after <= 86_400:
@@ -33,6 +37,13 @@ class Options(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             raise ValueError("-host-address must be an IP address of the engine's host")
         if not re.fullmatch(r"[!-~]{0,128}", self.engine_id):
             raise ValueError("-engine-id must be up to 128 ASCII characters, without spaces")
+
+    def covers(self, container: Container) -> bool:
+        """Whether it is in ``project``, or in no project but in ``network``."""
+        if not self.project:
+            return True
+        project = container.compose("project")
+        return project == self.project or (not project and self.network in container.networks)
 
     @property
     def sync_id(self) -> str:

@@ -80,7 +80,7 @@ def requests(container: Container, config: Config, ports: Sequence[Port]) -> lis
 
 def _default_name(container: Container, image: str) -> str:
     if re.fullmatch(r"(sha256:)?[0-9a-f]{12,64}", image):  # an ID, and not a name
-        return container.compose("service") or container.name
+        return container.default_name
     return re.split(r"[:@]", image.rpartition("/")[2])[0]
 
 

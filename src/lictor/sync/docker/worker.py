@@ -19,6 +19,7 @@ from lictor.sync.term import REFUSAL_RETRY, Reporter, Retries, log
 
 from .addresses import authority
 from .instances import Service
+from .mesh_report import MeshReport
 from .observer import Observer
 from .options import Options
 from .plan import CHECK_INTERVAL, START_INTERVAL, AgentState, Check, Step, plan
@@ -39,8 +40,14 @@ class Worker:
     """Syncs what ``observer`` lists. ``now`` is a monotonic clock, in seconds."""
 
     def __init__(
-        self, client: Client, observer: Observer, options: Options, now: Callable[[], float]
+        self,
+        client: Client,
+        observer: Observer,
+        options: Options,
+        now: Callable[[], float],
+        mesh: MeshReport | None = None,
     ) -> None:
+        self._mesh = mesh
         self._client, self._observer, self._options, self._now = client, observer, options, now
         self.health = Health((DOCKER, AGENT))
         self._reporter = Reporter("catalog", self.health.metrics)
@@ -64,7 +71,9 @@ class Worker:
     def sync(self) -> float:
         """Compare and write once; return the seconds until the next time."""
         try:
-            self._apply(*self._plan())
+            # The agent comes first, so the list has each container that another copy has added.
+            steps, problems = self._plan(agent := self._read_agent())
+            self._apply(steps, problems + (self._mesh.send(agent) if self._mesh else []))
         except (EngineError, AgentError) as error:
             task = DOCKER if isinstance(error, EngineError) else AGENT
             self.health.failed(task, error, now=self._now())
@@ -77,7 +86,7 @@ class Worker:
 
     def dry_run(self) -> list[str]:
         """The lines of a report on what :meth:`sync` would do. Raises SyncError or AgentError."""
-        steps, problems = self._plan()
+        steps, problems = self._plan(self._read_agent())
         steps = [step for step in steps if step.verb != "renew"]
         names = [("service", step.instance.service.name) for step in steps]
         changes = []
@@ -88,15 +97,16 @@ class Worker:
                 changes.append(f"{step.verb} {it.name} {address} ({it.container})")
             else:
                 problems.append(Problem(it.container, f"the token may not write {it.name}"))
+        if self._mesh is not None:
+            changes += self._mesh.mesh.dry_run()
+            problems += self._mesh.mesh.status.problems
         return report(changes, problems)
 
     def _succeeded(self, task: str) -> None:
         self.health.succeeded(task)
         self._retries[task].succeeded()
 
-    def _plan(self) -> tuple[list[Step], list[Problem]]:
-        # The agent comes first, so that the list has each container that another copy has added.
-        agent = self._read_agent()
+    def _plan(self, agent: AgentState) -> tuple[list[Step], list[Problem]]:
         if not self._options.engine_id:
             self._options = replace(self._options, engine_id=self._observer.engine.id())
         listing = self._observer.listing(with_configs=self._options.registrator)

@@ -23,7 +23,7 @@ def links(page, address):
         ("/own/assets/a.js", 200, "text/javascript; charset=utf-8", b"x = 1"),
         ("/own/assets/b.css", 200, "text/css; charset=utf-8", b"a {}"),
         ("/own/dc1/services", 200, "text/html; charset=utf-8", b"<p>own"),
-        ("/ui/", 404, TEXT, b"no such endpoint: the paths of the HTTP API start with /v1/"),
+        ("/ui/", 404, TEXT, b"no such endpoint: the UI is off or elsewhere; see ui_config"),
     ],
 )
 async def test_custom_ui_files_are_served(path, status, kind, body):

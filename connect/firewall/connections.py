@@ -1,0 +1,112 @@
+"""Applies new rules to the TCP connections that began before them. It needs CAP_NET_ADMIN.
+
+Source: Linux, ``inet_diag.h`` and ``nfnetlink_conntrack.h``. Functions raise OSError.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import socket
+import struct
+from contextlib import suppress
+from ipaddress import ip_address
+from typing import Final, NamedTuple
+
+from .kernel import NETLINK_NETFILTER
+
+LISTENING: Final = 1 << 10
+CONNECTING: Final = 1 << 2
+CONNECTED: Final = 1 << 1 | 1 << 4 | 1 << 5 | 1 << 8
+"""Sets of states. The last has the connections that are open in at least one direction."""
+
+_SOCK_DIAG: Final = 4
+_LIST, _DESTROY, _DELETE_TRACKING = 20, 21, 0x102
+_ACKNOWLEDGED, _DUMP = 0x5, 0x301
+_ERROR, _DONE = 2, 3
+_NESTED: Final = 0x8000
+_HEADER: Final = struct.Struct("=IHH8x")
+_MAPPED: Final = bytes(10) + b"\xff\xff"
+
+
+class TcpSocket(NamedTuple):
+    """A socket of this network, with the kernel's ``struct inet_diag_sockid``."""
+
+    family: int
+    id: bytes
+
+    @property
+    def port(self) -> int:
+        """Its own."""
+        return int.from_bytes(self.id[:2])
+
+    @property
+    def addresses(self) -> tuple[bytes, bytes]:
+        """Its own and its peer's, as packets have them."""
+        own, peer = self.id[4:20], self.id[20:36]
+        if self.family == socket.AF_INET:
+            return own[:4], peer[:4]
+        return own.removeprefix(_MAPPED), peer.removeprefix(_MAPPED)
+
+    @property
+    def is_local(self) -> bool:
+        """Whether its peer is in this network too."""
+        own, peer = self.addresses
+        return own == peer or ip_address(peer).is_loopback
+
+
+def tcp_sockets(states: int) -> list[TcpSocket]:
+    """Those in one of ``states``."""
+    return [
+        TcpSocket(family, message[4:52])
+        for family in (socket.AF_INET, socket.AF_INET6)
+        for message in _ask(_SOCK_DIAG, _LIST, _DUMP, _selection(family, states, bytes(48)))
+    ]
+
+
+def reset(one: TcpSocket) -> bool:
+    """End it at both sides. Return False if the kernel was built without this."""
+    try:
+        _ask(_SOCK_DIAG, _DESTROY, _ACKNOWLEDGED, _selection(one.family, CONNECTED, one.id))
+    except OSError as error:
+        if error.errno == errno.EOPNOTSUPP:
+            return False
+        if error.errno not in {errno.ENOENT, errno.ESTALE}:  # it has just ended
+            raise
+    return True
+
+
+def forget(one: TcpSocket) -> None:
+    """Delete its connection tracking, so that NAT sees its next packet as the first."""
+    own, peer = one.addresses
+    family, kind = (socket.AF_INET, 1) if len(own) == 4 else (socket.AF_INET6, 3)
+    hosts = _attribute(kind, own) + _attribute(kind + 1, peer)
+    values = bytes([socket.IPPROTO_TCP]), one.id[:2], one.id[2:4]
+    ports = b"".join(_attribute(*each) for each in enumerate(values, 1))
+    flow = _attribute(_NESTED | 1, _attribute(_NESTED | 1, hosts) + _attribute(_NESTED | 2, ports))
+    with suppress(FileNotFoundError):  # it is not tracked
+        _ask(NETLINK_NETFILTER, _DELETE_TRACKING, _ACKNOWLEDGED, bytes([family, 0, 0, 0]) + flow)
+
+
+def _selection(family: int, states: int, id_: bytes) -> bytes:
+    return struct.pack("=BBxxI", family, socket.IPPROTO_TCP, states) + id_
+
+
+def _attribute(kind: int, value: bytes) -> bytes:
+    return struct.pack("=HH", 4 + len(value), kind) + value + bytes(-len(value) % 4)
+
+
+def _ask(protocol: int, kind: int, flags: int, body: bytes) -> list[bytes]:
+    messages: list[bytes] = []
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, protocol) as link:
+        link.send(_HEADER.pack(_HEADER.size + len(body), kind, flags) + body)
+        data = b""
+        while True:
+            data = data or link.recv(65536)
+            length, kind, _ = _HEADER.unpack_from(data)
+            message, data = data[_HEADER.size : length], data[length + -length % 4 :]
+            if kind in {_ERROR, _DONE}:
+                if code := -struct.unpack_from("=i", message)[0]:
+                    raise OSError(code, os.strerror(code))
+                return messages
+            messages.append(message)

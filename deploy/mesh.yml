@@ -1,0 +1,45 @@
+# Include this file in a Compose project, and label its services with lictor.mesh: see docs/guides/docker.md.
+# It adds a cluster of one server with the UI, and the sync that starts the sidecars.
+services:
+  lictor:
+    image: &image ${LICTOR_IMAGE:-lictor}
+    build: ..
+    pull_policy: never
+    restart: unless-stopped
+    command: sh /usr/src/lictor/deploy/mesh-agent.sh
+    environment:
+      LICTOR_CONTROL_SOCKET: /run/lictor/socket
+      LICTOR_HTTP_TOKEN_FILE: /data/management.token
+    ports: ["127.0.0.1:${LICTOR_PORT:-8500}:8500"]
+    volumes: ["lictor-data:/data", "lictor-run:/run/lictor"]
+    networks:
+      admin-lictor: {}
+      default:
+        ipv4_address: ${LICTOR_NET:-10.86.0}.2
+
+  lictor-sync:
+    image: *image
+    pull_policy: never
+    restart: unless-stopped
+    command: sync docker -mesh -project=${COMPOSE_PROJECT_NAME} -network=${COMPOSE_PROJECT_NAME}_default -data-dir=/run/lictor/sync
+    user: root # the image's own user may not open the engine's socket
+    network_mode: none
+    environment:
+      LICTOR_HTTP_ADDR: unix:///run/lictor/socket.http
+      LICTOR_HTTP_TOKEN_FILE: /run/lictor/sync.token
+    volumes: ["/var/run/docker.sock:/var/run/docker.sock", "lictor-run:/run/lictor"]
+    depends_on: [lictor]
+
+networks:
+  # A published port leads to the first network by name. So no application can read a browser's token.
+  admin-lictor:
+  # `dns:` takes only a fixed address.
+  default:
+    ipam:
+      config:
+        - subnet: ${LICTOR_NET:-10.86.0}.0/24
+          ip_range: ${LICTOR_NET:-10.86.0}.128/25
+
+volumes:
+  lictor-data:
+  lictor-run:

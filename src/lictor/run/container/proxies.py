@@ -1,0 +1,78 @@
+"""The two proxies that a container can have. The application shares their network."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from typing import Final
+
+from lictor.client.http import agent_socket
+from lictor.connect.proxy.handover import Borrow
+from lictor.connect.proxy.io.sockets import address_of
+from lictor.connect.proxy.parent.supervisor import Process
+from lictor.connect.proxycfg.credential_grace import CREDENTIAL_GRACE
+from lictor.connect.sidecar.access_log import AccessLogger
+from lictor.connect.sidecar.handover.worker_sockets import WorkerSockets
+from lictor.connect.sidecar.options import Plan
+from lictor.connect.sidecar.sidecar import Proxy, log_agent_status
+from lictor.connect.sidecar.workers import Workers
+from lictor.process.interpreter import python_command
+from lictor.run.agent import AgentLink
+from lictor.runtime.interfaces import Clock, Runtime
+
+DRAIN_TIMEOUT: Final = 0.5
+"""Seconds. A sidecar ends after its application."""
+POLL_INTERVAL: Final = 0.02
+RESTART_PAUSE: Final = 2.0
+
+
+class BuiltinProxy(Proxy):
+    """Serves the calls that wait at ``listeners``. It has no admin port, and takes no successor."""
+
+    def __init__(
+        self, agent: AgentLink, runtime: Runtime, proxy_id: str, listeners: list[socket.socket]
+    ) -> None:
+        self._listeners = {str(address_of(it.getsockname())): it for it in listeners}
+        self._workers = Workers(1, grace=DRAIN_TIMEOUT)
+        self._lender = WorkerSockets(1, self._lend)
+        plan = Plan(
+            proxy=proxy_id,
+            workers=1,
+            admin=None,
+            fail_closed_after=None,
+            credential_grace=CREDENTIAL_GRACE,
+            drain_timeout=DRAIN_TIMEOUT,
+            access_log="",
+            log_level="info",
+            log_json=False,
+        )
+        logger = AccessLogger(runtime.clock, "")
+        super().__init__(agent.http, runtime, plan, self._start, logger, on_status=log_agent_status)
+
+    async def _start(
+        self, talk: asyncio.Protocol, *, number: int
+    ) -> tuple[Process, asyncio.WriteTransport]:
+        with self._lender.connect(number) as channel:
+            return await self._workers.start(talk, number=number, sockets=channel.fileno())
+
+    async def _lend(self, request: Borrow) -> list[socket.socket]:
+        """It waits until the worker knows the upstreams' endpoints."""
+        while not any(
+            0 < self.feed.loaded_version <= it.version for it in self.supervisor.configured.values()
+        ):
+            await self._clock.sleep(POLL_INTERVAL)
+        return [it.dup() for address, it in self._listeners.items() if address == request.address]
+
+
+async def keep_envoy(agent: AgentLink, clock: Clock, proxy_id: str) -> None:
+    """Start Envoy, and again whenever it ends. It ends with the container."""
+    settings = agent.address.settings
+    command = (
+        *(*python_command(), "-m", "lictor.cli.main", "connect", "envoy", f"-proxy-id={proxy_id}"),
+        *(f"-http-addr={settings.address}", f"-token-file={settings.token_file}"),
+        f"-grpc-addr=unix://{agent_socket.grpc_socket(agent.address.path)}",
+        *("-admin-bind=127.0.0.1:0", "--", "--concurrency", "1", "--log-level", "error"),
+    )
+    while True:
+        await (await asyncio.create_subprocess_exec(*command)).wait()  # it has logged the cause
+        await clock.sleep(RESTART_PAUSE)

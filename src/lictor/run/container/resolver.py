@@ -1,0 +1,105 @@
+"""Answers a container's queries for ``.consul``, and passes the others to its name server.
+
+The agent's DNS port is seldom in a container's reach, so its answers come over HTTP.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import socket
+from collections.abc import Callable
+from typing import Any, Final
+
+import structlog
+
+from lictor.client.errors import AgentError
+from lictor.connect.proxycfg.snapshot import Snapshot
+from lictor.run.agent import AgentLink
+from lictor.runtime.interfaces import Clock
+
+TIMEOUT: Final = 5.0
+MAX_QUERIES: Final = 256
+"""At one time. The others wait in the socket."""
+_SERVICE: Final = re.compile(r"([^.]+)\.(service|connect|virtual)\.consul\.")
+
+log = structlog.get_logger("dns")
+
+
+class Resolver:
+    """``snapshot`` gives the proxy's configuration, which outlasts an outage of the agent."""
+
+    def __init__(
+        self, agent: AgentLink, clock: Clock, snapshot: Callable[[], Snapshot | None]
+    ) -> None:
+        self._agent = agent
+        self._clock = clock
+        self._snapshot = snapshot
+        self._failure = ""
+
+    async def serve(self, bound: socket.socket, name_server: tuple[str, int]) -> None:
+        """Answer until cancelled."""
+        loop, slots = asyncio.get_running_loop(), asyncio.Semaphore(MAX_QUERIES)
+
+        async def respond(query: bytes, client: tuple[str, int]) -> None:
+            try:
+                async with self._clock.timeout(TIMEOUT):
+                    reply = await self.answer(query) or await _forward(query, name_server)
+                bound.sendto(reply, client)
+            except OSError as error:  # the client asks again
+                log.debug("query not answered", error=str(error))
+            finally:
+                slots.release()
+
+        bound.settimeout(0)
+        async with asyncio.TaskGroup() as tasks:
+            while await slots.acquire():
+                tasks.create_task(respond(*await loop.sock_recvfrom(bound, 4096)))
+
+    async def answer(self, query: bytes) -> bytes | None:
+        """The reply, if ``query`` is for a name below ``.consul``."""
+        if b"\x06consul\0" not in query[13:].lower():
+            return None
+        from dnslib import QTYPE, RCODE, RR, DNSError, DNSRecord  # most containers never need it
+
+        try:
+            request = DNSRecord.parse(query)
+            reply, name, kind = request.reply(), str(request.q.qname), QTYPE[request.q.qtype]
+            try:
+                found = await self._look_up(name, kind)
+            except AgentError as error:
+                if self._failure != str(error):
+                    log.warning("the agent did not resolve a name", error=str(error))
+                found, self._failure = {"Rcode": "SERVFAIL"}, str(error)
+            reply.header.rcode = getattr(RCODE, found["Rcode"])
+            reply.add_answer(*RR.fromZone("\n".join(found.get("Answers") or ())))
+            reply.add_ar(*RR.fromZone("\n".join(found.get("Additional") or ())))
+            return bytes(reply.pack())
+        except (DNSError, ValueError, IndexError):  # the name server has its own errors for these
+            return None
+
+    async def _look_up(self, name: str, kind: str) -> Any:
+        """A service in the mesh has its virtual address, because its own ports are closed."""
+        match = _SERVICE.fullmatch(name.lower())
+        if match and kind in {"A", "AAAA"} and (address := await self._virtual_address(match[1])):
+            answers = [f"{name} 0 IN A {address}"] if kind == "A" else []
+            return {"Rcode": "NOERROR", "Answers": answers}
+        return await self._explain(name, kind)
+
+    async def _virtual_address(self, service: str) -> str:
+        snapshot = self._snapshot()
+        for each in snapshot.upstreams if snapshot else ():
+            if each.name.lower() == service and each.chain and each.chain.auto_virtual_ips:
+                return each.chain.auto_virtual_ips[0]
+        answers = (await self._explain(f"{service}.virtual.consul.", "A"))["Answers"]
+        return str(answers[0].split()[-1]) if answers else ""
+
+    async def _explain(self, name: str, kind: str) -> Any:
+        return await self._agent.get("/v1/lictor/dns/explain", {"name": name, "type": kind})
+
+
+async def _forward(query: bytes, name_server: tuple[str, int]) -> bytes:
+    with socket.socket(type=socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as link:
+        link.connect(name_server)
+        link.send(query)
+        return await asyncio.get_running_loop().sock_recv(link, 65535)

@@ -1,0 +1,127 @@
+"""Runs the proxy, the resolver and the instance, until the container's network is gone."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Coroutine
+from contextlib import AsyncExitStack
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+import lictor.process.structlog_import  # noqa: F401
+from lictor.client.errors import AgentError
+from lictor.client.http.settings import ConnectionSettings
+from lictor.connect.sidecar.options import AgentAddress
+from lictor.connect.sidecar.sidecar import is_connected, stop_on_signal
+from lictor.process.log_output import LOGS
+from lictor.run.agent import AgentLink
+from lictor.run.waiting import Deadline
+from lictor.runtime.credentials import FollowedFiles
+from lictor.runtime.interfaces import Runtime
+from lictor.runtime.system import system_runtime
+from lictor.sync.docker import sidecar_settings as shared
+from lictor.sync.docker.sidecar_settings import Settings, Table
+
+from .instance import ContainerInstance, neighbors_of
+from .network import Sockets
+from .proxies import BuiltinProxy, keep_envoy
+from .resolver import Resolver
+
+POLL_INTERVAL: Final = 0.1
+LEAVE_TIMEOUT: Final = 1.0
+"""Seconds for the last report and the deregistration. The sync and the agent also clean up."""
+
+
+def run(settings: Settings, sockets: Sockets | None) -> None:
+    """Without ``sockets`` it only waits, to show the sync that the ports are closed."""
+    runtime = system_runtime(batched_udp=False)
+    LOGS.configure("info", json=False, wall=runtime.clock.wall)
+
+    async def serve() -> None:
+        stopping, clock = stop_on_signal(), runtime.clock
+        async with asyncio.TaskGroup() as tasks:
+            work = Sidecar(runtime, settings, sockets).run(stopping) if sockets else stopping.wait()
+            serving = tasks.create_task(work)
+            serving.add_done_callback(lambda _: stopping.set())
+            while is_connected() and not await clock.wait(stopping, until=clock.now() + 0.25):
+                pass
+            stopping.set()
+            await asyncio.wait([serving], timeout=LEAVE_TIMEOUT)
+            os._exit(0)  # the worker ends with the container
+
+    asyncio.run(serve())
+
+
+class Sidecar:
+    """That of one container."""
+
+    def __init__(self, runtime: Runtime, settings: Settings, sockets: Sockets) -> None:
+        self._clock, self._settings, self._sockets = runtime.clock, settings, sockets
+        agent = self._agent = AgentLink(_agent_address(settings), runtime)
+        self._instance = ContainerInstance(agent, runtime, settings)
+        self._builtin = None
+        if not settings.needs_envoy:
+            self._builtin = BuiltinProxy(agent, runtime, settings.proxy_id, sockets.outbound)
+
+    async def run(self, stopping: asyncio.Event) -> None:
+        """Serve until ``stopping`` is set. It waits for the agent and for a valid token."""
+        agent, clock, builtin = self._agent, self._clock, self._builtin
+        resolver = Resolver(agent, clock, lambda: builtin.feed.snapshot if builtin else None)
+        async with asyncio.TaskGroup() as tasks, AsyncExitStack() as stack:
+
+            def start(work: Coroutine[object, None, None]) -> None:
+                stack.callback(tasks.create_task(work).cancel)
+
+            async def register() -> str:
+                try:
+                    await stack.enter_async_context(agent.driver.hold(self._instance.kept))
+                except AgentError as error:
+                    return f"the agent to accept the registration: {error}"
+                return ""
+
+            start(resolver.serve(self._sockets.dns, (self._sockets.name_server, 53)))
+            await Deadline(clock, 0).wait(register)
+            start(self._follow_table())
+            if self._settings.port:
+                start(self._instance.keep_healthy())
+            elif not self._settings.is_job:
+                start(self._instance.report_listener())
+            if builtin is not None:
+                await builtin.run(stopping)
+            else:
+                start(keep_envoy(agent, clock, self._settings.proxy_id))
+                await stopping.wait()
+
+    async def _follow_table(self) -> None:
+        path, known = Path(shared.SYNC_FOLDER, shared.TABLE_FILE), None
+        file = FollowedFiles([path], lambda: msgspec.json.decode(path.read_bytes(), type=Table))
+        while True:
+            if (table := file.current()) is not known:
+                known, neighbors = table, neighbors_of(self._settings, table)
+                failure = table.failures.get(self._settings.container, "The container is gone.")
+                self._instance.set_failure(failure)
+                if self._builtin is not None:
+                    self._builtin.feed.set_neighbors(neighbors)
+                else:
+                    await self._instance.register_neighbors(neighbors)
+            await self._clock.sleep(POLL_INTERVAL)
+
+
+def _agent_address(settings: Settings) -> AgentAddress:
+    path = f"{shared.AGENT_FOLDER}/{settings.agent_socket}"
+    token_file = f"{shared.SYNC_FOLDER}/{shared.TOKEN_FILE}"
+    return AgentAddress(
+        host="",
+        port=0,
+        path=path,
+        target_prefix="",
+        headers={"Host": "localhost"},
+        query={},
+        stale=False,
+        http_proxy=None,
+        server_name=None,
+        settings=ConnectionSettings(address=f"unix://{path}", token_file=token_file),
+    )

@@ -1,0 +1,185 @@
+"""The sidecars that the engine's list asks for, and what they must know of each other. Pure.
+
+Invariants
+    I1  A container with invalid labels gets a sidecar that only closes its ports.
+    I2  Labels reach a sidecar only as :class:`Settings`, never as its image, mounts or privileges.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterable, Mapping, Set
+from typing import Any, Final, NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from lictor.sync.annotations import BOOLEANS
+from lictor.sync.errors import Problem
+
+from . import labels, mesh_labels
+from .containers import Container, Listing, Unusable
+from .instances import CONTAINER_ID, CONTAINER_NAME, contenders
+from .options import Options
+from .sidecar_settings import AGENT_FOLDER, MODULE, SYNC_FOLDER, Place, Settings, Table
+
+OWNER: Final = "external-docker-mesh"
+"""A label of each sidecar, and a metadata key of its registration."""
+DIGEST: Final = "external-docker-mesh-digest"
+SUFFIX: Final = "-lictor-sidecar"
+"""The engine's unique names keep two syncs from giving one container two sidecars."""
+
+
+class Template(NamedTuple):
+    """What all sidecars of one sync share. The folders are paths of the engine's host."""
+
+    image: str
+    agent_folder: str
+    agent_socket: str
+    sync_folder: str
+
+    @property
+    def owner(self) -> str:
+        """The value of :data:`OWNER`."""
+        return _digest(self.sync_folder)
+
+
+class Sidecars:
+    """The ``settings`` of the sidecars for ``listing`` by container ID, and its ``problems``.
+
+    ``images`` has the labels of each image. ``before`` and ``reported`` are from the last listing.
+    """
+
+    def __init__(
+        self,
+        listing: Listing,
+        images: Mapping[str, Mapping[str, str]],
+        options: Options,
+        before: Table,
+        reported: Set[Problem],
+    ) -> None:
+        self._containers = {each.id: each for each in listing.containers}
+        self._configs = listing.configs
+        self.settings: dict[str, Settings] = {}
+        self.problems: list[Problem] = []
+        for each in meshed(listing, options):
+            try:
+                self._add(each, images[each.image_id], options)
+            except Unusable as error:
+                self._refuse(each, str(error))
+        named = [(self._containers[id_], it.name) for id_, it in self.settings.items() if it.name]
+        unlabelled = [it for it in named if "lictor.service" not in it[0].own_labels]
+        for each, reason in contenders(named, unlabelled, before.failures.keys(), reported):
+            self._refuse(each, reason)
+        failures = {
+            id_: self._containers[id_].failure(is_stopping=id_ in listing.stopping)
+            for id_, it in self.settings.items()
+            if it.name
+        }
+        self.table = Table(self._places(before.places), failures)
+
+    def _add(self, container: Container, image: Mapping[str, str], options: Options) -> None:
+        is_ignored = BOOLEANS.get(container.own_labels.get("lictor.ignore", ""))
+        if is_ignored and "lictor.ignore" not in image:
+            return
+        mesh_labels.require_own_network(container)
+        self.settings[container.id] = Settings(container=container.id)  # I1
+        own = mesh_labels.own_labels(container, image)
+        labels.boolean(own, "lictor.ignore")
+        public = mesh_labels.public_ports(container, own)
+        self.settings[container.id] = Settings(container=container.id, public=public)
+        if (config := self._configs.get(container.id)) is None:
+            raise Unusable("it cannot be inspected")
+        self.settings[container.id] = mesh_labels.settings_of(
+            container, config, own, options.host_address
+        )
+        for port, protocol in sorted({*mesh_labels.published_ports(container)} - {*public}):
+            reason = f"its published port {port}/{protocol} is closed: add it to {labels.PUBLIC}"
+            self.problems.append(Problem(container.name, f"{reason}, or do not publish it"))
+
+    def _refuse(self, container: Container, reason: str) -> None:
+        self.problems.append(Problem(container.name, reason))
+        if found := self.settings.get(container.id):
+            self.settings[container.id] = Settings(container=container.id, public=found.public)
+
+    def _places(self, before: Iterable[Place]) -> tuple[Place, ...]:
+        """Programs such as nginx keep an address, so it leads to its service until it is reused."""
+        networks: set[str] = set()
+        outside: set[tuple[str, str]] = set()
+        places: dict[tuple[str, str, int], Place | None] = {}
+        for id_, container in self._containers.items():
+            own = self.settings.get(id_)
+            for network, address in container.addresses:
+                networks.add(network)
+                if own is None or not own.name:
+                    outside.add((network, address))
+                    continue
+                places |= {(network, address, port): None for port, _ in own.public}
+                if own.port:
+                    place = Place(network, address, own.port, own.name, own.proxy_id)
+                    places[network, address, own.port] = place
+        for it in before:
+            if it.network in networks and (it.network, it.address) not in outside:
+                places.setdefault((it.network, it.address, it.port), replace(it, proxy_id=""))
+        return tuple(sorted(filter(None, places.values())))
+
+    def configs(self, template: Template) -> dict[str, dict[str, Any]]:
+        """What the engine creates each sidecar from, by its name."""
+        return {
+            self._containers[id_].name + SUFFIX: _config(self._containers[id_], it, template)
+            for id_, it in self.settings.items()
+        }
+
+
+def meshed(listing: Listing, options: Options) -> list[Container]:
+    """The containers that ask this sync for a sidecar."""
+    return [it for it in listing.containers if labels.MESH in it.own_labels and options.covers(it)]
+
+
+def owner_of(container: Container) -> str:
+    """That of a sidecar. An image can set labels, but not a name or a network."""
+    is_joined = container.host_config.network_mode.startswith("container:")
+    is_sidecar = is_joined and container.name.endswith(SUFFIX)
+    return (container.labels or {}).get(OWNER, "") if is_sidecar else ""
+
+
+def _config(container: Container, settings: Settings, template: Template) -> dict[str, Any]:
+    meta = settings.meta | {
+        "external-source": "docker",
+        OWNER: template.owner,
+        CONTAINER_ID: container.id,
+        CONTAINER_NAME: container.name,
+    }
+    settings = replace(settings, meta=meta, agent_socket=template.agent_socket)
+    mounts = {AGENT_FOLDER: template.agent_folder, SYNC_FOLDER: template.sync_folder}
+    config = {
+        "Image": template.image,
+        "Entrypoint": ["python3", "-m", MODULE],
+        "Cmd": [msgspec.json.encode(settings, order="sorted").decode()],
+        "User": "0:0",  # it gives up root and its capabilities once the rules are installed
+        "WorkingDir": "/",
+        "Healthcheck": {"Test": ["NONE"]},
+        "HostConfig": {
+            "NetworkMode": f"container:{container.id}",
+            "AutoRemove": True,  # `docker compose down` stops the sync too
+            "ReadonlyRootfs": True,
+            "CapDrop": ["ALL"],
+            # SYS_PTRACE makes seccomp allow pidfd_getfd, which ends Envoy's denied connections
+            "CapAdd": ["NET_ADMIN", "SETUID", "SETGID", "SYS_PTRACE"],
+            "SecurityOpt": ["no-new-privileges"],
+            "Mounts": [
+                {"Type": "bind", "Source": source, "Target": target, "ReadOnly": True}
+                for target, source in mounts.items()
+            ],
+            "Tmpfs": {"/data": "ro", "/consul/data": "ro"},  # instead of the image's volumes
+        },
+    }
+    # each start of the container makes a new network, with new endpoints
+    endpoints = sorted(it.endpoint_id for it in container.networks.values())
+    marks = {OWNER: template.owner, DIGEST: _digest((config, endpoints)), "lictor.ignore": "true"}
+    # an image that Compose has built would make it a part of that project
+    return config | {"Labels": marks | {"com.docker.compose.project": ""}}
+
+
+def _digest(value: object) -> str:
+    return hashlib.sha256(msgspec.json.encode(value, order="sorted")).hexdigest()[:16]

@@ -1,0 +1,218 @@
+"""The sidecars that labels ask for, and what they learn. tests/containers has a real engine."""
+
+from concurrent.futures import ThreadPoolExecutor
+from itertools import count
+
+import msgspec
+import pytest
+from support.fake_docker import container
+
+from lictor.connect.proxy.policy.transparent import Destination, Destinations
+from lictor.connect.proxycfg.neighbors import Neighbors
+from lictor.connect.proxycfg.snapshot import Address, Cluster, Endpoint, Upstream
+from lictor.run.container.instance import application_host, neighbors_of
+from lictor.sync.docker.containers import Config, Container, Listing
+from lictor.sync.docker.mesh import Mesh
+from lictor.sync.docker.mesh_folder import Folder
+from lictor.sync.docker.mesh_plan import OWNER, SUFFIX, Sidecars, Template
+from lictor.sync.docker.observer import Observer
+from lictor.sync.docker.options import Options
+from lictor.sync.docker.plan import AgentState, plan
+from lictor.sync.docker.sidecar_settings import Table
+from lictor.sync.errors import EngineError
+
+TEMPLATE = Template("image", "/agent", "socket", "/sync")
+TCP = {"mesh": "tcp"}
+
+
+def app(name, lictor=TCP, at="a:2", ports=None, project="shop", start="1", **fields):
+    """``at`` has a network and the last number of the address in it, for each network."""
+    networks = {
+        it[0]: {"NetworkID": it[0], "IPAddress": f"10.0.{ord(it[0])}.{it[2:]}", "EndpointID": start}
+        for it in at.split()
+    }
+    labels = {"com.docker.compose.project": project, "com.docker.compose.service": name[:-2]}
+    ports = {80: 0} if ports is None else ports
+    entry = container(name, lictor, labels=labels, ports=ports, **fields)
+    return msgspec.convert(entry | {"NetworkSettings": {"Networks": networks}}, Container)
+
+
+def listing(containers):
+    ports = {it.id: {f"{each.private_port}/tcp": {} for each in it.ports} for it in containers}
+    configs = {id_: Config(exposed_ports=it) for id_, it in ports.items()}
+    return Listing(list(containers), configs, set(), {})
+
+
+def desired(*containers, image=(), before=None, **flags):
+    table = before.table if before else Table()
+    return Sidecars(listing(containers), {"": dict(image)}, Options(**flags), table, set())
+
+
+@pytest.mark.parametrize(
+    ("labels", "ports", "port", "public", "problems"),
+    [
+        ({}, {80: 0}, 80, [], 0),
+        ({}, {}, 0, [], 0),
+        ({}, {80: 8080}, 80, [], 1),
+        ({"port": "none"}, {80: 0}, 0, [], 0),
+        ({"port": "81"}, {80: 0, 81: 0}, 81, [], 0),
+        ({"public": "true"}, {80: 8080, 21000: 3000}, 80, [80], 0),
+        ({"public": "80, 443"}, {80: 80, 443: 443}, 0, [80, 443], 0),
+    ],
+)
+def test_the_port_is_the_only_exposed_one(labels, ports, port, public, problems):
+    found = desired(app("web-1", TCP | labels, ports=ports))
+    (it,) = found.settings.values()
+    assert (it.name, it.port, [number for number, _ in it.public]) == ("web", port, public)
+    assert it.advertised == (("", 3000) if 21000 in ports else ("10.0.97.2", 21000))
+    assert len(found.problems) == problems
+
+
+@pytest.mark.parametrize(
+    "labels",
+    [
+        *({"mesh": it} for it in ("", "true", "https")),
+        *({"public": it} for it in ("", "80; accept", "0")),
+        *({key: "x y"} for key in ("image", "service", "port", "ignore", "check")),
+        {"port": "53/udp"},
+        {"90.service": "other"},
+        {"check": "https:/"},
+    ],
+)
+def test_an_invalid_label_closes_the_ports_and_gives_no_identity(labels):
+    found = desired(app("web-1", TCP | labels))
+    assert [(it.name, it.public) for it in found.settings.values()] == [("", ())]
+    assert (len(found.problems), found.table) == (1, Table())
+
+
+@pytest.mark.parametrize("label", ["mesh=tcp", "service=db", "public=80", "ignore=true"])
+def test_an_image_grants_itself_nothing(label):
+    key, value = label.split("=")
+    found = desired(app("web-1", TCP | {key: value}), image={f"lictor.{key}": value})
+    assert [(it.name, it.public) for it in found.settings.values()] == [("", ())]
+    found = desired(app("web-1"), image={"com.docker.compose.service": "web"})
+    assert [it.name for it in found.settings.values()] == ["web-1"]
+
+
+@pytest.mark.parametrize("mode", ["host", "container:other"])
+def test_a_shared_network_gets_no_rules(mode):
+    found = desired(app("web-1", HostConfig={"NetworkMode": mode}))
+    assert (found.settings, len(found.problems)) == ({}, 1)
+
+
+@pytest.mark.parametrize(("mesh", "problems"), [(False, 1), (True, 0)])
+def test_the_label_is_a_problem_without_the_flag(mesh, problems):
+    options = Options(mesh=mesh, all=True, network="a")
+    steps, found = plan(listing([app("web-1")]), AgentState({}, {}, ""), options)
+    assert (steps, len(found)) == ([], problems)
+
+
+def test_two_projects_do_not_share_a_default_name():
+    ours, theirs = app("db-1"), app("db-2", at="b:2", project="blog")
+    found = desired(ours, theirs, before=desired(ours))
+    assert [it.name for it in found.settings.values()] == ["db", ""]
+    assert list(desired(ours, theirs, project="blog").settings) == [theirs.id]
+
+
+def test_an_old_address_leads_to_its_service_until_it_is_taken():
+    new = app("db-2", at="a:3")
+    moved = desired(new, before=desired(app("db-1")))
+
+    def at_old(*containers):
+        places = desired(*containers, before=moved).table.places
+        return [it.service for it in places if it.address.endswith(".2")]
+
+    assert at_old(new) == ["db"]
+    assert at_old(new, app("web-1")) == ["web"]
+    assert at_old(new, app("plain-1", {})) == at_old() == []
+
+
+def test_a_caller_uses_the_network_that_it_shares():
+    web, db = app("web-1", at="b:9"), app("db-1", at="a:2 b:2")
+    found = desired(web, db)
+    neighbors = neighbors_of(found.settings[web.id], found.table)
+    assert Neighbors.parse(msgspec.json.encode(neighbors).decode()) == neighbors
+    listed = Endpoint(
+        host="192.0.2.1", port=1, identity="", service_id=found.settings[db.id].proxy_id
+    )
+    clusters = {"db": Cluster(name="db", sni="", endpoints=(listed,))}
+    upstream = Upstream(name="db", bind=Address(host="", port=0), clusters=clusters, order=("db",))
+    upstream = neighbors.applied(upstream)
+    assert [(it.host, it.port) for it in upstream.endpoints] == [("10.0.98.2", 21000)]
+    destinations = Destinations({"db": upstream}, mesh_only=False)
+    for host, port, name in (("10.0.98.2", 80, "db"), ("10.0.98.2", 81, ""), ("10.0.97.2", 80, "")):
+        assert destinations.of(Address(host=host, port=port)) == Destination(name)
+
+
+@pytest.mark.parametrize(
+    ("listening", "host"),
+    [("::", "10.0.0.2"), ("127.0.0.1 10.0.1.2", "10.0.1.2"), ("::1", "::1")],
+)
+def test_the_application_sees_loopback_only_if_it_listens_only_there(listening, host):
+    assert application_host(listening.split(), "10.0.0.2") == host
+
+
+class Engine:
+    """Runs a sync against a list in memory."""
+
+    def __init__(self, folder):
+        self.apps, self.others, self.started, self.error = [], {}, 0, None
+        self.folder = Folder(folder)
+        self.restart_sync()
+
+    def restart_sync(self):
+        observer = Observer(self, float)
+        observer.listing = lambda **_: listing(self.apps)
+        given = {"template": lambda: TEMPLATE, "connect": lambda: self, "token": lambda: "secret"}
+        self.mesh = Mesh(observer, Options(), self.folder, now=count(0, 5).__next__, **given)
+
+    def sync(self):
+        for _ in range(2):
+            with ThreadPoolExecutor(1) as executor:
+                self.mesh.sync(executor)
+        return self.started, sorted(self.others)
+
+    def labelled(self, _):
+        return list(self.others.values())
+
+    def image_labels(self, _):
+        return {}
+
+    def start(self, name, config):
+        if self.error:
+            raise self.error
+        assert name not in self.others
+        assert "secret" not in str(config)
+        self.started += 1
+        self.others[name] = msgspec.convert(container(name) | config | {"Id": name}, Container)
+
+    def remove(self, id_):
+        del self.others[id_]
+
+    def close(self):
+        pass
+
+
+def test_a_sidecar_follows_its_container_and_outlasts_the_sync(tmp_path):
+    engine, names = Engine(tmp_path), [f"web-1{SUFFIX}"]
+    engine.apps, engine.error = [app("web-1")], EngineError(500, "full")
+    assert engine.sync() == (0, [])
+    assert [it.subject for it in engine.mesh.status.problems] == ["web-1"]
+    engine.error = None
+    assert (engine.sync(), engine.mesh.status.problems) == ((1, names), [])
+    engine.restart_sync()
+    assert engine.sync() == (1, names)
+    engine.apps = [app("web-1", start="2")]
+    assert engine.sync() == (2, names)
+    engine.apps = []
+    assert engine.sync() == (2, [])
+    assert engine.folder.path.parent.stat().st_mode & 0o077 == 0
+
+
+def test_only_its_own_sidecars_are_removed(tmp_path):
+    engine, joined = Engine(tmp_path), {"HostConfig": {"NetworkMode": "container:x"}}
+    engine.start("poser", {"Labels": {OWNER: TEMPLATE.owner}} | joined)
+    engine.start(f"web-1{SUFFIX}", {"Labels": {OWNER: "another"}} | joined)
+    engine.apps = [app("web-1")]
+    assert engine.sync() == (2, ["poser", f"web-1{SUFFIX}"])
+    assert len(engine.mesh.status.problems) == 1
