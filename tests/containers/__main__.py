@@ -20,6 +20,7 @@ from containers.mesh import MeshStory, SecuredMeshStory
 from containers.secured import SecuredStory
 from containers.shell import CommandFailed, Steps
 from containers.story import Story, StoryFailed, play
+from containers.two_hosts import TwoHostsStory
 
 FAILED = 1
 
@@ -29,6 +30,7 @@ STORIES = {
     "secured": SecuredStory,
     "secured-mesh": SecuredMeshStory,
     "example": ExampleStory,
+    "two-hosts": TwoHostsStory,
     "labels": LabelsStory,
 }
 

@@ -20,7 +20,7 @@ RELEASE_CHECK = [
     Part("tests", 1200, f"{SUITE} fixed --pass=release {PARALLEL}"),
     Part("tests-alone", 625, f"{SUITE} fixed --pass=release-alone {SERIAL}"),
     Part("tables", 420, f"{SUITE} tables {PARALLEL}"),
-    Part("compose", 900, "-m containers"),
+    Part("compose", 1000, "-m containers"),
     Part("lowest", 240, "-m soak.lowest"),
     Part("rotations", 320, "-m soak.rotations", "envoy"),
     Part("chain", 210, "-m soak.chain --restarts 1 --replacements 1", "envoy nginx redis gunicorn"),

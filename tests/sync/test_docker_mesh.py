@@ -114,6 +114,13 @@ def test_two_projects_do_not_share_a_default_name():
     assert list(desired(ours, theirs, project="blog").settings) == [theirs.id]
 
 
+@pytest.mark.parametrize("project", ["", "blog"])
+def test_a_container_that_names_a_service_ousts_none_of_it(project):
+    ours, joining = app("db-1"), app("new-1", TCP | {"service": "db"}, at="a:3", project=project)
+    found = desired(ours, joining, before=desired(ours) if project else None)
+    assert [it.name for it in found.settings.values()] == ["db", "db"]
+
+
 def test_an_old_address_leads_to_its_service_until_it_is_taken():
     new = app("db-2", at="a:3")
     moved = desired(new, before=desired(app("db-1")))

@@ -69,8 +69,11 @@ class Sidecars:
                 self._refuse(each, str(error))
         named = [(self._containers[id_], it.name) for id_, it in self.settings.items() if it.name]
         unlabelled = [it for it in named if "lictor.service" not in it[0].own_labels]
-        for each, reason in contenders(named, unlabelled, before.failures.keys(), reported):
-            self._refuse(each, reason)
+        # A container of no project joins a service on purpose, and none ousts one that serves.
+        rivals = [it for it in named if it[0].compose("project") or it in unlabelled]
+        for each, reason in contenders(rivals, unlabelled, before.failures.keys(), reported):
+            if each.id not in before.failures:
+                self._refuse(each, reason)
         failures = {
             id_: self._containers[id_].failure(is_stopping=id_ in listing.stopping)
             for id_, it in self.settings.items()
