@@ -89,6 +89,11 @@ ALLOWED_CALLS = {
     "src/lictor/daemon/supervision/control.py": SOCKETS,
     "src/lictor/process/systemd.py": SOCKETS,
     "src/lictor/run/systemd.py": SOCKETS,
+    # a container's sockets, which are opened as root before there is a runtime
+    "connect/firewall/connections.py": SOCKETS,
+    "src/lictor/run/container/__main__.py": {"time.sleep"},
+    "src/lictor/run/container/network.py": SOCKETS | {"socket.create_server"},
+    "src/lictor/run/container/resolver.py": SOCKETS,
     # the machine's own addresses
     "src/lictor/daemon/host_env.py": ROUTES,
     "src/lictor/daemon/hosts/defaults.py": ROUTES,
