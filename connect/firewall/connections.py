@@ -49,6 +49,11 @@ class TcpSocket(NamedTuple):
         return own.removeprefix(_MAPPED), peer.removeprefix(_MAPPED)
 
     @property
+    def peer(self) -> tuple[str, int]:
+        """The host and port, before any redirection."""
+        return str(ip_address(self.addresses[1])), int.from_bytes(self.id[2:4])
+
+    @property
     def is_local(self) -> bool:
         """Whether its peer is in this network too."""
         own, peer = self.addresses

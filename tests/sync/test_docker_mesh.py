@@ -1,20 +1,25 @@
 """The sidecars that labels ask for, and what they learn. tests/containers has a real engine."""
 
+import socket
 from concurrent.futures import ThreadPoolExecutor
 from itertools import count
+from unittest.mock import Mock
 
 import msgspec
 import pytest
 from support.fake_docker import container
 
+from lictor.connect.firewall.connections import TcpSocket
 from lictor.connect.proxy.policy.transparent import Destination, Destinations
 from lictor.connect.proxycfg.neighbors import Neighbors
 from lictor.connect.proxycfg.snapshot import Address, Cluster, Endpoint, Upstream
 from lictor.run.container.instance import application_host, neighbors_of
+from lictor.run.container.proxies import calls_unready_neighbor
 from lictor.sync.docker.containers import Config, Container, Listing
 from lictor.sync.docker.mesh import Mesh
 from lictor.sync.docker.mesh_folder import Folder
 from lictor.sync.docker.mesh_plan import OWNER, SUFFIX, Sidecars, Template
+from lictor.sync.docker.mesh_report import MeshReport
 from lictor.sync.docker.observer import Observer
 from lictor.sync.docker.options import Options
 from lictor.sync.docker.plan import AgentState, plan
@@ -159,6 +164,20 @@ def test_the_application_sees_loopback_only_if_it_listens_only_there(listening, 
     assert application_host(listening.split(), "10.0.0.2") == host
 
 
+@pytest.mark.parametrize(
+    ("caller", "port", "endpoints", "waits"),
+    [(3, 80, 0, True), (3, 80, 1, False), (3, 81, 0, False), (2, 80, 0, False)],
+)
+def test_first_calls_wait_only_for_a_called_neighbor(monkeypatch, caller, port, endpoints, waits):
+    id_ = bytes([9, 9, 0, port, 10, 0, 0, caller, *bytes(12), 10, 0, 0, 2])
+    call, at = TcpSocket(socket.AF_INET, id_), Address(host="10.0.0.2", port=80)
+    monkeypatch.setattr("lictor.run.container.proxies.tcp_sockets", lambda _: [call])
+    listed = (Endpoint(host=at.host, port=21000, identity=""),) * endpoints
+    clusters = {"db": Cluster(name="db", sni="", endpoints=listed)}
+    db = Upstream(name="db", bind=at, clusters=clusters, order=("db",), neighbor_addresses=(at,))
+    assert calls_unready_neighbor([db]) == waits
+
+
 class Engine:
     """Runs a sync against a list in memory."""
 
@@ -214,6 +233,16 @@ def test_a_sidecar_follows_its_container_and_outlasts_the_sync(tmp_path):
     engine.apps = []
     assert engine.sync() == (2, [])
     assert engine.folder.path.parent.stat().st_mode & 0o077 == 0
+
+
+def test_a_misspelled_label_reaches_the_check_that_the_doctor_reads(tmp_path):
+    engine, agent, client = Engine(tmp_path), AgentState({}, {}, ""), Mock()
+    engine.sync()
+    _, problems = plan(listing([app("web-1", {"mseh": "tcp"})]), agent, Options(mesh=True))
+    assert MeshReport(client, engine.mesh, float).send(agent, problems) == problems
+    check = client.http.put.call_args.kwargs["body"]["Check"]
+    assert check["Status"] == "warning"
+    assert "lictor.mseh" in check["Notes"]
 
 
 def test_only_its_own_sidecars_are_removed(tmp_path):

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import socket
+from collections.abc import Iterable
 from typing import Final
 
 from lictor.client.http import agent_socket
+from lictor.connect.firewall.connections import CONNECTED, CONNECTING, tcp_sockets
 from lictor.connect.proxy.handover import Borrow
 from lictor.connect.proxy.io.sockets import address_of
 from lictor.connect.proxy.parent.supervisor import Process
 from lictor.connect.proxycfg.credential_grace import CREDENTIAL_GRACE
+from lictor.connect.proxycfg.snapshot import Upstream
 from lictor.connect.sidecar.access_log import AccessLogger
 from lictor.connect.sidecar.handover.worker_sockets import WorkerSockets
 from lictor.connect.sidecar.options import Plan
@@ -24,6 +27,15 @@ DRAIN_TIMEOUT: Final = 0.5
 """Seconds. A sidecar ends after its application."""
 POLL_INTERVAL: Final = 0.02
 RESTART_PAUSE: Final = 2.0
+NEIGHBOR_WAIT: Final = 5.0
+"""Seconds that the first calls wait for a neighbor, whose sidecar may be starting too."""
+
+
+def calls_unready_neighbor(upstreams: Iterable[Upstream]) -> bool:
+    """Whether a socket of this network calls a container whose service has no endpoint."""
+    called = {it.peer for it in tcp_sockets(CONNECTING | CONNECTED) if not it.is_local}
+    unready = (it for it in upstreams if not it.endpoints)
+    return any((at.host, at.port) in called for it in unready for at in it.neighbor_addresses)
 
 
 class BuiltinProxy(Proxy):
@@ -57,10 +69,15 @@ class BuiltinProxy(Proxy):
 
     async def _lend(self, request: Borrow) -> list[socket.socket]:
         """It waits until the worker knows the upstreams' endpoints."""
-        while not any(
-            0 < self.feed.loaded_version <= it.version for it in self.supervisor.configured.values()
-        ):
-            await self._clock.sleep(POLL_INTERVAL)
+        feed, clock = self.feed, self._clock
+        while not (feed.loaded_version and feed.snapshot):
+            await clock.sleep(POLL_INTERVAL)
+        until = clock.now() + NEIGHBOR_WAIT
+        while clock.now() < until and calls_unready_neighbor(feed.snapshot.upstreams):
+            await clock.sleep(POLL_INTERVAL)
+        version = feed.snapshot.version
+        while not any(version <= it.version for it in self.supervisor.configured.values()):
+            await clock.sleep(POLL_INTERVAL)
         return [it.dup() for address, it in self._listeners.items() if address == request.address]
 
 

@@ -69,8 +69,10 @@ def settings_of(
     only_calls = is_job or (len(exposed) != 1 and exposed.issubset(public))
     is_job |= container.compose("oneoff") == "True"
     request, *others = labels.requests(rest, [Port(0)] if only_calls else sorted(exposed))
-    if others or request.port.protocol != "tcp" or request.port.number == SIDECAR_PORT:
-        raise Unusable(f"in the mesh it is one service, with one TCP port but {SIDECAR_PORT}")
+    if others:
+        raise Unusable(f"in the mesh it has one port: list the others in {PUBLIC}")
+    if request.port.protocol != "tcp" or request.port.number == SIDECAR_PORT:
+        raise Unusable(f"in the mesh its port must be a TCP port other than {SIDECAR_PORT}")
     check = request.check("") or {}
     if "Timeout" in check or check.get("HTTP", "").startswith("https:"):
         raise Unusable("in the mesh a check has no TLS and no timeout: use a HEALTHCHECK")

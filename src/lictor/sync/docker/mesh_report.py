@@ -33,13 +33,17 @@ class MeshReport:
         self._missing_since: dict[str, float] = {}
         self._registered: tuple[str, str] | None = None
 
-    def send(self, agent: AgentState) -> list[Problem]:
-        """``agent`` must be older than the mesh's status. Raises AgentError."""
+    def send(self, agent: AgentState, others: list[Problem]) -> list[Problem]:
+        """``agent`` must be older than the mesh's status. Raises AgentError.
+
+        ``others`` are the problems outside the mesh, where a misspelled label leaves a container.
+        """
         status, now, client = self.mesh.status, self._now(), self._client
         missing = status.proxies.keys() - agent.services.keys()
         self._missing_since = {it: self._missing_since.get(it, now) for it in missing}
         late = (status.proxies[it] for it in missing if now > self._missing_since[it] + START_TIME)
-        problems = status.problems + [
+        problems = others + status.problems
+        problems += [
             Problem(it, f"its sidecar has not registered: see `docker logs {it}{SUFFIX}`")
             for it in late
         ]

@@ -73,7 +73,7 @@ class Worker:
         try:
             # The agent comes first, so the list has each container that another copy has added.
             steps, problems = self._plan(agent := self._read_agent())
-            self._apply(steps, problems + (self._mesh.send(agent) if self._mesh else []))
+            self._apply(steps, self._mesh.send(agent, problems) if self._mesh else problems)
         except (EngineError, AgentError) as error:
             task = DOCKER if isinstance(error, EngineError) else AGENT
             self.health.failed(task, error, now=self._now())
