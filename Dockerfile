@@ -42,7 +42,7 @@ COPY registry registry
 COPY src src
 RUN pip install --no-cache-dir --no-build-isolation -c requirements.lock '.[aws,docker,envoy,image,k8s,tracing]'
 # Python's images have no bytecode for the standard library, so each sidecar would compile it before it closes a port.
-RUN python3 -c 'import lictor.run.container.__main__, lictor.run.container.sidecar, lictor.sync.docker.main, docker, runpy'
+RUN python3 -c 'import lictor.run.container.__main__, lictor.run.container.sidecar, lictor.sync.docker.main, lictor.daemon.main, docker, runpy'
 
 # The real command leaves the PATH, and the entry point takes its names.
 RUN script=$(command -v lictor) && bin=/usr/local/bin \

@@ -166,6 +166,8 @@ class ExampleStory(Story):
 
     def is_meshed(self) -> bool:
         """Whether a call succeeds after the gap, in which it would succeed without any sidecar."""
+        if not answerer():  # first, since the engine's commands take CPU time from the start
+            return False
         names = words_of(docker("ps", "--filter=label=lictor.mesh", "--format={{.Names}}"))
         logs = (docker("logs", f"{name}-lictor-sidecar") for name in names)
         return all("listening" in each for each in logs) and bool(answerer())

@@ -132,11 +132,14 @@ def test_an_old_address_leads_to_its_service_until_it_is_taken():
 
     def at_old(*containers):
         places = desired(*containers, before=moved).table.places
-        return [it.service for it in places if it.address.endswith(".2")]
+        return [it.service for it in places if it.address.endswith(".2") and not it.is_hidden]
 
     assert at_old(new) == ["db"]
     assert at_old(new, app("web-1")) == ["web"]
     assert at_old(new, app("plain-1", {})) == at_old() == []
+    job = app("job-1", {}, ports={})
+    moved = desired(new, job, before=moved)
+    assert (at_old(new, job), at_old(new)) == ([], ["db"])
 
 
 def test_a_caller_uses_the_network_that_it_shares():

@@ -21,7 +21,7 @@ from lictor.run.health import Health, Result, probe
 from lictor.run.options import RunFailed
 from lictor.run.protocol import Declaration
 from lictor.run.registration import TTL, report_health
-from lictor.run.sockets import listening_hosts
+from lictor.run.sockets import is_listening, listening_hosts
 from lictor.run.waiting import Deadline
 from lictor.runtime.interfaces import Runtime
 from lictor.sync.docker.sidecar_settings import SIDECAR_PORT, UNREACHED_PORT, Settings, Table
@@ -36,7 +36,7 @@ def neighbors_of(settings: Settings, table: Table) -> Neighbors:
     services: dict[str, tuple[Address, ...]] = defaultdict(tuple)
     sidecars: dict[str, Address] = {}
     for it in sorted(table.places, key=lambda it: ":" in it.address):
-        if it.network in settings.networks:
+        if it.network in settings.networks and not it.is_hidden:
             services[it.service] += (Address(host=it.address, port=it.port),)
             if it.proxy_id:
                 sidecars.setdefault(it.proxy_id, Address(host=it.address, port=SIDECAR_PORT))
@@ -151,6 +151,8 @@ class ContainerInstance:
         if not listening_hosts(SIDECAR_PORT):
             return Result("critical", "The sidecar does not listen yet.")
         host = application_host(listening, own.address)
+        if listening == ["::"] and not is_listening(Address(host=host, port=own.port)):
+            host = "::1"  # its socket takes no IPv4
         await self._change(self._definition.sidecar["Proxy"], "LocalServiceAddress", host)
         result = Result("passing", f"The application listens on port {own.port}.")
         if own.check:

@@ -116,14 +116,17 @@ class Sidecars:
                 networks.add(network)
                 if own is None or not own.name:
                     outside.add((network, address))
+                    exposed = container.ports or ()
+                    places |= {(network, address, it.private_port): None for it in exposed}
                     continue
                 places |= {(network, address, port): None for port, _ in own.public}
                 if own.port:
                     place = Place(network, address, own.port, own.name, own.proxy_id)
                     places[network, address, own.port] = place
         for it in before:
-            if it.network in networks and (it.network, it.address) not in outside:
-                places.setdefault((it.network, it.address, it.port), replace(it, proxy_id=""))
+            if it.network in networks:
+                former = replace(it, proxy_id="", is_hidden=(it.network, it.address) in outside)
+                places.setdefault((it.network, it.address, it.port), former)
         return tuple(sorted(filter(None, places.values())))
 
     def configs(self, template: Template) -> dict[str, dict[str, Any]]:
@@ -170,10 +173,8 @@ def _config(container: Container, settings: Settings, template: Template) -> dic
             # SYS_PTRACE makes seccomp allow pidfd_getfd, which ends Envoy's denied connections
             "CapAdd": ["NET_ADMIN", "SETUID", "SETGID", "SYS_PTRACE"],
             "SecurityOpt": ["no-new-privileges"],
-            "Mounts": [
-                {"Type": "bind", "Source": source, "Target": target, "ReadOnly": True}
-                for target, source in mounts.items()
-            ],
+            # unlike Mounts, these work before the agent has ever made its folder
+            "Binds": [f"{source}:{target}:ro" for target, source in mounts.items()],
             "Tmpfs": {"/data": "ro", "/consul/data": "ro"},  # instead of the image's volumes
         },
     }

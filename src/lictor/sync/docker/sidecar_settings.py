@@ -66,6 +66,8 @@ class Place(Struct, frozen=True, order=True):
     service: str
     proxy_id: str
     """Empty once the container is gone."""
+    is_hidden: bool = False
+    """Whether a container outside the mesh has the address for now."""
 
 
 class Table(Struct, frozen=True):
