@@ -173,6 +173,7 @@ def transfer_leader(agent: HTTPClient, args: tuple[str, ...], id: str) -> None:
     echo("Success")
 
 
+EXIT_UNHEALTHY = 2
 CONFIGURATION = "/v1/operator/autopilot/configuration"
 
 
@@ -236,8 +237,9 @@ def set_config(agent: HTTPClient, args: tuple[str, ...], **given: object) -> Non
 
 
 @autopilot.command("state", http=Http.SERVER, summary="Show the health of the servers")
+@flag("-require-healthy", BOOL, "Exit with 2 unless all servers are healthy.")
 @format_flag
-def show_state(agent: HTTPClient, args: tuple[str, ...], format: str) -> None:
+def show_state(agent: HTTPClient, args: tuple[str, ...], require_healthy: bool, format: str) -> int:
     """Prints autopilot's view of the servers: health, voters and failure tolerance.
 
     $ lictor operator autopilot state
@@ -248,7 +250,12 @@ def show_state(agent: HTTPClient, args: tuple[str, ...], format: str) -> None:
         state = answer.decode(StateReport)
     if as_json:
         echo_data(to_json(answer.value()))
-        return
+    else:
+        _show_state(state)
+    return EXIT_UNHEALTHY if require_healthy and not state.healthy else 0
+
+
+def _show_state(state: StateReport) -> None:
     echo(f"Healthy:                      {_word(state.healthy)}")
     echo(f"Failure Tolerance:            {state.failure_tolerance}")
     echo(f"Optimistic Failure Tolerance: {state.optimistic_failure_tolerance}")

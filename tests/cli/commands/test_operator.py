@@ -147,6 +147,17 @@ def test_autopilot_state(lictor, agent):
     assert json.loads(lictor("operator", "autopilot", "state", "-format=json").stdout) == STATE
 
 
+def test_autopilot_state_fails_for_unhealthy_servers_only_on_request(lictor, agent):
+    for healthy, flags, code in (
+        (False, (), 0),
+        (True, ("-require-healthy",), 0),
+        (False, ("-require-healthy",), 2),
+        (False, ("-require-healthy", "-format=json"), 2),
+    ):
+        agent.answers["GET /v1/operator/autopilot/state"] = STATE | {"Healthy": healthy}
+        assert lictor("operator", "autopilot", "state", *flags).code == code
+
+
 def test_usage_is_summed_over_datacenters(lictor, agent):
     usage = {
         "Nodes": 1,
