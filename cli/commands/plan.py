@@ -1,4 +1,4 @@
-"""``lictor plan`` and ``lictor apply``: keys and config entries from a folder."""
+"""``lictor plan`` and ``lictor apply``: keys, config entries, policies and roles from a folder."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ from lictor.process.errors import Failure, error_prefix
 from lictor.process.json_output import to_json
 from lictor.process.terminal import echo, echo_data, echo_styled
 from lictor.registry.limits.input_limits import DRAFT_ENTRIES
-from lictor.registry.model.apply import KV
+from lictor.registry.model.apply import ACL_KINDS, KV
 from lictor.runtime.os_text import open_error
 from lictor.runtime.text import split_encoding
 
@@ -77,7 +77,7 @@ def _options(flags: dict[str, Any]) -> tuple[Mode, Layout]:
 @command("plan", usage="[options] DIR, or FILE", http=Http.SERVER)
 @_common_flags
 @flag("-out", TEXT, "Save the plan in this file, for apply -plan.", default="")
-@flag("-hide-values", BOOL, "Name the changes without their diffs.")
+@flag("-hide-values", BOOL, "Print no diffs of keys and config entries.")
 @format_flag
 def plan(
     agent: HTTPClient, args: tuple[str, ...], out: str, hide_values: bool, format: str, **flags: Any
@@ -85,10 +85,11 @@ def plan(
     """Prints how the cluster differs from DIR, and which recorded traffic that would break.
 
     Each file below DIR/kv is a key. Every other .hcl or .json file holds config
-    entries, intentions among them. DIR/.lictorignore excludes files, and
+    entries, intentions among them, or ACL policies and roles, whose Kind is
+    acl-policy or acl-role. DIR/.lictorignore excludes files, and
     DIR/.lictor.hcl can hold the name and the flags about keys. The servers
     check every change, but nothing is written to the cluster. A single FILE, or -
-    for stdin, holds only config entries.
+    for stdin, holds no keys.
 
     Exits 0 if there is no difference, 2 if there is, and 1 on an error, also
     one that apply would meet. A dead end is printed, and is no error.
@@ -108,7 +109,7 @@ def plan(
             Path(out).write_bytes(msgspec.json.encode(saved))
         except OSError as error:
             raise Failure(f"Error saving the plan: {open_error(error, out)}") from error
-    diffs = {change.id: [] if hide_values else _diff(change) for change in found.changes}
+    diffs = {change.id: _diff(change, hide_values=hide_values) for change in found.changes}
     if as_json:
         result = {
             "Changes": [
@@ -134,7 +135,7 @@ def plan(
 def apply(
     agent: HTTPClient, args: tuple[str, ...], plan: str, allow_dead_ends: bool, **flags: Any
 ) -> None:
-    """Writes the keys and config entries of DIR that differ from the cluster's.
+    """Writes the keys, entries, policies and roles of DIR that differ from the cluster's.
 
     It writes nothing if a change would fail, or with -plan if DIR or the cluster
     has changed since the plan was saved. After an interruption, run it again.
@@ -160,6 +161,8 @@ def apply(
         enforce(_dead_ends(agent, found.changes), is_allowed=allow_dead_ends)
         changed = (it for it in found.changes if it.item.kind == INTENTIONS)
         before = {it.item.name: it.old.document if it.old else None for it in changed}
+        for change in found.acl_changes:
+            _print_change(change, _diff(change))
         try:
             Writer(agent, found, echo).write()
         finally:  # the writes before a failure stay
@@ -241,9 +244,7 @@ def _print(
     found: Difference, diffs: dict[str, list[str]], traffic: Plan | None, ends: Sequence[NewDeadEnd]
 ) -> None:
     for change in found.changes:
-        echo_styled(f"{change.action} {change.id}", bold=True)
-        echo_diff(diffs[change.id])
-        echo("")
+        _print_change(change, diffs[change.id])
     if traffic is not None:
         echo(*traffic.lines)
     for each in ends:
@@ -258,6 +259,12 @@ def _print(
     echo(f"Plan: {_summary(found.changes)}." if found.changes else "No changes.")
 
 
+def _print_change(change: Change, diff: list[str]) -> None:
+    echo_styled(f"{change.action} {change.id}", bold=True)
+    echo_diff(diff)
+    echo("")
+
+
 def _print_left(found: Difference) -> None:
     for id_ in found.decision.left:
         echo(f"Not pruned, because {found.claims[id_][0]} manages it: {id_}")
@@ -265,9 +272,11 @@ def _print_left(found: Difference) -> None:
         echo(f"Not pruned, because it may be another folder's; -prune-all would delete it: {id_}")
 
 
-def _diff(change: Change) -> list[str]:
+def _diff(change: Change, *, hide_values: bool = False) -> list[str]:
     old, new = (item.content if item else None for item in (change.old, change.new))
-    return diff_lines(old, new, mask=mask_for(change))
+    if change.item.kind in ACL_KINDS:  # a mask would hide a rule about "secrets"
+        return diff_lines(old, new, whole=True)
+    return [] if hide_values else diff_lines(old, new, mask=mask_for(change))
 
 
 def _summary(changes: Sequence[Change]) -> str:

@@ -9,13 +9,18 @@ from typing import Final
 from lictor.process.terminal import echo_styled
 
 COLORS: Final = {"+": "green", "-": "red"}
+CONTEXT_LINES: Final = 3
 NO_NEWLINE: Final = " (no newline at the end)"
 
 
 def diff_lines(
-    old: bytes | None, new: bytes | None, *, mask: Callable[[list[str]], list[str]] = list
+    old: bytes | None,
+    new: bytes | None,
+    *,
+    mask: Callable[[list[str]], list[str]] = list,
+    whole: bool = False,
 ) -> list[str]:
-    """The changed lines with some context, each after ``-``, ``+`` or a space.
+    """The changed lines in context, or the ``whole`` text, each after ``-``, ``+`` or a space.
 
     ``mask`` replaces the lines of each side, one for one, after they were compared.
     """
@@ -24,7 +29,8 @@ def diff_lines(
     before, after = _lines(old), _lines(new)
     removed, added = mask(before), mask(after)
     lines: list[str] = []
-    for group in SequenceMatcher(None, before, after).get_grouped_opcodes():
+    context = len(before) + 1 if whole else CONTEXT_LINES
+    for group in SequenceMatcher(None, before, after).get_grouped_opcodes(context):
         lines += ["..."] if lines else []
         for tag, start, end, new_start, new_end in group:
             one, other = removed[start:end], added[new_start:new_end]

@@ -132,6 +132,22 @@ def validate_rules(text: str) -> None:
             tuple(_single(resource, items))
 
 
+def rules_problem(rules: str) -> str:
+    """The validation error for ``rules``; empty if they are valid.
+
+    Raises:
+        TooLarge: they exceed a limit.
+    """
+    check_size(rules)
+    try:
+        validate_rules(rules)
+        if problem := repeated_key(rules):
+            return f"Rules: {problem}"
+    except Refused as error:
+        return str(error)
+    return ""
+
+
 def repeated_key(text: str) -> str:
     """The first key with two values, of which only one counts, in words. Raises MalformedHCL."""
     found: list[str] = []

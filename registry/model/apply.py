@@ -17,6 +17,9 @@ from .records import AnyConfigEntry, Record, ServiceIntentions
 
 KV: Final = "kv"
 """The kind of a key."""
+POLICY: Final = "acl-policy"
+ROLE: Final = "acl-role"
+ACL_KINDS: Final = (POLICY, ROLE)
 INVENTORY_PREFIX: Final = "lictor/apply/"
 ADOPTED: Final = 0
 """The item existed before a folder had it, so it is never pruned."""

@@ -13,17 +13,17 @@ from lictor.connect.discovery.config_entries import INTENTIONS
 from lictor.process.json_output import to_json
 from lictor.registry.config_entries.as_written import meaning_of
 from lictor.registry.config_entries.validation import kind_of, read_entry
-from lictor.registry.model.apply import KV
+from lictor.registry.model.apply import ACL_KINDS, KV
 
 
 @dataclass(frozen=True, slots=True)
 class Item:
-    """A key or a config entry."""
+    """A key, a config entry, or an ACL policy or role."""
 
     kind: str
     name: str
     content: bytes
-    """A key's value, or an entry as normalized JSON."""
+    """A key's value, an entry as normalized JSON, or the text of a policy or role."""
     document: Mapping[str, Any] | None = None
     """The entry as it was written."""
     flags: int = 0
@@ -106,5 +106,10 @@ def changes_between(desired: Mapping[str, Item], live: Mapping[str, Item]) -> li
 
 
 def entry_ids(ids: Iterable[str]) -> list[str]:
-    """Those of ``ids`` that are not keys."""
-    return [id_ for id_ in ids if not id_.startswith(f"{KV}/")]
+    """Those of ``ids`` that are config entries."""
+    return [id_ for id_ in ids if id_.partition("/")[0] not in {KV, *ACL_KINDS}]
+
+
+def acl_ids(ids: Iterable[str]) -> set[str]:
+    """Those of ``ids`` that are ACL policies or roles."""
+    return {id_ for id_ in ids if id_.partition("/")[0] in ACL_KINDS}

@@ -7,9 +7,10 @@ from dataclasses import replace
 
 from lictor.client.http.blocking import HTTPClient
 from lictor.process.errors import Failure
-from lictor.registry.model.apply import WriteProblem
+from lictor.registry.model.apply import ADOPTED, WriteProblem
 
-from .changes import Change, changes_between
+from .acl import holders_of, in_order, problems_of
+from .changes import Change, acl_ids, changes_between
 from .folder import Folder
 from .live_state import inventory_item, read_inventories, read_items, readable_inventories
 from .origin import Origin, branch_of, origin_of
@@ -47,7 +48,13 @@ class Difference:
             self._compare_folder(agent, folder, name, mode)
         else:
             self._compare_file(agent, folder)
-        self._check()
+        self.acl_changes = in_order(self.changes)
+        if self.acl_changes or acl_ids(folder.items):
+            self.servers.require_primary()
+        self._check(list(problems_of(agent, self.acl_changes, folder.items)))
+        for change in self.acl_changes:
+            if change.new is None and (holders := holders_of(agent, change.item)):
+                warn(f"deleting {change.id} takes it from {holders}")
 
     def _compare_folder(self, agent: HTTPClient, folder: Folder, name: str, mode: Mode) -> None:
         desired, explicit = folder.items, folder.layout.name
@@ -73,19 +80,23 @@ class Difference:
         marked = on_branch(marked, desired, branch)
         if not desired and not stored.items:
             raise Failure(
-                f"Error: {folder.path} has no keys in kv/ and no config entries",
+                f"Error: {folder.path} has no keys in kv/ and no config entries, policies or roles",
                 "To delete everything in an inventory, give its -name and -prune-all.",
             )
         if not explicit and stored.name != name and not stored.items:
             warn(f'the inventory "{name}" is another folder\'s, so this one gets "{stored.name}"')
         self.stored = stored
         dropped = stored.items.keys() - desired.keys()
+        spared: set[str] = set()
+        if not acl_ids(desired) and not mode.prune_all:
+            spared = {id_ for id_ in acl_ids(dropped) if stored.items[id_] != ADOPTED}
+            dropped -= acl_ids(dropped)
         live |= read_items(agent, dropped)
         self.servers = Servers(agent, warn)
         settled = () if mode.take_over else stored.items.keys() - changed
         asked = dropped | (desired.keys() - settled)
         self.claims, hidden = self.find_claims(asked, deleted=dropped if mode.prune else ())
-        self.decision = decide(desired, live, marked, self.claims, hidden, mode)
+        self.decision = decide(desired, live, marked, self.claims, hidden | spared, mode)
         spare_releases(self.decision, live, warn)
         has_moved = False
         if not explicit and stored.items and stored.origin != origin:
@@ -99,7 +110,7 @@ class Difference:
         shared = {id_: self.claims[id_] for id_ in sorted(self.claims.keys() & desired.keys())}
         self.released = _released(agent, shared) if mode.take_over else []
         """The other inventories, without what this folder takes over."""
-        self._report(shared, hidden & dropped)
+        self._report(shared, hidden & dropped, spared)
         self.changes = self.decision.changes
         self.must_save = bool(self.changes or self.released) or stored.items != self.decision.items
         self.must_save |= has_moved or (mode.take_over and stored.origin != origin)
@@ -124,7 +135,7 @@ class Difference:
         existing = self._live.keys() & deleted
         return self.servers.claims(ids, self._live, self.stored.name, deleted=existing)
 
-    def _report(self, shared: dict[str, list[Claim]], hidden: Collection[str]) -> None:
+    def _report(self, shared: dict[str, list[Claim]], hidden: set[str], spared: set[str]) -> None:
         released = {each.name for each in self.released}
         by_claim: dict[str, list[str]] = {}
         for id_, claims in shared.items():
@@ -136,13 +147,15 @@ class Difference:
             self._warn(f"{other} also manages {ids[0]}{more}")
         for id_ in sorted(hidden):
             self._warn(f"{id_} is in the inventory, but this token may not read it")
+        for id_ in sorted(spared):
+            self._warn(f"the folder has no policy or role left, so only -prune-all deletes {id_}")
         for id_ in self.decision.remade:
             self._warn(
                 f"{id_} was deleted and made again, by a rollback or another writer, so it is"
                 " never pruned. If you delete it, apply creates it anew while the folder has it."
             )
 
-    def _check(self) -> None:
+    def _check(self, acl_problems: Sequence[WriteProblem]) -> None:
         """Run the dry run, and put the changes in its order."""
         saved = (self.inventory, *self.released) if self.must_save and self.has_inventory else ()
         records = [Change(item.id, None, item) for item in map(inventory_item, saved)]
@@ -155,8 +168,8 @@ class Difference:
             for change in self.changes
             if change.old and change.old.is_locked
         ]
-        self._problems = [*found.problems, *locked]
-        denied = {problem.id for problem in found.problems if problem.denied}
+        self._problems = [*found.problems, *acl_problems, *locked]
+        denied = {problem.id for problem in self._problems if problem.denied}
         self.is_read_only = bool(denied) and all(c.id in denied for c in (*self.changes, *records))
         """Whether the token may write nothing of the plan, as is usual for one that only plans."""
 

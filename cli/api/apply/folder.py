@@ -1,4 +1,4 @@
-"""Reads the desired keys and config entries from a folder."""
+"""Reads the desired keys, config entries, policies and roles from a folder."""
 
 from __future__ import annotations
 
@@ -6,15 +6,17 @@ import os
 import unicodedata
 from collections.abc import Callable, Collection, Iterable, Iterator
 from pathlib import Path, PurePosixPath
-from typing import Final
+from typing import Any, Final
 
 from lictor.cli.console.diff import invisible_in
 from lictor.cli.console.documents import parse_entries
 from lictor.cli.console.formats import read_file, read_text, read_text_file
 from lictor.process.errors import Failure
+from lictor.registry.config_entries.validation import kind_of
 from lictor.registry.errors import RegistryError
-from lictor.registry.model.apply import INVENTORY_PREFIX, KV
+from lictor.registry.model.apply import ACL_KINDS, INVENTORY_PREFIX, KV
 
+from .acl_items import written_item
 from .changes import Item, entry_item
 from .expansion import PARSERS, expand
 from .files import IGNORE_FILE, Files, patterns
@@ -116,6 +118,11 @@ class Folder:
         return Item(KV, key, content)
 
 
+def _item(document: dict[str, Any]) -> Item:
+    kind, fields = kind_of(document)
+    return written_item(kind, fields) if kind in ACL_KINDS else entry_item(document)
+
+
 def _entries(file: Path) -> list[Item]:
     text = read_text_file(str(file), failing="Error reading a config entry")
     if not text.strip():
@@ -124,6 +131,6 @@ def _entries(file: Path) -> list[Item]:
         documents = parse_entries(text)
         if not all(isinstance(each, dict) and {"Kind", "kind"} & set(each) for each in documents):
             raise Failure(f"Error in {file}: a config entry needs a Kind", NOT_AN_ENTRY)
-        return [entry_item(document) for document in documents]
+        return [_item(document) for document in documents]
     except (RegistryError, ValueError) as error:
         raise Failure(f"Error in {file}: {error}") from error

@@ -18,6 +18,7 @@ from lictor.registry.errors import RegistryError
 from lictor.registry.limits import input_limits
 from lictor.registry.model.apply import INVENTORY_PREFIX, KV, decode_inventory
 
+from .acl import read_acl_items
 from .changes import Item, entry_ids, entry_item
 from .origin import BRANCH_SHIFT, Origin
 from .ownership import Inventory
@@ -47,7 +48,8 @@ def read_items(agent: HTTPClient, ids: Collection[str]) -> dict[str, Item]:
             id_: replace(item, create_index=entries[id_].create_index if id_ in entries else 0)
             for id_, item in _read_entries(in_datacenter(agent, ""), ids).items()
         }
-    return entries | {item.id: item for item in _read_keys(agent, keys)}
+    others = (*_read_keys(agent, keys), *read_acl_items(agent, ids))
+    return entries | {item.id: item for item in others}
 
 
 def list_entries(agent: HTTPClient, kind: str) -> list[dict[str, Any]]:

@@ -22,6 +22,7 @@ from lictor.registry.config_entries.validation import kind_of, read_entry
 from lictor.registry.errors import RegistryError
 from lictor.registry.limits import input_limits
 from lictor.registry.model.apply import (
+    ACL_KINDS,
     ADOPTED,
     KV,
     DryRun,
@@ -32,7 +33,7 @@ from lictor.registry.model.apply import (
 from lictor.registry.model.commands.mesh import DeleteConfigEntry
 from lictor.registry.model.records import AnyConfigEntry, ServiceIntentions
 
-from .changes import Change, Item, entry_ids
+from .changes import Change, Item, acl_ids, entry_ids
 from .live_state import in_datacenter, list_entries, readable_inventories
 from .ownership import Claim
 
@@ -76,13 +77,9 @@ class Servers:
         Raises:
             Failure: a datacenter does not answer, and may manage an entry that is to be deleted.
         """
-        claims: dict[str, list[Claim]] = {}
         if self._here is None:
-            for each in readable_inventories(self._agent):
-                for id_ in each.items.keys() & ids & live.keys() if each.name != own else ():
-                    if is_claimed(recorded := each.items[id_], live[id_].create_index):
-                        claims.setdefault(id_, []).append(Claim(each.name, recorded != ADOPTED))
-            return claims, set()
+            return self._readable_claims(ids, live, own), set()
+        claims: dict[str, list[Claim]] = {}
         with error_prefix("Error reading the inventories"):
             answers = [("", each) for each in _claims_in(self._agent, sorted(ids), own)]
         hidden = {id_ for _, each in answers for id_ in each.hidden}
@@ -92,7 +89,26 @@ class Servers:
             for claim in answer.claims:
                 found = Claim(claim.inventory, claim.created, datacenter)
                 claims.setdefault(claim.id, []).append(found)
-        return claims, hidden
+        access = acl_ids(ids)  # older servers take these for unknown entries
+        return self._readable_claims(access, live, own) | claims, hidden - access
+
+    def _readable_claims(
+        self, ids: Collection[str], live: Mapping[str, Item], own: str
+    ) -> dict[str, list[Claim]]:
+        claims: dict[str, list[Claim]] = {}
+        for each in readable_inventories(self._agent) if ids else ():
+            for id_ in each.items.keys() & ids & live.keys() if each.name != own else ():
+                if is_claimed(recorded := each.items[id_], live[id_].create_index):
+                    claims.setdefault(id_, []).append(Claim(each.name, recorded != ADOPTED))
+        return claims
+
+    def require_primary(self) -> None:
+        """Raise Failure in a secondary datacenter, whose copies of policies and roles can lag."""
+        if self._here and (primary := self._here.primary_datacenter) != self._here.datacenter:
+            raise Failure(
+                f"Error: policies and roles belong to the primary datacenter, {primary}",
+                f"Put them into a folder of their own, and apply it with -datacenter={primary}.",
+            )
 
     def _elsewhere(
         self, here: Claims, entries: list[str], *, is_needed: bool
@@ -119,7 +135,7 @@ class Servers:
 
     def dry_run(self, changes: Sequence[Change]) -> DryRun:
         """The order of the entries among ``changes``, and every write that would fail."""
-        entries = [change for change in changes if change.item.kind != KV]
+        entries = [change for change in changes if change.item.kind not in {KV, *ACL_KINDS}]
         found = self._try_entries(entries) if entries else DryRun()
         keys = [
             {"Key": c.item.name, "Size": len(c.new.content) if c.new else 0, "Delete": not c.new}

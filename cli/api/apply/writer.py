@@ -3,6 +3,7 @@
 Invariants
     I1  An item is in the inventory before it is created, and until it is deleted.
     I2  Every write uses check-and-set, and stops once another apply has saved the inventory.
+        A policy or role is instead read again just before it is written.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from lictor.error_codes import DENIALS
 from lictor.process.errors import Failure, error_prefix
 from lictor.registry.model.apply import INVENTORY_PREFIX, KV, WriteStep
 
+from .acl import write_acl_item
 from .changes import Change, Item, entry_item
 from .difference import Difference
 from .live_state import BATCH, inventory_item, read_inventories, read_items
@@ -51,6 +53,7 @@ class Writer:
         if not found.has_inventory:
             for step in found.steps:
                 self._write_entry(step)
+            self._write_acl_items()
             return
         self._inventory = self._save(found.inventory)  # I1
         for other in found.released:
@@ -64,6 +67,7 @@ class Writer:
             self._write_keys(batch)
             for change in batch:
                 self._done(change)
+        self._write_acl_items()  # last, since they may narrow this very token
         made = read_items(self._agent, {c.id for c in found.changes if c.old is None})
         deleted = {change.id for change in found.changes if change.new is None}
         items = {id_: at for id_, at in self._inventory.items.items() if id_ not in deleted}
@@ -126,6 +130,15 @@ class Writer:
             raise Stale(change.id)
         self._indexes[change.id] = written.modify_index
         self._report(f"Narrowed {change.id} to what both versions allow")
+
+    def _write_acl_items(self) -> None:
+        for change in self._found.acl_changes:
+            with error_prefix(f"Error writing {change.id}"):
+                if self._found.has_inventory:
+                    self._check_inventory()
+                if not write_acl_item(self._agent, change):
+                    raise Stale(change.id)
+            self._done(change)
 
     def _done(self, change: Change) -> None:
         self._report(f"{change.action.capitalize()}d {change.id}")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Any
 
 import msgspec
 from msgspec.structs import replace
@@ -16,9 +17,11 @@ from lictor.registry.config_entries.kinds import KINDS, require_entry_read
 from lictor.registry.errors import InvalidRequest, PermissionDenied
 from lictor.registry.limits.budget import metered, spend
 from lictor.registry.model.apply import (
+    ACL_KINDS,
     ADOPTED,
     INVENTORY_PREFIX,
     KV,
+    POLICY,
     DryRun,
     EntryWrite,
     ItemClaim,
@@ -35,20 +38,31 @@ from lictor.registry.state.declarations import COMMANDS
 from lictor.registry.state.mesh_config import read_entry
 from lictor.registry.state.permissions.check import PermissionCheck
 from lictor.registry.state.store import ONLY
+from lictor.registry.state.table import Table
 from lictor.registry.state.view import View
 from lictor.runtime.decoding import compiled
 
 
 def _authorizer(caller: Caller) -> Authorizer:
-    require_any(caller.authorizer, "read", "key", "service")
+    if not caller.authorizer.allows("acl", "", "read"):
+        require_any(caller.authorizer, "read", "key", "service")
     return caller.authorizer
 
 
 def _require_read(authorizer: Authorizer, kind: str, name: str) -> None:
     if kind == KV:
         require(authorizer, "key", name, "read")
+    elif kind in ACL_KINDS:
+        require(authorizer, "acl", "", "read")
     else:
         require_entry_read(authorizer, kind, name)
+
+
+def _record(view: View, kind: str, name: str) -> Any:
+    if kind in ACL_KINDS:
+        table: Table[Any] = view.state.policies if kind == POLICY else view.state.roles
+        return next(iter(view.by(table, "name", name.lower())), None)
+    return view.get(view.state.kv, name) if kind == KV else read_entry(view, kind, name)
 
 
 def _visible_claims(view: View, caller: Caller, question: FindClaims, _: Matches) -> ItemClaims:
@@ -66,7 +80,7 @@ def _claims(view: View, authorizer: Authorizer, question: FindClaims) -> ItemCla
     existing, hidden = {}, []
     for id_ in metered(question.ids):
         kind, _, name = id_.partition("/")
-        record = view.get(state.kv, name) if kind == KV else read_entry(view, kind, name)
+        record = _record(view, kind, name)
         try:
             _require_read(authorizer, kind, getattr(record, "name", name))
         except PermissionDenied:

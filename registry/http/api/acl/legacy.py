@@ -10,6 +10,7 @@ import msgspec
 from lictor import phrases
 from lictor.error_codes import ErrorCode
 from lictor.registry.acl.legacy_rules import check_legacy_size, translated
+from lictor.registry.acl.policy import rules_problem
 from lictor.registry.compat.uuids import secret_uuid
 from lictor.registry.errors import PermissionDenied, Refused
 from lictor.registry.http.api.lists import records, sortable
@@ -28,7 +29,6 @@ from lictor.registry.queries.answer import Answer
 from lictor.runtime.interfaces import uuid4
 
 from .bodies import OldTokenBody
-from .policies import rules_problem
 from .routes import NOT_FOUND, route
 
 MISSING: Final = "the path must end in a legacy token's ID"

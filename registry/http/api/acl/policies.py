@@ -7,7 +7,7 @@ from typing import Final
 from urllib.parse import unquote
 
 from lictor.registry.acl.authorizer import READ_ONLY
-from lictor.registry.acl.policy import check_size, repeated_key, validate_rules
+from lictor.registry.acl.policy import rules_problem
 from lictor.registry.compat.uuids import uuid_problem
 from lictor.registry.errors import Refused
 from lictor.registry.http.api.lists import caseless, records
@@ -118,22 +118,6 @@ def _builtin_problem(record: ACLPolicy) -> str:
             return f"the policy {READ_ONLY.name} is built in, so its {what} cannot change"
     elif record.name.lower().startswith("builtin/"):
         return 'invalid Name: the prefix "builtin/" is reserved'
-    return ""
-
-
-def rules_problem(rules: str) -> str:
-    """The validation error for ``rules``; empty if they are valid.
-
-    Raises:
-        TooLarge: they exceed a limit.
-    """
-    check_size(rules)
-    try:
-        validate_rules(rules)
-        if problem := repeated_key(rules):
-            return f"Rules: {problem}"
-    except Refused as error:
-        return str(error)
     return ""
 
 
