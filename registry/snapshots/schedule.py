@@ -2,6 +2,9 @@
 
 Files are written atomically, by rename, and named by their time. The oldest are pruned, but only
 this cluster's: the directory may have the backups of a lost one.
+
+The newest file must be able to bring all hosts back, so an extra one follows a restore and each
+change of the hosts or of a CA. It prunes no regular file, and the next save replaces it.
 """
 
 from __future__ import annotations
@@ -16,6 +19,7 @@ import msgspec
 import structlog
 
 from lictor.registry.errors import RegistryError
+from lictor.registry.state.store import State
 from lictor.runtime.interfaces import Runtime
 
 from .archive import PROBE_BYTES, Meta, peek_meta
@@ -28,7 +32,10 @@ RETRY_INTERVAL: Final = 60.0
 """Seconds until a failed snapshot is retried, or the interval if that is shorter."""
 
 LEADER_POLL_INTERVAL: Final = 5.0
-"""Seconds between checks of whether this server is the leader."""
+"""Seconds between checks of whether this server is the leader, and needs an extra file."""
+
+REST_FACTOR: Final = 20
+"""An extra save waits this many times as long as the last save took."""
 
 
 class Schedule(msgspec.Struct, frozen=True, kw_only=True):
@@ -79,6 +86,7 @@ class SnapshotScheduler:
         export: Callable[[], Awaitable[Export]],
         cluster: Callable[[], Cluster],
         leads: Callable[[], bool],
+        state: Callable[[], State],
     ) -> None:
         """``export`` creates an archive; ``leads`` returns whether this server is the leader."""
         self._schedule = schedule
@@ -87,6 +95,11 @@ class SnapshotScheduler:
         self._export = export
         self._leads = leads
         self._cluster = cluster
+        self._state = state
+        self._saved_index = 0
+        self._regular_at = 0.0
+        self._extra: Path | None = None
+        self._rest_until = runtime.clock.now()
         self._has_reported = False
         self.interval = schedule.interval
         self.failures = 0
@@ -103,30 +116,45 @@ class SnapshotScheduler:
         while True:
             try:
                 wait = await self._until_due() if self._leads() else LEADER_POLL_INTERVAL
-                if wait > 0 or not self._leads():
-                    await self._clock.sleep(min(max(wait, LEADER_POLL_INTERVAL), interval))
-                    continue
-                await self.save()
+                if self._needs_extra() or (wait <= 0 and self._leads()):
+                    await self.save(is_extra=wait > 0)
+                else:
+                    await self._pause(min(max(wait, LEADER_POLL_INTERVAL), interval))
             except (RegistryError, OSError) as error:
                 self.failures += 1
                 # the message is enough; a traceback would not help the operator
                 log.error("scheduled snapshot failed", error=str(error))  # noqa: TRY400
                 await self._clock.sleep(min(RETRY_INTERVAL, interval))
 
+    async def _pause(self, seconds: float) -> None:
+        while seconds > 0 and not self._needs_extra():
+            await self._clock.sleep(min(seconds, LEADER_POLL_INTERVAL))
+            seconds -= LEADER_POLL_INTERVAL
+
+    def _needs_extra(self) -> bool:
+        if not self._leads() or self._clock.now() < self._rest_until:
+            return False
+        state = self._state()
+        tables = (state.hosts, state.host_trust, state.ca_roots)
+        return max(state.restored_at, *(each.index for each in tables)) > self._saved_index
+
     async def _until_due(self) -> float:
-        """Seconds until the next snapshot, from this cluster's newest file."""
+        """Seconds until the next regular snapshot, from this cluster's newest one."""
         await self._find_newest()
-        if not self.last_saved_at:
+        if not self._regular_at:
             return 0.0
-        return self.last_saved_at + self.interval - self._clock.wall()
+        return self._regular_at + self.interval - self._clock.wall()
 
     async def _find_newest(self) -> None:
         own = self._cluster().identity
+        newest, self._regular_at = None, 0.0
         for at, name in reversed(await self._files()):
-            if is_same_cluster(await self._meta(name), own):
-                self.last_saved_at = at
-                return
-        self.last_saved_at = 0.0
+            if (meta := await self._meta(name)) and is_same_cluster(meta, own):
+                newest = newest or (at, meta.index)
+                if self._schedule.directory / name != self._extra:
+                    self._regular_at = at
+                    break
+        self.last_saved_at, self._saved_index = newest or (0.0, 0)
 
     async def _files(self) -> list[tuple[float, str]]:
         names = await self._disk.run_aside(lambda: self._disk.names(self._schedule.directory))
@@ -142,13 +170,14 @@ class SnapshotScheduler:
             log.debug("snapshot file unreadable", path=str(path), error=str(error))
             return None
 
-    async def save(self) -> Path:
+    async def save(self, *, is_extra: bool = False) -> Path:
         """Save once; return the file.
 
         Raises:
             RegistryError: no archive could be made.
             OSError: the disk failed; there is no new file.
         """
+        began = self._clock.now()
         export = await self._export()
         wall = self._clock.wall()
         path = self._schedule.directory / file_name(self._schedule, wall)
@@ -165,7 +194,14 @@ class SnapshotScheduler:
             await export.close()
         self.last_saved_at = wall
         log.info("saved a scheduled snapshot", path=str(path), index=export.index)
-        await self._prune(export.meta)
+        now = self._clock.now()
+        self._rest_until = now + max(LEADER_POLL_INTERVAL, REST_FACTOR * (now - began))
+        replaced, self._extra = self._extra, path if is_extra else None
+        # The last file from before a restore stays: it can undo that restore.
+        if replaced and replaced != path and self._saved_index >= self._state().restored_at:
+            await self._disk.run_aside(partial(self._disk.remove, replaced))
+        if not is_extra:
+            await self._prune(export.meta)
         return path
 
     async def _prune(self, own: Meta) -> None:

@@ -110,6 +110,7 @@ class LeaderLoop:
                 export=lambda: snapshots.export_as_leader(without_keys=True),
                 cluster=snapshots.cluster,
                 leads=lambda: node.is_leader,
+                state=lambda: machine.state,
             )
         self._bootstrap_entries = BootstrapEntries(
             machine, runtime.clock, submit, bootstrap_entries, to_primary

@@ -24,6 +24,7 @@ class Server:
 
     def __init__(self, host):
         self.host = host
+        self.state = State()
         self.leads = True
         self.failure = None
         self.cluster = Cluster(1, (), "dc1", "a")
@@ -32,7 +33,7 @@ class Server:
         if self.failure is not None:
             raise self.failure
         export = Export(
-            StateCopy(State()),
+            StateCopy(self.state),
             self.cluster,
             self.host.runtime,
             directory=None,
@@ -49,6 +50,7 @@ class Server:
             export=self.export,
             cluster=lambda: self.cluster,
             leads=lambda: self.leads,
+            state=lambda: self.state,
         )
 
     def files(self):
@@ -79,6 +81,32 @@ async def test_snapshots_are_saved_at_once_then_hourly_and_pruned(server):
     assert first[0] not in server.files()
     content = server.host.disk.read(HOURLY.directory / server.files()[-1])
     assert verify(io.BytesIO(content)).version == 1
+
+
+def saved_indexes(server):
+    files = (server.host.disk.read(HOURLY.directory / name) for name in server.files())
+    return [verify(io.BytesIO(each)).index for each in files]
+
+
+@run_by(story)
+async def test_changes_of_hosts_are_saved_at_once_and_displace_no_hourly_file(server):
+    state = server.state
+    await asyncio.sleep(100.0)
+    for index in range(1, 16):
+        state.index = (state.hosts, state.host_trust, state.ca_roots)[index % 3].index = index
+        await asyncio.sleep(10.0)
+        assert saved_indexes(server)[-1] == index
+        await asyncio.sleep(590.0)
+    assert saved_indexes(server) == [0, 6, 12, 15]
+
+
+@run_by(story)
+async def test_a_restore_is_saved_at_once_and_deletes_no_file(server):
+    await asyncio.sleep(100.0)
+    for index in range(1, 5):
+        server.state.replace(State(), index=index)
+        await asyncio.sleep(15.0)
+    assert saved_indexes(server) == [0, 1, 2, 3, 4]
 
 
 @run_by(story)
