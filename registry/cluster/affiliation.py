@@ -93,13 +93,17 @@ def replacement(affiliation: Affiliation, servers: Iterable[Member]) -> int:
 
 
 def destination(
-    affiliation: Affiliation, found: Mapping[str, Sequence[Member]], configured: Collection[str]
+    affiliation: Affiliation,
+    found: Mapping[str, Sequence[Member]],
+    configured: Collection[str],
+    renewed_by: Collection[str] = (),
 ) -> int:
     """The ID of the cluster that an agent without servers belongs to.
 
     ``found`` has the live servers that are known at each address that has answered. The agent stays
     unless none is of its cluster, and another cluster has replaced its servers or is at every
-    ``configured`` join address. One that has the addresses of a minority of them does not count.
+    ``configured`` join address. One that has the addresses of a minority of them does not count,
+    unless it has just verified this host's key: ``renewed_by`` has the addresses of such servers.
     """
     # what a server says of itself counts: after a quick restart, others may have its former tags
     own = {at: each for at in found for each in found[at] if gossip_address(each) == at}
@@ -107,6 +111,8 @@ def destination(
     ids = {at: {cluster_id_of(each.tags) for each in found[at]} - {0} for at in found}
     if any(affiliation.cluster_id in each for each in ids.values()):
         return affiliation.cluster_id
+    if len(proven := {each for at in renewed_by for each in ids.get(at, ())}) == 1:
+        return proven.pop()
     servers = [each for at in found for each in found[at]]
     if successor := replacement(affiliation, servers):
         return successor

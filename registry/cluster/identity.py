@@ -52,6 +52,8 @@ class ClusterIdentity:
         """Knows this agent's key, and those of removed hosts."""
         self.recheck_requested = asyncio.Event()
         """Set when there is a sign that a client agent's servers may be gone."""
+        self.renewed_by: Sequence[str] = ()
+        """Where the servers gossip that have just renewed this host; good for one recheck."""
         self._servers: dict[str, Member] = {}
         """The live servers in the pool."""
         self._alive: dict[str, Member] = {}

@@ -31,6 +31,7 @@ from lictor.registry.server.reconcile import (
 )
 from lictor.registry.server.server import Server
 from lictor.registry.state.commands.catalog import owner_of
+from lictor.registry.state.commands.hosts.lookup import host_named
 from lictor.runtime.interfaces import Clock
 
 from .failure_checks import FailureChecks
@@ -39,6 +40,10 @@ log = structlog.get_logger("cluster")
 
 REJOIN_GRACE: Final = 60.0
 """Seconds after a restart in which gossip may lack live members: two push-pull intervals."""
+
+REBUILD_GRACE: Final = 600.0
+"""Seconds after a rebuild of the servers in which the snapshot's clients stay in the catalog.
+Otherwise the first host to return would lose the instances on all the others."""
 
 CONFLICT_HOLD: Final = 3600.0
 """Seconds for which a name conflict counts. The leader sees only some of its repetitions."""
@@ -136,10 +141,17 @@ class Reconciler:
         present = self._present()
         for node in list(state.nodes.rows.values()):
             name = node.name.lower()
-            if name in present or health_of(node.name, state) is None:
+            if name in present or health_of(node.name, state) is None or self._is_awaited(name):
                 continue
             if not self._is_consuls(name) and name not in self._present():
                 await self._deregister(node.name)
+
+    def _is_awaited(self, name: str) -> bool:
+        state = self._server.machine.state
+        host = host_named(state, self._config.datacenter, name)
+        rebuilds = (end for it in state.host_trust.rows.values() for _, end in it.lost_periods)
+        is_recent = any(0 <= self._clock.wall() - at < REBUILD_GRACE for at in rebuilds)
+        return is_recent and host is not None and not host.server
 
     def _present(self) -> set[str]:
         """The names of all members, in lower case."""

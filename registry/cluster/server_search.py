@@ -68,13 +68,16 @@ class ServerSearch:
         """Join the agent's cluster or its successor; return whether one was found."""
         identity = self._identity
         configured = await self._configured()
+        renewed_by, identity.renewed_by = identity.renewed_by, ()
         known = [each.address for each in identity.affiliation.servers]
         failed = (each for each in self._pool.members() if each.status is MemberStatus.FAILED)
         known += [gossip_address(each) for each in failed if is_server(each)]
-        addresses = list(dict.fromkeys([*known, *configured]))
+        addresses = list(dict.fromkeys([*renewed_by, *known, *configured]))
         answers = await asyncio.gather(*map(self._servers_at, addresses))
         found = dict(zip(addresses, answers, strict=True))
-        cluster_id = identity.cluster_id and destination(identity.affiliation, found, configured)
+        cluster_id = identity.cluster_id and destination(
+            identity.affiliation, found, configured, renewed_by
+        )
         if cluster_id != identity.cluster_id:
             identity.move(cluster_id)
         for address, servers in found.items():

@@ -146,6 +146,34 @@ async def test_no_removed_host_returns_with_its_groups_invitation(cluster, tmp_p
 
 
 @simulated()
+async def test_a_host_follows_the_server_that_renews_it_at_a_new_address(cluster, tmp_path):
+    site = await Managed(cluster, tmp_path / "old").form()
+    await site.enroll("web")
+    archive = await save(site)
+    cluster.crash("s0", "web")
+    site = Managed(cluster, tmp_path / "new")
+    site.folders.add(servers=["n0"])
+    await site.start("n0")
+    await eventually(lambda: cluster.writes("n0", token=site.token))
+    await site.call("PUT", "/v1/snapshot", archive, at="n0")
+    await eventually(lambda: cluster.writes("n0", token=site.token))
+    await site.call("PUT", ADOPT, adoption(site.folders), at="n0")
+    join = [cluster.world.host(name).address for name in ("s0", "n0")]
+    await start_enrolled(cluster, "web", retry_join=join)
+    await eventually(lambda: cluster.writes("web", token=site.token), within=90, interval=2)
+
+
+@simulated()
+async def test_rebuilt_servers_keep_the_node_of_an_absent_client_for_a_while(cluster, tmp_path):
+    site = await Managed(cluster, tmp_path).form(clients=["c0"])
+    archive = await save(site)
+    cluster.crash("c0")
+    await rebuild(site, archive, "restore")
+    assert "c0" in site.state().nodes.rows
+    await eventually(lambda: "c0" not in site.state().nodes.rows, within=660, interval=10)
+
+
+@simulated()
 async def test_a_forgotten_host_returns_with_a_new_invitation(cluster, tmp_path, monkeypatch):
     site = await Managed(cluster, tmp_path).form()
     archive = await save(site)

@@ -239,6 +239,9 @@ class LocalHost:
     async def rejoin(self, place: Placement) -> None:
         """Join the servers of ``place`` that gossip has lost, as with a retired key."""
         cluster = self._cluster
+        if not place.server and self.is_cut_off:  # rebuilt servers have another cluster ID
+            cluster.identity.renewed_by = place.join
+            cluster.identity.request_recheck()
         try:
             if len(self.servers()) < len(place.join):
                 await cluster.join(list(place.join))
