@@ -113,5 +113,9 @@ def unrotated_secrets(facts: Facts) -> Iterator[Finding]:
     for name in managed.ca.exposed_secrets:
         fix = f"Run `lictor operator rotate {name}`."
         if name == "management-token":
-            fix += " Do that first, with each management token that is older than the removal."
+            fix += (
+                " Do that first, with each management token that is older than the removal. If its "
+                "secret is lost, find it in `lictor acl token list`, and run "
+                "`lictor acl token delete -id=ID`."
+            )
         yield warning(name, f"the removed server {managed.ca.exposed_by} has had it", fix)
