@@ -32,6 +32,9 @@ RELEASE_CHECK = [
     Part("large-state", 190, "-m bench.large_state", "package_python", limit=1800),
     # Its first run also fetches three versions of Debian, and Python.
     light("hosts", 480, "-m soak.hosts", "nspawn debootstrap micromamba root", limit=2700),
+    light(
+        "rebuild", 300, "-m soak.hosts.rebuild", "nspawn debootstrap micromamba root", limit=2700
+    ),
     # Consul corrects its catalog once a minute, so one run has hosts on both sides for longer.
     light("migration", 225, f"{MIGRATION} 40 finish", "consul"),
     light("migration-abort", 200, f"{MIGRATION} 10 abort-lictor abort-consul", "consul"),

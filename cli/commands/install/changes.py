@@ -9,6 +9,8 @@ from typing import TypeAlias, assert_never
 
 from lictor.cli.commands.init.inventory import HostSpec
 
+from .backup import Backup
+
 
 @dataclass(frozen=True)
 class Run:
@@ -66,6 +68,7 @@ class CreateSecrets:
     server: HostSpec
     is_resumed: bool = False
     """Whether an interrupted run has left the CA, so that only missing files are written."""
+    backup: Backup | None = None
 
 
 @dataclass(frozen=True)
@@ -95,8 +98,9 @@ def describe(change: Change) -> str:
             text = f"Move {source} to {target}"
         case Start(unit):
             text = f"Start {unit}"
-        case CreateSecrets(server, is_resumed):
-            action = "Continue with the existing CA" if is_resumed else "Create a CA and keys"
+        case CreateSecrets(server, is_resumed, backup):
+            first = "Take the data and the CA of the snapshot" if backup else "Create a CA and keys"
+            action = "Continue with the existing CA" if is_resumed else first
             text = f"{action} for {server.name} at {server.address} in {server.datacenter}"
         case Bootstrap():
             text = "Bootstrap the cluster, hold its format, and save the operator's tokens"

@@ -16,6 +16,7 @@ SYSTEMD_RUNTIME: Final = Path("/run/systemd/system")
 
 @command("install")
 @flag("-new-cluster", BOOL, "Start a new cluster, with this host as its first server.")
+@flag("-restore", text_named("file"), "With -new-cluster: rebuild a lost cluster from a snapshot.")
 @flag("-enroll-file", text_named("file"), "Join with this invitation; - for standard input.")
 @flag(
     "-config-dir",
@@ -31,6 +32,7 @@ SYSTEMD_RUNTIME: Final = Path("/run/systemd/system")
 def install(
     args: tuple[str, ...],
     new_cluster: bool,
+    restore: str | None,
     enroll_file: str | None,
     config_dir: str | None,
     uninstall: bool,
@@ -55,11 +57,17 @@ def install(
 
     $ lictor install -enroll-file=invitation
 
+    If all servers are lost:
+
+    $ lictor install -new-cluster -restore=backup.snap
+
     Without flags, it uses the configuration that is in /etc/lictor.
     """
     limit_arguments(args, 0)
     if "" in {enroll_file, config_dir}:
         raise Failure("Error: -enroll-file and -config-dir need a path")
+    if restore is not None and not (restore and new_cluster):
+        raise Failure("Error: -restore needs a path, and -new-cluster")
     if sum(map(bool, (new_cluster, enroll_file, config_dir, uninstall))) > 1:
         raise Failure("Error: give only one of -new-cluster, -enroll-file, -config-dir, -uninstall")
     given = {"node_name": node, "bind_addr": bind, "datacenter": datacenter and datacenter.lower()}
@@ -83,4 +91,4 @@ def install(
         return
     folder = Path(config_dir).resolve() if config_dir else None
     request = Request(new_cluster=new_cluster, folder=folder, settings=settings)
-    driver.install(request, enroll_file or "", dry_run=dry_run, timeout=timeout)
+    driver.install(request, enroll_file or "", restore or "", dry_run=dry_run, timeout=timeout)

@@ -8,6 +8,7 @@ import socket
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
+from pathlib import Path
 
 from lictor.process.errors import Failure
 from lictor.process.terminal import echo
@@ -15,21 +16,27 @@ from lictor.registry.config import AgentConfig, InvalidConfig
 from lictor.registry.config.templates import InvalidAddress
 
 from . import bootstrap, changes, enrollment, layout, system
+from .backup import check_successor, read_backup
 from .facts import Facts, Request
 from .plan import notes, plan_install, plan_uninstall, resolver_obstacle
 from .preview import port_problems, preview
 from .readiness import await_member
-from .rules import Source, choose_source
+from .rules import Source, choose_source, first_server
 from .survey import installed_files, survey
 
 
-def install(request: Request, enroll_file: str, *, dry_run: bool, timeout: float) -> None:
+def install(
+    request: Request, enroll_file: str, restore: str, *, dry_run: bool, timeout: float
+) -> None:
     """Make this host a running member. All checks come before the first change."""
     with _exclusive_run():
         facts = survey(request.folder)
         if file := enroll_file or _configured_invitation(request, facts):
             request = replace(request, invitation=enrollment.find_invitation(file, facts))
+        request = _with_backup(request, restore) if restore else request
         source = choose_source(request, facts)
+        if request.backup and source is Source.NEW_CLUSTER and facts.unfinished is None:
+            check_successor(request.backup, first_server(request, facts))
         config, warnings = preview(request, facts, source)
         planned = plan_install(request, facts, source, config)
         is_own = source is Source.EXISTING or facts.unfinished is not None
@@ -87,6 +94,12 @@ def _exclusive_run() -> Iterator[None]:
         os.close(descriptor)
 
 
+def _with_backup(request: Request, file: str) -> Request:
+    backup = read_backup(Path(file))
+    settings = {"datacenter": backup.datacenter, **request.settings}
+    return replace(request, backup=backup, settings=settings)
+
+
 def _configured_invitation(request: Request, facts: Facts) -> str:
     file: str = facts.given.get("enroll_file", "")
     is_needed = facts.credentials is None and not request.new_cluster
@@ -139,8 +152,8 @@ def _apply(change: changes.Change, timeout: float) -> None:
             system.move_tree(source, target)
         case changes.Start(unit):
             system.start(unit)
-        case changes.CreateSecrets(server):
-            bootstrap.create_secrets(server)
+        case changes.CreateSecrets(server, _, backup):
+            bootstrap.create_secrets(server, backup)
         case changes.Bootstrap(data_dir):
             bootstrap.bootstrap(data_dir, timeout)
 
@@ -162,3 +175,11 @@ def _conclude(facts: Facts, source: Source, config: AgentConfig, timeout: float)
             "To add a server, or without -server a client:",
             "  lictor host invite -server | ssh HOST lictor install -enroll-file=-",
         )
+        if layout.RESTORED.exists():
+            echo(
+                "",
+                "The snapshot's tokens are valid, also those that were deleted after it was saved.",
+                "Hosts that knew a server at this address return by themselves. Give any other",
+                f'retry_join = ["{config.advertise_lan}"] in {layout.CONFIG}, and restart it.',
+                "`lictor members` shows which hosts are back.",
+            )

@@ -12,6 +12,7 @@ from lictor.registry.config import InterfaceAddress
 from lictor.registry.hosts.credentials import Credentials
 from lictor.registry.hosts.invitation_text import InvitationText
 
+from .backup import Backup
 from .layout import CONFIG, DATA
 
 
@@ -24,6 +25,8 @@ class Request:
     folder: Path | None = None
     settings: Mapping[str, str] = field(default_factory=dict)
     """Those that flags give, by the setting's name."""
+    backup: Backup | None = None
+    """What the new cluster starts from."""
 
 
 class Entry(NamedTuple):

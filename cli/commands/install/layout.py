@@ -15,8 +15,8 @@ CONFIG: Final = Path("/etc/lictor")
 SETTINGS: Final = CONFIG / "install.hcl"
 DEFAULTS: Final = CONFIG / "00-defaults.hcl"
 """Files are read in the order of their names, so the operator's override this one."""
-FIRST_START: Final = CONFIG / "install_bootstrap.hcl"
-"""Overrides both until ``-new-cluster`` has finished."""
+FIRST_START: Final = CONFIG / "zz_bootstrap.hcl"
+"""Overrides the other files until ``-new-cluster`` has finished."""
 RUN_CONFIG: Final = Path("/etc/lictor-run")
 SHARED_CONFIG: Final = {
     CONFIG: USER,
@@ -33,6 +33,8 @@ MANAGEMENT_TOKEN: Final = OPERATOR / operator_access.MANAGEMENT_FILE
 METRICS_TOKEN: Final = OPERATOR / "metrics.token"
 INIT_DIRECTORY: Final = OPERATOR / "init"
 """Exists only until ``-new-cluster`` has finished."""
+RESTORED: Final = OPERATOR / "restored.sha256"
+"""The digest of the snapshot that ``-new-cluster`` was given."""
 
 UNITS: Final = Path("/etc/systemd/system")
 AGENT_UNIT: Final = "lictor.service"

@@ -52,7 +52,7 @@ def plan_install(
         changes.append(Remove(layout.INIT_DIRECTORY))
     if is_new:  # first, since it marks the other files as those of an unfinished run
         is_resumed = facts.unfinished is not None
-        changes.append(CreateSecrets(first_server(request, facts), is_resumed))
+        changes.append(CreateSecrets(first_server(request, facts), is_resumed, request.backup))
     changes += _configuration(facts)
     if facts.folder_data:
         changes.append(MoveData(facts.folder_data, facts.data_dir))

@@ -1,7 +1,7 @@
 """Decides how a host gets its credentials, or refuses the request. Sans-IO.
 
 Invariants
-    I1  Only a host without a trace of a cluster bootstraps one.
+    I1  Only a host without a trace of a cluster bootstraps an empty one.
     I2  Data is never started with the credentials of another cluster.
 """
 
@@ -19,7 +19,7 @@ from lictor.registry.config.legacy import lookup
 from lictor.registry.hosts.invitation_text import InvitationText
 
 from .facts import Facts, Request
-from .layout import AGENT_UNIT, CONFIG, MANAGEMENT_TOKEN, OPERATOR, SETTINGS, UNITS
+from .layout import AGENT_UNIT, CONFIG, MANAGEMENT_TOKEN, OPERATOR, RESTORED, SETTINGS, UNITS
 from .templates import is_generated
 
 _BOOTSTRAP_SETTINGS: Final = ("bootstrap", "bootstrap_expect")
@@ -51,6 +51,9 @@ def choose_source(request: Request, facts: Facts) -> Source:
             "Error: this host was removed from its cluster",
             f"Empty {facts.data_dir}, and enroll it with a new invitation.",
         )
+    has_begun = facts.has_data or facts.unfinished is not None
+    if request.backup and has_begun and facts.files.get(RESTORED) != request.backup.digest:
+        raise _has_data(facts, "a cluster that was not rebuilt from this file")
     if facts.unfinished is not None:
         if request.invitation or request.folder:
             raise Failure(
@@ -59,7 +62,7 @@ def choose_source(request: Request, facts: Facts) -> Source:
             )
         source = Source.NEW_CLUSTER
     elif request.new_cluster:
-        source = _for_new_cluster(facts)
+        source = _for_new_cluster(facts, restores=request.backup is not None)
     elif request.invitation:
         source = _for_invitation(request.invitation, facts)
     else:
@@ -124,15 +127,16 @@ def _check_flags(request: Request, facts: Facts) -> None:
         raise Failure(f"Error: this host has its settings already; set bind_addr in {SETTINGS}")
 
 
-def _for_new_cluster(facts: Facts) -> Source:
+def _for_new_cluster(facts: Facts, *, restores: bool) -> Source:
     if facts.has_data:
         is_first = facts.is_enrolled and facts.credentials and facts.credentials.adopted_key_id
         if is_first and UNITS / AGENT_UNIT in facts.files:
             return Source.EXISTING
         raise _has_data(facts, "a cluster")
-    if SETTINGS in facts.files or MANAGEMENT_TOKEN in facts.files:  # I1
+    if not restores and (SETTINGS in facts.files or MANAGEMENT_TOKEN in facts.files):  # I1
         raise _lost_data(facts)
-    found = [name for name in _CLUSTER_SETTINGS if lookup(facts.given, name)]
+    kept = ("enroll_file",) if restores else ()  # of a server that has lost only its data
+    found = [it for it in _CLUSTER_SETTINGS if it not in kept and lookup(facts.given, it)]
     found += [name for name in HOST_FILES if CONFIG / name in facts.files]
     required = {"server": True, "acl.enabled": True, "ports.https": HTTPS_PORT}
     found += [it for it, value in required.items() if lookup(facts.given, it) not in (None, value)]
@@ -198,6 +202,7 @@ def _lost_data(facts: Facts) -> Failure:
     return Failure(
         f"Error: this host is set up for a cluster, but {facts.data_dir} has no credentials",
         _REJOIN,
+        "If all servers are lost, run `lictor install -new-cluster -restore=SNAPSHOT`.",
         _start_over(facts),
     )
 

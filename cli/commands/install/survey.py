@@ -61,7 +61,7 @@ def survey(folder: Path | None) -> Facts:
         units={name: system.unit_state(name) for name in units},
         has_iproute2=shutil.which("ip", path=system.PATH) is not None,
         directories={path: _entry(path) for path in own if path.exists()},
-        files=installed_files() | _contents([*present, layout.MANAGEMENT_TOKEN]),
+        files=installed_files() | _contents([*present, layout.MANAGEMENT_TOKEN, layout.RESTORED]),
         unreadable=list(_unreadable()),
         folder_files={path: origin.read_bytes() for path, origin in offered.items()},
         folder_data=own_data if data_dir == DATA and (own_data / "node-id").exists() else None,

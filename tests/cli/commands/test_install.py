@@ -13,6 +13,7 @@ from cryptography import x509
 from lictor.cli.commands.init.inventory import HostSpec
 from lictor.cli.commands.init.plan import HOST_FILES
 from lictor.cli.commands.install import bootstrap, changes, command, layout, survey, system
+from lictor.cli.commands.install.backup import Backup, check_successor
 from lictor.cli.commands.install.facts import Entry, Facts, Request, Unit
 from lictor.cli.commands.install.layout import AGENT_UNIT, CONFIG, DATA, DNS_UNIT, SETTINGS, UNITS
 from lictor.cli.commands.install.plan import missing_settings, plan_install, plan_uninstall
@@ -23,6 +24,7 @@ from lictor.cli.commands.install.rules import Source, choose_source, first_serve
 from lictor.cli.commands.install.survey import shipped_units
 from lictor.process.errors import Failure
 from lictor.registry.config import AgentConfig, InterfaceAddress, Listen, Listeners
+from lictor.registry.hosts.certificates import Pair
 from lictor.registry.hosts.credentials import Credentials, Enrollment
 from lictor.registry.hosts.invitation_text import InvitationText
 from lictor.registry.hosts.messages import Grant, Placement
@@ -125,6 +127,34 @@ def test_the_ca_of_a_new_cluster_signs_for_no_other_site(tmp_path, monkeypatch):
     root = x509.load_pem_x509_certificate((tmp_path / "ca.pem").read_bytes())
     limits = root.extensions.get_extension_for_class(x509.NameConstraints).value
     assert limits.permitted_subtrees == [x509.DNSName("consul"), x509.DNSName("localhost")]
+
+
+BACKUP = Backup(b"data", "dc1", Pair(b"", b""), clients=frozenset({"app"}), servers=())
+REBUILD = Request(new_cluster=True, backup=BACKUP)
+
+
+@pytest.mark.parametrize("unfinished", [None, SERVER])
+@pytest.mark.parametrize("files", [{}, {layout.RESTORED: b"of another file"}])
+def test_a_snapshot_is_refused_where_another_cluster_has_begun(unfinished, files):
+    facts = replace(installed(), unfinished=unfinished)
+    facts.files.update(files)
+    with pytest.raises(Failure, match="this file"):
+        plan(REBUILD, facts)
+
+
+def test_a_server_without_data_is_rebuilt_once():
+    facts = installed()
+    lost = replace(facts, has_data=False, credentials=None)
+    assert changes.CreateSecrets(SERVER, backup=BACKUP) in plan(REBUILD, lost)
+    facts.files[layout.RESTORED] = BACKUP.digest
+    assert plan(REBUILD, facts) == []
+
+
+@pytest.mark.parametrize("other", [{"name": "app"}, {"datacenter": "dc2"}])
+def test_a_rebuilt_server_must_fit_the_snapshot(other):
+    check_successor(BACKUP, SERVER)
+    with pytest.raises(Failure):
+        check_successor(BACKUP, msgspec.structs.replace(SERVER, **other))
 
 
 def test_a_new_version_replaces_units_but_restarts_nothing():
