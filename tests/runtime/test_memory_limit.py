@@ -32,6 +32,12 @@ def procfs(directory, *, groups, file_system, files, root="/"):
         ("4:cpu:/c\n3:memory:/a\n0::/\n", V1, "/", {"a/memory.limit_in_bytes": 5000}),
         ("3:memory:/docker/1\n", V1, "/docker/1", {"memory.limit_in_bytes": 5000}),
         ("3:memory:/\n", V1, "/docker/1", {"memory.limit_in_bytes": 5000}),
+        (
+            "3:memory:/ecs/1\n",
+            V1,
+            "/ecs/1",
+            {"memory.stat": "rss 1\nhierarchical_memory_limit 5000"},
+        ),
     ],
 )
 def test_the_lowest_limit_of_a_group_and_its_ancestors_applies(

@@ -34,7 +34,7 @@ def _rlimits() -> Iterator[int]:
 
 
 def cgroup_limits(proc: Path) -> Iterator[int]:
-    """The memory limits of the process's control groups and of their visible ancestors."""
+    """The memory limits of the process's control groups and of their ancestors."""
     groups = _groups(proc)
     for kind, root, mount_point in _mounts(proc):
         if kind not in groups:
@@ -42,6 +42,11 @@ def cgroup_limits(proc: Path) -> Iterator[int]:
         group = groups[kind]
         # in a container, the mount may show only the container's own group
         below = group.relative_to(root) if group.is_relative_to(root) else PurePosixPath()
+        # only version 1 tells the limit of ancestors that the mount hides
+        for line in _read(mount_point / below / "memory.stat").splitlines():
+            name, _, limit = line.partition(" ")
+            if name == "hierarchical_memory_limit" and limit.isdecimal():
+                yield int(limit)
         for directory in (below, *below.parents):
             for name in LIMIT_FILES[kind]:
                 limit = _read(mount_point / directory / name).strip()
