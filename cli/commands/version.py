@@ -44,10 +44,14 @@ def version(args: tuple[str, ...], format: str) -> None:
     if format != "pretty":
         raise Failure(f'Error: -format takes pretty or json, not "{format}"')
     if is_called_as_consul():
-        echo(phrases.VERSION_PREFIX + COMPATIBLE_VERSION, f"Revision lictor-{lictor.__version__}")
+        head = [
+            phrases.VERSION_PREFIX + COMPATIBLE_VERSION,
+            f"Revision lictor-{lictor.__version__}",
+        ]
     else:
-        echo(f"Lictor v{lictor.__version__}")
-    echo(
+        head = [f"Lictor v{lictor.__version__}"]
+    echo(  # in one write, since `head -1` closes the pipe after the first
+        *head,
         phrases.PROTOCOL_RANGE.format(
             default=PROTOCOL_DEFAULT, low=PROTOCOL_MIN, high=PROTOCOL_MAX
         ),
