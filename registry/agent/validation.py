@@ -163,7 +163,7 @@ def validate_scripts(
     if local:
         raise Refused(
             "script checks are off; allow those in the agent's files with "
-            "enable_local_script_checks"
+            "enable_local_script_checks, which takes effect at a restart, not at a reload"
         )
     raise Refused(
         "script checks cannot be registered over HTTP without enable_script_checks; it is safer "
