@@ -39,7 +39,7 @@ from lictor.registry.model.operator.cluster import (
 )
 from lictor.registry.model.questions.acl import ReadRights
 from lictor.registry.model.records import CRITICAL
-from lictor.registry.model.server_tags import FAILED_CHECKS, REBOOTING, RESTARTING
+from lictor.registry.model.server_tags import FAILED_CHECKS, REBOOTING, RESTARTING, release_of
 from lictor.runtime.conditions import FAILED_RELOAD
 from lictor.runtime.interfaces import Runtime
 
@@ -312,6 +312,11 @@ class AgentFacade(Agent):
         own = pool.name
         ordered = sorted(pool.members(), key=lambda member: (member.name != own, member.name))
         return [self_info.member(member) for member in ordered]
+
+    def releases(self) -> dict[str, str]:
+        """The release of each member of the LAN, by name; empty for one that does not tell."""
+        pool = self._pool(wan=False)
+        return {} if pool is None else {it.name: release_of(it.tags) for it in pool.members()}
 
     def wildcard_rules(self, datacenter: str) -> frozenset[bool]:
         """The rules for a gateway's ``*`` that an import cannot change in ``datacenter``."""

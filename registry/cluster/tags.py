@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from lictor import __version__
 from lictor.registry.compat import durations
 from lictor.registry.config import AgentConfig
 from lictor.registry.membership.serf.members import RECONNECT_TIMEOUT_TAG
 from lictor.registry.model.format_version import FORMAT_VERSION
-from lictor.registry.model.server_tags import API_COMPATIBILITY, FORMAT, MEMORY, RAFT_ID
+from lictor.registry.model.server_tags import API_COMPATIBILITY, FORMAT, MEMORY, RAFT_ID, RELEASE
 
 
 def agent_tags(
@@ -19,6 +20,7 @@ def agent_tags(
         "dc": config.datacenter,
         "id": node_id,
         FORMAT: str(FORMAT_VERSION),
+        RELEASE: __version__,
         "role": "node",
         "segment": "",
         "vsn": "2",
@@ -29,6 +31,8 @@ def agent_tags(
         tags[RECONNECT_TIMEOUT_TAG] = durations.format(config.advertise_reconnect_timeout)
     if raft_id is None:
         return tags
+    if len(config.datacenter + config.primary_datacenter) > 56:
+        del tags[RELEASE]  # all tags share 512 bytes, and a server cannot do without the others
     tags |= {
         "ft_fs": "1",
         "port": str(config.listeners.rpc.port),

@@ -10,7 +10,7 @@ from lictor.plurals import counted
 from lictor.registry.compat import durations
 from lictor.registry.limits.budget import metered
 from lictor.registry.model.agent_health import AgentHealth, LoggedCondition, ReadRule
-from lictor.runtime.conditions import FAILED_RELOAD
+from lictor.runtime.conditions import FAILED_RELOAD, PENDING_RESTART
 
 from .calls import PROXY
 from .cluster import first_names, require_all_agents
@@ -53,6 +53,7 @@ SYNC_FAULTS: Final = {
 """The cause and the fix, by kind."""
 
 CHECKED_ELSEWHERE: Final = (
+    PENDING_RESTART,
     "agent of another cluster refused",
     "catalog read blocked by ACLs",
     "check deregistration blocked by ACLs",
@@ -169,6 +170,18 @@ def _allows(rules: Sequence[ReadRule], resource: str, name: str) -> bool:
         and (name.startswith(rule.name) if rule.is_prefix else name == rule.name)
     )
     return max(matches, default=(False, 0, True))[2]
+
+
+def pending_restarts(facts: Facts) -> Iterator[Finding]:
+    """No agent reports a newly installed version."""
+    if nodes := [
+        node
+        for node, health in _health(facts)
+        if any(each.message == PENDING_RESTART for each in health.conditions)
+    ]:
+        fix = "Run `systemctl restart lictor` there, one host at a time (docs/guides/upgrading.md)."
+        yield warning(first_names(nodes), PENDING_RESTART, fix)
+    require_all_agents(facts)
 
 
 def logged_conditions(facts: Facts) -> Iterator[Finding]:

@@ -68,6 +68,7 @@ CHECKS: Final[dict[str, dict[str, Check]]] = {
         "clock-offset": infrastructure.clock_offsets,
         "foreign-cluster": cluster.foreign_agents,
         "version-skew": cluster.version_skew,
+        "restart-pending": agents.pending_restarts,
         "agent-not-syncing": agents.unsynced_agents,
         "dns-not-answering": agents.unanswered_names,
         "agent-keeps-logging": agents.logged_conditions,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import defaultdict
 from collections.abc import Iterator
 from functools import partial
@@ -234,10 +235,17 @@ def failed_members(facts: Facts) -> Iterator[Finding]:
 def version_skew(facts: Facts) -> Iterator[Finding]:
     """All agents run the same version."""
     versions: dict[str, list[str]] = defaultdict(list)
+    releases: dict[str, list[str]] = defaultdict(list)
     for member in known(facts.members):
         if not member.is_failed:
+            releases[member.release].append(member.name)
             versions[member.version].append(member.name)
     fix = "Finish the upgrade: the servers one at a time, then the client agents."
+    untold = releases.pop("", [])
+    ordered = sorted(releases, key=lambda it: [int(n) for n in re.findall(r"\d+", it)])
+    for release in ordered[:-1]:
+        cause = f"runs {release}, behind {ordered[-1]} on {first_names(releases[ordered[-1]])}"
+        yield warning(first_names(releases[release]), cause, fix)
     if len(versions) > 1:
         listed = (
             f"{version} on {first_names(names)}" for version, names in sorted(versions.items())
@@ -248,6 +256,8 @@ def version_skew(facts: Facts) -> Iterator[Finding]:
             yield warning(server.name, "it is older, so newer settings cannot be written", fix)
     if failed := [member.name for member in known(facts.members) if member.is_failed]:
         raise Skipped(f"{first_names(failed)}: {UNSEEN['unreachable']}")
+    if untold:
+        raise Skipped(f"{first_names(untold)}: the release is not known")
 
 
 def held_format(facts: Facts) -> Iterator[Finding]:

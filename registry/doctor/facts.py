@@ -94,6 +94,8 @@ class Member:
     is_server: bool
     is_failed: bool
     version: str
+    """The version of Consul that it tells clients."""
+    release: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -27,6 +27,7 @@ FAULTS: Final = {
     "clock-offset": "The clocks of agents differ",
     "foreign-cluster": "An agent of another cluster has tried to join",
     "version-skew": "Agents run different versions",
+    "restart-pending": "An agent does not run the installed version",
     "agent-not-syncing": "An agent cannot sync its services to the catalog",
     "dns-not-answering": "An agent's DNS does not find healthy services",
     "agent-keeps-logging": "An agent has a lasting warning or error",

@@ -44,6 +44,15 @@ class HostInfo(Record, frozen=True, kw_only=True):
     """Seconds that have been counted toward ``RemoveAfter``."""
 
 
+class Releases(Record, frozen=True, kw_only=True):
+    """The releases of Lictor in one datacenter, as gossip tells them."""
+
+    datacenter: str
+    """That of the agent that answers."""
+    nodes: dict[str, str]
+    """By node name, the release that the agent runs or last ran; empty if it is not known."""
+
+
 class AgentCA(Record, frozen=True, kw_only=True):
     """The public part of the CA that signs the agents' certificates."""
 

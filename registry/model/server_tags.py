@@ -33,6 +33,7 @@ HOST_KEY: Final = "lictor_key"
 MEMORY: Final = "lictor_memory"
 PRIMARY: Final = "lictor_primary"
 REBOOTING: Final = "lictor_reboot"
+RELEASE: Final = "lictor_v"
 RESTARTING: Final = "lictor_restart"
 HOST_GENERATION: Final = "lictor_hosts"
 API_COMPATIBILITY: Final = "lictor_api"
@@ -52,6 +53,7 @@ OWN_TAGS: Final = frozenset(
         NARROW,
         PRIMARY,
         REBOOTING,
+        RELEASE,
         RESTARTING,
     }
 )
@@ -101,6 +103,12 @@ def cluster_id_of(tags: Mapping[str, str]) -> int:
     except ValueError:
         return 0
     return cluster_id if 0 < cluster_id < 1 << 63 else 0
+
+
+def release_of(tags: Mapping[str, str]) -> str:
+    """An agent's release of Lictor; empty if unknown. Up to 0.4.0, only its format tells."""
+    by_format = {"8": "0.1.0", "9": "0.2.0", "10": "0.3.0", "11": "0.4.0"}
+    return tags.get(RELEASE) or by_format.get(tags.get(FORMAT, ""), "")
 
 
 def memory_of(tags: Mapping[str, str]) -> int:

@@ -1,4 +1,4 @@
-"""Prometheus metrics of what an agent can run out of: its credentials' time, and its disk."""
+"""Prometheus metrics of an agent's release, its credentials' time, and its disk."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 from typing_extensions import override
 
+from lictor import __version__
 from lictor.registry.agent.expiries import Expiries
 from lictor.runtime.interfaces import Runtime
 
@@ -25,6 +26,13 @@ class AgentMetrics(Collector):
     @override
     def collect(self) -> Iterable[Metric]:
         """The current values."""
+        build = GaugeMetricFamily(
+            "lictor_build_info",
+            "Always 1, with the release that this agent runs.",
+            labels=["version"],
+        )
+        build.add_metric([__version__], 1)
+        yield build
         lifetimes = GaugeMetricFamily(
             "lictor_agent_credential_lifetime_seconds",
             "Seconds until a certificate, CA or token that this agent uses expires.",

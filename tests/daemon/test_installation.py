@@ -10,8 +10,8 @@ from structlog.testing import capture_logs
 from support.scenarios import in_world
 
 import lictor
-from lictor.daemon.installation import INTERVAL, watch_installation
-from lictor.runtime.conditions import OCCURRENCES
+from lictor.daemon.installation import INTERVAL, watch_installation, watch_links
+from lictor.runtime.conditions import OCCURRENCES, PENDING_RESTART, Conditions
 
 CHANGES = {
     "a patch release of Python": (lambda: Path("python3.13").replace("python3.11"), False),
@@ -41,3 +41,26 @@ async def test_only_a_harmful_change_is_logged(world, *, tmp_path, monkeypatch, 
         await clock.sleep(OCCURRENCES * INTERVAL)
         watching.cancel()
     assert [line["log_level"] for line in lines] == ["warning"] * OCCURRENCES * warns
+
+
+@pytest.mark.parametrize("prefix", ["old", "old/python", "unrelated"])
+@in_world()
+async def test_a_restart_is_pending_while_the_link_has_moved(
+    world, *, tmp_path, monkeypatch, prefix
+):
+    for name in ("old", "new"):
+        (tmp_path / name / "bin").mkdir(parents=True)
+        (tmp_path / name / "bin/lictor").touch()
+    current = tmp_path / "current"
+    monkeypatch.setattr(sys, "prefix", str(tmp_path / prefix))
+    monkeypatch.setattr("lictor.daemon.installation.LINKS", [current / "bin/lictor"])
+    clock = world.host("a").runtime.clock
+    conditions = Conditions(clock.now)
+    watching = asyncio.create_task(watch_links(clock, conditions))
+    for name in ("old", "new", "old"):
+        current.unlink(missing_ok=True)
+        current.symlink_to(name)
+        await clock.sleep(1000)
+        is_pending = name == "new" and prefix != "unrelated"
+        assert [it.message for it in conditions.active()] == [PENDING_RESTART] * is_pending
+    watching.cancel()

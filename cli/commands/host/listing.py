@@ -11,13 +11,13 @@ from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import command, limit_arguments
 from lictor.cli.console.columns import columns
 from lictor.cli.console.formats import format_flag, wants_json
-from lictor.client.errors import AgentError
+from lictor.client.errors import AgentError, NotFound
 from lictor.client.http.blocking import HTTPClient
 from lictor.process.errors import Failure, error_prefix
 from lictor.process.json_output import to_json
 from lictor.process.terminal import echo, echo_block, echo_data
 from lictor.registry.compat.timestamps import rfc3339
-from lictor.registry.model.host_api import AgentCA, HostInfo
+from lictor.registry.model.host_api import AgentCA, HostInfo, Releases
 
 HOSTS: Final = "/v1/lictor/hosts"
 AGENT_CA: Final = f"{HOSTS}/ca"
@@ -34,6 +34,7 @@ def list_hosts(agent: HTTPClient, args: tuple[str, ...], format: str) -> None:
 
     A host is absent if it has left or never joined. Its credentials are behind
     until it has fetched the latest change, such as a step of a rotation.
+    Its release is known only to the agents of its own datacenter.
 
     $ lictor host list
     """
@@ -42,11 +43,23 @@ def list_hosts(agent: HTTPClient, args: tuple[str, ...], format: str) -> None:
     with error_prefix("Error listing the hosts"):
         generation = agent.get(AGENT_CA).decode(AgentCA).generation
         hosts = _with_remote_statuses(agent, agent.get(HOSTS).decode(list[HostInfo]))
+        releases = _releases(agent)
+    rows = [(host, releases.get((host.datacenter, host.name.lower()), "")) for host in hosts]
     if as_json:
-        echo_data(to_json(msgspec.to_builtins(hosts)))
+        echo_data(to_json([msgspec.to_builtins(host) | {"Release": it} for host, it in rows]))
         return
     head = ("Name", "Datacenter", "Role", "Status", "Credentials", "Expires", "Invitation")
-    echo_block(columns([head, *(_row(host, generation) for host in hosts)]))
+    lines = ((*_row(host, generation), release or "-") for host, release in rows)
+    echo_block(columns([(*head, "Release"), *lines]))
+
+
+def _releases(agent: HTTPClient) -> dict[tuple[str, str], str]:
+    """By datacenter, and name in lower case."""
+    try:
+        found = agent.get("/v1/lictor/releases").decode(Releases)
+    except NotFound:  # an agent of 0.4.0 or older
+        return {}
+    return {(found.datacenter, name.lower()): it for name, it in found.nodes.items()}
 
 
 def _with_remote_statuses(agent: HTTPClient, hosts: list[HostInfo]) -> list[HostInfo]:

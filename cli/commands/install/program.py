@@ -8,15 +8,12 @@ import stat
 import sys
 from collections.abc import Callable
 from pathlib import Path
-from typing import Final
 
 import lictor
+from lictor.daemon.installation import LINKS
 from lictor.process.errors import Failure
 
 from .layout import is_hidden
-
-_LINKS: Final = (Path("/usr/bin/lictor"), Path("/usr/local/bin/lictor"))
-"""An upgrade points these at the new version."""
 
 
 def stable_program() -> Path:
@@ -26,7 +23,7 @@ def stable_program() -> Path:
     own = next((it.resolve() for it in candidates if it.name == "lictor" and it.is_file()), None)
     if own is None:
         raise Failure("Error: run this command through the installed program `lictor`")
-    program = next((link for link in _LINKS if link.resolve() == own), own)
+    program = next((link for link in LINKS if link.resolve() == own), own)
     for path in (own, Path(sys.executable).resolve(), Path(lictor.__file__).resolve()):
         if reason := obstacle(path, Path.stat):
             raise Failure(
@@ -36,7 +33,7 @@ def stable_program() -> Path:
             )
     if not re.fullmatch(r"[\w/.+~@-]+", str(program)):
         raise Failure(
-            f"Error: a unit cannot name {program}", f"Make {_LINKS[-1]} a symbolic link to it."
+            f"Error: a unit cannot name {program}", f"Make {LINKS[-1]} a symbolic link to it."
         )
     return program
 

@@ -42,7 +42,7 @@ from .gc_tuning import Collector
 from .heap_trim import run_heap_trim
 from .host_env import interface_addresses
 from .hosts.copies import copy_refusal
-from .installation import watch_installation
+from .installation import watch_installation, watch_links
 from .last_seen import check_absence, record_presence
 from .lifecycle import RunningAgent
 from .logs.audit_file import AuditFile
@@ -240,6 +240,7 @@ async def _serve(
         loop.create_task(record_presence(config, runtime)),
         loop.create_task(run_heap_trim(runtime.clock)),
         loop.create_task(watch_installation(runtime.clock)),
+        loop.create_task(watch_links(runtime.clock, agent.host.reporter.conditions)),
         loop.create_task(sweep_garbage(agent, runtime)),
         loop.create_task(follow_credentials(agent, files, runtime.clock)),
     ]

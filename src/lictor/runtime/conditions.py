@@ -75,6 +75,9 @@ CONNECTION_LIMIT: Final = "HTTP connection limit reached"
 FAILED_RELOAD: Final = "configuration not reloaded"
 """A condition until a reload succeeds. It has no fields: the error may quote a secret."""
 
+PENDING_RESTART: Final = "another version was installed, and waits for a restart"
+"""A condition for as long as that is so."""
+
 _SECRETS: Final = re.compile(
     r"-----BEGIN.*|[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}|\bhv[sbr]\.[\w-]+"
     r"|(?<=://)[^/\s]*(?=@)|(?<=\?)\w+=[^\s\"']*",
@@ -116,7 +119,7 @@ class Streak:
         """Seconds without a line that end it; 0 if it is no condition."""
         if self.message == CONNECTION_LIMIT:
             return MIN_SILENCE
-        if self.message == FAILED_RELOAD:
+        if self.message in {FAILED_RELOAD, PENDING_RESTART}:
             return inf
         gaps = [later - earlier for earlier, later in pairwise(self.occurrences)]
         if len(gaps) < OCCURRENCES - 1:

@@ -22,6 +22,7 @@ from support.simulated_cluster import simulated
 from lictor.connect.traffic.telemetry import denied_watches
 from lictor.registry.cluster import tags
 from lictor.registry.doctor.checks import CHECKS
+from lictor.runtime.conditions import PENDING_RESTART
 
 SAFE = {
     "encrypt": "pUqJrVyVRj5jsiYEkM/tFQYfWyJIv4s3XkvDwy7Cu5s=",
@@ -248,6 +249,25 @@ async def test_faults_of_client_agents(cluster):
     found = {it["Code"]: it for it in (await cluster.get("s0", "/v1/lictor/doctor"))["Checks"]}
     for code in (*CHECKS["agents"].keys() - {"member-failed"}, "agent-certificate-expiring"):
         assert (found[code]["Status"], "old: " in found[code]["Reason"]) == ("skipped", True)
+
+
+@simulated(1, **SAFE)
+async def test_agents_behind_the_newest_release_are_named(cluster, monkeypatch):
+    monkeypatch.setattr(tags, "__version__", "0.100.0")
+    await cluster.start_client("new")
+    monkeypatch.setattr(tags, "RELEASE", "other")
+    monkeypatch.setattr(tags, "FORMAT_VERSION", 10)
+    await cluster.start_client("old")
+    assert [it["Subject"] for it in await finds(cluster, "version-skew")] == ["old", "s0"]
+    nodes = (await cluster.get("s0", "/v1/lictor/releases"))["Nodes"]
+    assert (nodes["old"], nodes["new"]) == ("0.3.0", "0.100.0")
+
+
+@simulated(1, **SAFE)
+async def test_a_pending_restart_is_named(cluster):
+    await cluster.start_client("c")
+    cluster.agents["c"].host.reporter.conditions.note(PENDING_RESTART, {}, is_error=False)
+    assert (await finds(cluster, "restart-pending"))[0]["Subject"] == "c"
 
 
 @simulated(3, **SAFE)

@@ -392,7 +392,7 @@ REASONS = {
         /v1/lictor/mesh-root /v1/lictor/mesh-root/rotate /v1/lictor/mesh-root/retire
     """,
     "concerns agents, servers or datacenters, and no record": """
-        /v1/lictor/acl/token-users /v1/lictor/host/{name} /v1/lictor/rotation
+        /v1/lictor/acl/token-users /v1/lictor/host/{name} /v1/lictor/rotation /v1/lictor/releases
         /debug/pprof/{profile} /v1/agent/self /v1/agent/version /v1/agent/host /v1/agent/metrics
         /v1/agent/metrics/stream /v1/agent/monitor /v1/agent/join/{address} /v1/agent/reload
         /v1/agent/force-leave/{node} /v1/agent/leave /v1/lictor/version /v1/lictor/top

@@ -1,4 +1,4 @@
-"""The endpoint for Lictor's own version."""
+"""The endpoints for Lictor's own version."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from lictor import __version__
 from lictor.registry.http.routing.outcomes import Reply
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
+from lictor.registry.model.host_api import Releases
 
 route = RouteTable("lictor")
 
@@ -27,3 +28,12 @@ class Versions(TypedDict):
 def read_version(request: Request) -> Reply[Versions]:
     """Read Lictor's version and the Consul version that it reports to clients."""
     return Reply.of({"Version": __version__, "Compatible": request.config.version})
+
+
+@route("GET", "/v1/lictor/releases", acl="node:read", namespaced=False, since="lictor")
+def list_releases(request: Request) -> Reply[Releases]:
+    """Read the release of Lictor on each member of this agent's datacenter, by node name."""
+    allows = request.authorizer.allows
+    found = sorted(request.agent.releases().items())
+    nodes = {name: release for name, release in found if allows("node", name, "read")}
+    return Reply.of(Releases(datacenter=request.config.datacenter, nodes=nodes))

@@ -402,12 +402,14 @@ def _self_check(context: ServerContext, authorizer: Authorizer) -> Any:
 
 
 def _members(context: ServerContext, authorizer: Authorizer) -> list[Member]:
+    releases = _agent(context).releases()
     return [
         Member(
             name=each.name,
             is_server=each.tags.get("role") == "consul",
             is_failed=each.status == FAILED,
             version=each.tags.get("build", "").partition(":")[0],
+            release=releases.get(each.name, ""),
         )
         for each in _agent(context).members() or ()
         if each.status != LEFT and authorizer.allows("node", each.name, "read")
