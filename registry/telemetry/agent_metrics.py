@@ -27,7 +27,7 @@ class AgentMetrics(Collector):
     def collect(self) -> Iterable[Metric]:
         """The current values."""
         build = GaugeMetricFamily(
-            "lictor_build_info",
+            "lictor_agent_build_info",
             "Always 1, with the release that this agent runs.",
             labels=["version"],
         )

@@ -26,7 +26,7 @@ _PREFIXES = {
     "catalog": ("catalog",),
     "txn": ("txn",),
     "coordinate": ("coordinate",),
-    "agent": ("agent/service", "agent/check", "agent/health", "agent", "version"),
+    "agent": ("agent/service", "agent/check", "agent/health", "agent", "version", "releases"),
     "query": ("query",),
     "event": ("event",),
     "acl": ("acl/bootstrap", "acl/token", "acl/polic", "acl/role", "acl/templated", "acl"),

@@ -30,10 +30,16 @@ def read_version(request: Request) -> Reply[Versions]:
     return Reply.of({"Version": __version__, "Compatible": request.config.version})
 
 
-@route("GET", "/v1/lictor/releases", acl="node:read", namespaced=False, since="lictor")
+@route(
+    "GET",
+    "/v1/lictor/releases",
+    acl="operator:read",
+    local_acl=True,
+    namespaced=False,
+    since="lictor",
+)
 def list_releases(request: Request) -> Reply[Releases]:
     """Read the release of Lictor on each member of this agent's datacenter, by node name."""
-    allows = request.authorizer.allows
-    found = sorted(request.agent.releases().items())
-    nodes = {name: release for name, release in found if allows("node", name, "read")}
+    request.require("operator", "", "read")
+    nodes = dict(sorted(request.agent.releases().items()))
     return Reply.of(Releases(datacenter=request.config.datacenter, nodes=nodes))
