@@ -1,4 +1,6 @@
-"""The management token that root's commands use on a host from ``lictor install``.
+"""The token that root's commands use on a host from ``lictor install``.
+
+It is the management token where the host has that, and otherwise a secret for this agent alone.
 
 Invariants
     I1  It goes only to the local agent, by its Unix socket or over verified TLS: while that
@@ -15,8 +17,9 @@ from typing import Final
 
 import msgspec
 
-from lictor.client.http.agent_socket import INSTALLED, older_agent_runs
-from lictor.client.http.settings import PREFIXES, SWITCHES, VARIABLES
+from lictor.client.http.agent_socket import INSTALLED, is_default, older_agent_runs
+from lictor.client.http.host_tokens import HostTokens, fetch_tokens
+from lictor.client.http.settings import PREFIXES, SWITCHES, VARIABLES, ConnectionSettings
 from lictor.process.errors import Failure
 
 from .settings import FIELDS
@@ -40,6 +43,12 @@ _COMMANDS: Final = frozenset(
 )
 """Those that get the token, with their subcommands (I3)."""
 
+_HOST_COMMANDS: Final = frozenset(
+    {"dns", "doctor", "info", "leave", "maint", "members", "monitor", "reload"}
+    | {"services deregister"}
+)
+"""Those that the local agent authorizes itself."""
+
 _SCOPES: Final = frozenset({"datacenter", "stale", "namespace", "partition"})
 _OVERRIDING_VARIABLES: Final = (
     *(
@@ -60,6 +69,18 @@ class LocalAgent(msgspec.Struct, frozen=True):
     ca_file: str
 
 
+def _host_tokens() -> HostTokens:
+    """Nothing where commands go to another agent by default, such as Consul."""
+    return (is_default(AGENT_SOCKET) and fetch_tokens(AGENT_SOCKET)) or HostTokens()
+
+
+def for_service(settings: ConnectionSettings, name: str) -> ConnectionSettings:
+    """``settings`` with the host's token for a service, unless they have another token or agent."""
+    if settings.token or settings.token_file or settings.address != f"unix://{AGENT_SOCKET}":
+        return settings
+    return msgspec.structs.replace(settings, token=_host_tokens().services.get(name, ""))
+
+
 def default_flags(
     command: Sequence[str],
     flags: Mapping[str, object],
@@ -67,8 +88,9 @@ def default_flags(
     directory: str = DIRECTORY,
 ) -> dict[str, str]:
     """The connection flags to add to the parsed ``flags`` of ``command``. Raises Failure."""
+    names = " ".join(command[:1]), " ".join(command[:2])
     if (
-        _COMMANDS.isdisjoint((" ".join(command[:1]), " ".join(command[:2])))
+        _COMMANDS.isdisjoint(names)
         or any(flags.get(name) is not None for name in FIELDS.keys() - _SCOPES)
         or any(name in environment for name in _OVERRIDING_VARIABLES)
     ):
@@ -76,7 +98,9 @@ def default_flags(
     agent_file, token_file = f"{directory}/{AGENT_FILE}", f"{directory}/{MANAGEMENT_FILE}"
     has_socket = os.access(AGENT_UNIT, os.F_OK) and not older_agent_runs(AGENT_SOCKET)
     if not ((has_socket or os.access(agent_file, os.R_OK)) and os.access(token_file, os.R_OK)):
-        return {}
+        is_local = not (_HOST_COMMANDS.isdisjoint(names) or flags.get("datacenter"))
+        secret = is_local and has_socket and _host_tokens().root
+        return {"http_addr": f"unix://{AGENT_SOCKET}", "token": secret} if secret else {}
     from pathlib import Path  # slow to load
 
     status = Path(directory).stat()

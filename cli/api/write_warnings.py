@@ -1,4 +1,4 @@
-"""Prints the warnings in the agent's response to the write of a config entry."""
+"""Prints the warnings in the agent's response to a write, such as that of a config entry."""
 
 import json
 

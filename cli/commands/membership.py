@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from lictor import phrases
 from lictor.cli.api.settings import Http
+from lictor.cli.api.write_warnings import echo_warnings
 from lictor.cli.console.flags import BOOL, flag
 from lictor.client.errors import AgentError
 from lictor.client.http.blocking import HTTPClient
@@ -73,10 +74,11 @@ def force_leave(agent: HTTPClient, args: tuple[str, ...], prune: bool, wan: bool
 def reload(agent: HTTPClient, args: tuple[str, ...]) -> None:
     """Reloads the agent's configuration files.
 
-    If they cannot be loaded, the old configuration stays in effect.
+    If they cannot be loaded, the old configuration stays in effect. A warning
+    names each service of the files that the servers refuse.
 
     $ lictor reload
     """
     with error_prefix("Error reloading"):
-        agent.put("/v1/agent/reload")
+        echo_warnings("reload", agent.put("/v1/agent/reload"))
     echo("Configuration reload triggered")

@@ -5,6 +5,7 @@ from __future__ import annotations
 from ipaddress import ip_address
 from typing import Any
 
+from lictor.cli.api.operator_access import for_service
 from lictor.cli.api.service_files import read_definitions
 from lictor.cli.api.settings import Http
 from lictor.cli.console.columns import columns
@@ -90,7 +91,9 @@ def register(
         _check_address(one.get("Address") or "")
         label = one.get("Name", "")
         with error_prefix(f'Error registering service "{label}"'):
-            agent.put("/v1/agent/service/register", body=one)
+            settings = for_service(agent.settings, label)
+            client = agent if settings == agent.settings else HTTPClient(settings)
+            client.put("/v1/agent/service/register", body=one)
         echo(f"Registered service: {label}")
 
 

@@ -17,6 +17,7 @@ from typing import Any, Final
 
 import msgspec
 import structlog
+from msgspec.structs import replace
 
 from lictor import phrases
 from lictor.error_codes import ErrorCode
@@ -64,6 +65,11 @@ log = structlog.get_logger("agent")
 
 SYNC_GRACE: Final = 0.5
 """Seconds that a registration waits for the catalog sync; it succeeds either way."""
+
+RELOAD_GRACE: Final = 3.0
+"""The same for a reload."""
+MAX_REFUSALS: Final = 10
+DENIAL_ADVICE: Final = "; give its definition a `token` that may write the service"
 
 WITHDRAWAL_TIMEOUT: Final = 10.0
 """Seconds that a shutdown of the host waits for the servers."""
@@ -260,7 +266,7 @@ class Agent:
         self, services: Sequence[ServiceDefinition], checks: Sequence[CheckDefinition]
     ) -> None:
         token = self._tokens.registration if self._tokens is not None else ""
-        self._configured.register(services, checks, token=token)
+        self._configured.register(self._with_issued_tokens(services), checks, token=token)
         self.replace_tokens(services, checks)
         await self._effects.flush()
 
@@ -269,10 +275,36 @@ class Agent:
     ) -> None:
         """Sync the configured definitions with the tokens that they have now."""
         token = self._tokens.registration if self._tokens is not None else ""
-        for kind, id_ in self._configured.replace_tokens(services, checks, token=token):
+        services = self._with_issued_tokens(services)
+        changed = self._configured.replace_tokens(services, checks, token=token)
+        for id_, each in list(self.local.services.items()):
+            if self._tokens is not None and each.token:  # the cluster may have replaced it
+                current = self._tokens.for_service(each.record.name, each.token)
+                if self.local.set_token("service", id_, current):
+                    changed.append(("service", id_))
+        for kind, id_ in changed:
             log.info("token updated", kind=kind, id=id_)
             self.sync.registered(kind, id_)
             self.sync.request()
+
+    def _with_issued_tokens(
+        self, services: Sequence[ServiceDefinition]
+    ) -> Sequence[ServiceDefinition]:
+        if (tokens := self._tokens) is None:
+            return services
+        return [replace(it, token=tokens.for_service(it.name, it.token)) for it in services]
+
+    async def refused_services(self) -> list[str]:
+        """Sync, and describe each service of the configuration files that the servers refuse."""
+        ids = [id_ for id_, each in self.local.services.items() if each.source == "local"]
+        if self.sync.faults_of(ids):  # a policy may have changed
+            self.sync.request_full()
+        if ids:
+            await self.sync.settle(within=RELOAD_GRACE)
+        return [
+            f"the servers refused the {it.detail}{DENIAL_ADVICE if it.kind == 'denied' else ''}"
+            for it in self.sync.faults_of(ids)[:MAX_REFUSALS]
+        ]
 
     async def run_deadlines(self) -> None:
         """Handle expired deadlines and flush pending files, until cancelled."""

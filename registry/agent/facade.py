@@ -290,7 +290,7 @@ class AgentFacade(Agent):
     def _token_changed(self, name: str) -> None:
         """Sync again: the new token may allow what was denied."""
         self.reporter.request()
-        if name == "config_file_service_registration":
+        if name in {"config_file_service_registration", "services"}:
             self.replace_tokens(*configured_definitions(self._config))
         if name in {"agent", "default"}:
             self.sync.request_full(within=SERVER_UP_INTERVAL * scale(self.sync.cluster_size))

@@ -8,6 +8,7 @@ from typing import Final
 
 from lictor.registry.compat import durations
 from lictor.registry.errors import InvalidRequest
+from lictor.registry.model.acl import is_identity_name
 from lictor.registry.model.host_api import InvitationRequest
 from lictor.registry.model.hosts import DEFAULT_MAX_HOSTS, Invitation, invitation_id, name_problem
 
@@ -20,6 +21,7 @@ MIN_REMOVE_AFTER: Final = 600
 
 MAX_HOSTS: Final = 100_000
 MAX_ADDRESSES: Final = 16
+MAX_SERVICES: Final = 32
 MAX_BOOTSTRAP_EXPECT: Final = 15
 
 DATACENTER: Final = re.compile(r"[a-z0-9_-]{1,63}")
@@ -31,6 +33,7 @@ def new_invitation(wanted: InvitationRequest, secret_hash: str, *, now: float) -
     _check_names(wanted)
     _check_numbers(wanted)
     _check_addresses(wanted.addresses)
+    _check_services(wanted.services)
     is_group = bool(wanted.name_prefix)
     ttl = _seconds("TTL", wanted.ttl, GROUP_TTL if is_group else SINGLE_TTL)
     if not ttl:
@@ -46,6 +49,7 @@ def new_invitation(wanted: InvitationRequest, secret_hash: str, *, now: float) -
         remove_after=_remove_after(wanted),
         bootstrap_expect=wanted.bootstrap_expect,
         expires_at=ceil(now) + ttl,
+        services=tuple(sorted(set(wanted.services))),
     )
 
 
@@ -77,6 +81,17 @@ def _check_addresses(addresses: tuple[str, ...]) -> None:
     for match in map(_ADDRESS.fullmatch, addresses):
         if match is None or not 0 < int(match[1]) < 1 << 16:
             raise InvalidRequest("each of Addresses must be host:port, such as lictor.example:8300")
+
+
+def _check_services(services: tuple[str, ...]) -> None:
+    if len(services) > MAX_SERVICES:
+        raise InvalidRequest(f"an invitation has at most {MAX_SERVICES} Services")
+    if not all(map(is_identity_name, services)):
+        raise InvalidRequest(
+            "each of Services must be one name of a-z and 0-9, with '-' or '_' between them"
+        )
+    if "consul" in services:
+        raise InvalidRequest('Services cannot have "consul", which is the name of the servers')
 
 
 def _remove_after(wanted: InvitationRequest) -> int:

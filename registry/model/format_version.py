@@ -168,7 +168,10 @@ ADDITIONS: Final[dict[int, Additions]] = {
             "SetToken": ("keeps_order",),
         },
     ),
-    12: Additions(types=frozenset({"NarrowWildcards"})),
+    12: Additions(
+        types=frozenset({"NarrowWildcards"}),
+        fields={"Invitation": ("services",), "NewToken": ("service",)},
+    ),
 }
 """By format version. Versions 1 and 2 have the same commands."""
 

@@ -25,7 +25,7 @@ class HostInfo(Record, frozen=True, kw_only=True):
     key_id: str
     """The SHA-256 of its public key, in hex."""
     tokens: dict[str, str]
-    """The accessor IDs of its ``agent``, ``dns`` and ``replication`` tokens."""
+    """The accessor IDs of its ``agent``, ``dns``, ``replication`` and ``service:NAME`` tokens."""
     invitation_id: str
     """The invitation that it used; empty if it was adopted."""
     enrolled_at: int
@@ -101,6 +101,8 @@ class InvitationRequest(Record, frozen=True, kw_only=True):
     """For the first servers of a new datacenter, how many they are."""
     addresses: tuple[str, ...] = ()
     """The ``host:port`` of the server ports to enroll at. Default: those of the live servers."""
+    services: tuple[str, ...] = ()
+    """The services that its hosts may register and run. A host gets a token for each."""
 
 
 class InvitationInfo(Record, frozen=True, kw_only=True):
@@ -126,6 +128,8 @@ class InvitationInfo(Record, frozen=True, kw_only=True):
     """When it expires, in seconds since the Unix epoch."""
     used_by: str
     """The host that has used it up; empty for a group's."""
+    services: tuple[str, ...] = ()
+    """The services that its hosts may register and run."""
 
 
 class NewInvitation(InvitationInfo, frozen=True, kw_only=True):

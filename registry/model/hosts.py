@@ -6,6 +6,7 @@ Times are seconds since the epoch. A key ID is the SHA-256 of a public key's DER
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable, Mapping
 from random import Random
 from typing import Final, Literal, TypeAlias
 from uuid import UUID
@@ -19,6 +20,9 @@ from .records import Record
 RotatedSecret: TypeAlias = Literal["gossip-key", "agent-ca"]
 RotationStep: TypeAlias = Literal["trust", "use", "retire"]
 TokenKind: TypeAlias = Literal["agent", "dns", "replication"]
+
+SERVICE_PREFIX: Final = "service:"
+"""Among a host's tokens, the key of a service's token is this and the service's name."""
 
 REPLICATION_POLICY: Final = "lictor-replication"
 REPLICATION_RULES: Final = 'acl = "write"'
@@ -54,6 +58,12 @@ def invitation_id(secret_hash: str) -> str:
     return secret_hash[:16]
 
 
+def service_tokens(tokens: Mapping[str, str]) -> dict[str, str]:
+    """Those of a host's ``tokens`` that are for services, by service name."""
+    keys = (key for key in tokens if key.startswith(SERVICE_PREFIX))
+    return {key.removeprefix(SERVICE_PREFIX): tokens[key] for key in keys}
+
+
 class Host(Record, frozen=True, kw_only=True):
     """An admitted agent. Primary key: the datacenter and the name, in lower case."""
 
@@ -66,7 +76,7 @@ class Host(Record, frozen=True, kw_only=True):
     key_root_id: str = ""
     """The root that was signing when the key was recorded. A host gets one key for each root."""
     tokens: dict[str, str] = msgspec.field(default_factory=dict)
-    """Accessor IDs, by the token's kind: ``agent``, ``dns`` or ``replication``."""
+    """Accessor IDs, by :attr:`NewToken.key`."""
     former_tokens: tuple[str, ...] = ()
     """Accessor IDs of tokens that are deleted once the host has their successors."""
     addresses: tuple[str, ...] = ()
@@ -98,23 +108,37 @@ class Host(Record, frozen=True, kw_only=True):
 class NewToken(Record, frozen=True, kw_only=True):
     """The random parts of a host's token. The command that creates it decides the permissions."""
 
-    kind: TokenKind
+    kind: TokenKind | Literal["service"]
     accessor: str
     secret: str
+    service: str = ""
+
+    @property
+    def key(self) -> str:
+        """Its key among the host's tokens."""
+        return SERVICE_PREFIX + self.service if self.service else self.kind
 
     @override
     def __repr__(self) -> str:
         return f"NewToken(accessor={self.accessor!r})"
 
 
-def new_tokens(rng: Random, *, replication: bool) -> tuple[NewToken, ...]:
+def new_tokens(
+    rng: Random, *, replication: bool, services: Iterable[str] = ()
+) -> tuple[NewToken, ...]:
     """The tokens for one host. Only a secondary datacenter's server needs ``replication``."""
 
     def new_id() -> str:
         return str(UUID(int=rng.getrandbits(128), version=4))
 
     kinds: list[TokenKind] = ["agent", "dns", "replication"] if replication else ["agent", "dns"]
-    return tuple(NewToken(kind=kind, accessor=new_id(), secret=new_id()) for kind in kinds)
+    return (
+        *(NewToken(kind=kind, accessor=new_id(), secret=new_id()) for kind in kinds),
+        *(
+            NewToken(kind="service", accessor=new_id(), secret=new_id(), service=name)
+            for name in services
+        ),
+    )
 
 
 class HostStatus(Record, frozen=True, kw_only=True):
@@ -171,6 +195,8 @@ class Invitation(Record, frozen=True, kw_only=True):
     used_by: str = ""
     create_index: int = 0
     modify_index: int = 0
+    services: tuple[str, ...] = ()
+    """Each of its hosts gets a token for each of these."""
 
 
 class AgentRoot(Record, frozen=True, kw_only=True):

@@ -35,6 +35,13 @@ RELEASE_CHECK = [
     light(
         "rebuild", 300, "-m soak.hosts.rebuild", "nspawn debootstrap micromamba root", limit=2700
     ),
+    light(
+        "own-host",
+        150,
+        "-m soak.hosts.own_host",
+        "nspawn debootstrap micromamba root nginx",
+        limit=1800,
+    ),
     # Consul corrects its catalog once a minute, so one run has hosts on both sides for longer.
     light("migration", 225, f"{MIGRATION} 40 finish", "consul"),
     light("migration-abort", 200, f"{MIGRATION} 10 abort-lictor abort-consul", "consul"),

@@ -33,6 +33,7 @@ _DURATION: Final = text_named("duration")
 @flag(
     "-ttl", _DURATION, "For how long it can be used: 1h by default, 720h for a group.", default=""
 )
+@flag("-service", TEXT, "A service that the host may register and run. Repeatable.", multiple=True)
 @flag("-max-hosts", INT, "How many hosts a group may have at a time; 1000 by default.", default=0)
 @flag(
     "-remove-after",
@@ -50,14 +51,19 @@ _DURATION: Final = text_named("duration")
 )
 @format_flag
 def invite(
-    agent: HTTPClient, args: tuple[str, ...], address: list[str], format: str, **fields: Any
+    agent: HTTPClient,
+    args: tuple[str, ...],
+    address: list[str],
+    service: list[str],
+    format: str,
+    **fields: Any,
 ) -> None:
     """Prints an invitation, which is a secret and is shown only once.
 
     With it, a new host finds the servers, verifies them, and gets its certificate
     and tokens.
 
-    $ lictor host invite -name=db-1 > invitation
+    $ lictor host invite -name=db-1 -service=postgres > invitation
     $ lictor host invite -name-prefix=web- -ttl=2160h > invitation
 
     On the new host, with systemd or without:
@@ -67,7 +73,9 @@ def invite(
     """
     limit_arguments(args, 0)
     as_json = wants_json(format)
-    body = msgspec.to_builtins(InvitationRequest(addresses=tuple(address), **fields))
+    body = msgspec.to_builtins(
+        InvitationRequest(addresses=tuple(address), services=tuple(service), **fields)
+    )
     with error_prefix("Error making the invitation"):
         answer = agent.request("POST", INVITATIONS, body=body)
         made = answer.decode(NewInvitation)
@@ -77,6 +85,8 @@ def invite(
     echo(made.secret)
     until = rfc3339(made.expires_at)
     echo(f"Invitation {made.id} admits {_whom(made)} to {made.datacenter} until {until}.", err=True)
+    if made.services:
+        echo(f"It allows these services: {', '.join(made.services)}.", err=True)
 
 
 def _whom(invitation: InvitationInfo) -> str:

@@ -37,6 +37,10 @@ from .flags import keys_flags, keys_plan, login_flags, login_plan
 from .inbound import NEED_ENVOY, check_inbound, inbound_flags
 
 AUTO: Final = "auto"
+NO_COMMAND: Final = (
+    "Warning: the unit's environment file sets no COMMAND, so no program is started. The file is "
+    "no shell script: systemd ignores a line that begins with `export` or a byte order mark."
+)
 MAX_PORT: Final = 65535
 MIN_CHECK_INTERVAL: Final = 0.1
 CHECK: Final = re.compile(r"tcp|none|grpc(:[!-~]+)?|/[!-~]*")
@@ -83,6 +87,8 @@ def _run(agent: HTTPClient, args: tuple[str, ...], **values: Any) -> None:
     plan = plan_of(args, values)
     if plan.login and (agent.settings.token or agent.settings.token_file):
         raise Failure("Error: -login-method excludes a token, in a flag or in the environment")
+    if not args and "LICTOR_DROP_NET_ADMIN" in os.environ and "COMMAND" not in os.environ:
+        echo(NO_COMMAND, err=True)
     options = (launch.agent_address(agent), plan)
     shown = ["lictor", "run", f"-name={plan.name}"]  # not -token, which the program could read
     # process 1 would lose a signal that arrives before the new process has its handlers

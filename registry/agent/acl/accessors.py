@@ -36,7 +36,7 @@ class Accessors:
 
     def look_up(self, secret: str) -> None:
         """Ask a server in the background."""
-        if self._tokens is None or self._tokens.is_recovery(secret):
+        if self._tokens is None or self._tokens.is_recovery(secret) or self._tokens.is_root(secret):
             return
         if secret not in self._pending and len(self._pending) < MAX_LOOKUPS:
             self._pending.add(secret)

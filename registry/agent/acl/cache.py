@@ -96,15 +96,11 @@ class ACLCache(TokenCache[_Key, _Record]):
         self._rng = runtime.rng
         self._datacenter = datacenter
         self._down_policy = down_policy
-        self._recovery = compile_rights(
-            (
-                Grant(
-                    "agent recovery",
-                    f'agent "{node}" {{ policy = "write" }}\nnode_prefix "" {{ policy = "read" }}',
-                ),
-            ),
-            "deny",
-        )
+        rules = f'agent "{node}" {{ policy = "write" }}\nnode_prefix "" {{ policy = "read" }}'
+        self._recovery = compile_rights((Grant("agent recovery", rules),), "deny")
+        # No server knows root's secret, so these rules reach only what is registered here.
+        rules += f'\nnode "{node}" {{ policy = "write" }}\nservice_prefix "" {{ policy = "write" }}'
+        self._root = compile_rights((Grant("root of this host", rules),), "deny")
         self._tasks = TaskSet()
         self._is_closed = False
         self._watches: dict[_Key, asyncio.Task[None]] = {}
@@ -137,6 +133,8 @@ class ACLCache(TokenCache[_Key, _Record]):
         """
         if secret and self._tokens.is_recovery(secret):
             return self._recovery
+        if self._tokens.root and self._tokens.is_root(secret):
+            return self._root
         self.refuse_ended(secret)
         key = (datacenter, secret)
         is_known = self._use(key)

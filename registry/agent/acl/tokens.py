@@ -21,6 +21,7 @@ from msgspec.structs import replace
 
 from lictor.registry.config.security import ACLTokens
 from lictor.registry.errors import NotFound, RegistryError
+from lictor.registry.model.hosts import service_tokens
 from lictor.runtime.interfaces import Disk
 
 from .token_store import History, TokenStore, digest
@@ -55,6 +56,10 @@ class AgentTokens:
         self._given = given
         self._issued: Mapping[str, str] = {}
         self._superseded: frozenset[str] = frozenset()
+        self.services: Mapping[str, str] = {}
+        """By service name, the tokens that the cluster has issued to this host."""
+        self.root = ""
+        """The secret of root's commands, which only this process knows; empty if there is none."""
         self.listeners: list[Callable[[str], None]] = []
         self.on_reread: Callable[[], None] = lambda: None
         """Set by the task that follows the configuration files."""
@@ -102,9 +107,23 @@ class AgentTokens:
         """Use the cluster's ``tokens`` instead of the secrets ``replaced``, and of missing ones."""
         before = {name: self._now(name) for name in NAMES}
         self._issued, self._superseded = tokens, frozenset(("", *replaced))
+        if (services := service_tokens(tokens)) != self.services:
+            self.services = services
+            self._notify("services")
         for name in NAMES:
             if self._now(name) != before[name]:
                 self._notify(name)
+
+    def for_service(self, name: str, given: str) -> str:
+        """The host's token for a service or its sidecar, unless ``given`` is another valid one."""
+        if given not in self._superseded:
+            return given
+        issued = self.services
+        return issued.get(name) or issued.get(name.removesuffix("-sidecar-proxy"), given)
+
+    def is_root(self, secret: str) -> bool:
+        """Whether ``secret`` is :attr:`root`, compared in constant time."""
+        return bool(self.root) and compare_digest(ascii(secret), ascii(self.root))
 
     @property
     def default(self) -> str:

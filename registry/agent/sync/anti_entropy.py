@@ -164,6 +164,10 @@ class AntiEntropy:
         first, _ = self._unwritten[min(self._unwritten)]
         return replace(first, instances=len(self._unwritten.keys() - {""}))
 
+    def faults_of(self, service_ids: Iterable[str]) -> list[SyncFault]:
+        """Why the servers have refused any of these instances."""
+        return [self._unwritten[id_][0] for id_ in service_ids if id_ in self._unwritten]
+
     def _note_unwritten(
         self, command: AnyCommand, kind: Literal["denied", "rejected"], error: RegistryError
     ) -> None:

@@ -231,15 +231,17 @@ class Request(msgspec.Struct, eq=False):
 
     @property
     def token(self) -> str:
-        """The ACL token that was sent, or empty."""
+        """The ACL token that was sent, or empty. For root's secret, it is the agent token."""
         self.uses_token = True
-        return token_of(self.headers, self.query)
+        sent, tokens = token_of(self.headers, self.query), self.context.tokens
+        return tokens.agent if tokens and tokens.root and tokens.is_root(sent) else sent
 
     @property
     def secret(self) -> str:
         """The effective token: the one that was sent, or the agent's default."""
         tokens = self.context.tokens
-        return self.token or (tokens.default if tokens is not None else "")
+        self.uses_token = True
+        return token_of(self.headers, self.query) or (tokens.default if tokens is not None else "")
 
     @property
     def authorizer(self) -> Authorizer:

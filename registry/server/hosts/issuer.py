@@ -32,7 +32,14 @@ from lictor.registry.membership.events import Member, MemberStatus
 from lictor.registry.model.commands.base import SERVER
 from lictor.registry.model.commands.hosts import ConfirmHostKey, ReplaceHostKey, SetHostStatuses
 from lictor.registry.model.commands.log_entry import AnyCommand
-from lictor.registry.model.hosts import Host, HostStatus, HostTrust, new_tokens
+from lictor.registry.model.hosts import (
+    Host,
+    HostStatus,
+    HostTrust,
+    invitation_id,
+    new_tokens,
+    service_tokens,
+)
 from lictor.registry.rpc.host_channel import Proven
 from lictor.registry.rpc.protocol import Write
 from lictor.registry.server.server import Server
@@ -172,7 +179,9 @@ class Issuer:
                 raise Refused("another copy of this host has replaced its key")
             if host.key_root_id == self._trust().signing_key_id:  # I4
                 raise Refused("this host needs no new key", code=ErrorCode.CONFLICT)
-            tokens = new_tokens(self._rng, replication=host.server)
+            tokens = new_tokens(
+                self._rng, replication=host.server, services=service_tokens(host.tokens)
+            )
             await self._write(ReplaceHostKey(host.datacenter, host.name, key, new_key, tokens))
         elif _finishes_replacement(host, request):
             await self._write(ConfirmHostKey(host.datacenter, host.name, key))
@@ -184,7 +193,11 @@ class Issuer:
 
     async def _enroll(self, request: CredentialRequest, primary: str) -> None:
         write = applicants.enrollment(self._state, request, now=self._clock.wall())
-        tokens = new_tokens(self._rng, replication=write.server and write.datacenter != primary)
+        tokens = new_tokens(
+            self._rng,
+            replication=write.server and write.datacenter != primary,
+            services=self._state.invitations.rows[invitation_id(write.secret_hash)].services,
+        )
         if await self._write(replace(write, tokens=tokens)):
             log.info("host enrolled", host=write.name, datacenter=write.datacenter)
 

@@ -51,6 +51,7 @@ from .logs.syslog import Syslog
 from .own_address import watch_addresses
 from .supervision.control import ControlSocket
 from .supervision.start_errors import is_permanent
+from .supervision.token_socket import TokenSocket
 
 log = structlog.get_logger("agent")
 
@@ -253,12 +254,15 @@ async def _serve(
         server = agent.role.server
         following = audit_file.follow(lambda: server.machine.state.audit, runtime.clock)
         tasks.append(loop.create_task(following))
+    tokens = TokenSocket(agent.tokens)
     collector = Collector()
     collector.start()
     try:
         _write_pid(config, runtime)
-        await control.open(agent.host)
+        await control.open(agent.host, tokens.for_root)
         if control_path:
+            tokens.create_root_secret(config.acl.default_policy, runtime.secure_rng)
+            await tokens.open(control_path)  # first: `lictor run` waits only for the HTTP socket
             await agent.listen_beside(Path(control_path))
         for line in banner(config, agent):
             write_stdout(line)
@@ -283,6 +287,7 @@ async def _serve(
         return await _stop(agent, end.code.result(), control.planned_stop)
     finally:
         control.close()
+        tokens.close()
         for task in tasks:
             task.cancel()
         collector.stop()

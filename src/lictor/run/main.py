@@ -20,6 +20,7 @@ import structlog
 from typing_extensions import override
 
 from lictor.client.errors import ClientError, PermissionDenied
+from lictor.client.http.agent_socket import is_default
 from lictor.connect.sidecar.access_log import AccessLogFailed
 from lictor.connect.sidecar.admin import AdminFailed
 from lictor.connect.sidecar.options import AgentAddress
@@ -115,6 +116,7 @@ class Run:
         self._background(reap_orphans(clock, self._owned))
         self._background(self._watch_network())
         login = await self._log_in(deadline)
+        await self._use_host_token(deadline)
         agent = await stack.enter_async_context(aclosing(AgentLink(self._address, self._runtime)))
         others = await wait_for_agent(agent, deadline)
         ports = stack.enter_context(closing(Reservations()))
@@ -178,6 +180,17 @@ class Run:
         held = logged_in(self._address, self._runtime, self._plan.login, deadline)
         login, self._address = await self._stack.enter_async_context(held)
         return login
+
+    async def _use_host_token(self, deadline: Deadline) -> None:
+        address = self._address
+        if address.settings.token or address.settings.token_file or not is_default(address.path):
+            return
+        from .host_token import HostToken
+
+        token = HostToken(address, self._plan.name)
+        if await token.is_issued(deadline):
+            self._address = self._stack.enter_context(token.in_file())
+            self._background(token.follow(self._runtime.clock))
 
     async def _check_keys(
         self, agent: AgentLink, instance: str, deadline: Deadline

@@ -118,6 +118,10 @@ async def registered(
                 await held.enter_async_context(agent.driver.hold(kept))
             except PermissionDenied as error:
                 advice = f'use a token with the service identity "{plan.name}"'
+                if not agent.http.credential().token:
+                    advice += (
+                        f", or lictor-run@ on a host that was invited with -service={plan.name}"
+                    )
                 raise RunFailed(f"the token may not register: {error.body}; {advice}") from error
             except Refused as error:
                 if error.is_transient and error.code is not ErrorCode.FAILED:

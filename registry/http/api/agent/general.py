@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Sequence
 from typing import Final, TypedDict, TypeVar
 
@@ -22,6 +23,7 @@ from lictor.registry.http.api.filters import (
     members,
 )
 from lictor.registry.http.api.lists import by, by_text, records
+from lictor.registry.http.api.mesh.entry_warnings import HEADER as WARNINGS
 from lictor.registry.http.api.mesh.xds import xds_self
 from lictor.registry.http.routing import audited
 from lictor.registry.http.routing.errors import StatusError, bad_request
@@ -173,10 +175,11 @@ async def force_leave(request: Request) -> Reply[Empty]:
 
 @route("PUT", "/v1/agent/reload", acl="agent:write", namespaced=False)
 async def reload(request: Request) -> Reply[Empty]:
-    """Reload the configuration."""
+    """Reload the configuration. ``X-Lictor-Warnings`` lists services that the servers refuse."""
     agent_acl.require_agent(request, "write")
     await request.agent.reload_config()
-    return DONE
+    refused = await request.agent.refused_services()
+    return Reply(headers={WARNINGS: json.dumps(refused)}) if refused else DONE
 
 
 @route(

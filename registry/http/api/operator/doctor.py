@@ -82,7 +82,10 @@ async def diagnose(request: Request) -> Reply[Diagnosis]:
     except PermissionDenied as denial:
         checks = await _without_token(request.context, denial)
     else:
-        checks = await request.offload(run_checks, await _read_facts(request.context, authorizer))
+        context = request.context
+        if (tokens := context.tokens) and tokens.is_root(request.secret):
+            context = replace(context, server=context.server.with_token(tokens.dns))
+        checks = await request.offload(run_checks, await _read_facts(context, authorizer))
     config = request.config
     setting = config.api_compatibility if config.has_api_compatibility else ""
     form = response_form(config.node_name, setting, request.context.imported_minor())

@@ -60,7 +60,7 @@ def enroll(tx: Transaction, write: EnrollHost) -> bool:
         addresses=write.addresses,
     )
     accessors: dict[str, str] = {
-        new.kind: tokens.create(tx, host, new)
+        new.key: tokens.create(tx, host, new)
         for new in write.tokens
         if host.server or new.kind != "replication"
     }

@@ -41,8 +41,8 @@ def replace_key(tx: Transaction, write: ReplaceHostKey) -> bool:
     require_unused_key(state, write.new_key_id)
     accessors, superseded = dict(host.tokens), []
     for new in write.tokens:
-        if (old := state.tokens.rows.get(host.tokens.get(new.kind, ""))) is not None:
-            accessors[new.kind] = tokens.create_successor(tx, old, new)
+        if (old := state.tokens.rows.get(host.tokens.get(new.key, ""))) is not None:
+            accessors[new.key] = tokens.create_successor(tx, old, new)
             superseded.append(old.accessor_id)
     # Of an unconfirmed replacement, only the tokens that go with the proven key stay.
     repeats = write.key_id != host.key_id and host.former_tokens

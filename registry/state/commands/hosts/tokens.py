@@ -14,6 +14,7 @@ from lictor.registry.model.acl import (
     ACLToken,
     Link,
     NodeIdentity,
+    ServiceIdentity,
     TemplatedPolicy,
 )
 from lictor.registry.model.commands.acl import SetToken
@@ -27,7 +28,7 @@ def create(tx: Transaction, host: Host, new: NewToken) -> str:
     token = ACLToken(
         accessor_id=new.accessor,
         secret_id=new.secret,
-        description=f"Host {host.name} of {host.datacenter}: {new.kind}",
+        description=f"Host {host.name} of {host.datacenter}: {new.key}",
         local=False,
         create_index=0,
         modify_index=0,
@@ -35,6 +36,8 @@ def create(tx: Transaction, host: Host, new: NewToken) -> str:
     if new.kind == "agent":
         node = NodeIdentity(node_name=host.name, datacenter=host.datacenter)
         token = replace(token, node_identities=(node,))
+    elif new.kind == "service":
+        token = replace(token, service_identities=(ServiceIdentity(service_name=new.service),))
     elif new.kind == "dns":
         token = replace(token, templated_policies=(TemplatedPolicy(template_name="builtin/dns"),))
     else:

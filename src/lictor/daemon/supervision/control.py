@@ -4,10 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import socket
+from collections.abc import Callable
 from contextlib import closing, suppress
 from pathlib import Path
 
+import msgspec
+
 from lictor.client.http.agent_socket import CONTROL_MODE
+from lictor.client.http.host_tokens import TOKENS_REQUEST, HostTokens
 from lictor.daemon.listeners import listener_errors
 from lictor.process.control import DONE, Request
 from lictor.registry.agent.facade import AgentFacade
@@ -24,7 +28,7 @@ class ControlSocket:
         self._server: asyncio.Server | None = None
         self.planned_stop: Request | None = None
 
-    async def open(self, host: AgentFacade) -> None:
+    async def open(self, host: AgentFacade, tokens: Callable[[], HostTokens] = HostTokens) -> None:
         """Begin to serve. Raises OSError."""
         if not self._path:
             return
@@ -35,9 +39,14 @@ class ControlSocket:
                 suppress(ConnectionError, asyncio.IncompleteReadError, asyncio.LimitOverrunError),
             ):
                 word = (await reader.readuntil()).decode(errors="replace").strip()
+                if word == TOKENS_REQUEST:
+                    writer.write(msgspec.json.encode(tokens()))
+                    return
                 writer.write((await self._respond(host, word)).encode(errors="backslashreplace"))
 
-        self._server = await asyncio.start_unix_server(serve, sock=_bind(Path(self._path)))
+        self._server = await asyncio.start_unix_server(
+            serve, sock=bind_socket(Path(self._path), CONTROL_MODE)
+        )
 
     def close(self) -> None:
         """Stop accepting."""
@@ -54,6 +63,8 @@ class ControlSocket:
                 await host.reload_config()
             except RegistryError as error:
                 return str(error)
+            if refused := await host.refused_services():
+                return "the files were applied, but " + "\n".join(refused)
         elif request is not self.planned_stop:  # two units report a shutdown
             self.planned_stop = request
             if request is Request.RESTART:
@@ -63,8 +74,8 @@ class ControlSocket:
         return DONE
 
 
-def _bind(path: Path) -> socket.socket:
-    """A socket that is private before it listens. It replaces only one that nobody serves."""
+def bind_socket(path: Path, mode: int) -> socket.socket:
+    """A socket that has ``mode`` before it listens. It replaces only one that nobody serves."""
     with (
         listener_errors("the control socket", Listen(str(path.absolute()), 0)),
         socket.socket(socket.AF_UNIX) as bound,
@@ -72,7 +83,7 @@ def _bind(path: Path) -> socket.socket:
         if path.is_socket() and not _is_served(path):
             path.unlink()
         bound.bind(str(path))
-        path.chmod(CONTROL_MODE)
+        path.chmod(mode)
         return bound.dup()
 
 
