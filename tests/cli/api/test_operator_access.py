@@ -7,6 +7,7 @@ import pytest
 from lictor.cli import main
 from lictor.cli.api import operator_access
 from lictor.cli.api.operator_access import default_flags
+from lictor.client.http.host_tokens import HostTokens
 from lictor.process.errors import Failure
 
 
@@ -77,3 +78,13 @@ def test_the_directory_must_be_private_and_the_callers(flags_of, tmp_path, monke
         flags_of("kv get")
     monkeypatch.setattr(os, "geteuid", lambda: tmp_path.stat().st_uid + 1)
     assert flags_of("kv get") == {}
+
+
+def test_without_it_only_commands_for_the_agent_get_roots_secret(flags_of, tmp_path, monkeypatch):
+    monkeypatch.setenv("LICTOR_AGENT_SOCKET", operator_access.AGENT_SOCKET)
+    (tmp_path / "unit").touch()
+    (tmp_path / "management.token").unlink()
+    assert flags_of("reload") == {}  # the agent is down
+    monkeypatch.setattr(operator_access, "fetch_tokens", lambda _: HostTokens("own"))
+    assert flags_of("reload") == {"http_addr": f"unix://{tmp_path}/socket.http", "token": "own"}
+    assert flags_of("reload", http_addr="other:8500") == flags_of("kv get") == {}

@@ -41,7 +41,7 @@ async def test_a_host_has_a_token_for_each_service_until_it_is_removed(cluster, 
     expected = {("s0", "consul"), ("app", "web"), ("app", "db")}
     await eventually(lambda: set(site.state().services.rows) == expected, within=200)
 
-    await site.call("DELETE", "/v1/lictor/hosts/app")
+    await site.call("DELETE", "/v1/lictor/host/app")
     assert secrets().isdisjoint(agent.tokens.services.values())
     for name in ("", "web,db", "*", "consul"):
         assert (await site.response("POST", INVITATIONS, {"Services": [name]})).status == 400
