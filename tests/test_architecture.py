@@ -94,6 +94,8 @@ ALLOWED_CALLS = {
     "src/lictor/run/container/__main__.py": {"time.sleep"},
     "src/lictor/run/container/network.py": SOCKETS | {"socket.create_server"},
     "src/lictor/run/container/resolver.py": SOCKETS,
+    # a Unix socket that knows its caller, also for commands, which have no event loop
+    "src/lictor/client/http/host_tokens.py": {"socket.socket"},
     # the machine's own addresses
     "src/lictor/daemon/host_env.py": ROUTES,
     "src/lictor/daemon/hosts/defaults.py": ROUTES,

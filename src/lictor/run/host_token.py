@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import socket
 import tempfile
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -14,11 +13,13 @@ import structlog
 from msgspec.structs import replace
 
 from lictor.client.http.host_tokens import fetch_tokens
+from lictor.connect.proxycfg.snapshot import Address
 from lictor.connect.sidecar.options import AgentAddress
 from lictor.process.files import saving
 from lictor.runtime.interfaces import Clock
 
 from .options import RunFailed
+from .sockets import is_listening
 from .waiting import Deadline
 
 INTERVAL: Final = 1.0
@@ -40,11 +41,8 @@ class HostToken:
         """Wait for the agent; return whether it gives us one. Raises RunFailed."""
 
         async def attempt() -> str:
-            with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as probe:
-                try:
-                    probe.connect(self._address.path)
-                except OSError as error:
-                    return f"the agent at {self._address.settings.address}: {error}"
+            if not is_listening(Address(host="", port=0, path=self._address.path)):
+                return f"the agent at {self._address.settings.address}"
             self._secret = await self._fetch()
             return ""
 
