@@ -20,7 +20,7 @@ from .backup import check_successor, read_backup
 from .facts import Facts, Request
 from .plan import notes, plan_install, plan_uninstall, resolver_obstacle
 from .preview import port_problems, preview
-from .readiness import await_member
+from .readiness import await_member, verdict
 from .rules import Source, choose_source, first_server
 from .survey import installed_files, survey
 
@@ -166,8 +166,9 @@ def _conclude(facts: Facts, source: Source, config: AgentConfig, timeout: float)
         if facts.is_from_init and not (facts.has_data or facts.folder_data):
             echo("Once all agents run: `lictor init -finish`, and `lictor operator format hold`.")
         return
-    await_member(config, resolves=not resolver_obstacle(facts, config), timeout=timeout)
-    echo(f"{agent} is ready.")
+    resolves = not resolver_obstacle(facts, config)
+    await_member(config, resolves=resolves, timeout=timeout)
+    echo(f"{agent} {verdict(config, resolves=resolves)}")
     if source is Source.NEW_CLUSTER:
         echo(
             "",

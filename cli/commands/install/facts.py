@@ -60,6 +60,7 @@ class Facts:
     groups: frozenset[str] = frozenset()
     units: Mapping[str, Unit] = field(default_factory=dict)
     has_iproute2: bool = True
+    resolv_conf: str = ""
     directories: Mapping[Path, Entry] = field(default_factory=dict)
     files: Mapping[Path, bytes] = field(default_factory=dict)
     """The configuration, the units and the operator's files."""

@@ -39,8 +39,10 @@ RESTORED: Final = OPERATOR / "restored.sha256"
 UNITS: Final = Path("/etc/systemd/system")
 AGENT_UNIT: Final = "lictor.service"
 DNS_UNIT: Final = "lictor-dns.service"
+NAMES_UNIT: Final = "lictor-wait-names.service"
 DNS_LINK: Final = "lictor-dns"
 RESOLVED_UNIT: Final = "systemd-resolved.service"
+RESOLV_CONF: Final = Path("/etc/resolv.conf")
 DROP_IN: Final = UNITS / f"{AGENT_UNIT}.d/install.conf"
 DEFAULT_MARKER: Final = Path(agent_socket.DEFAULT_MARKER)
 

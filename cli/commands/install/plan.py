@@ -8,6 +8,8 @@ Invariants
 
 from __future__ import annotations
 
+import re
+import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
@@ -34,7 +36,7 @@ from .changes import (
     Write,
 )
 from .facts import Facts, Request
-from .layout import AGENT_UNIT, CONFIG, DATA, DNS_UNIT, SNAPSHOTS, UNITS, USER
+from .layout import AGENT_UNIT, CONFIG, DATA, DNS_UNIT, NAMES_UNIT, SNAPSHOTS, UNITS, USER
 from .rules import Source, first_server
 
 
@@ -70,6 +72,8 @@ def plan_install(
     if not resolver_obstacle(facts, config):
         is_changed = any(isinstance(it, Write) and it.path.name == DNS_UNIT for it in units)
         changes += _activation(facts, DNS_UNIT, restart=is_changed)
+        if not (facts.unit(NAMES_UNIT).is_enabled or facts.unit(NAMES_UNIT).is_masked):
+            changes.append(_systemctl("enable", NAMES_UNIT))
     return changes
 
 
@@ -141,10 +145,29 @@ def notes(facts: Facts, config: AgentConfig, changes: Sequence[Change]) -> Itera
         yield "This server saves no snapshots. See docs/guides/snapshots.md#scheduled-snapshots."
     if obstacle := resolver_obstacle(facts, config):
         yield (
-            f"Programs do not resolve .{config.domain.strip('.')} names by themselves, because "
+            f"The resolver is not set up for .{config.domain.strip('.')} names, because "
             f"{obstacle}. See docs/guides/dns.md#make-consul-names-resolve."
         )
+        if config.listeners.dns and not facts.unit(layout.RESOLVED_UNIT).is_active:
+            yield from resolved_steps(facts.resolv_conf)
     yield from _restart_notes(facts, changes)
+
+
+def resolved_steps(resolv_conf: str) -> Iterator[str]:
+    """How to get systemd-resolved, whose package discards the settings of ``resolv_conf``."""
+    rows = [re.split(r"[#;]", line)[0].split() for line in resolv_conf.splitlines()]
+    rows = [row for row in rows if len(row) > 1]
+    servers = [row[1] for row in rows if row[0] == "nameserver"]
+    searches = [row[1:] for row in rows if row[0] in {"search", "domain"}] or [[]]
+    if any(it.startswith("127.") or it == "::1" for it in servers):
+        return  # the host has a resolver of its own, which can forward the domain
+    lines = ("[Resolve]", f"DNS={' '.join(servers)}", f"Domains={' '.join(searches[-1])}")
+    folder = "/etc/systemd/resolved.conf.d"
+    yield "On Debian 12 or later, these commands set it up, and keep this host's name servers:"
+    yield f"  mkdir -p {folder}"
+    yield f"  ({'; '.join(f'echo {shlex.quote(it)}' for it in lines)}) > {folder}/servers.conf"
+    yield "  apt-get install -y systemd-resolved"
+    yield "  lictor install"
 
 
 def _restart_notes(facts: Facts, changes: Sequence[Change]) -> Iterator[str]:
@@ -251,6 +274,7 @@ def _units(facts: Facts, config: AgentConfig) -> Iterator[Change]:
     if not resolver_obstacle(facts, config):
         domains = filter(None, (config.domain, config.alt_domain))
         desired[UNITS / DNS_UNIT] = templates.dns_unit(local(config.listeners.dns), domains)
+        desired[UNITS / NAMES_UNIT] = templates.names_unit(config.domain)
     if extra := [path for path in _writable(facts, config) if path not in {DATA, SNAPSHOTS}]:
         desired[layout.DROP_IN] = templates.drop_in(extra)
     if any(local([it]).text == DEFAULT_ADDRESS for it in config.listeners.http):

@@ -38,6 +38,21 @@ def await_member(config: AgentConfig, *, resolves: bool, timeout: float) -> None
         raise system.unit_failure(message, AGENT_UNIT) from error
 
 
+def verdict(config: AgentConfig, *, resolves: bool) -> str:
+    """The end of a sentence about a member, after a lookup by the C library, as programs do it."""
+    name = f"consul.service.{config.domain}"
+    try:
+        if config.listeners.dns:
+            system.run("getent", "ahosts", name)
+    except Failure:
+        remedy = (
+            " systemd-resolved does, so let them ask it: make /etc/resolv.conf a link to "
+            "/run/systemd/resolve/stub-resolv.conf. See docs/guides/dns.md#systemd-resolved."
+        )
+        return f"runs, but programs do not resolve {name.strip('.')}.{remedy if resolves else ''}"
+    return "is ready."
+
+
 def _check_raft(config: AgentConfig, timeout: float) -> None:
     agent = HTTPClient(ConnectionSettings(address=local(config.listeners.http).text))
     if not agent.get("/v1/status/leader", timeout=timeout).decode(str):

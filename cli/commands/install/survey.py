@@ -47,7 +47,7 @@ def survey(folder: Path | None) -> Facts:
     snapshots = Path(lookup(given, "snapshot_agent.local_storage.path") or layout.SNAPSHOTS)
     private = (layout.OPERATOR, layout.INIT_DIRECTORY, layout.RUN_CONFIG)
     own = (*layout.SHARED_CONFIG, *private, data_dir, snapshots)
-    units = (layout.AGENT_UNIT, layout.DNS_UNIT, layout.RESOLVED_UNIT)
+    units = (layout.AGENT_UNIT, layout.DNS_UNIT, layout.NAMES_UNIT, layout.RESOLVED_UNIT)
     init = Directory(layout.INIT_DIRECTORY)
     inventory = init.inventory() if init.read(INVENTORY) else None
     credentials = read_credentials(str(data_dir), Path.read_bytes)
@@ -60,6 +60,7 @@ def survey(folder: Path | None) -> Facts:
         groups=_known(grp.getgrnam),
         units={name: system.unit_state(name) for name in units},
         has_iproute2=shutil.which("ip", path=system.PATH) is not None,
+        resolv_conf=b"".join(_contents([layout.RESOLV_CONF]).values()).decode(errors="replace"),
         directories={path: _entry(path) for path in own if path.exists()},
         files=installed_files() | _contents([*present, layout.MANAGEMENT_TOKEN, layout.RESTORED]),
         unreadable=list(_unreadable()),

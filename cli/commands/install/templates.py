@@ -9,11 +9,24 @@ from typing import Final
 
 from lictor.registry.config import Listen
 
-from .layout import DNS_LINK, RESOLVED_UNIT, SNAPSHOTS
+from .layout import AGENT_UNIT, DNS_LINK, DNS_UNIT, RESOLVED_UNIT, SNAPSHOTS
 
 _MARK: Final = "# Written by `lictor install`"
 _HEADER: Final = f"{_MARK}, which replaces it. Make changes with `systemctl edit`.\n"
 _SHIPPED_PROGRAM: Final = "/usr/local/bin/lictor"
+_SANDBOX: Final = """\
+NoNewPrivileges=yes
+ProtectSystem=strict
+ProtectHome=yes
+PrivateDevices=yes
+ProtectControlGroups=yes
+ProtectKernelTunables=yes
+LockPersonality=yes
+RestrictAddressFamilies=AF_UNIX AF_NETLINK
+RestrictNamespaces=yes
+SystemCallArchitectures=native
+SystemCallFilter=@system-service
+"""
 
 DEFAULT_MARKER: Final = (
     f"{_MARK}. While this file exists, commands use the agent's socket for 127.0.0.1:8500.\n"
@@ -78,21 +91,38 @@ ExecStart=resolvectl dnsovertls {DNS_LINK} no
 ExecStart=resolvectl dns {DNS_LINK} {server.text}
 # The link outlasts this unit, so that names resolve at once after a restart of resolved.
 
-NoNewPrivileges=yes
 CapabilityBoundingSet=CAP_NET_ADMIN
-ProtectSystem=strict
-ProtectHome=yes
-PrivateDevices=yes
-ProtectControlGroups=yes
-ProtectKernelTunables=yes
-LockPersonality=yes
-RestrictAddressFamilies=AF_UNIX AF_NETLINK
-RestrictNamespaces=yes
-SystemCallArchitectures=native
-SystemCallFilter=@system-service
-
+{_SANDBOX}
 [Install]
 WantedBy={RESOLVED_UNIT}
+"""
+
+
+def names_unit(domain: str) -> str:
+    """The unit that holds ``nss-lookup.target`` back at boot, until names in ``domain`` resolve."""
+    name = f"consul.service.{domain}"
+    return f"""{_HEADER}\
+[Unit]
+Description=Wait for Lictor names
+# Not after the agent, which may take long, or follow a unit that needs names.
+After={DNS_UNIT}
+Before=nss-lookup.target
+Wants=nss-lookup.target
+ConditionPathExists=/sys/class/net/{DNS_LINK}
+
+[Service]
+Type=oneshot
+RemainAfterExit=yes
+Environment=WAIT_SECONDS=60
+ExecStart=sh -c 'timeout ${{WAIT_SECONDS}} sh -c \
+"until timeout --foreground 3 resolvectl query {name}; do sleep 0.5; done" >/dev/null 2>&1 || \
+echo "<4>{name} does not resolve yet; the boot goes on"'
+
+User=lictor
+CapabilityBoundingSet=
+{_SANDBOX}
+[Install]
+WantedBy={AGENT_UNIT}
 """
 
 

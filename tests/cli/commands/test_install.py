@@ -16,7 +16,12 @@ from lictor.cli.commands.install import bootstrap, changes, command, layout, sur
 from lictor.cli.commands.install.backup import Backup, check_successor
 from lictor.cli.commands.install.facts import Entry, Facts, Request, Unit
 from lictor.cli.commands.install.layout import AGENT_UNIT, CONFIG, DATA, DNS_UNIT, SETTINGS, UNITS
-from lictor.cli.commands.install.plan import missing_settings, plan_install, plan_uninstall
+from lictor.cli.commands.install.plan import (
+    missing_settings,
+    plan_install,
+    plan_uninstall,
+    resolved_steps,
+)
 from lictor.cli.commands.install.preview import port_problems, preview
 from lictor.cli.commands.install.program import obstacle
 from lictor.cli.commands.install.readiness import await_member
@@ -70,7 +75,9 @@ def installed(**credentials):
         BARE,
         users={"lictor", "lictor-proxy"},
         groups={"lictor", "lictor-proxy"},
-        units=dict.fromkeys((layout.RESOLVED_UNIT, AGENT_UNIT, DNS_UNIT), RUNNING),
+        units=dict.fromkeys(
+            (layout.RESOLVED_UNIT, AGENT_UNIT, DNS_UNIT, layout.NAMES_UNIT), RUNNING
+        ),
         directories={it.path: Entry(it.owner, it.mode, group=it.group) for it in made},
         files=written(planned),
         given={"enroll_file": "absent"},
@@ -306,6 +313,21 @@ def test_another_data_directory_becomes_writable_unless_it_is_shared():
 def test_the_resolver_is_set_up_only_where_resolved_runs():
     assert changes.Start(DNS_UNIT) in plan(NEW, BARE)
     assert DNS_UNIT not in str(plan(NEW, replace(BARE, units={})))
+
+
+def test_the_boot_waits_for_names_only_where_they_are_set_up_and_the_wait_is_wanted():
+    enable = changes.Run(("systemctl", "enable", layout.NAMES_UNIT))
+    assert enable in plan(NEW, BARE)
+    for units in ({}, BARE.units | {layout.NAMES_UNIT: Unit(is_masked=True)}):
+        assert enable not in plan(NEW, replace(BARE, units=units))
+
+
+def test_the_steps_to_resolved_keep_the_name_servers_and_spare_a_local_resolver():
+    given = "domain a\nsearch b c # d\n;nameserver 10.0.0.1\nnameserver 10.0.0.2\nnameserver fd::3"
+    steps = " ".join(resolved_steps(given))
+    assert "'DNS=10.0.0.2 fd::3'" in steps
+    assert "'Domains=b c'" in steps
+    assert not list(resolved_steps("nameserver 127.0.0.1"))
 
 
 def test_uninstall_removes_only_generated_files():
