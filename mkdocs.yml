@@ -79,6 +79,7 @@ nav:
           - guides/rotation.md
       - Operate:
           - guides/production.md
+          - guides/automation.md
           - guides/hosts.md
           - guides/observability.md
           - guides/snapshots.md

@@ -48,6 +48,13 @@ RELEASE_CHECK = [
     light("migration-finish", 300, f"{MIGRATION} 10 enroll finish-lictor finish-consul", "consul"),
     light("migration-servers", 200, "-m soak.migration.three_hosts", "consul root"),
     light("links", 550, "-m soak.links", "envoy iproute2"),
+    light(
+        "automation",
+        240,
+        "-m soak.hosts.automation",
+        "nspawn debootstrap micromamba root",
+        limit=2700,
+    ),
     light("kubernetes", 265, "-m soak.kubernetes_sync"),
     light("upgrade", 520, "-m soak.upgrade", "history"),
     light("upgrade-primary-first", 470, f"{DATACENTERS} --first dc1", "history"),

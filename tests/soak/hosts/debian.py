@@ -2,8 +2,10 @@
 
 import fcntl
 import hashlib
+import shlex
 import shutil
 import subprocess
+import tempfile
 
 from support.processes import peers
 
@@ -41,4 +43,35 @@ def root_of(version):
             for package in draft.glob("var/cache/apt/archives/*.deb"):
                 package.unlink()
             draft.rename(root)
+    return root
+
+
+def root_with(version, *packages):
+    """As ``root_of``, with the files of more packages. None of their units is enabled."""
+    base = root_of(version)
+    root = CACHE / "+".join((base.name, *packages))
+    if root.exists():
+        return root
+    with tempfile.TemporaryDirectory(dir=CACHE) as folder:
+        settings = {
+            "Etc::sourcelist": base / "etc/apt/sources.list",
+            "Etc::sourceparts": "-",
+            "Etc::trustedparts": base / "etc/apt/trusted.gpg.d",
+            "State::status": base / "var/lib/dpkg/status",
+            "State::lists": folder,
+            "Cache": folder,
+        }
+        apt = shlex.join(["apt-get", "-qq", *(f"-oDir::{k}={v}" for k, v in settings.items())])
+        script = f"""
+            {apt} update
+            {apt} install --download-only --no-install-recommends {shlex.join(packages)}
+            cp -al "$0" root
+            for package in archives/*.deb; do
+                dpkg-deb --fsys-tarfile "$package" | tar -xC root --keep-directory-symlink
+            done
+            mv -T root "$1"
+        """
+        subprocess.run(
+            ["bash", "-eo", "pipefail", "-c", script, base, root], cwd=folder, check=True
+        )
     return root

@@ -126,14 +126,13 @@ class Network(ExitStack):
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,
-            timeout=SECONDS,
             check=False,
-            **{"input": ""} | options,
+            **{"input": "", "timeout": SECONDS} | options,
         )
 
-    def boot(self, name, version=12):
+    def boot(self, name, version=12, packages=()):
         """A new host with that version of Debian, at the next address."""
-        root = debian.root_of(version)
+        root = debian.root_with(version, *packages) if packages else debian.root_of(version)
         host = self.hosts[name] = Host(self, name, f"10.0.0.{len(self.hosts) + 1}")
         host.prepare_disk()
         cgroup = own_cgroup() / f"{self.folder.name}-{name}"
