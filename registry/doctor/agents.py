@@ -53,7 +53,6 @@ SYNC_FAULTS: Final = {
 """The cause and the fix, by kind."""
 
 CHECKED_ELSEWHERE: Final = (
-    PENDING_RESTART,
     "agent of another cluster refused",
     "catalog read blocked by ACLs",
     "check deregistration blocked by ACLs",
@@ -194,6 +193,7 @@ def logged_conditions(facts: Facts) -> Iterator[Finding]:
                 by_message[each.message][node] = each
         if health.omitted:
             yield warning(node, f"it keeps logging {health.omitted} further messages", fix)
+    by_message.pop(PENDING_RESTART, None)  # it has a check of its own
     if refused := by_message.pop(FAILED_RELOAD, None):
         yield warning(
             first_names(list(refused)),

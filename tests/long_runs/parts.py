@@ -17,15 +17,13 @@ MIGRATION = "-m soak.migration --dwell"
 NEMESIS = "-m support.nemesis --seed {seed} --thorough"
 
 RELEASE_CHECK = [
-    Part("tests", 1200, f"{SUITE} fixed --pass=release {PARALLEL}"),
+    Part("tests", 930, f"{SUITE} fixed --pass=release {PARALLEL}"),
     Part("tests-alone", 625, f"{SUITE} fixed --pass=release-alone {SERIAL}"),
     Part("tables", 420, f"{SUITE} tables {PARALLEL}"),
     Part("compose", 1000, "-m containers"),
     Part("lowest", 240, "-m soak.lowest"),
-    Part("rotations", 320, "-m soak.rotations", "envoy"),
     Part("chain", 210, "-m soak.chain --restarts 1 --replacements 1", "envoy nginx redis gunicorn"),
     Part("first-calls", 70, "-m soak.first_calls --jobs 6", "envoy"),
-    Part("jobs", 430, "-m soak.jobs --jobs 6000", "envoy"),
     Part("sidecars", 45, "-m soak.sidecars"),
     Part("worst-inputs", 410, "-m bench.worst_inputs", "package_python", limit=1800),
     Part("worst-wire", 205, "-m bench.worst_wire", "package_python"),
@@ -55,6 +53,8 @@ RELEASE_CHECK = [
         "nspawn debootstrap micromamba root",
         limit=2700,
     ),
+    light("rotations", 320, "-m soak.rotations", "envoy"),
+    light("jobs", 430, "-m soak.jobs --jobs 6000", "envoy"),
     light("kubernetes", 265, "-m soak.kubernetes_sync"),
     light("upgrade", 520, "-m soak.upgrade", "history"),
     light("upgrade-primary-first", 470, f"{DATACENTERS} --first dc1", "history"),

@@ -48,7 +48,7 @@ def test_a_value_is_exact_in_a_pipe_only(lictor, agent, monkeypatch, at_terminal
 
 
 def test_an_internal_error_is_one_line_unless_the_traceback_is_enabled(lictor, monkeypatch):
-    monkeypatch.setattr(version, "echo", lambda _: 1 // 0)
+    monkeypatch.setattr(version, "echo", lambda *_: 1 // 0)
     outcome = lictor("version")
     assert outcome.code == 1
     assert re.fullmatch(r"Internal error: ZeroDivisionError at \S+:\d+: .*\n", outcome.stderr)
