@@ -41,7 +41,7 @@ def start_server(shell):
 
 def enroll(shell, name):
     """Start the agent as the guide does without systemd, but with its data in the home folder."""
-    ((_, block),) = blocks(HOSTS, "sh")
+    (block,) = (text for _, text in blocks(HOSTS, "sh") if "lictor agent" in text)
     agent = block.splitlines()[-1].split("#")[0].replace("/var/lib/lictor", "data")
     shell.check(f"ssh {name} 'cat > invitation' < invitation")
     shell.check(f"ssh {name} 'nohup {agent} >> lictor.log 2>&1 &'")
