@@ -276,9 +276,7 @@ class Forwarder:
             bodies = []
             for group in ("catalog", "health"):
                 path = translation.escaped_path(f"/v1/{group}/node/{node}")
-                found = await reads.read(
-                    Query(f"{path}?consistent", token, self._accessor(token)), 0.0
-                )
+                found = await reads.read(Query(path, token, self._accessor(token)), 0.0)
                 if found.status >= 500:
                     raise NoLeader(f"cannot read the node from Consul: {found.summary}")
                 if found.status != 200:
@@ -320,7 +318,7 @@ class Forwarder:
         The original is read first. If it changes later, Consul's own comparison fails.
         """
         path = translation.escaped_path(f"/v1/config/{request.entry}")
-        original = await reads.read(Query(f"{path}?consistent", token, self._accessor(token)), 0.0)
+        original = await reads.read(Query(path, token, self._accessor(token)), 0.0)
         if original.status >= 500:
             raise NoLeader(f"cannot read the config entry from Consul: {original.summary}")
         if original.status != 200:

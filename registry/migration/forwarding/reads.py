@@ -119,7 +119,10 @@ class Reads:
             return await self._request(query, 0.0)
 
     async def _request(self, query: Query, wait: float) -> Response:
-        """Ask Consul's leader, also for a stale read: a follower could give an older index."""
+        """Make a consistent read, also for a stale one: a follower could give an older index.
+
+        So could a new leader, which serves other reads before it has applied its log.
+        """
         target = query.target
         if wait:
             target = with_query(target, f"index={query.known_index}&wait={int(wait * 1000) + 1}ms")
@@ -129,7 +132,7 @@ class Reads:
             self._leaderless_until = 0.0 if has_leader else self._clock.now() + LEADERLESS_PERIOD
             if not has_leader and response.consul_index >= query.known_index:
                 return response
-        response = await self._send(target, query.token, wait)
+        response = await self._send(with_query(target, "consistent"), query.token, wait)
         if response.status >= 500:  # the agent asks again
             self._leaderless_until = self._clock.now() + LEADERLESS_PERIOD
         return response

@@ -14,6 +14,7 @@ from structlog.testing import capture_logs
 from support.polling import eventually
 from support.simulated_cluster import HTTP, WRITTEN, SimulatedCluster, simulated
 
+from lictor.client.http.keep_alive import Response
 from lictor.error_codes import HEADER
 from lictor.registry.agent import exec_keys
 from lictor.registry.errors import Overloaded, Unavailable
@@ -274,6 +275,23 @@ async def test_reads_and_renewals_outlast_the_crash_of_either_leader(cluster):
     assert await read
     assert await write == WRITTEN
     assert await waiting == (200, b"2")
+
+
+@migrating(1)
+async def test_a_new_leader_of_consul_returns_no_older_value(cluster, *, monkeypatch):
+    """Until it has applied its log, it holds back only consistent reads."""
+    send, path = ConsulClient.request, "/v1/kv/k?raw"
+    older = await cluster.response(CONSUL, "GET", path)
+    assert await cluster.put(CONSUL, "k", b"2") == WRITTEN
+
+    async def request(client, method, target, **options):
+        if "/kv/" in target and "consistent" not in target:
+            return Response(200, {"x-consul-index": older.headers["x-consul-index"]}, b"1")
+        return await send(client, method, target, **options)
+
+    monkeypatch.setattr(ConsulClient, "request", request)
+    for mode in ("", "&stale", f"&wait=1s&index={older.headers['x-consul-index']}"):
+        assert await cluster.get("c", path + mode) == 2
 
 
 @pytest.mark.parametrize("side", ["consul", "lictor"])
