@@ -113,7 +113,7 @@ ConditionPathExists=/sys/class/net/{DNS_LINK}
 [Service]
 Type=oneshot
 RemainAfterExit=yes
-Environment=WAIT_SECONDS=60
+Environment=WAIT_SECONDS=30
 ExecStart=sh -c 'timeout ${{WAIT_SECONDS}} sh -c \
 "until timeout --foreground 3 resolvectl query {name}; do sleep 0.5; done" >/dev/null 2>&1 || \
 echo "<4>{name} does not resolve yet; the boot goes on"'
