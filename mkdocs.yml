@@ -161,7 +161,6 @@ nav:
           - reference/alerts.md
           - reference/ui.md
           - reference/doctor.md
-          - reference/symptoms.md
       - From Consul:
           - reference/consul-features.md
           - reference/deviations.md

@@ -107,6 +107,7 @@ REQUIREMENTS = {
     "nginx": fetched("nginx", "nginx"),
     "redis": fetched("redis-server", "redis-server"),
     "postgresql": Requirement(lambda: programs.POSTGRESQL, "install postgresql"),
+    "mkdocs": Requirement(lambda: find_spec("material"), "run .venv/bin/pip install -e '.[docs]'"),
     "gunicorn": Requirement(lambda: find_spec("gunicorn"), "run .venv/bin/pip install -e '.[dev]'"),
     "uwsgi": Requirement(
         Path(sys.executable).with_name("uwsgi").exists,
