@@ -4,7 +4,7 @@ site_description: A Consul-compatible service registry, configuration store and 
 site_dir: build/site
 strict: true
 hooks: [tests/docgen/site.py]
-watch: [CHANGES.md, CONTRIBUTING.md, SECURITY.md]
+watch: [CHANGES.md, CONTRIBUTING.md, SECURITY.md, tests/README.md]
 plugins:
   - search: {separator: '[\s,=/?()\-]+'}  # also finds the parts of a URL
 extra_css: [site.css]
@@ -228,7 +228,6 @@ nav:
       - design/raft.md
       - design/dns.md
       - design/history.md
-      - design/ui.md
       - design/security.md
       - design/bench.md
       - design/bench-sidecars.md
@@ -237,5 +236,6 @@ nav:
       - decisions/index.md
       - Project:
           - CONTRIBUTING.md
+          - tests/README.md
           - design/releasing.md
           - SECURITY.md

@@ -279,7 +279,8 @@ def anchors(page: Path) -> set[str]:
 
 
 def test_links_lead_to_existing_pages_and_headings():
-    known = {page: anchors(page) for page in [*PAGES, *ROOT.glob("*.md")]}
+    pages = [*PAGES, *ROOT.glob("*.md"), ROOT / "tests/README.md"]
+    known = {page: anchors(page) for page in pages}
     broken = []
     for page in known:
         for path, anchor in re.findall(r"\]\(([^):#\s]*)(?:#([^)\s]+))?\)", page.read_text()):
@@ -355,6 +356,15 @@ def test_the_paths_in_the_architecture_page_exist():
     paths = re.findall(r"`((?:cli|connect|dns|raft|registry|src|tests)/[\w/.]+)`", text)
     assert len(paths) > 15
     assert [path for path in paths if not (ROOT / path).exists()] == []
+
+
+@pytest.mark.parametrize(
+    ("page", "folder"), [("docs/design/architecture.md", "registry"), ("tests/README.md", "tests")]
+)
+def test_a_map_has_every_folder(page, folder):
+    names = {path.relative_to(ROOT / folder).parts[0] for path in ROOT.glob(f"{folder}/*/**/*.py")}
+    rows = re.findall(r"(?m)^\| `(\w+)/` \|", (ROOT / page).read_text())
+    assert names - set(rows) == set()
 
 
 MISNAMED_METRICS = {

@@ -10,7 +10,9 @@ from pymdownx.slugs import slugify
 
 ROOT = Path(__file__).resolve().parents[2]
 DOCS = ROOT / "docs"
-ROOT_PAGES = [ROOT / name for name in ("CHANGES.md", "CONTRIBUTING.md", "SECURITY.md")]
+ROOT_PAGES = [
+    ROOT / name for name in ("CHANGES.md", "CONTRIBUTING.md", "SECURITY.md", "tests/README.md")
+]
 FENCE_OR_LINK = re.compile(
     r"^```.*?^```$|\[(?P<text>[^\[\]]*)\]\((?P<path>[^):#\s]+)(?P<anchor>#[^)\s]+)?\)",
     re.MULTILINE | re.DOTALL,
@@ -33,6 +35,9 @@ SEARCH_BOOSTS = {
 OTHER_BOOST = 0.2
 """A search should find the guide to a subject before the many tables that mention it."""
 
+OPEN_SECTIONS = "navigation.sections"
+"""The theme's feature that shows the pages of every section in the navigation."""
+
 POINTER = "This page has moved to "
 """How a page begins that only keeps an old address working."""
 
@@ -45,7 +50,8 @@ def on_config(config):
 def on_files(files, config):
     """Add the pages that are beside ``docs/``."""
     for page in ROOT_PAGES:
-        files.append(File.generated(config, page.name, abs_src_path=str(page)))
+        name = page.relative_to(ROOT).as_posix()
+        files.append(File.generated(config, name, abs_src_path=str(page)))
 
 
 def on_page_markdown(markdown, page, **_):
@@ -56,7 +62,7 @@ def on_page_markdown(markdown, page, **_):
             return match[0]
         target = (Path(page.file.abs_src_path).parent / match["path"]).resolve()
         if target in ROOT_PAGES:
-            target = DOCS / target.name
+            target = DOCS / target.relative_to(ROOT)
         elif target.is_dir() or (target.exists() and not target.is_relative_to(DOCS)):
             return match["text"]
         path = os.path.relpath(target, (DOCS / page.file.src_uri).parent)
@@ -80,6 +86,14 @@ def on_page_content(html, page, **_):
     _break_titles(page.toc)
     html = HEADING_TEXT.sub(lambda heading: heading[1] + _with_breaks(heading[2]), html)
     return TABLE.sub(_labelled, html)
+
+
+def on_page_context(context, page, config, **_):
+    """Fold the sections of the tab Reference, which has too many pages to list them all."""
+    features = [name for name in config.theme["features"] if name != OPEN_SECTIONS]
+    is_folded = page.file.src_uri.startswith(("reference/", "CHANGES.md"))
+    config.theme["features"] = features if is_folded else [*features, OPEN_SECTIONS]
+    return context
 
 
 def _with_breaks(text):

@@ -177,13 +177,14 @@ def test_the_counts_notice_each_kind_of_scan(outcome):
 
 
 def test_every_declaration_has_a_sample_or_a_reason(outcome):
-    """Give a new one either in ``support/cases/single_records.py``."""
     kinds = {kind.__name__ for kind in (*COMMANDS, *QUERIES)}
     routes = {
         f"{route.method} {route.path}"
         for route in ROUTES
         if route.path not in EXEMPT and (route.listing is None or "{" in route.path)
     }
-    assert (kinds | routes) - EXEMPT - outcome["sampled"] == set()
+    assert (kinds | routes) - EXEMPT - outcome["sampled"] == set(), (
+        "add a sample to Subject, or a name to REASONS, in tests/support/cases/single_records.py"
+    )
     assert EXEMPT - kinds - {route.path for route in ROUTES} == set()
     assert EXEMPT & outcome["sampled"] == set()
