@@ -29,6 +29,7 @@ MIN_BAD: Final = 10
 CLIENT_ERROR_TOLERANCE: Final = 0.1
 RETRY_TOLERANCE: Final = 0.05
 MAX_STREAM_TOLERANCE: Final = 0.04
+"""Streams stay open and are cancelled in normal use, so the old subset's share is allowed too."""
 FEW_OPEN: Final = 2
 """So many requests may just be in flight, although they are a large share of little traffic."""
 FEW_OPEN_TOLERANCE: Final = 0.05
