@@ -1,5 +1,6 @@
 """MkDocs hooks that let the same Markdown work in the repository and on the site."""
 
+import json
 import os
 import re
 from itertools import cycle
@@ -34,6 +35,10 @@ SEARCH_BOOSTS = {
 }
 OTHER_BOOST = 0.2
 """A search should find the guide to a subject before the many tables that mention it."""
+
+BOOSTED_SECTIONS = ("guides/troubleshooting/#no-", "guides/hosts/#add-or-replace-a-server")
+SECTION_BOOST = 2.5
+"""The search takes each word as a prefix, so "no" and "a" would favour Nomad and autoscaling."""
 
 OPEN_SECTIONS = "navigation.sections"
 """The theme's feature that shows the pages of every section in the navigation."""
@@ -94,6 +99,16 @@ def on_page_context(context, page, config, **_):
     is_folded = page.file.src_uri.startswith(("reference/", "CHANGES.md"))
     config.theme["features"] = features if is_folded else [*features, OPEN_SECTIONS]
     return context
+
+
+def on_post_build(config):
+    """Raise the rank of single sections, for which the theme has no setting."""
+    path = Path(config.site_dir, "search/search_index.json")
+    index = json.loads(path.read_text(encoding="utf-8"))
+    for section in index["docs"]:
+        if section["location"].startswith(BOOSTED_SECTIONS):
+            section["boost"] *= SECTION_BOOST
+    path.write_text(json.dumps(index, separators=(",", ":")), encoding="utf-8")
 
 
 def _with_breaks(text):
