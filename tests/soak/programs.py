@@ -1,5 +1,6 @@
 """Vault, Nomad and Traefik from conda-forge, run on loopback with nothing sent elsewhere."""
 
+import fcntl
 import json
 import os
 import shutil
@@ -28,8 +29,11 @@ def fetch(prefix: Path, *packages: str) -> None:
 
 def install() -> None:
     prefix = peers() / "conda"
-    if not all((prefix / "bin" / name).exists() for name in NAMES):
-        fetch(prefix, *NAMES)
+    prefix.parent.mkdir(parents=True, exist_ok=True)
+    with prefix.with_suffix(".lock").open("w") as lock:  # several parts start together
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not all((prefix / "bin" / name).exists() for name in NAMES):
+            fetch(prefix, *NAMES)
 
 
 def prepare(module: str) -> None:
