@@ -129,10 +129,9 @@ class _Reader:
             value = Blocks([self._object()])
         else:
             raise self._error(keys[0], 'expected "=" or an opening brace after this name')
-        *path, name = (string_value(key.text) if key.kind == "STRING" else key.text for key in keys)
-        for label in reversed([*path[1:], name] if path else []):
-            value = Blocks([{label: value}])
-        name = path[0] if path else name
+        for label in keys[:0:-1]:
+            value = Blocks([{_name(label): value}])
+        name = _name(keys[0])
         if self._repeated is not None and replaces(value, into.get(name, value)):
             self._repeated(str(self._error(keys[0], f'the key "{name}" is given twice')))
         put(into, name, value)
@@ -151,7 +150,7 @@ class _Reader:
                     return keys
                 case "RBRACE" if keys:
                     # Signals to the caller that the brace did not end an object.
-                    self._last = token._replace(kind="EOF")
+                    self._last = Token("EOF", token.text, token.at)
                     return keys
                 case kind:
                     if complaint := _key_error(kind, len(keys)):
@@ -242,6 +241,10 @@ class _Reader:
                         "quotes",
                     )
             need_comma = True
+
+
+def _name(key: Token) -> str:
+    return string_value(key.text) if key.kind == "STRING" else key.text
 
 
 def _key_error(kind: str, keys: int) -> str | None:

@@ -6,7 +6,9 @@ import re
 from bisect import bisect_right
 from collections.abc import Iterator
 from functools import cached_property
-from typing import Final, NamedTuple
+from typing import Final
+
+import msgspec
 
 from lictor.registry.errors import RegistryError
 from lictor.registry.limits.input_limits import Limit
@@ -17,7 +19,7 @@ class MalformedHCL(RegistryError):
     """An HCL syntax error, with line and column."""
 
 
-class Token(NamedTuple):
+class Token(msgspec.Struct, frozen=True, gc=False):
     """One token. ``text`` is as written, ``at`` its offset."""
 
     kind: str
@@ -38,11 +40,15 @@ _PUNCTUATION: Final = {
     "-": "SUB",
     ".": "PERIOD",
 }
+_KINDS: Final = _PUNCTUATION | {"true": "BOOL", "false": "BOOL"}
 _BLANK: Final = re.compile(r"[ \t\r\n]+")
 _PLAIN: Final = re.compile(
-    r"""[ \t\r\n]*(?:(?P<IDENT>[^\W\d][\w\-.]*)|(?P<STRING>"[^"\\$\n]*")|(?P<MARK>[][{},=]))"""
+    r"""[ \t\r\n]*+(?:(?P<IDENT>[^\W\d][\w\-.]*)|(?P<STRING>"[^"\\$\n]*")|(?P<MARK>[][{},=])"""
+    r"|(?P<NUMBER>[0-9]++(?![.eExX]))"
+    r"|(?P<HEREDOC><<-?(?P<anchor>\w++)\r?\n(?s:.*?)^[^\S\n]*+(?P=anchor)\r*+$))",
+    re.MULTILINE,
 )
-"""Fast path for the most common tokens."""
+"""Whole heredocs, and a fast path for the most common other tokens."""
 _NUMBER: Final = re.compile(
     r"-?(?:(?P<hex>0[xX][0-9a-fA-F]+)"
     r"|(?P<float>[0-9]+\.[0-9]*(?:[eE][+-]?[0-9]+)?|\.[0-9]+(?:[eE][+-]?[0-9]+)?|[0-9]+[eE][+-]?[0-9]+)"
@@ -52,8 +58,7 @@ _HEREDOC: Final = re.compile(r"<<-?(?P<anchor>\w+)\r?\n")
 _ESCAPE: Final = re.compile(
     r"[abfnrtv\\\"]|[0-7]{3}|x[0-9a-fA-F]{2}|u[0-9a-fA-F]{4}|U[0-9a-fA-F]{8}"
 )
-_CLOSING: Final = re.compile(r"^[^\S\n]*+(\w++)\r*+$", re.MULTILINE)
-"""A line that may end a heredoc."""
+_ESCAPE_SEQUENCE: Final = re.compile(rf"\\({_ESCAPE.pattern})")
 _ORDINARY: Final = re.compile(r'[^"\\${}\n]*+')
 """Characters that mean nothing special in a string."""
 
@@ -153,10 +158,13 @@ class Scanner:
 
     def _advance(self) -> Token:
         self._budget.spend()
-        plain = _PLAIN.match(self._text, self._at)
-        token = _plain(plain) if plain else self._scan()
-        self._at = token.at + len(token.text)
-        return token
+        if (plain := _PLAIN.match(self._text, self._at)) is None:
+            token = self._scan()
+            self._at = token.at + len(token.text)
+            return token
+        kind = plain.lastgroup or ""
+        text, self._at = plain[kind], plain.end()
+        return Token(_KINDS.get(text, kind), text, self._at - len(text))
 
     def _fail(self, at: int, message: str) -> None:
         self.error = self.error or MalformedHCL(f"{self.position(at)}: {message}")
@@ -176,7 +184,7 @@ class Scanner:
             case "#" | "/":
                 return Token("COMMENT", self._comment(at), at)
             case "<":
-                return Token("HEREDOC", self._heredoc(at), at)
+                return Token("HEREDOC", self._malformed_heredoc(at), at)
             case char if char in _PUNCTUATION:
                 return Token(_PUNCTUATION[char], char, at)
             case ":":
@@ -226,15 +234,12 @@ class Scanner:
         self._fail(at, "unknown escape; write two backslashes for one")
         return at
 
-    def _heredoc(self, at: int) -> str:
+    def _malformed_heredoc(self, at: int) -> str:
         text = self._text
         opening = _HEREDOC.match(text, at)
         if opening is None:
             self._fail(at + 1, "a heredoc starts with <<NAME at the end of a line")
             return text[at]
-        for line in _CLOSING.finditer(text, opening.end()):
-            if line[1] == opening["anchor"]:
-                return text[at : line.end()]
         self._fail(at, f"this heredoc has no closing line {opening['anchor']}")
         return text[at:]
 
@@ -243,16 +248,6 @@ def _past_ordinary(text: str, at: int) -> int:
     run = _ORDINARY.match(text, at)
     assert run is not None
     return run.end()
-
-
-def _plain(match: re.Match[str]) -> Token:
-    kind = match.lastgroup or ""
-    text = match[kind]
-    if kind == "MARK":
-        kind = _PUNCTUATION[text]
-    elif text in {"true", "false"}:
-        kind = "BOOL"
-    return Token(kind, text, match.end() - len(text))
 
 
 _SIMPLE: Final = {
@@ -272,6 +267,8 @@ def string_value(text: str) -> str:
     """Unquotes ``text``. ``${...}`` is preserved."""
     if "\\" not in text:
         return text[1:-1]
+    if "${" not in text:
+        return _ESCAPE_SEQUENCE.sub(lambda match: _unescape(match[1]), text[1:-1])
     parts: list[str] = []
     at, end, braces = 1, len(text) - 1, 0
     while at < end:
@@ -308,19 +305,20 @@ def _unescape(escape: str) -> str:
 
 def heredoc_value(text: str) -> str:
     """The lines of the here-document ``text``, without the indent of its closing anchor."""
-    _, _, content = text.partition("\n")
-    *lines, closing = content.split("\n")
+    _, *lines, closing = text.split("\n")
     if text.startswith("<<-"):
         indent = closing[: len(closing) - len(closing.lstrip())]
         if all(line.startswith(indent) for line in lines):
             lines = [line[len(indent) :] for line in lines]
-    return "".join(f"{line}\n" for line in lines)
+    return "\n".join([*lines, ""])
 
 
 def number_value(token: Token) -> int | float:
     """The value of a ``NUMBER`` or ``FLOAT``; a leading zero means octal."""
     if token.kind == "FLOAT":
         return float(token.text)
+    if token.text[0] not in "-0":
+        return int(token.text)
     sign, digits = (-1, token.text[1:]) if token.text.startswith("-") else (1, token.text)
     if digits[:2] in {"0x", "0X"}:
         return sign * int(digits, 16)
