@@ -120,6 +120,7 @@ class ServiceRecords:
         ttl = found.ttl
         addresses = msgspec.structs.replace(question, qtype=ANY)
         seen: set[tuple[str, str, int]] = set()
+        answered: list[tuple[Node, Sequence[Record]]] = []
         # metadata that exceeds a message would all be dropped, so stop building it
         meta_budget = MAX_MESSAGE if self._options.enable_additional_node_meta_txt else -1
         for instance in found.instances:
@@ -129,18 +130,21 @@ class ServiceRecords:
                 continue
             target = decided.names[0]
             if ip is None:
-                reply.additional += self._follow(target, addresses, context, reply, ttl)
+                glue = self._follow(target, addresses, context, reply, ttl)
             else:
-                reply.additional.append(address(target, ttl, ip))
+                glue = [address(target, ttl, ip)]
+            answered.append((instance.node, glue))
             reply.answers.append(decided)
+            meta_budget -= MIN_RECORD * (1 + len(glue)) + len(decided.head) + len(target)
             context.trace.give(instance, decided)
-            own_name = below(instance.node.name, found.datacenter.nodes)
-            if meta_budget >= 0 and own_name is not None:
-                meta = texts_of_meta(own_name, ttl, instance.node.meta)
-                meta_budget -= sum(MIN_RECORD + len(record.head) for record in meta)
-                reply.additional += meta
             if len(reply.answers) >= context.enough:
                 break
+        for node, glue in answered:
+            reply.additional += glue
+            if meta_budget >= 0 and (own_name := below(node.name, found.datacenter.nodes)):
+                meta = texts_of_meta(own_name, ttl, node.meta)
+                meta_budget -= sum(MIN_RECORD + len(record.head) for record in meta)
+                reply.additional += meta
 
 
 class AddressEncoder(msgspec.Struct, frozen=True):
