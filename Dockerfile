@@ -25,12 +25,15 @@ RUN dpkg --status libnftables1 >/dev/null 2>&1 \
 
 WORKDIR /usr/src/lictor
 # The libraries come first, so that an edit of the source reuses their layer. setuptools is among them because pip's
-# isolated builds ignore the lock file.
-COPY pyproject.toml requirements.lock ./
+# isolated builds ignore the lock file. libraries.py checks Envoy's checksum, and removes what Lictor never loads.
+COPY pyproject.toml requirements.lock deploy/package/libraries.py ./
 RUN python3 -c 'import sys, tomllib; it = tomllib.load(sys.stdin.buffer)["project"]; \
         print(*sum(map(it["optional-dependencies"].get, sys.argv[1:]), it["dependencies"]), sep="\n")' \
         aws docker envoy image k8s tracing <pyproject.toml >libraries.txt \
-    && pip install --no-cache-dir -c requirements.lock setuptools -r libraries.txt
+    && pip install --no-cache-dir --no-compile -c requirements.lock setuptools -r libraries.txt \
+    && site=$(python3 -c 'import sysconfig; print(sysconfig.get_path("platlib"))') \
+    && python3 libraries.py "$site" \
+    && python3 -m compileall -q -j0 -x /pip/ "$site"
 # Named paths only: a checkout may also hold keys, tokens and snapshots.
 COPY LICENSE README.md setup.py ./
 COPY deploy/docker-entrypoint.sh deploy/bin-consul.sh deploy/mesh-agent.sh deploy/secure-compose.sh deploy/
@@ -43,6 +46,10 @@ COPY src src
 RUN pip install --no-cache-dir --no-build-isolation -c requirements.lock '.[aws,docker,envoy,image,k8s,tracing]'
 # Python's images have no bytecode for the standard library, so each sidecar would compile it before it closes a port.
 RUN python3 -c 'import lictor.run.container.__main__, lictor.run.container.sidecar, lictor.sync.docker.main, lictor.daemon.main, docker, runpy'
+
+COPY CHANGES.md LICENSE README.md /usr/share/doc/lictor/
+COPY docs /usr/share/doc/lictor/docs
+COPY deploy/package/notices /usr/share/doc/lictor/licenses/notices
 
 # The real command leaves the PATH, and the entry point takes its names.
 RUN script=$(command -v lictor) && bin=/usr/local/bin \

@@ -5,6 +5,7 @@ VENV := .venv
 BIN := $(VENV)/bin
 STAMP := $(VENV)/.installed
 BENCH := .bench/venv
+CONDA_LOCK := deploy/package/conda-$(if $(filter aarch64,$(shell uname -m)),arm64,amd64).lock
 SEED ?= 0
 SECONDS ?= 600
 COUNT ?= 1000
@@ -76,14 +77,15 @@ beside: $(STAMP)  ## Compare Lictor with a real Consul on generated API requests
 	@tests/acceptance/get_peers.sh || true
 	PYTHONPATH=tests $(BIN)/python -m soak.beside --seed $(SEED) $(ARGS)
 
-package:  ## Build a .deb and a .tar.gz with their own Python and Envoy in dist/; needs micromamba (ARGS=--help)
+package:  ## Build a .deb, an .rpm and a .tar.gz for amd64 and arm64 in dist/; needs micromamba (ARGS=--help)
 	$(PYTHON) deploy/package $(ARGS)
 
-lock: $(STAMP)  ## Regenerate requirements.lock with the newest compatible versions
+lock: $(STAMP)  ## Regenerate requirements.lock and the package's wheels.lock with the newest compatible versions
 	rm -rf $(VENV)-lock
 	$(PYTHON) -m venv $(VENV)-lock
 	$(VENV)-lock/bin/pip install --quiet -e '.[image,dev,docs,bench,bench-proxy,soak,test-uwsgi]'
 	$(VENV)-lock/bin/pip freeze --all --exclude pip --exclude-editable --exclude lictor | grep -v '^#' > requirements.lock
+	$(VENV)-lock/bin/python -E deploy/package/lock.py
 	rm -rf $(VENV)-lock
 
 clean:  ## Remove the virtual environment, caches and build output
@@ -101,12 +103,12 @@ $(STAMP): pyproject.toml requirements.lock
 	@touch $@
 
 # Benchmarks run on the package's Python, which is optimized.
-$(BENCH)/.installed: pyproject.toml requirements.lock deploy/package/conda.lock
+$(BENCH)/.installed: pyproject.toml requirements.lock $(CONDA_LOCK)
 	@command -v micromamba >/dev/null || { echo "make bench needs micromamba, to fetch the package's Python" >&2; exit 1; }
 	@echo "Setting up $(BENCH)"
 	@rm -rf $(BENCH) $(BENCH)-python
 	@micromamba create --quiet --yes --override-channels --channel conda-forge --prefix $(CURDIR)/$(BENCH)-python \
-		$$(grep -v '^#' deploy/package/conda.lock)
+		$$(grep -v '^#' $(CONDA_LOCK))
 	@$(BENCH)-python/bin/python -m venv $(BENCH)
 	@$(BENCH)/bin/pip install --quiet --disable-pip-version-check -c requirements.lock -e '.[dev,bench]'
 	@touch $@

@@ -270,7 +270,16 @@ def _usage() -> str:
     for task, rows in TASKS.items():
         lines += ["", f"  {task}"]
         lines += [f"    {name:<{width}}    {summary}" for name, (_, summary) in rows.items()]
-    return "\n".join([*lines, "", 'Run "lictor <command> -h" for its flags and examples.'])
+    lines += ["", 'Run "lictor <command> -h" for its flags and examples.']
+    return "\n".join([*lines, f"The manual is in {_manual()}."])
+
+
+def _manual() -> str:
+    """The package and the archive have it beside their Python, the image in /usr, and pip none."""
+    from pathlib import Path  # slow to import
+
+    folders = (Path(prefix, "share/doc/lictor/docs") for prefix in (sys.prefix, "/usr"))
+    return next((str(path) for path in folders if path.is_dir()), "docs/ of Lictor's source")
 
 
 if __name__ == "__main__":

@@ -40,6 +40,13 @@ RELEASE_CHECK = [
         "nspawn debootstrap micromamba root nginx",
         limit=1800,
     ),
+    light(
+        "platforms",
+        400,
+        "-m soak.hosts.platforms",
+        "nspawn debootstrap micromamba package_python rpm arm64 curl iproute2 root",
+        limit=2700,
+    ),
     # Consul corrects its catalog once a minute, so one run has hosts on both sides for longer.
     light("migration", 225, f"{MIGRATION} 40 finish", "consul"),
     light("migration-abort", 200, f"{MIGRATION} 10 abort-lictor abort-consul", "consul"),

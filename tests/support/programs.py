@@ -25,6 +25,9 @@ POSTGRESQL: Final = next(
     (each.parent for each in Path("/usr/lib/postgresql").glob("*/bin/postgres")), None
 )
 """The folder of its programs."""
+ARM64_BINFMT: Final = Path("/usr/lib/binfmt.d/qemu-aarch64.conf")
+ARM64_ROOT: Final = Path("/usr/aarch64-linux-gnu")
+"""qemu's rule for ARM64 programs, and the folder of their system libraries."""
 
 
 def find(name: str) -> str | None:

@@ -84,6 +84,15 @@ REQUIREMENTS = {
     ),
     "atheris": Requirement(lambda: find_spec("atheris"), "run .venv/bin/pip install -e '.[soak]'"),
     "dpkg": Requirement(lambda: shutil.which("dpkg"), "use Debian or Ubuntu", is_program=False),
+    "rpm": installed("rpm", "rpmbuild"),
+    "arm64": Requirement(
+        lambda: (
+            shutil.which("aarch64-linux-gnu-strip")
+            and programs.ARM64_BINFMT.exists()
+            and (programs.ARM64_ROOT / "lib/libstdc++.so.6").exists()
+        ),
+        "install binutils-aarch64-linux-gnu, libstdc++6-arm64-cross and qemu-user-static",
+    ),
     "micromamba": installed("micromamba"),
     "package_python": Requirement(
         PACKAGE_PYTHON.exists, "install micromamba, and run make .bench/venv/.installed"

@@ -47,10 +47,12 @@ def test_a_process_keeps_its_files_whatever_dpkg_does(tmp_path):
         folder.mkdir(parents=True)
     old, new = small_deb(tmp_path, "1"), small_deb(tmp_path, "2")
 
+    printed = []
+
     def dpkg(*words):
         """Returns the versions that have a folder afterwards."""
         force = "--force-script-chrootless,not-root,bad-path,unsafe-io,architecture"
-        call("dpkg", f"--root={root}", f"--log={tmp_path}/log", force, *words)
+        printed.append(call("dpkg", f"--root={root}", f"--log={tmp_path}/log", force, *words))
         return sorted(path.read_text() for path in home.glob("versions/*/libexec/module"))
 
     @contextmanager
@@ -69,9 +71,13 @@ def test_a_process_keeps_its_files_whatever_dpkg_does(tmp_path):
     with running("2"):
         assert dpkg("--install", new) == ["2", "2"]
         assert dpkg("--install", old) == ["1", "2"]
+    (root / "etc/systemd/system").mkdir(parents=True)
+    (root / "etc/systemd/system/lictor.service").touch()
     with running("1"):
         assert dpkg("--remove", "lictor") == ["1"]
+    assert "lictor install -uninstall" in printed[-1]
     assert dpkg("--purge", "lictor") == []
+    assert f"{root}/etc/lictor {root}/var/lib/lictor" in printed[-1]
     assert (list(home.iterdir()), at_boot.exists()) == (others[2:], False)
     assert all(map(Path.exists, others))
 

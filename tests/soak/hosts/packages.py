@@ -43,14 +43,14 @@ class Packages:
     def build(self):
         """Build those that the folder lacks."""
         if not (self.deb().exists() and self.archive.exists()):
-            self._build(REPOSITORY)
+            self.build_from(REPOSITORY, "--only=deb", "--only=archive")
         if not self.deb(NEXT_VERSION).exists():
             with tempfile.TemporaryDirectory() as folder:
-                self._build(next_release(Path(folder)), "--only=deb", "--fast")
+                self.build_from(next_release(Path(folder)), "--only=deb", "--fast")
         for path in (self.deb(), self.archive):
             print(f"{path.name}: {path.stat().st_size / 1e6:.0f} MB")
 
-    def _build(self, tree, *flags):
+    def build_from(self, tree, *flags):
         command = [sys.executable, tree / "deploy/package", "--output", self.folder, *flags]
         subprocess.run(command, check=True)
 
@@ -58,8 +58,9 @@ class Packages:
 def next_release(tree):
     """Make ``tree`` a copy of the sources with a higher version, format and RPC version."""
     without_links(tree)
-    shutil.copytree(REPOSITORY / "deploy/package", tree / "deploy/package")
-    shutil.copy(REPOSITORY / "requirements.lock", tree)
+    for folder in ("deploy/package", "docs"):
+        shutil.copytree(REPOSITORY / folder, tree / folder)
+    shutil.copy(REPOSITORY / "CHANGES.md", tree)
     for name, (old, new) in PATCHES.items():
         text = (tree / name).read_text()
         assert text.count(old) == 1, name

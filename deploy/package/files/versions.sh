@@ -1,7 +1,7 @@
 #!/bin/sh
-# The package's postinst, prerm and postrm. It starts and stops nothing, and touches no configuration or data.
+# Every script of the Debian package and of the rpm. It starts and stops nothing, and touches no configuration or data.
 #
-# dpkg replaces the files in package/ while running processes still import modules and start workers. So nothing runs
+# An upgrade replaces the files in package/ while running processes import modules and start workers. So nothing runs
 # from there: each installation gets hard links to them in a new folder of versions/, and `current` leads to the latest.
 set -eu
 umask 022
@@ -50,8 +50,30 @@ remove_if_empty() {
   [ ! -d "$1" ] || [ -L "$1" ] || mountpoint -q "$1" || rmdir --ignore-fail-on-non-empty "$1"
 }
 
-case $DPKG_MAINTSCRIPT_NAME:$1 in
-  postinst:configure | postinst:abort-remove)
+deactivate() {
+  rm -f "$home/current" "$home/current.new"
+  remove_old_versions
+  remove_if_empty "$home/versions"
+  remove_if_empty "$home"
+}
+
+report_units() {
+  [ -e "${DPKG_ROOT:-}/etc/systemd/system/lictor.service" ] || return 0
+  echo "Lictor's units are still installed: they keep running, and fail at their next start."
+  echo "To stop and remove them, install the package again, run 'lictor install -uninstall', and remove the package."
+}
+
+report_data() {
+  kept=
+  for folder in "${DPKG_ROOT:-}"/etc/lictor* "${DPKG_ROOT:-}"/var/lib/lictor*; do
+    [ ! -d "$folder" ] || kept="$kept $folder"
+  done
+  [ -z "$kept" ] || echo "Lictor's keys, tokens and data are kept. If this host is retired, delete them:$kept"
+}
+
+# rpm passes the number of versions that remain. Only at posttrans has it removed the files of the old one.
+case @SCRIPT@:${1:-} in
+  postinst:configure | postinst:abort-remove | posttrans:*)
     activate
     remove_old_versions
     other=${DPKG_ROOT:-}/usr/local/bin/lictor
@@ -59,10 +81,12 @@ case $DPKG_MAINTSCRIPT_NAME:$1 in
       echo "Another installation hides this one. To switch, run: ln -sf /usr/bin/lictor /usr/local/bin/lictor"
     fi
     ;;
-  prerm:remove | postrm:purge)
-    rm -f "$home/current" "$home/current.new"
-    remove_old_versions
-    remove_if_empty "$home/versions"
-    remove_if_empty "$home"
+  prerm:remove | preun:0)
+    deactivate
+    report_units
+    ;;
+  postrm:purge | postun:0)
+    deactivate
+    report_data
     ;;
 esac
