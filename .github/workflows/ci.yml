@@ -59,6 +59,7 @@ jobs:
 
   package:
     if: github.ref_type == 'tag'
+    needs: [test, compose]
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     steps:
@@ -68,12 +69,41 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
-      - run: make package
+      - run: sudo apt-get update && sudo apt-get install --yes binutils-aarch64-linux-gnu rpm
+      - run: make package ARGS='--arch=amd64 --arch=arm64 --only=deb --only=rpm --only=archive'
+        env:
+          PACKAGE_MAINTAINER: ${{ vars.PACKAGE_MAINTAINER }}
       - name: Install the package, which must have the tag's version
         run: sudo apt-get install --yes "./dist/lictor_${GITHUB_REF_NAME#v}_amd64.deb" && lictor version
-      - run: cd dist && sha256sum lictor_* >SHA256SUMS
+      - run: cd dist && sha256sum lictor* >SHA256SUMS
       - uses: actions/upload-artifact@v4
         with:
           name: package
           path: dist/
+          compression-level: 0
+
+  image:
+    if: github.ref_type == 'tag'
+    needs: [test, compose]
+    strategy:
+      matrix:
+        arch: [amd64, arm64]
+    runs-on: ${{ matrix.arch == 'arm64' && 'ubuntu-24.04-arm' || 'ubuntu-24.04' }}
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - name: Build both images
+        run: |
+          version=${GITHUB_REF_NAME#v}
+          docker build --tag "lictor:$version" .
+          docker build --tag "lictor:$version-consul" --build-arg REPLACE_CONSUL=1 .
+          docker run --rm "lictor:$version" version | grep -F "$GITHUB_REF_NAME"
+          docker save --output images.tar "lictor:$version" "lictor:$version-consul"
+          gzip <images.tar >"lictor_${version}_images_${{ matrix.arch }}.tar.gz"
+      - uses: actions/upload-artifact@v4
+        with:
+          name: images-${{ matrix.arch }}
+          path: lictor_*.tar.gz
           compression-level: 0
