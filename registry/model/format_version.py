@@ -201,6 +201,8 @@ class Since:
     """The cluster can manage its hosts."""
     RECORDED_WILDCARDS: Final = 12
     """Servers follow the cluster's record that the wildcards of gateways are narrow."""
+    HOST_SERVICES: Final = 12
+    """An invitation can name services."""
 
 
 class NewerFormat(ValueError):

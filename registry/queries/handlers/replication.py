@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from typing import Final
 
+from msgspec.structs import replace
+
 from lictor import phrases
 from lictor.error_codes import ErrorCode
 from lictor.registry.errors import Refused
 from lictor.registry.model.acl import ANONYMOUS_ID
-from lictor.registry.model.format_version import NeedsUpgrade, for_version
+from lictor.registry.model.format_version import NeedsUpgrade, Since, for_version
+from lictor.registry.model.hosts import Invitation
 from lictor.registry.model.questions.cluster import ReadReplicated
 from lictor.registry.model.replication import Batch, Changes, Cursor, HostChanges, Stream
 from lictor.registry.queries.acl_filter import Caller
@@ -81,6 +84,8 @@ def _watch(view: View, stream: Stream) -> int:
 def _for_secondary(row: Row, version: int) -> Row:
     """Refuse a record with a field that the secondary would drop: it may restrict access."""
     name, key, record = row
+    if isinstance(record, Invitation) and version < Since.HOST_SERVICES:
+        record = replace(record, services=())  # they only grant, and only the primary enrolls
     try:
         return name, key, for_version(record, version)
     except NeedsUpgrade as new:

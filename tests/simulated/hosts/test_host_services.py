@@ -6,6 +6,8 @@ from support.managed import INVITATIONS, Managed, start_enrolled
 from support.polling import eventually
 from support.simulated_cluster import simulated
 
+from lictor.registry.model.commands.federation import InitializeIdentity
+from lictor.registry.model.questions.cluster import ReadReplicated
 from lictor.registry.state.store import ONLY
 
 REGISTER = "/v1/agent/service/register"
@@ -45,6 +47,17 @@ async def test_a_host_has_a_token_for_each_service_until_it_is_removed(cluster, 
     assert secrets().isdisjoint(agent.tokens.services.values())
     for name in ("", "web,db", "*", "consul"):
         assert (await site.response("POST", INVITATIONS, {"Services": [name]})).status == 400
+
+
+@simulated()
+async def test_an_invitation_with_services_does_not_stop_an_older_secondary(cluster, tmp_path):
+    site, _ = await invited(cluster, tmp_path)
+    primary = cluster.agents["s0"].server.with_token(site.token)
+    await primary.write(InitializeIdentity("primary"))
+    for version, services in ((11, ()), (12, ("db", "web"))):
+        changes = (await primary.read(ReadReplicated("hosts", version))).value.content
+        assert [each.services for each in changes.invitations] == [services]
+        assert "app" in [each.name for each in changes.hosts]
 
 
 @simulated()
