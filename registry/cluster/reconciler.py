@@ -26,6 +26,7 @@ from lictor.registry.server.reconcile import (
     gossiped_failures,
     health_of,
     is_registered,
+    not_seen,
     registration,
     registrations,
 )
@@ -141,10 +142,14 @@ class Reconciler:
         present = self._present()
         for node in list(state.nodes.rows.values()):
             name = node.name.lower()
-            if name in present or health_of(node.name, state) is None or self._is_awaited(name):
+            if name in present or (health := health_of(node.name, state)) is None:
                 continue
-            if not self._is_consuls(name) and name not in self._present():
+            if self._is_consuls(name) or name in self._present():
+                continue
+            if not self._is_awaited(name):
                 await self._deregister(node.name)
+            elif command := not_seen(node, health):
+                await self._write(command)
 
     def _is_awaited(self, name: str) -> bool:
         state = self._server.machine.state

@@ -120,6 +120,14 @@ def gossiped_failures(member: Member, tag: str, state: State) -> RegisterEntity 
     return RegisterEntity(node, None, checks, skip_node_update=True) if checks else None
 
 
+def not_seen(node: Node, health: HealthCheck) -> RegisterEntity | None:
+    """The command that marks a passing ``health`` as a snapshot's, if one is needed."""
+    if health.status != PASSING or health.output == phrases.SERF_AWAITED:
+        return None
+    marked = msgspec.structs.replace(health, output=phrases.SERF_AWAITED)
+    return RegisterEntity(node, None, (marked,), skip_node_update=True)
+
+
 def _is_gone(former: Node, member: Member, state: State) -> bool:
     """Whether ``member`` replaces ``former``, rather than merely sharing its name.
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from operator import attrgetter
 
+from lictor import phrases
 from lictor.connect.records import recast
 from lictor.registry.limits.budget import metered
 from lictor.registry.model.acl import MANAGEMENT_ID
@@ -31,7 +32,8 @@ def _info(view: View, host: Host, datacenter: str) -> HostInfo:
     presence: Presence = "unknown"
     if host.datacenter == datacenter:
         status = view.state.host_statuses.rows.get(name, status)
-        if (check := view.get(view.state.checks, (name, SERF_HEALTH))) is None:
+        check = view.get(view.state.checks, (name, SERF_HEALTH))
+        if check is None or check.output == phrases.SERF_AWAITED:
             presence = "absent"
         else:
             presence = "alive" if check.status == PASSING else "failed"

@@ -174,6 +174,23 @@ async def test_rebuilt_servers_keep_the_node_of_an_absent_client_for_a_while(clu
 
 
 @simulated()
+async def test_rebuilt_servers_list_a_client_as_alive_only_once_it_is_back(cluster, tmp_path):
+    site = await Managed(cluster, tmp_path).form(clients=["c0"])
+    archive = await save(site)
+    cluster.crash("c0")
+    await rebuild(site, archive, "restore")
+
+    async def is_listed_as(status):
+        listed = await site.call("GET", "/v1/lictor/hosts")
+        return {each["Name"]: each["Status"] for each in listed} == {"s0": "alive", "c0": status}
+
+    await eventually(lambda: is_listed_as("absent"), within=5)
+    assert [each["Status"] for each in await site.call("GET", "/v1/health/node/c0")] == ["passing"]
+    await site.start("c0")
+    await eventually(lambda: is_listed_as("alive"), within=120, interval=2)
+
+
+@simulated()
 async def test_a_forgotten_host_returns_with_a_new_invitation(cluster, tmp_path, monkeypatch):
     site = await Managed(cluster, tmp_path).form()
     archive = await save(site)
