@@ -102,6 +102,20 @@ async def test_a_folder_without_policies_changes_none(cluster, lictor, tmp_path)
 
 
 @with_acls(1)
+async def test_a_policy_in_a_key_or_an_ignored_file_grants_nothing(cluster, lictor, tmp_path):
+    """Earlier releases refuse its kind anywhere else, so their folders have it only there."""
+    await grant(cluster, WRITER, KEYS)
+    before, text = stored(cluster), json.dumps(policy("made"))
+    write(tmp_path, policy("made"))
+    (tmp_path / "kv/policy.json").write_text(text)
+    assert (await lictor(cluster, "apply", "-keys-only", tmp_path)).code == 0
+    (tmp_path / ".lictorignore").write_text("items.json")
+    assert (await lictor(cluster, "apply", tmp_path)).code == 0
+    assert stored(cluster) == before
+    assert state(cluster).kv.rows["policy.json"].value == text.encode()
+
+
+@with_acls(1)
 async def test_nothing_is_written_if_a_policy_or_role_would_fail(cluster, lictor, tmp_path):
     await grant(cluster, WRITER, KEYS + ' acl = "read"')
     await grant(cluster, READER, 'key_prefix "" { policy = "read" } acl = "read"')
