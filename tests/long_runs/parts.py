@@ -34,11 +34,7 @@ RELEASE_CHECK = [
         "rebuild", 300, "-m soak.hosts.rebuild", "nspawn debootstrap micromamba root", limit=2700
     ),
     light(
-        "own-host",
-        150,
-        "-m soak.hosts.own_host",
-        "nspawn debootstrap micromamba root nginx",
-        limit=1800,
+        "own-host", 150, "-m soak.hosts.own_host", "nspawn debootstrap micromamba root", limit=2700
     ),
     light(
         "platforms",

@@ -15,7 +15,7 @@ import sys
 from pathlib import Path
 
 from support import markdown
-from support.processes import REPOSITORY, peers
+from support.processes import peers
 
 from .manual import GOAL
 from .network import Network, announce
@@ -124,10 +124,7 @@ def main():
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     fetch_ansible()
     with Network() as network:
-        deb = Packages(options.packages or network.folder).deb()
-        if not deb.exists():
-            build = [sys.executable, REPOSITORY / "deploy/package", "--only=deb", "--fast"]
-            subprocess.run([*build, "--output", deb.parent], check=True)
+        deb = Packages(options.packages or network.folder).built_deb()
         write_files(network.folder, deb)
         check_playbook(network)
         check_cloud_init(network, deb)

@@ -16,6 +16,8 @@ PACKAGES = (
     "nftables"
 )
 """What a small server has. libnss-resolve brings systemd-resolved in each version."""
+KEPT = "systemd-resolved"
+"""Its file stays in apt's cache, so that a host can remove it and install it again."""
 
 
 def mirrors():
@@ -27,7 +29,7 @@ def mirrors():
 def root_of(version):
     """The folder with that version of Debian. Callers must not change it."""
     suite = SUITES[version]
-    root = CACHE / f"{suite}-{hashlib.sha256(PACKAGES.encode()).hexdigest()[:8]}"
+    root = CACHE / f"{suite}-{hashlib.sha256((PACKAGES + KEPT).encode()).hexdigest()[:8]}"
     CACHE.mkdir(parents=True, exist_ok=True)
     with root.with_suffix(".lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
@@ -41,7 +43,8 @@ def root_of(version):
                 [*command, f"--include={PACKAGES}", suite, draft, *mirrors()], check=True
             )
             for package in draft.glob("var/cache/apt/archives/*.deb"):
-                package.unlink()
+                if not package.name.startswith(KEPT):
+                    package.unlink()
             draft.rename(root)
     return root
 

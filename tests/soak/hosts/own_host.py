@@ -1,6 +1,8 @@
 """Root operates its own host, whose services need no secret, and no other user gains anything.
 
-PYTHONPATH=tests python -m soak.hosts.own_host
+    PYTHONPATH=tests python -m soak.hosts.own_host
+
+It needs root. It also tries names at boot, in an outage, and without systemd-resolved.
 """
 
 import argparse
@@ -9,12 +11,17 @@ import signal
 import time
 from pathlib import Path
 
-from support import programs
-
 from .network import Network, announce
 from .packages import Packages
 
-NGINX = "events {} http { server { listen 80; return 200 'from nginx'; } }"
+PACKAGES = ("nginx", "dnsmasq-base")
+NGINX = """server {
+  listen 80;
+  location / { return 200 'from nginx'; }
+  location /BSD { proxy_pass http://consul.service.consul:8080; }
+}
+"""
+PROXIED = "curl -sfm 5 127.0.0.1/BSD | grep Regents"
 SERVICE = """service {
   name = "%s"
   port = 80
@@ -42,10 +49,9 @@ def fails(host, command, cause):
 
 def check_files(s1, app):
     announce("One file and one reload")
-    app.copy(Path(programs.find("nginx")), "/usr/sbin")
-    app.write("/etc/nginx.conf", NGINX)
-    app.run("chmod +x /usr/sbin/nginx && mkdir -p /var/lib/nginx /var/log/nginx")
-    app.run("systemd-run --service-type=forking nginx -c /etc/nginx.conf")
+    s1.run("systemd-run busybox httpd -f -p 8080 -h /usr/share/common-licenses")
+    app.write("/etc/nginx/conf.d/site.conf", NGINX)
+    app.run("systemctl enable --now nginx")
     app.write("/etc/lictor/nginx.hcl", SERVICE % "nginx")
     app.run("systemctl reload lictor")
     s1.until(FIND_NGINX)
@@ -88,6 +94,10 @@ def check_units(s1, app):
     fails(app, "systemctl start lictor-run@bank", "failed")
     app.run("systemctl stop lictor-run@bank")
     assert "may not register" in app.run("journalctl -u lictor-run@bank")
+    app.write("/etc/lictor-run/bank.env", "OPTIONS=-port=8081\nexport COMMAND=sleep\n")
+    app.run("systemctl start --no-block lictor-run@bank")
+    app.until("journalctl -u lictor-run@bank | grep 'sets no COMMAND'")
+    app.run("systemctl stop lictor-run@bank")
 
 
 def check_other_users(app):
@@ -99,6 +109,61 @@ def check_other_users(app):
         assert (tokens["root"], list(tokens["services"])) == ("", services)
         for command in ("reload", "services register -name=web"):
             fails(app, f"{become} lictor {command}", "Permission denied")
+
+
+def seconds_into_boot(host, unit):
+    shown = "systemctl show --value -p ActiveEnterTimestampMonotonic"
+    return (int(host.run(f"{shown} {unit}")) - int(host.run(f"{shown} basic.target"))) / 1e6
+
+
+def check_names(s1, app):
+    announce("nginx after a reboot")
+    app.reboot()
+    app.run(PROXIED)
+    app.until(CALL_WEB)
+
+    announce("Names while the server is down")
+    app.until(FIND_NGINX)
+    s1.run("systemctl stop lictor")
+    lookups = f"{FIND_NGINX} && systemctl restart nginx && {PROXIED}"
+    app.run(lookups)
+    app.until("lictor members | grep -E '^s1 .* failed'")
+    app.run(lookups)
+
+    announce("A boot while the server is down")
+    app.run("mkdir /etc/systemd/system/nginx.service.d")
+    retry = "[Service]\nRestart=on-failure\nRestartSec=5\n"
+    app.write("/etc/systemd/system/nginx.service.d/retry.conf", retry)
+    app.reboot()
+    assert "does not resolve yet" in app.run("journalctl -b -u lictor-wait-names")
+    logins, names, boot = (
+        seconds_into_boot(app, unit)
+        for unit in ("systemd-user-sessions", "nss-lookup.target", "multi-user.target")
+    )
+    print(f"Logins after {logins:.0f} s, the end of the boot after {boot:.0f} s")
+    assert logins < 15 < names <= boot < 60
+    s1.run("systemctl start lictor")
+    app.until(f"{PROXIED} && {CALL_WEB}")
+
+
+def check_without_resolved(s1, host):
+    announce("Debian without systemd-resolved")
+    own_names = "--no-resolv --host-record=db.corp.example,10.0.0.99 --local=/example/"
+    s1.run(f"dnsmasq --user=nobody --bind-interfaces --listen-address={s1.address} {own_names}")
+    host.run("dpkg --purge libnss-resolve systemd-resolved && rm -f /etc/resolv.conf")
+    host.write("/etc/apt/apt.conf.d/minimal", 'APT::Install-Recommends "false";\n')
+    host.write("/etc/resolv.conf", f"search corp.example\nnameserver {s1.address}\n")
+    host.run(find_db := "getent hosts db | grep 10.0.0.99")
+    invitation = s1.run("lictor host invite 2>/dev/null")
+    print(advice := host.run("lictor install -enroll-file=-", input=invitation))
+    assert "programs do not resolve" in advice
+    commands = [line for line in advice.splitlines() if line.startswith("  ")]
+    print(outcome := host.run(" && ".join(commands)))
+    assert outcome.endswith("is ready.")
+    host.run(f"{find_db} && {FIND_NGINX}")
+    host.reboot()
+    host.run(f"{find_db} && {FIND_NGINX}")
+    assert host.run("hostname -I").split()[0] == host.address
 
 
 def check_rotation_and_removal(s1, app):
@@ -116,17 +181,21 @@ def check_rotation_and_removal(s1, app):
     app.run("test ! -e /run/failed && systemctl stop calls")
     s1.run(f"getent hosts web.service.consul && {FIND_NGINX}")
 
-    announce("Rebooting, and removing the host")
+    announce("Rebooting with the new tokens")
     app.reboot()
     app.until(CALL_WEB)
+
+    announce("Removing the host")
     s1.run("lictor host remove app")
     fails(s1, f"lictor acl token read -self -token={web_token()}", "ACL not found")
     assert s1.run("lictor catalog services") == "consul"
 
 
 def journey(network, package):
-    s1, app = network.boot("s1"), network.boot("app")
-    for host in (s1, app):
+    s1, app, bare = hosts = [
+        network.boot(name, packages=PACKAGES) for name in ("s1", "app", "bare")
+    ]
+    for host in hosts:
         host.copy(package)
         host.run(f"dpkg -i {package.name}")
     s1.run("lictor install -new-cluster")
@@ -137,10 +206,13 @@ def journey(network, package):
         check_commands(s1, app)
         check_units(s1, app)
         check_other_users(app)
+        check_without_resolved(s1, bare)
+        check_names(s1, app)
         check_rotation_and_removal(s1, app)
         app.run("! journalctl | grep -A30 Traceback")
     except AssertionError:
-        print(app.attempt("journalctl -n 80").stdout)
+        for host in hosts:
+            print(host.name, host.attempt("journalctl -n 80").stdout, sep="\n")
         raise
     announce("Passed")
 
@@ -151,10 +223,7 @@ def main():
     options = parser.parse_args()
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     with Network() as network:
-        packages = Packages(options.packages or network.folder)
-        if not packages.deb().exists():
-            packages.build()
-        journey(network, packages.deb())
+        journey(network, Packages(options.packages or network.folder).built_deb())
 
 
 if __name__ == "__main__":

@@ -40,6 +40,12 @@ class Packages:
     def deb(self, version=__version__):
         return self.folder / f"lictor_{version}_amd64.deb"
 
+    def built_deb(self):
+        """This tree's package, built if the folder lacks it."""
+        if not self.deb().exists():
+            self._build(REPOSITORY, "--only=deb", "--fast")
+        return self.deb()
+
     def build(self):
         """Build those that the folder lacks."""
         if not (self.deb().exists() and self.archive.exists()):

@@ -8,11 +8,7 @@ It needs root. Each rebuild takes the newest scheduled snapshot.
 import argparse
 import json
 import signal
-import subprocess
-import sys
 from pathlib import Path
-
-from support.processes import REPOSITORY
 
 from .network import HERE, Network, announce
 from .packages import Packages
@@ -109,10 +105,7 @@ def main():
     options = parser.parse_args()
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     with Network() as network:
-        deb = Packages(options.packages or network.folder).deb()
-        if not deb.exists():
-            build = [sys.executable, "-E", REPOSITORY / "deploy/package", "--only=deb", "--fast"]
-            subprocess.run([*build, "--output", deb.parent], check=True)
+        deb = Packages(options.packages or network.folder).built_deb()
         for name in ("s1", "s2", "app", "new"):
             host = network.boot(name)
             host.copy(deb)
