@@ -100,7 +100,7 @@ WantedBy={RESOLVED_UNIT}
 
 def names_unit(domain: str) -> str:
     """The unit that holds ``nss-lookup.target`` back at boot, until names in ``domain`` resolve."""
-    name = f"consul.service.{domain}"
+    name = f"consul.service.{domain.strip('.')}"
     return f"""{_HEADER}\
 [Unit]
 Description=Wait for Lictor names

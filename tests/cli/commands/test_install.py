@@ -322,6 +322,16 @@ def test_the_boot_waits_for_names_only_where_they_are_set_up_and_the_wait_is_wan
         assert enable not in plan(NEW, replace(BARE, units=units))
 
 
+def test_the_units_for_names_do_not_depend_on_the_final_dot_of_the_domain():
+    """A new cluster is planned with ``consul``, and its agent then stores ``consul.``."""
+    facts = installed()
+    assert plan(Request(), facts) == []
+    place = msgspec.structs.replace(facts.credentials.grant.placement, domain="consul.")
+    grant = msgspec.structs.replace(facts.credentials.grant, placement=place)
+    held = msgspec.structs.replace(facts.credentials, grant=grant)
+    assert plan(Request(), replace(facts, credentials=held)) == []
+
+
 def test_the_steps_to_resolved_keep_the_name_servers_and_spare_a_local_resolver():
     given = "domain a\nsearch b c # d\n;nameserver 10.0.0.1\nnameserver 10.0.0.2\nnameserver fd::3"
     steps = " ".join(resolved_steps(given))

@@ -79,7 +79,7 @@ def journey(network):
     lose(s2)
     print(s1.run(REBUILD))
     check_return(s1, app, shop)
-    assert "Nothing to change" in s1.run(REBUILD)
+    assert "Nothing to change" in (repeated := s1.run(REBUILD)), repeated
 
     announce("Rebuilding at a new address, with an interruption")
     s1.until(f"test {NEWEST} -nt /etc/lictor-operator/management.token")
