@@ -10,7 +10,6 @@ import runpy
 import shutil
 import sys
 from collections.abc import Iterable
-from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
 from email.utils import format_datetime
 from pathlib import Path
@@ -144,12 +143,13 @@ def build(cache: Path, arch: str, formats: list[str], level: int, output: Path) 
     """Write each of ``formats`` for ``arch`` to ``output``."""
     base = cached(cache, arch)
     # Not in /tmp, which may be small or forbid programs.
-    with TemporaryDirectory(dir=cache) as work, ThreadPoolExecutor() as pool:
+    with TemporaryDirectory(dir=cache) as work:
         tree = Path(work, f"lictor_{VERSION}_linux_{arch}")
         assemble(base, tree)
         if arch == HOST:
             run(tree / "bin/lictor", "version")
-        for built in pool.map(lambda name: WRITERS[name](tree, arch, level), formats):
+        for name in formats:  # in turn: tar fails if a file gets a hard link meanwhile
+            built = WRITERS[name](tree, arch, level)
             target = Path(shutil.move(built, output / built.name))
             print(f"{target}: {target.stat().st_size / 1e6:.0f} MB")  # noqa: T201
 
