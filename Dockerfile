@@ -26,6 +26,7 @@ RUN dpkg --status libnftables1 >/dev/null 2>&1 \
 WORKDIR /usr/src/lictor
 # The libraries come first, so that an edit of the source reuses their layer. setuptools is among them because pip's
 # isolated builds ignore the lock file. libraries.py checks Envoy's checksum, and removes what Lictor never loads.
+# The named wheels have debug symbols, which stay only if binutils cannot be had.
 COPY pyproject.toml requirements.lock deploy/package/libraries.py ./
 RUN python3 -c 'import sys, tomllib; it = tomllib.load(sys.stdin.buffer)["project"]; \
         print(*sum(map(it["optional-dependencies"].get, sys.argv[1:]), it["dependencies"]), sep="\n")' \
@@ -33,7 +34,12 @@ RUN python3 -c 'import sys, tomllib; it = tomllib.load(sys.stdin.buffer)["projec
     && pip install --no-cache-dir --no-compile -c requirements.lock setuptools -r libraries.txt \
     && site=$(python3 -c 'import sysconfig; print(sysconfig.get_path("platlib"))') \
     && python3 libraries.py "$site" \
-    && python3 -m compileall -q -j0 -x /pip/ "$site"
+    && python3 -m compileall -q -j0 -x /pip/ "$site" \
+    && if ! command -v strip && apt-get update && apt-get install --yes --no-install-recommends binutils; then added=binutils; fi \
+    && if command -v strip; then \
+        cd "$site" && find aiohttp httptools msgpack multidict uvloop xxhash yaml -name '*.so' -exec strip --strip-debug {} +; \
+    fi \
+    && if [ -n "$added" ]; then apt-get purge --yes --auto-remove $added && rm -rf /var/lib/apt/lists/*; fi
 # Named paths only: a checkout may also hold keys, tokens and snapshots.
 COPY LICENSE README.md setup.py ./
 COPY deploy/docker-entrypoint.sh deploy/bin-consul.sh deploy/mesh-agent.sh deploy/secure-compose.sh deploy/
