@@ -31,10 +31,10 @@ RELEASE_CHECK = [
     # Its first run also fetches three versions of Debian, and Python.
     light("hosts", 480, "-m soak.hosts", "nspawn debootstrap micromamba root", limit=2700),
     light(
-        "rebuild", 300, "-m soak.hosts.rebuild", "nspawn debootstrap micromamba root", limit=2700
+        "rebuild", 210, "-m soak.hosts.rebuild", "nspawn debootstrap micromamba root", limit=2700
     ),
     light(
-        "own-host", 150, "-m soak.hosts.own_host", "nspawn debootstrap micromamba root", limit=2700
+        "own-host", 330, "-m soak.hosts.own_host", "nspawn debootstrap micromamba root", limit=2700
     ),
     light(
         "platforms",
