@@ -41,6 +41,8 @@ def enable(one: socket.socket) -> None:
 
 def has_vanished(tcp_info: bytes) -> bool:
     """Whether the peer of a socket with :func:`enable` has stopped answering."""
+    if len(tcp_info) < TCP_INFO.size:
+        return False  # qemu-user passes on four bytes, which leaves the kernel's own timeouts
     state, retransmits, probes, since_data, since_ack = TCP_INFO.unpack(tcp_info)
     is_unanswered = state != SYN_SENT and max(retransmits, probes) >= MIN_UNANSWERED
     return bool(is_unanswered and min(since_data, since_ack) >= MAX_SILENCE * 1000)

@@ -43,6 +43,10 @@ def test_only_a_long_silence_with_unanswered_packets_counts(
     assert keepalive.has_vanished(info) is expected
 
 
+def test_an_emulator_that_truncates_the_socket_state_ends_no_connection():
+    assert not keepalive.has_vanished(keepalive.TCP_INFO.pack(1, 9, 9, 10**9, 10**9)[:4])
+
+
 @pytest.fixture
 def pair():
     """Makes the proxy's and the peer's end of a TCP connection."""
