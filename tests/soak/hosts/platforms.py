@@ -7,6 +7,7 @@ It needs root, and Linux 6.7: since then, a user namespace has its own handlers 
 
 import argparse
 import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -95,6 +96,7 @@ def check_rpm(folder):
 def check_libraries(folder):
     """The archive's libraries, and its copy of Lictor, come before those of this environment."""
     (site,) = folder.glob("amd64/lib/*/site-packages")
+    shutil.copy(site.parent / "system_trust.py", site)  # its certifi imports that
     environment = os.environ | {"PYTHONPATH": str(site)}
     origins = "import botocore, docker, kubernetes as k; print(botocore, docker, k)"
     assert call(sys.executable, "-Pc", origins, env=environment).count(str(site)) == 3
@@ -113,7 +115,7 @@ def check_arm64(folder):
         agent.start()
         agent.put("/v1/kv/from", "x86-64")
         roots = agent.get("/v1/connect/ca/roots")["ActiveRootID"]
-        assert agent.stop() == 0
+        assert agent.stop() == 1  # a server stays a member
 
         announce("arm64 opens the data of x86-64, and serves keys")
         agent.command = [arm]
@@ -128,7 +130,8 @@ def check_arm64(folder):
         port = free_port()
         web = (sys.executable, "-m", "http.server", "--bind=127.0.0.1", "-d", folder, str(port))
         server = subprocess.Popen(
-            [arm, "run", address, "-name=web", f"-port={port}", "-mesh", "--", *web]
+            [arm, "run", address, "-name=web", f"-port={port}", "-mesh", "--", *web],
+            stderr=stack.enter_context((folder / "web.log").open("w")),
         )
         stack.callback(server.wait, SECONDS)
         stack.callback(server.terminate)
@@ -147,7 +150,10 @@ def check_arm64(folder):
             assert "through the mesh" in page, page
         server.terminate()
         server.wait(SECONDS)
-        assert agent.stop(seconds=SECONDS) == 0
+        log = (folder / "web.log").read_text()
+        assert "sidecar ready" in log, log
+        assert "[ERROR]" not in log, log
+        assert agent.stop(seconds=SECONDS) == 1
 
         announce("x86-64 opens the data again")
         agent.command = [x86]
