@@ -166,6 +166,18 @@ def _respelled_keys(items: dict[str, Any]) -> Iterator[str]:
                 yield from _respelled_keys(block)
 
 
+def ignored_key(text: str) -> str:
+    """The first key of valid rules that has no effect, in words. It may be a mistyped ``deny``."""
+    items = _in_lower_case(items_of(text))
+    unknown = items.keys() - {"acl", "keyring", "operator", *OPERATOR_PARTS}
+    for kind, resource, _ in _KINDS:
+        unknown.discard(kind)
+        fields = {"policy", "intentions"} if resource == "service" else {"policy"}
+        for _, body in _bodies(kind, items.get(kind, [])):
+            unknown |= {f"{kind}.{key}" for key in body if key.lower() not in fields}
+    return f"Rules: {_quoted(min(unknown))} is unknown, and has no effect" if unknown else ""
+
+
 def items_of(text: str, limit: input_limits.Limit | None = None) -> dict[str, Any]:
     """Parse ``text`` as JSON if it starts with a brace, otherwise as HCL.
 

@@ -74,14 +74,14 @@ def _line(value: object) -> str:
 
 def _policy(fields: Mapping[str, Any]) -> _Policy:
     # imported here, so that a folder without policies is read faster
-    from lictor.registry.acl.policy import rules_problem
+    from lictor.registry.acl.policy import ignored_key, rules_problem
     from lictor.registry.state.commands.acl.policies import check_policy_name
 
     policy = as_struct(fields, _Policy)
     check_policy_name(policy.name, allows_slash="/" in policy.name)
     if policy.name.lower() == "global-management" or policy.name.lower().startswith("builtin/"):
         raise ValueError(f'the name "{policy.name}" is reserved for a built-in policy')
-    if problem := rules_problem(policy.rules):
+    if problem := rules_problem(policy.rules) or ignored_key(policy.rules):
         raise ValueError(problem)
     return policy
 

@@ -26,6 +26,7 @@ ENTRY_SUFFIXES: Final = frozenset({".hcl", ".json"})
 NOT_AN_ENTRY: Final = (
     f"If it is no config entry: keys belong in {KV}/, -keys-only makes every file a key,"
     f" and {IGNORE_FILE} excludes files."
+    ' The rules of a policy go into an item with Kind = "acl-policy", Name and Rules.'
 )
 
 

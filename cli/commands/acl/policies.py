@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
@@ -12,6 +13,7 @@ from lictor.cli.console.formats import read_text
 from lictor.client.http.blocking import HTTPClient
 from lictor.process.errors import Failure, UsageError, error_prefix
 from lictor.process.terminal import echo
+from lictor.registry.errors import RegistryError
 
 from . import output
 from .grants import print_flags
@@ -37,9 +39,14 @@ MISSING: Final = "Error: -id or -name is required"
 
 
 def _rules(text: str) -> str:
+    from lictor.registry.acl.policy import ignored_key  # the other commands need no parser
+
     rules = read_text(text, failing="Error reading -rules")
     if text and not rules.strip():
         echo(f"Warning: {text} has no rules", err=True)
+    with suppress(RegistryError):  # the agent reports invalid rules
+        if problem := ignored_key(rules):
+            echo(f"Warning: {problem}", err=True)
     return rules
 
 

@@ -126,6 +126,8 @@ async def test_nothing_is_written_if_a_policy_or_role_would_fail(cluster, lictor
         policy("global-management"),
         policy("builtin/x"),
         policy("p", 'key "a" { policy = "writ" }'),
+        policy("p", READ + ' key_prefx "shop/" { policy = "deny" }'),
+        policy("p", 'service "a" { policy = "read" intention = "deny" }'),
         policy("p", Datacenter="dc1"),
         role("a/b"),
         role("r", "missing"),
