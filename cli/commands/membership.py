@@ -75,7 +75,8 @@ def reload(agent: HTTPClient, args: tuple[str, ...]) -> None:
     """Reloads the agent's configuration files.
 
     If they cannot be loaded, the old configuration stays in effect. A warning
-    names each service of the files that the servers refuse.
+    names each service of the files that the servers refuse, and each changed
+    setting that needs a restart.
 
     $ lictor reload
     """

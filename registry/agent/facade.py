@@ -139,6 +139,8 @@ class AgentFacade(Agent):
         self._cpus = cpus
         self._leave = leave
         self._reread = reread
+        self.needs_restart: tuple[str, ...] = ()
+        """The changed settings that the last reload could not apply."""
         self._tls_in_use = tls_in_use
         self.leaves = LeafCerts(
             runtime,

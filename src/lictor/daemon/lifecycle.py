@@ -156,6 +156,7 @@ class RunningAgent:
         if "watches" in reloaded.applied or has_new_paths:
             self._watch(watches)
         self.config = reloaded.config
+        self.host.needs_restart = reloaded.ignored
         log.info(
             "configuration reloaded",
             applied=",".join(reloaded.applied),

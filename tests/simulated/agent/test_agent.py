@@ -3,6 +3,7 @@
 import asyncio
 from itertools import compress
 
+import msgspec
 import pytest
 from support.simulated_cluster import simulate, simulated
 
@@ -37,6 +38,22 @@ def test_a_silent_check_takes_its_service_out_of_dns_in_virtual_time():
 
 def test_the_same_seed_gives_the_same_run():
     assert simulate(a_day, seed=7) == simulate(a_day, seed=7)
+
+
+@simulated(1)
+async def test_a_reload_warns_of_a_setting_that_needs_a_restart(cluster):
+    changed = {}
+    hooks = {"read_config": lambda: msgspec.structs.replace(agent.config, **changed)}
+    agent = await cluster.start_client("c", hooks=hooks)
+
+    async def warnings():
+        response = await cluster.response("c", "PUT", "/v1/agent/reload")
+        return response.headers.get("x-lictor-warnings", "")
+
+    changed["alt_domain"] = "example."
+    assert "alt_domain" in await warnings()
+    changed.clear()
+    assert not await warnings()
 
 
 @simulated(1)

@@ -175,11 +175,13 @@ async def force_leave(request: Request) -> Reply[Empty]:
 
 @route("PUT", "/v1/agent/reload", acl="agent:write", namespaced=False)
 async def reload(request: Request) -> Reply[Empty]:
-    """Reload the configuration. ``X-Lictor-Warnings`` lists services that the servers refuse."""
+    """Reload the configuration. ``X-Lictor-Warnings`` lists what has not taken effect."""
     agent_acl.require_agent(request, "write")
     await request.agent.reload_config()
-    refused = await request.agent.refused_services()
-    return Reply(headers={WARNINGS: json.dumps(refused)}) if refused else DONE
+    warnings = await request.agent.refused_services()
+    if settings := request.agent.needs_restart:
+        warnings.append(f"these settings change only at a restart: {', '.join(settings)}")
+    return Reply(headers={WARNINGS: json.dumps(warnings)}) if warnings else DONE
 
 
 @route(
