@@ -113,9 +113,10 @@ def unrotated_secrets(facts: Facts) -> Iterator[Finding]:
     for name in managed.ca.exposed_secrets:
         fix = f"Run `lictor operator rotate {name}`."
         if name == "management-token":
-            fix += (
-                " Do that first, with each management token that is older than the removal. If its "
-                "secret is lost, find it in `lictor acl token list`, and run "
-                "`lictor acl token delete -id=ID`."
+            fix = (
+                "First replace each management token that is older than the removal. If its secret "
+                "is lost, as after a rebuild, find it in `lictor acl token list`, and run "
+                "`lictor acl token delete -id=ID`. Otherwise, run "
+                f"`lictor operator rotate {name}` with that token."
             )
         yield warning(name, f"the removed server {managed.ca.exposed_by} has had it", fix)
