@@ -97,6 +97,7 @@ def check_libraries(folder):
     """The archive's libraries, and its copy of Lictor, come before those of this environment."""
     (site,) = folder.glob("amd64/lib/*/site-packages")
     shutil.copy(site.parent / "system_trust.py", site)  # its certifi imports that
+    shutil.rmtree(site / "pygments", ignore_errors=True)  # pytest needs more of it
     environment = os.environ | {"PYTHONPATH": str(site)}
     origins = "import botocore, docker, kubernetes as k; print(botocore, docker, k)"
     assert call(sys.executable, "-Pc", origins, env=environment).count(str(site)) == 3
