@@ -67,6 +67,8 @@ def uninstall(*, dry_run: bool) -> None:
         planned = plan_uninstall(installed_files(), [name for _, name in socket.if_nameindex()])
         _carry_out(planned, dry_run=dry_run, timeout=0.0)
     if planned and not dry_run:
+        if not any((drop_ins := layout.DROP_IN.parent).glob("*")):
+            system.remove(drop_ins)
         echo(
             "The data, the configuration, the tokens and their users are kept.",
             "`lictor install` starts this member again. To retire it, run `lictor host remove` "

@@ -90,7 +90,8 @@ def check_rpm(folder):
         advice = host.run("rpm --erase lictor")
         assert "/var/lib/lictor" in advice
         assert "-uninstall" not in advice
-        assert not host.run("find /opt /usr/bin /usr/share /etc/systemd -name '*lictor*'")
+        left = host.run("find /opt /usr/bin /usr/share /etc/systemd -name '*lictor*'")
+        assert not left, left
 
 
 def check_libraries(folder):
