@@ -81,6 +81,10 @@ def _cause(error: BaseException | None) -> str:
             return tls_failed(cause)
         case aiohttp.ClientConnectorError():
             return dial_failed(error.host, error.port or 0, error.os_error)
+        case aiohttp.RedirectClientError():
+            return f"redirected to a URL that is not valid: {error}"
+        case aiohttp.InvalidURL():
+            return "the URL is not valid; check its host and port"
         case aiohttp.ServerDisconnectedError():
             return "the server closed the connection"
         case aiohttp.ClientResponseError():

@@ -150,6 +150,8 @@ async def test_an_unreachable_target_is_explained(url, text):
     ("url", "text"),
     [
         ("http://a b/", "http://a b/ ... space"),
+        ("http://127.0.0.1:${server.port}/health", "URL is not valid ... port"),
+        ("http://127.0.0.1:8080health", "URL is not valid ... port"),
         (
             "127.0.0.1:80/ok",
             "127.0.0.1:80/ok ... http://",
