@@ -259,3 +259,18 @@ async def test_the_least_recently_used_watch_ends(c, monkeypatch):
     for service in "abac":
         await c.balancer.choose(service)
     assert [target.service for target in c.balancer._watched] == ["a", "c"]
+
+
+async def test_requests_retries_at_another_instance(c, lictor_agent, start):
+    async def unavailable(_):
+        return web.Response(status=503)
+
+    await start("a")
+    retry = requests.adapters.Retry(1, status_forcelist=[503], allowed_methods=None)
+    async with RawTestServer(unavailable) as server:
+        await c.agent.register("web", port=server.port)
+        with Client(lictor_agent.address) as client, requests.Session() as session:
+            session.mount("http://", DiscoveryAdapter(client, max_retries=retry))
+            for _ in range(4):
+                response = await asyncio.to_thread(session.post, URL, b"body")
+                assert response.text == f"a {URL} body"

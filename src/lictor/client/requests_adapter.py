@@ -3,6 +3,10 @@
 from __future__ import annotations
 
 import ssl
+from collections.abc import Sequence
+from copy import copy
+from functools import partial
+from itertools import cycle
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import urlsplit
 
@@ -34,6 +38,7 @@ class DiscoveryAdapter(HTTPAdapter):
 
     It tries the next if it cannot connect, and uses no proxy for them. Mount it for ``http://``
     and ``https://``: other hosts are reached as usual. ``options`` are those of ``HTTPAdapter``.
+    Each retry of ``max_retries`` goes to the next instance.
     """
 
     def __init__(self, client: Client, *, domain: str = "consul", **options: Any) -> None:
@@ -65,9 +70,10 @@ class DiscoveryAdapter(HTTPAdapter):
         except ClientError as error:
             message = f"cannot look up {host}: {error}"
             raise requests.ConnectionError(message, request=request) from error
-        for instance in instances:
+        for position, instance in enumerate(instances):
+            attempt = _Attempt(request, [*instances[position:], *instances[:position]])
             try:
-                response = super().send(_Attempt(request, instance), stream, timeout, verify, cert)
+                response = super().send(attempt, stream, timeout, verify, cert)
             except requests.ConnectionError as error:
                 if instance is instances[-1] or not _was_not_sent(error):
                     raise
@@ -76,6 +82,31 @@ class DiscoveryAdapter(HTTPAdapter):
                 return response
         message = f"cannot look up {host}: no passing instance"
         raise requests.ConnectionError(message, request=request)
+
+    @override
+    def get_connection_with_tls_context(
+        self, request: requests.PreparedRequest, verify: Any, proxies: Any = None, cert: Any = None
+    ) -> Any:
+        find_pool = partial(super().get_connection_with_tls_context, request, verify, proxies, cert)
+        if not isinstance(request, _Attempt) or self.max_retries.total == 0:
+            return find_pool()
+        attempt, turns = request, cycle(request.instances)
+
+        # urllib3 retries by calling urlopen of the same pool. A copy shares the pool's
+        # connections, and can pass that call on without affecting other threads.
+        def rerouted(pool: Any) -> Any:
+            own = copy(pool)
+            own.urlopen = open_at_next
+            return own
+
+        def open_at_next(*args: Any, **options: Any) -> Any:
+            attempt.instance = next(turns)
+            pool: Any = find_pool()
+            adapter: Any = self  # cert_verify has no types in the stubs of requests
+            adapter.cert_verify(pool, attempt.url, verify, cert)
+            return type(pool).urlopen(rerouted(pool), *args, **options)
+
+        return rerouted(find_pool())
 
     @override
     def build_connection_pool_key_attributes(
@@ -92,11 +123,11 @@ class DiscoveryAdapter(HTTPAdapter):
 
 
 class _Attempt(requests.PreparedRequest):
-    """``request`` on its way to ``instance``. The URL stays, for cookies and redirects."""
+    """``request`` on its way to ``instances``. The URL stays, for cookies and redirects."""
 
-    def __init__(self, request: requests.PreparedRequest, instance: Instance) -> None:
+    def __init__(self, request: requests.PreparedRequest, instances: Sequence[Instance]) -> None:
         super().__init__()
-        self.instance = instance
+        self.instances, self.instance = instances, instances[0]
         self.method, self.url, self.body = request.method, request.url, request.body
         self.headers = request.headers.copy()
         self.headers.pop("Proxy-Authorization", None)  # requests adds it after a redirect
