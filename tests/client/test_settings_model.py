@@ -212,3 +212,22 @@ def test_many_keys_take_no_more_passes_than_one(model, monkeypatch, kind, value)
     monkeypatch.setattr(settings_model, "_tree", lambda *given: passes.append(1) or tree(*given))
     assert len(build(model(dict[str, kind]), "", {f"x/{n}": value for n in range(50)}).x) == 50
     assert len(passes) <= 2
+
+
+def test_settings_that_would_ignore_the_keys_are_refused():
+    class FromEnvironment(BaseSettings):
+        size: int = 1
+
+        @classmethod
+        def settings_customise_sources(cls, settings_cls, env_settings, **_):
+            return (env_settings,)
+
+    class Wrapping(FromEnvironment):
+        @classmethod
+        def settings_customise_sources(cls, settings_cls, init_settings, **_):
+            return (lambda: dict(init_settings()),)
+
+    with pytest.raises(InvalidSettings, match="init_settings"):
+        build(FromEnvironment, "", {"size": b"2"})
+    assert build(FromEnvironment, "", {}).size == 1
+    assert build(Wrapping, "", {"size": b"2"}).size == 2

@@ -10,7 +10,12 @@ from typing import Any, NamedTuple, get_args, get_origin, get_type_hints
 
 from pydantic import AliasChoices, AliasPath, BaseModel
 from pydantic.fields import FieldInfo
-from pydantic_settings import EnvSettingsSource
+from pydantic_settings import (
+    DotEnvSettingsSource,
+    EnvSettingsSource,
+    InitSettingsSource,
+    SecretsSettingsSource,
+)
 
 
 class _Field(NamedTuple):
@@ -27,6 +32,20 @@ class Variable(NamedTuple):
     path: tuple[str, ...]
     readings: tuple[object, ...]
     """The decoded value, if pydantic-settings decodes it."""
+
+
+def takes_arguments(model: Any) -> bool:
+    """Whether a source of ``model`` passes on the constructor's arguments, which the keys are."""
+    marker = "lictor marker"
+    arguments = InitSettingsSource(model, {marker: ""})
+    sources = model.settings_customise_sources(
+        model,
+        init_settings=arguments,
+        env_settings=EnvSettingsSource(model),
+        dotenv_settings=DotEnvSettingsSource(model, env_file=None),
+        file_secret_settings=SecretsSettingsSource(model),
+    )
+    return arguments in sources or any(marker in source() for source in sources)
 
 
 class Variables:

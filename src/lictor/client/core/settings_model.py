@@ -110,6 +110,8 @@ def build(model: type[T], prefix: str, values: Mapping[str, bytes]) -> T:
     library = sys.modules.get("pydantic_settings")
     if library is None or not issubclass(get_origin(model) or model, library.BaseSettings):
         return _search(validate, prefix, _keys(values, None))
+    if values:
+        _require_arguments(model, prefix)
     try:
         return _search(validate, prefix, _variables(model, values, decoded=True))
     except InvalidSettings as error:
@@ -117,6 +119,19 @@ def build(model: type[T], prefix: str, values: Mapping[str, bytes]) -> T:
             raise
     # One of its validators has crashed, perhaps because it decodes the text itself.
     return _search(validate, prefix, _variables(model, values, decoded=False))
+
+
+def _require_arguments(model: type, prefix: str) -> None:
+    """Raise InvalidSettings if the ``BaseSettings`` would ignore every key."""
+    from .settings_env import takes_arguments
+
+    try:
+        is_applied = takes_arguments(model)
+    except Exception as error:  # the model's own sources may raise anything
+        raise InvalidSettings(prefix, f"the model raised {error!r}") from error
+    if not is_applied:
+        reason = "the model would ignore the keys; return init_settings from its"
+        raise InvalidSettings(prefix, f"{reason} settings_customise_sources")
 
 
 def _search(validate: Callable[[Tree], T], prefix: str, keys: Mapping[Path, _Key]) -> T:
