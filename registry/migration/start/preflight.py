@@ -14,10 +14,12 @@ from lictor.registry.acl.authorizer import READ_ONLY
 from lictor.registry.compat import durations
 from lictor.registry.config import AgentConfig
 from lictor.registry.model.acl import ANONYMOUS_ID, MANAGEMENT_ID
+from lictor.registry.model.acl_settings import ACLSettings
 from lictor.registry.model.hosts import name_problem
 from lictor.registry.model.migration.api import MigratingHost
 from lictor.registry.model.migration.record import MIRROR_CHECK
 from lictor.registry.model.quota import WARN_SHARE, mebibytes
+from lictor.registry.queries.token_resolver import shared_authorizer
 from lictor.registry.snapshots.losses import ACCEPT_LOSS, Loss
 from lictor.registry.state.commands.hosts.lookup import trust_of
 from lictor.registry.state.commands.migration.restore import own_data
@@ -282,6 +284,21 @@ def import_warnings(target: Target, survey: Survey, ours: State, theirs: State) 
         )
     if replaced := list(_replaced_records(ours, theirs)):
         yield f"the import deletes these records of Lictor: {named(replaced)}"
+
+
+def agent_token_warnings(config: AgentConfig, theirs: State) -> Iterator[str]:
+    """Whether the leader has a token of Consul that is for another node. It sees only its own."""
+    secret, node = config.acl.tokens.agent, config.node_name
+    if not (config.acl.enabled and secret):
+        return
+    denies = config.acl.default_policy == "deny"
+    settings = ACLSettings(config.datacenter, "deny" if denies else "allow")
+    found = shared_authorizer(theirs, secret, settings)
+    if found is not None and not found[0].allows("node", node, "write"):
+        yield (
+            f"the acl.tokens.agent of Lictor's server {node} lacks node:write on that name in "
+            "Consul, so the server cannot sync with it; give each new server a token for its name"
+        )
 
 
 def _refused_until_finish(theirs: State) -> Iterator[str]:

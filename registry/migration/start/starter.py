@@ -214,7 +214,10 @@ class Starter:
                 refusals=preflight.import_refusals(
                     self._target, theirs, losses + changed, accept_loss=self._request.accept_loss
                 ),
-                warnings=preflight.import_warnings(self._target, found, ours, theirs),
+                warnings=chain(
+                    preflight.import_warnings(self._target, found, ours, theirs),
+                    preflight.agent_token_warnings(self._target.config, theirs),
+                ),
             )
 
         try:
