@@ -239,17 +239,34 @@ _INSTANT: Final = re.compile(
 )
 
 
+class _ZonedInstant(int):
+    """An :data:`Instant` that remembers the zone in which it was written."""
+
+    offset: int
+
+
+def utc_offset(instant: Instant) -> int:
+    """The seconds by which the zone of a decoded time is ahead of UTC."""
+    number: int = instant
+    return number.offset if isinstance(number, _ZonedInstant) else 0
+
+
 def _instant(value: Value) -> int:
     """An RFC 3339 time; 0 if it is before 1970."""
     found = _INSTANT.fullmatch(value) if isinstance(value, str) else None
     try:
         if found is None:
             raise ValueError
-        seconds = datetime.fromisoformat(found[1] + found[3]).timestamp()
+        written = datetime.fromisoformat(found[1] + found[3])
+        seconds = written.timestamp()
     except ValueError as error:
         raise _Mismatch("expected an RFC 3339 time, such as 2030-01-31T12:00:00Z") from error
     nanoseconds = int(seconds) * durations.NANOSECONDS + int((found[2] or "0")[:9].ljust(9, "0"))
-    return max(nanoseconds, 0)
+    if nanoseconds <= 0 or not (offset := written.utcoffset()):
+        return max(nanoseconds, 0)
+    zoned = _ZonedInstant(nanoseconds)
+    zoned.offset = int(offset.total_seconds())
+    return zoned
 
 
 _SCALARS: Final[dict[Any, Callable[[Value], Any]]] = {

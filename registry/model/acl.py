@@ -131,6 +131,8 @@ class ACLToken(Record, frozen=True, kw_only=True):
     modify_index: int
     name: str = ""
     """A label, which need not be unique."""
+    expiration_offset: int = 0
+    """The seconds by which the zone of the token's ``ExpirationTime`` is ahead of UTC."""
 
     # a repr ends up in tracebacks and logs
     @override

@@ -171,6 +171,7 @@ ADDITIONS: Final[dict[int, Additions]] = {
     12: Additions(
         types=frozenset({"NarrowWildcards"}),
         fields={"Invitation": ("services",), "NewToken": ("service",)},
+        optional_fields={"ACLToken": ("expiration_offset",)},
     ),
 }
 """By format version. Versions 1 and 2 have the same commands."""

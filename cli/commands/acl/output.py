@@ -88,7 +88,10 @@ def _line(label: str, value: object, width: int, margin: str = "") -> str:
 
 
 def _instant(text: str) -> str:
-    """An RFC 3339 UTC timestamp as Go prints it: ``2026-11-23 05:16:03.46 +0000 UTC``."""
+    """An RFC 3339 timestamp as Go prints it: ``2026-11-23 05:16:03.46 +0000 UTC``."""
+    if text[-6:-5] in {"+", "-"}:
+        zone = text[-6:].replace(":", "")
+        return f"{text[:-6].replace('T', ' ')} {zone} {zone}"
     return text.replace("T", " ").removesuffix("Z") + " +0000 UTC"
 
 

@@ -64,6 +64,15 @@ class Token(Record, frozen=True, kw_only=True):
         return f"Token(accessor_id={self.accessor_id!r})"
 
 
+def _expiration_time(record: ACLToken) -> str:
+    """In the zone in which it was written, because Terraform compares the text."""
+    if not (offset := record.expiration_offset):
+        return go_time(record.expires_at)
+    local = go_time(record.expires_at + offset * durations.NANOSECONDS).removesuffix("Z")
+    hours, minutes = divmod(abs(offset) // 60, 60)
+    return f"{local}{'-' if offset < 0 else '+'}{hours:02}:{minutes:02}"
+
+
 def token(record: ACLToken) -> Token:
     """The response for one token."""
     return Token(
@@ -79,7 +88,7 @@ def token(record: ACLToken) -> Token:
         rules=record.rules,
         local=record.local,
         auth_method=record.auth_method,
-        expiration_time=go_time(record.expires_at) if record.expires_at else "",
+        expiration_time=_expiration_time(record) if record.expires_at else "",
         create_time=go_time(record.created_at),
         hash=token_hash(record),
         create_index=record.create_index,

@@ -9,6 +9,7 @@ import msgspec
 
 from lictor.error_codes import ErrorCode
 from lictor.registry.compat.durations import NANOSECONDS
+from lictor.registry.compat.json_decode import utc_offset
 from lictor.registry.compat.uuids import secret_uuid, uuid_problem
 from lictor.registry.errors import PermissionDenied, Refused
 from lictor.registry.http.api.lists import by, records
@@ -182,7 +183,8 @@ def _record(body: TokenBody, accessor: str, secret: str) -> ACLToken:
         templated_policies=templated_policies(body.templated_policies),
         local=body.local,
         auth_method=body.auth_method,
-        expires_at=min(body.expiration_time, MAX_INSTANT),
+        expires_at=int(min(body.expiration_time, MAX_INSTANT)),
+        expiration_offset=utc_offset(body.expiration_time),
         create_index=0,
         modify_index=0,
     )

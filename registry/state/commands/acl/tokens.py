@@ -207,6 +207,7 @@ def _changed(old: ACLToken | None, command: SetToken) -> ACLToken:
         secret_id=old.secret_id,
         auth_method=old.auth_method,
         expires_at=old.expires_at,
+        expiration_offset=old.expiration_offset,
         created_at=old.created_at,
         type=token.type or old.type,
     )

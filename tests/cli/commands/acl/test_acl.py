@@ -24,6 +24,11 @@ TOKEN = {
 }
 
 
+def test_an_expiration_time_is_shown_in_its_zone(lictor, agent):
+    agent.answers["PUT /v1/acl/bootstrap"] = TOKEN | {"ExpirationTime": "2026-11-24T00:00:00+02:00"}
+    assert "2026-11-24 00:00:00 +0200 +0200\n" in lictor("acl", "bootstrap").stdout
+
+
 def test_a_token_is_laid_out(lictor, agent):
     agent.answers["PUT /v1/acl/bootstrap"] = TOKEN | {
         "Policies": [],

@@ -103,3 +103,13 @@ def test_a_templated_policy_applies_only_in_its_datacenters():
 def test_a_template_that_only_consul_knows_grants_nothing():
     policy = TemplatedPolicy(template_name="builtin/workload-identity")
     assert granted((), templated=[policy], datacenter="dc1") == ()
+
+
+@pytest.mark.parametrize("zone", ["+02:00", "-03:30", "Z"])
+async def test_an_expiration_time_keeps_its_zone(zone):
+    written = f"2090-01-01T01:00:00{zone}"
+    async with MemoryAgent(acl_enabled=True) as agent:
+        made = await agent.put("/v1/acl/token", json.dumps({"ExpirationTime": written}).encode())
+        path = f"/v1/acl/token/{json.loads(made.body)['AccessorID']}"
+        for answer in (made, await agent.put(path, b"{}"), await agent.put(f"{path}/clone", b"{}")):
+            assert json.loads(answer.body)["ExpirationTime"] == written
