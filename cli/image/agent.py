@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import socket
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -13,8 +14,14 @@ from lictor.cli.commands.agent.flags import PATHS, flags
 from lictor.cli.console.flags import parse
 from lictor.process.errors import BadFlag, Failure
 from lictor.registry.config import InvalidConfig, sources
-from lictor.registry.config.consul_directory import refuse_consul_server_data
+from lictor.registry.config.consul_directory import (
+    GOSSIP_LOG,
+    IMPORT_FILE,
+    ON_VOLUME,
+    refuse_consul_server_data,
+)
 from lictor.registry.config.legacy import lookup, migrate
+from lictor.registry.datadir.checksums import DIRECTORY as CHECKSUMS
 from lictor.runtime.system import SystemDisk
 
 from .bitnami import refuse_bitnami_setup
@@ -97,12 +104,37 @@ def _plan(
     used = [data, *added, *paths, *_named_paths([settings, inline])]
     refuse_bitnami_setup(folders, env, used, has_command=has_command)
     first.append(f"-data-dir={data}")
+    is_server = words is None or _is_server(values["server"], inline, settings)
+    takeover = [] if values["dev"] else _takeover_flags(data, is_server=is_server)
     if not is_as_given:
         first += _address_flags(env, keeps_loopback=words is None)
-    if not values["dev"]:
+    if not (values["dev"] or takeover):
         refuse_consul_server_data(str(data), SystemDisk())  # before any owner changes
-    whole = [*first, *(words or ()), *(f"-config-file={path}" for path in last)]
+    whole = [*first, *(words or ()), *(f"-config-file={path}" for path in last), *takeover]
     return Agent(whole, None if values["dev"] else data)
+
+
+def _is_server(flag: bool | None, *layers: Mapping[str, Any]) -> bool:
+    given = (flag, *(layer.get("server") for layer in layers))
+    return next((it in (True, "true") for it in given if it is not None), False)
+
+
+def _takeover_flags(data: Path, *, is_server: bool) -> list[str]:
+    """On Consul's volume, the agent gets a folder of its own, and copies Consul's registrations."""
+    own, snapshot = data / ON_VOLUME, data / IMPORT_FILE
+    is_consuls = owner_of(data / GOSSIP_LOG) is not None and owner_of(data / CHECKSUMS) is None
+    if not (is_consuls or has_data(own)):
+        return []
+    flags = [f"-data-dir={own}", f"-consul-data-dir={data}"]
+    if not is_server:
+        return flags
+    if owner_of(snapshot) is None and not has_data(own):
+        raise InvalidConfig(
+            f'data_dir "{data}" belongs to a Consul server, and Lictor has not changed it. '
+            f"To move the data, start Consul, and run `consul snapshot save {snapshot}` in each "
+            "server's container. See docs/guides/containers.md#consuls-volumes."
+        )
+    return [*flags, f"-hcl=import_snapshot = {json.dumps(str(snapshot), ensure_ascii=False)}"]
 
 
 def _named_paths(value: object) -> Iterator[Path]:

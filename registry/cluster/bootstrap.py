@@ -76,6 +76,12 @@ def bootstrap_peers(
     return BootstrapPeers(tuple(sorted(chosen, key=lambda server: server.raft_id)))
 
 
+def expecting_all(servers: Collection[ServerInfo]) -> list[ServerInfo]:
+    """Servers that replace Consul's count differently, since Consul drops those that have moved."""
+    expect = max((each.expect for each in servers), default=0)
+    return [msgspec.structs.replace(each, expect=expect) for each in servers]
+
+
 def foreign_reason(configuration: Configuration, status: ServerStatus) -> str:
     """Why a server without this cluster's ID may not be added; empty if it may.
 

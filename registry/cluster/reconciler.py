@@ -76,6 +76,8 @@ class Reconciler:
         self._pool = pool
         self._server = server
         self._excludes = excludes
+        self.keeps_unknown_until = 0.0
+        """Until then, the nodes of an imported snapshot stay, while their agents are replaced."""
         self.gone: dict[str, PoolMember] = {}
         """Members that left or were reaped, until they are deregistered."""
         self._touched: set[str] = set()
@@ -152,6 +154,8 @@ class Reconciler:
                 await self._write(command)
 
     def _is_awaited(self, name: str) -> bool:
+        if self._clock.now() < self.keeps_unknown_until:
+            return True
         state = self._server.machine.state
         host = host_named(state, self._config.datacenter, name)
         rebuilds = (end for it in state.host_trust.rows.values() for _, end in it.lost_periods)

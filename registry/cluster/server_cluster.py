@@ -7,8 +7,9 @@ on every member event, on leadership changes and periodically.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable
-from contextlib import suppress
+import math
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, suppress
 from typing import Final
 
 import structlog
@@ -46,7 +47,7 @@ from .agent_endpoint import AgentEndpoint
 from .agent_reports import AgentReports
 from .autopilot import LEFT, ServerMember
 from .autopilot_loop import AutopilotLoop
-from .bootstrap import BootstrapPeers, bootstrap_peers
+from .bootstrap import BootstrapPeers, bootstrap_peers, expecting_all
 from .cloud_join import join_addresses
 from .cluster import Cluster, ClusterParts
 from .failure_checks import FailureChecks
@@ -56,7 +57,7 @@ from .keyring import keyring_pools
 from .lost_quorum import lost_quorum
 from .metrics import AutopilotMetrics
 from .operator import Operator
-from .reconciler import ALIVE, Reconciler
+from .reconciler import ALIVE, REBUILD_GRACE, Reconciler
 from .upgrade import older_servers
 from .wan import WANPool
 
@@ -185,6 +186,14 @@ class ServerCluster(Cluster):
         self._server.raft.on_leadership(lambda _: self._changed.set())
         self._begin(self._run())
         self._begin(self._survey_without_leader())
+
+    @contextmanager
+    def importing(self) -> Iterator[None]:
+        """Keep the nodes of a snapshot that is imported meanwhile, until their agents can join."""
+        self._reconciler.keeps_unknown_until = math.inf
+        yield
+        self._reconciler.keeps_unknown_until = self._clock.now() + REBUILD_GRACE
+        self._changed.set()
 
     def _register_endpoints(self, server: Server) -> None:
         """Serve the operator requests that need gossip."""
@@ -403,7 +412,9 @@ class ServerCluster(Cluster):
     async def _maybe_bootstrap(self, server: Server) -> None:
         if self._config.read_replica or server.raft.is_recovering:
             return  # the latter belongs to a cluster, but has lost the configuration
-        everybody = self.servers()
+        everybody = (
+            expecting_all(self.servers()) if self._config.import_snapshot else self.servers()
+        )
         me = next((each for each in everybody if each.raft_id == server.raft.node_id), None)
         if me is None:
             return

@@ -117,10 +117,21 @@ class AgentConfig(Section, frozen=True):
     consul_data_dir: Annotated[
         str,
         Key(
-            "Data directory of the Consul client agent that this agent replaces. It is only read: "
-            "the agent copies the node ID, services, checks, maintenance and tokens."
+            "Data directory of the Consul agent that this agent replaces. It is only read: "
+            "the agent copies the node ID, services, checks, maintenance and tokens. A server "
+            "also needs `import_snapshot`."
         ),
     ] = ""
+    import_snapshot: Annotated[
+        str,
+        Key(
+            "A snapshot of Consul or Lictor that a new cluster restores before it answers. Set it "
+            "on every server; the newest of their files counts, and a server may lack one."
+        ),
+    ] = ""
+    import_accept_loss: Annotated[
+        bool, Key("Import that snapshot even if what it loses could widen access.")
+    ] = False
     domain: Annotated[str, Key("DNS zone.")] = "consul."
     alt_domain: Annotated[str, Key("Second DNS zone.")] = ""
     locality: Locality = Locality()

@@ -157,11 +157,15 @@ def _identity(config: AgentConfig, read: Callable[[Path], bytes]) -> Iterator[st
 
 
 def _consul_data_dir(config: AgentConfig, read: Callable[[Path], bytes]) -> Iterator[str]:
-    if config.consul_data_dir and (config.server or config.dev):
+    if config.consul_data_dir and (config.dev or (config.server and not config.import_snapshot)):
         yield (
-            "consul_data_dir is for client agents; "
+            "consul_data_dir is for client agents, and for servers with import_snapshot; "
             'see "Servers that run services" in docs/guides/migrating.md'
         )
+    if config.import_snapshot and not config.server:
+        yield "import_snapshot is for servers; remove it, or set server = true"
+    if config.import_accept_loss and not config.import_snapshot:
+        yield "import_accept_loss needs import_snapshot"
     if problem := shared_directory(config.data_dir, config.consul_data_dir, read):
         yield problem
 

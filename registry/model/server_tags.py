@@ -38,6 +38,7 @@ RESTARTING: Final = "lictor_restart"
 HOST_GENERATION: Final = "lictor_hosts"
 API_COMPATIBILITY: Final = "lictor_api"
 IMPORTED: Final = "lictor_from"
+IMPORTING: Final = "lictor_snap"
 NARROW: Final = "lictor_narrow"
 OWN_TAGS: Final = frozenset(
     {
@@ -49,6 +50,7 @@ OWN_TAGS: Final = frozenset(
         HOST_GENERATION,
         HOST_KEY,
         IMPORTED,
+        IMPORTING,
         MEMORY,
         NARROW,
         PRIMARY,

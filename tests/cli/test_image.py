@@ -88,6 +88,17 @@ def test_the_data_goes_where_it_is_or_where_it_lasts(
     assert Path(found).absolute() == Path(expected).absolute()
 
 
+def test_a_client_takes_over_consuls_volume_unless_lictor_has_used_it():
+    volume = Path(VOLUME).absolute()
+    (volume / "serf").mkdir(parents=True)
+    (volume / "serf/local.snapshot").touch()
+    found = planned("agent -data-dir=" + str(volume))
+    assert (Path(found["data_dir"]).parent, Path(found["consul_data_dir"])) == (volume, volume)
+    (volume / "checksums").mkdir()
+    found = planned("agent")
+    assert (Path(found["data_dir"]), found["consul_data_dir"]) == (volume, None)
+
+
 @pytest.mark.parametrize(
     "line",
     [

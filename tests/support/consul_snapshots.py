@@ -258,7 +258,7 @@ def named(losses):
     return {f"{loss.kind} {loss.name}": loss.widens_access for loss in losses}
 
 
-def archive(*records):
+def archive(*records, index=90, term=2):
     state = b"".join([HEAD, *records])
-    meta = Meta(version=1, id="2-90-1", index=90, term=2, size=len(state))
+    meta = Meta(version=1, id=f"{term}-{index}-1", index=index, term=term, size=len(state))
     return b"".join(packed(meta, [state], sha256=hashlib.sha256(state).hexdigest(), wall=0))

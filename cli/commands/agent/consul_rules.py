@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from lictor.cli.console.program_name import is_called_as_consul
 from lictor.registry.config import AgentConfig
+from lictor.registry.config.consul_directory import is_on_volume
 from lictor.registry.config.sources import path_format
 from lictor.registry.errors import InvalidConfig
 
@@ -36,8 +37,8 @@ def with_join_rules(config: AgentConfig) -> AgentConfig:
     """
     if not is_called_as_consul():
         return replace(config, dev_join_timeout=DEV_JOIN_TIMEOUT) if config.dev else config
-    if config.consul_data_dir:  # there it may name Consul's agents
-        return config
+    if config.consul_data_dir and not is_on_volume(config.data_dir, config.consul_data_dir):
+        return config  # there it may name Consul's agents
     return replace(
         config,
         start_join=(),

@@ -23,7 +23,7 @@ from lictor.registry.agent.persistence import file_name
 from lictor.registry.agent.validation import check_type
 from lictor.registry.compat.encoding import encode_json
 from lictor.registry.config import AgentConfig
-from lictor.registry.config.consul_directory import GOSSIP_LOG
+from lictor.registry.config.consul_directory import GOSSIP_LOG, is_on_volume
 from lictor.registry.errors import InvalidConfig
 from lictor.registry.hosts.credentials import read_credentials
 from lictor.registry.membership.addresses import parse_address
@@ -39,6 +39,7 @@ RUNS_FILE: Final = "consul-runs.json"
 MAX_RUNS: Final = 64
 
 _REPLACED: Final = ("services", "checks/state", "checks", "removals", "listeners", "ports")
+_KEYRINGS: Final = frozenset({"local.keyring", "remote.keyring"})
 _MEMBER: Final = "alive: "
 
 
@@ -74,6 +75,9 @@ async def take_over(config: AgentConfig, runtime: Runtime) -> None:
         files, node_id = _read(config, disk, run)
     _write_registrations(disk, target, files)
     tokens = _write_tokens(config, disk, files)
+    if is_on_volume(config.data_dir, config.consul_data_dir):
+        for name in _KEYRINGS.intersection(disk.names(source / "serf")):
+            disk.write_atomic(target / "serf" / name, disk.read(source / "serf" / name))
     disk.write_atomic(target / "node-id", node_id.encode())
     disk.write_atomic(
         target / RUNS_FILE, msgspec.json.encode([*run.earlier, run.digest][-MAX_RUNS:])
@@ -105,12 +109,18 @@ def _new_run(config: AgentConfig, disk: Disk) -> _Run | None:
     digest = sha256("\n".join(members).encode()).hexdigest()
     if digest in runs:
         return None
-    if disk.names(source / "raft"):
+    if disk.names(source / "raft") and not config.server:
         raise InvalidConfig(
             'it is a server\'s; see "Servers that run services" in docs/guides/migrating.md'
         )
+    if runs and config.server:
+        raise InvalidConfig(
+            "its server has run since the import, so each side may have writes that the other "
+            f"lacks. Remove consul_data_dir, or empty {config.data_dir} and import a new snapshot"
+        )
     addresses = {name: address for name, _, address in (it.rpartition(" ") for it in members)}
-    if addresses and node not in addresses:
+    # A container gets a new host name at each start, and keeps its node ID.
+    if addresses and node not in addresses and not is_on_volume(config.data_dir, str(source)):
         raise InvalidConfig(
             f'its agent was not called "{node}"; use the same node_name, or rename it in Consul'
         )

@@ -9,7 +9,7 @@ import os
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 from uuid import UUID
 
 import msgspec
@@ -61,6 +61,9 @@ if TYPE_CHECKING:
     from .auto_encrypt import AutoEncrypt
     from .server_role import ServerRole
 
+FIRST_SYNC_TIMEOUT: Final = 3.0
+"""Seconds for which a server that has imported a snapshot holds its listeners back."""
+
 
 async def start_agent(
     config: AgentConfig,
@@ -73,6 +76,7 @@ async def start_agent(
     tune: Callable[[RaftConfig], RaftConfig] = lambda raft: raft,
     embedded: bool = False,
     joined: Callable[[RunningAgent], Awaitable[None]] | None = None,
+    waiting: Callable[[str], None] = lambda _: None,
 ) -> RunningAgent:
     """Start an agent; it is serving when this returns.
 
@@ -81,6 +85,7 @@ async def start_agent(
     ``storage`` opens Raft's log, in place of the data directory's.
     ``tune`` adjusts Raft's settings. An ``embedded`` agent leaves structlog's configuration alone.
     ``joined`` is awaited when Raft and gossip run, before the first sync and the API's listeners.
+    ``waiting`` is called often with what ``import_snapshot`` waits for; its error ends the start.
 
     Raises:
         InvalidConfig: the configuration is invalid or unsupported.
@@ -173,7 +178,7 @@ async def start_agent(
     CURRENT.set(running.host.reporter.conditions)
     if not embedded:
         COLLECTOR.install()
-    return await _started(running, give_up, joined, has_run=has_run)
+    return await _started(running, give_up, joined, waiting, has_run=has_run)
 
 
 async def run_refused_copy(config: AgentConfig, runtime: Runtime) -> None:
@@ -203,6 +208,7 @@ async def _started(
     running: RunningAgent,
     give_up: Callable[[], None],
     joined: Callable[[RunningAgent], Awaitable[None]] | None,
+    waiting: Callable[[str], None],
     *,
     has_run: bool,
 ) -> RunningAgent:
@@ -210,11 +216,16 @@ async def _started(
         if running.role is not None:
             await running.role.start()
         await running.join(give_up)
+        importer = running.role if running.role and running.role.awaits_import else None
+        if importer is not None:
+            await importer.import_snapshot(waiting)
         if joined is not None:
             await joined(running)
         if running.auto_encrypt is not None:
             await running.auto_encrypt.start()
         await running.host.begin(has_run=has_run)
+        if importer is not None:  # the snapshot may lack this host's services
+            await running.host.sync.settle_node(within=FIRST_SYNC_TIMEOUT)
         await running.listen()
     except BaseException:
         await running.close()

@@ -9,6 +9,7 @@ import signal
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -126,6 +127,10 @@ def run_agent(
     return EXIT_FAILED if code == exit_codes.STOPPED and not are_detailed else code
 
 
+class _StoppedWhileWaiting(Exception):
+    """Ends a start that waits for other servers."""
+
+
 class _Shutdown:
     """The shutdown request of the process."""
 
@@ -178,7 +183,10 @@ async def _run(
 ) -> int:
     end, notifier = _Shutdown(), Notifier(runtime.clock)
     if not copy_refusal(config, runtime):
-        code = await _serve(end, config, runtime, read_config, files, notifier=notifier)
+        try:
+            code = await _serve(end, config, runtime, read_config, files, notifier=notifier)
+        except _StoppedWhileWaiting:
+            return end.code.result()
         if code != EXIT_REMOVED or end.code.done() or not copy_refusal(config, runtime):
             return code
     await _wait_as_copy(config, runtime, notifier)
@@ -232,6 +240,7 @@ async def _serve(
         stop=lambda: end.ask(EXIT_LEFT),
         give_up=lambda: end.ask(EXIT_FAILED),
         read_config=read_config,
+        waiting=partial(_report_wait, end, notifier),
     )
     COLLECTOR.of_process = agent.host.reporter.conditions
     reloads.begin(agent)
@@ -293,6 +302,12 @@ async def _serve(
         collector.stop()
         await agent.close()
         _finish(config, runtime)
+
+
+def _report_wait(end: _Shutdown, notifier: Notifier, reason: str) -> None:
+    notifier.status(reason and f"The import waits for {reason}")
+    if end.code.done():
+        raise _StoppedWhileWaiting
 
 
 async def _stop(agent: RunningAgent, code: int, planned: Request | None) -> int:

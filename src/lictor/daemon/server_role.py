@@ -12,6 +12,7 @@ from weakref import WeakKeyDictionary
 
 import re2  # noqa: F401 - applying a log entry must not depend on a later import
 
+from lictor import phrases
 from lictor.raft.config import RaftConfig
 from lictor.raft.storage.interfaces import Storage
 from lictor.raft.storage.memory import MemoryStorage
@@ -23,15 +24,18 @@ from lictor.registry.cluster.host_records import ServerHostRecords
 from lictor.registry.cluster.peers_json import recover_from_peers
 from lictor.registry.cluster.server_cluster import ServerCluster
 from lictor.registry.config import AgentConfig, Listen
+from lictor.registry.errors import NoLeader
 from lictor.registry.fsm.fsm import FSM
 from lictor.registry.membership.pool import Pool
 from lictor.registry.migration.endpoint import MigrationEndpoint
+from lictor.registry.migration.first_import import FirstImport
 from lictor.registry.model.agent_health import AgentHealth
 from lictor.registry.model.commands.log_entry import Entry
 from lictor.registry.rpc.admission import limited
 from lictor.registry.rpc.callee import Callee
 from lictor.registry.rpc.listener import ProtocolFactory
-from lictor.registry.rpc.protocol import Call
+from lictor.registry.rpc.protocol import Call, Status
+from lictor.registry.rpc.result_sender import Served
 from lictor.registry.telemetry.federation_metrics import FederationMetrics
 from lictor.runtime.admission import AdmittedConnection
 from lictor.runtime.decoding import compiled
@@ -79,6 +83,10 @@ class ServerRole:
         self._node_id = node_id
         self._callees: WeakKeyDictionary[Callee, None] = WeakKeyDictionary()
         """The RPC connections of other agents, as an ordered set."""
+        self._status_callees: WeakKeyDictionary[Callee, None] = WeakKeyDictionary()
+        self._membership: tuple[ServerCluster, Pool] | None = None
+        self.awaits_import = False
+        """Whether it has started without the data of ``import_snapshot``."""
         self.server, self._transport = assemble_server(
             config,
             runtime,
@@ -108,7 +116,37 @@ class ServerRole:
                 address=Listen(config.advertise_lan, config.listeners.rpc.port).text,
             )
         await self.server.start()
-        self._open_rpc()  # only now does the server have its state
+        records = ServerHostRecords(self.server, self._runtime.clock, config.datacenter)
+        self._port.gate.records = records
+        self.awaits_import = (
+            bool(config.import_snapshot) and not self.server.machine.state.restored_at
+        )
+        if self.awaits_import:
+            self._port.multiplexer.open(raft=self._transport.accept, calls=self._status_calls)
+        else:
+            self._open_rpc()  # only now does the server have its state
+
+    async def import_snapshot(self, waiting: Callable[[str], None]) -> None:
+        """Wait for the cluster's first data, and accept RPC. See :class:`FirstImport`."""
+        assert self._membership is not None
+        cluster, pool = self._membership
+        with cluster.importing():
+            await FirstImport(self._config, self._runtime, self.server, pool).run(waiting)
+        self._open_rpc()
+        for callee in list(self._status_callees):
+            callee.close()
+
+    def _status_calls(self, arrival: AdmittedConnection) -> Callee:
+        """Other servers must ask for the status to form the cluster. It has no data to give yet."""
+
+        async def handle(call: Call) -> Served:
+            if isinstance(call, Status):
+                return await self.server.rpc.handle(call)
+            raise NoLeader(phrases.NO_LEADER)
+
+        callee = Callee(handle, self._port.handshake(RPC), arrival)
+        self._status_callees[callee] = None
+        return callee
 
     def build_cluster(
         self, parts: ClusterParts, wan: Pool | None, health: Callable[[], AgentHealth]
@@ -129,6 +167,7 @@ class ServerRole:
             streams=lambda: server.leader.streams,
             remote_servers=cluster.federation.remote_servers if cluster.federation else list,
         )
+        self._membership = cluster, parts.pool
         return cluster
 
     def start_migration(self, lan: Pool) -> MigrationEndpoint:
@@ -154,7 +193,6 @@ class ServerRole:
 
     def _open_rpc(self) -> None:
         server, port = self.server, self._port
-        port.gate.records = ServerHostRecords(server, self._runtime.clock, self._config.datacenter)
         handshake = port.handshake(RPC)
         begin = limited(server.rpc.begin, port.limiter, is_leader=lambda: server.raft.is_leader)
 

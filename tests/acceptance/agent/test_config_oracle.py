@@ -218,6 +218,8 @@ OURS = (
     "consul_data_dir",
     "enroll_file",
     "file_relative_paths",
+    "import_accept_loss",
+    "import_snapshot",
     "limits.http_max_conns_per_local_client",
     "limits.state_max_bytes",
     "http_config.path_prefix",

@@ -10,6 +10,7 @@ import subprocess
 import sys
 
 import pytest
+from support import processes
 from support.polling import wait_for
 from support.processes import REPOSITORY, Agent, Ports, lictor_command
 
@@ -195,6 +196,36 @@ def test_the_default_image_runs_everything_as_lictor_and_keeps_its_user(tmp_path
     (tmp_path / PROGRAMS / "lictor").write_text('#!/bin/sh\nbasename "$0"; id -u\n')
     output = subprocess.check_output(image(*line.split(), CONSUL_UID="5"), text=True, timeout=30)
     assert output.split() == ["lictor", str(os.geteuid())]
+
+
+@pytest.mark.needs_consul
+def test_a_server_on_consuls_volume_keeps_its_services_and_imports_a_snapshot(tmp_path, image):
+    consul = processes.consul(tmp_path / "consul", name="old-host-name")
+    try:
+        consul.start()
+        consul.put("/v1/agent/service/register", {"Name": "pg"})
+        consul.put("/v1/kv/kept", "1")
+        save = ["snapshot", "save", f"-http-addr={consul.address}", tmp_path / "saved"]
+        subprocess.run([*consul.command, *save], check=True, timeout=60)
+    finally:
+        consul.kill()
+    ports = Ports.draw()
+    (tmp_path / "consul/config/a.json").write_text(json.dumps({"ports": ports_of(ports)}))
+    command = image("agent", "-server", "-bootstrap", "-bind=127.0.0.1", CONSUL_UID="0")
+    refused = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    assert (refused.returncode, "import.snap" in refused.stderr) == (1, True)
+
+    (tmp_path / "saved").rename(consul.data_dir / "import.snap")
+    agent = Launched("new", command, tmp_path, ports=ports)
+    for expected in ("1", "2"):  # a restart imports nothing
+        agent.launch()
+        try:
+            wait_for("the agent", lambda: answer(agent), seconds=40)
+            assert len(agent.get("/v1/catalog/service/pg")) == 1
+            assert agent.request("GET", "/v1/kv/kept?raw").text == expected
+            agent.put("/v1/kv/kept", "2")
+        finally:
+            agent.kill()
 
 
 def test_a_server_leaves_the_volume_of_a_consul_server_unchanged(tmp_path, image):
