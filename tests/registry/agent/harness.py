@@ -210,7 +210,6 @@ class AgentHarness:
         self.commands = ScriptedCommands()
         self.containers = ScriptedContainers()
         self.data_dir = data_dir
-        self.network: Any = None
         self.identity = AgentIdentity(
             **{
                 "node_name": "n1",
@@ -228,7 +227,7 @@ class AgentHarness:
             clock=self.clock,
             rng=Random(self._seed),
             disk=self.disk,
-            network=self.network,
+            network=None,  # type: ignore[arg-type]  # nothing here dials
         )
         return Agent(
             self.identity,

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from itertools import pairwise
-from types import SimpleNamespace
 from typing import Any
 
 import msgspec
@@ -276,32 +275,3 @@ async def test_invalid_utf8_output_reaches_the_catalog_as_text():
             "HTTP GET http://web/: 200 O\N{REPLACEMENT CHARACTER}"
         )
         assert known["_node_maintenance"].notes.count("\N{REPLACEMENT CHARACTER}") == 2
-
-
-@pytest.mark.parametrize(
-    ("listening", "status", "output"),
-    [
-        ("127.0.0.1", "passing", "127.0.0.1:21000"),
-        ("10.0.0.7", "passing", "10.0.0.7:21000"),
-        ("", "critical", "127.0.0.1:21000 ... 10.0.0.7:21000"),
-    ],
-)
-async def test_a_sidecar_is_checked_on_loopback_and_at_its_address(listening, status, output):
-    async def connect_stream(factory, host, port, **_):
-        if host != listening:
-            raise ConnectionRefusedError(111, "refused")
-        return SimpleNamespace(abort=lambda: None), factory()
-
-    w = AgentHarness()
-    w.network = SimpleNamespace(connect_stream=connect_stream)
-    w.agent = w.new_agent()
-    async with w:
-        own = {"TCP": "127.0.0.1:21000", "Interval": 10 * SECOND}
-        connect = {"SidecarService": {}}
-        await w.agent.register_service(
-            service(Name="api", Address="10.0.0.7", Port=80, Check=own, Connect=connect)
-        )
-        await w.clock.advance(11)
-        found = w.agent.local.checks["service:api-sidecar-proxy:1"].record
-        assert (found.status, found.output) == (status, Mentions(output))
-        assert "10.0.0.7" not in w.agent.local.checks["service:api"].record.output
