@@ -21,8 +21,8 @@ PROBES: Final = 5
 MAX_SILENCE: Final = IDLE + PROBES * INTERVAL
 MIN_UNANSWERED: Final = 3
 """Silence alone proves nothing: a peer that does not read is probed only every two minutes."""
-TCP_INFO: Final = struct.Struct("BxBB48xII")
-"""Linux's state, retransmits, probes, last_data_recv and last_ack_recv; times are milliseconds."""
+TCP_INFO: Final = struct.Struct("BxBB40xI4xII")
+"""Linux's state, retransmits, probes, last_data_sent, last_data_recv and last_ack_recv, in ms."""
 SYN_SENT: Final = 2
 
 
@@ -43,8 +43,10 @@ def has_vanished(tcp_info: bytes) -> bool:
     """Whether the peer of a socket with :func:`enable` has stopped answering."""
     if len(tcp_info) < TCP_INFO.size:
         return False  # qemu-user passes on four bytes, which leaves the kernel's own timeouts
-    state, retransmits, probes, since_data, since_ack = TCP_INFO.unpack(tcp_info)
-    is_unanswered = state != SYN_SENT and max(retransmits, probes) >= MIN_UNANSWERED
+    state, retransmits, probes, since_sent, since_data, since_ack = TCP_INFO.unpack(tcp_info)
+    # An earlier outage can inflate the round-trip time, and retransmissions are then minutes apart.
+    is_overdue = retransmits and INTERVAL * 1000 <= since_sent < since_ack
+    is_unanswered = state != SYN_SENT and (is_overdue or max(retransmits, probes) >= MIN_UNANSWERED)
     return bool(is_unanswered and min(since_data, since_ack) >= MAX_SILENCE * 1000)
 
 

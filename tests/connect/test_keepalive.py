@@ -39,12 +39,20 @@ ESTABLISHED = 1
 def test_only_a_long_silence_with_unanswered_packets_counts(
     state, retransmits, probes, silence, expected
 ):
-    info = keepalive.TCP_INFO.pack(state, retransmits, probes, 10**9, silence * 1000)
+    info = keepalive.TCP_INFO.pack(state, retransmits, probes, 0, 10**9, silence * 1000)
+    assert keepalive.has_vanished(info) is expected
+
+
+@pytest.mark.parametrize(
+    ("sent", "silence", "expected"), [(25, 114, True), (25, 100, False), (115, 115, False)]
+)
+def test_one_unanswered_retransmission_counts_after_a_long_silence(sent, silence, expected):
+    info = keepalive.TCP_INFO.pack(1, 1, 0, sent * 1000, 10**9, silence * 1000)
     assert keepalive.has_vanished(info) is expected
 
 
 def test_an_emulator_that_truncates_the_socket_state_ends_no_connection():
-    assert not keepalive.has_vanished(keepalive.TCP_INFO.pack(1, 9, 9, 10**9, 10**9)[:4])
+    assert not keepalive.has_vanished(keepalive.TCP_INFO.pack(1, 9, 9, 0, 10**9, 10**9)[:4])
 
 
 @pytest.fixture
