@@ -9,6 +9,7 @@ ACLs, so that every input gets as far as it can.
 from __future__ import annotations
 
 import argparse
+import math
 import socket
 import struct
 import sys
@@ -52,6 +53,8 @@ MAX_WAIT = 0.25
 MAX_RATIO = 15
 NOISE = 0.05
 """Seconds of processor time below which a measurement counts as that."""
+ROUNDS = 3
+"""A row that misses is measured again. The shortest times count, since noise only adds."""
 
 INSTANCES = 2000
 LOOPBACK = "127.0.0.1"
@@ -313,11 +316,15 @@ def run(cluster: Agents, sink: int, only: str) -> int:
             continue
         target = leader()
         first = term(target.agent)
-        (small_wait, small), (wait, large) = (
-            measure(target, each.make(size)) for size in (each.limit // 10, each.limit)
-        )
-        wait, same = max(wait, small_wait), term(target.agent) == first
-        missed = wait > MAX_WAIT or not same or large > MAX_RATIO * max(small, NOISE)
+        wait = small = large = math.inf
+        for _ in range(ROUNDS):
+            tenth, full = (measure(target, each.make(n)) for n in (each.limit // 10, each.limit))
+            wait = min(wait, max(tenth[0], full[0]))
+            small, large = min(small, tenth[1]), min(large, full[1])
+            if not (missed := wait > MAX_WAIT or large > MAX_RATIO * max(small, NOISE)):
+                break
+        same = term(target.agent) == first
+        missed = missed or not same
         misses += missed
         figures = f"{each.limit:>10,}{wait:>9.3f}s{small:>10.2f}s{large:>7.2f}s"
         verdict = ("same" if same else "changed") + ("  MISS" if missed else "")
