@@ -43,7 +43,7 @@ class Packages:
     def built_deb(self):
         """This tree's package, built if the folder lacks it."""
         if not self.deb().exists():
-            self._build(REPOSITORY, "--only=deb", "--fast")
+            self.build_from(REPOSITORY, "--only=deb", "--fast")
         return self.deb()
 
     def build(self):
