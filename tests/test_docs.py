@@ -63,6 +63,7 @@ MANUAL_ADDRESS = re.compile(r"(?<![\w/])docs/([\w/.-]*\w)(?:#([\w-]+))?")
 
 RUN_ELSEWHERE = {
     "automation.md": "soak/hosts/automation.py",
+    "containers.md": "acceptance/install/test_deployment.py",
     "docker.md": "acceptance/cli/test_sync_guides.py",
     "envoy.md": "acceptance/envoy/test_guides.py",
     "gateways.md": "acceptance/envoy/test_guides.py",

@@ -10,7 +10,7 @@ import subprocess
 import sys
 
 import pytest
-from support import processes
+from support import markdown, processes
 from support.polling import wait_for
 from support.processes import REPOSITORY, Agent, Ports, lictor_command
 
@@ -200,12 +200,14 @@ def test_the_default_image_runs_everything_as_lictor_and_keeps_its_user(tmp_path
 
 @pytest.mark.needs_consul
 def test_a_server_on_consuls_volume_keeps_its_services_and_imports_a_snapshot(tmp_path, image):
+    ((_, line),) = markdown.blocks(REPOSITORY / "docs/guides/containers.md", "sh")
+    *words, file = line.rpartition(" consul ")[2].replace("/consul/data/", "").split()
     consul = processes.consul(tmp_path / "consul", name="old-host-name")
     try:
         consul.start()
         consul.put("/v1/agent/service/register", {"Name": "pg"})
         consul.put("/v1/kv/kept", "1")
-        save = ["snapshot", "save", f"-http-addr={consul.address}", tmp_path / "saved"]
+        save = [*words, f"-http-addr={consul.address}", tmp_path / "saved"]
         subprocess.run([*consul.command, *save], check=True, timeout=60)
     finally:
         consul.kill()
@@ -213,9 +215,9 @@ def test_a_server_on_consuls_volume_keeps_its_services_and_imports_a_snapshot(tm
     (tmp_path / "consul/config/a.json").write_text(json.dumps({"ports": ports_of(ports)}))
     command = image("agent", "-server", "-bootstrap", "-bind=127.0.0.1", CONSUL_UID="0")
     refused = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
-    assert (refused.returncode, "import.snap" in refused.stderr) == (1, True)
+    assert (refused.returncode, file in refused.stderr) == (1, True)
 
-    (tmp_path / "saved").rename(consul.data_dir / "import.snap")
+    (tmp_path / "saved").rename(consul.data_dir / file)
     agent = Launched("new", command, tmp_path, ports=ports)
     for expected in ("1", "2"):  # a restart imports nothing
         agent.launch()
