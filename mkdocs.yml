@@ -91,6 +91,7 @@ nav:
           - guides/containers.md
           - guides/programs.md
           - guides/nomad.md
+          - guides/from-consul.md
           - guides/migrating.md
           - guides/snapshot-import.md
       - Python:

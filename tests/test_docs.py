@@ -71,6 +71,7 @@ RUN_ELSEWHERE = {
     "nomad.md": "soak/nomad/__main__.py",
     "rollout.md": "simulated/mesh/test_rollout_versions.py",
     "rotation.md": "acceptance/install/test_hosts_and_rotation.py",
+    "from-consul.md": "soak/hosts/from_consul.py",
     "snapshot-import.md": "acceptance/recovery/test_migration.py",
     "transparent-proxy.md": "acceptance/mesh/test_transparent_proxy.py",
 }

@@ -21,7 +21,6 @@ RELEASE_CHECK = [
     Part("tests-alone", 625, f"{SUITE} fixed --pass=release-alone {SERIAL}"),
     Part("tables", 420, f"{SUITE} tables {PARALLEL}"),
     Part("compose", 1000, "-m containers"),
-    Part("lowest", 240, "-m soak.lowest"),
     Part("chain", 210, "-m soak.chain --restarts 1 --replacements 1", "envoy nginx redis gunicorn"),
     Part("first-calls", 70, "-m soak.first_calls --jobs 6", "envoy"),
     Part("sidecars", 45, "-m soak.sidecars"),
@@ -35,6 +34,13 @@ RELEASE_CHECK = [
     ),
     light(
         "own-host", 330, "-m soak.hosts.own_host", "nspawn debootstrap micromamba root", limit=2700
+    ),
+    light(
+        "from-consul",
+        240,
+        "-m soak.hosts.from_consul",
+        "nspawn debootstrap micromamba consul root",
+        limit=2700,
     ),
     light(
         "platforms",
@@ -65,6 +71,7 @@ RELEASE_CHECK = [
     light("damaged-data", 200, "-m support.damage_sweep --sample 8"),
     light("mutants", 250, "-m soak.mutants --jobs 1"),
     light("nomad", 260, "-m soak.nomad", "envoy oldest_envoy curl iptables root"),
+    light("lowest", 240, "-m soak.lowest"),
     light("years", 100, "-m soak.years --servers 1"),
     light("adoption", 180, "-m soak.adoption", "history root"),
     light("locks", 150, "-m soak.locks"),

@@ -10,6 +10,7 @@ from typing import TypeAlias, assert_never
 from lictor.cli.commands.init.inventory import HostSpec
 
 from .backup import Backup
+from .consul.record import Replaced
 
 
 @dataclass(frozen=True)
@@ -78,8 +79,23 @@ class Bootstrap:
     data_dir: Path
 
 
+@dataclass(frozen=True)
+class SaveConsulState:
+    """Save the state of Consul's stopped server, for the import."""
+
+    consul: Replaced = field(repr=False)
+
+
 Change: TypeAlias = (
-    Run | MakeDirectory | Write | Remove | MoveData | Start | CreateSecrets | Bootstrap
+    Run
+    | MakeDirectory
+    | Write
+    | Remove
+    | MoveData
+    | Start
+    | CreateSecrets
+    | Bootstrap
+    | SaveConsulState
 )
 
 
@@ -104,6 +120,8 @@ def describe(change: Change) -> str:
             text = f"{action} for {server.name} at {server.address} in {server.datacenter}"
         case Bootstrap():
             text = "Bootstrap the cluster, hold its format, and save the operator's tokens"
+        case SaveConsulState(consul):
+            text = f"Save Consul's state from {consul.data_dir}"
         case _:
             assert_never(change)
     return text

@@ -23,6 +23,8 @@ SYSTEMD_RUNTIME: Final = Path("/run/systemd/system")
     text_named("folder"),
     "Copy this configuration to /etc/lictor, such as a host's folder from `lictor init`.",
 )
+@flag("-from-consul", BOOL, "Replace the running consul.service, with its settings and data.")
+@flag("-accept-loss", BOOL, "With -from-consul: go on even if a loss could widen access.")
 @flag("-uninstall", BOOL, "Stop and remove the units. The data and the configuration stay.")
 @flag("-node", TEXT, "A new host's node name; by default the invitation's, or the host name.")
 @flag("-bind", text_named("address"), "The IP address at which the others reach a new host.")
@@ -35,6 +37,8 @@ def install(
     restore: str | None,
     enroll_file: str | None,
     config_dir: str | None,
+    from_consul: bool,
+    accept_loss: bool,
     uninstall: bool,
     node: str | None,
     bind: str | None,
@@ -61,6 +65,10 @@ def install(
 
     $ lictor install -new-cluster -restore=backup.snap
 
+    On each host of a Consul datacenter; -uninstall then returns to Consul:
+
+    $ lictor install -from-consul
+
     Without flags, it uses the configuration that is in /etc/lictor.
     """
     limit_arguments(args, 0)
@@ -68,14 +76,38 @@ def install(
         raise Failure("Error: -enroll-file and -config-dir need a path")
     if restore is not None and not (restore and new_cluster):
         raise Failure("Error: -restore needs a path, and -new-cluster")
-    if sum(map(bool, (new_cluster, enroll_file, config_dir, uninstall))) > 1:
-        raise Failure("Error: give only one of -new-cluster, -enroll-file, -config-dir, -uninstall")
+    if sum(map(bool, (new_cluster, enroll_file, config_dir, from_consul, uninstall))) > 1:
+        raise Failure(
+            "Error: give only one of -new-cluster, -enroll-file, -config-dir, -from-consul, "
+            "-uninstall"
+        )
+    if accept_loss and not from_consul:
+        raise Failure("Error: -accept-loss needs -from-consul")
     given = {"node_name": node, "bind_addr": bind, "datacenter": datacenter and datacenter.lower()}
     settings = {name: value for name, value in given.items() if value}
     if settings and not (new_cluster or enroll_file):
         raise Failure("Error: -node, -bind and -datacenter need -new-cluster or -enroll-file")
     if timeout <= 0:
         raise Failure("Error: -timeout must be positive")
+    _require_root_and_systemd()
+    from . import driver  # loads OpenSSL, which -h does not need
+    from .consul.record import RECORD
+    from .facts import Request
+
+    if uninstall:
+        driver.uninstall(dry_run=dry_run)
+        return
+    if RECORD.exists() and (new_cluster or enroll_file or config_dir):
+        raise Failure("Error: this host has replaced Consul; run `lictor install` without flags")
+    if from_consul or RECORD.exists():
+        driver.replace_consul(accept_loss=accept_loss, dry_run=dry_run, timeout=timeout)
+        return
+    folder = Path(config_dir).resolve() if config_dir else None
+    request = Request(new_cluster=new_cluster, folder=folder, settings=settings)
+    driver.install(request, enroll_file or "", restore or "", dry_run=dry_run, timeout=timeout)
+
+
+def _require_root_and_systemd() -> None:
     if os.geteuid() != 0:
         raise Failure("Error: `lictor install` needs root; run it with sudo")
     if not SYSTEMD_RUNTIME.is_dir():
@@ -83,12 +115,3 @@ def install(
             "Error: `lictor install` needs systemd, which does not run on this host",
             "Use `lictor init`, and start `lictor agent` yourself: see docs/tutorials/init.md.",
         )
-    from . import driver  # loads OpenSSL, which -h does not need
-    from .facts import Request
-
-    if uninstall:
-        driver.uninstall(dry_run=dry_run)
-        return
-    folder = Path(config_dir).resolve() if config_dir else None
-    request = Request(new_cluster=new_cluster, folder=folder, settings=settings)
-    driver.install(request, enroll_file or "", restore or "", dry_run=dry_run, timeout=timeout)

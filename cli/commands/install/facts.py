@@ -13,7 +13,8 @@ from lictor.registry.hosts.credentials import Credentials
 from lictor.registry.hosts.invitation_text import InvitationText
 
 from .backup import Backup
-from .layout import CONFIG, DATA
+from .consul.record import Replaced
+from .layout import CONFIG, DATA, USER
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -80,6 +81,13 @@ class Facts:
     """Why the agent stays out, if it has found that it is a copy of another host."""
     unfinished: HostSpec | None = None
     """The server of an interrupted ``-new-cluster``."""
+    consul: Replaced | None = None
+    """The Consul agent that this host replaces, or has replaced."""
+
+    @property
+    def agent_user(self) -> str:
+        """Only Consul's user can read its files, also those that are written later."""
+        return self.consul.user if self.consul else USER
 
     def unit(self, name: str) -> Unit:
         """The state of the unit ``name``, which may not exist."""

@@ -68,7 +68,8 @@ def plan_install(
         changes.append(_systemctl("daemon-reload"))
     if is_new:
         changes.append(Bootstrap(facts.data_dir))
-    changes += _activation(facts, AGENT_UNIT, restart=is_new)
+    if facts.consul is None:  # or else the swap starts it
+        changes += _activation(facts, AGENT_UNIT, restart=is_new)
     if not resolver_obstacle(facts, config):
         is_changed = any(isinstance(it, Write) and it.path.name == DNS_UNIT for it in units)
         changes += _activation(facts, DNS_UNIT, restart=is_changed)
@@ -109,15 +110,19 @@ def missing_settings(
         values["bind_addr"] = request.settings["bind_addr"]
     if is_enrolled and "enroll_file" not in facts.given:
         values["enroll_file"] = str(facts.data_dir / "invitation")
-    is_ours = is_enrolled or facts.is_from_init
+    is_ours = is_enrolled or facts.is_from_init or facts.consul is not None
     snapshots = is_server and is_ours and "snapshot_agent" not in facts.given
     defaults = {layout.DEFAULTS: templates.DEFAULT_SNAPSHOTS} if snapshots else {}
     files = defaults | ({layout.SETTINGS: templates.settings(values)} if values else {})
+    if facts.consul:
+        files = defaults | {CONFIG / name: text for name, text in facts.consul.settings.items()}
     return {path: text for path, text in files.items() if path not in facts.files}
 
 
 def resolver_obstacle(facts: Facts, config: AgentConfig) -> str:
     """Why the host's resolver stays as it is; empty if it gets the agent's domain."""
+    if facts.consul:
+        return "it keeps the set-up that it had for Consul"
     if not config.listeners.dns:
         return "the agent serves no DNS"
     if not facts.unit(layout.RESOLVED_UNIT).is_active:
@@ -143,7 +148,7 @@ def notes(facts: Facts, config: AgentConfig, changes: Sequence[Change]) -> Itera
             )
     if config.server and not config.snapshot_agent.local_storage.path:
         yield "This server saves no snapshots. See docs/guides/snapshots.md#scheduled-snapshots."
-    if obstacle := resolver_obstacle(facts, config):
+    if (obstacle := resolver_obstacle(facts, config)) and not facts.consul:
         yield (
             f"The resolver is not set up for .{config.domain.strip('.')} names, because "
             f"{obstacle}. See docs/guides/dns.md#make-consul-names-resolve."
@@ -174,7 +179,8 @@ def _restart_notes(facts: Facts, changes: Sequence[Change]) -> Iterator[str]:
     written = (it.path for it in changes if isinstance(it, Write))
     inputs = (CONFIG, UNITS / AGENT_UNIT, layout.DROP_IN)
     is_affected = any(path.is_relative_to(it) for path in written for it in inputs)
-    if is_affected and Start(AGENT_UNIT) not in changes:  # I3
+    is_running = facts.unit(AGENT_UNIT).is_active
+    if is_affected and is_running and Start(AGENT_UNIT) not in changes:  # I3
         yield "The agent uses the new files after `systemctl restart lictor`."
     replaced = {it.path.name for it in changes if isinstance(it, Write) and it.path in facts.files}
     if replaced & (facts.shipped_units.keys() - {AGENT_UNIT}):
@@ -235,16 +241,17 @@ def _writable(facts: Facts, config: AgentConfig) -> list[Path]:
 
 
 def _agent_directories(facts: Facts, config: AgentConfig) -> Iterator[Change]:
+    user = facts.agent_user
     for path in _writable(facts, config):
         if not path.is_absolute() or layout.is_hidden(path):
             raise Failure(f"Error: the unit cannot use {path}; configure a directory in /var/lib")
         found = facts.directories.get(path)
-        chown = Run(("chown", "-R", f"{USER}:{USER}", f"{path}/"))
+        chown = Run(("chown", "-R", f"{user}:{USER}", f"{path}/"))
         if path == facts.data_dir and facts.folder_data:
             yield chown
         elif found is None:
-            yield MakeDirectory(path, 0o700, USER, USER)
-        elif found.owner != USER:
+            yield MakeDirectory(path, 0o700, user, USER)
+        elif found.owner != user:
             others = [it for it in found.names - {"lost+found", "host"} if ".snap" not in it]
             if others and path not in {DATA, SNAPSHOTS} and "node-id" not in others:
                 raise Failure(f"Error: {path} has other files; give the agent its own directory")
@@ -271,6 +278,10 @@ def _units(facts: Facts, config: AgentConfig) -> Iterator[Change]:
         UNITS / name: templates.unit(text, facts.program)
         for name, text in facts.shipped_units.items()
     }
+    if facts.consul:
+        desired[UNITS / AGENT_UNIT] = templates.in_place_of(
+            facts.consul, desired[UNITS / AGENT_UNIT]
+        )
     if not resolver_obstacle(facts, config):
         domains = filter(None, (config.domain, config.alt_domain))
         desired[UNITS / DNS_UNIT] = templates.dns_unit(local(config.listeners.dns), domains)

@@ -183,7 +183,7 @@ def _check_existing(request: Request, facts: Facts) -> None:
         )
     if facts.credentials is None and facts.given.get("enroll_file"):
         raise _lost_data(facts)
-    if not facts.config_paths and not facts.is_enrolled:
+    if not (facts.config_paths or facts.is_enrolled or facts.consul):
         raise Failure(
             f"Error: {CONFIG} has no configuration",
             "Add -new-cluster, -enroll-file=FILE or -config-dir=FOLDER.",

@@ -25,6 +25,7 @@ from lictor.registry.config.legacy import lookup, migrate
 from lictor.registry.hosts.credentials import read_credentials
 
 from . import layout, system
+from .consul.record import Replaced
 from .facts import Entry, Facts
 from .layout import CONFIG, DATA, USER
 from .program import stable_program
@@ -33,13 +34,15 @@ MAX_FOLDER_FILES: Final = 10_000
 _FOLDER_DATA: Final = "data"
 
 
-def survey(folder: Path | None) -> Facts:
+def survey(folder: Path | None, consul: Replaced | None = None) -> Facts:
     """The host, with the configuration in ``folder``. Also raises Failure and InvalidConfig."""
     present = {path: path for path in _tree(CONFIG) if path.is_file()}
     offered = _offered(folder) if folder else {}
     paths = [origin for path, origin in sorted((offered | present).items()) if _is_settings(path)]
+    paths = [*map(Path, consul.config_paths if consul else ()), *paths]
     given = _merged(paths)
-    data_dir, own_data = Path(given.get("data_dir") or DATA), (folder or CONFIG) / _FOLDER_DATA
+    data_dir = DATA if consul else Path(given.get("data_dir") or DATA)
+    own_data = (folder or CONFIG) / _FOLDER_DATA
     if data_dir in {own_data, CONFIG / _FOLDER_DATA}:
         data_dir = DATA
     elif folder and data_dir.is_relative_to(folder):
@@ -73,6 +76,7 @@ def survey(folder: Path | None) -> Facts:
         credentials=credentials,
         copy_refusal=read_refusal(data_dir, Path.read_bytes),
         unfinished=inventory.hosts[0] if inventory else None,
+        consul=consul,
     )
 
 

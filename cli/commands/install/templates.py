@@ -9,7 +9,9 @@ from typing import Final
 
 from lictor.registry.config import Listen
 
-from .layout import AGENT_UNIT, DNS_LINK, DNS_UNIT, RESOLVED_UNIT, SNAPSHOTS
+from .consul.record import UNIT as CONSUL_UNIT
+from .consul.record import Replaced
+from .layout import AGENT_UNIT, DNS_LINK, DNS_UNIT, RESOLVED_UNIT, SNAPSHOTS, USER
 
 _MARK: Final = "# Written by `lictor install`"
 _HEADER: Final = f"{_MARK}, which replaces it. Make changes with `systemctl edit`.\n"
@@ -31,6 +33,21 @@ SystemCallFilter=@system-service
 DEFAULT_MARKER: Final = (
     f"{_MARK}. While this file exists, commands use the agent's socket for 127.0.0.1:8500.\n"
 )
+
+CONSUL_GUARD: Final = f"""\
+{_MARK}. Consul must not run beside Lictor, even if the alias is removed.
+# `lictor install -uninstall` returns to Consul.
+[Service]
+ExecStartPre=/bin/test %n = {AGENT_UNIT}
+"""
+
+CONSUL_STOP: Final = f"""\
+{_MARK}. An agent that left would take its services and its vote out of Consul.
+[Service]
+ExecStop=
+KillSignal=SIGKILL
+SuccessExitStatus=SIGKILL
+"""
 
 DEFAULT_SNAPSHOTS: Final = f"""\
 # Edit this file, or override it in one of your own.
@@ -55,6 +72,17 @@ def is_generated(unit: bytes) -> bool:
 def unit(shipped: str, program: Path) -> str:
     """A shipped unit, for the program of this host."""
     return _HEADER + shipped.replace(_SHIPPED_PROGRAM, str(program))
+
+
+def in_place_of(consul: Replaced, agent_unit: str) -> str:
+    """``agent_unit`` with the files, the name, the user and the sandbox of Consul's."""
+    head, _, sandbox = agent_unit.partition("# Script checks and watch handlers share")
+    flags = "".join(f"-config-dir={path} " for path in consul.config_paths)
+    head = head.replace("-config-dir=", f"{flags}-config-dir=").replace(f"User={USER}\n", "")
+    head = head.replace("\n\n[Service]", "\n".join(["", *consul.unit_lines, "", "[Service]"]))
+    lines = ("# From Consul's unit", *consul.service_lines, f"SupplementaryGroups={USER}", "", "")
+    install = sandbox[sandbox.index("[Install]") :]
+    return head + "\n".join(lines) + f"{install}Alias={CONSUL_UNIT}\n"
 
 
 def drop_in(writable: Iterable[Path]) -> str:

@@ -1,0 +1,141 @@
+"""Replaces Consul's agent with Lictor's, and the reverse. Functions raise Failure or OSError.
+
+Invariants
+    I1  The guard is written before Consul stops, and removed after Lictor has. So Consul takes no
+        write after its state is saved, and the host never runs both.
+    I2  Each step does only what is left, so either command completes an interrupted run.
+    I3  Consul's configuration and data are only read.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import closing
+from datetime import UTC, datetime
+from io import BytesIO
+from pathlib import Path
+from time import monotonic, sleep, time  # noqa: TID251 - a command has no Runtime
+from typing import Final
+
+from lictor.cli.commands.install import system, templates
+from lictor.cli.commands.install.changes import Change, Remove, Run, SaveConsulState, Write
+from lictor.cli.commands.install.layout import AGENT_UNIT, CONFIG, DATA
+from lictor.cli.commands.snapshot.contents import load
+from lictor.plurals import counted
+from lictor.process.files import saving
+from lictor.registry.agent.takeover.changes import changes
+from lictor.registry.agent.takeover.files import read_agent_files
+from lictor.registry.migration.start.preflight import named
+from lictor.runtime.system import SystemDisk
+
+from .inspection import consul_pid, properties, running_dependents
+from .raft_copy import export_consul, lictor_state
+from .record import ALIAS, GUARD, LINK, RECORD, SAVED_UNITS, SNAPSHOT, STOP_DROP_IN, UNIT, Replaced
+
+JOIN_TIME: Final = 3.0
+"""Seconds in which servers that run find each other."""
+
+
+def plan_swap(consul: Replaced, program: Path, *, is_server: bool) -> Iterator[Change]:
+    """The changes between the writing of Lictor's units and the end of its start."""
+    if not _is_alias():
+        yield Write(GUARD, templates.CONSUL_GUARD.encode())  # I1
+        if consul_pid() or not (is_server and SNAPSHOT.exists()):
+            yield Write(STOP_DROP_IN, templates.CONSUL_STOP.encode())
+            yield _systemctl("daemon-reload")
+            yield _systemctl("stop", "--job-mode=ignore-dependencies", UNIT)
+            if is_server:
+                yield SaveConsulState(consul)
+        yield Remove(STOP_DROP_IN)
+        if properties(UNIT, "UnitFileState")["UnitFileState"] == "enabled":
+            yield _systemctl("disable", UNIT)
+        for path in filter(os.path.lexists, consul.own_files):
+            yield Run(("mv", path, f"{SAVED_UNITS}/"))
+        yield _systemctl("enable", AGENT_UNIT)
+    if not os.path.lexists(LINK):
+        yield Run(("ln", "-s", str(program), str(LINK)))
+    if not system.unit_state(AGENT_UNIT).is_active or not _is_alias():
+        yield _systemctl("start", "--no-block", AGENT_UNIT, *consul.dependents)
+
+
+def save_state(consul: Replaced) -> None:
+    """Save the state of the stopped server."""
+    snapshot = export_consul(consul)
+    with system.as_owner_of(DATA), saving(SNAPSHOT) as file:
+        file.write(snapshot)
+
+
+def await_start(timeout: float) -> str:
+    """Wait until the agent serves; or return what it waits for, if that is another host."""
+    began, since, last = time(), monotonic(), ""
+    deadline = since + timeout
+    while True:
+        unit = properties(AGENT_UNIT, "ActiveState", "SubState", "StatusText", "Job")
+        if unit["ActiveState"] == "active":
+            return ""
+        if unit["SubState"] == "auto-restart" or (
+            unit["ActiveState"] == "failed" and not unit["Job"]
+        ):
+            raise system.unit_failure("Error: the agent did not start", AGENT_UNIT, since=began - 5)
+        if unit["StatusText"] != last:
+            since, last = monotonic(), unit["StatusText"]
+        if "more servers" in last and monotonic() > since + JOIN_TIME:
+            return last
+        if monotonic() > deadline:
+            raise system.unit_failure(f"Error: the agent is not ready. {last}", AGENT_UNIT)
+        sleep(0.2)
+
+
+def dropped_writes(consul: Replaced) -> Iterator[str]:
+    """What Lictor has, and Consul lacks: a line for each kind of record."""
+    if not (DATA / "node-id").exists():
+        return
+    with closing(SystemDisk()) as disk:
+        for each in changes(
+            read_agent_files(disk, Path(consul.data_dir)), read_agent_files(disk, DATA)
+        ):
+            yield f"  {each.change} on this agent: {each.kind} {each.id}"
+    if not (SNAPSHOT.exists() and (DATA / "raft/raft.db").exists()):
+        return
+    now = lictor_state(DATA, consul.user, pid=int(properties(AGENT_UNIT, "MainPID")["MainPID"]))
+    if not now.restored_at:
+        return
+    with system.as_owner_of(DATA):
+        _, before, _ = load(BytesIO(SNAPSHOT.read_bytes()))
+    tables = ("kv", "tokens", "policies", "roles", "auth_methods", "binding_rules")
+    for name in (*tables, "config_entries", "intentions", "queries"):
+        old, new = getattr(before, name).rows, getattr(now, name).rows
+        written = [key for key, row in new.items() if row.modify_index > now.restored_at]
+        for verb, keys in (("written", written), ("deleted", list(old.keys() - new.keys()))):
+            if keys:  # the ID of a query gives access to it
+                shown = counted(len(keys), "ID") if name == "queries" else named(map(str, keys))
+                yield f"  {verb} in {name}: {shown}"
+
+
+def plan_return(consul: Replaced) -> Iterator[Change]:
+    """The changes that bring Consul back, once Lictor's units are removed."""
+    running = running_dependents(AGENT_UNIT) if _is_alias() else ()
+    dependents = {it for it in (*consul.dependents, *running) if not it.startswith("lictor")}
+    if LINK.is_symlink() and LINK.readlink().name == "lictor":
+        yield Run(("rm", str(LINK)))
+    if DATA.exists():  # another move must import Consul's state again
+        yield Run(("mv", "-T", str(DATA), f"{DATA}.{datetime.now(UTC):%Y%m%dT%H%M%S}"))
+    for path in map(Path, consul.own_files):
+        if os.path.lexists(SAVED_UNITS / path.name):
+            yield Run(("mv", str(SAVED_UNITS / path.name), str(path)))
+    yield from (Remove(path) for path in (STOP_DROP_IN, GUARD) if path.exists())
+    yield _systemctl("daemon-reload")
+    if consul.is_enabled:
+        yield _systemctl("enable", UNIT)
+    yield _systemctl("start", "--no-block", UNIT, *sorted(dependents))
+    yield from (Remove(CONFIG / name) for name in consul.settings)
+    yield from (Remove(SAVED_UNITS), Remove(RECORD))
+
+
+def _is_alias() -> bool:
+    return ALIAS.is_symlink() and ALIAS.readlink().name == AGENT_UNIT
+
+
+def _systemctl(*words: str) -> Run:
+    return Run(("systemctl", *words))

@@ -1,0 +1,244 @@
+"""Three secured servers of Consul that run services move in place, and back again.
+
+    PYTHONPATH=tests python -m soak.hosts.from_consul
+
+It needs root. A writer, a lock holder and a reader of the catalog run on each host throughout.
+"""
+
+import argparse
+import json
+import signal
+import time
+from concurrent.futures import ThreadPoolExecutor
+from itertools import pairwise
+from pathlib import Path
+
+from support import markdown
+from support.processes import consul_binary
+
+from .network import Network, announce
+from .packages import Packages
+
+ROOT = "11111111-2222-4333-8444-555555555555"
+AS_ROOT = f"export CONSUL_HTTP_TOKEN={ROOT};"
+CURL = f"curl -sfm 10 -H X-Consul-Token:{ROOT}"
+GUIDE = markdown.ROOT / "docs/guides/from-consul.md"
+_, DRY_RUN, MOVE, GO_BACK = "\n".join(
+    text.strip() for _, text in markdown.blocks(GUIDE, "sh")
+).splitlines()
+MAX_PAUSE = 60
+
+UNIT = """[Unit]
+After=network-online.target
+Wants=network-online.target
+[Service]
+User=consul
+EnvironmentFile=-/etc/consul.d/consul.env
+ExecStart=/usr/bin/consul agent -config-dir=/etc/consul.d -server -node-meta=rack:7 $FLAGS
+ExecStop=/usr/bin/consul leave
+Restart=on-failure
+[Install]
+WantedBy=multi-user.target
+"""
+DEPENDENT = """[Unit]
+Requires=consul.service
+After=consul.service
+StartLimitIntervalSec=0
+[Service]
+Environment=CONSUL_HTTP_TOKEN={token}
+ExecStart={command}
+Restart=always
+RestartSec=1
+[Install]
+WantedBy=multi-user.target
+"""
+PROGRAMS = {
+    "writer": f"""for i in $(seq 3000); do
+      key=w/$(hostname)/$(date +%s.%N)
+      {CURL} -X PUT localhost:8500/v1/kv/$key | grep -q true && echo $key >> /root/written
+      {CURL} localhost:8500/v1/catalog/service/pg >> /root/lists && echo >> /root/lists
+      sleep 0.3
+    done""",
+    "job": """for i in $(seq 15); do
+      echo $(date +%s.%N) $(hostname)/$$ >> /root/held; sleep .2
+    done""",
+}
+
+
+def set_up_consul(hosts):
+    first = hosts[0]
+    for host in hosts:
+        host.copy(Path(consul_binary()), "/usr/bin")
+        host.run("chmod +x /usr/bin/consul && useradd --system consul")
+        host.run("install -d -m 750 -o consul -g consul /etc/consul.d /opt/consul")
+    first.run("consul tls ca create && consul tls cert create -server")
+    key = first.run("consul keygen")
+    for number, host in enumerate(hosts):
+        config = {
+            "data_dir": "/opt/consul",
+            "bootstrap_expect": 3,
+            "encrypt": key,
+            "retry_join": [each.address for each in hosts],
+            "disable_update_check": True,
+            "primary_datacenter": "dc1",
+            "acl": {
+                "enabled": True,
+                "default_policy": "deny",
+                "enable_token_persistence": True,
+                "tokens": {"master": ROOT},
+            },
+            "ca_file": "/etc/consul.d/consul-agent-ca.pem",
+            "cert_file": "/etc/consul.d/dc1-server-consul-0.pem",
+            "key_file": "/etc/consul.d/dc1-server-consul-0-key.pem",
+            **dict.fromkeys(("verify_incoming", "verify_outgoing", "verify_server_hostname"), True),
+            "service": {"name": "web", "port": 80, "token": ROOT},
+        }
+        host.write("/etc/consul.d/consul.json", json.dumps(config))
+        host.write("/etc/consul.d/consul.env", f"FLAGS=-bind={host.address}\n")
+        for path in (config[name] for name in ("ca_file", "cert_file", "key_file")):
+            host.write(path, first.run(f"cat {Path(path).name}"))
+        host.run("chown consul: /etc/consul.d/* && chmod 600 /etc/consul.d/*")
+        host.write(f"/{'lib' if number else 'etc'}/systemd/system/consul.service", UNIT)
+        host.run("systemctl enable --now consul")
+    first.until(f"{AS_ROOT} consul kv put ready 1 && consul acl token list")
+    for host in hosts:
+        create = f"consul acl token create -node-identity={host.name}:dc1 -format=json"
+        secret = json.loads(first.run(f"{AS_ROOT} {create}"))["SecretID"]
+        host.until(f"{AS_ROOT} consul acl set-agent-token agent {secret}")
+        host.run(f"{AS_ROOT} consul services register -name=pg")
+        for name, text in PROGRAMS.items():
+            host.write(f"/root/{name}", text)
+        for name, command in {
+            "writer": "sh /root/writer",
+            "job": "consul lock job sh /root/job",
+        }.items():
+            unit = DEPENDENT.format(token=ROOT, command=f"/usr/bin/env {command}")
+            host.write(f"/etc/systemd/system/{name}.service", unit)
+    hosts[1].run(f"{AS_ROOT} consul maint -enable -service=web")
+    check_site(hosts)
+    for host in hosts:
+        host.run("systemctl enable --now writer job")
+        host.until("test -s written")
+
+
+def read(host, path):
+    return json.loads(host.run(f"{CURL} 'localhost:8500/v1/{path}'"))
+
+
+def check_site(hosts):
+    """Returns the node IDs."""
+    for host in hosts:
+        for name, count in (("pg", 3), ("web", 2)):
+            listed = f"{CURL} localhost:8500/v1/health/service/{name}?passing"
+            host.until(f"""[ $({listed} | grep -o '"Service":{{' | wc -l) = {count} ]""")
+    nodes = read(hosts[0], "catalog/nodes")
+    assert {each["Meta"]["rack"] for each in nodes} == {"7"}
+    return {each["Node"]: each["ID"] for each in nodes}
+
+
+def lines(hosts, file):
+    return [line for host in hosts for line in host.run(f"cat {file} 2>&1 || true").splitlines()]
+
+
+def check_programs(hosts):
+    """Returns the longest time for which a host could not write."""
+    for host in hosts:
+        count = host.run("wc -l < written")
+        host.until(f"[ $(wc -l < written) -gt {count} ] && systemctl is-active job")
+    written = lines(hosts, "written")
+    assert not set(written) - set(read(hosts[0], "kv/w/?keys")), "a write was lost"
+    assert "[]" not in lines(hosts, "lists"), "a list was empty"
+    beats = sorted(line.split() for line in lines(hosts, "held") if line[0].isdigit())
+    turns = [now for (_, before), (_, now) in pairwise(beats) if now != before]
+    assert len(turns) == len(set(turns)) > 0, "a lock had two holders"
+    times = (
+        [float(key.split("/")[2]) for key in written if f"/{host.name}/" in key] for host in hosts
+    )
+    return max(later - earlier for each in times for earlier, later in pairwise(each))
+
+
+def check_lictor(hosts, node_ids):
+    assert check_site(hosts) == node_ids
+    for host in hosts:
+        assert host.run("systemctl show --value -p Id consul") == "lictor.service"
+        host.run("! pgrep -x consul")
+    deadline = time.monotonic() + 90
+    while (doctor := hosts[0].attempt(f"{AS_ROOT} lictor doctor")).returncode:
+        assert time.monotonic() < deadline, doctor.stdout
+        time.sleep(5)
+
+
+def journey(hosts):
+    first, digest = hosts[0], "find /etc/consul.d -type f -printf '%p %u %g %m %T@\\n'"
+    node_ids, files = check_site(hosts), first.run(digest)
+
+    announce("A dry run, and one host that moves and returns")
+    print(first.run(DRY_RUN))
+    first.run("test ! -e /etc/lictor && systemctl is-active consul")
+    assert "answers nothing yet" in first.run(MOVE)
+    first.run(f"! {CURL} localhost:8500/v1/status/leader")
+    print(first.run(GO_BACK))
+    assert check_site(hosts) == node_ids
+    check_programs(hosts)
+
+    announce("All hosts move, one after the other")
+    for host in hosts:
+        host.run("sed -i '$!d' written" if host is first else "true")
+        print(outcome := host.run(MOVE))
+    assert "is ready" in outcome or "programs do not resolve" in outcome
+    print(f"Writes paused for {(pause := check_programs(hosts)):.0f} s")
+    assert pause < MAX_PAUSE
+    check_lictor(hosts, node_ids)
+    assert "Nothing to change" in first.run(MOVE)
+
+    announce("A reboot")
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(lambda host: host.reboot(), hosts))
+    check_lictor(hosts, node_ids)
+    check_programs(hosts)
+
+    announce("Without its alias, Consul does not start")
+    first.run("systemctl disable --now lictor && mv /etc/lictor-operator/consul-unit/* /root")
+    first.run("cp consul.service /etc/systemd/system/ && systemctl daemon-reload")
+    first.run("! systemctl start consul && ! pgrep -x consul")
+    first.run(MOVE)
+
+    announce("The way back")
+    first.run(f"{AS_ROOT} consul kv put after 1 && consul kv delete ready")
+    first.run(f"{AS_ROOT} consul services register -name=later")
+    for host in hosts:
+        host.run("systemctl disable --now writer job")
+    with ThreadPoolExecutor() as pool:
+        said, *_ = pool.map(lambda host: host.run(GO_BACK), hosts)
+    print(said)
+    assert all(name in said for name in ("after", "ready", "later"))
+    assert check_site(hosts) == node_ids
+    assert first.run(f"{AS_ROOT} consul kv get ready") == "1"
+    assert first.run(digest) == files
+    announce("Passed")
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--packages", type=Path, help="a folder that keeps them for the next run")
+    options = parser.parse_args()
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    with Network() as network:
+        deb = Packages(options.packages or network.folder).built_deb()
+        hosts = [network.boot(name) for name in ("h1", "h2", "h3")]
+        for host in hosts:
+            host.copy(deb)
+            host.run(f"dpkg -i {deb.name}")
+        try:
+            set_up_consul(hosts)
+            journey(hosts)
+        except (AssertionError, TimeoutError):
+            for host in hosts:
+                print(
+                    host.name, host.attempt("journalctl -n 60 -u consul -u lictor").stdout, sep="\n"
+                )
+            raise
+
+
+if __name__ == "__main__":
+    main()
