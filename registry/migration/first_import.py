@@ -95,7 +95,9 @@ class FirstImport:
         """Do what this server can; return what it then waits for."""
         raft, offers = self._server.raft, self._offers()
         if not raft.configuration.members:
-            return f"more servers; {len(offers)} of {self._config.bootstrap_expect} are here"
+            servers = (server_info(it.name, it.address, it.tags) for it in self._pool.members())
+            expect = max((it.expect for it in servers if it), default=0)
+            return f"more servers; {len(offers)} of {expect} are here"
         if not raft.is_leader:
             return "the leader"
         await self._server.confirm("consistent")

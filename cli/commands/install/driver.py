@@ -84,7 +84,8 @@ def replace_consul(*, accept_loss: bool, dry_run: bool, timeout: float) -> None:
             config, warnings = preview(Request(), facts, source)
             if pid:
                 check_consul_directory(config)
-        echo(*(f"Warning: {each}" for each in warnings), err=True)
+        no_news = ("skipping ", "bootstrap_expect ")  # Consul skips those files; we set the number
+        echo(*(f"Warning: {it}" for it in warnings if not it.startswith(no_news)), err=True)
         planned = plan_install(Request(), facts, source, config)
         if recorded is None:
             first = next(at for at, it in enumerate(planned) if isinstance(it, changes.Write))

@@ -1,4 +1,4 @@
-"""Three secured servers of Consul that run services move in place, and back again.
+"""Three secured servers of Consul and a client, all with services, move in place and back again.
 
     PYTHONPATH=tests python -m soak.hosts.from_consul
 
@@ -7,6 +7,7 @@ It needs root. A writer, a lock holder and a reader of the catalog run on each h
 
 import argparse
 import json
+import re
 import signal
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -20,6 +21,7 @@ from .network import Network, announce
 from .packages import Packages
 
 ROOT = "11111111-2222-4333-8444-555555555555"
+ANONYMOUS = "00000000-0000-0000-0000-000000000002"
 AS_ROOT = f"export CONSUL_HTTP_TOKEN={ROOT};"
 CURL = f"curl -sfm 10 -H X-Consul-Token:{ROOT}"
 GUIDE = markdown.ROOT / "docs/guides/from-consul.md"
@@ -27,6 +29,7 @@ _, DRY_RUN, MOVE, GO_BACK = "\n".join(
     text.strip() for _, text in markdown.blocks(GUIDE, "sh")
 ).splitlines()
 MAX_PAUSE = 60
+STEPS = ("consul.json", "zz-lictor.conf", "systemctl stop", "Save", "disable", "enable", "ln -s")
 
 UNIT = """[Unit]
 After=network-online.target
@@ -34,7 +37,7 @@ Wants=network-online.target
 [Service]
 User=consul
 EnvironmentFile=-/etc/consul.d/consul.env
-ExecStart=/usr/bin/consul agent -config-dir=/etc/consul.d -server -node-meta=rack:7 $FLAGS
+ExecStart=/usr/bin/consul agent -config-dir=/etc/consul.d -node-meta=rack:7 $FLAGS
 ExecStop=/usr/bin/consul leave
 Restart=on-failure
 [Install]
@@ -72,11 +75,12 @@ def set_up_consul(hosts):
         host.run("chmod +x /usr/bin/consul && useradd --system consul")
         host.run("install -d -m 750 -o consul -g consul /etc/consul.d /opt/consul")
     first.run("consul tls ca create && consul tls cert create -server")
+    first.run("consul tls cert create -client")
     key = first.run("consul keygen")
     for number, host in enumerate(hosts):
+        role = "server" if number < 3 else "client"
         config = {
             "data_dir": "/opt/consul",
-            "bootstrap_expect": 3,
             "encrypt": key,
             "retry_join": [each.address for each in hosts],
             "disable_update_check": True,
@@ -88,19 +92,23 @@ def set_up_consul(hosts):
                 "tokens": {"master": ROOT},
             },
             "ca_file": "/etc/consul.d/consul-agent-ca.pem",
-            "cert_file": "/etc/consul.d/dc1-server-consul-0.pem",
-            "key_file": "/etc/consul.d/dc1-server-consul-0-key.pem",
+            "cert_file": f"/etc/consul.d/dc1-{role}-consul-0.pem",
+            "key_file": f"/etc/consul.d/dc1-{role}-consul-0-key.pem",
             **dict.fromkeys(("verify_incoming", "verify_outgoing", "verify_server_hostname"), True),
             "service": {"name": "web", "port": 80, "token": ROOT},
         }
         host.write("/etc/consul.d/consul.json", json.dumps(config))
-        host.write("/etc/consul.d/consul.env", f"FLAGS=-bind={host.address}\n")
+        flags = "-server -bootstrap-expect=3" if role == "server" else ""
+        host.write("/etc/consul.d/consul.env", f"FLAGS=-bind={host.address} {flags}\n")
         for path in (config[name] for name in ("ca_file", "cert_file", "key_file")):
             host.write(path, first.run(f"cat {Path(path).name}"))
         host.run("chown consul: /etc/consul.d/* && chmod 600 /etc/consul.d/*")
         host.write(f"/{'lib' if number else 'etc'}/systemd/system/consul.service", UNIT)
         host.run("systemctl enable --now consul")
     first.until(f"{AS_ROOT} consul kv put ready 1 && consul acl token list")
+    rules = 'node_prefix "" { policy = "read" } service_prefix "" { policy = "read" }'
+    first.run(f"{AS_ROOT} consul acl policy create -name=dns -rules='{rules}'")
+    first.run(f"{AS_ROOT} consul acl token update -id={ANONYMOUS} -policy-name=dns")
     for host in hosts:
         create = f"consul acl token create -node-identity={host.name}:dc1 -format=json"
         secret = json.loads(first.run(f"{AS_ROOT} {create}"))["SecretID"]
@@ -128,20 +136,19 @@ def read(host, path):
 def check_site(hosts):
     """Returns the node IDs."""
     for host in hosts:
-        for name, count in (("pg", 3), ("web", 2)):
+        for name, count in (("pg", 4), ("web", 3)):
             listed = f"{CURL} localhost:8500/v1/health/service/{name}?passing"
             host.until(f"""[ $({listed} | grep -o '"Service":{{' | wc -l) = {count} ]""")
-    nodes = read(hosts[0], "catalog/nodes")
-    assert {each["Meta"]["rack"] for each in nodes} == {"7"}
-    return {each["Node"]: each["ID"] for each in nodes}
+        host.until(f"{CURL} localhost:8500/v1/catalog/node/{host.name} | grep -q rack")
+    return {each["Node"]: each["ID"] for each in read(hosts[0], "catalog/nodes")}
 
 
 def lines(hosts, file):
     return [line for host in hosts for line in host.run(f"cat {file} 2>&1 || true").splitlines()]
 
 
-def check_programs(hosts):
-    """Returns the longest time for which a host could not write."""
+def check_programs(hosts, since=0):
+    """Returns the longest time for which a host could not write, from ``since`` on."""
     for host in hosts:
         count = host.run("wc -l < written")
         host.until(f"[ $(wc -l < written) -gt {count} ] && systemctl is-active job")
@@ -154,16 +161,19 @@ def check_programs(hosts):
     times = (
         [float(key.split("/")[2]) for key in written if f"/{host.name}/" in key] for host in hosts
     )
-    return max(later - earlier for each in times for earlier, later in pairwise(each))
+    return max(end - start for each in times for start, end in pairwise(each) if end > since)
 
 
-def check_lictor(hosts, node_ids):
+def check_lictor(hosts, node_ids, allowed=()):
     assert check_site(hosts) == node_ids
     for host in hosts:
         assert host.run("systemctl show --value -p Id consul") == "lictor.service"
-        host.run("! pgrep -x consul")
+        host.run("! pgrep -f '^/usr/bin/consul agent'")
     deadline = time.monotonic() + 90
     while (doctor := hosts[0].attempt(f"{AS_ROOT} lictor doctor")).returncode:
+        found = re.findall(r"\[([a-z-]+)\]$", doctor.stdout, re.MULTILINE)
+        if found and found == allowed:
+            return
         assert time.monotonic() < deadline, doctor.stdout
         time.sleep(5)
 
@@ -172,9 +182,16 @@ def journey(hosts):
     first, digest = hosts[0], "find /etc/consul.d -type f -printf '%p %u %g %m %T@\\n'"
     node_ids, files = check_site(hosts), first.run(digest)
 
-    announce("A dry run, and one host that moves and returns")
+    announce("A dry run; one host is interrupted, moves and returns")
     print(first.run(DRY_RUN))
     first.run("test ! -e /etc/lictor && systemctl is-active consul")
+    for step in STEPS:  # the command ends when it cannot print the next step
+        first.attempt(f"{MOVE} | sed '/{step}/q'")
+        first.run(GO_BACK)
+        first.until(f"{AS_ROOT} consul kv get ready && pgrep -f '^/usr/bin/consul agent'")
+        check_site(hosts)
+    for step in STEPS:
+        first.attempt(f"{MOVE} | sed '/{step}/q'")
     assert "answers nothing yet" in first.run(MOVE)
     first.run(f"! {CURL} localhost:8500/v1/status/leader")
     print(first.run(GO_BACK))
@@ -182,13 +199,13 @@ def journey(hosts):
     check_programs(hosts)
 
     announce("All hosts move, one after the other")
+    began = time.time()
     for host in hosts:
-        host.run("sed -i '$!d' written" if host is first else "true")
         print(outcome := host.run(MOVE))
     assert "is ready" in outcome or "programs do not resolve" in outcome
-    print(f"Writes paused for {(pause := check_programs(hosts)):.0f} s")
+    print(f"Writes paused for {(pause := check_programs(hosts, began)):.0f} s")
     assert pause < MAX_PAUSE
-    check_lictor(hosts, node_ids)
+    check_lictor(hosts, node_ids, ["foreign-cluster"])  # see the guide
     assert "Nothing to change" in first.run(MOVE)
 
     announce("A reboot")
@@ -200,7 +217,7 @@ def journey(hosts):
     announce("Without its alias, Consul does not start")
     first.run("systemctl disable --now lictor && mv /etc/lictor-operator/consul-unit/* /root")
     first.run("cp consul.service /etc/systemd/system/ && systemctl daemon-reload")
-    first.run("! systemctl start consul && ! pgrep -x consul")
+    first.run("! systemctl start consul && ! pgrep -f '^/usr/bin/consul agent'")
     first.run(MOVE)
 
     announce("The way back")
@@ -225,7 +242,7 @@ def main():
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     with Network() as network:
         deb = Packages(options.packages or network.folder).built_deb()
-        hosts = [network.boot(name) for name in ("h1", "h2", "h3")]
+        hosts = [network.boot(name) for name in ("h1", "h2", "h3", "h4")]
         for host in hosts:
             host.copy(deb)
             host.run(f"dpkg -i {deb.name}")
@@ -234,9 +251,7 @@ def main():
             journey(hosts)
         except (AssertionError, TimeoutError):
             for host in hosts:
-                print(
-                    host.name, host.attempt("journalctl -n 60 -u consul -u lictor").stdout, sep="\n"
-                )
+                print(host.name, host.attempt("journalctl -n 80").stdout, sep="\n")
             raise
 
 

@@ -41,8 +41,8 @@ PAUSED_COPY: Final = (
 def export_consul(consul: Replaced, *, pid: int = 0) -> bytes:
     """A snapshot with every entry in the log of Consul's server, which runs as ``pid``, if at all.
 
-    Consul writes it when it recovers from a ``peers.json``. That run has no network, not even
-    loopback, so it exits when it opens its HTTP port.
+    Consul writes it when it recovers from a ``peers.json``. That run has no network, and its
+    HTTP socket is in a folder that does not exist, so it exits right afterwards.
     """
     with _copy_of(Path(consul.data_dir, "raft"), consul.user, pid) as raft:
         with system.as_owner_of(raft):
@@ -50,7 +50,8 @@ def export_consul(consul: Replaced, *, pid: int = 0) -> bytes:
             peers = [{"id": str(uuid4()), "address": "192.0.2.1:8300"}]
             (raft / "peers.json").write_text(json.dumps(peers))
             (raft / "peers.info").touch()  # or else Consul ignores that file
-        flags = ["-server", "-node=export", "-advertise=192.0.2.1", "-client=192.0.2.1"]
+        no_http = '-hcl=addresses { http = "unix://absent/http" }'
+        flags = ["-server", "-node=export", "-advertise=192.0.2.1", no_http]
         if (raft / "wal").is_dir() and not (raft / "raft.db").exists():
             flags.append('-hcl=raft_logstore { backend = "wal" }')
         agent = (consul.program, "agent", f"-data-dir={raft.parent}", *flags)
