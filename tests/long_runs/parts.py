@@ -21,6 +21,7 @@ RELEASE_CHECK = [
     Part("tests-alone", 625, f"{SUITE} fixed --pass=release-alone {SERIAL}"),
     Part("tables", 420, f"{SUITE} tables {PARALLEL}"),
     Part("compose", 1000, "-m containers"),
+    Part("lowest", 240, "-m soak.lowest"),
     Part("chain", 210, "-m soak.chain --restarts 1 --replacements 1", "envoy nginx redis gunicorn"),
     Part("first-calls", 70, "-m soak.first_calls --jobs 6", "envoy"),
     Part("sidecars", 45, "-m soak.sidecars"),
@@ -34,13 +35,6 @@ RELEASE_CHECK = [
     ),
     light(
         "own-host", 330, "-m soak.hosts.own_host", "nspawn debootstrap micromamba root", limit=2700
-    ),
-    light(
-        "from-consul",
-        240,
-        "-m soak.hosts.from_consul",
-        "nspawn debootstrap micromamba consul root",
-        limit=2700,
     ),
     light(
         "platforms",
@@ -71,7 +65,6 @@ RELEASE_CHECK = [
     light("damaged-data", 200, "-m support.damage_sweep --sample 8"),
     light("mutants", 250, "-m soak.mutants --jobs 1"),
     light("nomad", 260, "-m soak.nomad", "envoy oldest_envoy curl iptables root"),
-    light("lowest", 240, "-m soak.lowest"),
     light("years", 100, "-m soak.years --servers 1"),
     light("adoption", 180, "-m soak.adoption", "history root"),
     light("locks", 150, "-m soak.locks"),
@@ -97,5 +90,12 @@ SOAK = [
     Part("schema", 120, "-m soak.schema --seed {seed} --examples 3"),
     Part("damaged-data", 120, "-m support.damage_sweep --seed {seed} --sample 3"),
     Part("nemesis-five", 150, f"{NEMESIS} --servers 5"),
+    Part(
+        "from-consul",
+        260,
+        "-m soak.hosts.from_consul",
+        "nspawn debootstrap micromamba consul root",
+        limit=2700,
+    ),
     Part("gossip", 480, "-m bench.gossip --seed {seed} --out build/soak"),
 ]
