@@ -28,7 +28,6 @@ from lictor.registry.errors import NoLeader
 from lictor.registry.fsm.fsm import FSM
 from lictor.registry.membership.pool import Pool
 from lictor.registry.migration.endpoint import MigrationEndpoint
-from lictor.registry.migration.first_import import FirstImport
 from lictor.registry.model.agent_health import AgentHealth
 from lictor.registry.model.commands.log_entry import Entry
 from lictor.registry.rpc.admission import limited
@@ -128,6 +127,8 @@ class ServerRole:
 
     async def import_snapshot(self, waiting: Callable[[str], None]) -> None:
         """Wait for the cluster's first data, and accept RPC. See :class:`FirstImport`."""
+        from lictor.registry.migration.first_import import FirstImport  # few servers need it
+
         assert self._membership is not None
         cluster, pool = self._membership
         with cluster.importing():
