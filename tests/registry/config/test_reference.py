@@ -70,6 +70,7 @@ def test_every_setting_is_read_into_the_field_of_its_name():
         "bootstrap_expect": "server = true",
         "connect": "server = true connect { enabled = true }",
         "history": "server = true",
+        "import_accept_loss": 'server = true import_snapshot = "x"',
         "import_snapshot": "server = true",
         "gossip_lan": 'gossip_lan { probe_interval = "1m" }',
         "gossip_wan": 'gossip_wan { probe_interval = "1m" }',
