@@ -46,6 +46,8 @@ class ClusterIdentity:
         self.affiliation = file.read() if file is not None else Affiliation()
         self.of_raft: Callable[[], int] = int
         """Gives a server's cluster ID, once Raft has started."""
+        self.wan_members: Callable[[], Sequence[Member]] = tuple
+        """Gives the members of a server's WAN pool."""
         self.on_change: Callable[[], None] = lambda: None
         """Called when a client agent has adopted an ID."""
         self.gate: HostGate | None = None
@@ -111,9 +113,19 @@ class ClusterIdentity:
         """Why each agent that was refused recently is foreign; none that has joined since."""
         found = self._refused()
         for each in self._alive.values() if found else ():  # outdated gossip may have named it
-            if self.cluster_id and cluster_id_of(each.tags) == self.cluster_id:
+            for subject in self._own_subjects(each):
+                found.pop(subject, None)
+        for each in self.wan_members() if found else ():  # it may have another address there
+            if each.status is MemberStatus.ALIVE and is_server(each):
                 found.pop(f"{each.name} ({each.address})", None)
         return found
+
+    def _own_subjects(self, member: Member) -> list[str]:
+        """How a report from either pool names ``member``; empty unless it is of this cluster."""
+        if not self.cluster_id or cluster_id_of(member.tags) != self.cluster_id:
+            return []
+        names = (member.name, f"{member.name}.{member.tags.get('dc')}")
+        return [f"{name} ({member.address})" for name in names]
 
     def _refused(self) -> dict[str, str]:
         since = self._clock.now() - FOREIGN_AGE
@@ -121,8 +133,8 @@ class ClusterIdentity:
 
     def _note_member(self, event: MemberEvent) -> None:
         member = event.member
-        if self.cluster_id and cluster_id_of(member.tags) == self.cluster_id:
-            self._foreign.pop(f"{member.name} ({member.address})", None)
+        for subject in self._own_subjects(member):
+            self._foreign.pop(subject, None)
         self._alive.pop(member.name, None)
         if member.status is MemberStatus.ALIVE and event.change is not MemberChange.REAP:
             self._alive[member.name] = member

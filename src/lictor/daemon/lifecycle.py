@@ -189,6 +189,7 @@ class RunningAgent:
         wan = await self._open_wan(tags, metrics) if server else None
         if wan is not None:
             tags["wan_join_port"] = str(wan.address[1])
+            identity.wan_members = wan.members
         pool = lan_pool(
             self.config,
             self._gossip_runtime,

@@ -78,6 +78,16 @@ async def test_a_join_between_two_clusters_is_refused_and_both_keep_their_data(a
     await b.close()
 
 
+@simulated(1)
+async def test_a_server_that_ran_consul_is_foreign_only_until_it_has_joined(cluster, world):
+    report = cluster.agents["s0"].cluster.identity.report
+    report("s1.dc1", world.host("s1").address, "it is a server of Consul")
+    assert await findings(cluster, "s0", "foreign-cluster")
+    await cluster.start("s1", bootstrap_expect=0, retry_join=["s0"])
+    await asyncio.sleep(20)
+    assert not await findings(cluster, "s0", "foreign-cluster")
+
+
 @simulated(3)
 async def test_a_client_that_names_two_clusters_stays_with_the_first_also_while_it_is_down(
     a, world
