@@ -238,6 +238,8 @@ def restore(
     if tokens is not None and former_tokens is not None:
         present = {token.accessor_id for token in former_tokens}
         _echo_revived([token for token in tokens if token.accessor_id not in present])
+    elif is_consul_archive(content):
+        echo("Use Consul's tokens from now on: those in the snapshot are valid here.", err=True)
     else:
         echo(
             "Warning: the snapshot's tokens are valid again, also those replaced or deleted since.",

@@ -125,6 +125,12 @@ def from_consul(tmp_path, agent):
     return str(tmp_path / "consul.snap")
 
 
+def test_an_import_that_ends_the_callers_token_points_to_consuls(lictor, agent, reply, from_consul):
+    agent.answers |= {DRY_RUN: {}, "PUT /v1/snapshot": b"", "GET /v1/acl/tokens": reply(403, b"")}
+    done = lictor("snapshot", "restore", "-token=new", from_consul)
+    assert (done.code, "Consul's" in done.stderr, "bootstrap" in done.stderr) == (0, True, False)
+
+
 def report(count, *, refused):
     loss = {"Kind": "intention", "Reason": "left out\x1b[2J\n", "WidensAccess": True}
     losses = [{**loss, "Name": f"web\n{number} => db"} for number in range(count)]
