@@ -54,7 +54,7 @@ from .mesh.assigned_ports import catalog_ports
 from .mesh.exposed_checks import ExposedChecks, ExposedPaths
 from .mesh.lost_streams import LostStreams
 from .mesh.proxy_listeners import ProxyListeners
-from .mesh.sidecar import sidecars_without_port
+from .mesh.sidecar import registered_target, sidecars_without_port
 from .persistence import PersistedState, Persistence
 from .registrations import Registrations, restore
 from .responses import AgentService, LocalHealth, agent_service, local_health_check
@@ -119,6 +119,9 @@ class Agent:
             self._ran,
             output_max_size=identity.check_output_max_size,
             routed=self._exposed.routed,
+            fallback=partial(registered_target, self.local)
+            if identity.serves_other_networks
+            else None,
         )
         self.sync = AntiEntropy(
             identity.node,

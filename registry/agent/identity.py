@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from lictor.registry.config.agent import AgentConfig
+from lictor.registry.config.exposure import serves_other_networks
 from lictor.registry.model.definitions import CheckDefinition, ServiceDefinition
 from lictor.registry.model.records import Locality, Node
 
@@ -35,6 +36,8 @@ class AgentIdentity(msgspec.Struct, frozen=True, kw_only=True):
     """Allow script checks from configuration files."""
     sidecar_min_port: int = FIRST_PORT
     sidecar_max_port: int = LAST_PORT
+    serves_other_networks: bool = False
+    """Whether a proxy in another network can reach the agent's API."""
     expose_min_port: int = 21500
     expose_max_port: int = 21755
 
@@ -71,6 +74,7 @@ def configured_identity(config: AgentConfig, *, node_id: str) -> AgentIdentity:
         enable_local_script_checks=config.enable_local_script_checks,
         sidecar_min_port=config.ports.sidecar_min_port,
         sidecar_max_port=config.ports.sidecar_max_port,
+        serves_other_networks=serves_other_networks(config),
         expose_min_port=config.ports.expose_min_port,
         expose_max_port=config.ports.expose_max_port,
     )

@@ -81,6 +81,12 @@ def open_port_reason(config: AgentConfig, names: Callable[[Path], Sequence[str]]
     return ""
 
 
+def serves_other_networks(config: AgentConfig) -> bool:
+    """Whether HTTP or gRPC listens beyond loopback, or on a socket that a container can mount."""
+    of = config.listeners
+    return not all(_is_loopback(it.host) for it in (*of.http, *of.https, *of.grpc, *of.grpc_tls))
+
+
 def _is_loopback(host: str) -> bool:
     with suppress(ValueError):
         return ipaddress.ip_address(host).is_loopback

@@ -155,9 +155,14 @@ class Runner:
         *,
         output_max_size: int = 4096,
         routed: Callable[[str, CheckRules], CheckRules] = lambda _, rules: rules,
+        fallback: Callable[[str], str] | None = None,
     ) -> None:
-        """``routed`` returns the rules for a check's next probe, which may go through a proxy."""
+        """``routed`` returns the rules for a check's next probe, which may go through a proxy.
+
+        ``fallback`` returns the address to try after a TCP check has failed, if it has one.
+        """
         self._routed = routed
+        self._fallback = fallback or (lambda _: "")
         self._runtime = runtime
         self._probers = probers
         self._registry = registry
@@ -274,7 +279,14 @@ class Runner:
 
     async def _probe(self, check_id: str, kind: str, run: Run) -> CheckResult:
         try:
-            return await RUN[kind](run)
+            first = await RUN[kind](run)
+            if first.status != CRITICAL or not (address := self._fallback(check_id)):
+                return first
+            rules = msgspec.structs.replace(run.rules, tcp=address)
+            second = await RUN[kind](replace(run, rules=rules))
+            if second.status != CRITICAL:
+                return second
+            return CheckResult(CRITICAL, f"{first.output}; {second.output}")
         except Exception as error:
             log.exception("check raised an exception", check=check_id, type=kind)
             return CheckResult(CRITICAL, f"internal error: {error}")

@@ -12,6 +12,7 @@ import msgspec
 
 from lictor import phrases
 from lictor.connect.records import OUTBOUND_ONLY
+from lictor.registry.agent.local_state import LocalState
 from lictor.registry.agent.validation import BAD_STATUS, STATUSES, check_problem, meta_problem
 from lictor.registry.compat.durations import Duration
 from lictor.registry.errors import Refused
@@ -97,6 +98,23 @@ def with_sidecar(definition: ServiceDefinition) -> list[ServiceDefinition]:
         proxy=_proxy(spec.proxy or ProxyDefinition(), definition),
     )
     return [definition, _with_checks(named, definition)]
+
+
+def registered_target(local: LocalState, check_id: str) -> str:
+    """For a sidecar's default check, its registered ``host:port`` if that differs; else empty.
+
+    A sidecar in another container or on another host cannot be reached on the agent's loopback.
+    """
+    check = local.checks.get(check_id)
+    if check is None or check.rules is None or check.rules.name != phrases.SIDECAR_CHECK:
+        return ""
+    service = local.services.get(check.record.service_id)
+    if service is None or not service.sidecar:
+        return ""
+    host, port = service.record.address, service.record.port
+    if host in {"", "127.0.0.1"} or check.rules.tcp != f"127.0.0.1:{port}":
+        return ""
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def _with_checks(sidecar: ServiceDefinition, parent: ServiceDefinition) -> ServiceDefinition:

@@ -210,6 +210,7 @@ class AgentHarness:
         self.commands = ScriptedCommands()
         self.containers = ScriptedContainers()
         self.data_dir = data_dir
+        self.network: Any = None
         self.identity = AgentIdentity(
             **{
                 "node_name": "n1",
@@ -227,7 +228,7 @@ class AgentHarness:
             clock=self.clock,
             rng=Random(self._seed),
             disk=self.disk,
-            network=None,  # type: ignore[arg-type]  # nothing here dials
+            network=self.network,
         )
         return Agent(
             self.identity,

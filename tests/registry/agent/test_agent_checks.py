@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from itertools import pairwise
+from types import SimpleNamespace
 from typing import Any
 
 import msgspec
@@ -13,9 +14,11 @@ from support.mentions import Mentions
 from lictor.registry.agent.checks.http import HTTPResponse
 from lictor.registry.agent.checks.runner import COMMAND_SLOT_TIMEOUT, MAX_COMMANDS
 from lictor.registry.agent.checks.script import CommandResult
+from lictor.registry.agent.identity import configured_identity
 from lictor.registry.errors import InvalidRequest, Refused
 from lictor.registry.model.commands.catalog import RegisterEntity
 
+from ..config_builders import config
 from .builders import SECOND, answer, check, service, ttl
 from .harness import AgentHarness
 
@@ -275,3 +278,48 @@ async def test_invalid_utf8_output_reaches_the_catalog_as_text():
             "HTTP GET http://web/: 200 O\N{REPLACEMENT CHARACTER}"
         )
         assert known["_node_maintenance"].notes.count("\N{REPLACEMENT CHARACTER}") == 2
+
+
+@pytest.mark.parametrize(
+    ("is_open", "listening", "status", "output"),
+    [
+        (True, "127.0.0.1", "passing", "127.0.0.1:21000"),
+        (True, "10.0.0.7", "passing", "10.0.0.7:21000"),
+        (True, "", "critical", "127.0.0.1:21000 ... 10.0.0.7:21000"),
+        (False, "10.0.0.7", "critical", "127.0.0.1:21000"),
+    ],
+)
+async def test_a_sidecar_is_checked_on_loopback_and_at_its_address(
+    is_open, listening, status, output
+):
+    async def connect_stream(factory, host, port, **_):
+        if host != listening:
+            raise ConnectionRefusedError(111, "refused")
+        return SimpleNamespace(abort=lambda: None), factory()
+
+    w = AgentHarness(serves_other_networks=is_open)
+    w.network = SimpleNamespace(connect_stream=connect_stream)
+    w.agent = w.new_agent()
+    async with w:
+        own = {"TCP": "127.0.0.1:21000", "Interval": 10 * SECOND}
+        connect = {"SidecarService": {}}
+        await w.agent.register_service(
+            service(Name="api", Address="10.0.0.7", Port=80, Check=own, Connect=connect)
+        )
+        await w.clock.advance(11)
+        found = w.agent.local.checks["service:api-sidecar-proxy:1"].record
+        assert (found.status, found.output) == (status, Mentions(output))
+        assert "10.0.0.7" not in w.agent.local.checks["service:api"].record.output
+
+
+@pytest.mark.parametrize(
+    ("setting", "expected"),
+    [
+        ("", False),
+        ('client_addr = "0.0.0.0"', True),
+        ('addresses { dns = "0.0.0.0" }', False),
+        ('addresses { http = "unix:///run/agent.sock" }', True),
+    ],
+)
+def test_only_an_api_beyond_loopback_can_have_a_sidecar_elsewhere(setting, expected):
+    assert configured_identity(config(setting), node_id="").serves_other_networks == expected
