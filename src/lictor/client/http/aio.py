@@ -174,7 +174,9 @@ class AsyncHTTPClient(BaseHTTPClient):
     @cached_property
     def _origin(self) -> str:
         endpoint = self.endpoint
-        return "http://localhost" if endpoint.path else endpoint.url.replace("//:", "//localhost:")
+        if endpoint.path:
+            return f"{endpoint.scheme}://localhost"
+        return endpoint.url.replace("//:", "//localhost:")
 
     def _options(self, method: str) -> dict[str, Any]:
         endpoint = self.endpoint

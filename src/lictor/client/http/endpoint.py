@@ -22,6 +22,8 @@ if TYPE_CHECKING:
 PLAIN_PORT: Final = 80
 TLS_PORT: Final = 443
 MAX_PROXY_HEAD: Final = 64 * 1024
+NOMAD_SOCKET: Final = "alloc/tmp/consul_http.sock"
+"""Nomad relays it to the agent's port, which may need TLS. Other sockets ignore ``ssl``."""
 
 
 class DialFailed(OSError):
@@ -162,9 +164,14 @@ def endpoint_from(settings: ConnectionSettings, credentials: Credentials | None 
     if not separator:
         scheme, rest = "http", settings.address
     if scheme == "unix":
-        return Endpoint(
-            "http", "localhost", PLAIN_PORT, url=f"http://{quote(rest, safe='')}", path=rest
-        )
+        scheme = "https" if settings.ssl and rest.endswith(NOMAD_SOCKET) else "http"
+        url = f"{scheme}://{quote(rest, safe='')}"
+        endpoint = Endpoint(scheme, "localhost", PLAIN_PORT, url=url, path=rest)
+        if scheme == "https":
+            endpoint.tls = credentials or Credentials(settings)
+            endpoint.tls.tls_context()
+            endpoint.server_name = settings.server_name or endpoint.host
+        return endpoint
     if scheme not in {"http", "https"}:
         raise BadConnectionSettings(
             f"the agent's address starts with {scheme}://; use http://, https:// or unix://"

@@ -5,13 +5,32 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
+import ssl
 import weakref
 from collections.abc import AsyncGenerator
 from typing import Any
 
 import aiohttp
+from typing_extensions import override
 
 from .connections import MAX_IDLE_TIME
+
+
+class _UnixConnector(aiohttp.UnixConnector):
+    """Uses a request's TLS context, which aiohttp ignores on a Unix socket.
+
+    Despite its name, ``_create_connection`` is the method that aiohttp documents for subclasses.
+    """
+
+    @override
+    async def _create_connection(self, req: Any, traces: Any, timeout: Any) -> Any:
+        protocol: Any = await super()._create_connection(req, traces, timeout)
+        if isinstance(req.ssl, ssl.SSLContext):
+            secured = await asyncio.get_running_loop().start_tls(
+                protocol.transport, protocol, req.ssl, server_hostname=req.server_hostname
+            )
+            protocol.connection_made(secured)
+        return protocol
 
 
 class LoopPool:
@@ -24,7 +43,7 @@ class LoopPool:
         # aiohttp's own limit would count blocking queries and renewals too.
         options: dict[str, Any] = {"limit": 0, "keepalive_timeout": MAX_IDLE_TIME}
         connector = (
-            aiohttp.UnixConnector(unix_path, **options)
+            _UnixConnector(unix_path, **options)
             if unix_path
             else aiohttp.TCPConnector(socket_factory=self._new_socket, **options)
         )
