@@ -95,6 +95,5 @@ VOLUME /data /consul/data
 EXPOSE 8300 8301/tcp 8301/udp 8302/tcp 8302/udp 8500 8600/tcp 8600/udp
 ENTRYPOINT ["docker-entrypoint.sh"]
 
-# An image that is built on this one has Debian's shell. It may replace the entry point, so it does not start as root.
+# An image that is built on this one has Debian's shell. It keeps the user: Dockerfiles for Consul's image expect root.
 ONBUILD RUN [ ! -e /usr/local/libexec/lictor/consul ] || ln -sf dash /bin/sh
-ONBUILD USER lictor

@@ -87,6 +87,8 @@ def _plan(
     inline = _merge(
         sources.parse(text, source="-hcl", kind="hcl", warn=_ignore) for text in values["hcl"]
     )
+    texts = [*_texts([settings, inline])]
+    folders.choose_working_directory([*(words or ()), *texts])
 
     first = [f"-config-dir={path}" for path in added]
     if words is None:
@@ -101,7 +103,7 @@ def _plan(
         data = folders.data
     else:
         data = Path(settings.get("data_dir") or folders.data)
-    used = [data, *added, *paths, *_named_paths([settings, inline])]
+    used = [data, *added, *paths, *_named_paths(texts)]
     refuse_bitnami_setup(folders, env, used, has_command=has_command)
     first.append(f"-data-dir={data}")
     is_server = words is None or _is_server(values["server"], inline, settings)
@@ -137,15 +139,20 @@ def _takeover_flags(data: Path, *, is_server: bool) -> list[str]:
     return [*flags, f"-hcl=import_snapshot = {json.dumps(str(snapshot), ensure_ascii=False)}"]
 
 
-def _named_paths(value: object) -> Iterator[Path]:
-    """The files that settings name, such as certificates."""
+def _texts(value: object) -> Iterator[str]:
+    """The strings in settings, at any depth."""
     if isinstance(value, dict):
         value = list(value.values())
     if isinstance(value, list):
         for each in value:
-            yield from _named_paths(each)
-    elif isinstance(value, str) and value.startswith("/") and os.path.isfile(value):  # noqa: PTH113
-        yield Path(value)
+            yield from _texts(each)
+    elif isinstance(value, str):
+        yield value
+
+
+def _named_paths(texts: Iterable[str]) -> list[Path]:
+    """The files that settings name, such as certificates."""
+    return [Path(it) for it in texts if it.startswith("/") and os.path.isfile(it)]  # noqa: PTH113
 
 
 def _single_server_data(folders: Folders, env: Mapping[str, str]) -> Path:

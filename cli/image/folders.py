@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import os
+import re
 import tempfile
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -27,12 +28,19 @@ PROGRAMS: Final = "usr/local/libexec/lictor"
 
 _SYSTEM: Final = ("/dev", "/etc", "/root", "/usr")
 
+_WORD: Final = re.compile(r"""[^\s=@;&|<>()"']+""")
+_NO_PATH: Final = re.compile(
+    r"/.*|\./?|\.\.(/.*)?"
+    r"|s?bin|boot|consul|data|dev|etc|home|lib|media|mnt|opt|proc|root|run|srv|sys|tmp|usr|var"
+)
+"""Words that say nothing about the working directory, such as the ``consul`` of a script."""
+
 
 def owner_of(path: Path) -> int | None:
     """The owner's ID; ``None`` if ``path`` is missing or out of reach."""
     try:
         return path.stat().st_uid
-    except OSError:
+    except (OSError, ValueError):  # a setting may have a null character
         return None
 
 
@@ -55,6 +63,24 @@ class Folders:
         self.replaces_consul = (root / PROGRAMS / "consul").exists()
         """Whether the image was built with ``REPLACE_CONSUL``."""
         self._consul = root / "consul"
+        self._has_left_home = False
+
+    def choose_working_directory(self, texts: Iterable[str]) -> None:
+        """Leave ``/data`` for ``/``, where Consul's image starts, if ``texts`` name paths there.
+
+        One path that exists in ``/data`` prevents that, or undoes it.
+        """
+        if not self.replaces_consul or not (self._has_left_home or Path.cwd() == self.home):
+            return
+        paths = [it for text in texts for it in _WORD.findall(text) if not _NO_PATH.fullmatch(it)]
+
+        def has_any(folder: Path) -> bool:
+            return any(owner_of(folder / path) is not None for path in paths)
+
+        leaves = has_any(self.root) and not has_any(self.home)
+        if leaves != self._has_left_home:  # root without capabilities cannot enter /data
+            os.chdir(self.root if leaves else self.home)
+        self._has_left_home = leaves
 
     def owners(self, data: Path) -> set[int]:
         """Who has stored ``data``; failing that, who owns the folder and the configuration."""

@@ -48,6 +48,7 @@ def _prepare(root: Path, called: str, words: list[str]) -> list[str]:
     env, is_entry = os.environ, called not in NAMES
     folders = Folders(root, env, Mounts(os.fsdecode(Path("/proc/self/mountinfo").read_bytes())))
     program, *arguments = _command(words) if is_entry else [called, *words]
+    folders.choose_working_directory([program, *arguments])
     is_ours = program in NAMES
     is_agent = is_ours and arguments[:1] == ["agent"]
     writes_files = called == "consul" and not FILE_COMMANDS.isdisjoint(arguments[:1])
@@ -72,18 +73,24 @@ def _prepare(root: Path, called: str, words: list[str]) -> list[str]:
         command = [*INIT, *command]
     user = users.choose_user(users.current_user(), env, folders.owners(data or folders.data))
     if keeps_user or user is None:
-        if data:
-            require_writable(data)
-        if is_agent and os.geteuid() == 0:
-            echo("==> The agent runs as root, as the container's settings ask.", err=True)
-        return command
+        return _agent_as_current_user(command, folders, data) if is_agent else command
 
     if is_entry or is_agent:
         _hand_over_folders(folders, user, data, is_script=not is_ours)
     users.hand_over_streams(user)
     if env.get("HOME") == "/root":
         env["HOME"] = str(folders.home)
-    return [*users.switch_command(user, env), *command]
+    return [*users.switch_command(user, env, is_script=not is_ours), *command]
+
+
+def _agent_as_current_user(command: list[str], folders: Folders, data: Path | None) -> list[str]:
+    if data:
+        require_writable(data)
+    if os.geteuid() == 0:
+        echo("==> The agent runs as root, as the container's settings ask.", err=True)
+    elif folders.replaces_consul and users.file_access("CapAmb"):
+        return [*users.WITHOUT_FILE_ACCESS, *command]
+    return command
 
 
 def _hand_over_folders(

@@ -25,8 +25,17 @@ ROOT: Final = User(0, 0)
 LICTOR: Final = User(999, 999)
 CONSUL: Final = User(100, 1000)
 
+SETPRIV: Final = "/usr/bin/setpriv"
+
 _SET_IDS: Final = 1 << 6 | 1 << 7
 """CAP_SETGID and CAP_SETUID."""
+
+_FILE_ACCESS: Final = {"chown": 0, "dac_override": 1, "fowner": 3}
+"""The capabilities that give root its access to files, with their numbers."""
+
+_LOWERED: Final = ",".join(f"-{name}" for name in _FILE_ACCESS)
+WITHOUT_FILE_ACCESS: Final = (SETPRIV, f"--inh-caps={_LOWERED}", f"--ambient-caps={_LOWERED}", "--")
+"""The prefix that runs a command without the capabilities of a script."""
 
 
 def current_user() -> User:
@@ -51,22 +60,37 @@ def _id(env: Mapping[str, str], name: str, default: int) -> int:
     return int(text)
 
 
+def _capabilities(kind: str) -> int:
+    return int(Path("/proc/self/status").read_text().partition(f"{kind}:")[2].split()[0], 16)
+
+
+def file_access(kind: str) -> list[str]:
+    """The capabilities for files in this process's set ``kind``, such as ``CapAmb``."""
+    held = _capabilities(kind)
+    return [name for name, number in _FILE_ACCESS.items() if held >> number & 1]
+
+
 def require_right_to_switch() -> None:
     """Raise Failure if the container lacks the capabilities to drop root."""
-    effective = Path("/proc/self/status").read_text().partition("CapEff:")[2].split()[0]
-    if int(effective, 16) & _SET_IDS != _SET_IDS:
+    if _capabilities("CapEff") & _SET_IDS != _SET_IDS:
         raise Failure(
             "==> This container cannot drop root without the capabilities SETUID and SETGID. "
             f"Start it with --user {LICTOR.uid}:{LICTOR.gid}, which needs no capability."
         )
 
 
-def switch_command(user: User, env: Mapping[str, str]) -> list[str]:
-    """The prefix that runs a command as ``user``, with the groups of ``--group-add``."""
+def switch_command(user: User, env: Mapping[str, str], *, is_script: bool = False) -> list[str]:
+    """The prefix that runs a command as ``user``, with the groups of ``--group-add``.
+
+    A script keeps root's access to files. As root, it would make files that its agent cannot read.
+    """
     groups = ",".join(map(str, {*os.getgroups()} - {os.getegid()} | {user.gid}))
-    words = ["/usr/bin/setpriv", f"--reuid={user.uid}", f"--regid={user.gid}", f"--groups={groups}"]
+    words = [SETPRIV, f"--reuid={user.uid}", f"--regid={user.gid}", f"--groups={groups}"]
+    kept = file_access("CapEff") if is_script else []
     if "CONSUL_ALLOW_PRIVILEGED_PORTS" in env:
-        words += ["--inh-caps=+net_bind_service", "--ambient-caps=+net_bind_service"]
+        kept.append("net_bind_service")
+    if raised := ",".join(f"+{name}" for name in kept):
+        words += [f"--inh-caps={raised}", f"--ambient-caps={raised}"]
     return [*words, "--"]
 
 

@@ -3,6 +3,8 @@
 import errno
 import json
 import os
+import shlex
+import subprocess
 import tempfile
 from pathlib import Path
 
@@ -13,7 +15,15 @@ from lictor.cli.console.flags import parse
 from lictor.cli.image.agent import plan_agent
 from lictor.cli.image.folders import PROGRAMS, Folders
 from lictor.cli.image.mounts import Mounts
-from lictor.cli.image.users import CONSUL, LICTOR, ROOT, User, choose_user
+from lictor.cli.image.users import (
+    CONSUL,
+    LICTOR,
+    ROOT,
+    WITHOUT_FILE_ACCESS,
+    User,
+    choose_user,
+    switch_command,
+)
 from lictor.process.errors import Failure
 
 DEFAULT = User(0, LICTOR.gid)
@@ -269,3 +279,62 @@ def test_bitnamis_folders_and_variables_may_be_used_by_a_command():
 def test_a_variable_that_applications_use_too_only_causes_a_warning(capsys):
     assert planned("", CONSUL_DATACENTER="dc2")["server"]
     assert "-datacenter" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("command", "in_data", "expected"),
+    [
+        (["agent", "-config-dir=consul/config"], "", "."),
+        (["agent", "-config-dir", "conf"], "", "."),
+        (["./init.sh"], "", "."),
+        (["sh", "-c", "sleep 1;consul kv put a @'init.sh'"], "", "."),
+        (["./init.sh"], "init.sh", "data"),
+        (["agent", "-config-dir=conf", "-data-dir=state"], "state", "data"),
+        (["sh", "-c", "consul snapshot save new.snap"], "", "data"),
+        (["agent", "-config-dir=.", "-config-dir=../conf", "-config-dir=/tmp"], "", "data"),
+        (["kv", "put", "a", "x" * 5000], "", "data"),
+    ],
+)
+def test_a_relative_path_is_also_found_from_the_root(tmp_path, command, in_data, expected):
+    image = folders()
+    for folder in ("data", "conf"):
+        Path(folder).mkdir()
+    Path("init.sh").touch()
+    Path("data", in_data).touch()
+    os.chdir("data")
+    image.choose_working_directory(command)
+    assert Path.cwd() == tmp_path / expected
+
+
+@pytest.mark.parametrize(("is_default", "start"), [(True, "data"), (False, "usr")])
+def test_the_default_image_and_another_directory_stay_as_they_are(request, is_default, start):
+    if is_default:
+        request.getfixturevalue("default_image")
+    image = folders()
+    Path("data").mkdir()
+    os.chdir(start)
+    image.choose_working_directory(["consul/config"])
+    assert Path.cwd().name == start
+
+
+def test_a_relative_path_in_a_setting_is_also_found_from_the_root(tmp_path):
+    image = folders()
+    Path("consul/config/a.json").write_text('{"tls": {"defaults": {"ca_file": "ca.pem"}}}')
+    Path("ca.pem").touch()
+    Path("data").mkdir()
+    os.chdir("data")
+    plan_agent([], image, {}, names_program=False)
+    assert Path.cwd() == tmp_path
+    (tmp_path / "data/state").mkdir()
+    plan_agent(['-hcl=data_dir="state"'], image, {}, names_program=False)
+    assert Path.cwd() == tmp_path / "data"
+
+
+@pytest.mark.slow
+@pytest.mark.needs_root
+def test_a_script_writes_to_a_folder_of_root_and_its_agent_does_not():
+    Path("shared").mkdir(mode=0o700)
+    as_agent = shlex.join([*WITHOUT_FILE_ACCESS, "touch", "shared/agent"])
+    script = f"echo secret >shared/token && chmod 600 shared/token && ! {as_agent}"
+    subprocess.run([*switch_command(LICTOR, {}, is_script=True), "sh", "-c", script], check=True)
+    assert {it.name: it.stat().st_uid for it in Path("shared").iterdir()} == {"token": LICTOR.uid}

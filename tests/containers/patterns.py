@@ -136,7 +136,16 @@ def users(project: Project) -> None:
     for service in ("default", "root", "restricted"):
         project.exits(service, 0)
     project.exits("no-capabilities", 1, "--user")
-    expect_derived_user("lictor")
+    expect_derived_user("lictor", "RUN touch /init.sh && chmod +x /init.sh")
+
+
+def scripts(project: Project) -> None:
+    project.exits("init", 0)
+    project.exits("relative", 0)
+    project.serves("agent")
+    expect(project.get("agent", "catalog/datacenters") == ["shared"], "the relative path is read")
+    status = project.shell("agent", "grep CapPrm: /proc/$(cat /tmp/agent.pid)/status")
+    expect(int(status.split()[1], 16) == 1 << 10, f"only CAP_NET_BIND_SERVICE, not {status}")
 
 
 def default_image(project: Project) -> None:
@@ -148,8 +157,8 @@ def default_image(project: Project) -> None:
     expect_derived_user("lictor-default")
 
 
-def expect_derived_user(image: str) -> None:
-    dockerfile = f'FROM {image}\nENTRYPOINT ["id", "-u"]\n'
+def expect_derived_user(image: str, step: str = "") -> None:
+    dockerfile = f'FROM {image}\n{step}\nCMD ["id", "-u"]\n'
     built = run("docker", "build", "--quiet", "-", stdin=dockerfile, seconds=BUILD_SECONDS).strip()
     try:
         uid = int(run("docker", "run", "--rm", built, seconds=ASK_SECONDS))
@@ -161,7 +170,7 @@ def expect_derived_user(image: str) -> None:
 PATTERNS = {
     check.__name__.replace("_", "-"): check
     for check in (
-        *(users, tools, local_config, mounted_data, used_volumes),
+        *(users, scripts, tools, local_config, mounted_data, used_volumes),
         *(no_command, data_dir_in_file, low_port, one_expects, dev_join, default_image),
     )
 }
