@@ -52,5 +52,5 @@ def refuse_consul_server_data(data_dir: str, disk: Disk) -> None:
         raise InvalidConfig(
             f'data_dir "{data_dir}" belongs to a Consul server, and Lictor has not changed it. '
             "To move the data, start Consul and run `consul snapshot save`, then start Lictor on "
-            "an empty directory with import_snapshot. See docs/guides/migrating.md."
+            "an empty directory with import_snapshot. See docs/guides/from-consul.md."
         )

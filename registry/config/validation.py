@@ -160,7 +160,7 @@ def _consul_data_dir(config: AgentConfig, read: Callable[[Path], bytes]) -> Iter
     if config.consul_data_dir and (config.dev or (config.server and not config.import_snapshot)):
         yield (
             "consul_data_dir is for client agents, and for servers with import_snapshot; "
-            'see "Servers that run services" in docs/guides/migrating.md'
+            'see "Start the servers" in docs/guides/migrating.md'
         )
     if config.import_snapshot and not config.server:
         yield "import_snapshot is for servers; remove it, or set server = true"

@@ -15,6 +15,7 @@ PARALLEL = f"{SERIAL} -n 3 --dist loadfile --no-loadscope-reorder"
 DATACENTERS = "-m soak.upgrade_datacenters"
 MIGRATION = "-m soak.migration --dwell"
 NEMESIS = "-m support.nemesis --seed {seed} --thorough"
+HOSTS_WITH_CONSUL = "nspawn debootstrap micromamba consul root"
 
 RELEASE_CHECK = [
     Part("tests", 930, f"{SUITE} fixed --pass=release {PARALLEL}"),
@@ -47,7 +48,8 @@ RELEASE_CHECK = [
     light("migration", 225, f"{MIGRATION} 40 finish", "consul"),
     light("migration-abort", 200, f"{MIGRATION} 10 abort-lictor abort-consul", "consul"),
     light("migration-finish", 300, f"{MIGRATION} 10 enroll finish-lictor finish-consul", "consul"),
-    light("migration-servers", 200, "-m soak.migration.three_hosts", "consul root"),
+    light("from-consul", 260, "-m soak.hosts.from_consul", HOSTS_WITH_CONSUL, limit=2700),
+    light("live-move", 500, "-m soak.hosts.live_move", HOSTS_WITH_CONSUL, limit=2700),
     light("links", 550, "-m soak.links", "envoy iproute2"),
     light(
         "automation",
@@ -90,12 +92,5 @@ SOAK = [
     Part("schema", 120, "-m soak.schema --seed {seed} --examples 3"),
     Part("damaged-data", 120, "-m support.damage_sweep --seed {seed} --sample 3"),
     Part("nemesis-five", 150, f"{NEMESIS} --servers 5"),
-    Part(
-        "from-consul",
-        260,
-        "-m soak.hosts.from_consul",
-        "nspawn debootstrap micromamba consul root",
-        limit=2700,
-    ),
     Part("gossip", 480, "-m bench.gossip --seed {seed} --out build/soak"),
 ]

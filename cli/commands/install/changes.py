@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shlex
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TypeAlias, assert_never
@@ -10,7 +11,6 @@ from typing import TypeAlias, assert_never
 from lictor.cli.commands.init.inventory import HostSpec
 
 from .backup import Backup
-from .consul.record import Replaced
 
 
 @dataclass(frozen=True)
@@ -80,23 +80,21 @@ class Bootstrap:
 
 
 @dataclass(frozen=True)
-class SaveConsulState:
-    """Save the state of Consul's stopped server, for the import."""
+class Call:
+    """A step of a move from Consul. ``action`` gets the seconds for which it may wait."""
 
-    consul: Replaced = field(repr=False)
+    text: str
+    action: Callable[[float], None] = field(repr=False)
 
 
 Change: TypeAlias = (
-    Run
-    | MakeDirectory
-    | Write
-    | Remove
-    | MoveData
-    | Start
-    | CreateSecrets
-    | Bootstrap
-    | SaveConsulState
+    Run | MakeDirectory | Write | Remove | MoveData | Start | CreateSecrets | Bootstrap | Call
 )
+
+
+def systemctl(*words: str) -> Run:
+    """Run that program."""
+    return Run(("systemctl", *words))
 
 
 def describe(change: Change) -> str:
@@ -120,8 +118,8 @@ def describe(change: Change) -> str:
             text = f"{action} for {server.name} at {server.address} in {server.datacenter}"
         case Bootstrap():
             text = "Bootstrap the cluster, hold its format, and save the operator's tokens"
-        case SaveConsulState(consul):
-            text = f"Save Consul's state from {consul.data_dir}"
+        case Call():
+            text = change.text
         case _:
             assert_never(change)
     return text

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -24,7 +25,8 @@ SYSTEMD_RUNTIME: Final = Path("/run/systemd/system")
     "Copy this configuration to /etc/lictor, such as a host's folder from `lictor init`.",
 )
 @flag("-from-consul", BOOL, "Replace the running consul.service, with its settings and data.")
-@flag("-accept-loss", BOOL, "With -from-consul: go on even if a loss could widen access.")
+@flag("-live", BOOL, "With -from-consul: take this host's next step in a move without a pause.")
+@flag("-accept-loss", BOOL, "In a move from Consul: go on even if a loss could widen access.")
 @flag("-uninstall", BOOL, "Stop and remove the units. The data and the configuration stay.")
 @flag("-node", TEXT, "A new host's node name; by default the invitation's, or the host name.")
 @flag("-bind", text_named("address"), "The IP address at which the others reach a new host.")
@@ -38,6 +40,7 @@ def install(
     enroll_file: str | None,
     config_dir: str | None,
     from_consul: bool,
+    live: bool,
     accept_loss: bool,
     uninstall: bool,
     node: str | None,
@@ -81,8 +84,7 @@ def install(
             "Error: give only one of -new-cluster, -enroll-file, -config-dir, -from-consul, "
             "-uninstall"
         )
-    if accept_loss and not from_consul:
-        raise Failure("Error: -accept-loss needs -from-consul")
+    _check_move_flags(from_consul, live, accept_loss, uninstall)
     given = {"node_name": node, "bind_addr": bind, "datacenter": datacenter and datacenter.lower()}
     settings = {name: value for name, value in given.items() if value}
     if settings and not (new_cluster or enroll_file):
@@ -91,20 +93,35 @@ def install(
         raise Failure("Error: -timeout must be positive")
     _require_root_and_systemd()
     from . import driver  # loads OpenSSL, which -h does not need
-    from .consul.record import RECORD
+    from .consul.record import RECORD, SPLIT, paths_of_manual_swap
     from .facts import Request
 
+    if (
+        from_consul
+        or RECORD.exists()
+        or SPLIT.exists()
+        or (not uninstall and paths_of_manual_swap())
+    ):
+        if new_cluster or enroll_file or config_dir:
+            raise Failure("Error: this host moves from Consul; run `lictor install` without flags")
+        from .consul import driver as move  # loads the server's state store
+
+        step = move.return_to_consul if uninstall else partial(move.replace_consul, live=live)
+        step(accept_loss=accept_loss, dry_run=dry_run, timeout=timeout)
+        return
     if uninstall:
         driver.uninstall(dry_run=dry_run)
-        return
-    if RECORD.exists() and (new_cluster or enroll_file or config_dir):
-        raise Failure("Error: this host has replaced Consul; run `lictor install` without flags")
-    if from_consul or RECORD.exists():
-        driver.replace_consul(accept_loss=accept_loss, dry_run=dry_run, timeout=timeout)
         return
     folder = Path(config_dir).resolve() if config_dir else None
     request = Request(new_cluster=new_cluster, folder=folder, settings=settings)
     driver.install(request, enroll_file or "", restore or "", dry_run=dry_run, timeout=timeout)
+
+
+def _check_move_flags(from_consul: bool, live: bool, accept_loss: bool, uninstall: bool) -> None:
+    if live and not from_consul:
+        raise Failure("Error: -live needs -from-consul")
+    if accept_loss and not (uninstall or (from_consul and not live)):
+        raise Failure("Error: -accept-loss needs -uninstall, or -from-consul without -live")
 
 
 def _require_root_and_systemd() -> None:

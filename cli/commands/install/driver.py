@@ -6,23 +6,18 @@ import fcntl
 import os
 import socket
 from collections.abc import Iterator, Sequence
-from contextlib import chdir, contextmanager
+from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
 
-import msgspec
-
-from lictor.daemon.preflight import check_consul_directory
+from lictor.client.errors import ClientError
 from lictor.process.errors import Failure
 from lictor.process.terminal import echo
-from lictor.raft.errors import StorageError
 from lictor.registry.config import AgentConfig, InvalidConfig
 from lictor.registry.config.templates import InvalidAddress
 
 from . import bootstrap, changes, enrollment, layout, system
 from .backup import check_successor, read_backup
-from .consul.record import RECORD, SAVED_UNITS, Replaced, read_record
-from .consul.record import UNIT as CONSUL_UNIT
 from .facts import Facts, Request
 from .plan import notes, plan_install, plan_uninstall, resolver_obstacle
 from .preview import port_problems, preview
@@ -35,7 +30,7 @@ def install(
     request: Request, enroll_file: str, restore: str, *, dry_run: bool, timeout: float
 ) -> None:
     """Make this host a running member. All checks come before the first change."""
-    with _exclusive_run():
+    with exclusive_run():
         facts = survey(request.folder)
         if file := enroll_file or _configured_invitation(request, facts):
             request = replace(request, invitation=enrollment.find_invitation(file, facts))
@@ -57,7 +52,7 @@ def install(
                 planned = plan_install(request, facts, Source.EXISTING, config)
         elif request.invitation:
             echo(f"This host has the data of {config.node_name}, so the invitation is not used.")
-        _carry_out(planned, dry_run=dry_run, timeout=timeout)
+        carry_out(planned, dry_run=dry_run, timeout=timeout)
         if source is Source.EXISTING:
             echo(*(f"Warning: {each}" for each in warnings), err=True)
         echo(*notes(facts, config, planned))
@@ -67,52 +62,11 @@ def install(
             _conclude(facts, source, config, timeout)
 
 
-def replace_consul(*, accept_loss: bool, dry_run: bool, timeout: float) -> None:
-    """Replace this host's Consul agent, or complete that. All checks precede the first change."""
-    from .consul import inspection, move  # these load the server's state store
-
-    with _exclusive_run():
-        recorded, pid = read_record(), inspection.consul_pid()
-        if recorded is None and not pid:
-            raise Failure(f"Error: {CONSUL_UNIT} does not run; start it, so that it can be checked")
-        consul = recorded or inspection.inspect_consul(pid, accept_loss=accept_loss)
-        with chdir(consul.working_directory):
-            facts = survey(None, consul)
-            if recorded is None and (facts.has_data or facts.unit(layout.AGENT_UNIT).has_process):
-                raise Failure(f"Error: Lictor has run on this host; move away {facts.data_dir}")
-            source = choose_source(Request(), facts)
-            config, warnings = preview(Request(), facts, source)
-            if pid:
-                check_consul_directory(config)
-        no_news = ("skipping ", "bootstrap_expect ")  # Consul skips those files; we set the number
-        echo(*(f"Warning: {it}" for it in warnings if not it.startswith(no_news)), err=True)
-        planned = plan_install(Request(), facts, source, config)
-        if recorded is None:
-            first = next(at for at, it in enumerate(planned) if isinstance(it, changes.Write))
-            planned.insert(first, changes.Write(RECORD, msgspec.json.encode(consul), 0o600))
-        if not SAVED_UNITS.exists():
-            planned.append(changes.MakeDirectory(SAVED_UNITS, 0o700))
-        planned += move.plan_swap(consul, facts.program, is_server=config.server)
-        _carry_out(planned, dry_run=dry_run, timeout=timeout)
-        echo(*notes(facts, config, planned))
-        if dry_run:
-            return
-        agent = f"The {'server' if config.server else 'client'} {config.node_name}"
-        if reason := move.await_start(timeout):
-            echo(f"{agent} answers nothing yet. {reason}.", "Run this command on the others now.")
-            return
-        await_member(config, resolves=False, timeout=timeout)
-        echo(f"{agent} {verdict(config, resolves=False)}")
-
-
 def uninstall(*, dry_run: bool) -> None:
-    """Stop and remove the units, and return to Consul if this host has replaced it."""
-    with _exclusive_run():
-        planned = plan_uninstall(installed_files(), [name for _, name in socket.if_nameindex()])
-        if consul := read_record():
-            _return_to(consul, planned, dry_run=dry_run)
-            return
-        _carry_out(planned, dry_run=dry_run, timeout=0.0)
+    """Stop and remove the units."""
+    with exclusive_run():
+        planned = removal()
+        carry_out(planned, dry_run=dry_run, timeout=0.0)
     if planned and not dry_run:
         if not any((drop_ins := layout.DROP_IN.parent).glob("*")):
             system.remove(drop_ins)
@@ -123,23 +77,13 @@ def uninstall(*, dry_run: bool) -> None:
         )
 
 
-def _return_to(consul: Replaced, stop_lictor: Sequence[changes.Change], *, dry_run: bool) -> None:
-    from .consul import move
-
-    planned = list(move.plan_return(consul))
-    _apply_all(stop_lictor, dry_run=dry_run, timeout=0.0)
-    try:
-        dropped = list(move.dropped_writes(consul))
-    except (Failure, InvalidConfig, StorageError, OSError) as error:  # Consul must return anyway
-        dropped = [f"  (they could not be listed: {error})"]
-    _carry_out(planned, dry_run=dry_run, timeout=0.0)
-    echo("Consul has the data that it had at the move, and serves once most of its servers run.")
-    if dropped:
-        echo("It lacks these changes, so repeat them there:", *dropped)
+def removal() -> list[changes.Change]:
+    """The changes that remove the units of this host."""
+    return plan_uninstall(installed_files(), [name for _, name in socket.if_nameindex()])
 
 
 @contextmanager
-def _exclusive_run() -> Iterator[None]:
+def exclusive_run() -> Iterator[None]:
     """Exclude other runs, fix the umask, and turn errors into Failure."""
     descriptor, umask = os.open(layout.UNITS, os.O_RDONLY | os.O_DIRECTORY), os.umask(0o022)
     try:
@@ -148,7 +92,7 @@ def _exclusive_run() -> Iterator[None]:
         except BlockingIOError:
             raise Failure("Error: another `lictor install` runs on this host") from None
         yield
-    except (InvalidConfig, InvalidAddress) as error:
+    except (InvalidConfig, InvalidAddress, ClientError) as error:
         raise Failure(f"Error: {error}") from error
     except OSError as error:
         reason = f"{error.filename}: {error.strerror}" if error.filename else str(error)
@@ -191,15 +135,17 @@ def _enroll(request: Request, facts: Facts, config: AgentConfig) -> None:
         raise Failure(f"Error: {error}", *reason) from error
 
 
-def _apply_all(planned: Sequence[changes.Change], *, dry_run: bool, timeout: float) -> None:
+def apply_all(planned: Sequence[changes.Change], *, dry_run: bool, timeout: float) -> None:
+    """Print each change, and make it."""
     for change in planned:
         echo(changes.describe(change))
         if not dry_run:
             _apply(change, timeout)
 
 
-def _carry_out(planned: Sequence[changes.Change], *, dry_run: bool, timeout: float) -> None:
-    _apply_all(planned, dry_run=dry_run, timeout=timeout)
+def carry_out(planned: Sequence[changes.Change], *, dry_run: bool, timeout: float) -> None:
+    """The same for a whole plan."""
+    apply_all(planned, dry_run=dry_run, timeout=timeout)
     if not planned:
         echo("Nothing to change.")
     elif dry_run:
@@ -224,10 +170,8 @@ def _apply(change: changes.Change, timeout: float) -> None:
             bootstrap.create_secrets(server, backup)
         case changes.Bootstrap(data_dir):
             bootstrap.bootstrap(data_dir, timeout)
-        case changes.SaveConsulState(consul):
-            from .consul.move import save_state
-
-            save_state(consul)
+        case changes.Call(_, action):
+            action(timeout)
 
 
 def _conclude(facts: Facts, source: Source, config: AgentConfig, timeout: float) -> None:

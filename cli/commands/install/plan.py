@@ -34,6 +34,7 @@ from .changes import (
     Run,
     Start,
     Write,
+    systemctl,
 )
 from .facts import Facts, Request
 from .layout import AGENT_UNIT, CONFIG, DATA, DNS_UNIT, NAMES_UNIT, SNAPSHOTS, UNITS, USER
@@ -65,7 +66,7 @@ def plan_install(
     units = list(_units(facts, config))
     changes += units
     if units or any(facts.unit(it).needs_reload for it in (AGENT_UNIT, DNS_UNIT)):
-        changes.append(_systemctl("daemon-reload"))
+        changes.append(systemctl("daemon-reload"))
     if is_new:
         changes.append(Bootstrap(facts.data_dir))
     if facts.consul is None:  # or else the swap starts it
@@ -74,7 +75,7 @@ def plan_install(
         is_changed = any(isinstance(it, Write) and it.path.name == DNS_UNIT for it in units)
         changes += _activation(facts, DNS_UNIT, restart=is_changed)
         if not (facts.unit(NAMES_UNIT).is_enabled or facts.unit(NAMES_UNIT).is_masked):
-            changes.append(_systemctl("enable", NAMES_UNIT))
+            changes.append(systemctl("enable", NAMES_UNIT))
     return changes
 
 
@@ -85,16 +86,16 @@ def plan_uninstall(files: Mapping[Path, bytes], links: Sequence[str] = ()) -> li
     if names := [path.name for path in own if path.parent == UNITS]:
         # Services deregister as they stop, so the agent goes last.
         if others := [it.replace("@.", "@*.") for it in names if it != AGENT_UNIT]:
-            changes.append(_systemctl("stop", *others))
+            changes.append(systemctl("stop", *others))
         if AGENT_UNIT in names:
-            changes.append(_systemctl("stop", AGENT_UNIT))
-        changes.append(_systemctl("disable", *names))
+            changes.append(systemctl("stop", AGENT_UNIT))
+        changes.append(systemctl("disable", *names))
     if UNITS / DNS_UNIT in own and layout.DNS_LINK in links:
         changes.append(Run(("ip", "link", "delete", layout.DNS_LINK)))
     if layout.LOCAL_AGENT in files:
         changes.append(Remove(layout.LOCAL_AGENT))
     if own:
-        changes += [*map(Remove, own), _systemctl("daemon-reload")]
+        changes += [*map(Remove, own), systemctl("daemon-reload")]
     return changes
 
 
@@ -304,10 +305,6 @@ def _is_foreign(facts: Facts, path: Path) -> bool:
 
 def _activation(facts: Facts, name: str, *, restart: bool) -> Iterator[Change]:
     if not facts.unit(name).is_enabled:
-        yield _systemctl("enable", name)
+        yield systemctl("enable", name)
     if restart or not facts.unit(name).is_active:
         yield Start(name)
-
-
-def _systemctl(*words: str) -> Run:
-    return Run(("systemctl", *words))

@@ -38,19 +38,25 @@ def await_member(config: AgentConfig, *, resolves: bool, timeout: float) -> None
         raise system.unit_failure(message, AGENT_UNIT) from error
 
 
-def verdict(config: AgentConfig, *, resolves: bool) -> str:
-    """The end of a sentence about a member, after a lookup by the C library, as programs do it."""
-    name = f"consul.service.{config.domain}"
+def programs_resolve(config: AgentConfig) -> bool:
+    """Whether the C library finds the servers by name."""
     try:
-        if config.listeners.dns:
-            system.run("getent", "ahosts", name)
+        system.run("getent", "ahosts", f"consul.service.{config.domain}")
     except Failure:
-        remedy = (
-            " systemd-resolved does, so let them ask it: make /etc/resolv.conf a link to "
-            "/run/systemd/resolve/stub-resolv.conf. See docs/guides/dns.md#systemd-resolved."
-        )
-        return f"runs, but programs do not resolve {name.strip('.')}.{remedy if resolves else ''}"
-    return "is ready."
+        return False
+    return True
+
+
+def verdict(config: AgentConfig, *, resolves: bool) -> str:
+    """The end of a sentence about a member, after a lookup as programs do it."""
+    if not config.listeners.dns or programs_resolve(config):
+        return "is ready."
+    remedy = (
+        " systemd-resolved does, so let them ask it: make /etc/resolv.conf a link to "
+        "/run/systemd/resolve/stub-resolv.conf. See docs/guides/dns.md#systemd-resolved."
+    )
+    name = f"consul.service.{config.domain.strip('.')}"
+    return f"runs, but programs do not resolve {name}.{remedy if resolves else ''}"
 
 
 def _check_raft(config: AgentConfig, timeout: float) -> None:

@@ -40,7 +40,8 @@ def survey(folder: Path | None, consul: Replaced | None = None) -> Facts:
     offered = _offered(folder) if folder else {}
     paths = [origin for path, origin in sorted((offered | present).items()) if _is_settings(path)]
     paths = [*map(Path, consul.config_paths if consul else ()), *paths]
-    given = _merged(paths)
+    generated = {CONFIG / name: text for name, text in consul.settings.items()} if consul else {}
+    given = merged(paths, [text for path, text in generated.items() if path not in present])
     data_dir = DATA if consul else Path(given.get("data_dir") or DATA)
     own_data = (folder or CONFIG) / _FOLDER_DATA
     if data_dir in {own_data, CONFIG / _FOLDER_DATA}:
@@ -124,16 +125,25 @@ def _is_settings(path: Path) -> bool:
     return path.parent == CONFIG and sources.path_format(path.name) is not None
 
 
-def _merged(paths: Sequence[Path]) -> dict[str, Any]:
-    def ignore(warning: str) -> None:
-        """Loading the whole configuration reports it."""
-
-    layers = sources.collect(
-        paths, config_format=None, read=Path.read_bytes, names=os.listdir, warn=ignore
-    )
-    given: dict[str, Any] = reduce(sources.merge, (layer for _, layer in layers), {})
-    migrate(given, warn=ignore)
+def merged(paths: Sequence[Path], fragments: Sequence[str] = ()) -> dict[str, Any]:
+    """The settings of these sources, under today's names. Also raises InvalidConfig."""
+    given = as_written(paths, fragments)
+    migrate(given, warn=_ignore)
     return given
+
+
+def as_written(paths: Sequence[Path], fragments: Sequence[str] = ()) -> dict[str, Any]:
+    """The same under the names that they have there."""
+    files = sources.collect(
+        paths, config_format=None, read=Path.read_bytes, names=os.listdir, warn=_ignore
+    )
+    layers = [layer for _, layer in files]
+    layers += [sources.parse(it, source="-hcl", kind="hcl", warn=_ignore) for it in fragments]
+    return reduce(sources.merge, layers, {})
+
+
+def _ignore(warning: str) -> None:
+    """Loading the whole configuration reports it."""
 
 
 def _known(find: Callable[[str], object]) -> frozenset[str]:

@@ -45,6 +45,7 @@ CONSUL_STOP: Final = f"""\
 {_MARK}. An agent that left would take its services and its vote out of Consul.
 [Service]
 ExecStop=
+Restart=no
 KillSignal=SIGKILL
 SuccessExitStatus=SIGKILL
 """

@@ -59,5 +59,6 @@ def finish(
         "The migration is finished: Lictor owns keys, sessions, ACLs and the mesh.",
         "Save a snapshot now, because Lictor's earlier ones have no keys.",
         "For an hour, `lictor migrate status` lists writes that still reach Consul.",
-        "Stop Consul's servers when it lists none.",
+        "When it lists none, stop Consul's servers: run `lictor install -from-consul -live` on",
+        "each host that this command has moved.",
     )

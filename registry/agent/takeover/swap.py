@@ -111,7 +111,7 @@ def _new_run(config: AgentConfig, disk: Disk) -> _Run | None:
         return None
     if disk.names(source / "raft") and not config.server:
         raise InvalidConfig(
-            'it is a server\'s; see "Servers that run services" in docs/guides/migrating.md'
+            'it is a server\'s; see "Start the servers" in docs/guides/migrating.md'
         )
     if runs and config.server:
         raise InvalidConfig(

@@ -36,7 +36,7 @@ NEEDS_MANAGEMENT: Final = (
     "the migration needs a token of Consul that has the policy global-management, "
     "and no other policy or role"
 )
-SPLIT_ADVICE: Final = 'see "Servers that run services" in docs/guides/migrating.md'
+SPLIT_ADVICE: Final = 'see "Start the servers" in docs/guides/migrating.md'
 _ENTERPRISE: Final = ("ent", "pro", "prem")
 _RESOURCE_EXPERIMENTS: Final = frozenset({"resource-apis", "v2tenancy"})
 _FEDERATED: Final = "only a single datacenter can move live; restore a snapshot instead"

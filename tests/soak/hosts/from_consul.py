@@ -7,7 +7,6 @@ It needs root. A writer, a lock holder and a reader of the catalog run on each h
 
 import argparse
 import json
-import re
 import signal
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -28,8 +27,9 @@ GUIDE = markdown.ROOT / "docs/guides/from-consul.md"
 _, DRY_RUN, MOVE, GO_BACK = "\n".join(
     text.strip() for _, text in markdown.blocks(GUIDE, "sh")
 ).splitlines()
+DIGEST = "find /etc/consul.d -type f -printf '%p %u %g %m %T@\\n'"
 MAX_PAUSE = 60
-STEPS = ("consul.json", "zz-lictor.conf", "systemctl stop", "Save", "disable", "enable", "ln -s")
+STEPS = ("consul.json", "zz-lictor.conf", "Stop Consul", "Save", "disable", "enable", "ln -s")
 
 UNIT = """[Unit]
 After=network-online.target
@@ -54,6 +54,19 @@ Restart=always
 RestartSec=1
 [Install]
 WantedBy=multi-user.target
+"""
+SWAP_BY_HAND = """set -e
+systemctl disable --now lictor
+rm -r /etc/lictor-operator /etc/systemd/system/consul.service.d /etc/systemd/system/lictor*
+usermod -aG consul lictor
+chown -R lictor: /var/lib/lictor
+chmod -R g+rX /etc/consul.d /opt/consul
+units=$(dirname "$(dpkg -L lictor | grep /lictor.service)")
+ln -s /usr/bin/lictor /usr/local/bin/lictor
+sed 's|-config-dir=|-config-dir=/etc/consul.d &|' $units/lictor.service \\
+  > /etc/systemd/system/lictor.service
+cp $units/lictor-shutdown.service /etc/systemd/system/
+systemctl enable --now lictor
 """
 PROGRAMS = {
     "writer": f"""for i in $(seq 3000); do
@@ -85,6 +98,8 @@ def set_up_consul(hosts):
             "retry_join": [each.address for each in hosts],
             "disable_update_check": True,
             "primary_datacenter": "dc1",
+            "autopilot": {"server_stabilization_time": "1s"},
+            "performance": {"leave_drain_time": "1s"},
             "acl": {
                 "enabled": True,
                 "default_policy": "deny",
@@ -140,7 +155,8 @@ def check_site(hosts):
             listed = f"{CURL} localhost:8500/v1/health/service/{name}?passing"
             host.until(f"""[ $({listed} | grep -o '"Service":{{' | wc -l) = {count} ]""")
         host.until(f"{CURL} localhost:8500/v1/catalog/node/{host.name} | grep -q rack")
-    return {each["Node"]: each["ID"] for each in read(hosts[0], "catalog/nodes")}
+    ids = {each["Node"]: each["ID"] for each in read(hosts[0], "catalog/nodes")}
+    return [ids[host.name] for host in hosts]
 
 
 def lines(hosts, file):
@@ -164,23 +180,20 @@ def check_programs(hosts, since=0):
     return max(end - start for each in times for start, end in pairwise(each) if end > since)
 
 
-def check_lictor(hosts, node_ids, allowed=()):
+def check_lictor(hosts, node_ids):
     assert check_site(hosts) == node_ids
     for host in hosts:
         assert host.run("systemctl show --value -p Id consul") == "lictor.service"
         host.run("! pgrep -f '^/usr/bin/consul agent'")
     deadline = time.monotonic() + 90
     while (doctor := hosts[0].attempt(f"{AS_ROOT} lictor doctor")).returncode:
-        found = re.findall(r"\[([a-z-]+)\]$", doctor.stdout, re.MULTILINE)
-        if found and found == allowed:
-            return
         assert time.monotonic() < deadline, doctor.stdout
         time.sleep(5)
 
 
 def journey(hosts):
-    first, digest = hosts[0], "find /etc/consul.d -type f -printf '%p %u %g %m %T@\\n'"
-    node_ids, files = check_site(hosts), first.run(digest)
+    first = hosts[0]
+    node_ids, files = check_site(hosts), first.run(DIGEST)
 
     announce("A dry run; one host is interrupted, moves and returns")
     print(first.run(DRY_RUN))
@@ -202,10 +215,10 @@ def journey(hosts):
     began = time.time()
     for host in hosts:
         print(outcome := host.run(MOVE))
-    assert "is ready" in outcome or "programs do not resolve" in outcome
+    assert "is ready" in outcome
     print(f"Writes paused for {(pause := check_programs(hosts, began)):.0f} s")
     assert pause < MAX_PAUSE
-    check_lictor(hosts, node_ids, ["foreign-cluster"])  # see the guide
+    check_lictor(hosts, node_ids)
     assert "Nothing to change" in first.run(MOVE)
 
     announce("A reboot")
@@ -220,23 +233,28 @@ def journey(hosts):
     first.run("! systemctl start consul && ! pgrep -f '^/usr/bin/consul agent'")
     first.run(MOVE)
 
+    announce("A unit from the guide of 0.4.0 is taken over")
+    hosts[3].run(SWAP_BY_HAND)
+    print(hosts[3].run("lictor install && systemctl restart lictor"))
+    check_lictor(hosts, node_ids)
+
     announce("The way back")
     first.run(f"{AS_ROOT} consul kv put after 1 && consul kv delete ready")
     first.run(f"{AS_ROOT} consul services register -name=later")
     for host in hosts:
         host.run("systemctl disable --now writer job")
     with ThreadPoolExecutor() as pool:
-        said, *_ = pool.map(lambda host: host.run(GO_BACK), hosts)
+        said, *_ = pool.map(lambda host: host.run(f"{AS_ROOT} {GO_BACK}"), hosts)
     print(said)
     assert all(name in said for name in ("after", "ready", "later"))
     assert check_site(hosts) == node_ids
     assert first.run(f"{AS_ROOT} consul kv get ready") == "1"
-    assert first.run(digest) == files
+    assert first.run(DIGEST) == files
     announce("Passed")
 
 
-def main():
-    parser = argparse.ArgumentParser(description=__doc__)
+def main(journey, description):
+    parser = argparse.ArgumentParser(description=description)
     parser.add_argument("--packages", type=Path, help="a folder that keeps them for the next run")
     options = parser.parse_args()
     signal.signal(signal.SIGTERM, signal.default_int_handler)
@@ -251,9 +269,9 @@ def main():
             journey(hosts)
         except (AssertionError, TimeoutError):
             for host in hosts:
-                print(host.name, host.attempt("journalctl -n 80").stdout, sep="\n")
+                print(host.name, host.attempt("journalctl -n 150").stdout, sep="\n")
             raise
 
 
 if __name__ == "__main__":
-    main()
+    main(journey, __doc__)

@@ -1,6 +1,6 @@
 """Finds out how this host's Consul runs, and whether it can be replaced. It changes nothing.
 
-Functions raise Failure, InvalidConfig or OSError.
+Functions raise Failure, ClientError, InvalidConfig or OSError.
 """
 
 from __future__ import annotations
@@ -13,19 +13,22 @@ from collections.abc import Iterator
 from contextlib import chdir, suppress
 from io import BytesIO
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
 from lictor.cli.commands.agent import flags as agent_flags
 from lictor.cli.commands.install import layout, system
+from lictor.cli.commands.install.readiness import programs_resolve
+from lictor.cli.commands.install.survey import as_written, merged
 from lictor.cli.commands.snapshot.contents import load
 from lictor.cli.console.flags import parse
 from lictor.daemon.host_env import load_on_host
 from lictor.process.errors import BadFlag, Failure
 from lictor.process.terminal import echo
-from lictor.registry.config import AgentConfig
+from lictor.registry.config import AgentConfig, Listen, sources
 from lictor.registry.config.consul_directory import GOSSIP_LOG
+from lictor.registry.config.legacy import lookup, put
 from lictor.registry.model.records import CRITICAL
 from lictor.registry.server.reconcile import SERVER_SERVICE, health_of
 from lictor.registry.snapshots.archive import Damaged
@@ -33,11 +36,15 @@ from lictor.registry.snapshots.consul.differences import differences
 from lictor.registry.snapshots.losses import line, report_of
 from lictor.registry.state.store import State
 
-from . import translation
-from .raft_copy import export_consul
-from .record import GUARD, SNAPSHOT, UNIT, Replaced
+from . import cluster, translation
+from .raft_copy import as_user, export_consul
+from .record import GUARD, SNAPSHOT, UNIT, UNTIL_FINISH, Replaced, read_split
+from .split import LICTOR, derived_key, is_moving
 
 PROBE_TIMEOUT: Final = 2.0
+MESH_BY_DEFAULT: Final = (1, 14)
+"""From this version on, Consul has a mesh unless it is turned off."""
+_AS_CLIENT: Final[dict[str, object]] = {"server": False, "auto_encrypt.allow_tls": False}
 
 
 def properties(unit: str, *names: str) -> dict[str, str]:
@@ -56,51 +63,162 @@ def running_dependents(unit: str) -> tuple[str, ...]:
     """The running services that want or require ``unit``."""
     names = " ".join(properties(unit, "RequiredBy", "WantedBy", "BoundBy").values()).split()
     services = sorted({it for it in names if it.endswith(".service")})
-    return tuple(it for it in services if system.unit_state(it).has_process)
+    states = {it: properties(it, "ActiveState")["ActiveState"] for it in services}
+    return tuple(it for it in services if states[it] in {"active", "activating", "reloading"})
 
 
-def inspect_consul(pid: int, *, accept_loss: bool) -> Replaced:
-    """The agent that runs as ``pid``. Prints what will not carry over."""
-    process = Path(f"/proc/{pid}")
-    values = _flags(process)
+class Running(NamedTuple):
+    """Consul's agent, as it was started."""
+
+    pid: int
+    program: str
+    version: tuple[int, ...]
+    group: str
+    directory: Path
+    words: tuple[str, ...]
+    flags: dict[str, Any]
+    given: dict[str, Any]
+    """Its merged settings."""
+    config: AgentConfig
+    key: str
+    """Its current gossip key, which only its data has; empty if there is none."""
+    own: dict[str, Any]
+    """The settings in Lictor's folder, which override all others."""
+    servers: dict[str, int]
+    """For a live move, the gossip port at each address of a server."""
+
+
+def running_agent(pid: int, *, live: bool) -> Running:
+    """The agent that runs as ``pid``."""
+    process, split = Path(f"/proc/{pid}"), read_split()
+    name, *words = os.fsdecode((process / "cmdline").read_bytes()).split("\0")[:-1]
+    flags = _flags(name, list(split.words) if split else words)
+    directory = (process / "cwd").readlink()
+    flags[agent_flags.PATHS] = paths = [directory / it for it in flags[agent_flags.PATHS]]
+    settings = agent_flags.settings(flags)
+    with chdir(directory):
+        config = load_on_host(paths=paths, fragments=flags["hcl"], flags=settings).config
+    given = sources.merge(as_written(paths, flags["hcl"]), sources.from_flags(settings))
+    program = str((process / "exe").readlink()).removesuffix(" (deleted)")
+    said = system.run(*as_user(process.owner()), program, "version")
+    version = tuple(map(int, re.findall(r"\d+", said)[:2]))
+    if version >= MESH_BY_DEFAULT and lookup(given, "connect.enabled") is None:
+        put(given, "connect.enabled", value=True)
+    key, data_dir = config.encrypt, directory / config.data_dir
+    with suppress(FileNotFoundError):
+        key = json.loads((data_dir / "serf/local.keyring").read_bytes())[0]
+    if not live and (split or is_moving(_gossip_log(data_dir))):
+        raise Failure("Error: a live move of this datacenter has begun; add -live")
+    if live:
+        if config.retry_join_wan or config.primary_datacenter != config.datacenter:
+            raise Failure("Error: a federated Consul can only move by snapshot")
+        cluster.require_permissions(config)
+    return Running(
+        pid=pid,
+        program=program,
+        version=version,
+        group=process.group(),
+        directory=directory,
+        words=split.words if split else tuple(words),
+        flags=flags,
+        given=given,
+        config=config,
+        key=key,
+        own=merged([layout.CONFIG] if layout.CONFIG.is_dir() else []),
+        servers=cluster.server_ports() if live else {},
+    )
+
+
+def inspect_consul(agent: Running, *, live: bool, accept_loss: bool) -> Replaced:
+    """What replaces ``agent``. Prints what will not carry over."""
     shown = properties(UNIT, "DynamicUser", "DropInPaths", "UnitFileState")
     if shown["DynamicUser"] == "yes":
         raise Failure(f"Error: {UNIT} has DynamicUser; give it a user of its own")
     unit = translation.sections(system.run("systemctl", "cat", UNIT))
     for name in translation.hooks(unit):
         echo(f"Warning: the command in {name} of {UNIT} will no longer run", err=True)
-    directory = (process / "cwd").readlink()
-    given = agent_flags.settings(values)
-    paths = [directory / it for it in values[agent_flags.PATHS]]
-    with chdir(directory):
-        config = load_on_host(paths=paths, fragments=values["hcl"], flags=given).config
-    data_dir = directory / config.data_dir
+    config, data_dir = agent.config, agent.directory / agent.config.data_dir
     consul = Replaced(
-        program=str((process / "exe").readlink()).removesuffix(" (deleted)"),
-        user=process.owner(),
-        working_directory=str(directory),
+        program=agent.program,
+        user=Path(f"/proc/{agent.pid}").owner(),
+        working_directory=str(agent.directory),
         data_dir=str(data_dir),
-        config_paths=tuple(map(str, paths)),
+        config_paths=tuple(map(str, agent.flags[agent_flags.PATHS])),
         settings={},
         unit_lines=translation.dependencies(unit),
         service_lines=translation.environment(unit),
         own_files=_own_files(shown["DropInPaths"].split()),
         is_enabled=shown["UnitFileState"] == "enabled",
         dependents=running_dependents(UNIT),
+        had_names=programs_resolve(config),
+        is_live=live,
     )
-    moved = _move_settings(config, data_dir)
-    if config.server:
-        state = _rehearse(export_consul(consul, pid=pid), config, accept_loss=accept_loss)
-        moved |= {"bootstrap": False, "bootstrap_expect": len(list(_servers(state)))}
+    # The names sort as Consul applies the sources, and before the operator's own files.
+    files = {f"01-consul-flags-{at}.hcl": text for at, text in enumerate(agent.flags["hcl"])}
+    if given := agent_flags.settings(agent.flags):
+        files["01-consul-flags.hcl"] = translation.hcl(given)
+    moved = _move_settings(agent, data_dir)
+    if live:
+        moved["encrypt"] = lictor_key(agent)
+        if agent.own.get("retry_join"):  # Lictor has servers elsewhere
+            moved |= _AS_CLIENT
+        else:
+            hosts = sorted(agent.servers)
+            moved["retry_join"] = [Listen(it, config.ports.serf_lan).text for it in hosts]
+            for_now = _AS_CLIENT | {"consul_data_dir": moved.pop("consul_data_dir")}
+            for_now["retry_join"] = LICTOR.join_addresses(hosts)
+            files[UNTIL_FINISH] = translation.hcl(for_now)
+    elif config.server:
+        state = _rehearse(export_consul(consul, pid=agent.pid), config, accept_loss=accept_loss)
+        count = max(len(list(_servers(state))), config.bootstrap_expect)
+        moved |= {"bootstrap_expect": count}
         moved |= {"import_snapshot": str(SNAPSHOT), "import_accept_loss": accept_loss}
-    files = {f"consul-flags-{at}.hcl": text for at, text in enumerate(values["hcl"])}
-    if given:  # this name sorts after those, as flags override fragments
-        files["consul-flags.hcl"] = translation.hcl(given)
-    return replace(consul, settings=files | {"consul-move.hcl": translation.hcl(moved)})
+    return replace(consul, settings=files | {"02-consul-move.hcl": translation.hcl(moved)})
 
 
-def _flags(process: Path) -> dict[str, Any]:
-    program, *words = os.fsdecode((process / "cmdline").read_bytes()).split("\0")[:-1]
+def manual_swap(paths: list[str]) -> Replaced:
+    """The record for a host whose unit was made by hand. That unit's own settings stay."""
+    own = merged([layout.CONFIG])
+    if consul_pid() or own.get("data_dir") != str(layout.DATA):
+        raise Failure(
+            f"Error: `lictor install` did not write {layout.UNITS / layout.AGENT_UNIT}",
+            f"It can take that unit over if Consul is stopped, and data_dir is {layout.DATA}.",
+        )
+    unit = translation.sections((layout.UNITS / layout.AGENT_UNIT).read_text())
+    shown = properties(UNIT, "Id", "DropInPaths")
+    return Replaced(
+        program="",
+        user=layout.DATA.owner(),
+        working_directory="/",
+        data_dir=own.get("consul_data_dir", ""),
+        config_paths=tuple(paths),
+        settings={},
+        unit_lines=translation.dependencies(unit),
+        service_lines=translation.environment(unit),
+        own_files=_own_files(shown["DropInPaths"].split()) if shown["Id"] == UNIT else (),
+        is_enabled=True,
+        dependents=(),
+        is_live=True,
+    )
+
+
+def lictor_key(agent: Running) -> str:
+    """The gossip key of Lictor's side in a live move."""
+    if key := agent.own.get("encrypt"):
+        return str(key)
+    if not agent.key:
+        raise Failure(
+            "Error: Consul has no gossip key, and only a key keeps the two sides apart",
+            f"On every host, set `encrypt` in {layout.CONFIG}/key.hcl to one from `lictor keygen`.",
+        )
+    return derived_key(agent.key)
+
+
+def _gossip_log(data_dir: Path) -> str:
+    return (data_dir / GOSSIP_LOG).read_text(errors="replace")
+
+
+def _flags(program: str, words: list[str]) -> dict[str, Any]:
     if words[:1] != ["agent"]:
         raise Failure(
             f"Error: the main process of {UNIT} is {program}, and not `consul agent`",
@@ -128,14 +246,17 @@ def _own_files(drop_ins: list[str]) -> tuple[str, ...]:
     return tuple(str(it) for it in paths if it != GUARD)
 
 
-def _move_settings(config: AgentConfig, data_dir: Path) -> dict[str, object]:
+def _move_settings(agent: Running, data_dir: Path) -> dict[str, object]:
     """Consul's data has its members and its current gossip key, and Lictor's starts empty."""
+    config = agent.config
     settings: dict[str, object] = {"data_dir": str(layout.DATA), "consul_data_dir": str(data_dir)}
-    with suppress(FileNotFoundError):
-        settings["encrypt"] = json.loads((data_dir / "serf/local.keyring").read_bytes())[0]
-    gossip_log = (data_dir / GOSSIP_LOG).read_text(errors="replace")
+    settings |= {"bootstrap": False, "bootstrap_expect": 0}
+    if agent.key:
+        settings["encrypt"] = agent.key
+    if lookup(agent.given, "connect.enabled"):
+        settings["connect.enabled"] = True
     if not config.retry_join:
-        settings["retry_join"] = translation.known_members(gossip_log, config.node_name)
+        settings["retry_join"] = translation.known_members(_gossip_log(data_dir), config.node_name)
     if config.retry_join_wan or config.primary_datacenter != config.datacenter:
         echo("Warning: Lictor reaches no datacenter that still runs Consul", err=True)
     return settings

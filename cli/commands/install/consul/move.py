@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 from datetime import UTC, datetime
 from io import BytesIO
 from pathlib import Path
@@ -19,16 +19,19 @@ from time import monotonic, sleep, time  # noqa: TID251 - a command has no Runti
 from typing import Final
 
 from lictor.cli.commands.install import system, templates
-from lictor.cli.commands.install.changes import Change, Remove, Run, SaveConsulState, Write
+from lictor.cli.commands.install.changes import Call, Change, Remove, Run, Write, systemctl
 from lictor.cli.commands.install.layout import AGENT_UNIT, CONFIG, DATA
 from lictor.cli.commands.snapshot.contents import load
 from lictor.plurals import counted
+from lictor.process.errors import Failure
 from lictor.process.files import saving
+from lictor.registry.acl.authorizer import READ_ONLY
 from lictor.registry.agent.takeover.changes import changes
 from lictor.registry.agent.takeover.files import read_agent_files
 from lictor.registry.migration.start.preflight import named
 from lictor.runtime.system import SystemDisk
 
+from . import cluster
 from .inspection import consul_pid, properties, running_dependents
 from .raft_copy import export_consul, lictor_state
 from .record import ALIAS, GUARD, LINK, RECORD, SAVED_UNITS, SNAPSHOT, STOP_DROP_IN, UNIT, Replaced
@@ -39,28 +42,45 @@ JOIN_TIME: Final = 3.0
 
 def plan_swap(consul: Replaced, program: Path, *, is_server: bool) -> Iterator[Change]:
     """The changes between the writing of Lictor's units and the end of its start."""
-    if not _is_alias():
+    imports = is_server and not consul.is_live
+    if not is_alias():
         yield Write(GUARD, templates.CONSUL_GUARD.encode())  # I1
-        if consul_pid() or not (is_server and SNAPSHOT.exists()):
+        if consul_pid() or (imports and not SNAPSHOT.exists()):
             yield Write(STOP_DROP_IN, templates.CONSUL_STOP.encode())
-            yield _systemctl("daemon-reload")
-            yield _systemctl("stop", "--job-mode=ignore-dependencies", UNIT)
-            if is_server:
-                yield SaveConsulState(consul)
+            yield systemctl("daemon-reload")
+            yield stop_consul(leaves=consul.is_live)
+            if imports:
+                yield Call(f"Save Consul's state from {consul.data_dir}", lambda _: _save(consul))
         yield Remove(STOP_DROP_IN)
         if properties(UNIT, "UnitFileState")["UnitFileState"] == "enabled":
-            yield _systemctl("disable", UNIT)
+            yield systemctl("disable", "--no-reload", UNIT)  # Lictor would inherit a restart
         for path in filter(os.path.lexists, consul.own_files):
             yield Run(("mv", path, f"{SAVED_UNITS}/"))
-        yield _systemctl("enable", AGENT_UNIT)
+        yield systemctl("enable", AGENT_UNIT)
     if not os.path.lexists(LINK):
         yield Run(("ln", "-s", str(program), str(LINK)))
-    if not system.unit_state(AGENT_UNIT).is_active or not _is_alias():
-        yield _systemctl("start", "--no-block", AGENT_UNIT, *consul.dependents)
+    if not system.unit_state(AGENT_UNIT).is_active or not is_alias():
+        yield systemctl("start", "--no-block", AGENT_UNIT, *consul.dependents)
 
 
-def save_state(consul: Replaced) -> None:
-    """Save the state of the stopped server."""
+def stop_consul(*, leaves: bool) -> Call:
+    """End Consul's agent, but not the units that require it."""
+
+    def stop(timeout: float) -> None:
+        pid, deadline = consul_pid(), monotonic() + timeout
+        if pid and leaves:
+            cluster.leave()
+        while pid and consul_pid() == pid:
+            if monotonic() > deadline:
+                raise system.unit_failure(f"Error: {UNIT} did not stop", UNIT)
+            with suppress(Failure):  # the restart of such a unit cancels this job
+                system.run("systemctl", "stop", "--job-mode=ignore-dependencies", UNIT)
+            sleep(0.1)
+
+    return Call(f"Stop Consul's agent{', which leaves' if leaves else ''}", stop)
+
+
+def _save(consul: Replaced) -> None:
     snapshot = export_consul(consul)
     with system.as_owner_of(DATA), saving(SNAPSHOT) as file:
         file.write(snapshot)
@@ -107,6 +127,7 @@ def dropped_writes(consul: Replaced) -> Iterator[str]:
     for name in (*tables, "config_entries", "intentions", "queries"):
         old, new = getattr(before, name).rows, getattr(now, name).rows
         written = [key for key, row in new.items() if row.modify_index > now.restored_at]
+        written = [key for key in written if key != READ_ONLY.id]  # a leader adds it
         for verb, keys in (("written", written), ("deleted", list(old.keys() - new.keys()))):
             if keys:  # the ID of a query gives access to it
                 shown = counted(len(keys), "ID") if name == "queries" else named(map(str, keys))
@@ -115,7 +136,7 @@ def dropped_writes(consul: Replaced) -> Iterator[str]:
 
 def plan_return(consul: Replaced) -> Iterator[Change]:
     """The changes that bring Consul back, once Lictor's units are removed."""
-    running = running_dependents(AGENT_UNIT) if _is_alias() else ()
+    running = running_dependents(AGENT_UNIT) if is_alias() else ()
     dependents = {it for it in (*consul.dependents, *running) if not it.startswith("lictor")}
     if LINK.is_symlink() and LINK.readlink().name == "lictor":
         yield Run(("rm", str(LINK)))
@@ -125,17 +146,14 @@ def plan_return(consul: Replaced) -> Iterator[Change]:
         if os.path.lexists(SAVED_UNITS / path.name):
             yield Run(("mv", str(SAVED_UNITS / path.name), str(path)))
     yield from (Remove(path) for path in (STOP_DROP_IN, GUARD) if path.exists())
-    yield _systemctl("daemon-reload")
+    yield systemctl("daemon-reload")
     if consul.is_enabled:
-        yield _systemctl("enable", UNIT)
-    yield _systemctl("start", "--no-block", UNIT, *sorted(dependents))
+        yield systemctl("enable", UNIT)
+    yield systemctl("start", "--no-block", UNIT, *sorted(dependents))
     yield from (Remove(CONFIG / name) for name in consul.settings)
     yield from (Remove(SAVED_UNITS), Remove(RECORD))
 
 
-def _is_alias() -> bool:
+def is_alias() -> bool:
+    """Whether the name of Consul's unit leads to Lictor's."""
     return ALIAS.is_symlink() and ALIAS.readlink().name == AGENT_UNIT
-
-
-def _systemctl(*words: str) -> Run:
-    return Run(("systemctl", *words))

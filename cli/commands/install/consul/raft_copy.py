@@ -56,7 +56,7 @@ def export_consul(consul: Replaced, *, pid: int = 0) -> bytes:
             flags.append('-hcl=raft_logstore { backend = "wal" }')
         agent = (consul.program, "agent", f"-data-dir={raft.parent}", *flags)
         done = subprocess.run(  # noqa: S603
-            ["unshare", "--net", *_as_user(consul.user), *agent],  # noqa: S607
+            ["unshare", "--net", *as_user(consul.user), *agent],  # noqa: S607
             env={"PATH": system.PATH},
             cwd=raft.parent,
             stdin=subprocess.DEVNULL,
@@ -100,11 +100,12 @@ def _copy_of(raft: Path, user: str, pid: int) -> Iterator[Path]:
     with TemporaryDirectory(prefix="lictor-copy-", dir=DATA.parent) as scratch:
         shutil.chown(scratch, user, pwd.getpwnam(user).pw_gid)
         system.run(
-            "setsid", *_as_user(user), "sh", "-ec", PAUSED_COPY, "sh", str(pid), str(raft), scratch
+            "setsid", *as_user(user), "sh", "-ec", PAUSED_COPY, "sh", str(pid), str(raft), scratch
         )
         yield Path(scratch, raft.name)
 
 
-def _as_user(user: str) -> list[str]:
+def as_user(user: str) -> list[str]:
+    """The start of a command that runs as ``user``."""
     gid = pwd.getpwnam(user).pw_gid
     return ["setpriv", f"--reuid={user}", f"--regid={gid}", "--init-groups"]

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 from typing import Final
 
 import msgspec
 
-from lictor.cli.commands.install.layout import DATA, OPERATOR, UNITS
+from lictor.cli.commands.install.layout import AGENT_UNIT, DATA, OPERATOR, UNITS
 
 UNIT: Final = "consul.service"
 ALIAS: Final = UNITS / UNIT
@@ -18,6 +19,17 @@ RECORD: Final = OPERATOR / "consul.json"
 SAVED_UNITS: Final = OPERATOR / "consul-unit"
 SNAPSHOT: Final = DATA / "consul.snap"
 LINK: Final = Path("/usr/local/bin/consul")
+
+MOVE: Final = Path("/etc/lictor-move")
+"""Exists from the first step of a live move to the last."""
+SPLIT: Final = MOVE / "split.json"
+CLIENT_DROP_IN: Final = GUARD.with_name("zy-lictor-move.conf")
+UNTIL_FINISH: Final = "03-until-finish.hcl"
+"""The settings that a swapped agent has while Lictor's servers run beside Consul's."""
+
+_SWAPPED_BY_HAND: Final = re.compile(
+    r"^ExecStart=\S+ agent((?: -config-dir=[\w/.+@-]+)+) -config-dir=/etc/lictor$", re.MULTILINE
+)
 
 
 class Replaced(msgspec.Struct, frozen=True, kw_only=True):
@@ -39,6 +51,43 @@ class Replaced(msgspec.Struct, frozen=True, kw_only=True):
     is_enabled: bool
     dependents: tuple[str, ...]
     """The services that ran, and that name its unit."""
+    had_names: bool = True
+    """Whether the host's programs resolved its names."""
+    is_live: bool = False
+    """Whether it was swapped during a live migration."""
+    is_finished: bool = False
+    """Whether that migration has finished, so that Consul must never return."""
+
+
+class Split(msgspec.Struct, frozen=True, kw_only=True):
+    """A host that is prepared for a live move."""
+
+    node: str
+    gossip_address: str
+    words: tuple[str, ...]
+    """The arguments of Consul's agent before the move."""
+    group: str
+    data_dir: str
+    dependents: tuple[str, ...]
+    token: str
+    """The agent token of the two servers; empty without ACLs."""
+    files: dict[str, str]
+    """Their settings and units, by path; none on a client's host."""
+    drop_in: str
+    start_flags: tuple[str, ...]
+
+
+def paths_of_manual_swap() -> list[str]:
+    """Consul's folders, if Lictor's unit was made by hand, as the guide of 0.4.0 says."""
+    path = UNITS / AGENT_UNIT
+    text = path.read_text(errors="replace") if path.exists() else ""
+    found = _SWAPPED_BY_HAND.search(text) if text.startswith("[Unit]") else None
+    return found[1].split(" -config-dir=")[1:] if found else []
+
+
+def read_split() -> Split | None:
+    """That of this host, if it has one. Raises OSError."""
+    return msgspec.json.decode(SPLIT.read_bytes(), type=Split) if SPLIT.exists() else None
 
 
 def read_record() -> Replaced | None:

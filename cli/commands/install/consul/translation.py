@@ -52,13 +52,14 @@ def hcl(settings: Mapping[str, Any]) -> str:
     for path, value in settings.items():
         *blocks, name = path.split(".")
         opening = "".join(f"{block} {{ " for block in blocks)
-        lines.append(f"{opening}{name} = {_value(value)}{' }' * len(blocks)}\n")
+        lines.append(f"{opening}{name} = {quoted(value)}{' }' * len(blocks)}\n")
     return "".join(lines)
 
 
-def _value(value: object) -> str:
+def quoted(value: object) -> str:
+    """``value`` in HCL."""
     if isinstance(value, dict):
-        return "{ " + " ".join(f"{_value(k)} = {_value(v)}" for k, v in value.items()) + " }"
+        return "{ " + " ".join(f"{quoted(k)} = {quoted(v)}" for k, v in value.items()) + " }"
     return json.dumps(value, ensure_ascii=False)
 
 

@@ -1,0 +1,141 @@
+"""The requests of a live move to this host's agents, with the token of the environment.
+
+Functions raise Failure or ClientError.
+"""
+
+from __future__ import annotations
+
+import os
+from hashlib import sha256
+from time import monotonic  # noqa: TID251 - a command has no Runtime
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from lictor.cli.commands.init.access import retry
+from lictor.cli.commands.install import system
+from lictor.cli.commands.migrate.client import MIGRATION
+from lictor.client.errors import AgentError, PermissionDenied
+from lictor.client.http import agent_socket
+from lictor.client.http.blocking import HTTPClient
+from lictor.client.http.settings import ConnectionSettings, with_environment
+from lictor.process.errors import Failure
+from lictor.registry.config import AgentConfig
+from lictor.registry.membership.events import MemberStatus
+from lictor.registry.model.migration.record import MIRROR_CHECK
+
+from .record import Split
+from .split import Side
+from .translation import quoted
+
+LEAVE_TIMEOUT: Final = 60.0
+
+
+def connection() -> ConnectionSettings:
+    """As Consul's commands find it. Lictor's socket may already stand for the default address."""
+    return with_environment({}, {**os.environ, agent_socket.VARIABLE: ""})
+
+
+def _agent(side: Side | None = None) -> HTTPClient:
+    own = connection()
+    return HTTPClient(
+        ConnectionSettings(address=side.http, token=own.read_token()) if side else own
+    )
+
+
+def require_permissions(config: AgentConfig) -> None:
+    """Check that the token may do all that the move needs on this host."""
+    needed = [("agent", config.node_name, "write"), ("node", "", "read"), ("operator", "", "read")]
+    needed += [("acl", "", "write")] if config.server else []
+    body = [dict(zip(("Resource", "Segment", "Access"), it, strict=True)) for it in needed]
+    answers = _agent().post("/v1/internal/acl/authorize", body=body).value()
+    if lacking := [f"{it['Resource']}:{it['Access']}" for it in answers if not it["Allow"]]:
+        raise Failure(
+            f"Error: the token lacks {', '.join(lacking)}",
+            "Set CONSUL_HTTP_TOKEN_FILE to a file with a management token of Consul.",
+        )
+
+
+def server_ports() -> dict[str, int]:
+    """The highest gossip port of a server of Consul, for each address that has one."""
+    members = sorted(_agent().get("/v1/agent/members").value(), key=lambda it: it["Port"])
+    servers = (it for it in members if it["Tags"].get("role") == "consul")
+    return {it["Addr"]: it["Port"] for it in servers if it["Status"] != MemberStatus.LEFT}
+
+
+def is_mirrored() -> bool:
+    """Whether Consul's catalog has nodes of Lictor, as it has while a migration runs."""
+    query = {"filter": f'CheckID == "{MIRROR_CHECK}"'}
+    return bool(_agent().get("/v1/health/state/any", query).value())
+
+
+def phase() -> str:
+    """That of the migration, as the swapped agent knows it."""
+    return str(_agent().get(MIGRATION).value()["Phase"])
+
+
+def leave(side: Side | None = None) -> None:
+    """Let the agent, or the server ``side``, leave its cluster and exit."""
+    _agent(side).request("PUT", "/v1/agent/leave", timeout=LEAVE_TIMEOUT)
+
+
+def is_voter(node: str) -> bool:
+    """Whether ``node`` votes in the cluster of this host's agent."""
+    servers = _agent().get("/v1/operator/raft/configuration").value()["Servers"]
+    return any(it["Node"] == node and it["Voter"] for it in servers)
+
+
+def await_voter(
+    node: str, unit: str, timeout: float, *, join: tuple[Side, str] | None = None
+) -> None:
+    """Wait until ``node``, which runs as ``unit``, votes. ``join``: who asks it to join, where."""
+
+    def check(_: float) -> None:
+        if join and system.unit_state(join[0].unit).has_process:
+            _agent(join[0]).put(f"/v1/agent/join/{join[1]}")
+        if not is_voter(node):
+            raise AgentError("check that the servers' ports are open between the hosts")
+
+    try:
+        retry(check, monotonic() + timeout)
+    except AgentError as error:
+        raise system.unit_failure(f"Error: {node} has no vote: {error}", unit) from error
+
+
+def await_answer(unit: str, timeout: float, side: Side | None = None) -> None:
+    """Wait until the agent reaches a leader, or until the server ``side`` answers at all."""
+    path = "/v1/status/leader" if side else "/v1/operator/raft/configuration"
+    try:
+        retry(lambda limit: _agent(side).get(path, timeout=limit), monotonic() + timeout)
+    except AgentError as error:
+        raise system.unit_failure(f"Error: {unit} does not answer: {error}", unit) from error
+
+
+def create_token(split: Split) -> None:
+    """Create the agent token of the two servers. Not every node name can be a node identity."""
+    agent, name = _agent(), f"lictor-move-{sha256(split.node.encode()).hexdigest()[:12]}"
+    about = {"Description": f"The servers on {split.node} during the move to Lictor"}
+    if all(it["Name"] != name for it in agent.get("/v1/acl/policies").value()):
+        nodes = (quoted(f"{split.node}-{side}") for side in ("consul", "lictor"))
+        rules = "".join(f'node {it} {{ policy = "write" }}\n' for it in nodes)
+        rules += 'service_prefix "" { policy = "read" }\n'
+        agent.put("/v1/acl/policy", body=about | {"Name": name, "Rules": rules})
+    if _token_of(split) is None:
+        token = {"SecretID": split.token, "Policies": [{"Name": name}]}
+        agent.put("/v1/acl/token", body={**about, **token})
+
+
+def delete_token(split: Split) -> None:
+    """Delete that token and its policy."""
+    if token := _token_of(split):
+        for policy in token.get("Policies") or ():
+            _agent().delete(f"/v1/acl/policy/{policy['ID']}")
+        _agent().delete(f"/v1/acl/token/{token['AccessorID']}")
+
+
+def _token_of(split: Split) -> dict[str, Any] | None:
+    own = HTTPClient(replace(connection(), token=split.token, token_file=""))
+    try:
+        return own.get("/v1/acl/token/self").decode(dict[str, Any])
+    except PermissionDenied:
+        return None
