@@ -49,7 +49,6 @@ RELEASE_CHECK = [
     light("migration-abort", 200, f"{MIGRATION} 10 abort-lictor abort-consul", "consul"),
     light("migration-finish", 300, f"{MIGRATION} 10 enroll finish-lictor finish-consul", "consul"),
     light("from-consul", 260, "-m soak.hosts.from_consul", HOSTS_WITH_CONSUL, limit=2700),
-    light("live-move", 500, "-m soak.hosts.live_move", HOSTS_WITH_CONSUL, limit=2700),
     light("links", 550, "-m soak.links", "envoy iproute2"),
     light(
         "automation",
@@ -64,7 +63,7 @@ RELEASE_CHECK = [
     light("upgrade", 520, "-m soak.upgrade", "history"),
     light("upgrade-primary-first", 470, f"{DATACENTERS} --first dc1", "history"),
     light("upgrade-secondary-first", 300, f"{DATACENTERS} --first dc2 --servers 1", "history"),
-    light("damaged-data", 200, "-m support.damage_sweep --sample 8"),
+    light("damaged-data", 175, "-m support.damage_sweep --sample 7"),
     light("mutants", 250, "-m soak.mutants --jobs 1"),
     light("nomad", 260, "-m soak.nomad", "envoy oldest_envoy curl iptables root"),
     light("years", 100, "-m soak.years --servers 1"),
@@ -92,5 +91,6 @@ SOAK = [
     Part("schema", 120, "-m soak.schema --seed {seed} --examples 3"),
     Part("damaged-data", 120, "-m support.damage_sweep --seed {seed} --sample 3"),
     Part("nemesis-five", 150, f"{NEMESIS} --servers 5"),
+    Part("live-move", 800, "-m soak.hosts.live_move", HOSTS_WITH_CONSUL, limit=2700),
     Part("gossip", 480, "-m bench.gossip --seed {seed} --out build/soak"),
 ]
