@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
@@ -59,6 +60,8 @@ async def status_of(
             consul_hosts=await _hosts_left(context),
             lictor_hosts=hosts_of(context.members()),
         )
+    elif compare and migration.phase == "finished" and status.late_uses:
+        status = replace(status, consul_hosts=await _hosts_after_switch(context))
     if parts and (incomplete := await _incomplete_swaps(context, settle=compare)):
         in_sync = False if compare else None
         status = replace(status, in_sync=in_sync, incomplete_swaps=_bounded(incomplete))
@@ -113,6 +116,15 @@ async def _hosts_left(context: Context) -> tuple[MigratingHost, ...] | None:
         return None
     locks = await read_locks(context.runtime, context.consul, hosts)
     return with_workloads(hosts, context.state, locks)
+
+
+async def _hosts_after_switch(context: Context) -> tuple[MigratingHost, ...] | None:
+    """Consul may be gone by now, and so may the credentials."""
+    if context.migration.consul.addresses:
+        with suppress(RegistryError):
+            asking = consul_hosts(context.consul)
+            return await within(context.runtime.clock, SETTLE_TIME, asking, peer="Consul")
+    return None
 
 
 def _part(context: Context, name: str, differences: Sequence[str]) -> MigrationPart:

@@ -45,6 +45,12 @@ def show_status(
         echo("This cluster has no migration from Consul.")
     else:
         _echo_status(status)
+    returned = [it.name for it in status.consul_hosts or () if it.alive and not it.server]
+    if returned and status.phase == "finished":
+        raise Failure(
+            f"Error: Consul's agent runs again on {', '.join(returned)}.",
+            "Stop it, because a lock can have a holder on each side.",
+        )
     if status.incomplete_swaps:
         raise Failure(
             "Error: a swap is incomplete. Do not move the next host yet.",

@@ -106,6 +106,11 @@ def test_finish_takes_over_locks_and_reports_a_late_write(tmp_path):
         assert not any(name in late_uses(lictor) for name in ("data/job", "query", "token"))
         assert lictor.get("/v1/kv/data/job")[0]["Session"] == holder
         assert lictor.request("GET", "/v1/kv/stray").status == 404
+        pair.migrate("status")
+        pair.consul_clients[0].launch()
+        wait_for(
+            "exit code 1", lambda: pair.migrate("status", check=False).returncode, seconds=SECONDS
+        )
         consul.kill()
         lictor.put(f"/v1/kv/data/job?release={holder}")
         assert acquires(lictor, "data/job", rival)
