@@ -98,13 +98,13 @@ class Evaluator:
         if new is not None and type(question) is WithToken and new.may_arrive(question.secret):
             return None
         try:
+            if not watched and (answer := self._answers.look_up(question)) is not None:
+                return answer
             return self._find(question, watched=watched)
         except (Unresolved, ReadElsewhere):
             return None
 
     def _find(self, question: Question, *, watched: bool) -> Answer | None:
-        if not watched and (answer := self._answers.look_up(question)) is not None:
-            return answer
         answer = self._answers.cached(question)
         if answer is not None or (self._long and question in self._long):
             return answer
@@ -131,6 +131,8 @@ class Evaluator:
         raise Overloaded("the token's TTL is shorter than the query takes")
 
     async def _read(self, question: Question, *, watched: bool) -> Answer:
+        if not watched and (answer := self._answers.look_up(question)) is not None:
+            return answer
         request_index = self._answers.state.index
         while (answer := self._find(question, watched=watched)) is None:
             if question not in self._long:

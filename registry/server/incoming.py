@@ -204,14 +204,10 @@ class IncomingRPC:
         return large_reading(self._reading(answer, b""), value)
 
     def _reading(self, answer: Answer, packed: bytes) -> Reading:
-        value = msgspec.Raw(packed)
+        raft, value = self._raft, msgspec.Raw(packed)
+        known_leader, age = raft.leader_id is not None, raft.last_contact()
         return Reading(
-            answer.index,
-            self._server.known_leader,
-            self._server.last_contact,
-            value,
-            self._server.applied_index,
-            filtered=answer.filtered,
+            answer.index, known_leader, age, value, raft.applied_index, 0, answer.filtered
         )
 
     async def _relay(self, call: Forward) -> Returned:

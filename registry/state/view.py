@@ -59,9 +59,11 @@ class View:
         """The record under a primary key."""
         spend(1)
         self.topics.add((table.name, "key", key))
-        if (changed := table.key_index(key)) > self.index:
+        record = table.rows.get(key)
+        changed = table.key_index(key) if record is None else table.modified(record)
+        if changed > self.index:
             self.index = changed
-        return table.rows.get(key)
+        return record
 
     def by(
         self, table: Table[R], index: str, entry: Hashable, *, within: Topic | None = None

@@ -19,7 +19,7 @@ from lictor.registry.filter import KEY_FIELDS
 from lictor.registry.http.routing import pagination
 from lictor.registry.http.routing.errors import StatusError
 from lictor.registry.http.routing.large_reply import LargeReply
-from lictor.registry.http.routing.options import check_datacenter, refuse_namespace
+from lictor.registry.http.routing.options import check_datacenter
 from lictor.registry.http.routing.outcomes import JSON, Ask, Reply, Text
 from lictor.registry.http.routing.pagination import Listing
 from lictor.registry.http.routing.request import Request
@@ -88,9 +88,9 @@ def read_key(request: Request) -> Ask[list[KVEntry] | list[str] | Text]:
     query = request.query
     if not (query.raw and query.any("keys", "recurse")):
         key = request.required(MISSING_KEY)
-        refuse_namespace(query, request.headers)
+        request.refuse_namespace()
         return Ask(ReadKey(key), _present_raw if "raw" in query.names else _present_entry)
-    refuse_namespace(query, request.headers)
+    request.refuse_namespace()
     limit, after = 0, ""
     if pagination.is_requested(query):
         part = pagination.parse_part(query)
@@ -181,7 +181,7 @@ def search_keys(request: Request) -> Ask[KeySearch]:
 def write_key(request: Request) -> AnyCommand:
     """Write a key; ``?cas``, ``?acquire`` and ``?release`` make the write conditional."""
     query = request.query
-    refuse_namespace(query, request.headers)
+    request.refuse_namespace()
     key = request.required(MISSING_KEY)
     if request.config.validate_keys:
         validate_key(key)
@@ -227,7 +227,7 @@ def validate_key(key: str) -> None:
 def delete_key(request: Request) -> AnyCommand:
     """Delete a key, or with ``?recurse`` a prefix; ``?cas`` makes the delete conditional."""
     query = request.query
-    refuse_namespace(query, request.headers)
+    request.refuse_namespace()
     if "recurse" not in query:
         request.required(MISSING_KEY)
     _refuse_conflict(request, "recurse", "cas")

@@ -12,7 +12,7 @@ from lictor.registry.errors import NotFound, Refused
 from lictor.registry.filter import SESSION_FIELDS
 from lictor.registry.http.routing.datacenter import RPC_ERROR_PREFIX
 from lictor.registry.http.routing.errors import StatusError, checked_uuid
-from lictor.registry.http.routing.options import check_datacenter, refuse_namespace
+from lictor.registry.http.routing.options import check_datacenter
 from lictor.registry.http.routing.outcomes import IDResponse, Propose, Reply
 from lictor.registry.http.routing.pagination import Listing
 from lictor.registry.http.routing.request import Request
@@ -149,7 +149,7 @@ def destroy_session(request: Request) -> Command:
 )
 async def renew_session(request: Request) -> Reply[list[Session]]:
     """Renew a session's TTL."""
-    refuse_namespace(request.query, request.headers)  # unusually, after the read options
+    request.refuse_namespace()  # unusually, after the read options
     try:
         return Reply.of([await request.server.renew_session(_session_id(request))])
     except NotFound as error:
@@ -160,7 +160,7 @@ async def renew_session(request: Request) -> Reply[list[Session]]:
 @route("GET", "/v1/session/info/{session}", acl="session:read", reads=BLOCKING, namespaced=False)
 def read_session(request: Request) -> ReadSession:
     """Read a session, as a list."""
-    refuse_namespace(request.query, request.headers)  # unusually, after the read options
+    request.refuse_namespace()  # unusually, after the read options
     return ReadSession(_session_id(request))
 
 
@@ -177,7 +177,7 @@ _SESSIONS: Final = Listing(by("ID"), SESSION_FIELDS)
 )
 def list_node_sessions(request: Request) -> NodeSessions:
     """List a node's sessions."""
-    refuse_namespace(request.query, request.headers)  # unusually, after the read options
+    request.refuse_namespace()  # unusually, after the read options
     return NodeSessions(request.required("the path must end in a node name"))
 
 
@@ -191,7 +191,7 @@ def list_node_sessions(request: Request) -> NodeSessions:
 )
 def list_sessions(request: Request) -> ListSessions:
     """List sessions."""
-    refuse_namespace(request.query, request.headers)  # unusually, after the read options
+    request.refuse_namespace()  # unusually, after the read options
     return ListSessions()
 
 

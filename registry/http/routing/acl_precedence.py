@@ -10,18 +10,18 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final, NoReturn, TypeVar
 
+from msgspec import Struct
+
 from lictor.error_codes import ErrorCode
 from lictor.registry.acl.authorizer import Access
 from lictor.registry.acl.permissions import require
 from lictor.registry.backend.interface import Reader
 from lictor.registry.errors import PermissionDenied, Refused, RegistryError
-from lictor.registry.model.commands.base import Command
 from lictor.registry.model.questions.acl import ReadRights
 
 from .options import UnknownDatacenter
 from .outcomes import Ask, Outcome
 from .request import Request
-from .routes import Route
 
 T = TypeVar("T")
 
@@ -69,29 +69,31 @@ async def run_deferred_check(request: Request, *, in_primary: bool) -> None:
     await (here_or_in_primary(request, check) if in_primary else check(request.server))
 
 
-def call_with_acls(route: Route, request: Request) -> Outcome | Awaitable[Outcome]:
+def call_with_acls(request: Request) -> Outcome | Awaitable[Outcome]:
     """Call the route's handler with ACLs enabled, so that a denial precedes a validation error."""
+    route = request.route
     if route.acl in ACL_PERMISSIONS:
         request.defer_authorization("acl", "", ACL_PERMISSIONS[route.acl])
     try:
         outcome = route.handler(request)
     except Refused as refusal:
-        return _refuse(route, request, refusal)
+        return _refuse(request, refusal)
     # the last test is slow
-    if type(outcome) is Ask or isinstance(outcome, Command) or not isinstance(outcome, Awaitable):
+    if type(outcome) is Ask or isinstance(outcome, Struct) or not isinstance(outcome, Awaitable):
         return outcome
-    return _awaited(route, request, outcome)
+    return _awaited(request, outcome)
 
 
-async def _awaited(route: Route, request: Request, outcome: Awaitable[Outcome]) -> Outcome:
+async def _awaited(request: Request, outcome: Awaitable[Outcome]) -> Outcome:
     try:
         return await outcome
     except Refused as refusal:
-        await _refuse(route, request, refusal)
+        await _refuse(request, refusal)
 
 
-async def _refuse(route: Route, request: Request, refusal: Refused) -> NoReturn:
+async def _refuse(request: Request, refusal: Refused) -> NoReturn:
     """Raise ``refusal``, or the ACL denial that takes precedence."""
+    route = request.route
     is_first = isinstance(refusal, PermissionDenied | UnknownDatacenter)
     is_first |= refusal.code is ErrorCode.OWNED_BY_CONSUL  # Consul authorizes it
     if not is_first:

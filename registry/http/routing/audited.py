@@ -16,7 +16,6 @@ from lictor.registry.model.commands.sessions import CreateSession
 from lictor.registry.model.operator.audit import AuditedRequest
 
 from .request import Request
-from .routes import Route
 
 _NAMING_FIELDS: Final = (
     "name", "service", "service_name", "service_id", "destination_name", "auth_method",
@@ -26,10 +25,9 @@ _NAMING_PARAMETERS: Final = ("destination", "address", "id")
 _LACKED: Final = re.compile(phrases.LACKS_PERMISSION.encode() + rb""" '\w+:\w+' on "([^"\\]+)\"""")
 
 
-def report(
-    request: Request, route: Route, status: int, body: bytes, code: ErrorCode | None
-) -> None:
+def report(request: Request, status: int, body: bytes, code: ErrorCode | None) -> None:
     """Report a finished request that is not a GET, if the servers do not know of it."""
+    route = request.route
     if route.read_only or route.audit.reports == "none":
         return
     denied = status == 403 or (route.transaction and code in DENIALS)

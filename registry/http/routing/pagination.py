@@ -89,23 +89,23 @@ def parse_part(query: Query) -> Part:
     return Part(min(_limit(query), MAX_LIMIT), _after(query))
 
 
-def is_reshaped(listing: Listing, query: Query) -> bool:
-    """Whether the handler's reply must be filtered or paginated for ``query``."""
-    if listing.order is None or listing.cut_by_servers:
-        return False
-    return is_requested(query) or (listing.read is not None and bool(query.get("filter")))
+def requested_listing(listing: Listing | None, query: Query) -> Listing | None:
+    """``listing``, if the handler's reply must be filtered or paginated for ``query``.
 
-
-def check(listing: Listing, query: Query) -> None:
-    """Validate the parameters before a blocking query waits.
+    It validates the parameters, so that a blocking query does not wait first.
 
     Raises:
         StatusError: 400, a parameter is malformed.
         Refused: the filter is invalid.
     """
+    if listing is None or listing.order is None or listing.cut_by_servers:
+        return None
+    expression = "" if listing.read is None else query.get("filter")
+    if not (expression or is_requested(query)):
+        return None
     parse_part(query)
-    if listing.read is not None:
-        compile_filter(query.get("filter"), listing.fields)
+    compile_filter(expression, listing.fields)
+    return listing
 
 
 class SplitList:

@@ -8,7 +8,7 @@ from typing import Final, Literal, TypeAlias
 Parameter: TypeAlias = tuple[Literal["flag", "boolean", "integer", "duration", "string"], str]
 """A type and a description. A flag only needs to be present."""
 
-COMMON: Final[Mapping[str, Parameter]] = {
+OPTIONS: Final[Mapping[str, Parameter]] = {
     "dc": ("string", "The datacenter to query; defaults to the agent's."),
     "pretty": ("flag", "Indent the JSON response."),
     "index": ("integer", "Block until `X-Consul-Index` exceeds this value."),
@@ -21,6 +21,11 @@ COMMON: Final[Mapping[str, Parameter]] = {
     "limit": ("integer", "The maximum number of items."),
     "after": ("string", "The pagination cursor: the previous page's `X-Lictor-Next`."),
     "near": ("string", "Sort by the round-trip time to this node; `_agent` for the agent's own."),
+}
+"""Those that the pipeline acts on, before or after the handler."""
+
+COMMON: Final[Mapping[str, Parameter]] = {
+    **OPTIONS,
     "node-meta": ("string", "Only nodes with this metadata, `key:value`; may be repeated."),
     "tag": ("string", "Only instances with this tag; may be repeated."),
     "merge-central-config": ("flag", "Merge the mesh's central defaults into each proxy."),

@@ -12,7 +12,6 @@ from lictor.registry.model.questions.wrappers import At
 
 from .errors import bad_request
 from .request import Request
-from .routes import Route
 
 _INDEX: Final = re.compile(r"[0-9]{1,18}")
 _TIME: Final = re.compile(
@@ -23,9 +22,9 @@ _EPOCH: Final = datetime.fromtimestamp(0, UTC)
 _MAX_TIME: Final = 2**63 - 1
 
 
-def check(request: Request, route: Route) -> None:
+def check(request: Request) -> None:
     """Refuse ``?at`` where it would be ignored."""
-    if not route.has_history:
+    if not request.route.has_history:
         raise bad_request(
             "?at works only for reads of keys, catalog, health, intentions and config"
         )

@@ -30,8 +30,10 @@ from lictor.runtime.lru import LRUMap, SizedLRU
 
 from . import options
 from .errors import DECODE_FAILED, bad_request
+from .message import Message
 from .options import ReadOptions
 from .response import cache_headers
+from .routes import Route
 
 if TYPE_CHECKING:
     from lictor.registry.agent.acl.cache import ACLCache
@@ -130,27 +132,19 @@ class ServerContext:
     """The minor version of the imported Consul that responses follow; 0 if there is none."""
 
 
-def token_of(headers: Mapping[str, str], query: Query | None = None) -> str:
-    """The ACL token: the first of ``?token``, ``X-Consul-Token`` and bearer, or empty."""
-    given = (query and query.raw and query.get("token")) or headers.get("X-Consul-Token")
-    if given:
-        return given
-    scheme, _, rest = headers.get("Authorization", "").strip().partition(" ")
-    return rest.split()[0] if scheme.lower() == "bearer" and rest.strip() else ""
-
-
 class Request(msgspec.Struct, eq=False):
-    """An HTTP request. ``rest`` is the part of the path that matched the route's ``{name}``."""
+    """A routed request. ``rest`` is the part of the path that matched the route's ``{name}``."""
 
-    method: str
+    sent: Message
+    route: Route
     path: str
     rest: str
     query: Query
-    headers: Mapping[str, str]
-    """Case-insensitive."""
-    remote: str
-    """The peer's address, or empty."""
     context: ServerContext
+    has_options: bool
+    """Whether it has a header of a read, or a parameter other than its route's ``arguments``."""
+    pretty: bool = False
+    """Whether JSON is indented."""
     body: bytes = b""
     """The complete body; its size limit was checked before it was read."""
     chunks: AsyncIterator[bytes] | None = None
@@ -172,12 +166,30 @@ class Request(msgspec.Struct, eq=False):
     used_copy: Callable[[], bool] | None = None
     """If the handler's reads may get last known answers: tells whether one has."""
 
+    forwards: int = 0
+    """How often the servers have said that Consul owns its records."""
+
     _read_options: ReadOptions | None = None
     _origin: Origin | None = None
 
     @override
     def __repr__(self) -> str:
         return f"<Request {self.method}>"  # the path, query, headers and body may have secrets
+
+    @property
+    def method(self) -> str:
+        """The HTTP method."""
+        return self.sent.method
+
+    @property
+    def headers(self) -> Mapping[str, str]:
+        """Case-insensitive."""
+        return self.sent.head.headers
+
+    @property
+    def remote(self) -> str:
+        """The peer's address, or empty."""
+        return self.sent.remote
 
     @property
     def config(self) -> HTTPConfig:
@@ -226,14 +238,19 @@ class Request(msgspec.Struct, eq=False):
         """The client address and request ID that a write records in the Raft log."""
         if self._origin is None:
             request_id = self.context.runtime.rng.getrandbits(64).to_bytes(8).hex()
-            self._origin = Origin("", self.remote, request_id)
+            self._origin = Origin("", self.sent.remote, request_id)
         return self._origin
+
+    @property
+    def sent_token(self) -> str:
+        """The token of ``?token`` or else of the headers. A handler uses :attr:`token`."""
+        return self.query.get("token") or self.sent.head.token
 
     @property
     def token(self) -> str:
         """The ACL token that was sent, or empty. For root's secret, it is the agent token."""
         self.uses_token = True
-        sent, tokens = token_of(self.headers, self.query), self.context.tokens
+        sent, tokens = self.sent_token, self.context.tokens
         return tokens.agent if tokens and tokens.root and tokens.is_root(sent) else sent
 
     @property
@@ -241,7 +258,7 @@ class Request(msgspec.Struct, eq=False):
         """The effective token: the one that was sent, or the agent's default."""
         tokens = self.context.tokens
         self.uses_token = True
-        return token_of(self.headers, self.query) or (tokens.default if tokens is not None else "")
+        return self.sent_token or (tokens.default if tokens is not None else "")
 
     @property
     def authorizer(self) -> Authorizer:
@@ -329,6 +346,11 @@ class Request(msgspec.Struct, eq=False):
         if not self.rest:
             raise bad_request(text)
         return self.rest
+
+    def refuse_namespace(self) -> None:
+        """Raise a 400 if the request names a namespace."""
+        if self.has_options:
+            options.refuse_namespace(self.query, self.headers)
 
     def flag(self, name: str) -> bool | None:
         """A boolean parameter, parsed as Go does; ``None`` if it is not a boolean."""

@@ -15,23 +15,34 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from functools import lru_cache
 from itertools import groupby
-from typing import TYPE_CHECKING, Final, Literal, TypeAlias, TypedDict, TypeVar, Unpack, get_args
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Final,
+    Literal,
+    TypeAlias,
+    TypedDict,
+    TypeVar,
+    Unpack,
+    get_args,
+)
 
 import msgspec
 
 from lictor.registry.acl.authorizer import Resource
 from lictor.registry.errors import RegistryError
 
-from .parameters import COMMON, Parameter
+from .parameters import COMMON, OPTIONS, UNLISTED, Parameter
 from .response_types import response_types
 from .route_options import AUDIT_ALL, NO_QUIRKS, NO_READ_OPTIONS, Audit, ConsulQuirks, Reads
 
 if TYPE_CHECKING:
     from .outcomes import Outcome
     from .pagination import Listing
-    from .request import Request
 
-Handler = Callable[["Request"], "Outcome | Awaitable[Outcome]"]
+Handler = Callable[[Any], "Outcome | Awaitable[Outcome]"]
+"""Takes a ``Request``. That refers to its route, so this module cannot import it."""
+
 HandlerT = TypeVar("HandlerT", bound=Handler)
 
 Forward: TypeAlias = Literal["all", "reads", "none", "body"]
@@ -66,7 +77,7 @@ class Route:
     """Whether some bodies need no write rule: a transaction can read, a query can be unnamed."""
     in_primary: bool = False
     """Whether the primary datacenter may authorize a write, with its own policies."""
-    gate: Callable[[Request], None] | None = None
+    gate: Callable[[Any], None] | None = None
     """A check of every request; its error precedes the handler's."""
 
     # -- the request
@@ -106,10 +117,14 @@ class Route:
 
     needs_admission: bool = field(init=False)
     """Whether something precedes its handler even if a request has no options."""
+    arguments: frozenset[str] = field(init=False)
+    """The parameters in ``query`` that concern only its handler."""
 
     def __post_init__(self) -> None:
         needed = self.local_acl or self.streams_body or self.gate is not None
         object.__setattr__(self, "needs_admission", needed or self.reads.last_known)
+        arguments = frozenset(self.query).difference(OPTIONS, UNLISTED, ["hash"])  # it blocks
+        object.__setattr__(self, "arguments", arguments)
 
     @property
     def needs_token(self) -> bool:
@@ -142,7 +157,7 @@ class Options(TypedDict, total=False):
     local_acl: bool
     acl_optional: bool
     in_primary: bool
-    gate: Callable[[Request], None]
+    gate: Callable[[Any], None]
     query: tuple[str, ...]
     body: object
     body_limit: str

@@ -9,10 +9,9 @@ from typing import Final
 from lictor import phrases
 from lictor.registry.errors import TooLarge
 from lictor.registry.http.routing.interfaces import HTTPConfig
+from lictor.registry.http.routing.message import Message
 from lictor.registry.http.routing.routes import Route
 from lictor.runtime.interfaces import Clock
-
-from .parser import Message
 
 DEFAULT_LIMIT: Final = "max_body_size"
 TXN_LIMIT: Final = "txn_max_req_len"

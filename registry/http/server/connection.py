@@ -20,17 +20,19 @@ from typing_extensions import override
 
 from lictor.registry.errors import RegistryError
 from lictor.registry.http.routing.interfaces import HTTPConfig
+from lictor.registry.http.routing.message import Message
 from lictor.registry.http.routing.response import LARGE, Dates, Wire
 from lictor.runtime.logs.debug_log import DEBUG_LOG
+from lictor.runtime.work_queue import Steps
 
 from .batch import Batch
 from .encode import Streamed, rejection
-from .exchange import Pending, Work, abandon, finished
 from .headers import BadRequest
 from .limits import ConnectionLimiter
 from .over_limit import is_essential
-from .parser import Body, Message, RequestParser
+from .parser import RequestParser
 from .request_log import log_request
+from .work import Pending, Work, abandon, finished, through_stages
 
 log = structlog.get_logger("http")
 
@@ -72,7 +74,7 @@ class Connection(asyncio.Protocol):
     __slots__ = (
         "_address", "_batch", "_began", "_clock", "_drained", "_eof", "_full_since", "_handle",
         "_limiter", "_linger", "_parser", "_peer", "_probed", "_probing", "_reading", "_request",
-        "_reusable", "_scheduled", "_streaming", "_then", "_transport", "_used_at", "_waiting",
+        "_reusable", "_streaming", "_then", "_transport", "_used_at", "_waiting",
         "head_since",
     )  # fmt: skip
 
@@ -110,8 +112,6 @@ class Connection(asyncio.Protocol):
         """Set after the last response, while input is discarded."""
         self._reading = True
         self._reusable = True
-        self._scheduled = False
-        """Whether it waits in the batch to parse more."""
         self._eof = False
         """Whether the client has half-closed the connection."""
         self._probing: Message | None = None
@@ -158,7 +158,7 @@ class Connection(asyncio.Protocol):
             buffer += data
             if len(buffer) > MAX_BUFFERED:
                 self._set_reading(reading=False)
-            self._schedule()
+            self._batch.serve(self._serve)
 
     @override
     def eof_received(self) -> bool:
@@ -182,15 +182,24 @@ class Connection(asyncio.Protocol):
 
     # -- requests ---------------------------------------------------------------------------------
 
-    def _serve(self) -> None:
-        """Parse and handle the buffered input, as far as I1 and I2 allow."""
-        self._scheduled = False
+    def _serve(self) -> Steps[None]:
+        """Parse and handle the buffered input, as far as I1 and I2 allow, a stage at a time."""
         transport, parser = self._transport, self._parser
         if transport is None or self._linger is not None:
             return
         buffer, now = parser.buffer, self._clock.now()
         try:
-            while buffer and self._step(transport, now):
+            while buffer:
+                if self._request is None and (request := self._read_head(transport, now)):
+                    yield
+                    work = self._handle(request)
+                    yield
+                    while type(work) is partial:
+                        work = work()
+                        yield
+                    self._proceed(work)
+                elif not self._read_body():
+                    break
                 if buffer and self._clock.now() - now > SLICE:
                     self._schedule()
                     return
@@ -202,19 +211,16 @@ class Connection(asyncio.Protocol):
         if buffer or self._eof or not self._reading:
             self._suspend(transport)
 
-    def _step(self, transport: asyncio.Transport, now: float) -> bool:
-        """Parse a head or a part of a body; return whether that was possible."""
+    def _read_head(self, transport: asyncio.Transport, now: float) -> Message | None:
+        """Make the next request the current one, if its head has arrived and I1 allows it."""
         parser = self._parser
-        if self._request is not None:
-            body = self._request.body
-            return body is not None and not body.complete and self._read_body(body)
         if self._drained is not None or transport.is_closing():
-            return False
+            return None
         request = parser.read_head(self._address)
         if request is None:
             if self.head_since is None and parser.buffer:
                 self.head_since = now
-            return False
+            return None
         self._request, self._used_at, self.head_since = request, now, None
         self._began = now
         if (body := request.body) is not None:
@@ -222,20 +228,17 @@ class Connection(asyncio.Protocol):
                 parser.read_body(body)
             if not body.complete:
                 body.send, body.resume = transport.write, self._schedule
-        work = self._handle(request)
-        if type(work) is Wire:
-            self._respond(transport, request, work)
-        else:
-            self._proceed(work)
-        return True
+        return request
 
-    def _read_body(self, body: Body) -> bool:
-        if body.unread_bytes > MAX_BUFFERED:
+    def _read_body(self) -> bool:
+        """Parse a part of the current request's body; return whether that was possible."""
+        body = None if self._request is None else self._request.body
+        if body is None or body.complete or body.unread_bytes > MAX_BUFFERED:
             return False
-        self._parser.read_body(body)
+        is_complete = self._parser.read_body(body)
         if self._waiting is None:  # the request is answered already
             body.take()
-            self._request = None if body.complete else self._request
+            self._request = None if is_complete else self._request
         elif body.on_data is not None:
             body.on_data()
         return True
@@ -276,9 +279,7 @@ class Connection(asyncio.Protocol):
 
     def _schedule(self) -> None:
         """Continue to parse soon."""
-        if not self._scheduled:
-            self._scheduled = True
-            self._batch.serve(self._serve)
+        self._batch.serve(self._serve)
 
     def _set_reading(self, *, reading: bool) -> None:
         transport = self._transport
@@ -326,7 +327,7 @@ class Connection(asyncio.Protocol):
                 self._log(self._request, 0)
                 self.abort()
             elif (work := then(future)) is not None:  # a stream has sent itself
-                self._proceed(work)
+                self._proceed(through_stages(work))
         except Exception:
             log.exception("request failed")
             self.abort()
@@ -467,7 +468,8 @@ class Connection(asyncio.Protocol):
         """Close with ``refusal`` unless a request is being served; return whether it closed."""
         if (transport := self._transport) is None:
             return True
-        if self._waiting is not None or self._scheduled or transport.get_write_buffer_size():
+        is_busy = self._waiting is not None or self._serve in self._batch
+        if is_busy or transport.get_write_buffer_size():
             return False
         if self._linger is None and not transport.is_closing():  # it has had no response
             date, end = _dates.line(self._clock.wall()), b"Connection: close\r\n\r\n"

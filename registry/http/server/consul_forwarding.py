@@ -20,7 +20,6 @@ from lictor.registry.http.routing import audited, pagination
 from lictor.registry.http.routing.outcomes import Render, Reply
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.response import canonical
-from lictor.registry.http.routing.routes import Route
 from lictor.registry.model.commands.mesh import (
     DeleteConfigEntry,
     SetConfigEntry,
@@ -50,13 +49,13 @@ _TRANSIENT: Final = frozenset({ErrorCode.NO_LEADER, ErrorCode.UNAVAILABLE})
 _CLASSIFIED_BYTES: Final = 4096
 
 
-async def forward(request: Request, route: Route, refusal: RegistryError) -> Render[Any] | None:
+async def forward(request: Request, refusal: RegistryError) -> Render[Any] | None:
     """Consul's response to ``request``; ``None`` if the migration has finished meanwhile.
 
     Raises:
         RegistryError: ``refusal`` with the reason why it cannot be forwarded, or a failure.
     """
-    forwarded = _translate(request, route, refusal)
+    route, forwarded = request.route, _translate(request, refusal)
     is_repeatable = not forwarded.is_write or (route.transaction and request.command is None)
     reply = await _send(request, forwarded, is_repeatable=is_repeatable)
     if reply is None:
@@ -72,11 +71,11 @@ async def forward(request: Request, route: Route, refusal: RegistryError) -> Ren
             "Consul has applied this write, but Lictor has not copied it, so it does not hold on "
             "moved hosts yet; see `lictor migrate status`"
         )
-    return Render(partial(_page, request, route, reply))
+    return Render(partial(_page, request, reply))
 
 
-def _translate(request: Request, route: Route, refusal: RegistryError) -> ForwardedRequest:
-    query, command = request.query, request.command
+def _translate(request: Request, refusal: RegistryError) -> ForwardedRequest:
+    route, query, command = request.route, request.query, request.command
     declared = FORWARDED.get((route.method, route.path))
     if declared is None:
         raise _not_forwarded(refusal, f"{route.method} {route.path}")
@@ -156,10 +155,10 @@ def _reply(response: ForwardedResponse) -> Reply:
     return Reply(response.status, response.body, content_type, headers, code)
 
 
-def _page(request: Request, route: Route, reply: Reply) -> Reply:
+def _page(request: Request, reply: Reply) -> Reply:
     """The requested page of a list of keys. The dispatcher cuts other lists itself."""
     query = request.query
-    is_list = (route.method, route.path) == ("GET", KEY) and query.any("keys", "recurse")
+    is_list = (request.method, request.route.path) == ("GET", KEY) and query.any("keys", "recurse")
     if not (is_list and pagination.is_requested(query)):
         return reply
     listing = pagination.Listing(by_text if "keys" in query else by("Key"), KEY_FIELDS)

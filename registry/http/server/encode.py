@@ -11,11 +11,10 @@ from typing import Final, NamedTuple
 from lictor.error_codes import HEADER, ErrorCode, code_of_status
 from lictor.registry.compat.encoding import indent_json
 from lictor.registry.http.routing.interfaces import HTTPConfig
+from lictor.registry.http.routing.message import Message
 from lictor.registry.http.routing.outcomes import JSON, TEXT, Parts, Reply, Stream
 from lictor.registry.http.routing.response import GzipCache, Wire, canonical, index_headers
 from lictor.runtime.cache_budget import CacheBudget
-
-from .parser import Message
 
 OCTETS: Final = "application/octet-stream"
 SNIFFED: Final = 512

@@ -9,10 +9,10 @@ from typing import Final
 
 import structlog
 
+from lictor.registry.http.routing.message import Message
 from lictor.registry.http.routing.outcomes import Reply
 from lictor.runtime.interfaces import Clock
 
-from .parser import Message
 from .request_log import HIDDEN, redacted
 from .resolve import READING
 

@@ -12,11 +12,10 @@ import re
 from functools import lru_cache
 from typing import Final
 
-import msgspec
 from httptools import HttpParserError, HttpParserUpgrade, HttpRequestParser
 from multidict import CIMultiDict, CIMultiDictProxy
 
-from lictor.registry.http.routing.request import token_of
+from lictor.registry.http.routing.message import Head
 from lictor.registry.http.routing.response import accepts_gzip
 from lictor.registry.limits import input_limits
 
@@ -44,25 +43,6 @@ class BadRequest(Exception):
     def __init__(self, status: int = 400) -> None:
         super().__init__(status)
         self.status = status
-
-
-class Head(msgspec.Struct, frozen=True):
-    """The headers of a request, and what follows from them."""
-
-    headers: CIMultiDictProxy[str]
-    length: int | None
-    """The declared length of the body; ``None`` if it is chunked."""
-    is_http_1_0: bool
-    keep_alive: bool
-    token: str
-    """The ACL token in the headers, or empty."""
-    accepts_gzip: bool
-    has_options: bool
-    """Whether it has one of :data:`READ_OPTIONS`."""
-    vary: str
-    """The values of :data:`VARY`, a line each."""
-    from_browser: bool = False
-    """Whether it has a header that ``cross_origin.py`` decides by."""
 
 
 class _Fields:
@@ -128,7 +108,7 @@ def parse_headers(minor: bytes, lines: bytes) -> Head:
         length,
         is_http_1_0,
         bool(fields.keep_alive) and not is_ambiguous,
-        token_of(headers),
+        _token_of(headers),
         "Accept-Encoding" in headers and accepts_gzip(headers["Accept-Encoding"]),
         any(varying[: len(READ_OPTIONS)]),
         "\n".join(varying),
@@ -137,6 +117,14 @@ def parse_headers(minor: bytes, lines: bytes) -> Head:
 
 
 parse_short_headers: Final = lru_cache(maxsize=MAX_REMEMBERED)(parse_headers)
+
+
+def _token_of(headers: CIMultiDict[str]) -> str:
+    """The ACL token: ``X-Consul-Token``, or else the bearer token, or empty."""
+    if given := headers.get("X-Consul-Token"):
+        return given
+    scheme, _, rest = headers.get("Authorization", "").strip().partition(" ")
+    return rest.split()[0] if scheme.lower() == "bearer" and rest.strip() else ""
 
 
 def local_head(token: str, *, length: int) -> Head:

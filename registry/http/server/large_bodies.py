@@ -63,12 +63,13 @@ def may_be_allowed(route: Route, authorizer: Authorizer) -> bool:
     return any(authorizer.allows_any(resource, "write") for resource in get_args(Resource))
 
 
-async def handled(route: Route, handler: Handler, request: Request) -> Outcome:
+async def handled(handler: Handler, request: Request) -> Outcome:
     """Authorize ``request``, then run ``handler``.
 
     Raises:
         PermissionDenied: the token is unknown, or insufficient for any body.
     """
+    route = request.route
     if request.context.tokens is not None and route.acl and not await _may_pass(route, request):
         raise PermissionDenied(DENIED)
     if iscoroutinefunction(route.handler):

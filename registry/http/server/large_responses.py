@@ -19,6 +19,7 @@ from lictor.registry.compat.encoding import units_of
 from lictor.registry.compat.streaming import PART_BYTES, json_parts
 from lictor.registry.errors import Unavailable
 from lictor.registry.http.routing.large_reply import LargeReply
+from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.response import GZIP_LEVEL
 from lictor.registry.limits.budget import spend
 from lictor.registry.limits.paced import next_part
@@ -26,7 +27,6 @@ from lictor.registry.limits.workers import Workers
 from lictor.registry.queries.large import LargeValue
 
 from .encode import ReadStatus, ResponseEncoder, Streamed
-from .exchange import Exchange
 
 log = structlog.get_logger("http")
 
@@ -49,13 +49,13 @@ class LargeResponses:
         self._slow = SlowReaders()
 
     def encode(
-        self, exchange: Exchange, reply: LargeReply, read: ReadStatus | None = None, index: int = 0
+        self, request: Request, reply: LargeReply, read: ReadStatus | None = None, index: int = 0
     ) -> Streamed:
         """As :meth:`ResponseEncoder.wire`; also from a worker thread."""
-        zipped = exchange.sent.head.accepts_gzip
-        parts = partial(_parts, reply.large.value, pretty=exchange.pretty, zipped=zipped)
+        zipped = request.sent.head.accepts_gzip
+        parts = partial(_parts, reply.large.value, pretty=request.pretty, zipped=zipped)
         head = self._encoder.large_head(reply, read, index, zipped=zipped)
-        if exchange.sent.head.is_http_1_0:  # without chunks, only this shows a truncated body
+        if request.sent.head.is_http_1_0:  # without chunks, only this shows a truncated body
             head += b"Content-Length: %d\r\n" % _length_of(parts())
         return Streamed(head, LargeBody(reply.large, parts(), self._workers, self._slow), inf)
 

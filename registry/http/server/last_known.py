@@ -26,8 +26,8 @@ from lictor.registry.rpc.protocol import Area
 from lictor.runtime.tasks import cancel_and_wait
 
 from .encode import Streamed
-from .exchange import Exchange, Work, finished
 from .response_cache import CONTACT
+from .work import Work, finished
 
 T = TypeVar("T")
 
@@ -56,12 +56,12 @@ OF_OWN_DATACENTER: Final = OF_ANY_DATACENTER | {
 }
 
 
-def handled(exchange: Exchange, handle: Callable[[Exchange], Work]) -> Work:
+def handled(request: Request, handle: Callable[[Request], Work]) -> Work:
     """``handle`` a request that has the parameter. Raises a 400 if it cannot have it."""
-    request, query = exchange.request, exchange.query
+    query = request.query
     if query.get(PARAMETER) not in {"keep", "allow"}:
         raise bad_request(f"?{PARAMETER} is neither keep nor allow")
-    if request.method != "GET" and not exchange.route.read_only:
+    if request.method != "GET" and not request.route.read_only:
         raise bad_request(f"?{PARAMETER} is only for reads")
     for name in EXCLUDED:
         if name in query:
@@ -69,24 +69,23 @@ def handled(exchange: Exchange, handle: Callable[[Exchange], Work]) -> Work:
     secret = "" if request.context.tokens is None else request.secret
     backend = KeepingBackend(request, secret, may_use_copy=query.get(PARAMETER) == "allow")
     request.uses_token = True  # a hit in the response cache would keep nothing
-    return handled_by(backend, exchange, handle)
+    return handled_by(backend, request, handle)
 
 
-def handled_by_default(exchange: Exchange, handle: Callable[[Exchange], Work]) -> Work:
+def handled_by_default(request: Request, handle: Callable[[Request], Work]) -> Work:
     """``handle`` a request for public data as with ``allow``, unless its options say otherwise."""
-    if exchange.query.any("consistent", "max_stale", "index"):
-        return handle(exchange)
-    return handled_by(KeepingBackend(exchange.request, "", may_use_copy=True), exchange, handle)
+    if request.query.any("consistent", "max_stale", "index"):
+        return handle(request)
+    return handled_by(KeepingBackend(request, "", may_use_copy=True), request, handle)
 
 
 def handled_by(
-    backend: KeepingBackend, exchange: Exchange, handle: Callable[[Exchange], Work]
+    backend: KeepingBackend, request: Request, handle: Callable[[Request], Work]
 ) -> Work:
     """``handle`` a request whose reads all go through ``backend``."""
-    request = exchange.request
     request.used_copy = lambda: backend.age is not None
     request.context = replace(request.context, server=cast(Backend, backend))
-    return with_age(handle(exchange), backend)
+    return with_age(handle(request), backend)
 
 
 async def with_age(work: Work, backend: KeepingBackend) -> Wire | Streamed:

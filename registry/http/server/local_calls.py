@@ -12,17 +12,17 @@ from urllib.parse import quote, urlencode
 
 import structlog
 
+from lictor.registry.http.routing.message import Body, Message
 from lictor.registry.http.routing.response import Wire
 from lictor.runtime.interfaces import Clock
 from lictor.runtime.logs.debug_log import DEBUG_LOG
 from lictor.runtime.tasks import cancel_and_wait
 
 from .encode import Streamed
-from .exchange import Work, finished
 from .headers import local_head
 from .large_responses import LargeBody
-from .parser import Body, Message
 from .request_log import log_request
+from .work import Work, finished
 
 log = structlog.get_logger("http")
 

@@ -10,16 +10,15 @@ Invariant
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
 from typing import Final
 from urllib.parse import quote
 
-import msgspec
 from httptools import HttpParserError, HttpRequestParser
 
+from lictor.registry.http.routing.message import Body, Message
 from lictor.registry.limits import input_limits
 
-from .headers import MAX_REMEMBERED, BadRequest, Head, parse_headers, parse_short_headers
+from .headers import MAX_REMEMBERED, BadRequest, parse_headers, parse_short_headers
 
 MAX_HEAD: Final = input_limits.HEAD.maximum
 
@@ -35,53 +34,6 @@ _HEAD_START: Final = re.compile(_METHOD + rb"(?: [^\n]* HTTP/| [^\n]*+\Z|\Z)")
 _HEAD_END: Final = re.compile(rb"\n\r?\n")
 _LINE_END: Final = re.compile(rb"\r?\n")
 _ASCII: Final = bytes(range(128))
-
-
-class Body:
-    """A request body, which may still be arriving."""
-
-    __slots__ = ("complete", "on_data", "parts", "resume", "send", "since", "unread_bytes")
-
-    send: Callable[[bytes], None]
-    """Writes an interim response. The connection sets this and the next, unless it is complete."""
-    resume: Callable[[], None]
-    """Asks for more of the body."""
-
-    def __init__(self) -> None:
-        self.parts: list[bytes] = []
-        """What has arrived and was not taken."""
-        self.unread_bytes = 0
-        self.complete = False
-        self.on_data: Callable[[], None] | None = None
-        """Called when more has arrived."""
-        self.since: float | None = None
-        """When the wait for it began."""
-
-    @classmethod
-    def of(cls, content: bytes) -> Body:
-        """A body that has arrived completely."""
-        body = cls()
-        body.parts, body.unread_bytes, body.complete = [content], len(content), True
-        return body
-
-    def take(self) -> bytes:
-        """Remove and return what has arrived."""
-        parts, self.parts, self.unread_bytes = self.parts, [], 0
-        return b"".join(parts)
-
-
-class Message(msgspec.Struct):
-    """A request as it was sent."""
-
-    method: str
-    target: str
-    """The path and query."""
-    head: Head
-    remote: str
-    """The peer's address, or empty."""
-    body: Body | None
-    endless: bool = False
-    """Whether its route streams until the client leaves; set when it is routed."""
 
 
 class _Chunks:
@@ -142,8 +94,8 @@ class RequestParser:
         found = _LINE_START.match(self.buffer)
         return (found[1].decode(), quote(found[2], safe=_ASCII)) if found else ("", "")
 
-    def read_body(self, body: Body) -> None:
-        """Parse some of the buffer as the rest of the incomplete ``body``.
+    def read_body(self, body: Body) -> bool:
+        """Parse some of the buffer as the rest of the incomplete ``body``; whether that ends it.
 
         Raises:
             BadRequest: the chunked encoding is malformed.
@@ -160,6 +112,7 @@ class RequestParser:
         if part:
             body.parts.append(part)
             body.unread_bytes += len(part)
+        return body.complete
 
     def _read_chunks(self, decoder: HttpRequestParser, chunks: _Chunks) -> bytes:
         """Httptools does not report where a body ends, so it is fed up to each empty line."""

@@ -29,13 +29,13 @@ from lictor.registry.errors import TooLarge
 from lictor.registry.http.routing import cross_origin, path_rest
 from lictor.registry.http.routing.errors import StatusError, unknown_path
 from lictor.registry.http.routing.interfaces import HTTPConfig
+from lictor.registry.http.routing.message import Message
 from lictor.registry.http.routing.outcomes import JSON, Reply
 from lictor.registry.http.routing.routes import Match, Router
 from lictor.registry.http.routing.web_ui import has_prefix, page, root_of
 from lictor.registry.limits import input_limits
 
 from .headers import BadRequest
-from .parser import Message
 
 FRONT_PAGE: Final = Reply(200, b"Consul Agent")
 READING: Final = frozenset({"GET", "HEAD", "OPTIONS"})

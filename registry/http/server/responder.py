@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial
 from http import HTTPStatus
-from typing import Any, Final, TypeVar
+from typing import Any, Final, TypeAlias, TypeVar
 
 import structlog
 
@@ -16,7 +16,7 @@ from lictor.registry.errors import Gone, Refused, RegistryError, Unavailable
 from lictor.registry.http.routing import audited, datacenter
 from lictor.registry.http.routing.errors import StatusError, status_of
 from lictor.registry.http.routing.outcomes import Reply
-from lictor.registry.http.routing.request import ServerContext
+from lictor.registry.http.routing.request import Request, ServerContext
 from lictor.registry.http.routing.response import Wire, index_headers
 from lictor.registry.http.routing.routes import Route
 from lictor.registry.limits.budget import OverBudget
@@ -25,13 +25,16 @@ from lictor.registry.queries.answer import Answer
 from lictor.runtime.escaping import escape_error
 
 from .encode import ResponseEncoder, Streamed
-from .exchange import Exchange, Pending, Work, finished
 from .failed_writes import FailedWrites
 from .large_responses import LargeResponses
 from .metrics import HTTPMetrics
 from .request_log import redacted
+from .work import Pending, Work, finished
 
 T = TypeVar("T")
+
+Present: TypeAlias = Callable[[object], Reply]
+"""Makes the reply from the result of a write."""
 
 log = structlog.get_logger("http")
 
@@ -51,7 +54,7 @@ class Responder:
         self,
         context: ServerContext,
         metrics: HTTPMetrics,
-        forward: Callable[[Exchange, RegistryError], Work],
+        forward: Callable[[Request, RegistryError], Work],
     ) -> None:
         """``forward`` continues a request whose records Consul owns."""
         self._forward = forward
@@ -64,114 +67,117 @@ class Responder:
         """By value, indentation and compression."""
         self._workers = context.workers
 
-    def encode(self, exchange: Exchange, reply: Reply) -> Wire:
+    def encode(self, request: Request, reply: Reply) -> Wire:
         """``reply`` as bytes; also from a worker thread."""
-        return self.encoder.wire(exchange.sent, reply, pretty=exchange.pretty)
+        return self.encoder.wire(request.sent, reply, pretty=request.pretty)
 
     def count(
-        self, exchange: Exchange, status: int, body: bytes = b"", code: ErrorCode | None = None
+        self, request: Request, status: int, body: bytes = b"", code: ErrorCode | None = None
     ) -> None:
         """Count a response in the metrics, and report it for the audit log if that needs it."""
-        route = exchange.route
+        route = request.route
         if route.method != "GET":
-            audited.report(exchange.request, route, status, body, code)
+            audited.report(request, status, body, code)
         self._counts[route.group.name, status // 100] += 1
 
-    def reply(self, exchange: Exchange, reply: Reply) -> Wire:
+    def reply(self, request: Request, reply: Reply) -> Wire:
         """The response for a short ``reply``."""
-        self.count(exchange, reply.status, reply.body, reply.code)
+        self.count(request, reply.status, reply.body, reply.code)
         if reply.status >= 400:
-            self.log_failure(exchange, reply)
-        return self.encode(exchange, reply)
+            self.log_failure(request, reply)
+        return self.encode(request, reply)
 
-    def log_failure(self, exchange: Exchange, reply: Reply) -> None:
+    def log_failure(self, request: Request, reply: Reply) -> None:
         """Log the error ``reply``, if the request is a write."""
-        route = exchange.route
+        route = request.route
         if route.method != "GET" and not route.read_only:
-            self.failed_writes.note(exchange.sent, route.path, reply, exchange.request.secret)
+            self.failed_writes.note(request.sent, route.path, reply, request.secret)
 
-    def result(self, exchange: Exchange, value: object) -> Wire:
-        """The response with a write's result as JSON. Most are booleans, which are encoded once."""
+    def result(self, request: Request, present: Present | None, value: object) -> Wire:
+        """The response with a write's result. Most are booleans, which are encoded once."""
+        if present is not None:
+            return self.reply(request, present(value))
         if type(value) is not bool:
-            return self.reply(exchange, Reply.of(value))
-        self.count(exchange, 200)
-        form = (value, exchange.pretty, exchange.sent.head.accepts_gzip)
+            return self.reply(request, Reply.of(value))
+        self.count(request, 200)
+        form = (value, request.pretty, request.sent.head.accepts_gzip)
         if form not in self._booleans:
-            self._booleans[form] = self.encode(exchange, Reply.of(value))
+            self._booleans[form] = self.encode(request, Reply.of(value))
         return self._booleans[form]
 
     def render(
-        self, exchange: Exchange, build: Callable[[], Wire | Streamed], shared: Answer | None = None
+        self, request: Request, build: Callable[[], Wire | Streamed], shared: Answer | None = None
     ) -> Work:
         """``build()``, later if it is expensive. ``shared`` is its only input, if any."""
         try:
             wire = self._workers.attempt(build)
         except OverBudget:
-            if exchange.route.method == "GET":
+            if request.route.method == "GET":
                 building = self._workers.run(build, shared=shared and shared.encodings)
             else:
                 building = self._workers.run_after_write(build)
-            return self.later(exchange, building, partial(self._rendered, exchange))
-        return self._rendered(exchange, wire)
+            return self.later(request, building, partial(self._rendered, request))
+        return self._rendered(request, wire)
 
-    def _rendered(self, exchange: Exchange, wire: Wire | Streamed) -> Work:
+    def _rendered(self, request: Request, wire: Wire | Streamed) -> Work:
         if not isinstance(wire, Wire):
-            self.count(exchange, 200)
+            self.count(request, 200)
             return wire
-        self.count(exchange, wire.status, wire.body, wire.code)
-        if len(wire.body) < LARGE_RESPONSE or exchange.route.method != "GET":
+        self.count(request, wire.status, wire.body, wire.code)
+        if len(wire.body) < LARGE_RESPONSE or request.route.method != "GET":
             return wire
-        return self.send(exchange, wire)
+        return self.send(request, wire)
 
-    def send(self, exchange: Exchange, wire: Wire) -> Work:
+    def send(self, request: Request, wire: Wire) -> Work:
         """The large response ``wire``, in its caller's turn."""
         turn = self._workers.admit(len(wire.body) // SENT_BYTES_PER_UNIT)
-        return wire if turn is None else self.later(exchange, turn, lambda _: wire)
+        return wire if turn is None else self.later(request, turn, lambda _: wire)
 
     async def later(
-        self, exchange: Exchange, awaitable: Awaitable[T], then: Callable[[T], Work]
+        self, request: Request, awaitable: Awaitable[T], then: Callable[[T], Work]
     ) -> Wire | Streamed:
         """Await ``awaitable`` and continue with ``then``."""
         try:
             work = then(await awaitable)
         except Exception as error:  # noqa: BLE001 - becomes a response; logged if unexpected
-            work = self.failed(exchange, error)
+            work = self.failed(request, error)
         return await finished(work)
 
     def after(
-        self, exchange: Exchange, future: asyncio.Future[Any], then: Callable[..., Work], *args: Any
+        self, request: Request, future: asyncio.Future[Any], then: Callable[..., Work], *args: Any
     ) -> Pending:
-        """Continue with ``then(exchange, *args, future)`` when it is done, without a task."""
-        return Pending(future, partial(self._continued, then, exchange, *args))
+        """Continue with ``then(request, *args, future)`` when it is done, without a task."""
+        return Pending(future, partial(self.continued, then, request, *args))
 
-    def _continued(self, then: Callable[..., Work], exchange: Exchange, *args: Any) -> Work:
+    def continued(self, then: Callable[..., Work], request: Request, *args: Any) -> Work:
+        """``then(request, *args)``, or the response to what it raises."""
         try:
-            return then(exchange, *args)
+            return then(request, *args)
         except Exception as error:  # noqa: BLE001 - as in later()
-            return self.failed(exchange, error)
+            return self.failed(request, error)
 
-    def failed(self, exchange: Exchange, error: Exception) -> Work:
+    def failed(self, request: Request, error: Exception) -> Work:
         """Respond with ``error``, unless it says that the request belongs to Consul."""
         if isinstance(error, RegistryError) and error.code is ErrorCode.OWNED_BY_CONSUL:
             _drop_frames(error)
-            return self._forward(exchange, error)
-        return self.error(exchange, error)
+            return self._forward(request, error)
+        return self.error(request, error)
 
-    def error(self, exchange: Exchange, error: Exception) -> Wire:
+    def error(self, request: Request, error: Exception) -> Wire:
         """The error response. An unexpected error is logged, and is a 500 without details."""
         if isinstance(error, RegistryError):
             _drop_frames(error)
-            if exchange.route.reword is not None:
-                error = exchange.route.reword(error)
+            if request.route.reword is not None:
+                error = request.route.reword(error)
             if not self._config.server:
-                error = datacenter.refusal(error, exchange.route)
-            return self.reply(exchange, _failure(exchange.route, error))
+                error = datacenter.refusal(error, request.route)
+            return self.reply(request, _failure(request.route, error))
         if isinstance(error, UnicodeEncodeError):  # names in the Raft log must be text
-            return self.reply(exchange, Reply(400, b"names must be valid UTF-8"))
-        path = redacted(exchange.sent.target).partition("?")[0]
-        log.error("request failed", method=exchange.sent.method, path=path, exc_info=error)
+            return self.reply(request, Reply(400, b"names must be valid UTF-8"))
+        path = redacted(request.sent.target).partition("?")[0]
+        log.error("request failed", method=request.sent.method, path=path, exc_info=error)
         return self.reply(
-            exchange, Reply(500, phrases.INTERNAL_ERROR.encode(), code=ErrorCode.INTERNAL)
+            request, Reply(500, phrases.INTERNAL_ERROR.encode(), code=ErrorCode.INTERNAL)
         )
 
 

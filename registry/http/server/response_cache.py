@@ -30,6 +30,8 @@ from lictor.registry.agent.last_known import IDLE_TIMEOUT
 from lictor.registry.backend.distance import LeaderDistance
 from lictor.registry.backend.interface import LocalReader
 from lictor.registry.errors import RegistryError
+from lictor.registry.http.routing.message import Message
+from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.response import Wire, contact_lines
 from lictor.registry.limits.rate_limits import RateLimiter
 from lictor.registry.model.questions.wrappers import WithToken
@@ -37,9 +39,6 @@ from lictor.registry.queries.answer import Answer
 from lictor.runtime.cache_budget import CacheBudget
 from lictor.runtime.interfaces import Clock
 from lictor.runtime.tasks import cancel_and_wait
-
-from .exchange import Exchange
-from .parser import Message
 
 MAX_KEY: Final = 2048
 """The most characters of a cacheable target, token and headers together."""
@@ -96,8 +95,8 @@ class ResponseCache:
         self._max_entries = max_entries
         self._max_bytes = max_bytes
         self._entries: OrderedDict[tuple[Hashable, ...], _Entry] = OrderedDict()
-        self._targets: dict[Hashable, int] = {}
-        """The number of entries of each target, so that most misses need no key."""
+        self.targets: dict[Hashable, int] = {}
+        """The number of entries of each target, so that most misses need no :meth:`find`."""
         self._next_round: asyncio.Future[bool] | None = None
         self._confirming: asyncio.Task[None] | None = None
         self.size_bytes = 0
@@ -109,11 +108,11 @@ class ResponseCache:
         return len(self._entries)
 
     def find(self, sent: Message) -> Wire | asyncio.Future[bool] | None:
-        """The response to the GET request ``sent``, if one is cached and fresh.
+        """The response to ``sent``, if one is cached and fresh.
 
         A future says whether the servers confirmed it; then call :meth:`find_confirmed`.
         """
-        if sent.target not in self._targets:
+        if sent.method != "GET":
             return None
         key, acl_index = self._key(sent)
         entry = self._live_entry(key)
@@ -148,12 +147,12 @@ class ResponseCache:
         entry = self._live_entry(key)
         return None if entry is None else self._hit(entry, acl_index)
 
-    def record(self, exchange: Exchange, answer: Answer, wire: Wire, freshness: Freshness) -> None:
-        """Cache ``wire`` as the response to ``exchange`` for as long as ``answer`` is live."""
-        sent, question = exchange.sent, answer.question
-        if not answer.live or sent.method != "GET" or exchange.request.uses_token:
+    def record(self, request: Request, answer: Answer, wire: Wire, freshness: Freshness) -> None:
+        """Cache ``wire`` as the response to ``request`` for as long as ``answer`` is live."""
+        sent, question = request.sent, answer.question
+        if not answer.live or sent.method != "GET" or request.uses_token:
             return
-        secret = exchange.token or (self._tokens.default if self._tokens else "")
+        secret = request.sent_token or (self._tokens.default if self._tokens else "")
         if isinstance(question, WithToken) and question.secret != secret:
             return  # the agent's default token has changed meanwhile
         key, acl_index = self._key(sent)
@@ -164,14 +163,14 @@ class ResponseCache:
             return
         self._forget(key)
         entry = self._entries[key] = _Entry(answer, wire, freshness, size)
-        if freshness != "default" and not exchange.request.context.config.server:
+        if freshness != "default" and not request.context.config.server:
             # only a miss tells the last known answers that they are still read
             entry.expires_at = self._clock.now() + IDLE_TIMEOUT / 2
-        is_shared = acl_index and not exchange.query.get("token")
+        is_shared = acl_index and not request.query.get("token")
         if is_shared and answer.data_index is not None and (found := _INDEX.search(wire.head)):
             entry.data_index = answer.data_index
             entry.around_index = wire.head[: found.start()], wire.head[found.end() :]
-        self._targets[sent.target] = self._targets.get(sent.target, 0) + 1
+        self.targets[sent.target] = self.targets.get(sent.target, 0) + 1
         self.size_bytes += size
         self.trim(limit)
 
@@ -230,8 +229,8 @@ class ResponseCache:
         entry = self._entries.pop(key, None)
         if entry is not None:
             self.size_bytes -= entry.size
-            if others := self._targets.pop(key[0]) - 1:
-                self._targets[key[0]] = others
+            if others := self.targets.pop(key[0]) - 1:
+                self.targets[key[0]] = others
 
     def _join_round(self) -> asyncio.Future[bool]:
         """The next confirmation, which concurrent requests share."""

@@ -23,8 +23,8 @@ from lictor.registry.model.questions.wrappers import At, plain_question
 from lictor.registry.queries.answer import Answer
 from lictor.registry.queries.blocking import effective_wait, must_block
 
-from .exchange import Exchange, Work
 from .last_known import OF_ANY_DATACENTER, KeepingBackend, handled_by
+from .work import Work
 
 POLL_INTERVAL: Final = 1.0
 """Seconds after which a request that waits on a copy looks for the servers again."""
@@ -60,12 +60,12 @@ READ_BY_HANDLER: Final = frozenset(
 """The routes whose handlers read those kinds themselves, instead of returning the question."""
 
 
-def handled(exchange: Exchange, handle: Callable[[Exchange], Work]) -> Work:
+def handled(request: Request, handle: Callable[[Request], Work]) -> Work:
     """``handle`` a request for a route in :data:`READ_BY_HANDLER`."""
-    request, query = exchange.request, exchange.query
+    query = request.query
     if request.config.server or "stale" not in query or query.any("cached", "max_stale"):
-        return handle(exchange)
-    return handled_by(StaleBackend(request), exchange, handle)
+        return handle(request)
+    return handled_by(StaleBackend(request), request, handle)
 
 
 class StaleBackend(KeepingBackend):

@@ -27,7 +27,7 @@ from lictor.registry.http.api.mesh.entry_warnings import HEADER as WARNINGS
 from lictor.registry.http.api.mesh.xds import xds_self
 from lictor.registry.http.routing import audited
 from lictor.registry.http.routing.errors import StatusError, bad_request
-from lictor.registry.http.routing.options import bounded_wait, refuse_namespace, waiting
+from lictor.registry.http.routing.options import bounded_wait, waiting
 from lictor.registry.http.routing.outcomes import JSON, Empty, Render, Reply, Text
 from lictor.registry.http.routing.pagination import Listing
 from lictor.registry.http.routing.request import Request
@@ -235,7 +235,7 @@ def list_services(request: Request) -> Render[dict[str, AgentService]]:
 async def read_service(request: Request) -> Reply[AgentService]:
     """Read a local service; ``?hash`` blocks until its content hash changes."""
     wait = bounded_wait(waiting(request.query)[0], request.config)
-    refuse_namespace(request.query, request.headers)
+    request.refuse_namespace()
     agent_acl.require_known(request, request.rest)
     service = await request.agent.service(request.rest, hash_=request.query.get("hash"), wait=wait)
     if request.query.get("hash"):
@@ -287,7 +287,7 @@ async def maintain_service(request: Request) -> Reply[Empty]:
     """Enable or disable maintenance mode for a service."""
     service = request.required("the path must end in a service ID")
     enable = _enable(request)
-    refuse_namespace(request.query, request.headers)
+    request.refuse_namespace()
     reason = request.query.get("reason")
     agent_acl.require_service(request, service)
     await request.agent.service_maintenance(
@@ -360,7 +360,7 @@ async def update_check(request: Request) -> Reply[Empty]:
     update = await request.process_body(request.decode, CheckUpdate)
     if update.status not in STATUSES:
         raise bad_request(f'Status is "{update.status}"; use passing, warning or critical')
-    refuse_namespace(request.query, request.headers)
+    request.refuse_namespace()
     return await _report(request, update.status, update.output)
 
 
@@ -386,7 +386,7 @@ def read_health(request: Request) -> Reply[LocalHealth | Text]:
     if not request.rest:
         # a quirk of Consul 1.8: this bad request is a 500
         raise Refused("the path must end in a service ID")
-    refuse_namespace(request.query, request.headers)
+    request.refuse_namespace()
     agent_acl.require_known(request, request.rest)
     health = request.agent.local_health(request.rest)
     if health is None:
@@ -417,7 +417,7 @@ def list_health(request: Request) -> Reply[Sequence[LocalHealth] | Text]:
     """List the local health of a service's instances; the worst sets the status code."""
     if not request.rest:
         raise Refused("the path must end in a service name")
-    refuse_namespace(request.query, request.headers)
+    request.refuse_namespace()
     request.require("service", request.rest, "read")
     found = request.agent.local_health_by_name(request.rest)
     if not found:

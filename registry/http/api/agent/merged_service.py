@@ -12,7 +12,7 @@ from lictor.registry.agent.content_hash import fingerprint
 from lictor.registry.agent.responses import AgentService
 from lictor.registry.doctor.calls import ListedEntries
 from lictor.registry.errors import RegistryError
-from lictor.registry.http.routing.options import bounded_wait, refuse_namespace, waiting
+from lictor.registry.http.routing.options import bounded_wait, waiting
 from lictor.registry.http.routing.outcomes import Reply
 from lictor.registry.http.routing.request import Request
 from lictor.registry.model.questions.mesh import ReadConfigEntry
@@ -34,7 +34,7 @@ async def read_merged_service(request: Request) -> Reply[AgentService]:
     """The proxy that the path names; ``?hash`` blocks until the merged content changes."""
     clock, agent = request.context.runtime.clock, request.agent
     until = clock.now() + bounded_wait(waiting(request.query)[0], request.config)
-    refuse_namespace(request.query, request.headers)
+    request.refuse_namespace()
     entries: dict[str, AnyConfigEntry | None] = {}
     while True:
         agent_acl.require_known(request, request.rest)

@@ -19,7 +19,7 @@ import msgspec
 from lictor.registry.agent.cache import WATCH_INDEX
 from lictor.registry.http.routing import options
 from lictor.registry.http.routing.outcomes import JSON, Ask, Render, Reply
-from lictor.registry.http.routing.request import Request, token_of
+from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.response import index_headers
 from lictor.registry.http.routing.route_options import RPC, Reads
 from lictor.registry.http.routing.routes import Options, RouteTable
@@ -139,7 +139,7 @@ class _SentLists:
     def __init__(self, request: Request) -> None:
         tokens = request.context.tokens
         self._memory = request.context.sent_lists
-        self._token = (token_of(request.headers, request.query) or tokens.default) if tokens else ""
+        self._token = (request.sent_token or tokens.default) if tokens else ""
         self._since = request.query.get("since")
         self._path = request.path
         """A version counts only within its service, or another's owner could forge it."""

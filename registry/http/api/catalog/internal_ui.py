@@ -14,7 +14,6 @@ from lictor.registry.http.api.filters import INTENTION_FIELDS
 from lictor.registry.http.api.intentions.responses import Intention, intentions, most_specific
 from lictor.registry.http.api.lists import by, caseless, records
 from lictor.registry.http.routing.errors import StatusError
-from lictor.registry.http.routing.options import refuse_namespace
 from lictor.registry.http.routing.outcomes import JSON, Ask, Reply, Text
 from lictor.registry.http.routing.pagination import Listing
 from lictor.registry.http.routing.request import Request
@@ -61,14 +60,14 @@ route = RouteTable(
 )
 def list_nodes(request: Request) -> DumpNodes:
     """List nodes with their service instances and checks."""
-    refuse_namespace(request.query, request.headers)  # unusually, after the read options
+    request.refuse_namespace()  # unusually, after the read options
     return DumpNodes()
 
 
 @route("GET", "/v1/internal/ui/node/{node}", acl="node:read", reads=BLOCKING, namespaced=False)
 def read_node(request: Request) -> Ask[NodeDump]:
     """Read a node with its service instances and checks."""
-    refuse_namespace(request.query, request.headers)
+    request.refuse_namespace()
     return Ask(DumpNode(request.required("the path must end in a node name")), _present_node)
 
 
@@ -89,7 +88,7 @@ def _present_node(answer: Answer) -> Reply[NodeDump]:
 )
 def list_services(request: Request) -> Ask[list[ServiceSummary]]:
     """Summarize each service: its instances, their nodes and its check counts."""
-    refuse_namespace(request.query, request.headers)
+    request.refuse_namespace()
     latest, unhealthy = request.context.summaries, "unhealthy" in request.query
 
     def present(answer: Answer) -> Reply[list[ServiceSummary]]:

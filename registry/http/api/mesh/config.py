@@ -33,7 +33,7 @@ from lictor.registry.errors import InvalidRequest, NotFound, Refused, RegistryEr
 from lictor.registry.filter import ENTRY_FIELDS
 from lictor.registry.http.api.lists import caseless
 from lictor.registry.http.routing.errors import StatusError, bad_request
-from lictor.registry.http.routing.options import check_datacenter, refuse_namespace
+from lictor.registry.http.routing.options import check_datacenter
 from lictor.registry.http.routing.outcomes import JSON, Ask, Reply
 from lictor.registry.http.routing.pagination import Listing
 from lictor.registry.http.routing.request import Request
@@ -137,12 +137,12 @@ def _write_command(request: Request) -> AnyCommand:
             entry = read_new_entry(kind, document)
         except Refused as error:  # decode errors precede the namespace check; rule errors follow
             if kind != INTENTIONS:
-                refuse_namespace(request.query, request.headers)
+                request.refuse_namespace()
                 request.defer_token_check()
             if isinstance(error, Nameless | Misnamed):
                 request.defer_authorization(KINDS[kind].write, "")
             raise
-        refuse_namespace(request.query, request.headers)
+        request.refuse_namespace()
         if isinstance(entry, ServiceIntentions):
             return SetServiceIntentions(entry, _cas(request), as_written=True)
         return SetConfigEntry(entry, _cas(request), as_written=True, exact=True)
@@ -158,7 +158,7 @@ def _write_command(request: Request) -> AnyCommand:
 )
 def read_entries(request: Request) -> Ask[AnyConfigEntry | list[AnyConfigEntry]]:
     """Read a config entry by kind and name, or list the entries of a kind."""
-    refuse_namespace(request.query, request.headers)  # unusually, after the read options
+    request.refuse_namespace()  # unusually, after the read options
     kind, slash, name = request.rest.partition("/")
     check_datacenter(request.query, request.config.datacenter)
     request.defer_token_check()
@@ -202,7 +202,7 @@ async def delete_entry(request: Request) -> Reply[bool | dict[str, object]]:
         raise bad_request(
             f"{phrases.UNKNOWN_ENTRY_KIND}: {kind}", code=ErrorCode.UNKNOWN_ENTRY_KIND
         )
-    refuse_namespace(request.query, request.headers)
+    request.refuse_namespace()
     cas = _cas(request)
     if kind == PROXY_DEFAULTS:
         if name.lower() != GLOBAL:
@@ -264,7 +264,7 @@ def compile_chain(request: Request) -> Ask[CompiledChain]:
     """Compile a discovery chain with a protocol, timeout or mesh gateway override."""
     if not request.rest:
         return _chain(request, Overrides())
-    refuse_namespace(request.query, request.headers)
+    request.refuse_namespace()
     with decoding_entries():
         document = as_entry(json_decode.decode(request.body, dict[str, Any]))
         body = decode(document, OverridesBody, strict=False)
@@ -287,7 +287,7 @@ def compile_chain(request: Request) -> Ask[CompiledChain]:
 
 def _chain(request: Request, overrides: Overrides) -> Ask[CompiledChain]:
     service = request.required("the path must end in a service name")
-    refuse_namespace(request.query, request.headers)
+    request.refuse_namespace()
     require_connect(request)
     datacenter = request.query.get("compile-dc") or request.config.datacenter
     input_limits.NAME.check(len(service), "service")  # both are repeated in every target

@@ -16,7 +16,9 @@ from lictor.registry.agent.identity import AgentIdentity
 from lictor.registry.compat.url import parse_query
 from lictor.registry.config.security import ACLTokens
 from lictor.registry.http.routing.interfaces import HTTPConfig
+from lictor.registry.http.routing.message import Message
 from lictor.registry.http.routing.request import Request, ServerContext
+from lictor.registry.http.server.headers import parse_headers
 from lictor.runtime.interfaces import Runtime
 from lictor.runtime.system import system_runtime
 
@@ -124,16 +126,9 @@ def request_with(query, headers, tokens=None):
         workers=None,
         tokens=tokens,
     )
-    return Request(
-        method="GET",
-        path="/v1/kv/a",
-        rest="a",
-        query=parse_query(query),
-        headers=headers,
-        body=b"",
-        remote="",
-        context=around,
-    )
+    lines = "".join(f"{name}: {value}\r\n" for name, value in {"Host": "a", **headers}.items())
+    sent = Message("GET", "/v1/kv/a", parse_headers(b"1", lines.encode()), "", None)
+    return Request(sent, None, "/v1/kv/a", "a", parse_query(query), around, has_options=True)
 
 
 # -- sessions -------------------------------------------------------------------------------------

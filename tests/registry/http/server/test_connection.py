@@ -12,6 +12,7 @@ from support.polling import until
 
 from lictor.registry.errors import Unavailable
 from lictor.registry.http import api
+from lictor.registry.http.api.table import GROUPS
 from lictor.registry.http.server import server
 from lictor.registry.http.server.connection import MAX_BUFFERED
 from lictor.registry.http.server.headers import VARY
@@ -385,3 +386,23 @@ async def test_the_size_of_a_head_is_a_setting():
     async with MemoryAgent(max_header_bytes=200) as agent:
         assert (await agent.get("/v1/status/leader", Cookie="a" * 100)).status == 200
         assert (await agent.get("/v1/status/leader", Cookie="a" * 200)).status == 431
+
+
+async def test_requests_that_arrive_together_each_get_their_own_response(agent):
+    await agent.put("/v1/kv/a", b"x")
+    statuses = {"a?raw": 200, "a?ns=other": 400, "none": 404, "a?stale&consistent": 400, "a": 200}
+    clients = [await agent.connect() for _ in statuses]
+    sent = (
+        each.request("GET", f"/v1/kv/{rest}") for each, rest in zip(clients, statuses, strict=True)
+    )
+    responses = await asyncio.gather(*sent)
+    assert [each.status for each in responses] == list(statuses.values())
+    assert responses[0].body == b"x"
+    for each in clients:
+        await each.close()
+
+
+def test_no_route_takes_an_option_of_the_pipeline_for_its_own_argument():
+    arguments = {name for group in GROUPS for route in group.rows for name in route.arguments}
+    assert "passing" in arguments
+    assert arguments.isdisjoint({"token", "ns", "dc", "index", "hash", "stale", "filter", "limit"})

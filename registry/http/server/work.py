@@ -1,38 +1,19 @@
-"""The state of one request in progress, and the forms in which its response can arrive."""
+"""The forms in which the response to a request can arrive."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any, TypeAlias
 
 import msgspec
 
-from lictor.registry.compat.url import Query
-from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.response import Wire
-from lictor.registry.http.routing.routes import Route
 from lictor.registry.queries.wait_wheel import Wait
 from lictor.runtime.tasks import Abandonable
 
 from .encode import Streamed
-from .parser import Message
-
-
-class Exchange(msgspec.Struct):
-    """A routed request in progress."""
-
-    sent: Message
-    route: Route
-    query: Query
-    request: Request
-    """What the handler gets. Its body is set when that has been read."""
-    token: str
-    """The ACL token that was sent, if any."""
-    pretty: bool
-    """Whether JSON is indented."""
-    forwards: int = 0
-    """How often the servers have said that Consul owns its records."""
 
 
 class Pending(msgspec.Struct):
@@ -43,8 +24,19 @@ class Pending(msgspec.Struct):
     """The continuation of ``future``; returns :data:`Work`."""
 
 
-Work: TypeAlias = "Wire | Streamed | Pending | Awaitable[Wire | Streamed]"
-"""A response, or a way to obtain one."""
+Work: TypeAlias = "Wire | Streamed | Pending | Awaitable[Wire | Streamed] | partial[Any]"
+"""A response, or a way to obtain one.
+
+A ``partial`` is the request's next stage. It is called as soon as the other requests of the batch
+have got as far, returns :data:`Work`, and does not raise.
+"""
+
+
+def through_stages(work: Work) -> Wire | Streamed | Pending | Awaitable[Wire | Streamed]:
+    """What ``work`` comes to without waiting."""
+    while isinstance(work, partial):
+        work = work()
+    return work
 
 
 def abandon(future: asyncio.Future[Any]) -> None:
@@ -57,7 +49,7 @@ def abandon(future: asyncio.Future[Any]) -> None:
 
 async def finished(work: Work) -> Wire | Streamed:
     """Await the response of ``work``. Cancelling this does not cancel a proposal."""
-    while not isinstance(work, Wire | Streamed):
+    while not isinstance(work := through_stages(work), Wire | Streamed):
         if isinstance(work, Pending):
             try:
                 await asyncio.wait((work.future,))
