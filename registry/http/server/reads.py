@@ -32,7 +32,7 @@ from lictor.registry.queries.lost_permissions import looks_like_loss
 
 from .encode import ReadStatus, Streamed
 from .last_known import with_age
-from .responder import Responder
+from .responder import LARGE_RESPONSE, Responder
 from .response_cache import Freshness, ResponseCache
 from .stale_reads import MIN_WAIT, StaleBackend
 from .work import Pending, Work
@@ -188,6 +188,12 @@ class ReadRunner:
                 again = structs.replace(read, mode="default", index=0)
                 return self._read(request, ask, again, _refined(request, ask.question))
             status = (server.known_leader, server.last_contact, answer.filtered, effective)
+        # local only: our servers do not see changes in other datacenters
+        keeps = answer.live and read.plain and ask.cacheable and not (ask.once or context.is_remote)
+        # an equal request of the same batch may have filled the cache by now
+        if keeps and not request.uses_token and (found := self._cache.find_confirmed(request.sent)):
+            is_large = len(found.body) >= LARGE_RESPONSE
+            return self._responder.send(request, found) if is_large else found
         is_lookup = type(ask.question) in LOOKUPS and "filter" not in request.query.names
         work: Work
         if is_lookup and len((reply := _reply(request, ask, answer)).body) <= SMALL_RECORD:
@@ -199,8 +205,7 @@ class ReadRunner:
         else:
             build = partial(self._encode, request, ask, answer, status, None)
             work = self._responder.render(request, build, answer)
-        # local only: our servers do not see changes in other datacenters
-        if answer.live and read.plain and ask.cacheable and not (ask.once or context.is_remote):
+        if keeps:
             freshness: Freshness = "stale" if read.mode == "stale" else "default"
             return self._keep(request, answer, freshness, work)
         return work

@@ -406,3 +406,13 @@ def test_no_route_takes_an_option_of_the_pipeline_for_its_own_argument():
     arguments = {name for group in GROUPS for route in group.rows for name in route.arguments}
     assert "passing" in arguments
     assert arguments.isdisjoint({"token", "ns", "dc", "index", "hash", "stale", "filter", "limit"})
+
+
+async def test_equal_requests_that_arrive_together_share_one_response(agent):
+    await agent.put("/v1/kv/a", b"x")
+    clients = [await agent.connect() for _ in range(8)]
+    responses = await asyncio.gather(*(each.request("GET", "/v1/kv/?recurse") for each in clients))
+    assert agent.http.response_cache.hits == 6  # what is asked once is not cached
+    assert {each.body for each in responses} == {(await agent.get("/v1/kv/?recurse")).body}
+    for each in clients:
+        await each.close()
