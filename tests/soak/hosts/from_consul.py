@@ -56,6 +56,7 @@ RestartSec=1
 WantedBy=multi-user.target
 """
 SWAP_BY_HAND = """set -e
+systemctl stop writer job
 systemctl disable --now lictor
 rm -r /etc/lictor-operator /etc/systemd/system/consul.service.d /etc/systemd/system/lictor*
 usermod -aG consul lictor
@@ -235,7 +236,7 @@ def journey(hosts):
 
     announce("A unit from the guide of 0.4.0 is taken over")
     hosts[3].run(SWAP_BY_HAND)
-    print(hosts[3].run("lictor install && systemctl restart lictor"))
+    print(hosts[3].run("lictor install && systemctl restart lictor writer job"))
     check_lictor(hosts, node_ids)
 
     announce("The way back")
