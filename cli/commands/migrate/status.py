@@ -51,6 +51,11 @@ def show_status(
             f"Error: Consul's agent runs again on {', '.join(returned)}.",
             "Stop it, because a lock can have a holder on each side.",
         )
+    if status.phase == "mirroring" and status.lictor_hosts and status.consul_hosts is None:
+        raise Failure(
+            "Error: Lictor cannot read Consul, so it cannot check a swap. Do not move a host now.",
+            "If the migration's token or addresses have changed, repeat `lictor migrate start`.",
+        )
     if status.incomplete_swaps:
         raise Failure(
             "Error: a swap is incomplete. Do not move the next host yet.",

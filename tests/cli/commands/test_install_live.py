@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from lictor.cli.commands.install.consul import split
+from lictor.cli.commands.install.consul import split, translation
 from lictor.daemon.host_env import load_on_host
 from lictor.registry.config import sources
 
@@ -85,3 +85,11 @@ def test_a_move_has_begun_while_a_second_server_is_alive():
     log = "alive: h1 10.0.0.1:8301\nalive: h1-consul 10.0.0.1:18301\n"
     assert split.is_moving(log)
     assert not split.is_moving(f"{log}not-alive: h1-consul\n")
+
+
+def test_a_unit_keeps_its_preparations_but_not_those_of_consul():
+    kept = ["PermissionsStartOnly=true", "ExecStartPre=-/bin/mkdir -p /run/consul"]
+    dropped = ["ExecStartPre=/usr/bin/consul validate /etc/consul.d", "StandardError=null"]
+    unit = translation.sections("\n".join(["[Service]", *kept, *dropped]))
+    assert translation.environment(unit) == tuple(kept)
+    assert translation.hooks(unit) == ["ExecStartPre"]

@@ -37,7 +37,9 @@ Wants=network-online.target
 [Service]
 User=consul
 EnvironmentFile=-/etc/consul.d/consul.env
-ExecStart=/usr/bin/consul agent -config-dir=/etc/consul.d -node-meta=rack:7 $FLAGS
+ExecStartPre=+/usr/bin/install -d -o consul /run/consul
+ExecStart=/usr/bin/consul agent -config-dir=/etc/consul.d -pid-file=/run/consul/pid \\
+  -node-meta=rack:7 $FLAGS
 ExecStop=/usr/bin/consul leave
 Restart=on-failure
 [Install]
@@ -199,6 +201,7 @@ def journey(hosts):
     announce("A dry run; one host is interrupted, moves and returns")
     print(first.run(DRY_RUN))
     first.run("test ! -e /etc/lictor && systemctl is-active consul")
+    assert "on them first" in hosts[3].run(f"! {MOVE}")
     for step in STEPS:  # the command ends when it cannot print the next step
         first.attempt(f"{MOVE} | sed '/{step}/q'")
         first.run(GO_BACK)
@@ -229,8 +232,8 @@ def journey(hosts):
     check_programs(hosts)
 
     announce("Without its alias, Consul does not start")
-    first.run("systemctl disable --now lictor && mv /etc/lictor-operator/consul-unit/* /root")
-    first.run("cp consul.service /etc/systemd/system/ && systemctl daemon-reload")
+    first.run("cp --remove-destination /etc/lictor-operator/consul-unit/* /etc/systemd/system/")
+    first.run("systemctl daemon-reload")
     first.run("! systemctl start consul && ! pgrep -f '^/usr/bin/consul agent'")
     first.run(MOVE)
 
@@ -240,6 +243,7 @@ def journey(hosts):
     check_lictor(hosts, node_ids)
 
     announce("The way back")
+    first.run(f"mv /usr/bin/consul . && ! {GO_BACK} && mv consul /usr/bin")
     first.run(f"{AS_ROOT} consul kv put after 1 && consul kv delete ready")
     first.run(f"{AS_ROOT} consul services register -name=later")
     for host in hosts:

@@ -1,4 +1,4 @@
-"""The requests of a live move to this host's agents, with the token of the environment.
+"""The requests of a move to this host's agents, with the token of the environment.
 
 Functions raise Failure or ClientError.
 """
@@ -6,21 +6,25 @@ Functions raise Failure or ClientError.
 from __future__ import annotations
 
 import os
+import socket
+from collections.abc import Iterable, Sequence
 from hashlib import sha256
-from time import monotonic  # noqa: TID251 - a command has no Runtime
+from itertools import product
+from time import monotonic, sleep  # noqa: TID251 - a command has no Runtime
 from typing import Any, Final
 
 from msgspec.structs import replace
 
 from lictor.cli.commands.init.access import retry
 from lictor.cli.commands.install import system
+from lictor.cli.commands.install.plan import local
 from lictor.cli.commands.migrate.client import MIGRATION
 from lictor.client.errors import AgentError, PermissionDenied
 from lictor.client.http import agent_socket
 from lictor.client.http.blocking import HTTPClient
 from lictor.client.http.settings import ConnectionSettings, with_environment
 from lictor.process.errors import Failure
-from lictor.registry.config import AgentConfig
+from lictor.registry.config import AgentConfig, Listen
 from lictor.registry.membership.events import MemberStatus
 from lictor.registry.model.migration.record import MIRROR_CHECK
 
@@ -29,6 +33,9 @@ from .split import Side
 from .translation import quoted
 
 LEAVE_TIMEOUT: Final = 60.0
+PROBE_TIMEOUT: Final = 2.0
+SERVERS_PATIENCE: Final = 30
+"""Seconds."""
 
 
 def connection() -> ConnectionSettings:
@@ -45,6 +52,8 @@ def _agent(side: Side | None = None) -> HTTPClient:
 
 def require_permissions(config: AgentConfig) -> None:
     """Check that the token may do all that the move needs on this host."""
+    if not config.acl.enabled:
+        return
     needed = [("agent", config.node_name, "write"), ("node", "", "read"), ("operator", "", "read")]
     needed += [("acl", "", "write")] if config.server else []
     body = [dict(zip(("Resource", "Segment", "Access"), it, strict=True)) for it in needed]
@@ -61,6 +70,34 @@ def server_ports() -> dict[str, int]:
     members = sorted(_agent().get("/v1/agent/members").value(), key=lambda it: it["Port"])
     servers = (it for it in members if it["Tags"].get("role") == "consul")
     return {it["Addr"]: it["Port"] for it in servers if it["Status"] != MemberStatus.LEFT}
+
+
+def require_open(hosts: Iterable[str], sides: Sequence[Side]) -> None:
+    """Check that this host reaches the servers ``sides`` on ``hosts``, which they cannot check."""
+    for host, side, port in product(hosts, sides, (8300, 8301)):
+        address = Listen(host, port + side.offset)
+        try:
+            socket.create_connection(address, PROBE_TIMEOUT).close()
+        except OSError as error:
+            raise Failure(
+                f"Error: this host cannot connect to {address.text}: {error.strerror or error}",
+                f"Open the ports of the move for TCP and UDP, and check {side.unit} there.",
+            ) from error
+
+
+def require_servers_moved(config: AgentConfig) -> None:
+    """Check that Consul's client has no leader. Its servers may be moving at this moment."""
+    if not config.listeners.http:
+        return
+    agent = HTTPClient(ConnectionSettings(address=local(config.listeners.http).text))
+    for _ in range(SERVERS_PATIENCE):
+        try:
+            if not agent.get("/v1/status/leader", timeout=PROBE_TIMEOUT).decode(str):
+                return
+        except AgentError:
+            return
+        sleep(1)
+    raise Failure("Error: Consul's servers still run; run this command on them first")
 
 
 def is_mirrored() -> bool:

@@ -39,9 +39,8 @@ from lictor.registry.state.store import State
 from . import cluster, translation
 from .raft_copy import as_user, export_consul
 from .record import GUARD, SNAPSHOT, UNIT, UNTIL_FINISH, Replaced, read_split
-from .split import LICTOR, derived_key, is_moving
+from .split import CONSUL, LICTOR, derived_key, is_moving
 
-PROBE_TIMEOUT: Final = 2.0
 MESH_BY_DEFAULT: Final = (1, 14)
 """From this version on, Consul has a mesh unless it is turned off."""
 _AS_CLIENT: Final[dict[str, object]] = {"server": False, "auto_encrypt.allow_tls": False}
@@ -113,6 +112,10 @@ def running_agent(pid: int, *, live: bool) -> Running:
         if config.retry_join_wan or config.primary_datacenter != config.datacenter:
             raise Failure("Error: a federated Consul can only move by snapshot")
         cluster.require_permissions(config)
+    own = merged([layout.CONFIG] if layout.CONFIG.is_dir() else [])
+    servers = cluster.server_ports() if live else {}
+    split_hosts = [host for host, port in servers.items() if port == CONSUL.gossip_port]
+    cluster.require_open(split_hosts, [CONSUL] if own.get("retry_join") else [CONSUL, LICTOR])
     return Running(
         pid=pid,
         program=program,
@@ -124,8 +127,8 @@ def running_agent(pid: int, *, live: bool) -> Running:
         given=given,
         config=config,
         key=key,
-        own=merged([layout.CONFIG] if layout.CONFIG.is_dir() else []),
-        servers=cluster.server_ports() if live else {},
+        own=own,
+        servers=servers,
     )
 
 
@@ -287,7 +290,9 @@ def _servers(state: State) -> Iterator[str]:
         node = state.nodes.rows[row.node.lower()]
         if health.status == CRITICAL:
             try:
-                socket.create_connection((node.address, row.service.port), PROBE_TIMEOUT).close()
+                socket.create_connection(
+                    (node.address, row.service.port), cluster.PROBE_TIMEOUT
+                ).close()
             except OSError as error:
                 raise Failure(
                     f"Error: the server {node.name} is down, and the move needs every server",

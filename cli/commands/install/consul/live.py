@@ -136,13 +136,16 @@ def plan_split(split: Split) -> Iterator[Change]:
 
 def next_steps(split: Split | None) -> list[str]:
     """What follows on a host that cannot be swapped yet."""
-    if not (split and split.files):
+    if split is None:
         return ["No migration runs yet. Run this command on Consul's servers, and start one there."]
+    if not split.files:
+        return ["This host reaches the new servers. Repeat this command once the migration runs."]
     own = [f"-http-addr=http://{LICTOR.http}"] if LICTOR in _sides(split) else []
     token = cluster.connection().token_file or "FILE"
     words = [*own, *([f"-consul-token-file={token}"] if split.token else []), *split.start_flags]
     return [
-        "This host is ready to move. Once all servers are, start the migration on one of them:",
+        "This host is split. It cannot see whether the others reach its new ports, so run this",
+        "command on a client now. Once all servers are split, start the migration on one of them:",
         f"  lictor migrate start {shlex.join(words)}",
         "Then repeat this command on one host at a time.",
     ]

@@ -43,6 +43,7 @@ JOIN_TIME: Final = 3.0
 def plan_swap(consul: Replaced, program: Path, *, is_server: bool) -> Iterator[Change]:
     """The changes between the writing of Lictor's units and the end of its start."""
     imports = is_server and not consul.is_live
+    dependents = set(consul.dependents)
     if not is_alias():
         yield Write(GUARD, templates.CONSUL_GUARD.encode())  # I1
         if consul_pid() or (imports and not SNAPSHOT.exists()):
@@ -54,13 +55,16 @@ def plan_swap(consul: Replaced, program: Path, *, is_server: bool) -> Iterator[C
         yield Remove(STOP_DROP_IN)
         if properties(UNIT, "UnitFileState")["UnitFileState"] == "enabled":
             yield systemctl("disable", "--no-reload", UNIT)  # Lictor would inherit a restart
-        for path in filter(os.path.lexists, consul.own_files):
+        for path in filter(os.path.lexists, dict.fromkeys((*consul.own_files, str(ALIAS)))):
             yield Run(("mv", path, f"{SAVED_UNITS}/"))
+        if system.unit_state(AGENT_UNIT).has_process:  # systemd would give it the other's state
+            dependents.update(running_dependents(UNIT))
+            yield systemctl("stop", "--job-mode=ignore-dependencies", AGENT_UNIT)
         yield systemctl("enable", AGENT_UNIT)
     if not os.path.lexists(LINK):
         yield Run(("ln", "-s", str(program), str(LINK)))
     if not system.unit_state(AGENT_UNIT).is_active or not is_alias():
-        yield systemctl("start", "--no-block", AGENT_UNIT, *consul.dependents)
+        yield systemctl("start", "--no-block", AGENT_UNIT, *sorted(dependents))
 
 
 def stop_consul(*, leaves: bool) -> Call:
@@ -136,6 +140,8 @@ def dropped_writes(consul: Replaced) -> Iterator[str]:
 
 def plan_return(consul: Replaced) -> Iterator[Change]:
     """The changes that bring Consul back, once Lictor's units are removed."""
+    if consul.program and not os.access(consul.program, os.X_OK):
+        raise Failure(f"Error: {consul.program} is gone; install Consul again before you go back")
     running = running_dependents(AGENT_UNIT) if is_alias() else ()
     dependents = {it for it in (*consul.dependents, *running) if not it.startswith("lictor")}
     if LINK.is_symlink() and LINK.readlink().name == "lictor":
@@ -152,6 +158,20 @@ def plan_return(consul: Replaced) -> Iterator[Change]:
     yield systemctl("start", "--no-block", UNIT, *sorted(dependents))
     yield from (Remove(CONFIG / name) for name in consul.settings)
     yield from (Remove(SAVED_UNITS), Remove(RECORD))
+    yield Call("Check that Consul's agent runs", _await_consul)
+
+
+def _await_consul(timeout: float) -> None:
+    began, deadline = time(), monotonic() + min(timeout, 10 * JOIN_TIME)
+    while monotonic() < deadline:
+        pid = consul_pid()
+        sleep(JOIN_TIME / 3)
+        if pid and pid == consul_pid():
+            return
+    failure = system.unit_failure(
+        "Error: Lictor is gone, but Consul does not run", UNIT, since=began
+    )
+    raise Failure(failure.message, *failure.details[:-1], "Correct the cause, and start it.")
 
 
 def is_alias() -> bool:

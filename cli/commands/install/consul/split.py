@@ -133,7 +133,7 @@ def side_files(
     side: Side, settings: Mapping[str, Any], program: str, old: Replaced
 ) -> dict[str, str]:
     """The settings and the unit of ``side``, by path. It runs as Consul's agent does."""
-    lines = (it for it in old.service_lines if not it.startswith("RuntimeDirectory"))
+    lines = (it for it in old.service_lines if not it.startswith(("RuntimeDirectory", "Exec")))
     unit = [
         "[Unit]",
         f"Description=The server of {side.name.title()} during a live move",

@@ -12,10 +12,12 @@ MAX_JOIN_ADDRESSES: Final = 10
 _DEPENDENCY: Final = re.compile(r"(After|Before|Wants|Requires|RequiresMountsFor)\s*=")
 _LIFECYCLE: Final = re.compile(
     r"(Exec(?!Paths)|Type|PIDFile|Notify|Restart|Kill|Send|Timeout|Success|Watchdog|StartLimit"
-    r"|RemainAfterExit|PermissionsStartOnly|(State|Runtime)DirectoryMode|StateDirectory)\w*\s*="
+    r"|RemainAfterExit|Standard(Output|Error)|(State|Runtime)DirectoryMode|StateDirectory)\w*\s*="
 )
 """The settings of a service that Lictor's unit has its own of."""
 _HOOK: Final = re.compile(r"Exec(Condition|StartPre|StartPost|StopPost)\s*=\s*\S")
+_PREPARATION: Final = re.compile(r"ExecStartPre\s*=(?!\s*([-@:+!]*|\S*/)consul(\s|$))")
+"""Such a command may create a folder or fetch a secret. Consul's program may be removed."""
 
 
 def sections(unit: str) -> dict[str, list[str]]:
@@ -38,12 +40,13 @@ def dependencies(unit: Mapping[str, list[str]]) -> tuple[str, ...]:
 
 def environment(unit: Mapping[str, list[str]]) -> tuple[str, ...]:
     """The lines of ``[Service]`` that carry over, so that script checks run as they did."""
-    return tuple(line for line in unit["Service"] if not _LIFECYCLE.match(line))
+    return tuple(it for it in unit["Service"] if _PREPARATION.match(it) or not _LIFECYCLE.match(it))
 
 
 def hooks(unit: Mapping[str, list[str]]) -> list[str]:
     """The names of the settings with commands that no longer run."""
-    return sorted({line.partition("=")[0] for line in unit["Service"] if _HOOK.match(line)})
+    dropped = (it for it in unit["Service"] if _HOOK.match(it) and not _PREPARATION.match(it))
+    return sorted({line.partition("=")[0] for line in dropped})
 
 
 def hcl(settings: Mapping[str, Any]) -> str:
