@@ -65,7 +65,8 @@ def test_during_a_halt_a_forwarded_deletion_revokes_and_keys_outlast_the_bound(t
         wait_for("the closure", lambda: status_for(kept["SecretID"]) == 403)
         assert status_for(kept["SecretID"], "/v1/kv/a") == 200
         assert lictor.request("PUT", "/v1/kv/a", "3").status == 200
-        assert "-max-stale" in pair.migrate("status").stdout
+        status = pair.migrate("status", check=False)
+        assert (status.returncode, "-max-stale" in status.stdout) == (1, True)
         pair.migrate("start", "-resync")
         wait_for("the reopening", lambda: status_for(MANAGEMENT, "/v1/acl/tokens") == 200)
         assert [status_for(each["SecretID"]) for each in (gone, kept)] == [403, 200]

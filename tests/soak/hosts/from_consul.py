@@ -61,6 +61,7 @@ SWAP_BY_HAND = """set -e
 systemctl stop writer job
 systemctl disable --now lictor
 rm -r /etc/lictor-operator /etc/systemd/system/consul.service.d /etc/systemd/system/lictor*
+sed -i /pid_file/d /etc/lictor/*.hcl
 usermod -aG consul lictor
 chown -R lictor: /var/lib/lictor
 chmod -R g+rX /etc/consul.d /opt/consul
