@@ -54,13 +54,15 @@ def plan_swap(consul: Replaced, program: Path, *, is_server: bool) -> Iterator[C
                 yield Call(f"Save Consul's state from {consul.data_dir}", lambda _: _save(consul))
         yield Remove(STOP_DROP_IN)
         if properties(UNIT, "UnitFileState")["UnitFileState"] == "enabled":
-            yield systemctl("disable", "--no-reload", UNIT)  # Lictor would inherit a restart
+            yield systemctl("disable", "--no-reload", UNIT)  # `Restart=no` must stay
         for path in filter(os.path.lexists, dict.fromkeys((*consul.own_files, str(ALIAS)))):
             yield Run(("mv", path, f"{SAVED_UNITS}/"))
         if system.unit_state(AGENT_UNIT).has_process:  # systemd would give it the other's state
             dependents.update(running_dependents(UNIT))
             yield systemctl("stop", "--job-mode=ignore-dependencies", AGENT_UNIT)
         yield systemctl("enable", AGENT_UNIT)
+        # A dependent unit may have just started Consul's, whose failure would now be Lictor's.
+        yield systemctl("restart", "--no-block", "--job-mode=ignore-dependencies", AGENT_UNIT)
     if not os.path.lexists(LINK):
         yield Run(("ln", "-s", str(program), str(LINK)))
     if not system.unit_state(AGENT_UNIT).is_active or not is_alias():
