@@ -79,8 +79,8 @@ PROGRAMS = {
       {CURL} localhost:8500/v1/catalog/service/pg >> /root/lists && echo >> /root/lists
       sleep 0.3
     done""",
-    "job": """for i in $(seq 15); do
-      echo $(date +%s.%N) $(hostname)/$$ >> /root/held; sleep .2
+    "job": """turn=$(hostname)/$(date +%s.%N); for i in $(seq 15); do
+      echo $(date +%s.%N) $turn >> /root/held; sleep .2
     done""",
 }
 
@@ -177,7 +177,8 @@ def check_programs(hosts, since=0):
     assert "[]" not in lines(hosts, "lists"), "a list was empty"
     beats = sorted(line.split() for line in lines(hosts, "held") if line[0].isdigit())
     turns = [now for (_, before), (_, now) in pairwise(beats) if now != before]
-    assert len(turns) == len(set(turns)) > 0, "a lock had two holders"
+    assert turns
+    assert not (again := {it for it in turns if turns.count(it) > 1}), f"two holders: {again}"
     times = (
         [float(key.split("/")[2]) for key in written if f"/{host.name}/" in key] for host in hosts
     )

@@ -7,6 +7,7 @@ that end with the hosts, so several networks can run side by side, with the same
 import os
 import shlex
 import shutil
+import signal
 import subprocess
 import tempfile
 import time
@@ -84,9 +85,10 @@ class Host:
     def reboot(self, downtime=0):
         """A container is back within a second; ``downtime`` adds a real machine's seconds."""
         (self.folder / "downtime").write_text(str(downtime))
-        self.run("touch /run/old-boot")
-        self.attempt("systemctl reboot")  # which may end this very command
-        self.until("test ! -e /run/old-boot")
+        # From outside: a shutdown stops all processes, and nsenter then stops itself for good.
+        init = (self.folder / "cgroup/payload/init.scope/cgroup.procs").read_text().split()[0]
+        os.kill(int(init), signal.SIGRTMIN + 5)  # systemd(1): start reboot.target
+        wait_for("the shutdown", lambda: not Path("/proc", init).exists(), seconds=SECONDS)
         self.wait_until_booted()
 
     def prepare_disk(self):
