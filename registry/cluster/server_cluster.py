@@ -234,9 +234,10 @@ class ServerCluster(Cluster):
         """
         until = self._clock.now() + LEAVE_TIMEOUT
         me = server.raft.node_id
-        if server.raft.configuration.members in {(), (me,)}:
+        if server.raft.configuration.all_voters in {(), (me,)}:
             return  # no other server could remove it
-        while self._clock.now() < until and not server.raft.is_leader:
+        while self._clock.now() < until:
+            await server.hand_over()  # it may have been elected since the leave began
             if me not in server.raft.configuration.members:
                 return
             leader = server.leader_address

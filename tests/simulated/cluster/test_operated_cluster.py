@@ -195,6 +195,19 @@ async def test_a_server_that_answers_is_not_dead_whatever_gossip_says(cluster):
     assert await cluster.peers(leader) == [(name, True) for name in cluster.names]
 
 
+@simulated(2)
+async def test_a_server_that_is_elected_as_it_leaves_is_removed(cluster):
+    other, leaving = await cluster.leader(), await cluster.follower()
+    agent = cluster.agents.pop(leaving)
+    raft = agent.server.raft
+    cluster.servers[other].raft.transfer(raft.node_id)
+    await eventually(lambda: raft.leader_id == raft.node_id, interval=0.00001)
+    assert not raft.is_leader  # it has applied no entry of its term yet
+    await cluster.world.host(leaving).spawn(agent.leave())
+    cluster.crash(leaving)
+    await eventually(lambda: cluster.writes(other), within=30)
+
+
 @simulated(3, **KEEP)
 async def test_a_failed_server_that_is_made_to_leave_is_out_at_once(cluster):
     leader, dead = await cluster.leader(), await cluster.follower()
