@@ -24,6 +24,7 @@ from lictor.registry.membership.quarantine import AlienFilter
 from lictor.registry.membership.serf.core import Boundary
 from lictor.runtime.interfaces import Runtime
 
+LAN_MEMBERS: Final = "local.members"
 LAN_KEYS: Final = "local.keyring"
 WAN_KEYS: Final = "remote.keyring"
 """Keyring files of the two pools."""
@@ -56,7 +57,7 @@ def lan_pool(
         default_port=config.listeners.serf_lan.port or DEFAULT_PORT,
         events=events,
         advertise=(config.advertise_lan, None),
-        snapshot_path=_gossip_file(config, "local.members"),
+        snapshot_path=_gossip_file(config, LAN_MEMBERS),
         rejoin_after_leave=config.rejoin_after_leave,
         admit=lambda member: _lan_refusal(member, config, tags["id"]),
         boundary=boundary,

@@ -199,6 +199,6 @@ def _conclude(facts: Facts, source: Source, config: AgentConfig, timeout: float)
                 "Hosts that knew a server at this address return by themselves. Give any other",
                 f'retry_join = ["{config.advertise_lan}"] in {layout.CONFIG}, and restart it.',
                 "`lictor members` shows which hosts are back.",
-                "Never start a lost server with its old data: it would serve as a second cluster.",
+                "Wipe a lost server if it returns: its old data is that of a second cluster.",
                 "If its disk may be in other hands, rotate all secrets: docs/guides/rotation.md.",
             )

@@ -49,6 +49,7 @@ from .diagnostics import Diagnostics
 from .grpc_ports import GRPCPorts
 from .hosts.copies import copy_refusal, report_copy
 from .hosts.keeper import stored_credentials, tls_substitute
+from .hosts.lost_server import refuse_if_replaced
 from .lifecycle import RunningAgent
 from .listeners import listener_errors
 from .options import agent_tokens, check_tls, dns_options, http_config, names, recursors, sinks
@@ -89,6 +90,7 @@ async def start_agent(
 
     Raises:
         InvalidConfig: the configuration is invalid or unsupported.
+        MembershipError: a join has failed, or this server's hosts follow other servers.
         OSError: a listener cannot be bound.
         StorageError: the stored data cannot be used.
     """
@@ -108,6 +110,7 @@ async def start_agent(
     node_id = _node_id(config, runtime)
     issued = stored_credentials(config, runtime)
     port = _rpc_port(config, runtime, issued)
+    await refuse_if_replaced(config, runtime, port.keyring, issued)
     tokens = agent_tokens(config, runtime)
     membership = MembershipView(config.datacenter, config.primary_datacenter)
     log_storage = rpc = role = None

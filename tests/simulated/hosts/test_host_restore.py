@@ -10,6 +10,7 @@ from support.simulated_cluster import simulated
 
 from lictor.cli.commands.init import grants
 from lictor.daemon.hosts.local_host import LocalHost
+from lictor.registry.membership.errors import MembershipError
 from lictor.registry.model.commands.hosts import RemoveHost
 from lictor.registry.state.commands.hosts.lookup import trust_of
 
@@ -146,11 +147,11 @@ async def test_no_removed_host_returns_with_its_groups_invitation(cluster, tmp_p
 
 
 @simulated()
-async def test_a_host_follows_the_server_that_renews_it_at_a_new_address(cluster, tmp_path):
-    site = await Managed(cluster, tmp_path / "old").form()
-    await site.enroll("web")
-    archive = await save(site)
-    cluster.crash("s0", "web")
+async def test_lost_servers_start_until_a_host_has_followed_a_new_address(cluster, tmp_path):
+    old = await Managed(cluster, tmp_path / "old").form(3)
+    await old.enroll("web")
+    archive = await save(old)
+    cluster.crash(*cluster.names)
     site = Managed(cluster, tmp_path / "new")
     site.folders.add(servers=["n0"])
     await site.start("n0")
@@ -158,9 +159,22 @@ async def test_a_host_follows_the_server_that_renews_it_at_a_new_address(cluster
     await site.call("PUT", "/v1/snapshot", archive, at="n0")
     await eventually(lambda: cluster.writes("n0", token=site.token))
     await site.call("PUT", ADOPT, adoption(site.folders), at="n0")
+
+    for name in cluster.names:  # so far, it is a rehearsal
+        await old.start(name)
+    await eventually(lambda: cluster.writes("web", token=old.token), within=60)
+    await asyncio.sleep(5)
+    cluster.crash("web", *cluster.names)
+
     join = [cluster.world.host(name).address for name in ("s0", "n0")]
     await start_enrolled(cluster, "web", retry_join=join)
     await eventually(lambda: cluster.writes("web", token=site.token), within=90, interval=2)
+    for name in cluster.names * 2:
+        with pytest.raises(MembershipError, match="web"):
+            await old.start(name)
+
+    cluster.world.host("s0").disk.remove(Path("/data/serf/local.members"))
+    await old.start("s0")
 
 
 @simulated()

@@ -83,7 +83,7 @@ def journey(network):
 
     announce("Rebuilding at a new address, with an interruption")
     s1.until(f"test {NEWEST} -nt /etc/lictor-operator/management.token")
-    lose(s1)
+    s1.run("systemctl kill -s KILL lictor; systemctl stop lictor")
     pipe(network, f"ssh s1 'cat {NEWEST}' | ssh new 'cat > backup.snap'")
     app.write("/etc/lictor/join.hcl", f'retry_join = ["{new.address}"]\n')
     started = "until test -e /var/lib/lictor/node-id; do sleep 0.05; done"
@@ -94,6 +94,11 @@ def journey(network):
     new.run(f"! ls {SNAPSHOTS}/*.snap")
     print(new.run("rm backup.snap && lictor install"))
     check_return(new, app, shop)
+
+    announce("The lost server returns, and does not start")
+    s1.run("! systemctl start lictor")
+    s1.until("journalctl -u lictor | grep 'gossip key has changed on app'")
+    s1.run("! curl -s 127.0.0.1:8500/v1/status/leader")
     for host in network.hosts.values():
         host.run("! journalctl | grep -A30 Traceback")
     announce("Passed")
