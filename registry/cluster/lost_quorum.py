@@ -14,12 +14,14 @@ def lost_quorum(
     voters_of: Mapping[int, Collection[int]],
     *,
     known: Collection[int],
+    importing: Collection[str],
     data_dir: str,
 ) -> LostQuorum | None:
     """The fault and its recovery; ``None`` if to start the stopped servers may be enough.
 
     ``voters_of`` has the voters that each answering server knows, and ``known`` the servers that
     gossip knows, even as failed. All are Raft ids, which a server loses with its data.
+    ``importing`` has the names of the servers that wait with a snapshot, which may be newer.
     """
     voters = {voter for each in voters_of.values() for voter in each}
     alive = sorted(alive, key=lambda each: each.name)
@@ -31,6 +33,14 @@ def lost_quorum(
         return None
     peers = json.dumps([{"id": it.node_id, "address": it.rpc_address} for it in survivors])
     names = ", ".join(it.name for it in survivors)
+    if waiting := [name for name in empty if name in importing]:
+        return LostQuorum(
+            cause=f"a snapshot waits for its import on {', '.join(waiting)}, but the data of "
+            f"{names} is from an earlier cluster",
+            fix=f"To go on with the snapshot, empty the data directory of {names}. After a return "
+            "to Consul, run `lictor install -uninstall` there, and move again. To drop the "
+            "snapshot, restart the waiting servers without that file.",
+        )
     return LostQuorum(
         cause=f"{', '.join(empty)} came back with an empty data directory, and cannot vote; that "
         f"leaves {len(survivors)} of {len(voters)} voters, which is no majority",

@@ -36,6 +36,7 @@ from lictor.registry.model.server_tags import (
     REBOOTING,
     RESTARTING,
     ServerInfo,
+    has_snapshot,
     memory_of,
     server_info,
 )
@@ -376,7 +377,10 @@ class ServerCluster(Cluster):
         voters[raft.node_id] = raft.configuration.all_voters
         known = {it.raft_id for it in self._seen()}
         own = self._config.data_dir if voters[raft.node_id] else ""
-        return lost_quorum(alive, voters, known=known, data_dir=own or "DATA_DIR")
+        importing = {it.name for it in self._pool.members() if has_snapshot(it.tags)}
+        return lost_quorum(
+            alive, voters, known=known, importing=importing, data_dir=own or "DATA_DIR"
+        )
 
     def _advertise_generation(self, server: Server) -> None:
         """Let the hosts, and the other datacenters, see when there are new credentials to fetch."""

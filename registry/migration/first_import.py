@@ -23,7 +23,7 @@ from lictor.registry.errors import InvalidConfig, Refused, RegistryError
 from lictor.registry.membership.events import MemberStatus
 from lictor.registry.membership.pool import Pool
 from lictor.registry.model.commands.base import SERVER
-from lictor.registry.model.server_tags import IMPORTING, server_info
+from lictor.registry.model.server_tags import IMPORTING, NO_SNAPSHOT, server_info
 from lictor.registry.server.server import Server
 from lictor.registry.snapshots.archive import CHUNK_BYTES, PROBE_BYTES, peek_meta
 from lictor.registry.snapshots.losses import LeftOut, LossNotAccepted, line
@@ -86,7 +86,7 @@ class FirstImport:
         try:
             meta = peek_meta(self._runtime.disk.read_start(self._path, PROBE_BYTES))
         except FileNotFoundError:
-            return "0.0"  # another server may have one, or the cluster has imported it already
+            return NO_SNAPSHOT  # another server may have one, or the import is done
         if meta is None:
             raise InvalidConfig(f"import_snapshot: {self._path} is not a snapshot")
         return f"{meta.term}.{max(meta.index, 1)}"

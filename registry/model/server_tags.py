@@ -61,6 +61,9 @@ OWN_TAGS: Final = frozenset(
 )
 """Lictor's own tags; hidden from clients."""
 
+NO_SNAPSHOT: Final = "0.0"
+"""In the place of the Raft term and index of a waiting server's snapshot."""
+
 RESTART_GRACE: Final = 30.0
 """Seconds for which a failed member stays healthy in the catalog, if it announced a restart."""
 
@@ -111,6 +114,11 @@ def release_of(tags: Mapping[str, str]) -> str:
     """An agent's release of Lictor; empty if unknown. Up to 0.4.0, only its format tells."""
     by_format = {"8": "0.1.0", "9": "0.2.0", "10": "0.3.0", "11": "0.4.0"}
     return tags.get(RELEASE) or by_format.get(tags.get(FORMAT, ""), "")
+
+
+def has_snapshot(tags: Mapping[str, str]) -> bool:
+    """Whether a server waits for its ``import_snapshot``, and has that file."""
+    return tags.get(IMPORTING, NO_SNAPSHOT) != NO_SNAPSHOT
 
 
 def memory_of(tags: Mapping[str, str]) -> int:

@@ -79,6 +79,26 @@ async def test_neither_a_restart_nor_a_wiped_server_imports_again(cluster):
     assert {await cluster.get(name, "/v1/kv/k?raw") for name in cluster.names} == {2}
 
 
+@simulated()
+async def test_a_server_of_an_earlier_import_is_not_advised_to_overrule_a_new_one(cluster):
+    cluster.expect(3)
+    give(cluster, "s0", 1)
+    await asyncio.gather(*(start(cluster, name) for name in cluster.names))
+    await asyncio.sleep(5)
+    cluster.wipe("s0", "s1")
+    give(cluster, "s0", 2, term=9)
+    await cluster.stop("s2")
+    await asyncio.wait_for(start(cluster, "s2"), 10)
+    starts = [start(cluster, "s0"), start(cluster, "s1")]
+    await asyncio.sleep(20)
+    lost = cluster.agents["s2"].cluster.measurements().lost_quorum
+    assert "peers.json" not in lost.fix
+    assert not any(each.done() for each in starts)
+    cluster.wipe("s2")
+    await asyncio.wait_for(asyncio.gather(start(cluster, "s2"), *starts), 120)
+    assert {await cluster.get(name, "/v1/kv/k?raw") for name in cluster.names} == {2}
+
+
 @simulated(1)
 async def test_a_cluster_with_data_refuses_the_setting(cluster):
     assert await cluster.put("s0", "k", b"2") == WRITTEN

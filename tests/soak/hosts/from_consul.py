@@ -250,9 +250,14 @@ def journey(hosts):
     first.run(f"{AS_ROOT} consul services register -name=later")
     for host in hosts:
         host.run("systemctl disable --now writer job")
+    forgotten = hosts[2]
     with ThreadPoolExecutor() as pool:
-        said, *_ = pool.map(lambda host: host.run(f"{AS_ROOT} {GO_BACK}"), hosts)
+        others = (host for host in hosts if host is not forgotten)
+        said, *_ = pool.map(lambda host: host.run(f"{AS_ROOT} {GO_BACK}"), others)
     print(said)
+    first.until(f"{AS_ROOT} consul kv put back 1")
+    assert f"still runs on {forgotten.name}" in first.run(f"! {MOVE}")
+    forgotten.run(f"{AS_ROOT} {GO_BACK}")
     assert all(name in said for name in ("after", "ready", "later"))
     assert check_site(hosts) == node_ids
     assert first.run(f"{AS_ROOT} consul kv get ready") == "1"

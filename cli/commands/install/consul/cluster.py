@@ -5,6 +5,7 @@ Functions raise Failure or ClientError.
 
 from __future__ import annotations
 
+import asyncio
 import os
 import socket
 from collections.abc import Iterable, Sequence
@@ -17,16 +18,22 @@ from msgspec.structs import replace
 
 from lictor.cli.commands.init.access import retry
 from lictor.cli.commands.install import system
+from lictor.cli.commands.install.layout import DATA
 from lictor.cli.commands.install.plan import local
 from lictor.cli.commands.migrate.client import MIGRATION
 from lictor.client.errors import AgentError, PermissionDenied
 from lictor.client.http import agent_socket
 from lictor.client.http.blocking import HTTPClient
 from lictor.client.http.settings import ConnectionSettings, with_environment
+from lictor.daemon.hosts.former_members import ask_for_members, former_members
 from lictor.process.errors import Failure
+from lictor.registry.cluster.affiliation import is_server
 from lictor.registry.config import AgentConfig, Listen
-from lictor.registry.membership.events import MemberStatus
+from lictor.registry.membership.events import Member, MemberStatus
+from lictor.registry.membership.keyring import Keyring, decode_key
 from lictor.registry.model.migration.record import MIRROR_CHECK
+from lictor.registry.model.server_tags import cluster_id_of
+from lictor.runtime.system import system_runtime
 
 from .record import Split
 from .split import Side
@@ -87,17 +94,45 @@ def require_open(hosts: Iterable[str], sides: Sequence[Side]) -> None:
 
 def require_servers_moved(config: AgentConfig) -> None:
     """Check that Consul's client has no leader. Its servers may be moving at this moment."""
-    if not config.listeners.http:
-        return
-    agent = HTTPClient(ConnectionSettings(address=local(config.listeners.http).text))
     for _ in range(SERVERS_PATIENCE):
-        try:
-            if not agent.get("/v1/status/leader", timeout=PROBE_TIMEOUT).decode(str):
-                return
-        except AgentError:
+        if not _has_leader(config):
             return
         sleep(1)
     raise Failure("Error: Consul's servers still run; run this command on them first")
+
+
+def require_all_returned(config: AgentConfig, key: str) -> None:
+    """Check that no server has the data of an earlier move, which would replace Consul's.
+
+    A Consul without a leader takes no write, so this host may then join that server again.
+    """
+    former = max(DATA.parent.glob(f"{DATA.name}.[0-9]*T*"), default=None)
+    if former is None or (config.listeners.http and not _has_leader(config)):
+        return
+
+    async def ask() -> dict[str, list[Member]]:
+        runtime = system_runtime(batched_udp=False)
+        keyring = Keyring([decode_key(key)]) if key else None
+        addresses = list(former_members(runtime, former))
+        return await ask_for_members(config, runtime, keyring, addresses)
+
+    seen = (member for members in asyncio.run(ask()).values() for member in members)
+    servers = (it for it in seen if is_server(it) and cluster_id_of(it.tags))
+    if names := sorted({it.name for it in servers}):
+        raise Failure(
+            f"Error: Lictor still runs on {', '.join(names)}, with the data of an earlier move",
+            "That would replace Consul's later writes. Run `lictor install -uninstall` there.",
+        )
+
+
+def _has_leader(config: AgentConfig) -> bool:
+    if not config.listeners.http:
+        return False
+    agent = HTTPClient(ConnectionSettings(address=local(config.listeners.http).text))
+    try:
+        return bool(agent.get("/v1/status/leader", timeout=PROBE_TIMEOUT).decode(str))
+    except AgentError:
+        return False
 
 
 def is_mirrored() -> bool:

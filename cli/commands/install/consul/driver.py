@@ -91,7 +91,9 @@ def _prepare(*, live: bool, accept_loss: bool, dry_run: bool, timeout: float) ->
         check_consul_directory(replace(config, server=True) if is_splitting else config)
     echo(*(f"Warning: {it}" for it in warnings if not it.startswith(_NO_NEWS)), err=True)
     if not live:
-        if not (agent.config.server or agent.own.get("retry_join") or dry_run):
+        if agent.config.server:
+            cluster.require_all_returned(agent.config, agent.key)
+        elif not (agent.own.get("retry_join") or dry_run):
             cluster.require_servers_moved(agent.config)
         return consul
     planned = []
