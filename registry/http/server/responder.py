@@ -63,8 +63,6 @@ class Responder:
         self.failed_writes = FailedWrites(context.runtime.clock)
         self._config = context.config
         self._counts = metrics.answers
-        self._booleans: dict[tuple[bool, bool, bool], Wire] = {}
-        """By value, indentation and compression."""
         self._workers = context.workers
 
     def encode(self, request: Request, reply: Reply) -> Wire:
@@ -94,16 +92,8 @@ class Responder:
             self.failed_writes.note(request.sent, route.path, reply, request.secret)
 
     def result(self, request: Request, present: Present | None, value: object) -> Wire:
-        """The response with a write's result. Most are booleans, which are encoded once."""
-        if present is not None:
-            return self.reply(request, present(value))
-        if type(value) is not bool:
-            return self.reply(request, Reply.of(value))
-        self.count(request, 200)
-        form = (value, request.pretty, request.sent.head.accepts_gzip)
-        if form not in self._booleans:
-            self._booleans[form] = self.encode(request, Reply.of(value))
-        return self._booleans[form]
+        """The response with a write's result."""
+        return self.reply(request, (present or Reply.of)(value))
 
     def render(
         self, request: Request, build: Callable[[], Wire | Streamed], shared: Answer | None = None
